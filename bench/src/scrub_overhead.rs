@@ -8,57 +8,57 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::dev_cluster::Dev;
-use testkit::library_client::Link;
+use testkit::dev_cluster::DevCluster;
+use testkit::library_client::LibraryClient;
 use testkit::product::Product;
-use testkit::rng::Chance;
-use testkit::work_dir::Stage;
+use testkit::rng::Rng;
+use testkit::work_dir::WorkDir;
 use types::InodeId;
 use wire::LeaseKind;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const PAIRS: u64 = 60;
 const SIZE_MIB: u64 = 256;
 const BLOCK: u64 = 4096;
 const DEPTH: usize = 32;
-const CELL: Duration = Duration::from_millis(1000);
+const MEASURE_TIME: Duration = Duration::from_millis(1000);
 /// A warm-up before each measurement, because a scrub may still have a read in flight after it is slowed down.
-const CALM: Duration = Duration::from_millis(300);
+const WARM_UP: Duration = Duration::from_millis(300);
 /// The background scrub rate in bytes per second, which corresponds to 1.3 TB in 30 days.
-const SPEED: u64 = 1 << 20;
+const SCRUB_RATE: u64 = 1 << 20;
 /// The largest allowed increase of the p99 latency during a scrub, in percent.
-const MORE_MAX: f64 = 5.0;
+const MAX_INCREASE_PERCENT: f64 = 5.0;
 
 /// The p99 latencies of reads and of writes, in microseconds.
-type Cells = [f64; 2];
+type ReadWriteP99 = [f64; 2];
 
 /// Runs the benchmark and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     let size = a.size.unwrap_or(SIZE_MIB) << 20;
     dev.start()?;
     fill(&dev, size)?;
-    dev.wait_healthy(PATIENCE)?;
-    let rng = Chance::seeded(a.seed);
+    dev.wait_healthy(TIMEOUT)?;
+    let rng = Rng::seeded(a.seed);
     // The scrubber aims to finish a pass in half of its period.
-    let days = (2 * size / SPEED) as f64 / 86_400.0;
+    let days = (2 * size / SCRUB_RATE) as f64 / 86_400.0;
     let (mut ratios, mut all, mut checked): ([Vec<f64>; 2], [[Vec<f64>; 2]; 2], u64) = Default::default();
     let (mut client, ino) = open(&dev)?;
     for n in 0..a.rounds.unwrap_or(PAIRS) {
         let mut pair = [[0.0; 2]; 2];
         // Alternate the order, so that drift over time affects both cases equally.
         for with in if n % 2 == 0 { [false, true] } else { [true, false] } {
-            look_in(&dev, if with { days } else { 3650.0 })?;
-            cell(&mut client, ino, size, false, &rng, CALM)?;
-            let before = looked(&dev)?;
+            set_scrub_days(&dev, if with { days } else { 3650.0 })?;
+            measure(&mut client, ino, size, false, &rng, WARM_UP)?;
+            let before = scrubbed_blocks(&dev)?;
             for writes in [false, true] {
-                let mut latencies = cell(&mut client, ino, size, writes, &rng, CELL)?;
-                pair[usize::from(with)][usize::from(writes)] = late(&mut latencies)?;
+                let mut latencies = measure(&mut client, ino, size, writes, &rng, MEASURE_TIME)?;
+                pair[usize::from(with)][usize::from(writes)] = p99(&mut latencies)?;
                 all[usize::from(with)][usize::from(writes)].append(&mut latencies);
             }
-            checked += if with { looked(&dev)? - before } else { 0 };
+            checked += if with { scrubbed_blocks(&dev)? - before } else { 0 };
         }
         for (k, r) in ratios.iter_mut().enumerate() {
             r.push(pair[1][k] / pair[0][k]);
@@ -68,12 +68,12 @@ pub fn run(a: &Arguments) -> Result<String> {
     if checked == 0 {
         bail!("no blocks were scrubbed during the load, so the results are meaningless");
     }
-    let manual = asked(&mut dev, size, &rng)?;
-    let spread = ratios.each_ref().map(|r| spread(r) * 100.0);
+    let manual = measure_manual_scrub(&mut dev, size, &rng)?;
+    let spread = ratios.each_ref().map(|r| standard_deviation(r) * 100.0);
     let medians = ratios.map(|mut r| (median(&mut r) - 1.0) * 100.0);
     let [mut baseline, mut scrubbing] = all;
-    let baseline = [late(&mut baseline[0])?, late(&mut baseline[1])?];
-    let scrubbing = [late(&mut scrubbing[0])?, late(&mut scrubbing[1])?];
+    let baseline = [p99(&mut baseline[0])?, p99(&mut baseline[1])?];
+    let scrubbing = [p99(&mut scrubbing[0])?, p99(&mut scrubbing[1])?];
     let increase = [0, 1].map(|k| (scrubbing[k] / baseline[k] - 1.0) * 100.0);
     let line = format!(
         "4K at depth {DEPTH}, p99 with a background scrub ({checked} blocks scrubbed) compared with none: \
@@ -91,15 +91,15 @@ pub fn run(a: &Arguments) -> Result<String> {
         manual[0],
         manual[1],
     );
-    if increase.iter().any(|m| *m > MORE_MAX) {
-        bail!("{line}; the limit is {MORE_MAX} %");
+    if increase.iter().any(|m| *m > MAX_INCREASE_PERCENT) {
+        bail!("{line}; the limit is {MAX_INCREASE_PERCENT} %");
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }
 
 /// Returns the population standard deviation.
-fn spread(v: &[f64]) -> f64 {
+fn standard_deviation(v: &[f64]) -> f64 {
     let n = v.len() as f64;
     let mean = v.iter().sum::<f64>() / n;
     (v.iter().map(|x| (x - mean).powi(2)).sum::<f64>() / n).sqrt()
@@ -108,24 +108,24 @@ fn median(v: &mut [f64]) -> f64 {
     v.sort_by(f64::total_cmp);
     v.get(v.len() / 2).copied().unwrap_or(f64::NAN)
 }
-fn open(dev: &Dev) -> Result<(Link, InodeId)> {
-    let mut client = Link::open(&dev.place()?, PATIENCE)?;
-    let ino = client.look_up("file", LeaseKind::Write, PATIENCE)?;
+fn open(dev: &DevCluster) -> Result<(LibraryClient, InodeId)> {
+    let mut client = LibraryClient::open(&dev.address()?, TIMEOUT)?;
+    let ino = client.look_up("file", LeaseKind::Write, TIMEOUT)?;
     Ok((client, ino))
 }
-fn fill(dev: &Dev, size: u64) -> Result<()> {
-    let mut client = Link::open(&dev.place()?, PATIENCE)?;
-    let ino = client.create("file", PATIENCE)?;
+fn fill(dev: &DevCluster, size: u64) -> Result<()> {
+    let mut client = LibraryClient::open(&dev.address()?, TIMEOUT)?;
+    let ino = client.create("file", TIMEOUT)?;
     for offset in (0..size).step_by(1 << 20) {
         let data = Bytes::from((offset >> 20 | 1).to_le_bytes().repeat((1 << 20) / 8));
-        client.run(ClientOp::Write { ino, offset, data, buffered: false }, PATIENCE)??;
+        client.run(ClientOp::Write { ino, offset, data, buffered: false }, TIMEOUT)??;
     }
-    client.run(ClientOp::Flush { ino: None }, PATIENCE)??;
+    client.run(ClientOp::Flush { ino: None }, TIMEOUT)??;
     client.close()
 }
 
 /// Sets the scrub period of all chunk servers.
-fn look_in(dev: &Dev, days: f64) -> Result<()> {
+fn set_scrub_days(dev: &DevCluster, days: f64) -> Result<()> {
     for n in 1..=3 {
         let name = format!("cs{n}");
         let path = dev.dir().join(&name).join("cs.json");
@@ -138,33 +138,33 @@ fn look_in(dev: &Dev, days: f64) -> Result<()> {
     Ok(())
 }
 /// Measures latencies during a manual scrub, then stops the cluster.
-fn asked(dev: &mut Dev, size: u64, rng: &Chance) -> Result<Cells> {
-    dev.must(&["scrub", "--now"], PATIENCE)?;
+fn measure_manual_scrub(dev: &mut DevCluster, size: u64, rng: &Rng) -> Result<ReadWriteP99> {
+    dev.run_ok(&["scrub", "--now"], TIMEOUT)?;
     let (mut client, ino) = open(dev)?;
-    let reads = late(&mut cell(&mut client, ino, size, false, rng, CELL)?)?;
-    let writes = late(&mut cell(&mut client, ino, size, true, rng, CELL)?)?;
+    let reads = p99(&mut measure(&mut client, ino, size, false, rng, MEASURE_TIME)?)?;
+    let writes = p99(&mut measure(&mut client, ino, size, true, rng, MEASURE_TIME)?)?;
     client.close()?;
     dev.stop()?;
     Ok([reads, writes])
 }
-fn looked(dev: &Dev) -> Result<u64> {
-    let output = dev.must(&["scrub", "--json"], PATIENCE)?;
-    let v: Value = serde_json::from_str(&output.out).context("failed to parse the output of `scrub`")?;
+fn scrubbed_blocks(dev: &DevCluster) -> Result<u64> {
+    let output = dev.run_ok(&["scrub", "--json"], TIMEOUT)?;
+    let v: Value = serde_json::from_str(&output.stdout).context("failed to parse the output of `scrub`")?;
     v["all"]["checked"].as_u64().with_context(|| format!("`scrub` reported no block count: {v}"))
 }
 
 /// Returns the 99th percentile.
-fn late(latencies: &mut [f64]) -> Result<f64> {
+fn p99(latencies: &mut [f64]) -> Result<f64> {
     latencies.sort_by(f64::total_cmp);
     latencies.get(latencies.len() * 99 / 100).copied().context("no operation completed")
 }
 /// Reads or writes random blocks for `duration` and returns the latencies in microseconds.
-fn cell(
-    client: &mut Link,
+fn measure(
+    client: &mut LibraryClient,
     ino: InodeId,
     size: u64,
     writes: bool,
-    rng: &Chance,
+    rng: &Rng,
     duration: Duration,
 ) -> Result<Vec<f64>> {
     let started = Instant::now();
@@ -180,8 +180,8 @@ fn cell(
             };
             open.insert(client.submit(op), Instant::now());
         }
-        client.turn(Duration::from_millis(5))?;
-        while let Some((t, answer)) = client.take() {
+        client.poll(Duration::from_millis(5))?;
+        while let Some((t, answer)) = client.next_completion() {
             answer?;
             latencies.extend(open.remove(&t).map(|at| at.elapsed().as_secs_f64() * 1e6));
         }

@@ -3,30 +3,30 @@
 use anyhow::{Result, bail};
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::content::{must_be_equal, random_file};
-use testkit::dev_cluster::Dev;
+use testkit::content::{ensure_equal, random_file};
+use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
-const FRESH_MAX: Duration = Duration::from_secs(5);
-const AGAIN_MAX: Duration = Duration::from_secs(3);
-const COPY_MAX: Duration = Duration::from_secs(600);
+const FIRST_START_MAX: Duration = Duration::from_secs(5);
+const RESTART_MAX: Duration = Duration::from_secs(3);
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 const SIZE_MIB: u64 = 1024;
 
 /// Runs the benchmark and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     let fresh = dev.start()?;
     let (file, back) = (work_dir.dir().join("file"), work_dir.dir().join("back"));
     let size = a.size.unwrap_or(SIZE_MIB);
     random_file(&file, size, a.seed)?;
-    let put = dev.must(&["fs", "put", "-q", &file.to_string_lossy(), "/file"], COPY_MAX)?.took;
+    let put = dev.run_ok(&["fs", "put", "-q", &file.to_string_lossy(), "/file"], COPY_TIMEOUT)?.elapsed;
     let stopped = dev.stop()?;
     let again = dev.start()?;
-    dev.must(&["fs", "get", "-q", "/file", &back.to_string_lossy()], COPY_MAX)?;
-    must_be_equal(&file, &back)?;
+    dev.run_ok(&["fs", "get", "-q", "/file", &back.to_string_lossy()], COPY_TIMEOUT)?;
+    ensure_equal(&file, &back)?;
     dev.stop()?;
     let line = format!(
         "{:.2} s in a new directory, {:.2} s in one with {size} MiB (uploaded in {:.1} s, stopped in {:.2} s)",
@@ -35,9 +35,9 @@ pub fn run(a: &Arguments) -> Result<String> {
         put.as_secs_f64(),
         stopped.as_secs_f64()
     );
-    if fresh > FRESH_MAX || again > AGAIN_MAX {
-        bail!("{line}; the limits are {} and {} s", FRESH_MAX.as_secs(), AGAIN_MAX.as_secs());
+    if fresh > FIRST_START_MAX || again > RESTART_MAX {
+        bail!("{line}; the limits are {} and {} s", FIRST_START_MAX.as_secs(), RESTART_MAX.as_secs());
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }

@@ -4,34 +4,34 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::dev_cluster::Dev;
+use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
-const BENCH_MAX: Duration = Duration::from_secs(600);
+const BENCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum CPU time of all processes per operation, in microseconds.
 const CPU_MAX: [(&str, f64); 2] = [("4K random read, QD32", 60.0), ("4K random write, QD32", 150.0)];
 /// The minimum throughput of large writes, in percent of the disk's throughput divided by the three replicas that share
 /// it.
 const LARGE_WRITE: (&str, f64) = ("1M sequential write, QD8", 60.0);
-const COPIES: f64 = 3.0;
+const REPLICAS: f64 = 3.0;
 
 /// Runs the benchmark and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
-    let output = dev.must(&["bench", "--json", "--raw", &work_dir.dir().to_string_lossy()], BENCH_MAX)?;
-    let table = dev.must(&["bench", "--seconds", "1", "--raw", &work_dir.dir().to_string_lossy()], BENCH_MAX)?;
-    println!("{}", table.out);
+    let output = dev.run_ok(&["bench", "--json", "--raw", &work_dir.dir().to_string_lossy()], BENCH_TIMEOUT)?;
+    let table = dev.run_ok(&["bench", "--seconds", "1", "--raw", &work_dir.dir().to_string_lossy()], BENCH_TIMEOUT)?;
+    println!("{}", table.stdout);
     dev.stop()?;
-    let figures: Vec<&str> = output.out.lines().filter(|l| l.starts_with('{')).collect();
+    let figures: Vec<&str> = output.stdout.lines().filter(|l| l.starts_with('{')).collect();
     let line = figures.join(" ");
     let lines: Vec<Value> = figures.iter().map(|l| serde_json::from_str(l)).collect::<Result<_, _>>()?;
     let figure = |case: &str, of: &str, what: &str| {
         let found = lines.iter().find(|l| l["case"] == case).and_then(|l| l[of][what].as_f64());
-        found.with_context(|| format!("`bench` reported no {what} for {case}: {}", output.out))
+        found.with_context(|| format!("`bench` reported no {what} for {case}: {}", output.stdout))
     };
     for (case, limit) in CPU_MAX {
         let cpu = figure(case, "cluster", "cpu_us")?;
@@ -40,13 +40,13 @@ pub fn run(a: &Arguments) -> Result<String> {
         }
     }
     let (case, least) = LARGE_WRITE;
-    let part = figure(case, "cluster", "per_s")? * COPIES * 100.0 / figure(case, "raw", "per_s")?;
+    let part = figure(case, "cluster", "per_s")? * REPLICAS * 100.0 / figure(case, "raw", "per_s")?;
     if part < least {
         bail!(
-            "{line}: {case} reaches {part:.0} % of the disk's throughput divided by {COPIES}, below the \
+            "{line}: {case} reaches {part:.0} % of the disk's throughput divided by {REPLICAS}, below the \
              target of {least} %"
         );
     }
-    work_dir.clear()?;
-    Ok(format!("{case}: {part:.0} % of the disk's throughput divided by {COPIES}; {line}"))
+    work_dir.remove()?;
+    Ok(format!("{case}: {part:.0} % of the disk's throughput divided by {REPLICAS}; {line}"))
 }

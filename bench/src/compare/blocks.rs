@@ -1,26 +1,26 @@
 //! Runs read and write loads on one large file with fio.
 
-use super::measurement::Done;
-use super::sandbox::Site;
+use super::measurement::LoadResult;
+use super::sandbox::Sandbox;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use testkit::product::call;
+use testkit::product::run;
 
 /// The name of the test file, which is created once per system.
 pub const FILE: &str = "large";
 /// The size, in MiB, of the part of the file that cached loads use.
 pub const CACHED_MIB: u64 = 16;
 /// The timeout for one fio run. A slow system needs this long to fill the file or to write back after a measurement.
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The parameters of a fio job.
 #[derive(Clone, Copy, Debug)]
-pub struct Blocks {
+pub struct BlockLoad {
     /// The I/O pattern, as fio names it: `read`, `randwrite` and so on.
-    pub how: &'static str,
+    pub pattern: &'static str,
     /// The size of each operation.
     pub bytes: u64,
     /// The queue depth of each process.
@@ -37,7 +37,7 @@ pub struct Blocks {
 
 /// The file size, duration and seed of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub struct RunParams {
     /// The size of the file in MiB.
     pub mib: u64,
     /// The duration of the measurement.
@@ -47,25 +47,25 @@ pub struct Extent {
 }
 
 /// How fio accesses the file.
-pub enum Door<'a> {
+pub enum FileAccess<'a> {
     /// The file is in this directory, and direct I/O uses this fio engine.
-    Folder(PathBuf, &'static str),
+    Directory(PathBuf, &'static str),
     /// fio runs in this sandbox with these arguments.
-    Inside(&'a Site, Vec<String>),
+    Sandboxed(&'a Sandbox, Vec<String>),
 }
 
 /// Writes the whole file. `scratch` is a directory outside the system under test.
-pub fn fill(access: &Door<'_>, e: &Extent, scratch: &Path) -> Result<()> {
+pub fn fill(access: &FileAccess<'_>, e: &RunParams, scratch: &Path) -> Result<()> {
     let fill = ["--rw=write", "--bs=1m", "--iodepth=8", "--direct=1", "--end_fsync=1", "--fallocate=none"];
     fio(access, e, &fill.map(String::from), scratch).context("failed to fill the test file").map(drop)
 }
 
-impl Blocks {
+impl BlockLoad {
     /// Runs the load on the file.
-    pub fn run(&self, access: &Door<'_>, e: &Extent, scratch: &Path) -> Result<Done> {
-        let e = &Extent { mib: if self.cached { CACHED_MIB.min(e.mib) } else { e.mib }, ..*e };
+    pub fn run(&self, access: &FileAccess<'_>, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
+        let e = &RunParams { mib: if self.cached { CACHED_MIB.min(e.mib) } else { e.mib }, ..*e };
         let mut args = vec![
-            format!("--rw={}", self.how),
+            format!("--rw={}", self.pattern),
             format!("--bs={}", self.bytes),
             format!("--iodepth={}", self.depth),
             format!("--direct={}", u8::from(self.direct)),
@@ -78,48 +78,48 @@ impl Blocks {
             args.push("--ioengine=psync".into());
         }
         let output = fio(access, e, &args, scratch)?;
-        done(&output, self.how.contains("read"), self.fsync == 1)
+        parse_result(&output, self.pattern.contains("read"), self.fsync == 1)
             .with_context(|| format!("unexpected fio output (version 3 is required): {output}"))
     }
 }
 
-fn fio(access: &Door<'_>, e: &Extent, args: &[String], scratch: &Path) -> Result<Value> {
+fn fio(access: &FileAccess<'_>, e: &RunParams, args: &[String], scratch: &Path) -> Result<Value> {
     let mut command = match access {
-        Door::Folder(..) => Command::new("fio"),
-        Door::Inside(sandbox, _) => sandbox.command("fio"),
+        FileAccess::Directory(..) => Command::new("fio"),
+        FileAccess::Sandboxed(sandbox, _) => sandbox.command("fio"),
     };
     // fio's default clock source needs a calibration that busy-loops on a CPU.
     command.args(["--clocksource=clock_gettime", "--name=load", "--group_reporting", "--output-format=json"]);
     command.args(["--lat_percentiles=1", "--clat_percentiles=0"]);
     match access {
-        Door::Folder(directory, engine) => {
+        FileAccess::Directory(directory, engine) => {
             command.current_dir(directory).args(["--filename", FILE, "--ioengine", engine])
         }
-        Door::Inside(_, words) => command.args(words),
+        FileAccess::Sandboxed(_, words) => command.args(words),
     };
     command.args([format!("--size={}m", e.mib), format!("--randseed={}", e.seed)]).args(args);
-    let output = call(command, "fio", scratch, PATIENCE)?;
+    let output = run(command, "fio", scratch, TIMEOUT)?;
     if !output.status.success() {
         bail!(
             "fio failed with {}: {} {}",
             output.status,
-            output.err.trim(),
-            output.out.lines().next().unwrap_or_default()
+            output.stderr.trim(),
+            output.stdout.lines().next().unwrap_or_default()
         );
     }
     // fio may print warnings before the JSON.
-    let from = output.out.find('{').context("fio printed no JSON")?;
-    let all: Value = serde_json::from_str(&output.out[from..]).context("failed to parse fio's output")?;
+    let from = output.stdout.find('{').context("fio printed no JSON")?;
+    let all: Value = serde_json::from_str(&output.stdout[from..]).context("failed to parse fio's output")?;
     Ok(all["jobs"][0].clone())
 }
 
 /// Extracts the result of a fio job. fio reports write and fsync latencies separately, so with `fsync` their
 /// percentiles are added, which slightly overestimates the combined latency.
-fn done(job: &Value, reads: bool, fsync: bool) -> Option<Done> {
+fn parse_result(job: &Value, reads: bool, fsync: bool) -> Option<LoadResult> {
     let main = &job[if reads { "read" } else { "write" }];
     let parts = if fsync { vec![&main["lat_ns"], &job["sync"]["lat_ns"]] } else { vec![&main["lat_ns"]] };
     let sum = |of: &dyn Fn(&Value) -> Option<f64>| Some(parts.iter().map(|p| of(p)).sum::<Option<f64>>()? / 1000.0);
-    Some(Done {
+    Some(LoadResult {
         count: main["total_ios"].as_u64()?,
         per_s: main["iops"].as_f64()?,
         p50_us: sum(&|p| p["percentile"]["50.000000"].as_f64())?,
@@ -141,9 +141,9 @@ mod tests {
             "write": {"total_ios": 5, "iops": 2.5, "lat_ns": lat(10_000, 20_000, 30_000)},
             "sync": {"lat_ns": lat(100_000, 200_000, 300_000)},
         });
-        let d = done(&job, false, true).unwrap();
+        let d = parse_result(&job, false, true).unwrap();
         assert_eq!((d.count, d.per_s, d.p50_us, d.p99_us, d.max_us), (5, 2.5, 110.0, 220.0, 330.0));
-        assert_eq!(done(&job, true, false).unwrap().p99_us, 2.0);
-        assert!(done(&json!({}), true, false).is_none());
+        assert_eq!(parse_result(&job, true, false).unwrap().p99_us, 2.0);
+        assert!(parse_result(&json!({}), true, false).is_none());
     }
 }

@@ -16,57 +16,63 @@ const STOLEN: usize = 8;
 
 /// CPU usage during one measurement.
 #[derive(Clone, Copy, Debug)]
-pub struct Spent {
+pub struct CpuUsage {
     /// The CPU seconds of the system under test and its load generator.
-    pub both: f64,
+    pub seconds: f64,
     /// The average number of CPUs used by processes outside the benchmark. Interrupts and kernel threads are excluded,
     /// because they work for the system under test.
     pub others: f64,
     /// The average number of CPUs stolen by the hypervisor, for other guests or to emulate this machine's disk.
     pub stolen: f64,
     /// The average number of CPUs used by the systems that are not being measured.
-    pub resting: f64,
+    pub idle_systems: f64,
 }
 
 /// A measurement in progress.
-pub struct Meter {
+pub struct CpuMeter {
     system: Vec<Pid>,
-    resting: Vec<Pid>,
-    begun: Instant,
+    idle_systems: Vec<Pid>,
+    started: Instant,
     /// CPU seconds at the start: other processes, steal time, idle systems, the system under test, and the load
     /// generator.
     before: [f64; 5],
 }
 
-impl Meter {
+impl CpuMeter {
     /// Starts measuring. `system` holds the processes of the system under test, and `every` those of all systems.
-    pub fn start(system: Vec<Pid>, every: &[Pid]) -> Result<Meter> {
+    pub fn start(system: Vec<Pid>, every: &[Pid]) -> Result<CpuMeter> {
         let resting: Vec<Pid> = every.iter().copied().filter(|p| !system.contains(p)).collect();
-        let before = all(&system, &resting)?;
-        Ok(Meter { system, resting, begun: Instant::now(), before })
+        let before = sample(&system, &resting)?;
+        Ok(CpuMeter { system, idle_systems: resting, started: Instant::now(), before })
     }
     /// Stops measuring. All processes of the system under test must still be running.
-    pub fn stop(self) -> Result<Spent> {
-        let seconds = self.begun.elapsed().as_secs_f64();
-        let after = all(&self.system, &self.resting).context("failed to read the CPU time of the system under test")?;
+    pub fn stop(self) -> Result<CpuUsage> {
+        let seconds = self.started.elapsed().as_secs_f64();
+        let after =
+            sample(&self.system, &self.idle_systems).context("failed to read the CPU time of the system under test")?;
         let [others, stolen, resting, system, load] = std::array::from_fn(|i| after[i] - self.before[i]);
         let others = others.max(0.0) / seconds;
-        Ok(Spent { both: system + load, others, stolen: stolen / seconds, resting: resting.max(0.0) / seconds })
+        Ok(CpuUsage {
+            seconds: system + load,
+            others,
+            stolen: stolen / seconds,
+            idle_systems: resting.max(0.0) / seconds,
+        })
     }
 }
 
 /// Waits up to three seconds for the CPUs and disks to become idle.
-pub fn rest() -> Result<()> {
-    const LOOK: Duration = Duration::from_millis(200);
-    const LOOKS: u32 = 15;
+pub fn wait_for_idle() -> Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(200);
+    const MAX_POLLS: u32 = 15;
     /// The CPU usage that counts as idle. It is not zero, because some systems poll.
-    const QUIET: f64 = 0.3;
-    let waited = || Ok::<_, anyhow::Error>(machine()? + seconds(field(&stat()?, IO_WAIT))?);
+    const IDLE_CPUS: f64 = 0.3;
+    let waited = || Ok::<_, anyhow::Error>(busy_seconds()? + seconds(field(&stat()?, IO_WAIT))?);
     let mut before = waited()?;
-    for _ in 0..LOOKS {
-        std::thread::sleep(LOOK);
+    for _ in 0..MAX_POLLS {
+        std::thread::sleep(POLL_INTERVAL);
         let now = waited()?;
-        if now - std::mem::replace(&mut before, now) <= QUIET * LOOK.as_secs_f64() {
+        if now - std::mem::replace(&mut before, now) <= IDLE_CPUS * POLL_INTERVAL.as_secs_f64() {
             break;
         }
     }
@@ -76,8 +82,8 @@ pub fn rest() -> Result<()> {
 fn seconds(ticks: u64) -> Result<f64> {
     Ok(ticks as f64 / sysconf(SysconfVar::CLK_TCK)?.context("failed to get the clock tick rate")? as f64)
 }
-fn machine() -> Result<f64> {
-    seconds(busy(&stat()?)?)
+fn busy_seconds() -> Result<f64> {
+    seconds(busy_ticks(&stat()?)?)
 }
 fn stat() -> Result<String> {
     std::fs::read_to_string("/proc/stat").context("failed to read `/proc/stat`")
@@ -86,7 +92,7 @@ fn field(stat: &str, which: usize) -> u64 {
     stat.split_whitespace().nth(which).and_then(|n| n.parse().ok()).unwrap_or(0)
 }
 
-fn all(system: &[Pid], resting: &[Pid]) -> Result<[f64; 5]> {
+fn sample(system: &[Pid], resting: &[Pid]) -> Result<[f64; 5]> {
     let ours = [&procfs::children(KTHREADD), system, resting, &[KTHREADD, Pid::this()]].concat();
     let others: u64 = procfs::all().into_iter().filter(|p| !ours.contains(p)).map(procfs::ticks_with_children).sum();
     let resting = resting.iter().copied().map(procfs::ticks_with_children).sum();
@@ -95,12 +101,12 @@ fn all(system: &[Pid], resting: &[Pid]) -> Result<[f64; 5]> {
         seconds(field(&stat()?, STOLEN))?,
         seconds(resting)?,
         seconds(procfs::ticks(system)?)?,
-        load()?,
+        load_generator_seconds()?,
     ])
 }
 
 /// Returns the ticks in which any CPU was busy or stolen by the hypervisor.
-fn busy(stat: &str) -> Result<u64> {
+fn busy_ticks(stat: &str) -> Result<u64> {
     let line = stat.lines().next().context("`/proc/stat` is empty")?;
     let fields: Vec<u64> = line.split_whitespace().skip(1).map_while(|f| f.parse().ok()).collect();
     let [user, nice, system, _idle, _iowait, irq, softirq, steal, ..] = fields[..] else {
@@ -110,7 +116,7 @@ fn busy(stat: &str) -> Result<u64> {
 }
 
 /// Returns the CPU seconds of this process and its reaped children.
-fn load() -> Result<f64> {
+fn load_generator_seconds() -> Result<f64> {
     let mut sum = 0.0;
     for who in [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN] {
         let usage = getrusage(who)?;
@@ -125,18 +131,18 @@ mod tests {
 
     #[test]
     fn idle_and_iowait_do_not_count_as_busy() {
-        assert_eq!(busy("cpu  1 2 4 800 900 8 16 32 7 7\ncpu0 9 9 9\n").unwrap(), 63);
-        assert!(busy("").is_err() && busy("cpu 1 2").is_err());
+        assert_eq!(busy_ticks("cpu  1 2 4 800 900 8 16 32 7 7\ncpu0 9 9 9\n").unwrap(), 63);
+        assert!(busy_ticks("").is_err() && busy_ticks("cpu 1 2").is_err());
     }
 
     #[test]
     fn own_cpu_time_counts_as_load() {
-        let meter = Meter::start(Vec::new(), &[]).unwrap();
+        let meter = CpuMeter::start(Vec::new(), &[]).unwrap();
         let started = Instant::now();
         let mut n = 0u64;
         while started.elapsed().as_millis() < 200 {
             n = std::hint::black_box(n + 1);
         }
-        assert!(meter.stop().unwrap().both > 0.0);
+        assert!(meter.stop().unwrap().seconds > 0.0);
     }
 }

@@ -7,21 +7,21 @@ use signal_hook::flag;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
-static ASKED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Installs the signal handlers.
-pub fn watch() -> Result<()> {
+pub fn install_handlers() -> Result<()> {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
-        flag::register_conditional_shutdown(signal, 128 + signal, ASKED.clone())
+        flag::register_conditional_shutdown(signal, 128 + signal, INTERRUPTED.clone())
             .context("failed to install a signal handler")?;
-        flag::register(signal, ASKED.clone()).context("failed to install a signal handler")?;
+        flag::register(signal, INTERRUPTED.clone()).context("failed to install a signal handler")?;
     }
     Ok(())
 }
 
 /// Fails if a signal has been received.
 pub fn check() -> Result<()> {
-    if ASKED.load(Ordering::Relaxed) {
+    if INTERRUPTED.load(Ordering::Relaxed) {
         bail!("interrupted by a signal; no results were written");
     }
     Ok(())
@@ -29,6 +29,6 @@ pub fn check() -> Result<()> {
 
 /// Replaces `error` with the interruption error if a signal has been received. The signal probably caused `error`,
 /// because it also reaches child processes in the terminal's process group.
-pub fn or_this(error: Error) -> Error {
+pub fn prefer_interruption(error: Error) -> Error {
     check().err().unwrap_or(anyhow!(error))
 }

@@ -1,9 +1,9 @@
 //! Runs random reads or writes through the client library. The load is a separate process, because it must run in the
 //! cluster's network namespace.
 
-use super::blocks::{Blocks, Extent};
-use super::measurement::Done;
-use super::sandbox::Site;
+use super::blocks::{BlockLoad, RunParams};
+use super::measurement::LoadResult;
+use super::sandbox::Sandbox;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use client::ClientOp;
@@ -11,23 +11,23 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use testkit::dev_cluster::read_place;
-use testkit::library_client::Link;
-use testkit::rng::Chance;
+use testkit::dev_cluster::read_cluster_address;
+use testkit::library_client::LibraryClient;
+use testkit::rng::Rng;
 use types::InodeId;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the load on inode `ino` of the cluster that has a metadata server in `repository`.
-pub fn run(sandbox: &Site, repository: &str, ino: u64, b: &Blocks, e: &Extent) -> Result<Done> {
+pub fn run(sandbox: &Sandbox, repository: &str, ino: u64, b: &BlockLoad, e: &RunParams) -> Result<LoadResult> {
     let tool = std::env::current_exe().context("failed to locate the current executable")?.display().to_string();
-    let numbers =
-        [ino, b.how.contains("read").into(), b.bytes, b.depth.into(), e.mib, e.seconds, e.seed].map(|n| n.to_string());
+    let numbers = [ino, b.pattern.contains("read").into(), b.bytes, b.depth.into(), e.mib, e.seconds, e.seed]
+        .map(|n| n.to_string());
     let words: Vec<&str> =
         [&tool, "library-load", repository].into_iter().chain(numbers.iter().map(String::as_str)).collect();
     let (count, per_s, p50_us, p99_us, max_us) =
-        serde_json::from_str(&sandbox.must(&words)?).context("failed to parse the output of `library-load`")?;
-    Ok(Done { count, per_s, p50_us, p99_us, max_us })
+        serde_json::from_str(&sandbox.run_ok(&words)?).context("failed to parse the output of `library-load`")?;
+    Ok(LoadResult { count, per_s, p50_us, p99_us, max_us })
 }
 
 /// The command line of [`load`].
@@ -47,8 +47,8 @@ pub struct LoadArguments {
 /// Implements `library-load REPOSITORY INODE READS BYTES DEPTH MIB SECONDS SEED`, which [`run`] starts.
 pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
     let LoadArguments { repository, ino, reads, bytes, depth, mib, seconds, seed } = arguments;
-    let mut client = Link::open(&read_place(&repository)?, PATIENCE)?;
-    let rng = Chance::seeded(seed);
+    let mut client = LibraryClient::open(&read_cluster_address(&repository)?, TIMEOUT)?;
+    let rng = Rng::seeded(seed);
     let data: Bytes = (0..bytes).map(|_| rng.below(256) as u8).collect();
     let next = || {
         let offset = rng.below((mib << 20) / bytes) * bytes;
@@ -58,20 +58,20 @@ pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
         ClientOp::Write { ino: InodeId(ino), offset, data: data.clone(), buffered: false }
     };
     // An untimed first operation takes the lease over from the mount that filled the file.
-    client.run(next(), PATIENCE)??;
+    client.run(next(), TIMEOUT)??;
     let (started, mut in_flight, mut times) = (Instant::now(), BTreeMap::new(), Vec::new());
     while started.elapsed().as_secs() < seconds || !in_flight.is_empty() {
         while started.elapsed().as_secs() < seconds && in_flight.len() < depth as usize {
             let since = Instant::now();
             in_flight.insert(client.submit(next()), since);
         }
-        client.turn(PATIENCE)?;
-        while let Some((ticket, answer)) = client.take() {
+        client.poll(TIMEOUT)?;
+        while let Some((ticket, answer)) = client.next_completion() {
             answer?;
             times.extend(in_flight.remove(&ticket).map(|since| since.elapsed().as_secs_f64() * 1e6));
         }
     }
-    let d = Done::of(times, started.elapsed());
+    let d = LoadResult::from_latencies(times, started.elapsed());
     client.close()?;
     println!("{}", serde_json::json!([d.count, d.per_s, d.p50_us, d.p99_us, d.max_us]));
     Ok(ExitCode::SUCCESS)

@@ -12,7 +12,7 @@ pub struct Machine(pub Vec<(&'static str, String)>);
 
 impl Machine {
     /// Collects the description after a run that lasted `elapsed`.
-    pub fn look(options: &Options, elapsed: Duration) -> Result<Machine> {
+    pub fn describe(options: &Options, elapsed: Duration) -> Result<Machine> {
         let read = |path: &str| std::fs::read_to_string(path).with_context(|| format!("failed to read `{path}`"));
         let processors = read("/proc/cpuinfo")?;
         let count = processors.lines().filter(|l| l.starts_with("processor")).count();

@@ -1,11 +1,11 @@
 //! Measures one system under one workload for one round.
 
-use super::blocks::Extent;
-use super::cpu_meter::{self, Meter};
+use super::blocks::RunParams;
+use super::cpu_meter::{self, CpuMeter};
 use super::options::Options;
 use super::profile::Recording;
-use super::systems::{Copies, System};
-use super::workloads::{Load, Row};
+use super::systems::{ReplicaState, System};
+use super::workloads::{Load, Workload};
 use anyhow::{Result, bail};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -15,13 +15,13 @@ use std::time::Duration;
 use testkit::process::wait_until;
 
 /// How many times a measurement is attempted if the system loses replicas during it.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 /// The timeout for re-replication. A server whose disk was slow receives no replicas for five minutes.
-const RECOVERY_MAX: Duration = Duration::from_secs(420);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// The throughput and latencies of a load. Latencies that the load generator does not report are NaN.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Done {
+pub struct LoadResult {
     /// The number of completed operations.
     pub count: u64,
     /// Operations per second.
@@ -34,29 +34,29 @@ pub struct Done {
     pub max_us: f64,
 }
 
-impl Done {
+impl LoadResult {
     /// Summarizes operations with these latencies in microseconds, which completed within `elapsed`.
-    pub fn of(mut times: Vec<f64>, elapsed: Duration) -> Done {
+    pub fn from_latencies(mut times: Vec<f64>, elapsed: Duration) -> LoadResult {
         times.sort_by(f64::total_cmp);
         let at =
             |part: f64| times.get((times.len().saturating_sub(1) as f64 * part) as usize).copied().unwrap_or(f64::NAN);
         let per_s = times.len() as f64 / elapsed.as_secs_f64();
-        Done { count: times.len() as u64, per_s, p50_us: at(0.5), p99_us: at(0.99), max_us: at(1.0) }
+        LoadResult { count: times.len() as u64, per_s, p50_us: at(0.5), p99_us: at(0.99), max_us: at(1.0) }
     }
 }
 
 /// The result of one round of one workload on one system.
 #[derive(Clone, Debug)]
-pub struct Cell {
+pub struct Measurement {
     /// The workload's name.
-    pub row: &'static str,
+    pub workload: &'static str,
     /// The system's name.
     pub system: &'static str,
     /// How the system was configured.
     pub mode: String,
     /// The zero-based round.
     pub round: u64,
-    pub done: Done,
+    pub done: LoadResult,
     /// The CPU time per operation of the servers, mount and load generator, in microseconds.
     pub cpu_us: f64,
     /// The average number of CPUs used by unrelated processes.
@@ -64,34 +64,34 @@ pub struct Cell {
     /// The average number of CPUs stolen by the hypervisor.
     pub stolen: f64,
     /// The average number of CPUs used by the systems that were not being measured.
-    pub resting: f64,
+    pub idle_systems: f64,
 }
 
 /// Runs one measurement. `every` holds the processes of all systems, and `scratch` is a directory outside the system.
 pub fn measure(
     s: &mut dyn System,
     every: &[Pid],
-    workload: &Row,
+    workload: &Workload,
     round: u64,
     options: &Options,
     scratch: &Path,
-) -> Result<Cell> {
-    s.suit(workload)?;
-    with_all_copies(s, System::copies, |s| once(s, every, workload, round, options, scratch))
+) -> Result<Measurement> {
+    s.configure(workload)?;
+    while_fully_replicated(s, System::replica_state, |s| measure_once(s, every, workload, round, options, scratch))
 }
 
 /// Repeats `measure` until the system stays fully replicated throughout. A degraded system writes less, which would
 /// inflate its result.
-fn with_all_copies<S: ?Sized, T>(
+fn while_fully_replicated<S: ?Sized, T>(
     s: &mut S,
-    replicas: impl Fn(&mut S) -> Result<Copies>,
+    replicas: impl Fn(&mut S) -> Result<ReplicaState>,
     mut measure: impl FnMut(&mut S) -> Result<T>,
 ) -> Result<T> {
-    for _ in 0..TRIES {
-        let mut before = Ok(Copies::default());
-        wait_until("full replication", RECOVERY_MAX, || {
+    for _ in 0..MAX_ATTEMPTS {
+        let mut before = Ok(ReplicaState::default());
+        wait_until("full replication", RECOVERY_TIMEOUT, || {
             before = replicas(s);
-            !before.as_ref().is_ok_and(|c| c.lacking > 0)
+            !before.as_ref().is_ok_and(|c| c.degraded > 0)
         })?;
         let (before, measured) = (before?, measure(s)?);
         if replicas(s)? == before {
@@ -99,42 +99,42 @@ fn with_all_copies<S: ?Sized, T>(
         }
         println!("discarding the measurement because the system was degraded during it");
     }
-    bail!("replicas were lost in all {TRIES} attempts; check whether the disk stalls for seconds at a time")
+    bail!("replicas were lost in all {MAX_ATTEMPTS} attempts; check whether the disk stalls for seconds at a time")
 }
 
-fn once(
+fn measure_once(
     s: &mut dyn System,
     every: &[Pid],
-    workload: &Row,
+    workload: &Workload,
     round: u64,
     options: &Options,
     scratch: &Path,
-) -> Result<Cell> {
-    let directory = s.folder();
-    let extent = Extent { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
+) -> Result<Measurement> {
+    let directory = s.directory();
+    let extent = RunParams { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
     match &workload.load {
         Load::Blocks(_) => s.fill(&extent, scratch)?,
-        Load::Names(n) => n.prepare(&directory)?,
+        Load::Metadata(n) => n.prepare(&directory)?,
     }
     // Write back the previous system's dirty pages now, so that they do not slow this one down.
     nix::unistd::sync();
-    cpu_meter::rest()?;
-    let recording = options.profile.as_ref().map(|_| Recording::begin(scratch)).transpose()?;
-    let meter = Meter::start(s.processes(), every)?;
+    cpu_meter::wait_for_idle()?;
+    let recording = options.profile.as_ref().map(|_| Recording::start(scratch)).transpose()?;
+    let meter = CpuMeter::start(s.processes(), every)?;
     let done = match &workload.load {
         Load::Blocks(b) => s.load(b, &extent, scratch)?,
-        Load::Names(n) => n.run(&directory)?,
+        Load::Metadata(n) => n.run(&directory)?,
     };
     if let Some((recording, name)) = recording.zip(options.profile.as_ref()) {
         let to = options.out.join(format!("profiles/{}-{name}.svg", workload.name));
         recording.draw(&format!("{}, {name}: {:.0}/s", workload.title, done.per_s), &to)?;
     }
     // Include the CPU time of work that the system defers.
-    cpu_meter::rest()?;
+    cpu_meter::wait_for_idle()?;
     let spent = meter.stop()?;
-    let cpu_us = spent.both * 1e6 / done.count.max(1) as f64;
-    Ok(Cell {
-        row: workload.name,
+    let cpu_us = spent.seconds * 1e6 / done.count.max(1) as f64;
+    Ok(Measurement {
+        workload: workload.name,
         system: s.name(),
         mode: s.mode(),
         round,
@@ -142,25 +142,29 @@ fn once(
         cpu_us,
         others: spent.others,
         stolen: spent.stolen,
-        resting: spent.resting,
+        idle_systems: spent.idle_systems,
     })
 }
 
-impl Cell {
+impl Measurement {
     /// Returns the measurement as a line of `figures.jsonl`.
     pub fn json(&self) -> Value {
         let d = &self.done;
         json!({
-            "row": self.row, "system": self.system, "mode": self.mode, "round": self.round, "count": d.count, "per_s": d.per_s,
+            "row": self.workload, "system": self.system, "mode": self.mode, "round": self.round, "count": d.count, "per_s": d.per_s,
             "p50_us": d.p50_us, "p99_us": d.p99_us, "max_us": d.max_us, "cpu_us": self.cpu_us, "others": self.others,
-            "stolen": self.stolen, "resting": self.resting,
+            "stolen": self.stolen, "resting": self.idle_systems,
         })
     }
 }
-impl fmt::Display for Cell {
+impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (d, round) = (&self.done, self.round + 1);
-        write!(f, "round {round}  {:14} {:9} {:9.0}/s  p50 {:8.0} us  ", self.row, self.system, d.per_s, d.p50_us)?;
+        write!(
+            f,
+            "round {round}  {:14} {:9} {:9.0}/s  p50 {:8.0} us  ",
+            self.workload, self.system, d.per_s, d.p50_us
+        )?;
         write!(
             f,
             "p99 {:8.0} us  cpu {:6.0} us  stolen {:.2}  others {:.2}",
@@ -174,13 +178,13 @@ mod tests {
     use super::*;
 
     /// Returns the number of the accepted attempt, for a system that reports these (degraded, fetched) states in turn.
-    fn counted(states: &[(u64, u64)]) -> Result<u32> {
+    fn accepted_attempt(states: &[(u64, u64)]) -> Result<u32> {
         let (mut states, mut tries) = (states.iter(), 0);
         let next = |states: &mut std::slice::Iter<'_, _>| {
             let &(lacking, fetched) = states.next().expect("the state was queried too often");
-            Ok(Copies { lacking, fetched })
+            Ok(ReplicaState { degraded: lacking, fetched })
         };
-        with_all_copies(&mut states, next, |_| {
+        while_fully_replicated(&mut states, next, |_| {
             tries += 1;
             Ok(tries)
         })
@@ -188,17 +192,21 @@ mod tests {
 
     #[test]
     fn only_fully_replicated_attempts_count() {
-        assert_eq!(counted(&[(1, 0), (0, 5), (0, 5)]).unwrap(), 1, "an earlier loss must be repaired before measuring");
         assert_eq!(
-            counted(&[(0, 0), (1, 0), (0, 5), (0, 5)]).unwrap(),
+            accepted_attempt(&[(1, 0), (0, 5), (0, 5)]).unwrap(),
+            1,
+            "an earlier loss must be repaired before measuring"
+        );
+        assert_eq!(
+            accepted_attempt(&[(0, 0), (1, 0), (0, 5), (0, 5)]).unwrap(),
             2,
             "the system is degraded after the first attempt"
         );
         assert_eq!(
-            counted(&[(0, 0), (0, 5), (0, 5), (0, 5)]).unwrap(),
+            accepted_attempt(&[(0, 0), (0, 5), (0, 5), (0, 5)]).unwrap(),
             2,
             "a replica was lost and repaired during the first attempt"
         );
-        assert!(counted(&[(0, 0), (0, 1), (0, 1), (0, 2), (0, 2), (0, 3)]).is_err());
+        assert!(accepted_attempt(&[(0, 0), (0, 1), (0, 1), (0, 2), (0, 2), (0, 3)]).is_err());
     }
 }

@@ -26,30 +26,30 @@ mod workloads;
 
 use anyhow::{Context, Result};
 use machine::Machine;
-use measurement::Cell;
+use measurement::Measurement;
 pub use options::CompareFlags;
 use options::Options;
 use std::time::Instant;
 use systems::System;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// All measurements of a run, and the machine they were made on.
-struct Outcome {
+struct Results {
     machine: Machine,
     /// One line per system with its name, version and configuration.
     systems: Vec<String>,
-    cells: Vec<Cell>,
+    measurements: Vec<Measurement>,
 }
 
 /// Runs the comparison, prints the report and writes it if the results are valid.
 pub fn run(flags: CompareFlags) -> Result<()> {
     let options = Options::new(flags)?;
-    interrupt::watch()?;
-    let work_dir = Stage::set(&options.story)?;
+    interrupt::install_handlers()?;
+    let work_dir = WorkDir::create(&options.common)?;
     let measured = measure(&work_dir, &options);
     // Remove the data even after a failure, because the replicas of all systems use too much space to keep.
-    let cleared = work_dir.clear();
-    let outcome = measured.map_err(interrupt::or_this)?;
+    let cleared = work_dir.remove();
+    let outcome = measured.map_err(interrupt::prefer_interruption)?;
     cleared?;
     if options.profile.is_some() {
         // Profiling uses CPU time, so these results are not reported.
@@ -58,20 +58,20 @@ pub fn run(flags: CompareFlags) -> Result<()> {
     publish::publish(&outcome, &options)
 }
 
-fn measure(work_dir: &Stage, options: &Options) -> Result<Outcome> {
-    let (mut rows, started) = (options.rows(), Instant::now());
+fn measure(work_dir: &WorkDir, options: &Options) -> Result<Results> {
+    let (mut rows, started) = (options.workloads(), Instant::now());
     let mut all = systems::start(work_dir, options, &rows)?;
     let mut measurements = Vec::new();
     for round in 0..options.rounds_when_close() {
         if round == options.rounds() {
-            let verdicts = targets::judge(&measurements);
-            rows.retain(|workload| verdicts.iter().any(|v| v.row.name == workload.name && v.is_close()));
+            let verdicts = targets::evaluate(&measurements);
+            rows.retain(|workload| verdicts.iter().any(|v| v.workload.name == workload.name && v.is_close()));
         }
         for workload in &rows {
             let every: Vec<_> = all.iter().flat_map(|s| s.processes()).collect();
             let mut turns: Vec<&mut Box<dyn System>> =
-                all.iter_mut().filter(|s| options.takes_part(s.name(), workload)).collect();
-            turns.retain(|s| round < options.rounds() || targets::depend_on(workload, s.name()));
+                all.iter_mut().filter(|s| options.is_measured(s.name(), workload)).collect();
+            turns.retain(|s| round < options.rounds() || targets::needs_system(workload, s.name()));
             if round % 2 == 1 {
                 turns.reverse();
             }
@@ -85,6 +85,6 @@ fn measure(work_dir: &Stage, options: &Options) -> Result<Outcome> {
             }
         }
     }
-    let systems = all.iter().map(|s| s.about()).collect::<Result<_>>()?;
-    Ok(Outcome { machine: Machine::look(options, started.elapsed())?, systems, cells: measurements })
+    let systems = all.iter().map(|s| s.describe()).collect::<Result<_>>()?;
+    Ok(Results { machine: Machine::describe(options, started.elapsed())?, systems, measurements })
 }

@@ -1,7 +1,7 @@
 //! The command-line options of `bench compare`.
 
-use super::systems::{self, BASELINE, OWN, PEERS};
-use super::workloads::{self, Row};
+use super::systems::{self, BASELINE, PEERS, PSTORAGE};
+use super::workloads::{self, Workload};
 use anyhow::{Context, Result, bail};
 use std::path::PathBuf;
 use testkit::arguments::{Arguments, Flags};
@@ -11,7 +11,7 @@ const ROUNDS_WHEN_CLOSE: u64 = 5;
 const SECONDS: u64 = 3;
 const MIB: u64 = 1024;
 /// The default output directory, relative to the workspace.
-const OUT: &str = "target/bench";
+const DEFAULT_OUT: &str = "target/bench";
 
 /// The command-line options of `bench compare`.
 #[derive(clap::Parser)]
@@ -43,7 +43,7 @@ pub struct CompareFlags {
 /// The validated settings of a comparison.
 pub struct Options {
     /// The arguments shared with the end-to-end tests.
-    pub story: Arguments,
+    pub common: Arguments,
     /// The systems to compare with.
     pub peers: Vec<String>,
     /// The binary of the system [`BASELINE`].
@@ -63,17 +63,17 @@ impl Options {
     pub fn new(flags: CompareFlags) -> Result<Options> {
         let CompareFlags { peers, baseline, all, out, busy, profile, common } = flags;
         let peers = peers.map_or_else(|| PEERS.map(String::from).to_vec(), |names| list(&names));
-        let default_out = if baseline.is_some() { "target/baseline" } else { OUT };
+        let default_out = if baseline.is_some() { "target/baseline" } else { DEFAULT_OUT };
         let out = out.unwrap_or_else(|| testkit::tools::workspace().join(default_out));
         let arguments = Arguments::new("compare", common)?;
-        arguments.parts(&workloads::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
+        arguments.validate_parts(&workloads::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
         if let Some(other) = peers.iter().find(|p| !PEERS.contains(&p.as_str())) {
             bail!("unknown system in --peers {other}; valid systems are {}", PEERS.join(", "));
         }
         let out = std::path::absolute(out).context("--out")?;
         let (peers, all) = if baseline.is_some() { (vec![BASELINE.into()], true) } else { (peers, all) };
-        let options = Options { story: arguments, peers, baseline, out, busy, profile, all };
-        if options.rows().is_empty() {
+        let options = Options { common: arguments, peers, baseline, out, busy, profile, all };
+        if options.workloads().is_empty() {
             bail!(
                 "none of the selected workloads runs on {} by default; use --all to run them anyway",
                 options.peers.join(", ")
@@ -82,17 +82,19 @@ impl Options {
         Ok(options)
     }
     /// Returns the selected workloads in execution order.
-    pub fn rows(&self) -> Vec<&'static Row> {
-        let meant = |r: &&Row| r.others().next().is_none() || self.peers.iter().any(|p| self.is_meant(p, r));
-        workloads::ALL.iter().filter(|r| self.story.wants(r.name)).filter(meant).collect()
+    pub fn workloads(&self) -> Vec<&'static Workload> {
+        let meant = |r: &&Workload| r.others().next().is_none() || self.peers.iter().any(|p| self.is_applicable(p, r));
+        workloads::ALL.iter().filter(|r| self.common.is_selected(r.name)).filter(meant).collect()
     }
     /// Returns whether `system` is measured in this workload.
-    pub fn takes_part(&self, system: &str, workload: &Row) -> bool {
-        system == OWN
-            || (self.profile.is_none() && self.peers.iter().any(|p| p == system) && self.is_meant(system, workload))
+    pub fn is_measured(&self, system: &str, workload: &Workload) -> bool {
+        system == PSTORAGE
+            || (self.profile.is_none()
+                && self.peers.iter().any(|p| p == system)
+                && self.is_applicable(system, workload))
     }
-    fn is_meant(&self, system: &str, workload: &Row) -> bool {
-        workload.others().any(|other| other == system) || (self.all && systems::can(system, workload))
+    fn is_applicable(&self, system: &str, workload: &Workload) -> bool {
+        workload.others().any(|other| other == system) || (self.all && systems::supports(system, workload))
     }
     /// Returns the number of rounds per workload.
     pub fn rounds(&self) -> u64 {
@@ -103,15 +105,15 @@ impl Options {
         self.rounds_or(ROUNDS_WHEN_CLOSE)
     }
     fn rounds_or(&self, usual: u64) -> u64 {
-        if self.profile.is_some() { 1 } else { self.story.rounds.unwrap_or(usual) }
+        if self.profile.is_some() { 1 } else { self.common.rounds.unwrap_or(usual) }
     }
     /// Returns the duration of each block workload, in seconds.
     pub fn seconds(&self) -> u64 {
-        self.story.seconds.unwrap_or(SECONDS)
+        self.common.seconds.unwrap_or(SECONDS)
     }
     /// Returns the size of the test file in MiB.
     pub fn mib(&self) -> u64 {
-        self.story.size.unwrap_or(MIB)
+        self.common.size.unwrap_or(MIB)
     }
 }
 
@@ -130,7 +132,7 @@ mod tests {
 
     #[test]
     fn workloads_depend_on_peers_unless_all_is_given() {
-        let names = |args: &[&str]| parse(args).unwrap().rows().iter().map(|r| r.name).collect::<Vec<_>>();
+        let names = |args: &[&str]| parse(args).unwrap().workloads().iter().map(|r| r.name).collect::<Vec<_>>();
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--seconds", "1"]), ["stat-1"]);
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--all"]), ["fsync-1", "stat-1"]);
         assert_eq!(names(&["--baseline", "old", "--only", "fsync-1,sync-qd1,stat-1"]), ["fsync-1", "stat-1"]);

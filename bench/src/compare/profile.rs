@@ -11,8 +11,8 @@ use std::time::Duration;
 use testkit::process::{Process, wait_until};
 use testkit::tools::{self, run_in};
 
-const DRAWS: (&str, &str, &str) = ("inferno", "0.12.8", "inferno-flamegraph");
-const PATIENCE: Duration = Duration::from_secs(60);
+const FLAMEGRAPH_TOOL: (&str, &str, &str) = ("inferno", "0.12.8", "inferno-flamegraph");
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SAMPLES: &str = "perf.data";
 
 /// A running `perf record`.
@@ -23,22 +23,22 @@ pub struct Recording {
 
 impl Recording {
     /// Starts sampling into the directory `scratch`.
-    pub fn begin(scratch: &Path) -> Result<Recording> {
+    pub fn start(scratch: &Path) -> Result<Recording> {
         packages::install(&["linux-perf"])?;
         let (mut command, samples) = (Command::new("perf"), scratch.join(SAMPLES));
         command.args(["record", "--all-cpus", "-g", "--no-buildid-cache", "--freq=997", "--output"]).arg(&samples);
         let perf = Process::start("perf", command, &scratch.join("perf.log"))?;
-        wait_until("perf to start recording", PATIENCE, || samples.metadata().is_ok_and(|m| m.len() > 0))?;
+        wait_until("perf to start recording", TIMEOUT, || samples.metadata().is_ok_and(|m| m.len() > 0))?;
         Ok(Recording { perf, scratch: scratch.into() })
     }
     /// Stops sampling and writes the flame graph to `to`.
     pub fn draw(mut self, title: &str, to: &Path) -> Result<()> {
         self.perf.signal(Signal::SIGINT)?;
-        self.perf.wait(PATIENCE)?;
+        self.perf.wait(TIMEOUT)?;
         let samples = run_in(&self.scratch, "perf", ["script", "-i", SAMPLES, "--no-inline", "-F", "comm,pid,ip,sym"])?;
         std::fs::remove_file(self.scratch.join(SAMPLES))?;
         std::fs::write(self.scratch.join("stacks"), fold(&samples, role))?;
-        let draws = tools::program_of_crate(DRAWS.0, DRAWS.1, DRAWS.2)?;
+        let draws = tools::install_crate_binary(FLAMEGRAPH_TOOL.0, FLAMEGRAPH_TOOL.1, FLAMEGRAPH_TOOL.2)?;
         let svg = run_in(&self.scratch, draws, ["--title", title, "--minwidth=0.4", "--deterministic", "stacks"])?;
         to.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         std::fs::write(to, svg).with_context(|| format!("failed to write `{}`", to.display()))

@@ -1,8 +1,8 @@
 //! Prints the results, and writes them to files unless other processes disturbed the run.
 
 use super::options::Options;
-use super::table::{Line, lines, page};
-use super::{Outcome, chart, targets};
+use super::table::{Summary, render, summarize};
+use super::{Results, chart, targets};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
@@ -12,23 +12,24 @@ const OTHERS_MAX: f64 = 0.3;
 const FILES: [&str; 3] = ["figures.md", "figures.svg", "figures.jsonl"];
 
 /// Prints the report and writes the output files. Then fails if a target was missed.
-pub fn publish(outcome: &Outcome, options: &Options) -> Result<()> {
-    let lines = lines(&outcome.cells);
-    let text = page(outcome, &lines, FILES[1]);
+pub fn publish(outcome: &Results, options: &Options) -> Result<()> {
+    let lines = summarize(&outcome.measurements);
+    let text = render(outcome, &lines, FILES[1]);
     println!("\n{text}");
-    if let Some(why) = busy(&lines).filter(|_| !options.busy) {
+    if let Some(why) = interference(&lines).filter(|_| !options.busy) {
         bail!("no results were written because {why}; repeat the run on an idle machine, or pass --busy");
     }
     std::fs::create_dir_all(&options.out).with_context(|| format!("failed to create `{}`", options.out.display()))?;
-    for (name, text) in FILES.iter().zip([text, chart::draw(&lines), raw(outcome)]) {
+    for (name, text) in FILES.iter().zip([text, chart::draw(&lines), to_json_lines(outcome)]) {
         let path = options.out.join(name);
         std::fs::write(&path, text).with_context(|| format!("failed to write `{}`", path.display()))?;
         println!("wrote {}", path.display());
     }
-    let verdicts = targets::judge(&outcome.cells);
-    let missed = verdicts.iter().filter(|v| !v.holds());
-    let missed: Vec<String> =
-        missed.map(|v| format!("; {}, {}: {:.2}, target {}", v.row.name, v.what, v.reached, v.needed)).collect();
+    let verdicts = targets::evaluate(&outcome.measurements);
+    let missed = verdicts.iter().filter(|v| !v.is_met());
+    let missed: Vec<String> = missed
+        .map(|v| format!("; {}, {}: {:.2}, target {}", v.workload.name, v.metric, v.measured, v.required))
+        .collect();
     println!("compare: {} of {} targets met{}", verdicts.len() - missed.len(), verdicts.len(), missed.concat());
     ensure!(
         missed.is_empty(),
@@ -39,16 +40,16 @@ pub fn publish(outcome: &Outcome, options: &Options) -> Result<()> {
 }
 
 /// Returns the reason why the results are unreliable, if other processes used too much CPU.
-pub fn busy(lines: &[Line<'_>]) -> Option<String> {
+pub fn interference(lines: &[Summary<'_>]) -> Option<String> {
     let peak = lines.iter().map(|l| l.others).fold(0.0, f64::max);
     (peak > OTHERS_MAX).then(|| format!("other processes used up to {peak:.1} CPUs (the limit is {OTHERS_MAX})"))
 }
 
 /// Returns JSON lines: one that describes the run, then one per measurement.
-fn raw(outcome: &Outcome) -> String {
+fn to_json_lines(outcome: &Results) -> String {
     let head: serde_json::Map<String, Value> =
         outcome.machine.0.iter().map(|(name, value)| ((*name).to_owned(), json!(value))).collect();
     let first = json!({"run": head, "systems": outcome.systems});
-    let all = std::iter::once(first).chain(outcome.cells.iter().map(super::Cell::json));
+    let all = std::iter::once(first).chain(outcome.measurements.iter().map(super::Measurement::json));
     all.map(|line| format!("{line}\n")).collect()
 }

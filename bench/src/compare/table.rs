@@ -1,20 +1,20 @@
 //! Formats the results as a Markdown report, with medians over the rounds and per-round ratios to pstorage.
 
-use super::measurement::Cell;
-use super::systems::{BASELINE, OWN, PEERS};
-use super::workloads::{self, Load, Row};
-use super::{Outcome, publish, targets};
+use super::measurement::Measurement;
+use super::systems::{BASELINE, PEERS, PSTORAGE};
+use super::workloads::{self, Load, Workload};
+use super::{Results, publish, targets};
 
 /// The results of one workload on one system, aggregated over all rounds.
-pub struct Line<'a> {
-    pub row: &'static Row,
+pub struct Summary<'a> {
+    pub workload: &'static Workload,
     pub system: &'static str,
     /// How the system was configured.
     pub mode: &'a str,
     /// Operations per second.
     pub per_s: f64,
     /// Latencies in microseconds: the medians of p50 and p99, and the maximum over all rounds.
-    pub wait_us: [f64; 3],
+    pub latency_us: [f64; 3],
     /// The CPU time per operation, in microseconds.
     pub cpu_us: f64,
     /// The number of CPUs used by unrelated processes.
@@ -22,31 +22,31 @@ pub struct Line<'a> {
     /// The number of CPUs stolen by the hypervisor.
     pub stolen: f64,
     /// The number of CPUs used by the systems that were not being measured.
-    pub resting: f64,
+    pub idle_systems: f64,
     /// The median of pstorage's rate divided by this system's rate in the same round.
     pub ratio: Option<f64>,
 }
 
 /// Aggregates the measurements. The result is grouped by workload, with pstorage first in each group.
-pub fn lines(measurements: &[Cell]) -> Vec<Line<'_>> {
+pub fn summarize(measurements: &[Measurement]) -> Vec<Summary<'_>> {
     let mut lines = Vec::new();
     for workload in workloads::ALL {
-        let taken = |s: &&str| measurements.iter().any(|c| c.row == workload.name && c.system == *s);
-        for system in [OWN, BASELINE].into_iter().chain(PEERS).filter(taken) {
+        let taken = |s: &&str| measurements.iter().any(|c| c.workload == workload.name && c.system == *s);
+        for system in [PSTORAGE, BASELINE].into_iter().chain(PEERS).filter(taken) {
             let of = |system: &'static str| {
-                measurements.iter().filter(move |c| c.row == workload.name && c.system == system)
+                measurements.iter().filter(move |c| c.workload == workload.name && c.system == system)
             };
-            let middle = |what: fn(&Cell) -> f64| median(of(system).map(what).collect());
+            let middle = |what: fn(&Measurement) -> f64| median(of(system).map(what).collect());
             let pairs = of(system).filter_map(|c| {
-                let own = of(OWN).find(|o| o.round == c.round)?;
+                let own = of(PSTORAGE).find(|o| o.round == c.round)?;
                 Some(own.done.per_s / c.done.per_s)
             });
-            lines.push(Line {
-                row: workload,
+            lines.push(Summary {
+                workload,
                 system,
                 mode: of(system).next().map_or("", |c| &c.mode),
                 per_s: middle(|c| c.done.per_s),
-                wait_us: [
+                latency_us: [
                     middle(|c| c.done.p50_us),
                     middle(|c| c.done.p99_us),
                     of(system).map(|c| c.done.max_us).fold(f64::NAN, f64::max),
@@ -54,8 +54,8 @@ pub fn lines(measurements: &[Cell]) -> Vec<Line<'_>> {
                 cpu_us: middle(|c| c.cpu_us),
                 others: middle(|c| c.others),
                 stolen: middle(|c| c.stolen),
-                resting: middle(|c| c.resting),
-                ratio: (system != OWN).then(|| median(pairs.collect())),
+                idle_systems: middle(|c| c.idle_systems),
+                ratio: (system != PSTORAGE).then(|| median(pairs.collect())),
             });
         }
     }
@@ -73,9 +73,9 @@ pub fn median(mut all: Vec<f64>) -> f64 {
 }
 
 /// Returns the report. `chart` is the file name of the chart that it embeds.
-pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
+pub fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> String {
     let mut out = String::from("# pstorage compared with other systems\n\n");
-    if let Some(why) = publish::busy(lines) {
+    if let Some(why) = publish::interference(lines) {
         out += &format!("**Not for publication: {why}.**\n\n");
     }
     out += "| | |\n|---|---|\n";
@@ -89,9 +89,9 @@ pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
     out += &format!("\n![operations per second]({chart})\n\n");
     out += "## Targets\n\nA target uses the best competitor, or the lowest limit.\n\n";
     out += "| workload | metric | measured | target | |\n|---|---|---:|---:|---|\n";
-    for v in targets::judge(&outcome.cells) {
-        let word = if v.holds() { "met" } else { "**missed**" };
-        out += &format!("| {} | {} | {:.2} | {} | {word} |\n", v.row.title, v.what, v.reached, v.needed);
+    for v in targets::evaluate(&outcome.measurements) {
+        let word = if v.is_met() { "met" } else { "**missed**" };
+        out += &format!("| {} | {} | {:.2} | {} | {word} |\n", v.workload.title, v.metric, v.measured, v.required);
     }
     out += "\n## All measurements\n\n";
     out += "Values are medians over the rounds, except for the maximum latency. The ratio compares rates within \
@@ -100,33 +100,40 @@ pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
          systems | stolen | ratio |\n";
     out += "|---|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n";
     for l in lines {
-        let title = if l.system == OWN { l.row.title } else { "" };
-        let [p50, p99, max] = l.wait_us.map(|us| digits(us / 1000.0));
+        let title = if l.system == PSTORAGE { l.workload.title } else { "" };
+        let [p50, p99, max] = l.latency_us.map(|us| format_number(us / 1000.0));
         out += &format!("| {title} | {} | {} | {} | {p50} | {p99} | {max} ", l.system, l.mode, rate(l));
-        out += &format!("| {:.0} | {:.2} | {:.2} | {:.2} | {} |\n", l.cpu_us, l.others, l.resting, l.stolen, ratio(l));
+        out += &format!(
+            "| {:.0} | {:.2} | {:.2} | {:.2} | {} |\n",
+            l.cpu_us,
+            l.others,
+            l.idle_systems,
+            l.stolen,
+            ratio(l)
+        );
     }
     out
 }
 
 /// Formats the rate in operations per second, or in MB/s for operations larger than 4 KiB.
-pub fn rate(l: &Line<'_>) -> String {
-    match &l.row.load {
+pub fn rate(l: &Summary<'_>) -> String {
+    match &l.workload.load {
         Load::Blocks(b) if b.bytes > 4096 => format!("{:.0} MB/s", l.per_s * b.bytes as f64 / 1e6),
         _ => format!("{:.0}/s", l.per_s),
     }
 }
 
 /// Formats the ratio, highlighting it if pstorage is slower than a competitor.
-fn ratio(l: &Line<'_>) -> String {
+fn ratio(l: &Summary<'_>) -> String {
     match l.ratio {
-        Some(r) if r < 1.0 && l.row.rivals.contains(&l.system) => format!("**{r:.2}: slower**"),
+        Some(r) if r < 1.0 && l.workload.competitors.contains(&l.system) => format!("**{r:.2}: slower**"),
         Some(r) => format!("{r:.2}"),
         None => String::new(),
     }
 }
 
 /// Formats a number with about three significant digits.
-fn digits(n: f64) -> String {
+fn format_number(n: f64) -> String {
     match n {
         _ if n.is_nan() => "n/a".into(),
         _ if n < 1.0 => format!("{n:.3}"),
@@ -140,13 +147,13 @@ fn digits(n: f64) -> String {
 pub(super) mod tests {
     use super::*;
     use crate::compare::machine::Machine;
-    use crate::compare::measurement::Done;
+    use crate::compare::measurement::LoadResult;
     use crate::compare::systems::LOCAL;
 
-    pub fn cell(system: &'static str, round: u64, per_s: f64, others: f64) -> Cell {
-        let done = Done { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s };
-        Cell {
-            row: "read-qd1",
+    pub fn measurement(system: &'static str, round: u64, per_s: f64, others: f64) -> Measurement {
+        let done = LoadResult { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s };
+        Measurement {
+            workload: "read-qd1",
             system,
             mode: "as is".into(),
             round,
@@ -154,32 +161,33 @@ pub(super) mod tests {
             cpu_us: 7.0,
             others,
             stolen: 0.0,
-            resting: 0.0,
+            idle_systems: 0.0,
         }
     }
 
     #[test]
     fn ratios_are_those_of_the_same_round() {
         let rounds = [(0, 100.0, 50.0), (1, 10.0, 20.0), (2, 60.0, 50.0)];
-        let measurements: Vec<Cell> = rounds
+        let measurements: Vec<Measurement> = rounds
             .iter()
-            .flat_map(|(r, own, other)| [cell("gluster", *r, *other, 0.0), cell(OWN, *r, *own, 0.0)])
+            .flat_map(|(r, own, other)| [measurement("gluster", *r, *other, 0.0), measurement(PSTORAGE, *r, *own, 0.0)])
             .collect();
-        let lines = lines(&measurements);
+        let lines = summarize(&measurements);
         let found: Vec<_> = lines.iter().map(|l| (l.system, l.per_s, l.ratio)).collect();
-        assert_eq!(found, [(OWN, 60.0, None), ("gluster", 50.0, Some(1.2))]);
-        assert_eq!(lines[0].wait_us[2], 100.0);
+        assert_eq!(found, [(PSTORAGE, 60.0, None), ("gluster", 50.0, Some(1.2))]);
+        assert_eq!(lines[0].latency_us[2], 100.0);
         assert_eq!((median(vec![]), median(vec![4.0, 1.0])), (0.0, 2.5));
     }
 
     #[test]
     fn report_highlights_slower_results_and_interference() {
         let all = |others| {
-            let measurements =
-                [(OWN, 10.0), ("gluster", 20.0), (LOCAL, 90.0)].map(|(s, n)| cell(s, 0, n, others)).to_vec();
+            let measurements = [(PSTORAGE, 10.0), ("gluster", 20.0), (LOCAL, 90.0)]
+                .map(|(s, n)| measurement(s, 0, n, others))
+                .to_vec();
             let machine = Machine(vec![("kernel", "1.2".into())]);
-            let outcome = Outcome { machine, systems: vec!["GlusterFS 10".into()], cells: measurements };
-            page(&outcome, &lines(&outcome.cells), "x.svg")
+            let outcome = Results { machine, systems: vec!["GlusterFS 10".into()], measurements };
+            render(&outcome, &summarize(&outcome.measurements), "x.svg")
         };
         let quiet = all(0.1);
         assert!(

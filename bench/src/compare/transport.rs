@@ -29,9 +29,9 @@ pub const SERVERS: u32 = 3;
 /// The line that each process prints when it is ready.
 pub const READY: &str = "ready";
 const MOUNT: NodeId = NodeId::Client(Incarnation(1));
-const VALID: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The FUSE node id of the only file.
-const NODE: u64 = 2;
+const FILE_NODE_ID: u64 = 2;
 
 /// Runs a server for `memory-transport NUMBER`, or the mount for `memory-transport MOUNTPOINT`.
 pub fn serve(what: &Path) -> Result<ExitCode> {
@@ -86,7 +86,7 @@ impl Node for Server {
     }
 }
 
-struct Front {
+struct MountNode {
     queue: Box<dyn Queue>,
     /// The pending requests by id, each with its reply ticket, its size and the number of server replies outstanding.
     waiting: BTreeMap<u64, (Ticket, u32, u32)>,
@@ -96,8 +96,8 @@ fn mount(point: &Path) -> Result<ExitCode> {
     let (_mounted, device) = fuse::mount::mount(point, &Default::default(), &mut |line| eprintln!("{line}"))?;
     let (mut queue, ring) = (DeviceQueue::new(device, &QueueConfig::default())?, Ring::new());
     let features =
-        handshake(&mut queue, &InitOptions { over_io_uring: ring.is_some(), ..InitOptions::default() }, VALID)?;
-    let front = Front { queue: RingQueue::upgrade(queue, ring, &features)?, waiting: BTreeMap::new() };
+        handshake(&mut queue, &InitOptions { over_io_uring: ring.is_some(), ..InitOptions::default() }, CACHE_TTL)?;
+    let front = MountNode { queue: RingQueue::upgrade(queue, ring, &features)?, waiting: BTreeMap::new() };
     let addresses = (1..=SERVERS).map(|n| (NodeId::Cs(CsId(n)), address(n).to_string())).collect();
     let mut event_loop = Loop::new(front, LoopConfig { addresses, ..config(MOUNT) })?;
     event_loop.watch(event_loop.node().queue.as_fd())?;
@@ -114,14 +114,14 @@ fn mount(point: &Path) -> Result<ExitCode> {
     }
 }
 
-impl Front {
+impl MountNode {
     fn request(&mut self, incoming: Incoming, fx: &mut Effects) -> Result<()> {
         let Ok(r) = incoming.request() else { bail!("failed to parse a FUSE request") };
         let attr = |ino| Attr {
             ino,
             size: 1 << 40,
             nlink: 1,
-            mode: if ino == NODE { 0o100_600 } else { 0o40_700 },
+            mode: if ino == FILE_NODE_ID { 0o100_600 } else { 0o40_700 },
             ..Attr::default()
         };
         let id = r.unique;
@@ -148,14 +148,14 @@ impl Front {
                 return Ok(());
             }
             Op::Lookup { name } if name == FILE.as_bytes() => Reply::entry(&Entry {
-                nodeid: NODE,
+                nodeid: FILE_NODE_ID,
                 generation: 1,
-                attr: attr(NODE),
-                entry_valid: VALID,
-                attr_valid: VALID,
+                attr: attr(FILE_NODE_ID),
+                entry_valid: CACHE_TTL,
+                attr_valid: CACHE_TTL,
             }),
             Op::Lookup { .. } => Reply::error(Errno::NOENT),
-            Op::GetAttr { .. } => Reply::attr(&attr(r.nodeid), VALID),
+            Op::GetAttr { .. } => Reply::attr(&attr(r.nodeid), CACHE_TTL),
             Op::Open { .. } => Reply::opened(Opened { fh: 1, flags: 0 }),
             _ if !r.op.needs_reply() => return Ok(()),
             _ => Reply::error(Errno::NOSYS),
@@ -165,7 +165,7 @@ impl Front {
     }
 }
 
-impl Node for Front {
+impl Node for MountNode {
     fn id(&self) -> NodeId {
         MOUNT
     }

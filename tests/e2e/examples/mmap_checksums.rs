@@ -24,7 +24,7 @@ fn main() -> Result<()> {
     for line in std::io::stdin().lock().lines() {
         line?;
         let sums: Vec<String> =
-            (0..len / BLOCK).map(|b| format!("{:08x}", checksum::crc32c(&block(start, b)))).collect();
+            (0..len / BLOCK).map(|b| format!("{:08x}", checksum::crc32c(&read_block(start, b)))).collect();
         writeln!(out, "{}", sums.join(" "))?;
         out.flush()?;
     }
@@ -32,7 +32,7 @@ fn main() -> Result<()> {
 }
 
 /// Copies the current content of one block out of the mapping.
-fn block(start: NonNull<std::ffi::c_void>, number: usize) -> [u8; BLOCK] {
+fn read_block(start: NonNull<std::ffi::c_void>, number: usize) -> [u8; BLOCK] {
     // SAFETY: the block lies within the mapping, this process never writes it, and any bit pattern is valid. The read
     // is volatile because other processes modify the file, so the compiler must not reuse an earlier value.
     unsafe { start.cast::<[u8; BLOCK]>().add(number).read_volatile() }

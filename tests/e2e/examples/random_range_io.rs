@@ -11,11 +11,11 @@ use std::fs::{File, OpenOptions};
 use std::num::NonZeroUsize;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::ptr::NonNull;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const PAGE: usize = 4096;
 /// Maximum length of one operation, in bytes.
-const MOST: usize = 64 << 10;
+const MAX_OP_LEN: usize = 64 << 10;
 
 #[derive(Parser)]
 struct Arguments {
@@ -29,9 +29,9 @@ struct Arguments {
 fn main() -> Result<()> {
     let Arguments { path, start, end, count, seed } = Arguments::parse();
     let mut part = Part::open(&path, start as usize, end as usize)?;
-    let rng = Chance::of(&[seed, start]);
+    let rng = Rng::from_parts(&[seed, start]);
     for number in 0..count {
-        part.act(number, &rng).with_context(|| format!("operation {number} of {start}..{end}"))?;
+        part.run_random_op(number, &rng).with_context(|| format!("operation {number} of {start}..{end}"))?;
     }
     part.file.sync_all()?;
     part.compare(&part.read(0, part.model.len())?, 0, "at the end")?;
@@ -68,9 +68,9 @@ impl Part {
         Ok(Part { path: path.into(), file, direct, mapping, length, start, model: vec![0; end - start] })
     }
 
-    fn act(&mut self, number: u64, rng: &Chance) -> Result<()> {
+    fn run_random_op(&mut self, number: u64, rng: &Rng) -> Result<()> {
         let at = rng.below(self.model.len() as u64) as usize;
-        let n = 1 + rng.below(MOST.min(self.model.len() - at) as u64) as usize;
+        let n = 1 + rng.below(MAX_OP_LEN.min(self.model.len() - at) as u64) as usize;
         let fill = |b: usize| (number as usize * 31 + b * 7) as u8;
         match rng.below(20) {
             0..5 => {

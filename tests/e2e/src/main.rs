@@ -134,7 +134,7 @@ enum Command {
     #[command(name = "disk-full-writer", hide = true)]
     DiskFullWriter { file: PathBuf },
     #[command(name = "linearizability-worker", hide = true)]
-    LinearizabilityWorker(linearizability::worker::Orders),
+    LinearizabilityWorker(linearizability::worker::WorkerArgs),
     #[command(name = "membership-load", hide = true)]
     MembershipLoad { dir: PathBuf },
     #[command(name = "partition-contender", hide = true)]
@@ -142,7 +142,7 @@ enum Command {
     #[command(name = "partition-holder", hide = true)]
     PartitionHolder { dir: PathBuf, files: u64, plain: u64 },
     #[command(name = "power-loss-writer", hide = true)]
-    PowerLossWriter(power_loss::writer::Meeting),
+    PowerLossWriter(power_loss::writer::WriterArgs),
     #[command(name = "shared-cells", hide = true)]
     SharedCells { file: PathBuf, host: u64, count: u64, seed: u64 },
     #[command(name = "shared-directory", hide = true)]
@@ -199,22 +199,22 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
             println!("{name}: {}", filesystem::direct_io::run(&dir, ops, seed).context("direct-io")?);
             Ok(ExitCode::SUCCESS)
         }
-        Command::DiskFullWriter { file } => faults::disk_full::writer(&file),
-        Command::LinearizabilityWorker(arguments) => linearizability::worker::player(arguments),
-        Command::MembershipLoad { dir } => operations::mds_membership::names(&dir),
-        Command::PartitionContender { dir, files, plain: _ } => client_partition::taker(&dir, files),
-        Command::PartitionHolder { dir, files, plain } => client_partition::holder(dir, files, plain),
+        Command::DiskFullWriter { file } => faults::disk_full::run_writer(&file),
+        Command::LinearizabilityWorker(arguments) => linearizability::worker::run_worker(arguments),
+        Command::MembershipLoad { dir } => operations::mds_membership::run_namespace_load(&dir),
+        Command::PartitionContender { dir, files, plain: _ } => client_partition::run_contender(&dir, files),
+        Command::PartitionHolder { dir, files, plain } => client_partition::run_holder(dir, files, plain),
         Command::PowerLossWriter(arguments) => {
             power_loss::writer::run(&arguments).context("writer").map(|()| ExitCode::SUCCESS)
         }
-        Command::SharedCells { file, host, count, seed } => shared_access::cells::player(&file, host, count, seed),
+        Command::SharedCells { file, host, count, seed } => shared_access::cells::run_worker(&file, host, count, seed),
         Command::SharedDirectory { dir, host, seconds, seed } => {
-            shared_access::directory::crowd(&dir, host, seconds, seed)
+            shared_access::directory::run_worker(&dir, host, seconds, seed)
         }
-        Command::SharedHandover { file } => shared_access::handover::player(&file),
-        Command::SharedLocks { file } => shared_access::locks::player(&file),
+        Command::SharedHandover { file } => shared_access::handover::run_worker(&file),
+        Command::SharedLocks { file } => shared_access::locks::run_worker(&file),
         Command::SharedRecords { file, host, count, length } => {
-            shared_access::records::writer(&file, host, count, length)
+            shared_access::records::run_worker(&file, host, count, length)
         }
         Command::Tool(exe) => exe.run(),
     }

@@ -4,7 +4,7 @@
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
 
-use fixture::{NOBODY, PATIENCE, Yard};
+use fixture::{Fixture, TIMEOUT, UNPRIVILEGED_UID};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
@@ -23,7 +23,7 @@ const NAME: &str = "mounts";
 
 /// One metadata server, one chunk server, and mounts that are detached when the test ends.
 struct Cluster {
-    yard: Yard,
+    fixture: Fixture,
     points: Vec<PathBuf>,
 }
 
@@ -31,32 +31,32 @@ impl Cluster {
     /// Starts a cluster whose chunk server has a disk of `disk` MiB. Returns `None` if the test is not permitted to
     /// mount.
     fn new(name: &str, disk: u32) -> Option<Cluster> {
-        let mut fixture = Yard::new(name);
+        let mut fixture = Fixture::new(name);
         fixture.small_disk("cs", disk).then(|| Cluster::start(fixture))
     }
     /// Starts the servers; the chunk server's disk is mounted at `cs`.
-    fn start(mut fixture: Yard) -> Cluster {
-        fixture.found(NAME, "mds", 0);
-        fixture.make_cs(NAME, "cs", 0, 1).good();
+    fn start(mut fixture: Fixture) -> Cluster {
+        fixture.create_cluster(NAME, "mds", 0);
+        fixture.make_cs(NAME, "cs", 0, 1).assert_success();
         fixture.start("cs", &["csd", "-r", "cs"], "is listening on");
         fixture.wait_servers(NAME, 0, 1);
-        Cluster { yard: fixture, points: vec![] }
+        Cluster { fixture, points: vec![] }
     }
     fn mount(&mut self, name: &str, options: &str) -> PathBuf {
-        let (point, address) = (self.yard.at(name), self.yard.address(0).to_string());
+        let (point, address) = (self.fixture.path(name), self.fixture.address(0).to_string());
         fs::create_dir(&point).unwrap();
         self.points.push(point.clone());
-        self.yard.start(name, &["-c", NAME, "-b", &address, "mount", "-f", "-o", options, name], "mounted");
+        self.fixture.start(name, &["-c", NAME, "-b", &address, "mount", "-f", "-o", options, name], "mounted");
         point
     }
     fn signal(&mut self, process: &str, signal: Signal) {
-        self.yard.process(process).signal(signal).unwrap();
+        self.fixture.process(process).signal(signal).unwrap();
     }
     /// Starts a shell script with `path` as its `$0`.
     fn shell(&self, name: &str, script: &str, path: &Path) -> Process {
         let mut command = Command::new("bash");
         command.args(["-c", script]).arg(path);
-        Process::start(name, command, &self.yard.at(&format!("{name}.log"))).unwrap()
+        Process::start(name, command, &self.fixture.path(&format!("{name}.log"))).unwrap()
     }
 }
 
@@ -74,9 +74,9 @@ fn write_and_close(path: &Path, content: &[u8]) -> std::io::Result<()> {
     file.write_all(content)?;
     Ok(nix::unistd::close(file)?)
 }
-fn as_nobody(script: &str, path: &Path) -> Command {
+fn unprivileged_shell(script: &str, path: &Path) -> Command {
     let mut command = Command::new("bash");
-    command.args(["-c", script]).arg(path).uid(NOBODY).gid(NOBODY);
+    command.args(["-c", script]).arg(path).uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     command
 }
 
@@ -106,12 +106,12 @@ fn a_full_cluster_fails_write_or_close_of_every_file_it_does_not_store() {
 
 #[test]
 fn overwrites_do_not_fill_a_btrfs_disk() {
-    let mut fixture = Yard::new("btrfs");
+    let mut fixture = Fixture::new("btrfs");
     if !fixture.btrfs_disk("cs", 512) {
         return;
     }
     let mut c = Cluster::start(fixture);
-    let (path, disk) = (c.mount("a", "rw").join("image"), c.yard.at("cs"));
+    let (path, disk) = (c.mount("a", "rw").join("image"), c.fixture.path("cs"));
     let free = || {
         nix::unistd::syncfs(File::open(&disk).unwrap()).unwrap();
         nix::sys::statvfs::statvfs(&disk).map(|s| s.blocks_available() * s.fragment_size()).unwrap()
@@ -164,7 +164,7 @@ fn close_reports_writes_lost_with_the_lease() {
     // With the chunk server stopped the data cannot leave the mount, however slowly this test runs.
     c.signal("cs", Signal::SIGSTOP);
     dd.stdin.as_mut().unwrap().write_all(&[7; 4096]).unwrap();
-    wait_until("the write", PATIENCE, || fs::metadata(a.join("f")).is_ok_and(|m| m.len() == 4096)).unwrap();
+    wait_until("the write", TIMEOUT, || fs::metadata(a.join("f")).is_ok_and(|m| m.len() == 4096)).unwrap();
     c.signal("a", Signal::SIGSTOP);
     c.signal("cs", Signal::SIGCONT);
     write_and_close(&b.join("f"), b"other").unwrap();
@@ -185,7 +185,7 @@ fn signal_does_not_repeat_a_write_and_sigkill_interrupts_it() {
         dd.args(["bs=5", "conv=notrunc", "oflag=append,dsync"]).arg(format!("of={}", a.join(name).display()));
         let mut dd = dd.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         dd.stdin.as_mut().unwrap().write_all(b"first").unwrap();
-        wait_until("the first append", PATIENCE, || fs::read(a.join(name)).unwrap() == b"first").unwrap();
+        wait_until("the first append", TIMEOUT, || fs::read(a.join(name)).unwrap() == b"first").unwrap();
         dd
     };
     let (mut handled, mut killed) = (dd("log"), dd("other"));
@@ -194,12 +194,12 @@ fn signal_does_not_repeat_a_write_and_sigkill_interrupts_it() {
     for dd in [&mut handled, &mut killed] {
         dd.stdin.take().unwrap().write_all(b"again").unwrap();
         let system_call = || fs::read_to_string(format!("/proc/{}/syscall", dd.id())).unwrap();
-        wait_until("dd to block in write", PATIENCE, || system_call().starts_with(&format!("{} ", libc::SYS_write)))
+        wait_until("dd to block in write", TIMEOUT, || system_call().starts_with(&format!("{} ", libc::SYS_write)))
             .unwrap();
     }
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(handled.id().cast_signed()), Signal::SIGUSR1).unwrap();
     killed.kill().unwrap();
-    let ended = wait_until("the killed process to exit", PATIENCE, || killed.try_wait().unwrap().is_some());
+    let ended = wait_until("the killed process to exit", TIMEOUT, || killed.try_wait().unwrap().is_some());
     // The stall must outlast the delivery of the interrupt.
     std::thread::sleep(Duration::from_millis(500));
     c.signal("mds", Signal::SIGCONT);
@@ -233,7 +233,7 @@ fn the_loser_of_a_create_race_cannot_write_the_winners_file() {
     let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
     fs::set_permissions(&a, Permissions::from_mode(0o777)).unwrap();
     let script = r#"while read -r n; do echo x >"$0/$n"; echo; done 2>/dev/null"#;
-    let mut loser = as_nobody(script, &b).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut loser = unprivileged_shell(script, &b).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     for n in 0..100 {
         writeln!(loser.stdin.as_mut().unwrap(), "{n}").unwrap();
         let won = File::options().write(true).create_new(true).mode(0o600).open(a.join(n.to_string())).is_ok();
@@ -247,15 +247,15 @@ fn the_loser_of_a_create_race_cannot_write_the_winners_file() {
 #[test]
 fn a_write_removes_set_user_id_and_capabilities_at_once() {
     let Some(mut c) = Cluster::new("suid", 400) else { return };
-    testkit::tools::package("setcap", "libcap2-bin").unwrap();
+    testkit::tools::require_program("setcap", "libcap2-bin").unwrap();
     for cache in ["auto", "none"] {
         let path = c.mount(cache, &format!("suid,cache={cache}")).join(cache);
         for write in [r#"echo x 1<>"$0""#, r#"echo x >>"$0""#] {
             fs::write(&path, "content").unwrap();
             let set = r#"setcap cap_net_raw=ep "$0""#;
-            assert!(c.shell("set", set, &path).wait(PATIENCE).unwrap().success());
+            assert!(c.shell("set", set, &path).wait(TIMEOUT).unwrap().success());
             fs::set_permissions(&path, Permissions::from_mode(0o6777)).unwrap();
-            let mode = as_nobody(&format!(r#"{write}; stat -c %a "$0""#), &path).output().unwrap().stdout;
+            let mode = unprivileged_shell(&format!(r#"{write}; stat -c %a "$0""#), &path).output().unwrap().stdout;
             assert_eq!(String::from_utf8_lossy(&mode), "777\n", "cache={cache}: {write}");
             let capabilities = Command::new("getcap").arg(&path).output().unwrap().stdout;
             assert_eq!(String::from_utf8_lossy(&capabilities), "", "cache={cache}: {write}");
@@ -283,8 +283,8 @@ fn submounts_stay_and_names_are_current_when_another_client_changes_them() {
 fn an_idle_mount_unmounts_without_servers() {
     let Some(mut c) = Cluster::new("umount", 400) else { return };
     let a = c.mount("a", "cache=strict");
-    c.yard.stop("cs");
-    c.yard.stop("mds");
-    assert!(c.shell("umount", r#"umount "$0""#, &a).wait(PATIENCE).unwrap().success());
-    assert!(c.yard.process("a").wait(PATIENCE).unwrap().success());
+    c.fixture.stop("cs");
+    c.fixture.stop("mds");
+    assert!(c.shell("umount", r#"umount "$0""#, &a).wait(TIMEOUT).unwrap().success());
+    assert!(c.fixture.process("a").wait(TIMEOUT).unwrap().success());
 }

@@ -71,14 +71,14 @@ impl Arguments {
         Arguments::new(name, Flags::try_parse_from([&OsString::from(name)].into_iter().chain(args))?)
     }
     /// Fails if `--only` names a part that is not in `parts`.
-    pub fn parts(&self, parts: &[&str]) -> Result<()> {
+    pub fn validate_parts(&self, parts: &[&str]) -> Result<()> {
         match self.only.iter().find(|o| !parts.contains(&o.as_str())) {
             Some(other) => bail!("unknown part in --only {other}; valid parts are {}", parts.join(", ")),
             None => Ok(()),
         }
     }
     /// Returns whether `part` should run.
-    pub fn wants(&self, part: &str) -> bool {
+    pub fn is_selected(&self, part: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|o| o == part)
     }
 }
@@ -95,9 +95,9 @@ mod tests {
     fn options_are_parsed_and_invalid_ones_are_reported() {
         let a = parse(&["--rounds", "3", "--keep", "--only", "sync", "--dir", "/a"]).unwrap();
         assert_eq!((a.rounds, a.keep, a.size), (Some(3), true, None));
-        assert!(a.parts(&["flush", "sync"]).is_ok() && parse(&[]).unwrap().parts(&[]).is_ok());
-        assert!(a.parts(&["flush"]).unwrap_err().to_string().contains("--only sync"));
-        assert!(a.wants("sync") && !a.wants("flush") && parse(&[]).unwrap().wants("flush"));
+        assert!(a.validate_parts(&["flush", "sync"]).is_ok() && parse(&[]).unwrap().validate_parts(&[]).is_ok());
+        assert!(a.validate_parts(&["flush"]).unwrap_err().to_string().contains("--only sync"));
+        assert!(a.is_selected("sync") && !a.is_selected("flush") && parse(&[]).unwrap().is_selected("flush"));
         for (bad, why) in [
             (&["--rounds"][..], "a value is required for '--rounds"),
             (&["--size", "x"], "invalid value 'x' for '--size"),

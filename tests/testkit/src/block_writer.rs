@@ -1,9 +1,9 @@
 //! A load that writes random blocks of a large file through the client library, one at a time. It records acknowledged
 //! writes and verifies them at the end.
 
-use crate::library_client::{Link, Place};
-use crate::rng::Chance;
-use crate::timestamps::Times;
+use crate::library_client::{ClusterAddress, LibraryClient};
+use crate::rng::Rng;
+use crate::timestamps::Timestamps;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientOp};
@@ -16,38 +16,38 @@ use types::InodeId;
 use wire::LeaseKind;
 
 /// The pause between writes, which keeps most of the file unmodified.
-const STEP: Duration = Duration::from_millis(10);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const BLOCK: u64 = 4096;
 /// The granularity, in bytes, at which replicas track the writes that an offline replica has missed.
 pub const REGION: u64 = 64 << 10;
 /// The test fails if an operation takes longer than this.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Writes random blocks on the calling thread.
-pub struct Blocks {
-    link: Link,
+pub struct BlockWriter {
+    client: LibraryClient,
     ino: InodeId,
     blocks: u64,
-    chance: Chance,
+    rng: Rng,
     /// The value last written to each block.
-    known: BTreeMap<u64, u64>,
+    written: BTreeMap<u64, u64>,
     /// The indexes of the regions written since the caller last cleared this set.
     pub regions: BTreeSet<u64>,
     /// The number of writes so far.
     pub writes: u64,
 }
 
-impl Blocks {
+impl BlockWriter {
     /// Acquires the write lease of `file`, which is in the root directory and `mib` MiB long.
-    pub fn open(place: &Place, file: &str, mib: u64, rng: Chance) -> Result<Blocks> {
-        let mut link = Link::open(place, PATIENCE)?;
-        let ino = link.look_up(file, LeaseKind::Write, PATIENCE)?;
+    pub fn open(place: &ClusterAddress, file: &str, mib: u64, rng: Rng) -> Result<BlockWriter> {
+        let mut link = LibraryClient::open(place, TIMEOUT)?;
+        let ino = link.look_up(file, LeaseKind::Write, TIMEOUT)?;
         let (known, regions) = (BTreeMap::new(), BTreeSet::new());
-        Ok(Blocks { link, ino, blocks: (mib << 20) / BLOCK, chance: rng, known, regions, writes: 0 })
+        Ok(BlockWriter { client: link, ino, blocks: (mib << 20) / BLOCK, rng, written: known, regions, writes: 0 })
     }
     /// Writes until `timeout` expires or `done`, which is called before each write, returns true. Returns true in the
     /// second case.
-    pub fn go_on(
+    pub fn write_until(
         &mut self,
         timeout: Duration,
         mut done: impl FnMut(&mut BTreeSet<u64>) -> Result<bool>,
@@ -57,30 +57,30 @@ impl Blocks {
             if done(&mut self.regions)? {
                 return Ok(true);
             }
-            let (block, value) = (self.chance.below(self.blocks), self.chance.next());
+            let (block, value) = (self.rng.below(self.blocks), self.rng.next());
             let offset = block * BLOCK;
             self.regions.insert(offset / REGION);
             let data = Bytes::from(value.to_le_bytes().repeat(BLOCK as usize / 8));
-            self.ask(ClientOp::Write { ino: self.ino, offset, data, buffered: false })?;
-            self.known.insert(block, value);
+            self.execute(ClientOp::Write { ino: self.ino, offset, data, buffered: false })?;
+            self.written.insert(block, value);
             self.writes += 1;
-            let next = Instant::now() + STEP;
+            let next = Instant::now() + WRITE_INTERVAL;
             while Instant::now() < next {
-                self.link.turn(next.saturating_duration_since(Instant::now()))?;
+                self.client.poll(next.saturating_duration_since(Instant::now()))?;
             }
         }
         Ok(false)
     }
     /// Makes all writes durable.
     pub fn flush(&mut self) -> Result<()> {
-        self.ask(ClientOp::Flush { ino: Some(self.ino) }).map(drop)
+        self.execute(ClientOp::Flush { ino: Some(self.ino) }).map(drop)
     }
     /// Verifies that every written block holds its last value. Returns the number of blocks verified.
-    pub fn compare(&mut self) -> Result<usize> {
-        let known = std::mem::take(&mut self.known);
+    pub fn verify(&mut self) -> Result<usize> {
+        let known = std::mem::take(&mut self.written);
         for (block, value) in &known {
             let op = ClientOp::Read { ino: self.ino, offset: block * BLOCK, length: BLOCK as u32 };
-            let ClientAnswer::Data(found) = self.ask(op)? else { bail!("unexpected reply to a read") };
+            let ClientAnswer::Data(found) = self.execute(op)? else { bail!("unexpected reply to a read") };
             let same = found.len() as u64 == BLOCK && found.chunks(8).all(|w| w == value.to_le_bytes());
             ensure!(same, "DATA CORRUPTION in block {block}, whose last write was acknowledged");
         }
@@ -88,60 +88,60 @@ impl Blocks {
     }
     /// Releases the lease and closes the session.
     pub fn close(self) -> Result<()> {
-        self.link.close()
+        self.client.close()
     }
-    fn ask(&mut self, op: ClientOp) -> Result<ClientAnswer> {
-        self.link.run(op, PATIENCE)?.map_err(|e| anyhow!("block operation failed: {e}"))
+    fn execute(&mut self, op: ClientOp) -> Result<ClientAnswer> {
+        self.client.run(op, TIMEOUT)?.map_err(|e| anyhow!("block operation failed: {e}"))
     }
 }
 
 #[derive(Default)]
 struct Shared {
-    times: Times,
+    times: Timestamps,
     regions: Mutex<BTreeSet<u64>>,
     flushes: AtomicBool,
 }
 
 /// Runs a [`BlockWriter`] on its own thread, in the network namespace of the thread that starts it.
-pub struct Steady {
+pub struct BackgroundWriter {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<Result<usize>>>,
 }
 
-impl Steady {
+impl BackgroundWriter {
     /// Starts writing to `file`.
-    pub fn begin(place: Place, file: &str, mib: u64, seed: u64) -> Result<Steady> {
+    pub fn start(place: ClusterAddress, file: &str, mib: u64, seed: u64) -> Result<BackgroundWriter> {
         let shared = Arc::new(Shared::default());
         let (mine, file) = (shared.clone(), file.to_owned());
         let thread = std::thread::Builder::new().name("blocks".into()).spawn(move || {
-            let mut b = Blocks::open(&place, &file, mib, Chance::of(&[seed, mib]))?;
-            while !mine.times.is_enough() {
+            let mut b = BlockWriter::open(&place, &file, mib, Rng::from_parts(&[seed, mib]))?;
+            while !mine.times.is_stop_requested() {
                 let flushes = mine.flushes.load(Ordering::Relaxed);
-                b.go_on(STEP * 10, |new_regions| {
-                    mine.times.ended()?;
+                b.write_until(WRITE_INTERVAL * 10, |new_regions| {
+                    mine.times.record()?;
                     mine.regions.lock().unwrap_or_else(PoisonError::into_inner).append(new_regions);
-                    Ok(mine.times.is_enough())
+                    Ok(mine.times.is_stop_requested())
                 })?;
                 if flushes {
                     b.flush()?;
                 }
             }
-            let compared = b.compare()?;
+            let compared = b.verify()?;
             b.close()?;
             Ok(compared)
         })?;
-        Ok(Steady { shared, thread: Some(thread) })
+        Ok(BackgroundWriter { shared, thread: Some(thread) })
     }
     /// Returns the completion times of the writes.
-    pub fn times(&self) -> &Times {
+    pub fn times(&self) -> &Timestamps {
         &self.shared.times
     }
     /// Enables or disables flushing every 100 ms.
-    pub fn flushes(&self, on: bool) {
+    pub fn set_flushing(&self, on: bool) {
         self.shared.flushes.store(on, Ordering::Relaxed);
     }
     /// Returns the total size in bytes of the regions written since the previous call.
-    pub fn dirty(&self) -> u64 {
+    pub fn take_dirty_bytes(&self) -> u64 {
         std::mem::take(&mut *self.shared.regions.lock().unwrap_or_else(PoisonError::into_inner)).len() as u64 * REGION
     }
     /// Fails if the writer has stopped unexpectedly.
@@ -153,16 +153,16 @@ impl Steady {
         Ok(())
     }
     /// Stops the writer and verifies its writes. Returns the number of blocks verified.
-    pub fn end(mut self) -> Result<usize> {
+    pub fn finish(mut self) -> Result<usize> {
         self.join()
     }
     fn join(&mut self) -> Result<usize> {
-        self.shared.times.enough();
+        self.shared.times.request_stop();
         let thread = self.thread.take().context("the block writer has already stopped")?;
         thread.join().map_err(|_| anyhow!("the block writer panicked"))?
     }
 }
-impl Drop for Steady {
+impl Drop for BackgroundWriter {
     fn drop(&mut self) {
         if self.thread.is_some()
             && let Err(e) = self.join()

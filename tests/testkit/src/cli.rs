@@ -3,8 +3,8 @@
 //! Subcommand and option names are spelled out in the attributes, because fixtures refer to them as strings.
 
 use crate::arguments::{Arguments, Flags};
-use crate::forgetfs::{Forgetting, Loss, Options};
-use crate::hosts::{Slow, init, slow_link};
+use crate::forgetfs::{ForgetFs, Loss, Options};
+use crate::hosts::{SlowLink, init, slow_link};
 use crate::isolated_host;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Parser, Subcommand};
@@ -90,13 +90,13 @@ impl Tool {
             }
             Tool::HostRun { boot_id, shm, command } => {
                 let boot_id = if boot_id == "new" { isolated_host::new_boot_id() } else { boot_id };
-                bail!("{}", isolated_host::become_on_host(&boot_id, shm.as_deref(), &command))
+                bail!("{}", isolated_host::exec_on_host(&boot_id, shm.as_deref(), &command))
             }
-            Tool::HostSupervisor { parent, host } => init::keeper(parent, &host.into()),
-            Tool::HostInit(host) => init::first(&host.into()),
-            Tool::HostExec { pid, command } => init::usher(pid, &command),
+            Tool::HostSupervisor { parent, host } => init::run_supervisor(parent, &host.into()),
+            Tool::HostInit(host) => init::run_init(&host.into()),
+            Tool::HostExec { pid, command } => init::run_exec(pid, &command),
             Tool::HostSlowLink { delay_us, bytes_per_s } => {
-                slow_link::serve(Slow { delay: Duration::from_micros(delay_us), bytes_per_s })
+                slow_link::serve(SlowLink { delay: Duration::from_micros(delay_us), bytes_per_s })
             }
         }
     }
@@ -134,13 +134,13 @@ fn serve_forgetfs(mountpoint: &Path, backing: &Path, options: &Options) -> Resul
         signals.add(s);
     }
     signals.thread_block().context("failed to block signals")?;
-    let disk = Forgetting::mount(backing, mountpoint, options).map_err(|e| anyhow!("{e}"))?;
+    let disk = ForgetFs::mount(backing, mountpoint, options).map_err(|e| anyhow!("{e}"))?;
     println!("ready: SIGUSR1 simulates a power cut on {}, seed {}", disk.path().display(), options.seed);
     let disk = std::sync::Arc::new(disk);
     let watched = std::sync::Arc::downgrade(&disk);
     std::thread::spawn(move || {
         // Exit after an external unmount too. Only a signal can wake the loop below from sigwait.
-        while watched.upgrade().is_some_and(|d| !d.is_gone()) {
+        while watched.upgrade().is_some_and(|d| !d.is_unmounted()) {
             std::thread::sleep(Duration::from_millis(100));
         }
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), Signal::SIGTERM);

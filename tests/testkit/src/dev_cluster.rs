@@ -1,8 +1,8 @@
 //! Starts, queries and stops a `pstorage dev` cluster, and cleans it up even if the test fails.
 
-use crate::library_client::Place;
+use crate::library_client::ClusterAddress;
 use crate::process::{Process, wait_until};
-use crate::product::{Product, Said, kill_servers_below, servers_below};
+use crate::product::{CommandOutput, Product, kill_servers_below, servers_below};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -14,30 +14,38 @@ use std::time::{Duration, Instant};
 use types::{ClusterId, MdsId};
 
 /// The timeout for starting, stopping and querying the cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval and maximum number of polls while waiting for a counter to settle.
-const APART: Duration = Duration::from_secs(2);
-const SETTLING: u32 = 20;
+const SETTLE_INTERVAL: Duration = Duration::from_secs(2);
+const SETTLE_MAX_POLLS: u32 = 20;
 
 /// A cluster run by `pstorage dev`. Dropping it stops the cluster.
-pub struct Dev {
+pub struct DevCluster {
     product: Product,
     name: String,
     dir: PathBuf,
     durability: &'static str,
     mount: Option<PathBuf>,
     process: Option<Process>,
-    readies: usize,
+    starts: usize,
 }
 
-impl Dev {
+impl DevCluster {
     /// Describes a cluster in `dir`, which need not exist, without starting it.
-    pub fn new(product: &Product, dir: &Path, durability: &'static str) -> Dev {
+    pub fn new(product: &Product, dir: &Path, durability: &'static str) -> DevCluster {
         let name = format!("e2e-{}-{durability}", std::process::id());
-        Dev { product: product.clone(), name, dir: dir.into(), durability, mount: None, process: None, readies: 0 }
+        DevCluster {
+            product: product.clone(),
+            name,
+            dir: dir.into(),
+            durability,
+            mount: None,
+            process: None,
+            starts: 0,
+        }
     }
     /// Makes the cluster mount itself on the existing directory `point` while it runs.
-    pub fn mounted_on(mut self, point: &Path) -> Dev {
+    pub fn mounted_on(mut self, point: &Path) -> DevCluster {
         self.mount = Some(point.into());
         self
     }
@@ -50,10 +58,10 @@ impl Dev {
     }
     /// Starts the cluster and returns the time it took to become ready.
     pub fn start(&mut self) -> Result<Duration> {
-        self.start_by(|c| c)
+        self.start_wrapped(|c| c)
     }
     /// Like [`Self::start`], but lets `wrap` modify or wrap the `pstorage dev` command.
-    pub fn start_by(&mut self, wrap: impl FnOnce(Command) -> Command) -> Result<Duration> {
+    pub fn start_wrapped(&mut self, wrap: impl FnOnce(Command) -> Command) -> Result<Duration> {
         let mut c = Command::new(self.product.exe());
         c.args(["dev", "--name", &self.name, "--durability", self.durability, "--dir"]).arg(&self.dir);
         if let Some(point) = &self.mount {
@@ -61,9 +69,9 @@ impl Dev {
         }
         let started = Instant::now();
         let p = self.process.insert(Process::start("dev", wrap(c), &self.dir.with_extension("log"))?);
-        p.wait_for(" is ready ", self.readies, PATIENCE)?;
+        p.wait_for(" is ready ", self.starts, TIMEOUT)?;
         let elapsed = started.elapsed();
-        self.readies += 1;
+        self.starts += 1;
         Ok(elapsed)
     }
     /// Stops the cluster with SIGINT and returns the time it took to exit.
@@ -71,7 +79,7 @@ impl Dev {
         let Some(mut p) = self.process.take() else { bail!("`pstorage dev` is not running") };
         let started = Instant::now();
         p.signal(Signal::SIGINT)?;
-        let status = p.wait(PATIENCE)?;
+        let status = p.wait(TIMEOUT)?;
         let elapsed = started.elapsed();
         let output = p.output()?;
         if !status.success() || output.contains("did not stop in time; killing it") {
@@ -87,7 +95,7 @@ impl Dev {
     /// Fails if `pstorage dev` has exited unexpectedly.
     pub fn check(&mut self) -> Result<()> {
         let Some(p) = &mut self.process else { bail!("`pstorage dev` is not running") };
-        match p.ended()? {
+        match p.try_wait()? {
             Some(status) => {
                 bail!("`pstorage dev` exited unexpectedly with {status}; last output: {}", tail(&p.output()?))
             }
@@ -95,9 +103,9 @@ impl Dev {
         }
     }
     /// Runs `pstorage -c NAME ARGS` and fails unless it succeeds.
-    pub fn must(&self, args: &[&str], timeout: Duration) -> Result<Said> {
+    pub fn run_ok(&self, args: &[&str], timeout: Duration) -> Result<CommandOutput> {
         let all: Vec<&str> = ["-c", &self.name].into_iter().chain(args.iter().copied()).collect();
-        self.product.must(&all, timeout)
+        self.product.run_ok(&all, timeout)
     }
     /// Builds the command `pstorage -c NAME`, to which the caller adds arguments.
     pub fn command(&self) -> Command {
@@ -106,16 +114,16 @@ impl Dev {
         c
     }
     /// Starts `pstorage -c NAME ARGS` in the background.
-    pub fn begin(&self, what: &str, args: &[&str]) -> Result<Process> {
+    pub fn spawn(&self, what: &str, args: &[&str]) -> Result<Process> {
         let mut c = self.command();
         c.args(args);
         Ok(Process::start(what, c, &self.log().with_file_name("begun.log"))?)
     }
     /// Returns the output of `status --json`, whether or not the cluster is healthy.
     pub fn status(&self) -> Result<Value> {
-        let output = self.product.call(&["-c", &self.name, "status", "--json"], PATIENCE)?;
-        serde_json::from_str(&output.out).with_context(|| {
-            format!("`status` exited with {} and printed no valid JSON: {}", output.status, output.err.trim())
+        let output = self.product.run(&["-c", &self.name, "status", "--json"], TIMEOUT)?;
+        serde_json::from_str(&output.stdout).with_context(|| {
+            format!("`status` exited with {} and printed no valid JSON: {}", output.status, output.stderr.trim())
         })
     }
     /// Waits until `status` reports a healthy cluster: all servers respond and all chunks are fully replicated.
@@ -125,7 +133,7 @@ impl Dev {
     /// Returns a chunk server counter from `status`, for the repository named `of` or summed over all servers. Waits
     /// until two consecutive polls agree. The polls are further apart than the servers' reporting interval and the
     /// mounts' write-back delay.
-    pub fn settled(&self, of: Option<&str>, count: &str) -> Result<u64> {
+    pub fn settled_counter(&self, of: Option<&str>, count: &str) -> Result<u64> {
         let id = of.map(|name| self.server_id(name)).transpose()?;
         let poll = || {
             let status = self.status()?;
@@ -136,15 +144,15 @@ impl Dev {
             counts.sum::<Result<u64>>()
         };
         let mut before = poll()?;
-        for _ in 0..SETTLING {
-            std::thread::sleep(APART);
+        for _ in 0..SETTLE_MAX_POLLS {
+            std::thread::sleep(SETTLE_INTERVAL);
             let now = poll()?;
             if now == before {
                 return Ok(now);
             }
             before = now;
         }
-        bail!("`{count}` was still changing {} s after the last write", (APART * SETTLING).as_secs())
+        bail!("`{count}` was still changing {} s after the last write", (SETTLE_INTERVAL * SETTLE_MAX_POLLS).as_secs())
     }
     fn server_id(&self, name: &str) -> Result<Value> {
         let text = std::fs::read_to_string(self.dir.join(name).join("cs.json"))?;
@@ -165,20 +173,20 @@ impl Dev {
     }
     /// Suspends the `pstorage dev` process so that it does not restart dead servers, until [`Self::resume_restarts`].
     /// The servers keep running.
-    pub fn neglect(&self) -> Result<()> {
-        self.tell_parent(Signal::SIGSTOP)
+    pub fn pause_restarts(&self) -> Result<()> {
+        self.signal_supervisor(Signal::SIGSTOP)
     }
     /// Lets `pstorage dev` restart dead servers again.
-    pub fn tend(&self) -> Result<()> {
-        self.tell_parent(Signal::SIGCONT)
+    pub fn resume_restarts(&self) -> Result<()> {
+        self.signal_supervisor(Signal::SIGCONT)
     }
-    fn tell_parent(&self, signal: Signal) -> Result<()> {
+    fn signal_supervisor(&self, signal: Signal) -> Result<()> {
         let p = self.process.as_ref().context("`pstorage dev` is not running")?;
         kill(Pid::from_raw(p.pid().cast_signed()), signal)
             .with_context(|| format!("failed to send {signal} to `pstorage dev`"))
     }
     /// Returns the log of the server whose repository is `name`.
-    pub fn said(&self, name: &str) -> Result<String> {
+    pub fn server_log(&self, name: &str) -> Result<String> {
         let path = self.dir.join(format!("{name}.log"));
         std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))
     }
@@ -188,12 +196,12 @@ impl Dev {
         servers_below(&self.dir).into_iter().find(|(r, _)| *r == repo).map(|(_, p)| p)
     }
     /// Returns what a client needs to connect to the cluster.
-    pub fn place(&self) -> Result<Place> {
-        read_place(&self.dir.join("mds1"))
+    pub fn address(&self) -> Result<ClusterAddress> {
+        read_cluster_address(&self.dir.join("mds1"))
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         if self.process.is_some()
             && let Err(e) = self.stop()
@@ -205,7 +213,7 @@ impl Drop for Dev {
         if let Some(point) = &self.mount {
             crate::mounts::clean_up(point);
         }
-        forget_name(&self.name);
+        remove_cluster_config(&self.name);
     }
 }
 
@@ -238,11 +246,11 @@ pub fn wait_voters(count: usize, timeout: Duration, mut status: impl FnMut() -> 
 }
 
 /// Reads the cluster's identity and client addresses from a metadata server's repository.
-pub fn read_place(repo: &Path) -> Result<Place> {
+pub fn read_cluster_address(repo: &Path) -> Result<ClusterAddress> {
     let path = repo.join("mds.json");
     let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
     let v: Value = serde_json::from_str(&text).with_context(|| format!("failed to parse `{}`", path.display()))?;
-    let parse = || -> Option<Place> {
+    let parse = || -> Option<ClusterAddress> {
         let cluster = ClusterId(u128::from_str_radix(v["cluster_id"].as_str()?, 16).ok()?);
         let mut mds = Vec::new();
         for p in v["peers"].as_array()? {
@@ -250,13 +258,13 @@ pub fn read_place(repo: &Path) -> Result<Place> {
             let id = MdsId(u32::try_from(p[0].as_u64()?).ok()?);
             mds.push((id, SocketAddr::new(lower.ip(), lower.port() + 1)));
         }
-        Some(Place { cluster, name: v["cluster"].as_str()?.into(), mds })
+        Some(ClusterAddress { cluster, name: v["cluster"].as_str()?.into(), mds })
     };
     parse().with_context(|| format!("`{}` has no valid cluster id, name or peer list", path.display()))
 }
 
 /// Removes the configuration that `pstorage dev` wrote for cluster `name` outside its directory.
-fn forget_name(name: &str) {
+fn remove_cluster_config(name: &str) {
     let var = |v: &str| std::env::var_os(v).map(PathBuf::from);
     let user = var("XDG_CONFIG_HOME").or_else(|| var("HOME").map(|h| h.join(".config"))).map(|d| d.join("pstorage"));
     for dir in [Some(PathBuf::from("/etc/pstorage")), user].into_iter().flatten() {

@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// An operation on one file. The bytes are the content to write or to expect.
-pub type Step = fn(&Path, &[u8]) -> Result<()>;
+pub type FileOp = fn(&Path, &[u8]) -> Result<()>;
 
 /// Runs `step` on the files `f0`, `f1`, ... of a directory from `threads` threads. Returns the elapsed time.
-pub fn each(
+pub fn for_each_file(
     directory: &Path,
     files: usize,
     threads: usize,
     step: impl Fn(&Path) -> Result<()> + Sync,
 ) -> Result<Duration> {
     let paths: Vec<PathBuf> = (0..files).map(|i| directory.join(format!("f{i}"))).collect();
-    each_of(&paths, threads, step)
+    for_each_path(&paths, threads, step)
 }
 /// Runs `step` on `paths`, which are assigned to the threads round-robin. Returns the elapsed time.
-pub fn each_of(paths: &[PathBuf], threads: usize, step: impl Fn(&Path) -> Result<()> + Sync) -> Result<Duration> {
+pub fn for_each_path(paths: &[PathBuf], threads: usize, step: impl Fn(&Path) -> Result<()> + Sync) -> Result<Duration> {
     let started = Instant::now();
     std::thread::scope(|s| {
         let share = |t| paths.iter().skip(t).step_by(threads).try_for_each(|p| step(p));
@@ -36,7 +36,7 @@ pub fn create(path: &Path, _: &[u8]) -> Result<()> {
     File::create_new(path).map(drop).with_context(|| format!("failed to create `{}`", path.display()))
 }
 /// Reads the file's attributes.
-pub fn look(path: &Path, _: &[u8]) -> Result<()> {
+pub fn stat(path: &Path, _: &[u8]) -> Result<()> {
     std::fs::metadata(path).map(drop).with_context(|| format!("failed to stat `{}`", path.display()))
 }
 /// Removes the file.
@@ -62,7 +62,7 @@ pub fn read(path: &Path, data: &[u8]) -> Result<()> {
 }
 
 /// Drops the kernel's dentry and inode caches. Requires root.
-pub fn forget_names() -> Result<()> {
+pub fn drop_dentry_cache() -> Result<()> {
     std::fs::write("/proc/sys/vm/drop_caches", "2\n").context("failed to drop the dentry and inode caches; run as root")
 }
 
@@ -75,13 +75,13 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("many-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let data = vec![7; 64 << 10];
-        for (step, threads) in [(create as Step, 3), (look, 1), (write, 2), (read, 4), (unlink, 8)] {
-            each(&dir, 50, threads, |p| step(p, &data)).unwrap();
+        for (step, threads) in [(create as FileOp, 3), (stat, 1), (write, 2), (read, 4), (unlink, 8)] {
+            for_each_file(&dir, 50, threads, |p| step(p, &data)).unwrap();
         }
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
-        assert!(each(&dir, 1, 1, |p| look(p, &data)).is_err());
+        assert!(for_each_file(&dir, 1, 1, |p| stat(p, &data)).is_err());
         write(&dir.join("f0"), &data[1..]).unwrap();
-        assert!(each(&dir, 1, 1, |p| read(p, &data)).is_err());
+        assert!(for_each_file(&dir, 1, 1, |p| read(p, &data)).is_err());
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

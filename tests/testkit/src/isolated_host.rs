@@ -5,7 +5,7 @@
 //! A power cut kills all processes, empties the shared memory and changes the boot id.
 
 use crate::process::Process;
-use crate::rng::Chance;
+use crate::rng::Rng;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl::set_pdeathsig;
@@ -43,7 +43,7 @@ fn permission_hint(cause: &io::Error) -> &'static str {
 /// Replaces this process with `command`, running with the given boot id. Its shared memory is the directory `shm`, or
 /// else a private tmpfs. The command dies with the thread that started this process. Returns only on failure. This
 /// process must not have started a thread.
-pub fn become_on_host(boot_id: &str, shm: Option<&Path>, command: &[OsString]) -> HostError {
+pub fn exec_on_host(boot_id: &str, shm: Option<&Path>, command: &[OsString]) -> HostError {
     let Some((program, args)) = command.split_first() else {
         let cause = io::ErrorKind::InvalidInput.into();
         return HostError { step: "no command given; specify it after `--`".into(), cause };
@@ -56,53 +56,58 @@ pub fn become_on_host(boot_id: &str, shm: Option<&Path>, command: &[OsString]) -
 }
 
 fn enter(boot_id: &str, shm: Option<&Path>) -> Result<(), HostError> {
-    at("failed to set the parent-death signal", set_pdeathsig(Signal::SIGKILL))?;
-    at("failed to create a mount namespace", unshare(CloneFlags::CLONE_NEWNS))?;
-    keep_mounts()?;
+    with_step("failed to set the parent-death signal", set_pdeathsig(Signal::SIGKILL))?;
+    with_step("failed to create a mount namespace", unshare(CloneFlags::CLONE_NEWNS))?;
+    isolate_mounts()?;
     match shm {
-        Some(dir) => at("failed to bind-mount the shared memory", mount(Some(dir), SHM, NONE, MsFlags::MS_BIND, NONE))?,
-        None => own_memory()?,
+        Some(dir) => {
+            with_step("failed to bind-mount the shared memory", mount(Some(dir), SHM, NONE, MsFlags::MS_BIND, NONE))?
+        }
+        None => mount_private_shm()?,
     }
-    own_boot_id(boot_id)
+    mount_boot_id(boot_id)
 }
 
 const NONE: Option<&str> = None;
 
 /// Adds the description `step` to an error.
-pub(crate) fn at<T, E: Into<io::Error>>(step: &str, r: Result<T, E>) -> Result<T, HostError> {
+pub(crate) fn with_step<T, E: Into<io::Error>>(step: &str, r: Result<T, E>) -> Result<T, HostError> {
     r.map_err(|e| HostError { step: step.into(), cause: e.into() })
 }
 /// Stops this namespace's mounts from propagating out. Unmounts still propagate in, so the host does not keep a
 /// forgetfs busy.
-pub(crate) fn keep_mounts() -> Result<(), HostError> {
-    at("failed to change mount propagation", mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE))
+pub(crate) fn isolate_mounts() -> Result<(), HostError> {
+    with_step("failed to change mount propagation", mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE))
 }
 /// Mounts an empty tmpfs on `/dev/shm` that lives as long as the namespace.
-pub(crate) fn own_memory() -> Result<(), HostError> {
+pub(crate) fn mount_private_shm() -> Result<(), HostError> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    at("failed to mount a tmpfs on /dev/shm", mount(Some("tmpfs"), SHM, Some("tmpfs"), flags, Some("mode=1777")))
+    with_step("failed to mount a tmpfs on /dev/shm", mount(Some("tmpfs"), SHM, Some("tmpfs"), flags, Some("mode=1777")))
 }
 /// Overrides the boot id in this mount namespace.
-pub(crate) fn own_boot_id(boot_id: &str) -> Result<(), HostError> {
+pub(crate) fn mount_boot_id(boot_id: &str) -> Result<(), HostError> {
     // Create the file on a temporary tmpfs and detach that at once. Only the bind mount keeps it alive, so nothing is
     // left behind.
     let staging = std::env::temp_dir();
     let file = staging.join("boot_id");
-    at(
+    with_step(
         "failed to mount a tmpfs for the boot id",
         mount(Some("tmpfs"), &staging, Some("tmpfs"), MsFlags::empty(), Some("size=64k")),
     )?;
-    at("failed to write the boot id", std::fs::write(&file, format!("{boot_id}\n")))?;
-    at("failed to bind-mount the boot id", mount(Some(&file), BOOT_ID, NONE, MsFlags::MS_BIND, NONE))?;
-    at("failed to detach the tmpfs for the boot id", nix::mount::umount2(&staging, nix::mount::MntFlags::MNT_DETACH))
+    with_step("failed to write the boot id", std::fs::write(&file, format!("{boot_id}\n")))?;
+    with_step("failed to bind-mount the boot id", mount(Some(&file), BOOT_ID, NONE, MsFlags::MS_BIND, NONE))?;
+    with_step(
+        "failed to detach the tmpfs for the boot id",
+        nix::mount::umount2(&staging, nix::mount::MntFlags::MNT_DETACH),
+    )
 }
 
 /// Returns a new random boot id in the kernel's format.
 pub fn new_boot_id() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
     // The counter distinguishes hosts created within the same clock tick.
-    static MADE: AtomicU64 = AtomicU64::new(0);
-    let c = Chance::of(&[now, u64::from(std::process::id()), MADE.fetch_add(1, Ordering::Relaxed)]);
+    static COUNTER: AtomicU64 = AtomicU64::new(0);
+    let c = Rng::from_parts(&[now, u64::from(std::process::id()), COUNTER.fetch_add(1, Ordering::Relaxed)]);
     let (a, b) = (c.next(), c.next());
     let (third, fourth) = (0x4000 | a & 0xFFF, 0x8000 | b >> 48 & 0x3FFF);
     format!("{:08x}-{:04x}-{third:04x}-{fourth:04x}-{:012x}", a >> 32, a >> 16 & 0xFFFF, b & 0xFFFF_FFFF_FFFF)
@@ -113,7 +118,7 @@ pub fn new_boot_id() -> String {
 pub struct Host {
     name: String,
     tool: PathBuf,
-    folder: PathBuf,
+    log_dir: PathBuf,
     shm: PathBuf,
     boot_id: String,
     processes: Vec<Process>,
@@ -127,7 +132,7 @@ impl Host {
         let shm = Path::new(SHM).join(format!("e2e-{}-{name}-{}", std::process::id(), &boot_id[..8]));
         std::fs::create_dir_all(log_dir)?;
         std::fs::create_dir(&shm)?;
-        Ok(Host { name: name.into(), tool: tool.into(), folder: log_dir.into(), shm, boot_id, processes: Vec::new() })
+        Ok(Host { name: name.into(), tool: tool.into(), log_dir: log_dir.into(), shm, boot_id, processes: Vec::new() })
     }
     /// Returns the current boot id.
     pub fn boot_id(&self) -> &str {
@@ -141,7 +146,7 @@ impl Host {
     pub fn start(&mut self, name: &str, command: &[OsString]) -> io::Result<&mut Process> {
         let mut run = Command::new(&self.tool);
         run.args(["host-run", "--boot-id", &self.boot_id, "--shm"]).arg(&self.shm).arg("--").args(command);
-        let log = self.folder.join(format!("{name}.log"));
+        let log = self.log_dir.join(format!("{name}.log"));
         let process = Process::start(&format!("{}/{name}", self.name), run, &log)?;
         self.processes.push(process);
         Ok(self.processes.last_mut().expect("a process was just pushed"))

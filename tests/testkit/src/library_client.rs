@@ -16,7 +16,7 @@ pub const ROOT: InodeId = InodeId(1);
 
 /// What a client needs to connect to a cluster.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct ClusterAddress {
     /// The cluster id.
     pub cluster: ClusterId,
     /// The cluster name.
@@ -26,18 +26,18 @@ pub struct Place {
 }
 
 /// The ticket and result of a completed operation.
-pub type Answer = (u64, std::result::Result<ClientAnswer, ClientError>);
+pub type Completion = (u64, std::result::Result<ClientAnswer, ClientError>);
 
 /// A client with an open session.
-pub struct Link {
+pub struct LibraryClient {
     inner: Loop<Client>,
     next: u64,
-    done: VecDeque<Answer>,
+    done: VecDeque<Completion>,
 }
 
-impl Link {
+impl LibraryClient {
     /// Connects to the cluster and waits for a session.
-    pub fn open(place: &Place, timeout: Duration) -> Result<Link> {
+    pub fn open(place: &ClusterAddress, timeout: Duration) -> Result<LibraryClient> {
         let me = Incarnation(::host::random::nonzero_u64().context("failed to get random numbers")?);
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64);
         let now = ::host::clock::now();
@@ -51,7 +51,7 @@ impl Link {
             }
         });
         let inner = Loop::new(node, config).map_err(|e| anyhow!("{e}"))?;
-        let mut client = Link { inner, next: 1, done: VecDeque::new() };
+        let mut client = LibraryClient { inner, next: 1, done: VecDeque::new() };
         let started = Instant::now();
         while !client.inner.node().attached() {
             if started.elapsed() > timeout {
@@ -61,7 +61,7 @@ impl Link {
                     timeout.as_secs()
                 );
             }
-            client.turn(Duration::from_millis(20))?;
+            client.poll(Duration::from_millis(20))?;
         }
         Ok(client)
     }
@@ -76,13 +76,13 @@ impl Link {
         ticket
     }
     /// Runs one iteration of the event loop, blocking for at most `limit`.
-    pub fn turn(&mut self, limit: Duration) -> Result<()> {
+    pub fn poll(&mut self, limit: Duration) -> Result<()> {
         self.inner.turn(Some(limit)).map_err(|e| anyhow!("{e}"))?;
         self.done.extend(self.inner.node_mut().finished());
         Ok(())
     }
     /// Returns the oldest completion that has not been taken yet.
-    pub fn take(&mut self) -> Option<Answer> {
+    pub fn next_completion(&mut self) -> Option<Completion> {
         self.done.pop_front()
     }
     /// Runs one operation to completion. No other operation may be in flight, because its result would be discarded.
@@ -91,7 +91,7 @@ impl Link {
         let ticket = self.submit(op);
         let started = Instant::now();
         loop {
-            if let Some((t, a)) = self.take() {
+            if let Some((t, a)) = self.next_completion() {
                 if t == ticket {
                     return Ok(a);
                 }
@@ -101,7 +101,7 @@ impl Link {
                 let short: String = what.chars().take(120).collect();
                 bail!("timed out after {} s waiting for {short}", timeout.as_secs());
             }
-            self.turn(Duration::from_millis(20))?;
+            self.poll(Duration::from_millis(20))?;
         }
     }
     /// Looks up `name` in the root directory and requests the lease `want`.
@@ -125,7 +125,7 @@ impl Link {
     pub fn close(mut self) -> Result<()> {
         // Give up after two seconds; the session then expires on its own.
         let _ = self.run(ClientOp::Detach, Duration::from_secs(2));
-        self.turn(Duration::ZERO)
+        self.poll(Duration::ZERO)
     }
 }
 

@@ -1,7 +1,7 @@
 //! A cluster of three hosts that can lose power, each with a metadata server and a chunk server on a forgetfs disk.
 
-use crate::dev_cluster::Dev;
-use crate::forgetfs::{Forgetting, Options};
+use crate::dev_cluster::DevCluster;
+use crate::forgetfs::{ForgetFs, Options};
 use crate::isolated_host::Host;
 use crate::product::Product;
 use ::host::real::RealDisk;
@@ -20,29 +20,29 @@ pub const HOSTS: usize = 3;
 pub const KINDS: [&str; 2] = ["mds", "cs"];
 /// The number of bytes that one checksum covers.
 const BLOCK: usize = 4096;
-const STOP_MAX: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Machine {
     /// Declared before the disk, so that its processes are killed before the unmount.
     host: Host,
-    disk: Option<Forgetting>,
+    disk: Option<ForgetFs>,
     backing: PathBuf,
     mnt: PathBuf,
     number: usize,
 }
 
 /// The three hosts and their cluster.
-pub struct Machines {
+pub struct PowerLossCluster {
     machines: Vec<Machine>,
-    dev: Dev,
+    dev: DevCluster,
     exe: PathBuf,
 }
 
-impl Machines {
+impl PowerLossCluster {
     /// Creates a cluster in `dir` with `pstorage dev`, moves its repositories to the hosts and starts the servers.
-    pub fn new(product: &Product, dir: &Path, durability: &'static str, seed: u64) -> Result<Machines> {
+    pub fn new(product: &Product, dir: &Path, durability: &'static str, seed: u64) -> Result<PowerLossCluster> {
         std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
-        let mut dev = Dev::new(product, &dir.join("dev"), durability);
+        let mut dev = DevCluster::new(product, &dir.join("dev"), durability);
         dev.start()?;
         dev.stop()?;
         let tool = std::env::current_exe().context("failed to locate the current executable")?;
@@ -59,10 +59,10 @@ impl Machines {
             }
             let host = Host::new(&format!("{durability}{number}"), &tool, &dir.join(format!("logs{number}")))?;
             let options = Options { seed: seed.wrapping_mul(31).wrapping_add(number as u64), ..Options::default() };
-            let disk = Some(Forgetting::mount(&backing, &mnt, &options)?);
+            let disk = Some(ForgetFs::mount(&backing, &mnt, &options)?);
             machines.push(Machine { host, disk, backing, mnt, number });
         }
-        let mut m = Machines { machines, dev, exe: product.exe().into() };
+        let mut m = PowerLossCluster { machines, dev, exe: product.exe().into() };
         m.start_all()?;
         Ok(m)
     }
@@ -72,7 +72,7 @@ impl Machines {
         m.mnt.join(format!("mds{}", m.number))
     }
     /// Returns a handle for running commands against the cluster.
-    pub fn dev(&self) -> &Dev {
+    pub fn dev(&self) -> &DevCluster {
         &self.dev
     }
     /// Starts every server that is not running.
@@ -80,7 +80,7 @@ impl Machines {
         for m in &mut self.machines {
             for kind in KINDS {
                 let runs = match m.host.process(kind) {
-                    Some(p) => p.ended()?.is_none(),
+                    Some(p) => p.try_wait()?.is_none(),
                     None => false,
                 };
                 if !runs {
@@ -98,7 +98,7 @@ impl Machines {
         for m in &mut self.machines {
             for kind in KINDS {
                 if let Some(p) = m.host.process(kind)
-                    && let Some(status) = p.ended()?
+                    && let Some(status) = p.try_wait()?
                 {
                     let output = p.output()?;
                     let last = output.lines().last().unwrap_or_default();
@@ -148,11 +148,11 @@ impl Machines {
     }
     /// Stops all servers cleanly and checks that all replicas of `chunks` agree in their first `bytes` bytes. Returns
     /// the number of blocks compared.
-    pub fn compare_copies(mut self, chunks: &[(ChunkId, View)], bytes: u32) -> Result<u64> {
+    pub fn compare_replicas(mut self, chunks: &[(ChunkId, View)], bytes: u32) -> Result<u64> {
         for kind in ["cs", "mds"] {
             for m in &mut self.machines {
                 let Some(p) = m.host.process(kind) else { bail!("{kind}{} was never started", m.number) };
-                let status = p.terminate(STOP_MAX)?;
+                let status = p.terminate(STOP_TIMEOUT)?;
                 if !status.success() {
                     bail!("{kind}{} exited with {status} during a clean shutdown", m.number);
                 }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// The interval between checks while waiting for a condition.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A child process in its own process group. Dropping it kills the group.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct Process {
     name: String,
     log: PathBuf,
     child: Child,
-    ended: Option<ExitStatus>,
+    status: Option<ExitStatus>,
 }
 
 impl Process {
@@ -29,7 +29,7 @@ impl Process {
         let child = command.spawn().map_err(|e| {
             io::Error::new(e.kind(), format!("failed to start {name} ({}): {e}", command.get_program().display()))
         })?;
-        Ok(Process { name: name.into(), log: log.into(), child, ended: None })
+        Ok(Process { name: name.into(), log: log.into(), child, status: None })
     }
     /// Returns the name given to [`Self::start`].
     pub fn name(&self) -> &str {
@@ -44,15 +44,15 @@ impl Process {
         std::fs::read(&self.log).map(|b| String::from_utf8_lossy(&b).into_owned())
     }
     /// Returns the exit status, or `None` if the process is still running.
-    pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
-        if self.ended.is_none() {
-            self.ended = self.child.try_wait()?;
+    pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
+        if self.status.is_none() {
+            self.status = self.child.try_wait()?;
         }
-        Ok(self.ended)
+        Ok(self.status)
     }
     /// Sends a signal to the process group.
     pub fn signal(&mut self, signal: Signal) -> io::Result<()> {
-        match self.ended()? {
+        match self.try_wait()? {
             // The process id may have been reused.
             Some(_) => Ok(()),
             None => Ok(killpg(Pid::from_raw(self.child.id().cast_signed()), signal)?),
@@ -62,20 +62,22 @@ impl Process {
     pub fn kill9(&mut self) -> io::Result<ExitStatus> {
         self.signal(Signal::SIGKILL)?;
         let status = self.child.wait()?;
-        self.ended = Some(status);
+        self.status = Some(status);
         Ok(status)
     }
     /// Waits for the process to exit. After `timeout`, fails with `TimedOut` and the end of the log.
     pub fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let deadline = Instant::now() + timeout;
         loop {
-            if let Some(status) = self.ended()? {
+            if let Some(status) = self.try_wait()? {
                 return Ok(status);
             }
             if Instant::now() > deadline {
-                return Err(self.late(&format!("timed out after {timeout:?} waiting for {} to exit", self.name)));
+                return Err(
+                    self.timeout_error(&format!("timed out after {timeout:?} waiting for {} to exit", self.name))
+                );
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     /// Sends SIGTERM and waits for the process to exit.
@@ -90,18 +92,19 @@ impl Process {
             if self.output()?.matches(text).count() > before {
                 return Ok(());
             }
-            if let Some(status) = self.ended()? {
-                return Err(self.late(&format!("{} exited ({status}) before printing `{text}`", self.name)));
+            if let Some(status) = self.try_wait()? {
+                return Err(self.timeout_error(&format!("{} exited ({status}) before printing `{text}`", self.name)));
             }
             if Instant::now() > deadline {
-                return Err(
-                    self.late(&format!("timed out after {timeout:?} waiting for {} to print `{text}`", self.name))
-                );
+                return Err(self.timeout_error(&format!(
+                    "timed out after {timeout:?} waiting for {} to print `{text}`",
+                    self.name
+                )));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
-    fn late(&self, what: &str) -> io::Error {
+    fn timeout_error(&self, what: &str) -> io::Error {
         let output = self.output().unwrap_or_default();
         let lines: Vec<&str> = output.lines().collect();
         let tail = lines[lines.len().saturating_sub(20)..].join("\n");
@@ -127,7 +130,7 @@ pub fn wait_until(what: &str, timeout: Duration, mut done: impl FnMut() -> bool)
                 format!("timed out after {timeout:?} waiting for {what}"),
             ));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(start.elapsed())
 }

@@ -11,7 +11,7 @@ fn stat(pid: Pid) -> Option<Vec<String>> {
 }
 
 /// Returns whether the process exists and is not a zombie.
-pub fn runs(pid: Pid) -> bool {
+pub fn is_running(pid: Pid) -> bool {
     state(pid).is_some_and(|state| !["Z", "X"].contains(&state.as_str()))
 }
 
@@ -50,23 +50,23 @@ pub fn ticks_with_children(pid: Pid) -> u64 {
 
 /// Returns a field of `/proc/PID/status` in KiB, such as `VmRSS` or `VmHWM`, or `None` if the process has exited.
 pub fn memory(pid: Pid, line: &str) -> Option<u64> {
-    in_kib(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, line)
+    parse_kib(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, line)
 }
 
 /// Returns the proportional set size in KiB, or `None` if the process has exited.
-pub fn proportional(pid: Pid) -> Option<u64> {
-    in_kib(&std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?, "Pss")
+pub fn pss(pid: Pid) -> Option<u64> {
+    parse_kib(&std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?, "Pss")
 }
 
 /// Returns a byte counter from `/proc/PID/io`, such as `rchar` or `wchar`. Socket sends and receives are not counted.
-pub fn moved(pid: Pid, line: &str) -> Result<u64> {
+pub fn io_counter(pid: Pid, line: &str) -> Result<u64> {
     let io =
         std::fs::read_to_string(format!("/proc/{pid}/io")).context("failed to read the I/O counters of a process")?;
     let value = io.lines().find_map(|l| l.strip_prefix(line)?.strip_prefix(": "));
     Ok(value.context("I/O counter not found in /proc/PID/io")?.parse()?)
 }
 
-fn in_kib(text: &str, line: &str) -> Option<u64> {
+fn parse_kib(text: &str, line: &str) -> Option<u64> {
     let value = text.lines().find_map(|l| l.strip_prefix(line)?.strip_prefix(':'))?;
     value.trim().strip_suffix(" kB")?.trim().parse().ok()
 }
@@ -81,9 +81,9 @@ mod tests {
     fn children_are_listed_until_reaped() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
-        assert!(children(Pid::this()).contains(&pid) && runs(pid));
+        assert!(children(Pid::this()).contains(&pid) && is_running(pid));
         child.kill().unwrap();
-        wait_until("the child to exit", Duration::from_secs(5), || !runs(pid)).unwrap();
+        wait_until("the child to exit", Duration::from_secs(5), || !is_running(pid)).unwrap();
         child.wait().unwrap();
         assert!(!children(Pid::this()).contains(&pid));
     }
@@ -93,9 +93,9 @@ mod tests {
         let me = Pid::this();
         assert!(memory(me, "VmHWM").unwrap() >= 1024);
         assert!(memory(me, "VmRSS").unwrap() <= memory(me, "VmHWM").unwrap() + 4096);
-        assert!(proportional(me).unwrap() > 0 && ticks(&[me]).is_ok() && moved(me, "rchar").unwrap() > 0);
+        assert!(pss(me).unwrap() > 0 && ticks(&[me]).is_ok() && io_counter(me, "rchar").unwrap() > 0);
         let missing = Pid::from_raw(-1);
-        assert_eq!((memory(me, "VmNone"), memory(missing, "VmRSS"), proportional(missing)), (None, None, None));
-        assert!(ticks(&[missing]).is_err() && moved(missing, "rchar").is_err() && moved(me, "none").is_err());
+        assert_eq!((memory(me, "VmNone"), memory(missing, "VmRSS"), pss(missing)), (None, None, None));
+        assert!(ticks(&[missing]).is_err() && io_counter(missing, "rchar").is_err() && io_counter(me, "none").is_err());
     }
 }

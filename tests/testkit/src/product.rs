@@ -12,31 +12,31 @@ use std::time::{Duration, Instant};
 
 /// The output and exit status of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     /// The exit status.
     pub status: ExitStatus,
     /// Standard output.
-    pub out: String,
+    pub stdout: String,
     /// Standard error.
-    pub err: String,
+    pub stderr: String,
     /// The time the command took.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
 /// A private copy of the `pstorage` binary.
 #[derive(Clone, Debug)]
 pub struct Product {
     exe: PathBuf,
-    calls: PathBuf,
+    output_dir: PathBuf,
 }
 
 /// Makes the names of output files unique.
-static CALL: AtomicU64 = AtomicU64::new(0);
+static NEXT_OUTPUT_ID: AtomicU64 = AtomicU64::new(0);
 
 impl Product {
     /// Copies the `pstorage` binary next to the current executable into the directory `into`. Under cargo it is rebuilt
     /// first, so that tests never run a stale binary.
-    pub fn copied(into: &Path) -> Result<Product> {
+    pub fn install(into: &Path) -> Result<Product> {
         let me = std::env::current_exe().context("failed to locate the current executable")?;
         let beside = me.parent().context("the current executable has no parent directory")?;
         if std::env::var_os("CARGO").is_some() {
@@ -50,31 +50,31 @@ impl Product {
                 bail!("`cargo build -p pstorage` failed with {status}");
             }
         }
-        Product::copied_from(&beside.join("pstorage"), into)
+        Product::install_from(&beside.join("pstorage"), into)
     }
     /// Copies the binary `built` into the directory `into`.
-    pub fn copied_from(built: &Path, into: &Path) -> Result<Product> {
+    pub fn install_from(built: &Path, into: &Path) -> Result<Product> {
         let exe = into.join("pstorage");
         std::fs::copy(built, &exe).with_context(|| {
             format!("failed to copy `{}`; build it with `cargo build --release -p pstorage`", built.display())
         })?;
-        Ok(Product { exe, calls: into.into() })
+        Ok(Product { exe, output_dir: into.into() })
     }
     /// Returns the path of the copy.
     pub fn exe(&self) -> &Path {
         &self.exe
     }
     /// Runs `pstorage` and returns its output, whatever the exit status. Kills it and fails after `timeout`.
-    pub fn call(&self, args: &[&str], timeout: Duration) -> Result<Said> {
+    pub fn run(&self, args: &[&str], timeout: Duration) -> Result<CommandOutput> {
         let mut command = Command::new(&self.exe);
         command.args(args);
-        call(command, &format!("pstorage {}", args.join(" ")), &self.calls, timeout)
+        run(command, &format!("pstorage {}", args.join(" ")), &self.output_dir, timeout)
     }
     /// Like [`Self::run`], but fails unless the command succeeds.
-    pub fn must(&self, args: &[&str], timeout: Duration) -> Result<Said> {
-        let output = self.call(args, timeout)?;
+    pub fn run_ok(&self, args: &[&str], timeout: Duration) -> Result<CommandOutput> {
+        let output = self.run(args, timeout)?;
         if !output.status.success() {
-            bail!("`pstorage {}` failed with {}: {}", args.join(" "), output.status, output.err.trim());
+            bail!("`pstorage {}` failed with {}: {}", args.join(" "), output.status, output.stderr.trim());
         }
         Ok(output)
     }
@@ -82,8 +82,8 @@ impl Product {
 
 /// Runs a command without input and returns its output, whatever the exit status. The output is captured in temporary
 /// files in `output_dir`. After `timeout`, kills the command and fails with an error that calls it `name`.
-pub fn call(mut command: Command, name: &str, output_dir: &Path, timeout: Duration) -> Result<Said> {
-    let n = CALL.fetch_add(1, Ordering::Relaxed);
+pub fn run(mut command: Command, name: &str, output_dir: &Path, timeout: Duration) -> Result<CommandOutput> {
+    let n = NEXT_OUTPUT_ID.fetch_add(1, Ordering::Relaxed);
     let paths = ["out", "err"].map(|k| output_dir.join(format!("call-{n}.{k}")));
     let file = |i: usize| File::create(&paths[i]).with_context(|| format!("failed to create `{}`", paths[i].display()));
     let started = Instant::now();
@@ -107,7 +107,7 @@ pub fn call(mut command: Command, name: &str, output_dir: &Path, timeout: Durati
         std::fs::remove_file(p).with_context(|| format!("failed to remove `{}`", p.display()))?;
     }
     let Some(status) = status else { bail!("`{name}` timed out after {} s; standard error: {err}", timeout.as_secs()) };
-    Ok(Said { status, out, err, took: started.elapsed() })
+    Ok(CommandOutput { status, stdout: out, stderr: err, elapsed: started.elapsed() })
 }
 
 /// Returns the repository path and process id of each running server whose repository is below `dir`.

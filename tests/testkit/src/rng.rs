@@ -6,16 +6,16 @@ const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// A SplitMix64 generator that threads can share without a lock.
 #[derive(Debug)]
-pub struct Chance(AtomicU64);
+pub struct Rng(AtomicU64);
 
-impl Chance {
+impl Rng {
     /// Creates a generator from a seed.
-    pub fn seeded(seed: u64) -> Chance {
-        Chance(AtomicU64::new(seed))
+    pub fn seeded(seed: u64) -> Rng {
+        Rng(AtomicU64::new(seed))
     }
     /// Creates an independent generator whose seed is a hash of `parts`.
-    pub fn of(parts: &[u64]) -> Chance {
-        Chance::seeded(parts.iter().fold(STEP, |h, p| mix(h ^ mix(p.wrapping_add(STEP)))))
+    pub fn from_parts(parts: &[u64]) -> Rng {
+        Rng::seeded(parts.iter().fold(STEP, |h, p| mix(h ^ mix(p.wrapping_add(STEP)))))
     }
     /// Returns 64 random bits.
     pub fn next(&self) -> u64 {
@@ -45,17 +45,17 @@ mod tests {
     #[test]
     fn output_depends_only_on_the_seed() {
         let take = |seed| {
-            let c = Chance::seeded(seed);
+            let c = Rng::seeded(seed);
             (0..8).map(|_| c.next()).collect::<Vec<_>>()
         };
         assert_eq!(take(7), take(7));
         assert_ne!(take(7), take(8));
-        assert_ne!(Chance::of(&[1, 2]).next(), Chance::of(&[2, 1]).next());
+        assert_ne!(Rng::from_parts(&[1, 2]).next(), Rng::from_parts(&[2, 1]).next());
     }
 
     #[test]
     fn one_in_four_is_about_a_quarter() {
-        let c = Chance::seeded(1);
+        let c = Rng::seeded(1);
         let hits = (0..4000).filter(|_| c.one_in(4)).count();
         assert!((850..1150).contains(&hits), "{hits}");
         assert_eq!(c.below(0), 0);

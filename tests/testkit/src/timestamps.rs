@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 
 /// The state that a load thread shares with its test: completion times and a stop flag.
 #[derive(Default)]
-pub struct Times {
+pub struct Timestamps {
     stop: AtomicBool,
-    ended: Mutex<Vec<Instant>>,
+    completions: Mutex<Vec<Instant>>,
 }
 
-impl Times {
+impl Timestamps {
     /// Asks the load to stop.
-    pub fn enough(&self) {
+    pub fn request_stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
     /// Returns whether the load has been asked to stop.
-    pub fn is_enough(&self) -> bool {
+    pub fn is_stop_requested(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
     /// Records that an operation has just completed.
-    pub fn ended(&self) -> Result<()> {
+    pub fn record(&self) -> Result<()> {
         self.list()?.push(Instant::now());
         Ok(())
     }
@@ -36,13 +36,13 @@ impl Times {
         Ok(list.get(list.partition_point(|t| *t <= at)).copied())
     }
     /// Returns the longest gap between completions that overlaps `from..to`, using only the completions up to `at`.
-    pub fn longest(&self, from: Instant, to: Instant, at: Instant) -> Result<Duration> {
+    pub fn longest_gap(&self, from: Instant, to: Instant, at: Instant) -> Result<Duration> {
         let list = self.list()?;
         let known = list.partition_point(|t| *t <= at);
         Ok(longest(&list[..known], from, to, at))
     }
     fn list(&self) -> Result<MutexGuard<'_, Vec<Instant>>> {
-        self.ended.lock().map_err(|_| anyhow!("the load thread panicked"))
+        self.completions.lock().map_err(|_| anyhow!("the load thread panicked"))
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(ms(125, 200, 700), 470);
         assert_eq!(ms(605, 2000, 3000), 2390, "the last gap extends to now");
         assert_eq!(longest(&[], t(0), t(1), t(2)), Duration::ZERO);
-        let times = Times { ended: Mutex::new(at.clone()), ..Times::default() };
+        let times = Timestamps { completions: Mutex::new(at.clone()), ..Timestamps::default() };
         assert_eq!(times.first_after(t(20)).unwrap(), Some(t(120)));
         assert_eq!(times.first_after(t(610)).unwrap(), None);
     }

@@ -7,13 +7,14 @@ use std::process::{Command, Stdio};
 
 /// Fails unless `program`, from the Debian package `package`, is on the path. `cargo xtask evidence` installs the
 /// packages that tests need.
-pub fn package(program: &str, package: &str) -> Result<()> {
+pub fn require_program(program: &str, package: &str) -> Result<()> {
     on_path(program).map(drop).with_context(|| format!("`{program}` not found; install the package {package}"))
 }
 
 /// Prefixes of the environment variables in which cargo describes the running package. Some build scripts track them,
 /// so passing them on to a nested cargo would cause needless rebuilds.
-const OF_ITS_PACKAGE: [&str; 5] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
+const PACKAGE_ENV_PREFIXES: [&str; 5] =
+    ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
 
 /// The root directory of the workspace that this program was built from.
 pub fn workspace() -> &'static Path {
@@ -24,7 +25,7 @@ pub fn workspace() -> &'static Path {
 pub fn cargo() -> Command {
     let mut c = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for name in names.filter(|n| OF_ITS_PACKAGE.iter().any(|p| n.starts_with(p))) {
+    for name in names.filter(|n| PACKAGE_ENV_PREFIXES.iter().any(|p| n.starts_with(p))) {
         c.env_remove(name);
     }
     c
@@ -32,15 +33,15 @@ pub fn cargo() -> Command {
 
 /// Returns the path of the binary of crate `name` in exactly this version. If it is not on the path, it is installed
 /// from the registry into the `tools` directory below the target directory, where later runs reuse it.
-pub fn crate_program(name: &str, version: &str) -> Result<PathBuf> {
-    installed((name, version), name, |found| says_version(found, version))
+pub fn install_crate(name: &str, version: &str) -> Result<PathBuf> {
+    find_or_install((name, version), name, |found| has_version(found, version))
 }
 /// Like [`install_crate`], for a binary that is named differently from its crate and cannot report its version.
-pub fn program_of_crate(name: &str, version: &str, program: &str) -> Result<PathBuf> {
-    installed((name, version), program, Path::is_file)
+pub fn install_crate_binary(name: &str, version: &str, program: &str) -> Result<PathBuf> {
+    find_or_install((name, version), program, Path::is_file)
 }
-fn installed((name, version): (&str, &str), program: &str, fits: impl Fn(&Path) -> bool) -> Result<PathBuf> {
-    let own = beside_builds()?.join("tools");
+fn find_or_install((name, version): (&str, &str), program: &str, fits: impl Fn(&Path) -> bool) -> Result<PathBuf> {
+    let own = target_dir()?.join("tools");
     let built = own.join("bin").join(program);
     for found in on_path(program).into_iter().chain([built.clone()]) {
         if fits(&found) {
@@ -62,9 +63,9 @@ fn installed((name, version): (&str, &str), program: &str, fits: impl Fn(&Path) 
 
 /// Returns a minimal Debian root file system with systemd, which is bootstrapped once into the target directory. Later
 /// runs reuse it, so mount an overlay on it instead of modifying it.
-pub fn debian() -> Result<PathBuf> {
-    package("debootstrap", "debootstrap")?;
-    let directory = beside_builds()?.join("tools");
+pub fn debian_rootfs() -> Result<PathBuf> {
+    require_program("debootstrap", "debootstrap")?;
+    let directory = target_dir()?.join("tools");
     let (done, partial) = (directory.join("debian"), directory.join(format!("debian-{}", std::process::id())));
     if !done.is_dir() {
         std::fs::create_dir_all(&directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
@@ -88,7 +89,7 @@ pub fn debian() -> Result<PathBuf> {
 /// Returns a directory with Debian's kernel for virtual machines, which is unpacked once into the target directory. It
 /// is not installed, because that would change how this machine boots.
 pub fn guest_kernel() -> Result<PathBuf> {
-    let directory = beside_builds()?.join("tools");
+    let directory = target_dir()?.join("tools");
     let (done, partial) = (directory.join("kernel"), directory.join(format!("kernel-{}", std::process::id())));
     if !done.is_dir() {
         std::fs::create_dir_all(&partial).with_context(|| format!("failed to create `{}`", partial.display()))?;
@@ -104,7 +105,7 @@ pub fn guest_kernel() -> Result<PathBuf> {
 /// Returns the path of an example binary of a workspace package, in the current build profile. Under cargo it is
 /// rebuilt first.
 pub fn example(package: &str, name: &str) -> Result<PathBuf> {
-    let beside = beside_this()?;
+    let beside = profile_dir()?;
     if std::env::var_os("CARGO").is_some() {
         let mut build = cargo();
         build.args(["build", "-p", package, "--example", name]);
@@ -123,12 +124,12 @@ pub fn example(package: &str, name: &str) -> Result<PathBuf> {
     Ok(built)
 }
 
-fn beside_this() -> Result<PathBuf> {
+fn profile_dir() -> Result<PathBuf> {
     let me = std::env::current_exe().context("failed to locate the current executable")?;
     Ok(me.parent().context("the current executable has no parent directory")?.to_path_buf())
 }
-fn beside_builds() -> Result<PathBuf> {
-    Ok(beside_this()?.parent().context("the current executable is not in a cargo target directory")?.to_path_buf())
+fn target_dir() -> Result<PathBuf> {
+    Ok(profile_dir()?.parent().context("the current executable is not in a cargo target directory")?.to_path_buf())
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {
@@ -136,7 +137,7 @@ fn on_path(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(program)).find(|p| p.is_file())
 }
 
-fn says_version(program: &Path, version: &str) -> bool {
+fn has_version(program: &Path, version: &str) -> bool {
     let out = Command::new(program).arg("--version").stderr(Stdio::null()).output();
     out.is_ok_and(|o| String::from_utf8_lossy(&o.stdout).split_whitespace().any(|w| w == version))
 }
@@ -164,10 +165,10 @@ mod tests {
 
     #[test]
     fn missing_program_error_names_its_package() {
-        package("sh", "dash").unwrap();
-        let missing = package("no-such-program-at-all", "its-package").unwrap_err().to_string();
+        require_program("sh", "dash").unwrap();
+        let missing = require_program("no-such-program-at-all", "its-package").unwrap_err().to_string();
         assert!(missing.contains("its-package"), "{missing}");
-        assert!(!says_version(Path::new("/bin/true"), "0.0.0-none"));
+        assert!(!has_version(Path::new("/bin/true"), "0.0.0-none"));
     }
 
     #[test]

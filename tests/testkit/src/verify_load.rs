@@ -7,37 +7,37 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 /// The duration of one fio run in seconds, excluding verification.
-const RUN: u64 = 5;
-const PATIENCE: Duration = Duration::from_secs(60);
+const RUN_SECONDS: u64 = 5;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A load running on one host.
-pub struct Verify {
-    enough: PathBuf,
-    said: PathBuf,
+pub struct VerifyLoad {
+    stop_file: PathBuf,
+    results_dir: PathBuf,
 }
 
-impl Verify {
+impl VerifyLoad {
     /// Starts the load in the mounted directory `point`: random 4 KiB writes to two 32 MiB files, `rate` per second
     /// each, with an fsync every 64 writes. Results are stored in `scratch`.
-    pub fn begin(host: &mut Host, point: &Path, scratch: &Path, rate: u32) -> Result<Verify> {
+    pub fn start(host: &mut Host, point: &Path, scratch: &Path, rate: u32) -> Result<VerifyLoad> {
         let job = format!(
             "--size=32m --numjobs=2 --rw=randwrite --rate_iops={rate} --fsync=64 --verify=crc32c --verify_fatal=1 \
              --do_verify=1 --verify_state_save=0"
         );
-        Verify::start(host, point, scratch, &job)
+        VerifyLoad::spawn(host, point, scratch, &job)
     }
     /// Starts a load without verification: random 4 KiB direct reads and writes in a 256 MiB file, `rate` per second
     /// each, with an fsync every 16 writes.
-    pub fn mixed(host: &mut Host, point: &Path, scratch: &Path, rate: u32) -> Result<Verify> {
+    pub fn start_mixed(host: &mut Host, point: &Path, scratch: &Path, rate: u32) -> Result<VerifyLoad> {
         let job = format!("--size=256m --rw=randrw --direct=1 --rate_iops={rate},{rate} --fsync=16");
-        Verify::start(host, point, scratch, &job)
+        VerifyLoad::spawn(host, point, scratch, &job)
     }
-    fn start(host: &mut Host, point: &Path, scratch: &Path, job: &str) -> Result<Verify> {
+    fn spawn(host: &mut Host, point: &Path, scratch: &Path, job: &str) -> Result<VerifyLoad> {
         let (stop_file, results_dir) = (scratch.join("enough"), scratch.join("fio"));
         std::fs::create_dir_all(&results_dir)?;
         let script = format!(
             "mkdir -p {p}/fio && n=0; while [ ! -e {e} ]; do n=$((n+1)); fio --name=verify --directory={p}/fio {job} --bs=4k \
-             --time_based --runtime={RUN} --group_reporting --output-format=json --output={s}/$n.part || exit 1; \
+             --time_based --runtime={RUN_SECONDS} --group_reporting --output-format=json --output={s}/$n.part || exit 1; \
              mv {s}/$n.part {s}/$n.json; done",
             p = point.display(),
             e = stop_file.display(),
@@ -45,14 +45,14 @@ impl Verify {
         );
         let mut command = host.command("sh")?;
         command.args(["-c", &script]);
-        host.daemon("fio", command)?;
-        Ok(Verify { enough: stop_file, said: results_dir })
+        host.spawn("fio", command)?;
+        Ok(VerifyLoad { stop_file, results_dir })
     }
     /// Stops the load. Fails if fio hit an I/O or verification error.
-    pub fn end(&self, host: &mut Host) -> Result<()> {
-        std::fs::write(&self.enough, "")?;
+    pub fn finish(&self, host: &mut Host) -> Result<()> {
+        std::fs::write(&self.stop_file, "")?;
         let fio = host.process("fio").context("fio was not started on this host")?;
-        let status = fio.wait(PATIENCE)?;
+        let status = fio.wait(TIMEOUT)?;
         ensure!(status.success(), "fio failed with {status}: {}", fio.output()?);
         Ok(())
     }
@@ -64,10 +64,13 @@ impl Verify {
     /// Like [`Self::p99`], for the operation `what`: `read`, `write` or `sync`.
     pub fn p99_of(&self, what: &str, from: SystemTime, to: SystemTime) -> Result<(f64, usize)> {
         let mut all = Vec::new();
-        for entry in std::fs::read_dir(&self.said)? {
+        for entry in std::fs::read_dir(&self.results_dir)? {
             let path = entry?.path();
             let ended = std::fs::metadata(&path)?.modified()?;
-            if path.extension().is_none_or(|e| e != "json") || ended > to || ended < from + Duration::from_secs(RUN) {
+            if path.extension().is_none_or(|e| e != "json")
+                || ended > to
+                || ended < from + Duration::from_secs(RUN_SECONDS)
+            {
                 continue;
             }
             let text = std::fs::read_to_string(&path)?;

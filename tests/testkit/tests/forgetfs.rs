@@ -8,12 +8,12 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use testkit::forgetfs::{BLOCK, Forgetting, Loss, Options, SECTOR};
+use testkit::forgetfs::{BLOCK, ForgetFs, Loss, Options, SECTOR};
 use testkit::process::Process;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const BLOCK_LEN: usize = BLOCK as usize;
-const WAIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Scratch(PathBuf);
 impl Scratch {
@@ -30,9 +30,9 @@ impl Scratch {
     fn mnt(&self) -> PathBuf {
         self.0.join("mnt")
     }
-    fn mount(&self, options: Options) -> Forgetting {
+    fn mount(&self, options: Options) -> ForgetFs {
         // On a machine without FUSE this fails with an error that explains what is missing.
-        Forgetting::mount(&self.backing(), &self.mnt(), &options).unwrap_or_else(|e| panic!("{e}"))
+        ForgetFs::mount(&self.backing(), &self.mnt(), &options).unwrap_or_else(|e| panic!("{e}"))
     }
 }
 impl Drop for Scratch {
@@ -50,7 +50,7 @@ fn mixed(seed: u64) -> Options {
 fn rw(path: &Path) -> File {
     File::options().read(true).write(true).create(true).truncate(false).open(path).unwrap()
 }
-fn cut(disk: &Forgetting) -> testkit::forgetfs::CutReport {
+fn power_cycle(disk: &ForgetFs) -> testkit::forgetfs::PowerCutReport {
     let report = disk.power_cut().unwrap();
     disk.power_on();
     report
@@ -70,7 +70,7 @@ fn synced_data_survives_and_unsynced_data_is_lost() {
     f.write_all_at(&[2; 3_000], 5_000).unwrap();
     f.write_all_at(&[2; 50_000], 20_000).unwrap();
     assert_eq!(fs::read(&path).unwrap().len(), 70_000, "unsynced writes must be visible to reads");
-    let report = cut(&disk);
+    let report = power_cycle(&disk);
     assert_eq!((report.data.kept, report.data.torn, report.data.lengths), (0, 0, 1));
     assert_eq!(fs::read(&path).unwrap(), vec![1; 10_000]);
 
@@ -81,7 +81,7 @@ fn synced_data_survives_and_unsynced_data_is_lost() {
     f.sync_data().unwrap();
     let d = File::options().write(true).custom_flags(OFlag::O_DSYNC.bits()).open(&path).unwrap();
     d.write_all_at(&[4; 100], 50).unwrap();
-    cut(&disk);
+    power_cycle(&disk);
     let now = fs::read(&path).unwrap();
     assert_eq!((now.len(), &now[..50], &now[50..150]), (12_000, &[3; 50][..], &[4; 100][..]));
     drop((f, d));
@@ -114,14 +114,14 @@ fn unsynced_blocks_are_old_new_or_torn_at_sectors() {
     let s = Scratch::new("mixed");
     let disk = s.mount(mixed(42));
     let path = s.mnt().join("file");
-    let mut sum = testkit::forgetfs::Lost::default();
+    let mut sum = testkit::forgetfs::LossStats::default();
     for round in 0..12u8 {
         let (old, new) = (1 + round * 2, 2 + round * 2);
         let f = rw(&path);
         f.write_all_at(&vec![old; 64 * BLOCK_LEN], 0).unwrap();
         f.sync_all().unwrap();
         f.write_all_at(&vec![new; 48 * BLOCK_LEN], 8 * BLOCK).unwrap();
-        sum += cut(&disk).data;
+        sum += power_cycle(&disk).data;
         let now = fs::read(&path).unwrap();
         assert_eq!(now.len(), 64 * BLOCK_LEN);
         for (i, sector) in now.chunks(SECTOR).enumerate() {
@@ -149,7 +149,7 @@ fn same_seed_loses_the_same_data() {
             f.write_all_at(&[5; 40 * BLOCK_LEN], 0).unwrap();
         }
         File::open(s.mnt()).unwrap().sync_all().unwrap();
-        cut(&disk);
+        power_cycle(&disk);
         ["a", "b"].map(|n| fs::read(s.mnt().join(n)).unwrap())
     };
     assert_eq!(run(5, ["a", "b"]), run(5, ["b", "a"]));
@@ -174,7 +174,7 @@ fn direct_io_is_served() {
     buf.fill(0);
     f.read_exact_at(buf, BLOCK).unwrap();
     assert!(buf.iter().all(|b| *b == 8));
-    cut(&disk);
+    power_cycle(&disk);
     let f = File::options().read(true).custom_flags(flags).open(&path).unwrap();
     let buf = &mut storage[at..at + 4 * BLOCK_LEN];
     f.read_exact_at(buf, 0).unwrap();
@@ -197,7 +197,7 @@ fn allocation_and_holes() {
     assert_eq!(fs::read(&path).unwrap()[100..30_100], vec![0; 30_000]);
     fallocate(&f, FallocateFlags::empty(), 0, 2 << 20).unwrap();
     f.set_len(3).unwrap();
-    cut(&disk);
+    power_cycle(&disk);
     let now = fs::read(&path).unwrap();
     assert_eq!(now.len(), 1 << 20);
     assert!(now[..1 << 16].iter().all(|b| *b == 9) && now[1 << 16..].iter().all(|b| *b == 0));
@@ -226,7 +226,7 @@ fn directory_changes_are_undone_unless_synced() {
     assert_eq!(fs::metadata(m.join("link")).unwrap().nlink(), 2);
     assert!(!m.join("keep").exists() && !m.join("old").exists());
     assert_eq!(errno(fs::remove_dir(m.join("dir"))), Some(nix::errno::Errno::ENOTEMPTY as i32));
-    let report = cut(&disk);
+    let report = power_cycle(&disk);
     assert_eq!((report.names_lost, report.names_kept), (6, 0));
     let list = |p: &Path| {
         let mut v: Vec<String> =
@@ -245,13 +245,13 @@ fn directory_changes_are_undone_unless_synced() {
     fs::remove_file(m.join("keep")).unwrap();
     sync(&m);
     fs::remove_file(m.join("old")).unwrap();
-    cut(&disk);
+    power_cycle(&disk);
     assert_eq!(list(&m), ["old", "target"]);
     assert_eq!(read("target"), "2");
     // Syncing a file makes its name durable even without an fsync of the directory.
     let f = rw(&m.join("alone"));
     f.sync_all().unwrap();
-    cut(&disk);
+    power_cycle(&disk);
     assert_eq!(list(&m), ["alone", "old", "target"]);
     drop(f);
     disk.unmount().unwrap();
@@ -266,7 +266,7 @@ fn surviving_directory_changes_are_a_prefix() {
         for i in 0..10 {
             fs::write(s.mnt().join(format!("f{i}")), "").unwrap();
         }
-        let report = cut(&disk);
+        let report = power_cycle(&disk);
         let left: Vec<bool> = (0..10).map(|i| s.mnt().join(format!("f{i}")).exists()).collect();
         let count = left.iter().filter(|b| **b).count();
         assert_eq!(count as u64, report.names_kept);
@@ -278,9 +278,9 @@ fn surviving_directory_changes_are_a_prefix() {
 fn concurrent_writers_keep_synced_data() {
     let s = Scratch::new("side");
     let disk = s.mount(mixed(9));
-    let rounds = |t: u64, disk: &Forgetting| {
+    let rounds = |t: u64, disk: &ForgetFs| {
         let f = rw(&disk.path().join(format!("f{t}")));
-        let rng = Chance::of(&[t]);
+        let rng = Rng::from_parts(&[t]);
         let mut durable = vec![0u8; 64];
         let mut newer: Vec<Vec<u8>> = vec![Vec::new(); 64];
         for v in 1..=120u8 {
@@ -302,7 +302,7 @@ fn concurrent_writers_keep_synced_data() {
         let all: Vec<_> = (0..4).map(|t| scope.spawn(move || rounds(t, disk))).collect();
         all.into_iter().map(|h| h.join().unwrap()).collect()
     });
-    cut(&disk);
+    power_cycle(&disk);
     for (t, (durable, newer)) in expected.iter().enumerate() {
         let now = fs::read(s.mnt().join(format!("f{t}"))).unwrap();
         let mut grown = now.clone();
@@ -331,7 +331,7 @@ fn flock_is_handled_by_the_kernel() {
 fn missing_directory_is_reported() {
     let s = Scratch::new("missing");
     let gone = s.0.join("gone");
-    let e = Forgetting::mount(&gone, &s.mnt(), &all(1)).err().unwrap().to_string();
+    let e = ForgetFs::mount(&gone, &s.mnt(), &all(1)).err().unwrap().to_string();
     assert!(e.contains("gone") && e.contains("must exist"), "{e}");
 }
 
@@ -339,7 +339,7 @@ fn start(s: &Scratch, log: &str, more: &[&str]) -> Process {
     let mut c = Command::new(env!("CARGO_BIN_EXE_testkit"));
     c.arg("forgetfs").arg(s.mnt()).arg(s.backing()).args(more);
     let mut p = Process::start("forgetfs", c, &s.0.join(log)).unwrap();
-    p.wait_for("ready", 0, WAIT).unwrap();
+    p.wait_for("ready", 0, TIMEOUT).unwrap();
     p
 }
 
@@ -353,19 +353,19 @@ fn forgetfs_command_handles_signals() {
     f.sync_all().unwrap();
     f.write_all_at(b"later", 0).unwrap();
     p.signal(Signal::SIGUSR1).unwrap();
-    p.wait_for("power cut: 1 blocks lost", 0, WAIT).unwrap();
+    p.wait_for("power cut: 1 blocks lost", 0, TIMEOUT).unwrap();
     assert!(File::open(&path).is_err());
     drop(f);
     p.signal(Signal::SIGUSR2).unwrap();
-    p.wait_for("serving", 0, WAIT).unwrap();
+    p.wait_for("serving", 0, TIMEOUT).unwrap();
     assert_eq!(fs::read(&path).unwrap(), b"first");
-    assert!(p.terminate(WAIT).unwrap().success());
+    assert!(p.terminate(TIMEOUT).unwrap().success());
     assert_eq!(fs::read(s.backing().join("file")).unwrap(), b"first");
 
     // An external unmount also stops the process.
     let mut p = start(&s, "second.log", &[]);
     nix::mount::umount(&s.mnt()).unwrap();
-    assert!(p.wait(WAIT).unwrap().success());
+    assert!(p.wait(TIMEOUT).unwrap().success());
 }
 
 #[test]
@@ -398,10 +398,10 @@ fn writing_a_gibibyte_uses_bounded_memory() {
     println!("peak memory {} MiB", peak >> 10);
     assert!(peak >> 10 < 160, "{} MiB", peak >> 10);
     p.signal(Signal::SIGUSR1).unwrap();
-    p.wait_for("power cut:", 0, WAIT).unwrap();
+    p.wait_for("power cut:", 0, TIMEOUT).unwrap();
     drop(f);
     p.signal(Signal::SIGUSR2).unwrap();
-    p.wait_for("serving", 0, WAIT).unwrap();
+    p.wait_for("serving", 0, TIMEOUT).unwrap();
     let mut f = File::open(&path).unwrap();
     let mut of = [0u64; 3];
     for i in 0..1024u32 {
@@ -415,5 +415,5 @@ fn writing_a_gibibyte_uses_bounded_memory() {
     }
     assert!(of[0] == 0 && of[2] > of[1] && of[1] > 0, "{of:?}");
     drop(f);
-    assert!(p.terminate(WAIT).unwrap().success());
+    assert!(p.terminate(TIMEOUT).unwrap().success());
 }

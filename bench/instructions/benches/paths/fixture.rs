@@ -11,11 +11,11 @@ use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId,
 use wire::names::{MetaOp, NewInode};
 use wire::{WriteHeader, WriteKind, WriteMsg};
 
-pub const TIMES: u32 = 1000;
+pub const ITERATIONS: u32 = 1000;
 pub const CHUNK: ChunkId = ChunkId(1);
 const CLUSTER: ClusterId = ClusterId(1);
 /// The amount of data in the chunk, in MiB.
-const FILLED: u32 = 16;
+const FILLED_MIB: u32 = 16;
 
 /// Builds the write record with sequence number `seq`.
 pub fn write(seq: u32, offset: u32, length: u32) -> WriteMsg {
@@ -26,12 +26,12 @@ pub fn write(seq: u32, offset: u32, length: u32) -> WriteMsg {
     WriteMsg { header, crcs: payload.chunks(BLOCK as usize).map(checksum::crc32c).collect(), payload }
 }
 /// Returns the `n`th of a series of block offsets scattered over the chunk's data.
-pub fn place(n: u32) -> u32 {
-    n * 997 % ((FILLED << 20) / BLOCK) * BLOCK
+pub fn scattered_offset(n: u32) -> u32 {
+    n * 997 % ((FILLED_MIB << 20) / BLOCK) * BLOCK
 }
 /// Returns single-block writes whose sequence numbers follow those in [`store`].
-pub fn scattered() -> Vec<WriteMsg> {
-    (1..=TIMES).map(|n| write(FILLED + n, place(n), BLOCK)).collect()
+pub fn scattered_writes() -> Vec<WriteMsg> {
+    (1..=ITERATIONS).map(|n| write(FILLED_MIB + n, scattered_offset(n), BLOCK)).collect()
 }
 
 /// Returns a store whose data area holds the chunk.
@@ -51,7 +51,7 @@ pub fn store() -> ChunkStore {
     store
         .patch(Ticket(0), CHUNK, Some(ReplicaState::new(CHUNK, ReplicaId(1))), vec![], false, &mut fx)
         .expect("the store has free space");
-    for w in (0..FILLED).map(|n| write(n + 1, n << 20, 1 << 20)) {
+    for w in (0..FILLED_MIB).map(|n| write(n + 1, n << 20, 1 << 20)) {
         store.write(Ticket(w.header.seq.0), &w.header, w.crcs, w.payload, &mut fx).expect("the store has free space");
         while let Some((tag, op)) = fx.ops.pop() {
             store.complete(tag, disk.run(op), &mut fx);
@@ -68,7 +68,7 @@ pub fn fuse_read() -> Vec<u8> {
 }
 
 /// Polls `member` and completes its disk operations until none is left.
-pub fn turn(member: &mut Consensus, out: &mut Out, disk: impl Fn(DiskOp) -> DiskDone) {
+pub fn run_until_idle(member: &mut Consensus, out: &mut Out, disk: impl Fn(DiskOp) -> DiskDone) {
     member.poll(out);
     while let Some((tag, op)) = out.disk.pop() {
         member.complete(tag, disk(op));
@@ -82,12 +82,12 @@ pub fn leader() -> Consensus {
     consensus::format(&mut disk, &config).expect("the disk is empty");
     let (mut member, _) = consensus::open(&mut disk, &Default::default()).expect("the log was just formatted");
     member.campaign();
-    turn(&mut member, &mut Out::default(), |op| disk.run(op));
+    run_until_idle(&mut member, &mut Out::default(), |op| disk.run(op));
     member
 }
 
 /// Returns the state of a new cluster, and encoded commands that create files in its root directory.
-pub fn creations() -> (State<MemoryKv>, Vec<Vec<u8>>) {
+pub fn create_commands() -> (State<MemoryKv>, Vec<Vec<u8>>) {
     let (mut state, time) = (State::open(MemoryKv::default()).expect("the table is empty"), 1_800_000_000_000_000_000);
     let mds = vec![(MdsId(1), "mds".into())];
     state.apply(1, &Command::Init { cluster: CLUSTER, name: "counts".into(), layout: Layout::default(), mds, time });
@@ -105,5 +105,5 @@ pub fn creations() -> (State<MemoryKv>, Vec<Vec<u8>>) {
         };
         Command::Op { id: OpId { session, slot: 0, seq }, time, op, place: None, openers: vec![] }.encode()
     };
-    (state, (1..=TIMES).map(create).collect())
+    (state, (1..=ITERATIONS).map(create).collect())
 }

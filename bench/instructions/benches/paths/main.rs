@@ -6,7 +6,7 @@ mod fixture;
 use bytes::Bytes;
 use chunk_store::{ChunkStore, Effects, Ticket};
 use consensus::{Consensus, Out};
-use fixture::{CHUNK, TIMES};
+use fixture::{CHUNK, ITERATIONS};
 use fuse::reply::Reply;
 use fuse::request::{Op, ParseOptions, Request};
 use gungraun::{library_benchmark, library_benchmark_group, main};
@@ -20,7 +20,7 @@ use wire::{Msg, WriteMsg};
 #[library_benchmark]
 #[bench::all(Msg::Write(fixture::write(1, 0, BLOCK)))]
 fn codec(msg: Msg) -> Msg {
-    for _ in 0..TIMES {
+    for _ in 0..ITERATIONS {
         black_box(Msg::decode_frame(&black_box(&msg).encode()).expect("the frame was just encoded"));
     }
     msg
@@ -30,7 +30,7 @@ fn codec(msg: Msg) -> Msg {
 #[library_benchmark]
 #[bench::all(fixture::write(1, 0, BLOCK).payload)]
 fn crc(block: Bytes) -> Bytes {
-    for _ in 0..TIMES {
+    for _ in 0..ITERATIONS {
         black_box(checksum::crc32c(black_box(&block)));
     }
     block
@@ -38,7 +38,7 @@ fn crc(block: Bytes) -> Bytes {
 
 // Appends a 4 KiB write to the shared ring and to its own journal batch, and completes the batch.
 #[library_benchmark]
-#[bench::all(fixture::store(), fixture::scattered())]
+#[bench::all(fixture::store(), fixture::scattered_writes())]
 fn journal_append(mut store: ChunkStore, writes: Vec<WriteMsg>) -> ChunkStore {
     let mut fx = Effects::default();
     for w in writes {
@@ -47,7 +47,7 @@ fn journal_append(mut store: ChunkStore, writes: Vec<WriteMsg>) -> ChunkStore {
             store.complete(tag, DiskDone::Ok, &mut fx);
         }
     }
-    assert_eq!(fx.done.len(), TIMES as usize, "every write must complete");
+    assert_eq!(fx.done.len(), ITERATIONS as usize, "every write must complete");
     store
 }
 
@@ -56,8 +56,10 @@ fn journal_append(mut store: ChunkStore, writes: Vec<WriteMsg>) -> ChunkStore {
 #[bench::all(fixture::store())]
 fn page_map(mut store: ChunkStore) -> ChunkStore {
     let mut fx = Effects::default();
-    for n in 0..TIMES {
-        store.read(Ticket(n.into()), CHUNK, fixture::place(n), BLOCK, false, &mut fx).expect("the block was written");
+    for n in 0..ITERATIONS {
+        store
+            .read(Ticket(n.into()), CHUNK, fixture::scattered_offset(n), BLOCK, false, &mut fx)
+            .expect("the block was written");
         fx.ops.pop().expect("the read goes to the disk");
     }
     store
@@ -67,7 +69,7 @@ fn page_map(mut store: ChunkStore) -> ChunkStore {
 #[library_benchmark]
 #[bench::all(fixture::fuse_read())]
 fn fuse_request(bytes: Vec<u8>) -> Vec<u8> {
-    for _ in 0..TIMES {
+    for _ in 0..ITERATIONS {
         let r = Request::parse(black_box(&bytes), ParseOptions { setxattr_ext: true }).expect("the request is valid");
         let Op::Read(read) = r.op else { panic!("the request is not a READ") };
         black_box(Reply::data(&bytes[..read.size as usize]).message(r.unique));
@@ -77,12 +79,12 @@ fn fuse_request(bytes: Vec<u8>) -> Vec<u8> {
 
 // Proposes, writes, flushes and delivers a command in a single-member Raft group.
 #[library_benchmark]
-#[bench::all(fixture::leader(), fixture::creations().1)]
+#[bench::all(fixture::leader(), fixture::create_commands().1)]
 fn raft_append(mut leader: Consensus, commands: Vec<Vec<u8>>) -> Consensus {
     let mut out = Out::default();
     for command in commands {
         leader.propose(command).expect("this member is the leader");
-        fixture::turn(&mut leader, &mut out, |_| DiskDone::Ok);
+        fixture::run_until_idle(&mut leader, &mut out, |_| DiskDone::Ok);
         out.apply.pop().expect("the entry is committed");
     }
     leader
@@ -90,7 +92,7 @@ fn raft_append(mut leader: Consensus, commands: Vec<Vec<u8>>) -> Consensus {
 
 // Decodes and applies a log entry that creates a file.
 #[library_benchmark]
-#[bench::all(fixture::creations())]
+#[bench::all(fixture::create_commands())]
 fn raft_apply(given: (State<MemoryKv>, Vec<Vec<u8>>)) -> State<MemoryKv> {
     let (mut state, commands) = given;
     for command in commands {

@@ -1,8 +1,8 @@
 //! nbdkit and tgt, which serve one local file over NBD and iSCSI. Their load generators use user-space libraries,
 //! bypassing the kernel's block layer.
 
-use super::{Blocks, Done, Door, Extent, FILE, NBDKIT, System, packages};
-use crate::compare::sandbox::{ADDRESS, Site};
+use super::{BlockLoad, FILE, FileAccess, LoadResult, NBDKIT, RunParams, System, packages};
+use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
@@ -10,42 +10,42 @@ use std::time::Duration;
 use testkit::content::random_file;
 use testkit::process::wait_until;
 
-const START_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 const IQN: &str = "iqn.2026-01.test.pstorage:versus";
 /// The block size of the iSCSI logical unit, in bytes.
 const SECTOR: u64 = 512;
 
 /// nbdkit or tgt. `name` is also the name of its Debian package.
-pub struct Target {
+pub struct BlockServer {
     name: &'static str,
-    site: Site,
+    sandbox: Sandbox,
 }
 
-impl Target {
+impl BlockServer {
     /// Installs the server and starts it on a file of `mib` MiB.
-    pub fn start(name: &'static str, work_dir: &Path, mib: u64) -> Result<Target> {
+    pub fn start(name: &'static str, work_dir: &Path, mib: u64) -> Result<BlockServer> {
         packages::install(&[name, "libiscsi-bin"])?;
-        let sandbox = Site::new(name, work_dir, &[])?;
-        let file = format!("{}/{FILE}", sandbox.make("disk")?);
+        let sandbox = Sandbox::new(name, work_dir, &[])?;
+        let file = format!("{}/{FILE}", sandbox.create_dir("disk")?);
         random_file(Path::new(&file), mib, 1)?;
         if name == NBDKIT {
-            sandbox.must(&["nbdkit", "--ipaddr", ADDRESS, "file", &file])?;
+            sandbox.run_ok(&["nbdkit", "--ipaddr", ADDRESS, "file", &file])?;
         } else {
-            sandbox.must(&["tgtd"])?;
-            let admin = |words: &[&str]| sandbox.must(&[&["tgtadm", "--lld=iscsi", "--tid=1"], words].concat());
-            wait_until("tgtd", START_MAX, || admin(&["--mode=target", "--op=new", "--targetname", IQN]).is_ok())?;
+            sandbox.run_ok(&["tgtd"])?;
+            let admin = |words: &[&str]| sandbox.run_ok(&[&["tgtadm", "--lld=iscsi", "--tid=1"], words].concat());
+            wait_until("tgtd", START_TIMEOUT, || admin(&["--mode=target", "--op=new", "--targetname", IQN]).is_ok())?;
             admin(&["--mode=logicalunit", "--op=new", "--lun=1", "--bsoflags=direct", "--backing-store", &file])?;
             admin(&["--mode=target", "--op=bind", "--initiator-address=ALL"])?;
         }
-        Ok(Target { name, site: sandbox })
+        Ok(BlockServer { name, sandbox })
     }
 }
 
-impl System for Target {
+impl System for BlockServer {
     fn name(&self) -> &'static str {
         self.name
     }
-    fn about(&self) -> Result<String> {
+    fn describe(&self) -> Result<String> {
         let how = match self.name {
             NBDKIT => "through the page cache; load from fio with libnbd",
             _ => "with O_DIRECT; load from iscsi-perf, which only reads and reports no latencies",
@@ -55,31 +55,37 @@ impl System for Target {
     fn mode(&self) -> String {
         "one replica, no authentication".into()
     }
-    fn folder(&self) -> PathBuf {
-        self.site.folder()
+    fn directory(&self) -> PathBuf {
+        self.sandbox.mount_dir()
     }
     fn processes(&self) -> Vec<Pid> {
-        self.site.processes()
+        self.sandbox.processes()
     }
-    fn fill(&mut self, _: &Extent, _: &Path) -> Result<()> {
+    fn fill(&mut self, _: &RunParams, _: &Path) -> Result<()> {
         Ok(()) // The file was filled before the server started.
     }
-    fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
+    fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
         if self.name == NBDKIT {
             let words = vec!["--ioengine=nbd".into(), format!("--uri=nbd://{ADDRESS}")];
-            return b.run(&Door::Inside(&self.site, words), e, scratch);
+            return b.run(&FileAccess::Sandboxed(&self.sandbox, words), e, scratch);
         }
-        let order = if b.how.starts_with("rand") { "--random" } else { "" };
+        let order = if b.pattern.starts_with("rand") { "--random" } else { "" };
         let line = format!(
             "iscsi-perf -m {} -b {} -t {} {order} iscsi://{ADDRESS}/{IQN}/1",
             b.depth,
             b.bytes / SECTOR,
             e.seconds
         );
-        let output = self.site.line(&line)?;
+        let output = self.sandbox.run_line(&line)?;
         let rate =
             output.rsplit_once("iops average ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<u64>().ok());
         let rate = rate.with_context(|| format!("iscsi-perf reported no rate: {output}"))?;
-        Ok(Done { count: rate * e.seconds, per_s: rate as f64, p50_us: f64::NAN, p99_us: f64::NAN, max_us: f64::NAN })
+        Ok(LoadResult {
+            count: rate * e.seconds,
+            per_s: rate as f64,
+            p50_us: f64::NAN,
+            p99_us: f64::NAN,
+            max_us: f64::NAN,
+        })
     }
 }

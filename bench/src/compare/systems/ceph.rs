@@ -1,8 +1,11 @@
 //! Ceph with one monitor, three file-backed BlueStore OSDs and three replicas. It serves an RBD image, and CephFS
 //! through its FUSE client.
 
-use super::{Blocks, CEPH, Done, Door, Extent, Row, Setting, System, blocks, fill_folder, mounted, packages};
-use crate::compare::sandbox::{ADDRESS, Site};
+use super::{
+    BlockLoad, CEPH, FileAccess, LoadResult, RunParams, Setup, System, Workload, blocks, fill_directory,
+    mounted_access, packages,
+};
+use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::Result;
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
@@ -11,7 +14,7 @@ use testkit::isolated_host::new_boot_id;
 use testkit::process::wait_until;
 
 const OSDS: u32 = 3;
-const START_MAX: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Changes from Ceph's defaults: a single host, no authentication, no client write cache, no metadata replies before
 /// the journal commit, and the SSD tuning even if a virtual disk reports itself as rotational.
 const SETTINGS: &str = "
@@ -30,7 +33,7 @@ osd op num threads per shard = 2
 
 /// A running Ceph cluster.
 pub struct Ceph {
-    site: Site,
+    sandbox: Sandbox,
     /// Whether the load goes to the RBD image instead of CephFS.
     library: bool,
     image_filled: bool,
@@ -40,41 +43,45 @@ impl Ceph {
     /// Installs and starts Ceph, and creates an image of `mib` MiB.
     pub fn start(work_dir: &Path, mib: u64) -> Result<Ceph> {
         packages::install(&["ceph-mon", "ceph-osd", "ceph-mds", "ceph-fuse", "ceph-common"])?;
-        let sandbox = Site::new(CEPH, work_dir, &["/etc/ceph", "/var/lib/ceph"])?;
+        let sandbox = Sandbox::new(CEPH, work_dir, &["/etc/ceph", "/var/lib/ceph"])?;
         // The cluster and each OSD need a random UUID, and a boot id has that format.
         let text = format!(
             "[global]\nfsid = {}\nmon host = {ADDRESS}\npublic addr = {ADDRESS}{SETTINGS}",
             new_boot_id().trim()
         );
-        sandbox.must(&["cp", &sandbox.write("ceph.conf", &text)?, "/etc/ceph"])?;
-        sandbox.line("mkdir -p /run/ceph /var/log/ceph /var/lib/ceph/mon /var/lib/ceph/mds/ceph-one")?;
-        sandbox.line("ceph-mon --mkfs --id one")?;
-        sandbox.line("ceph-mon --id one")?;
+        sandbox.run_ok(&["cp", &sandbox.write("ceph.conf", &text)?, "/etc/ceph"])?;
+        sandbox.run_line("mkdir -p /run/ceph /var/log/ceph /var/lib/ceph/mon /var/lib/ceph/mds/ceph-one")?;
+        sandbox.run_line("ceph-mon --mkfs --id one")?;
+        sandbox.run_line("ceph-mon --id one")?;
         for osd in 0..OSDS {
             let uuid = new_boot_id();
-            sandbox.line(&format!("mkdir -p /var/lib/ceph/osd/ceph-{osd}"))?;
-            sandbox.line(&format!("ceph osd new {uuid} {osd}"))?;
-            sandbox.line(&format!("ceph-osd --id {osd} --mkfs --osd-uuid {uuid}"))?;
-            sandbox.line(&format!("ceph-osd --id {osd}"))?;
+            sandbox.run_line(&format!("mkdir -p /var/lib/ceph/osd/ceph-{osd}"))?;
+            sandbox.run_line(&format!("ceph osd new {uuid} {osd}"))?;
+            sandbox.run_line(&format!("ceph-osd --id {osd} --mkfs --osd-uuid {uuid}"))?;
+            sandbox.run_line(&format!("ceph-osd --id {osd}"))?;
         }
         for pool in ["rbd 32", "names 8", "content 32"] {
-            sandbox.line(&format!("ceph osd pool create {pool}"))?;
+            sandbox.run_line(&format!("ceph osd pool create {pool}"))?;
         }
-        sandbox.line("ceph fs new versus names content")?;
-        sandbox.line("ceph-mds --id one")?;
-        sandbox.line(&format!("rbd create --size {mib} rbd/versus"))?;
-        wait_until("all OSDs", START_MAX, || {
-            sandbox.line("ceph osd stat").is_ok_and(|s| s.contains(&format!("{OSDS} up")))
+        sandbox.run_line("ceph fs new versus names content")?;
+        sandbox.run_line("ceph-mds --id one")?;
+        sandbox.run_line(&format!("rbd create --size {mib} rbd/versus"))?;
+        wait_until("all OSDs", START_TIMEOUT, || {
+            sandbox.run_line("ceph osd stat").is_ok_and(|s| s.contains(&format!("{OSDS} up")))
         })?;
-        wait_until("the file system", START_MAX, || {
-            sandbox.line("ceph mds stat").is_ok_and(|s| s.contains("up:active"))
+        wait_until("the file system", START_TIMEOUT, || {
+            sandbox.run_line("ceph mds stat").is_ok_and(|s| s.contains("up:active"))
         })?;
-        sandbox.must(&["ceph-fuse", &sandbox.point()])?;
-        Ok(Ceph { site: sandbox, library: false, image_filled: false })
+        sandbox.run_ok(&["ceph-fuse", &sandbox.point()])?;
+        Ok(Ceph { sandbox, library: false, image_filled: false })
     }
-    fn door(&self) -> Door<'_> {
+    fn file_access(&self) -> FileAccess<'_> {
         let image = ["--ioengine=rbd", "--pool=rbd", "--rbdname=versus", "--clientname=admin"];
-        if self.library { Door::Inside(&self.site, image.map(String::from).to_vec()) } else { mounted(self.folder()) }
+        if self.library {
+            FileAccess::Sandboxed(&self.sandbox, image.map(String::from).to_vec())
+        } else {
+            mounted_access(self.directory())
+        }
     }
 }
 
@@ -82,33 +89,33 @@ impl System for Ceph {
     fn name(&self) -> &'static str {
         CEPH
     }
-    fn about(&self) -> Result<String> {
+    fn describe(&self) -> Result<String> {
         let version = packages::version("ceph-osd")?;
         Ok(format!("Ceph {version}: 1 monitor, 1 MDS, {OSDS} OSDs with the settings for SSDs, size 3, no manager"))
     }
     fn mode(&self) -> String {
         format!("{}, no cephx", if self.library { "RBD without client cache" } else { "ceph-fuse, no early replies" })
     }
-    fn folder(&self) -> PathBuf {
-        self.site.folder()
+    fn directory(&self) -> PathBuf {
+        self.sandbox.mount_dir()
     }
     fn processes(&self) -> Vec<Pid> {
-        self.site.processes()
+        self.sandbox.processes()
     }
-    fn suit(&mut self, workload: &Row) -> Result<()> {
-        self.library = workload.setting == Setting::Library;
+    fn configure(&mut self, workload: &Workload) -> Result<()> {
+        self.library = workload.setup == Setup::Library;
         Ok(())
     }
-    fn fill(&mut self, e: &Extent, scratch: &Path) -> Result<()> {
+    fn fill(&mut self, e: &RunParams, scratch: &Path) -> Result<()> {
         if !self.library {
-            return fill_folder(self.folder(), e, scratch);
+            return fill_directory(self.directory(), e, scratch);
         }
         if !std::mem::replace(&mut self.image_filled, true) {
-            blocks::fill(&self.door(), e, scratch)?;
+            blocks::fill(&self.file_access(), e, scratch)?;
         }
         Ok(())
     }
-    fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
-        b.run(&self.door(), e, scratch)
+    fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
+        b.run(&self.file_access(), e, scratch)
     }
 }

@@ -5,19 +5,19 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use testkit::hosts::{Cluster, Hosts, Make};
+use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::product::Product;
 
 const CLIENT: usize = 4;
 const MEGABITS: u32 = 1000;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running hosts and their cluster.
 pub struct Gigabit {
     hosts: Hosts,
     cluster: Cluster,
     /// The mount point as seen from this process.
-    pub folder: PathBuf,
+    pub mount_dir: PathBuf,
     /// All processes on the hosts.
     pub processes: Vec<Pid>,
 }
@@ -25,24 +25,24 @@ pub struct Gigabit {
 impl Gigabit {
     /// Creates the hosts in the new directory `dir`, then starts and mounts the cluster.
     pub fn start(dir: &Path, product: &Product) -> Result<Gigabit> {
-        let mut hosts = Hosts::new(dir, CLIENT, &Make::default())?;
-        let cluster = Cluster::of_three(&mut hosts, product, "gigabit", "flush")?;
+        let mut hosts = Hosts::new(dir, CLIENT, &HostOptions::default())?;
+        let cluster = Cluster::create_three_hosts(&mut hosts, product, "gigabit", "flush")?;
         let point = cluster.mount(&mut hosts, CLIENT, "")?;
         let mut processes = Vec::new();
         for n in 1..=CLIENT {
-            hosts.narrow(n, MEGABITS)?;
-            processes.extend(hosts.host(n).space()?.processes());
+            hosts.limit_bandwidth(n, MEGABITS)?;
+            processes.extend(hosts.host(n).namespaces()?.processes());
         }
-        let directory = format!("/proc/{}/root{}", hosts.host(CLIENT).space()?.first(), point.display()).into();
-        Ok(Gigabit { hosts, cluster, folder: directory, processes })
+        let directory = format!("/proc/{}/root{}", hosts.host(CLIENT).namespaces()?.init_pid(), point.display()).into();
+        Ok(Gigabit { hosts, cluster, mount_dir: directory, processes })
     }
     /// Returns the output of `status --json`, whether or not the cluster is healthy.
     pub fn status(&mut self) -> Result<Value> {
         self.cluster.status(&mut self.hosts, CLIENT)
     }
     /// Runs a `pstorage` command on the client host and returns its output.
-    pub fn say(&mut self, words: &str) -> Result<String> {
+    pub fn run(&mut self, words: &str) -> Result<String> {
         let words: Vec<&str> = words.split(' ').collect();
-        Ok(self.cluster.must(&mut self.hosts, CLIENT, &words, PATIENCE)?.out)
+        Ok(self.cluster.run_ok(&mut self.hosts, CLIENT, &words, TIMEOUT)?.stdout)
     }
 }

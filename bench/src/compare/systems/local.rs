@@ -1,6 +1,6 @@
 //! The reference system `ext4`: a directory on the local disk, without replication or network.
 
-use super::{Blocks, Done, Door, Extent, LOCAL, System};
+use super::{BlockLoad, FileAccess, LOCAL, LoadResult, RunParams, System};
 use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use testkit::tools::run_in;
 
 /// A directory on the local disk.
 pub struct Local {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Local {
@@ -20,7 +20,7 @@ impl Local {
         if kind.trim() != LOCAL {
             bail!("`{}` is on {}; use --dir to specify a directory on {LOCAL}", directory.display(), kind.trim());
         }
-        Ok(Local { folder: directory })
+        Ok(Local { directory })
     }
 }
 
@@ -28,7 +28,7 @@ impl System for Local {
     fn name(&self) -> &'static str {
         LOCAL
     }
-    fn about(&self) -> Result<String> {
+    fn describe(&self) -> Result<String> {
         Ok(format!(
             "{LOCAL}: a directory on the disk that all systems use, one replica, no network; accessed with \
              io_uring, as chunk servers do"
@@ -37,11 +37,11 @@ impl System for Local {
     fn mode(&self) -> String {
         "one replica".into()
     }
-    fn folder(&self) -> PathBuf {
-        self.folder.clone()
+    fn directory(&self) -> PathBuf {
+        self.directory.clone()
     }
-    fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
-        b.run(&Door::Folder(self.folder(), "io_uring"), e, scratch)
+    fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
+        b.run(&FileAccess::Directory(self.directory(), "io_uring"), e, scratch)
     }
     fn processes(&self) -> Vec<Pid> {
         Vec::new()

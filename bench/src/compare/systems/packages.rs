@@ -15,7 +15,7 @@ pub fn install(packages: &[&str]) -> Result<()> {
         return Ok(());
     }
     println!("installing {}", missing.join(" "));
-    let _quiet = Quiet::new()?;
+    let _quiet = ServiceStartBlocker::new()?;
     // A first failure is usually caused by an outdated package index.
     if apt(&["install"], &missing).is_err() {
         apt(&["update"], &[])?;
@@ -47,16 +47,16 @@ fn apt(verb: &[&str], packages: &[&str]) -> Result<()> {
 }
 
 /// Prevents packages from starting services until dropped. An existing policy script is left unchanged.
-struct Quiet {
-    ours: bool,
+struct ServiceStartBlocker {
+    created: bool,
 }
-impl Quiet {
-    fn new() -> Result<Quiet> {
+impl ServiceStartBlocker {
+    fn new() -> Result<ServiceStartBlocker> {
         if Path::new(POLICY).exists() {
-            return Ok(Quiet { ours: false });
+            return Ok(ServiceStartBlocker { created: false });
         }
         let file = std::fs::File::options().write(true).create_new(true).mode(0o755).open(POLICY);
-        let quiet = Quiet { ours: true };
+        let quiet = ServiceStartBlocker { created: true };
         std::io::Write::write_all(
             &mut file.with_context(|| format!("failed to create `{POLICY}`"))?,
             b"#!/bin/sh\nexit 101\n",
@@ -64,9 +64,9 @@ impl Quiet {
         Ok(quiet)
     }
 }
-impl Drop for Quiet {
+impl Drop for ServiceStartBlocker {
     fn drop(&mut self) {
-        if self.ours
+        if self.created
             && let Err(e) = std::fs::remove_file(POLICY)
         {
             eprintln!(

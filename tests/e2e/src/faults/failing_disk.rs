@@ -5,115 +5,119 @@ use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 use testkit::arguments::Arguments;
-use testkit::background_reader::Files;
-use testkit::forgetfs::{Ailment, Options};
-use testkit::hosts::{Cluster, Hosts, Make};
+use testkit::background_reader::FileSet;
+use testkit::forgetfs::{DiskFaults, Options};
+use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::product::Product;
 use testkit::tools;
-use testkit::verify_load::Verify;
-use testkit::work_dir::Stage;
+use testkit::verify_load::VerifyLoad;
+use testkit::work_dir::WorkDir;
 
 const SERVERS: usize = 5;
-const USER: usize = 6;
+const CLIENT_HOST: usize = 6;
 /// The host with the failing disk.
-const SICK: usize = 3;
-const SLOW: Duration = Duration::from_millis(200);
+const FAILING_HOST: usize = 3;
+const ADDED_LATENCY: Duration = Duration::from_millis(200);
 /// Time that clients get to adapt to the slow disk.
-const RELIEVED: Duration = Duration::from_secs(10);
+const ADAPTATION_TIME: Duration = Duration::from_secs(10);
 /// Duration of each latency measurement, with and without the fault.
-const MEASURED: Duration = Duration::from_secs(24);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(24);
 /// Maximum ratio of p99 latency with the fault to p99 latency without it.
-const SLOWER_MAX: f64 = 3.0;
+const MAX_SLOWDOWN: f64 = 3.0;
 const SIZE_MIB: u64 = 256;
 /// Number of full read passes while reads are failing.
 const ROUNDS: u64 = 4;
 /// Time to wait for the repair event. A server aggregates repairs for 5 s before it reports them.
-const SUMMED: Duration = Duration::from_secs(8);
-const PATIENCE: Duration = Duration::from_secs(300);
+const REPAIR_EVENT_DELAY: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["unreadable", "slow"])?;
-    tools::package("fio", "fio")?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let make = Make { forget: Some(Options { threads: 8, ..Options::default() }), ..Make::default() };
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), USER, &make)?;
-    let cluster = Cluster::on_some(&mut hosts, &product, "mycl", "3:2", SERVERS)?;
+    a.validate_parts(&["unreadable", "slow"])?;
+    tools::require_program("fio", "fio")?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let make = HostOptions { power_loss: Some(Options { threads: 8, ..Options::default() }), ..HostOptions::default() };
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), CLIENT_HOST, &make)?;
+    let cluster = Cluster::create_with_servers(&mut hosts, &product, "mycl", "3:2", SERVERS)?;
     // Small chunks give every server a share of the file.
-    cluster.must(&mut hosts, USER, &["set-attr", "-p", "/", "chunk-size=4M"], PATIENCE)?;
-    let mount_point = cluster.mount(&mut hosts, USER, "")?;
+    cluster.run_ok(&mut hosts, CLIENT_HOST, &["set-attr", "-p", "/", "chunk-size=4M"], TIMEOUT)?;
+    let mount_point = cluster.mount(&mut hosts, CLIENT_HOST, "")?;
     let mut results = vec![];
     let mut exceeded = vec![];
     // The order matters: clients avoid a disk that was slow, so they would never hit the read errors.
-    if a.wants("unreadable") {
+    if a.is_selected("unreadable") {
         let mib = a.size.unwrap_or(SIZE_MIB);
-        let line = unreadable(&mut hosts, &cluster, &mount_point, work_dir.dir(), (mib, a.rounds.unwrap_or(ROUNDS)))?;
+        let line =
+            test_read_errors(&mut hosts, &cluster, &mount_point, work_dir.dir(), (mib, a.rounds.unwrap_or(ROUNDS)))?;
         println!("ok      {line}");
         results.push(line);
     }
-    if a.wants("slow") {
-        let (line, over_limit) = slow(&mut hosts, &mount_point, work_dir.dir())?;
+    if a.is_selected("slow") {
+        let (line, over_limit) = test_slow_disk(&mut hosts, &mount_point, work_dir.dir())?;
         println!("result  {line}");
         results.push(line);
         exceeded.extend(over_limit);
     }
-    cluster.unmount(&mut hosts, USER)?;
+    cluster.unmount(&mut hosts, CLIENT_HOST)?;
     drop(hosts);
     let line = results.join("; ");
-    ensure!(exceeded.is_empty(), "{line}; more than {SLOWER_MAX} times slower: {}", exceeded.join(", "));
-    work_dir.clear()?;
+    ensure!(exceeded.is_empty(), "{line}; more than {MAX_SLOWDOWN} times slower: {}", exceeded.join(", "));
+    work_dir.remove()?;
     Ok(line)
 }
 
 /// Measures p99 latency before and after slowing the disk. Returns the result line and the request kinds that exceed
 /// the limit.
-fn slow(hosts: &mut Hosts, mount_point: &Path, dir: &Path) -> Result<(String, Vec<&'static str>)> {
-    let load = Verify::mixed(hosts.host(USER), mount_point, &dir.join("load"), 50)?;
+fn test_slow_disk(hosts: &mut Hosts, mount_point: &Path, dir: &Path) -> Result<(String, Vec<&'static str>)> {
+    let load = VerifyLoad::start_mixed(hosts.host(CLIENT_HOST), mount_point, &dir.join("load"), 50)?;
     std::thread::sleep(Duration::from_secs(8)); // Let fio create its file and the caches warm up.
     let measure = || {
         let from = SystemTime::now();
-        std::thread::sleep(MEASURED);
+        std::thread::sleep(MEASUREMENT_TIME);
         let of = |what| Ok(load.p99_of(what, from, SystemTime::now())?.0 / 1000.0);
         KINDS.into_iter().map(of).collect::<Result<Vec<f64>>>()
     };
     let before = measure()?;
-    hosts.host(SICK).ail(Ailment { slow: SLOW, ..Ailment::default() })?;
-    std::thread::sleep(RELIEVED);
+    hosts.host(FAILING_HOST).set_disk_faults(DiskFaults { delay: ADDED_LATENCY, ..DiskFaults::default() })?;
+    std::thread::sleep(ADAPTATION_TIME);
     let after = measure()?;
-    hosts.host(SICK).ail(Ailment::default())?;
-    load.end(hosts.host(USER))?;
+    hosts.host(FAILING_HOST).set_disk_faults(DiskFaults::default())?;
+    load.finish(hosts.host(CLIENT_HOST))?;
     let both = || KINDS.into_iter().zip(before.iter().zip(&after));
     let summaries: Vec<String> =
         both().map(|(k, (b, a))| format!("{k}s {b:.1} and {a:.1} ms ({:.1} times)", a / b)).collect();
-    let exceeded = both().filter(|(_, (b, a))| **a > **b * SLOWER_MAX).map(|(k, _)| k).collect();
+    let exceeded = both().filter(|(_, (b, a))| **a > **b * MAX_SLOWDOWN).map(|(k, _)| k).collect();
     let line = format!(
         "{} ms added latency on one of five disks: p99 before and {} s after: {}",
-        SLOW.as_millis(),
-        RELIEVED.as_secs(),
+        ADDED_LATENCY.as_millis(),
+        ADAPTATION_TIME.as_secs(),
         summaries.join(", ")
     );
     Ok((line, exceeded))
 }
 const KINDS: [&str; 3] = ["read", "write", "sync"];
 
-fn unreadable(
+fn test_read_errors(
     hosts: &mut Hosts,
     cluster: &Cluster,
     mount_point: &Path,
     dir: &Path,
     (mib, rounds): (u64, u64),
 ) -> Result<String> {
-    let files = Files::make(hosts.host(USER), mount_point, dir, mib)?;
-    let sick = *cluster.servers_on(hosts, USER, SICK)?.first().context("no chunk server on the failing disk")?;
-    hosts.host(SICK).ail(Ailment { unreadable: 100, ..Ailment::default() })?;
+    let files = FileSet::create(hosts.host(CLIENT_HOST), mount_point, dir, mib)?;
+    let sick = *cluster
+        .servers_on(hosts, CLIENT_HOST, FAILING_HOST)?
+        .first()
+        .context("no chunk server on the failing disk")?;
+    hosts.host(FAILING_HOST).set_disk_faults(DiskFaults { read_error_one_in: 100, ..DiskFaults::default() })?;
     for _ in 0..rounds {
-        files.compare_large(hosts.host(USER)).context("a read failed with a 1% read error rate on one disk")?;
+        files.verify_large(hosts.host(CLIENT_HOST)).context("a read failed with a 1% read error rate on one disk")?;
     }
-    hosts.host(SICK).ail(Ailment::default())?;
-    cluster.rest(hosts, USER, "reads have failed")?;
-    std::thread::sleep(SUMMED);
-    let status = cluster.status(hosts, USER)?;
+    hosts.host(FAILING_HOST).set_disk_faults(DiskFaults::default())?;
+    cluster.wait_replicated(hosts, CLIENT_HOST, "reads have failed")?;
+    std::thread::sleep(REPAIR_EVENT_DELAY);
+    let status = cluster.status(hosts, CLIENT_HOST)?;
     let all = status["report"]["cs"].as_array().context("`status` reports no chunk servers")?;
     let of = |what: &str| {
         let server = all.iter().find(|c| c["id"] == sick);

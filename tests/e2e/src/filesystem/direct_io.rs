@@ -5,16 +5,16 @@ use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 /// Alignment of buffers, offsets and lengths.
 const ALIGN: u64 = 4096;
 /// Maximum file size in bytes.
 const FILE_MAX: u64 = 8 << 20;
 /// Maximum length of a read or write in bytes.
-const PIECE_MAX: u64 = 256 << 10;
+const MAX_IO_LEN: u64 = 256 << 10;
 /// Number of steps after which the file is reopened.
-const REOPEN: u64 = 97;
+const REOPEN_INTERVAL: u64 = 97;
 
 /// A buffer aligned to [`ALIGN`].
 struct Aligned {
@@ -33,11 +33,11 @@ impl Aligned {
 }
 
 /// The file under test, its expected content and the random generator.
-struct Player<'a> {
+struct Exerciser<'a> {
     path: &'a Path,
     file: File,
     model: Vec<u8>,
-    chance: Chance,
+    rng: Rng,
     memory: Aligned,
     counts: [u64; 5],
 }
@@ -46,12 +46,12 @@ struct Player<'a> {
 pub fn run(dir: &Path, steps: u64, seed: u64) -> Result<String> {
     let path = dir.join(format!("direct-{seed}"));
     File::create(&path).with_context(|| format!("failed to create `{}`", path.display()))?;
-    let mut p = Player {
+    let mut p = Exerciser {
         path: &path,
         file: open(&path)?,
         model: Vec::new(),
-        chance: Chance::of(&[seed]),
-        memory: Aligned::new(PIECE_MAX as usize),
+        rng: Rng::from_parts(&[seed]),
+        memory: Aligned::new(MAX_IO_LEN as usize),
         counts: [0; 5],
     };
     for step in 0..steps {
@@ -83,17 +83,17 @@ fn compare(read: &[u8], model: &[u8], offset: u64) -> Result<()> {
     }
 }
 
-impl Player<'_> {
+impl Exerciser<'_> {
     fn step(&mut self, step: u64) -> Result<()> {
-        if step % REOPEN == REOPEN - 1 {
+        if step % REOPEN_INTERVAL == REOPEN_INTERVAL - 1 {
             self.file = open(self.path)?;
         }
-        let offset = self.chance.below(FILE_MAX / ALIGN) * ALIGN;
-        let len = ((self.chance.below(PIECE_MAX / ALIGN) + 1) * ALIGN).min(FILE_MAX - offset);
-        match self.chance.below(10) {
+        let offset = self.rng.below(FILE_MAX / ALIGN) * ALIGN;
+        let len = ((self.rng.below(MAX_IO_LEN / ALIGN) + 1) * ALIGN).min(FILE_MAX - offset);
+        match self.rng.below(10) {
             0..4 => self.write(step, offset, len),
             4..7 => self.read(offset, len),
-            7 => self.cut(offset + self.chance.below(2) * self.chance.below(ALIGN)),
+            7 => self.truncate(offset + self.rng.below(2) * self.rng.below(ALIGN)),
             8 => self.clear(FallocateFlags::FALLOC_FL_PUNCH_HOLE, offset, len, 3),
             _ => self.clear(FallocateFlags::FALLOC_FL_ZERO_RANGE, offset, len, 4),
         }?;
@@ -136,7 +136,7 @@ impl Player<'_> {
         self.counts[1] += 1;
         compare(&data[..got], &self.model[from..to], offset)
     }
-    fn cut(&mut self, size: u64) -> Result<()> {
+    fn truncate(&mut self, size: u64) -> Result<()> {
         self.file.set_len(size).context("failed to truncate")?;
         self.model.resize(size as usize, 0);
         self.counts[2] += 1;

@@ -10,19 +10,19 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::content::random_file;
-use testkit::dev_cluster::Dev;
+use testkit::dev_cluster::DevCluster;
 use testkit::mounts::mount_process;
 use testkit::product::Product;
 use testkit::tools::{self, run_in};
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const TREE: &str = "/usr/share";
 /// Deadline for the mount to be usable again after its process is killed.
-const BACK_MAX: Duration = Duration::from_secs(30);
-const READY_MAX: Duration = Duration::from_secs(5);
+const REMOUNT_DEADLINE: Duration = Duration::from_secs(30);
+const READY_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum allocated space relative to the replicated data size.
-const PERCENT: u64 = 115;
-const COPIES: u64 = 3;
+const MAX_ALLOCATED_PERCENT: u64 = 115;
+const REPLICAS: u64 = 3;
 
 /// The `--only` value that selects building this workspace on the mount.
 const BUILD: &str = "build";
@@ -30,17 +30,17 @@ const BUILD: &str = "build";
 /// Runs the test and returns its result line. `--only` takes either a tree to copy or `build` to build this workspace
 /// on the mount. By default the test does both.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
+    let work_dir = WorkDir::create(a)?;
     let mount_point = work_dir.dir().join("mount");
     std::fs::create_dir(&mount_point)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush").mounted_on(&mount_point);
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush").mounted_on(&mount_point);
     let ready = dev.start()?;
-    if ready > READY_MAX {
+    if ready > READY_DEADLINE {
         bail!(
             "cluster and mount were ready after {:.1} s; the limit is {} s",
             ready.as_secs_f64(),
-            READY_MAX.as_secs()
+            READY_DEADLINE.as_secs()
         );
     }
     let (tree, build) = match a.only.as_slice() {
@@ -51,23 +51,23 @@ pub fn run(a: &Arguments) -> Result<String> {
     };
     let mut results = vec![format!("ready after {:.2} s", ready.as_secs_f64())];
     if let Some(tree) = tree {
-        results.push(copied(&work_dir, &dev, Path::new(tree))?);
+        results.push(test_copy(&work_dir, &dev, Path::new(tree))?);
     }
     let repository = tools::workspace();
     run_in(&mount_point, "git", [OsStr::new("clone"), OsStr::new("-q"), repository.as_os_str(), OsStr::new("clone")])?;
     run_in(&mount_point.join("clone"), "git", ["fsck", "--full"])?;
     if build {
-        results.push(built(&mount_point.join("clone"))?);
+        results.push(test_build(&mount_point.join("clone"))?);
     }
-    let before = packed(&mount_point)?;
+    let before = archive_checksum(&mount_point)?;
     dev.stop()?;
     dev.start()?;
-    if packed(&mount_point)? != before {
+    if archive_checksum(&mount_point)? != before {
         bail!("the mount's content changed across a restart");
     }
 
-    let back = killed(&work_dir, &mount_point)?;
-    if packed(&mount_point)? != before {
+    let back = test_mount_kill(&work_dir, &mount_point)?;
+    if archive_checksum(&mount_point)? != before {
         bail!("the mount's content changed after the mount process was killed");
     }
     dev.check()?;
@@ -77,28 +77,28 @@ pub fn run(a: &Arguments) -> Result<String> {
         back.as_secs_f64()
     ));
     let line = results.join("; ");
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }
 
 /// Copies a tree into the mount, then checks that it is identical, that space overhead is within the limit and that
 /// rsync has nothing to transfer.
-fn copied(work_dir: &Stage, dev: &Dev, tree: &Path) -> Result<String> {
-    tools::package("rsync", "rsync")?;
-    tools::package("getfattr", "attr")?;
+fn test_copy(work_dir: &WorkDir, dev: &DevCluster, tree: &Path) -> Result<String> {
+    tools::require_program("rsync", "rsync")?;
+    tools::require_program("getfattr", "attr")?;
     let copy = work_dir.dir().join("mount/tree");
     let started = Instant::now();
     run_in(work_dir.dir(), "cp", [OsStr::new("-a"), tree.as_os_str(), copy.as_os_str()])?;
     let elapsed = started.elapsed();
     let one = compare(tree, &copy)?;
-    let attributes = extended(tree)?;
-    if extended(&copy)? != attributes {
+    let attributes = dump_xattrs(tree)?;
+    if dump_xattrs(&copy)? != attributes {
         bail!("extended attributes of `{}` differ in its copy", tree.display());
     }
-    let allocated = dev.settled(None, "allocated")?;
-    if allocated * 100 > one.large * COPIES * PERCENT {
+    let allocated = dev.settled_counter(None, "allocated")?;
+    if allocated * 100 > one.large * REPLICAS * MAX_ALLOCATED_PERCENT {
         bail!(
-            "{} MiB in files above 2 KiB use too much space: {} MiB for {COPIES} replicas",
+            "{} MiB in files above 2 KiB use too much space: {} MiB for {REPLICAS} replicas",
             one.large >> 20,
             allocated >> 20
         );
@@ -113,12 +113,12 @@ fn copied(work_dir: &Stage, dev: &Dev, tree: &Path) -> Result<String> {
         tree.display(),
         elapsed.as_secs_f64(),
         attributes.lines().filter(|l| l.starts_with("# file:")).count(),
-        allocated as f64 / (one.large * COPIES).max(1) as f64
+        allocated as f64 / (one.large * REPLICAS).max(1) as f64
     ))
 }
 
 /// Returns the extended attributes of all files in a tree, sorted by path.
-fn extended(tree: &Path) -> Result<String> {
+fn dump_xattrs(tree: &Path) -> Result<String> {
     let kinds = "^(user|trusted|security)\\.";
     let output = run_in(tree, "getfattr", ["-R", "-P", "-h", "-d", "-e", "hex", "-m", kinds, "."])?;
     let mut files: Vec<&str> = output.split("\n\n").filter(|f| !f.is_empty()).collect();
@@ -127,7 +127,7 @@ fn extended(tree: &Path) -> Result<String> {
 }
 
 /// Builds the cloned workspace in place, offline, and runs the resulting binary.
-fn built(clone: &Path) -> Result<String> {
+fn test_build(clone: &Path) -> Result<String> {
     let started = Instant::now();
     let mut c = tools::cargo();
     c.args(["build", "--quiet", "--offline", "--workspace"]).current_dir(clone).stdin(Stdio::null());
@@ -144,7 +144,7 @@ fn built(clone: &Path) -> Result<String> {
 
 /// Kills the mount process during a write and checks that a previously synced file is intact once `dev` has remounted.
 /// Returns the time until the mount was usable.
-fn killed(work_dir: &Stage, mount_point: &Path) -> Result<Duration> {
+fn test_mount_kill(work_dir: &WorkDir, mount_point: &Path) -> Result<Duration> {
     let (source, kept) = (work_dir.dir().join("source"), mount_point.join("kept"));
     random_file(&source, 64, 7)?;
     std::fs::copy(&source, &kept)?;
@@ -168,8 +168,8 @@ fn killed(work_dir: &Stage, mount_point: &Path) -> Result<Duration> {
         match same {
             Some(true) => break,
             Some(false) => bail!("a file that was synced differs after the mount was killed"),
-            None if started.elapsed() > BACK_MAX => {
-                bail!("the mount is still unavailable {} s after kill -9", BACK_MAX.as_secs())
+            None if started.elapsed() > REMOUNT_DEADLINE => {
+                bail!("the mount is still unavailable {} s after kill -9", REMOUNT_DEADLINE.as_secs())
             }
             None => std::thread::sleep(Duration::from_millis(20)),
         }
@@ -188,7 +188,7 @@ fn rsync(dir: &Path, tree: &Path) -> Result<u64> {
 }
 
 /// Returns a checksum of the copied tree and the clone.
-fn packed(mount_point: &Path) -> Result<String> {
+fn archive_checksum(mount_point: &Path) -> Result<String> {
     run_in(
         mount_point,
         "sh",

@@ -10,41 +10,40 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 use testkit::arguments::Arguments;
-use testkit::content::{must_be_equal, random_file};
-use testkit::dev_cluster::Dev;
+use testkit::content::{ensure_equal, random_file};
+use testkit::dev_cluster::DevCluster;
 use testkit::process::Process;
 use testkit::procfs;
 use testkit::product::Product;
-use testkit::rng::Chance;
-use testkit::work_dir::Stage;
+use testkit::rng::Rng;
+use testkit::work_dir::WorkDir;
 
 const SIZE_MIB: u64 = 512;
 const KILLS: u64 = 3;
-const COPY_MAX: Duration = Duration::from_secs(300);
+const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum total bytes transferred over all attempts, relative to the file size.
-const PERCENT: u64 = 115;
+const MAX_TRANSFER_PERCENT: u64 = 115;
 /// Number of files in the tree, and their maximum size in bytes.
 const FILES: u64 = 600;
-const EACH: u64 = 300_000;
+const MAX_FILE_SIZE: u64 = 300_000;
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
     let (file, size) = (work_dir.dir().join("file"), a.size.unwrap_or(SIZE_MIB));
     random_file(&file, size, a.seed)?;
-    let mut fixture =
-        Story { dev, dir: work_dir.dir().into(), chance: Chance::seeded(a.seed), longest: Duration::ZERO };
+    let mut fixture = Fixture { dev, dir: work_dir.dir().into(), rng: Rng::seeded(a.seed), longest: Duration::ZERO };
     let kills = a.rounds.unwrap_or(KILLS);
-    let put = fixture.large("put", &file, size << 20, kills)?;
-    let get = fixture.large("get", &file, size << 20, kills)?;
-    fixture.dev.must(&["fs", "rm", "/file"], COPY_MAX)?;
-    fixture.changed(&file)?;
-    let (there, download) = fixture.tree()?;
-    fixture.inside()?;
-    fixture.nothing_left()?;
+    let put = fixture.test_large_file("put", &file, size << 20, kills)?;
+    let get = fixture.test_large_file("get", &file, size << 20, kills)?;
+    fixture.dev.run_ok(&["fs", "rm", "/file"], COPY_TIMEOUT)?;
+    fixture.test_modified_source(&file)?;
+    let (there, download) = fixture.test_tree()?;
+    fixture.test_in_cluster_commands()?;
+    fixture.check_no_leftovers()?;
     fixture.dev.stop()?;
     let line = format!(
         "{size} MiB uploaded and downloaded, each interrupted by {kills} kills, Ctrl-C and a cluster \
@@ -56,31 +55,31 @@ pub fn run(a: &Arguments) -> Result<String> {
         get as f64 / (size << 20) as f64,
         fixture.longest.as_secs_f64(),
     );
-    let limit = (size << 20) * PERCENT / 100;
+    let limit = (size << 20) * MAX_TRANSFER_PERCENT / 100;
     if put > limit || get > limit {
-        bail!("{line}: more than {PERCENT} % of the size was transferred");
+        bail!("{line}: more than {MAX_TRANSFER_PERCENT} % of the size was transferred");
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }
 
-struct Story {
-    dev: Dev,
+struct Fixture {
+    dev: DevCluster,
     dir: PathBuf,
-    chance: Chance,
+    rng: Rng,
     /// The longest time that a command took from its start until it transferred data.
     longest: Duration,
 }
 
 /// How a transfer is interrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum End {
+enum Interruption {
     Kill,
     CtrlC,
     Restart,
 }
 
-impl Story {
+impl Fixture {
     fn args<'a>(&self, what: &'a str, file: &'a str, download: &'a str) -> Vec<&'a str> {
         match what {
             "put" => vec!["fs", "put", "--json", "--resume", file, "/file"],
@@ -88,89 +87,90 @@ impl Story {
         }
     }
     /// Uploads or downloads the file with interruptions. Returns the total bytes transferred over all attempts.
-    fn large(&mut self, what: &str, file: &Path, size: u64, kills: u64) -> Result<u64> {
+    fn test_large_file(&mut self, what: &str, file: &Path, size: u64, kills: u64) -> Result<u64> {
         let download = self.dir.join("back");
         let (local, target) = (file.to_string_lossy().into_owned(), download.to_string_lossy().into_owned());
-        let mut ends = vec![End::Kill; kills as usize];
-        ends.insert(ends.len() / 2, End::CtrlC);
-        ends.push(End::Restart);
+        let mut ends = vec![Interruption::Kill; kills as usize];
+        ends.insert(ends.len() / 2, Interruption::CtrlC);
+        ends.push(Interruption::Restart);
         let (mut moved, runs) = (0, ends.len() as u64 + 1);
         for (i, end) in ends.into_iter().enumerate() {
             // Interrupt within this attempt's share of the file, so that every attempt has work left.
-            let until = size / runs / 2 + self.chance.below(size / runs);
+            let until = size / runs / 2 + self.rng.below(size / runs);
             let args = self.args(what, &local, &target);
-            let bytes = self.broken_off(what, &args, until, end).with_context(|| format!("{what} {i} ({end:?})"))?;
+            let bytes =
+                self.run_interrupted(what, &args, until, end).with_context(|| format!("{what} {i} ({end:?})"))?;
             println!("{what} {i}: {end:?} after {} MiB", bytes >> 20);
             moved += bytes;
             let exists = match what {
-                "put" => self.dev.must(&["fs", "ls", "/"], COPY_MAX)?.out.lines().any(|l| l == "file"),
+                "put" => self.dev.run_ok(&["fs", "ls", "/"], COPY_TIMEOUT)?.stdout.lines().any(|l| l == "file"),
                 _ => download.exists(),
             };
             if exists {
                 bail!("{what} {i} was interrupted, but the target name already exists");
             }
         }
-        let output = self.dev.must(&self.args(what, &local, &target), COPY_MAX)?;
-        let done: Value = serde_json::from_str(output.out.trim())
-            .with_context(|| format!("invalid JSON from {what}: {}", output.out))?;
+        let output = self.dev.run_ok(&self.args(what, &local, &target), COPY_TIMEOUT)?;
+        let done: Value = serde_json::from_str(output.stdout.trim())
+            .with_context(|| format!("invalid JSON from {what}: {}", output.stdout))?;
         moved += done["bytes"].as_u64().context("the output has no byte count")?;
         println!("{what} completed: {done}");
         if done["kept_bytes"].as_u64() == Some(0) {
             bail!("{what} restarted from the beginning instead of resuming: {done}");
         }
         if what == "get" {
-            must_be_equal(file, &download)?;
+            ensure_equal(file, &download)?;
             std::fs::remove_file(&download)?;
         }
         Ok(moved)
     }
     /// Starts a transfer and interrupts it after `until` bytes. Returns the bytes transferred.
-    fn broken_off(&mut self, what: &str, args: &[&str], until: u64, end: End) -> Result<u64> {
+    fn run_interrupted(&mut self, what: &str, args: &[&str], until: u64, end: Interruption) -> Result<u64> {
         let started = Instant::now();
-        let mut p = self.dev.begin(what, args)?;
+        let mut p = self.dev.spawn(what, args)?;
         let mut first = None;
         let before = 4 << 20; // Far more than the process reads for its binary and configuration.
         let moved = loop {
-            let moved = moved(&p, what)?;
+            let moved = transferred(&p, what)?;
             if moved > before && first.is_none() {
                 first = Some(started.elapsed());
             }
             if moved >= until {
                 break moved;
             }
-            if let Some(status) = p.ended()? {
+            if let Some(status) = p.try_wait()? {
                 bail!(
                     "exited before the interruption with {status}: {}",
                     p.output()?.lines().last().unwrap_or_default()
                 );
             }
-            if started.elapsed() > COPY_MAX {
+            if started.elapsed() > COPY_TIMEOUT {
                 bail!("timed out after transferring {moved} bytes");
             }
             std::thread::sleep(Duration::from_millis(1));
         };
         self.longest = self.longest.max(first.unwrap_or_default());
         Ok(match end {
-            End::Kill => {
+            Interruption::Kill => {
                 p.signal(Signal::SIGSTOP)?;
-                let moved = settled(&p, what)?;
+                let moved = transferred_when_stable(&p, what)?;
                 p.kill9()?;
                 moved
             }
-            End::CtrlC => {
+            Interruption::CtrlC => {
                 p.signal(Signal::SIGSTOP)?;
-                let moved = settled(&p, what)?;
+                let moved = transferred_when_stable(&p, what)?;
                 p.signal(Signal::SIGINT)?;
                 p.signal(Signal::SIGCONT)?;
-                let status = p.wait(COPY_MAX)?;
+                let status = p.wait(COPY_TIMEOUT)?;
                 if status.success() || !p.output()?.contains("--resume") {
                     bail!("Ctrl-C: expected a failure and a hint to use --resume; exit status: {status}");
                 }
                 moved
             }
-            End::Restart => {
+            Interruption::Restart => {
                 self.dev.stop()?;
-                let moved = moved_now(&p, what, moved)?;
+                let moved = transferred_or(&p, what, moved)?;
                 p.kill9()?;
                 self.dev.start()?;
                 moved
@@ -179,7 +179,7 @@ impl Story {
     }
 
     /// Checks that a transfer restarts from the beginning if its source changes before it is resumed.
-    fn changed(&mut self, file: &Path) -> Result<()> {
+    fn test_modified_source(&mut self, file: &Path) -> Result<()> {
         let (local, download) = (file.to_string_lossy().into_owned(), self.dir.join("back"));
         let target = download.to_string_lossy().into_owned();
         let size = std::fs::metadata(file)?.len();
@@ -190,33 +190,33 @@ impl Story {
         };
         for what in ["put", "get"] {
             let args = self.args(what, &local, &target);
-            self.broken_off(what, &args, size / 3, End::Kill)?;
+            self.run_interrupted(what, &args, size / 3, Interruption::Kill)?;
             change(100)?;
             if what == "get" {
-                self.dev.must(&["fs", "put", "-q", &local, "/file"], COPY_MAX)?;
+                self.dev.run_ok(&["fs", "put", "-q", &local, "/file"], COPY_TIMEOUT)?;
             }
-            let output = self.dev.must(&self.args(what, &local, &target), COPY_MAX)?;
-            let done: Value = serde_json::from_str(output.out.trim())?;
-            if !output.err.contains("changed") || done["kept_bytes"].as_u64() != Some(0) {
-                bail!("{what} of a modified file did not restart with a warning: {done}, {}", output.err);
+            let output = self.dev.run_ok(&self.args(what, &local, &target), COPY_TIMEOUT)?;
+            let done: Value = serde_json::from_str(output.stdout.trim())?;
+            if !output.stderr.contains("changed") || done["kept_bytes"].as_u64() != Some(0) {
+                bail!("{what} of a modified file did not restart with a warning: {done}, {}", output.stderr);
             }
         }
-        must_be_equal(file, &download)?;
+        ensure_equal(file, &download)?;
         std::fs::remove_file(&download)?;
         Ok(())
     }
 
     /// Uploads and downloads a tree, killing each transfer once. Returns how many files each resumed transfer skipped.
-    fn tree(&mut self) -> Result<(u64, u64)> {
+    fn test_tree(&mut self) -> Result<(u64, u64)> {
         let (tree, download) = (self.dir.join("tree"), self.dir.join("tree-back"));
-        let mut bytes = vec![0; EACH as usize];
+        let mut bytes = vec![0; MAX_FILE_SIZE as usize];
         for i in 0..FILES {
             let dir = tree.join(format!("d{}", i % 7)).join("sub");
             std::fs::create_dir_all(&dir)?;
             for w in bytes.chunks_mut(8) {
-                w.copy_from_slice(&self.chance.next().to_le_bytes()[..w.len()]);
+                w.copy_from_slice(&self.rng.next().to_le_bytes()[..w.len()]);
             }
-            std::fs::write(dir.join(format!("f{i}")), &bytes[..(EACH / (1 + i % 3)) as usize])?;
+            std::fs::write(dir.join(format!("f{i}")), &bytes[..(MAX_FILE_SIZE / (1 + i % 3)) as usize])?;
         }
         std::fs::hard_link(tree.join("d1/sub/f1"), tree.join("d2/again"))?;
         let (local, target) = (tree.to_string_lossy().into_owned(), download.to_string_lossy().into_owned());
@@ -226,8 +226,8 @@ impl Story {
         ];
         let mut skipped = vec![];
         for args in ways {
-            self.broken_off(args[1], &args, FILES * EACH / 3, End::Kill)?;
-            let done: Value = serde_json::from_str(self.dev.must(&args, COPY_MAX)?.out.trim())?;
+            self.run_interrupted(args[1], &args, FILES * MAX_FILE_SIZE / 3, Interruption::Kill)?;
+            let done: Value = serde_json::from_str(self.dev.run_ok(&args, COPY_TIMEOUT)?.stdout.trim())?;
             println!("tree: {done}");
             skipped.push(done["kept_files"].as_u64().context("the output has no count of skipped files")?);
         }
@@ -238,13 +238,13 @@ impl Story {
         if skipped.contains(&0) {
             bail!("a resumed tree transfer skipped no files: {skipped:?}");
         }
-        self.dev.must(&["fs", "rm", "/file"], COPY_MAX)?;
+        self.dev.run_ok(&["fs", "rm", "/file"], COPY_TIMEOUT)?;
         Ok((skipped[0], skipped[1]))
     }
     /// Tests `cp`, `mv`, `du` and `scrub` on files within the cluster.
-    fn inside(&self) -> Result<()> {
-        let must = |args: &[&str]| self.dev.must(args, COPY_MAX);
-        let json = |args: &[&str]| -> Result<Value> { Ok(serde_json::from_str(must(args)?.out.trim())?) };
+    fn test_in_cluster_commands(&self) -> Result<()> {
+        let must = |args: &[&str]| self.dev.run_ok(args, COPY_TIMEOUT);
+        let json = |args: &[&str]| -> Result<Value> { Ok(serde_json::from_str(must(args)?.stdout.trim())?) };
         let tree = self.dir.join("tree");
         must(&["fs", "cp", "-q", "-r", "/tree", "/copy"])?;
         must(&["fs", "mkdir", "/dir"])?;
@@ -266,7 +266,7 @@ impl Story {
         }
         let sums = json(&["fs", "du", "-s", "-a", "--json", "/tree", "/dir/copy"])?;
         let stats = |i: usize| (sums[i]["bytes"].as_u64(), sums[i]["files"].as_u64(), sums[i]["allocated"].as_u64());
-        let bytes: u64 = (0..FILES).map(|i| EACH / (1 + i % 3)).sum();
+        let bytes: u64 = (0..FILES).map(|i| MAX_FILE_SIZE / (1 + i % 3)).sum();
         if stats(0) != stats(1) || (stats(0).0, stats(0).1) != (Some(bytes), Some(FILES)) {
             bail!("`du` should report {bytes} bytes for both the tree and its copy: {sums}");
         }
@@ -285,8 +285,8 @@ impl Story {
         must(&["fs", "rm", "-r", "/dir", "/tree"]).map(drop)
     }
     /// Checks that completed transfers left no temporary files, either in the cluster or locally.
-    fn nothing_left(&self) -> Result<()> {
-        let output = self.dev.must(&["fs", "leftovers", "--json"], COPY_MAX)?.out;
+    fn check_no_leftovers(&self) -> Result<()> {
+        let output = self.dev.run_ok(&["fs", "leftovers", "--json"], COPY_TIMEOUT)?.stdout;
         if output.trim() != "[]" {
             bail!("temporary files left in the cluster: {output}");
         }
@@ -301,15 +301,15 @@ impl Story {
 }
 
 /// Returns the bytes that a process has read from files (put) or written to files (get). Sockets are not counted.
-fn moved(p: &Process, what: &str) -> Result<u64> {
-    procfs::moved(Pid::from_raw(p.pid().cast_signed()), if what == "put" { "rchar" } else { "wchar" })
+fn transferred(p: &Process, what: &str) -> Result<u64> {
+    procfs::io_counter(Pid::from_raw(p.pid().cast_signed()), if what == "put" { "rchar" } else { "wchar" })
 }
 /// Like `transferred`, but waits until the counter of a stopped process no longer changes.
-fn settled(p: &Process, what: &str) -> Result<u64> {
-    let mut last = moved(p, what)?;
+fn transferred_when_stable(p: &Process, what: &str) -> Result<u64> {
+    let mut last = transferred(p, what)?;
     loop {
         std::thread::sleep(Duration::from_millis(10));
-        let now = moved(p, what)?;
+        let now = transferred(p, what)?;
         if now == last {
             return Ok(now);
         }
@@ -317,6 +317,6 @@ fn settled(p: &Process, what: &str) -> Result<u64> {
     }
 }
 /// Like `transferred`, but falls back to `before` if the process has already exited.
-fn moved_now(p: &Process, what: &str, before: u64) -> Result<u64> {
-    Ok(moved(p, what).unwrap_or(before).max(before))
+fn transferred_or(p: &Process, what: &str, before: u64) -> Result<u64> {
+    Ok(transferred(p, what).unwrap_or(before).max(before))
 }

@@ -11,37 +11,37 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 use testkit::arguments::Arguments;
-use testkit::dev_cluster::Dev;
+use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
-use testkit::rng::Chance;
-use testkit::work_dir::Stage;
+use testkit::rng::Rng;
+use testkit::work_dir::WorkDir;
 
 const TREE: &str = "/usr/share";
-const COPY_MAX: Duration = Duration::from_secs(3600);
+const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Files up to this size are stored inline in the metadata.
-const SMALL: u64 = 2048;
-const COPIES: u64 = 3;
+const MAX_INLINE_SIZE: u64 = 2048;
+const REPLICAS: u64 = 3;
 const SERVERS: u64 = 3;
 /// Maximum allocated space relative to the replicated data size.
-const PERCENT: u64 = 115;
+const MAX_ALLOCATED_PERCENT: u64 = 115;
 const SEGMENT: u64 = 32 << 20;
 /// Size of the journal, including its file header.
 const JOURNAL: u64 = (72 << 20) + (1 << 20);
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
     let download = work_dir.dir().join("back");
-    let put = dev.must(&["fs", "put", "-q", "-r", TREE, "/share"], COPY_MAX)?.took;
-    let get = dev.must(&["fs", "get", "-q", "-r", "/share", &download.to_string_lossy()], COPY_MAX)?.took;
+    let put = dev.run_ok(&["fs", "put", "-q", "-r", TREE, "/share"], COPY_TIMEOUT)?.elapsed;
+    let get = dev.run_ok(&["fs", "get", "-q", "-r", "/share", &download.to_string_lossy()], COPY_TIMEOUT)?.elapsed;
     let one = compare(Path::new(TREE), &download)?;
     let (odd, odd_back) = (work_dir.dir().join("odd"), work_dir.dir().join("odd-back"));
-    make_odd(&odd)?;
-    dev.must(&["fs", "put", "-q", "-r", &odd.to_string_lossy(), "/odd"], COPY_MAX)?;
-    dev.must(&["fs", "get", "-q", "-r", "/odd", &odd_back.to_string_lossy()], COPY_MAX)?;
+    create_edge_case_tree(&odd)?;
+    dev.run_ok(&["fs", "put", "-q", "-r", &odd.to_string_lossy(), "/odd"], COPY_TIMEOUT)?;
+    dev.run_ok(&["fs", "get", "-q", "-r", "/odd", &odd_back.to_string_lossy()], COPY_TIMEOUT)?;
     let odd = compare(&odd, &odd_back)?;
     if odd.groups.is_empty() {
         bail!("the edge case tree has no hard links; the local file system does not support them");
@@ -51,7 +51,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let servers = status["report"]["cs"].as_array().context("`status` reports no chunk servers")?;
     let allocated: u64 = servers.iter().filter_map(|c| c["allocated"].as_u64()).sum();
     let large = one.large + odd.large;
-    let limit = large * COPIES * PERCENT / 100;
+    let limit = large * REPLICAS * MAX_ALLOCATED_PERCENT / 100;
     dev.stop()?;
     let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
     for i in 1..=SERVERS {
@@ -70,7 +70,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mib = |b: u64| b >> 20;
     let line = format!(
         "{} files, {} hard-linked, {} symlinks, no difference; put {:.1} s, get {:.1} s; {} MiB in files \
-         above 2 KiB use {} MiB for {COPIES} replicas ({:.3}), {} MiB on disk (maps {} MiB)",
+         above 2 KiB use {} MiB for {REPLICAS} replicas ({:.3}), {} MiB on disk (maps {} MiB)",
         one.files + odd.files,
         one.groups.iter().chain(&odd.groups).map(|fx| fx.len()).sum::<usize>(),
         one.links + odd.links,
@@ -78,14 +78,14 @@ pub fn run(a: &Arguments) -> Result<String> {
         get.as_secs_f64(),
         mib(large),
         mib(allocated),
-        allocated as f64 / (large * COPIES) as f64,
+        allocated as f64 / (large * REPLICAS) as f64,
         mib(on_disk),
         mib(maps)
     );
     if allocated > limit || on_disk > disk_most {
         bail!("{line}: more than {} MiB allocated or {} MiB on disk; by kind: {taken:?}", mib(limit), mib(disk_most));
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }
 
@@ -103,13 +103,13 @@ pub(crate) fn compare(a: &Path, b: &Path) -> Result<Tree> {
 
 /// Creates a tree with hard links within and across directories, dangling symlinks, special mode bits, non-UTF-8 names,
 /// holes and extreme timestamps.
-fn make_odd(top: &Path) -> Result<()> {
+fn create_edge_case_tree(top: &Path) -> Result<()> {
     let (sub, locked) = (top.join("sub"), top.join("locked"));
     for dir in [top, &sub, &locked] {
         std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
     }
-    let rng = Chance::seeded(5);
-    for size in [0, 1, SMALL - 1, SMALL, SMALL + 1, 4096, 65_537, 3 << 20] {
+    let rng = Rng::seeded(5);
+    for size in [0, 1, MAX_INLINE_SIZE - 1, MAX_INLINE_SIZE, MAX_INLINE_SIZE + 1, 4096, 65_537, 3 << 20] {
         let bytes: Vec<u8> = (0..size).map(|_| rng.next() as u8).collect();
         let file = top.join(format!("file-{size}"));
         std::fs::write(&file, bytes)?;
@@ -161,7 +161,7 @@ impl Tree {
             } else {
                 t.files += 1;
                 let group = names.entry((m.dev(), m.ino())).or_default();
-                if group.is_empty() && m.len() > SMALL {
+                if group.is_empty() && m.len() > MAX_INLINE_SIZE {
                     t.large += m.len();
                 }
                 group.insert(at.clone());

@@ -7,17 +7,17 @@ use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::forgetfs::{Ailment, Options};
-use testkit::hosts::{Make, Operator, Slow};
+use testkit::forgetfs::{DiskFaults, Options};
+use testkit::hosts::{HostOptions, Operator, SlowLink};
 use testkit::process::wait_until;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// The host with the mount and a fourth chunk server.
-const USER: usize = 4;
+const CLIENT_HOST: usize = 4;
 const DISK_MIB: u64 = 512;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Ground {
+struct Fixture {
     o: Operator,
     /// Number of events logged before the current step.
     before: usize,
@@ -26,130 +26,147 @@ struct Ground {
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&[])?;
-    testkit::tools::package("setfattr", "attr")?;
-    let work_dir = Stage::set(a)?;
-    let make = Make { forget: Some(Options { threads: 4, ..Options::default() }), disk_mib: Some(DISK_MIB) };
-    let mut fx = Ground { o: Operator::new(work_dir.dir(), USER, &make)?, before: 0, provoked: BTreeSet::new() };
+    a.validate_parts(&[])?;
+    testkit::tools::require_program("setfattr", "attr")?;
+    let work_dir = WorkDir::create(a)?;
+    let make = HostOptions { power_loss: Some(Options { threads: 4, ..Options::default() }), disk_mib: Some(DISK_MIB) };
+    let mut fx =
+        Fixture { o: Operator::new(work_dir.dir(), CLIENT_HOST, &make)?, before: 0, provoked: BTreeSet::new() };
     // The sockets stay unread for minutes, which shows that a hung syslog daemon blocks nothing.
     let socket = |n| UnixDatagram::bind(fx.o.hosts.dir().join(format!("host{n}/etc/syslog")));
     let syslogs: Vec<UnixDatagram> = (1..=3).map(socket).collect::<Result<_, _>>()?;
-    fx.o.found()?;
-    fx.o.mount(USER)?;
-    fx.told(&["leader", "cs-started"])?;
-    fx.space()?;
-    fx.chunk_servers()?;
-    fx.lag()?;
-    let count = fx.stays()?;
+    fx.o.create_cluster()?;
+    fx.o.mount(CLIENT_HOST)?;
+    fx.wait_for_events(&["leader", "cs-started"])?;
+    fx.provoke_space_events()?;
+    fx.provoke_chunk_server_events()?;
+    fx.provoke_lag_events()?;
+    let count = fx.check_log_survives()?;
     for (n, socket) in (1..).zip(&syslogs) {
-        forwarded(socket, count).with_context(|| format!("syslog of host{n}"))?;
+        check_syslog(socket, count).with_context(|| format!("syslog of host{n}"))?;
     }
-    print!("{}", fx.o.must(USER, "pstorage-eventlog")?);
+    print!("{}", fx.o.run_ok(CLIENT_HOST, "pstorage-eventlog")?);
     let kinds = fx.provoked.len();
     drop(fx);
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(format!(
-        "{kinds} event kinds provoked; {count} events in the same order on {USER} hosts after a leader kill \
+        "{kinds} event kinds provoked; {count} events in the same order on {CLIENT_HOST} hosts after a leader kill \
          and a full restart, each forwarded once to 3 syslogs"
     ))
 }
 
-impl Ground {
-    fn log(&mut self, host: usize) -> Result<Vec<Value>> {
-        self.o.until(host, "pstorage get-event --json")?.lines().map(|l| Ok(serde_json::from_str(l)?)).collect()
+impl Fixture {
+    fn read_events(&mut self, host: usize) -> Result<Vec<Value>> {
+        self.o.retry(host, "pstorage get-event --json")?.lines().map(|l| Ok(serde_json::from_str(l)?)).collect()
     }
     /// Runs a script on a host and waits for new events of the given kinds.
     fn provoke(&mut self, host: usize, script: &str, kinds: &[&'static str]) -> Result<()> {
-        self.o.must(host, script)?;
-        self.told(kinds)
+        self.o.run_ok(host, script)?;
+        self.wait_for_events(kinds)
     }
     /// Waits for new events of these kinds.
-    fn told(&mut self, kinds: &[&'static str]) -> Result<()> {
+    fn wait_for_events(&mut self, kinds: &[&'static str]) -> Result<()> {
         for kind in kinds {
             let script = format!(
                 r#"pstorage get-event --json | tail -n +{} | grep -q '"kind":"{kind}"' || {{ pstorage get-event; false; }}"#,
                 self.before + 1
             );
-            self.o.until(USER, &script)?;
+            self.o.retry(CLIENT_HOST, &script)?;
             println!("ok      {kind}");
             self.provoked.insert(kind);
         }
-        self.before = self.log(USER)?.len();
+        self.before = self.read_events(CLIENT_HOST)?.len();
         Ok(())
     }
 
-    fn space(&mut self) -> Result<()> {
-        self.o.must(USER, "pstorage set-attr -p / chunk-size=4M; seq 3000000 > /mnt/mycl/kept; sync /mnt/mycl/kept")?;
-        self.o.says(USER, "dd if=/dev/urandom of=/mnt/mycl/ballast bs=1M oflag=direct", 1, "No space left")?;
-        self.o.must(USER, "mkdir /mnt/mycl/five; pstorage set-attr /mnt/mycl/five replicas=5:5")?;
-        self.o.says(USER, "dd if=/dev/urandom of=/mnt/mycl/five/x bs=1M count=1 oflag=direct", 1, "No space left")?;
-        self.told(&["space-low", "no-room"])?;
-        self.provoke(USER, "rm -r /mnt/mycl/ballast /mnt/mycl/five", &["space-back"])
+    fn provoke_space_events(&mut self) -> Result<()> {
+        self.o.run_ok(
+            CLIENT_HOST,
+            "pstorage set-attr -p / chunk-size=4M; seq 3000000 > /mnt/mycl/kept; sync /mnt/mycl/kept",
+        )?;
+        self.o.expect_output(
+            CLIENT_HOST,
+            "dd if=/dev/urandom of=/mnt/mycl/ballast bs=1M oflag=direct",
+            1,
+            "No space left",
+        )?;
+        self.o.run_ok(CLIENT_HOST, "mkdir /mnt/mycl/five; pstorage set-attr /mnt/mycl/five replicas=5:5")?;
+        self.o.expect_output(
+            CLIENT_HOST,
+            "dd if=/dev/urandom of=/mnt/mycl/five/x bs=1M count=1 oflag=direct",
+            1,
+            "No space left",
+        )?;
+        self.wait_for_events(&["space-low", "no-room"])?;
+        self.provoke(CLIENT_HOST, "rm -r /mnt/mycl/ballast /mnt/mycl/five", &["space-back"])
     }
 
-    fn chunk_servers(&mut self) -> Result<()> {
+    fn provoke_chunk_server_events(&mut self) -> Result<()> {
         self.provoke(
             1,
             "pstorage set-config mds.wd.offline_tout=15000 mds.wd.restart_tout=0 mds.wd.max_offline_cs_hosts=1",
             &["setting"],
         )?;
-        self.o.must(3, "kill -9 $(cat cs/lock)")?;
+        self.o.run_ok(3, "kill -9 $(cat cs/lock)")?;
         let rewrite = "seq 3000000 | dd of=/mnt/mycl/kept bs=1M iflag=fullblock conv=notrunc,fsync";
-        self.provoke(USER, rewrite, &["cs-silent", "copies-dropped", "cs-offline", "repair-stuck"])?;
+        self.provoke(CLIENT_HOST, rewrite, &["cs-silent", "copies-dropped", "cs-offline", "repair-stuck"])?;
         // Pause the jobs, or the repair could finish between two of the leader's scans and go unreported.
-        self.o.must(USER, "pstorage set-config mds.pause.replicate=1 mds.pause.release=1 mds.pause.relocate=1")?;
-        self.o.add_cs(USER)?;
-        self.told(&["repair"])?;
+        self.o.run_ok(
+            CLIENT_HOST,
+            "pstorage set-config mds.pause.replicate=1 mds.pause.release=1 mds.pause.relocate=1",
+        )?;
+        self.o.add_cs(CLIENT_HOST)?;
+        self.wait_for_events(&["repair"])?;
         self.provoke(
-            USER,
+            CLIENT_HOST,
             "pstorage set-config mds.pause.replicate= mds.pause.release= mds.pause.relocate=",
             &["repaired"],
         )?;
-        self.o.hosts.host(USER).ail(Ailment { unwritable: true, ..Ailment::default() })?;
-        self.provoke(USER, rewrite, &["cs-failed", "failed"])?;
-        self.o.hosts.host(USER).ail(Ailment::default())?;
+        self.o.hosts.host(CLIENT_HOST).set_disk_faults(DiskFaults { writes_fail: true, ..DiskFaults::default() })?;
+        self.provoke(CLIENT_HOST, rewrite, &["cs-failed", "failed"])?;
+        self.o.hosts.host(CLIENT_HOST).set_disk_faults(DiskFaults::default())?;
         self.provoke(3, "pstorage service csd start", &["cs-back", "failed-over"])
     }
 
     /// Makes a metadata server miss 24 MB of log followed by 1100 small entries, and catch up over a slow link.
-    fn lag(&mut self) -> Result<()> {
-        let late = self.o.leader(USER)? % 3 + 1;
-        self.o.must(late, "pstorage service mdsd stop")?;
+    fn provoke_lag_events(&mut self) -> Result<()> {
+        let late = self.o.leader(CLIENT_HOST)? % 3 + 1;
+        self.o.run_ok(late, "pstorage service mdsd stop")?;
         let large = "setfattr -n user.large -v $(printf %060000d 1) $(yes . | head -400)";
-        self.o.must(USER, &format!("cd /mnt/mycl; {large}; mkdir $(seq 1100)"))?;
-        self.o.hosts.slow(late, Slow { delay: Duration::ZERO, bytes_per_s: 1_000_000 })?;
+        self.o.run_ok(CLIENT_HOST, &format!("cd /mnt/mycl; {large}; mkdir $(seq 1100)"))?;
+        self.o.hosts.add_slow_link(late, SlowLink { delay: Duration::ZERO, bytes_per_s: 1_000_000 })?;
         self.provoke(late, "pstorage service mdsd start", &["mds-behind", "mds-caught-up"])
     }
 
     /// Checks that the log survives a leader kill and a full restart. Returns the final number of events.
-    fn stays(&mut self) -> Result<usize> {
-        let (log, leader) = (self.log(USER)?, self.o.leader(USER)?);
+    fn check_log_survives(&mut self) -> Result<usize> {
+        let (log, leader) = (self.read_events(CLIENT_HOST)?, self.o.leader(CLIENT_HOST)?);
         self.provoke(leader, "kill -9 $(cat mds/lock)", &["leader", "mds-silent"])?;
         self.provoke(leader, "pstorage service mdsd start", &["mds-back"])?;
-        let log = self.everywhere(&log, "the leader was killed")?;
-        (1..=USER).try_for_each(|n| self.o.hosts.kill(n).and_then(|()| self.o.hosts.start(n)))?;
+        let log = self.check_log_on_all_hosts(&log, "the leader was killed")?;
+        (1..=CLIENT_HOST).try_for_each(|n| self.o.hosts.kill(n).and_then(|()| self.o.hosts.start(n)))?;
         (1..=3)
-            .try_for_each(|n| self.o.must(n, "pstorage service mdsd start; pstorage service csd start").map(drop))?;
-        self.o.leader(USER)?;
-        Ok(self.everywhere(&log, "the full restart")?.len())
+            .try_for_each(|n| self.o.run_ok(n, "pstorage service mdsd start; pstorage service csd start").map(drop))?;
+        self.o.leader(CLIENT_HOST)?;
+        Ok(self.check_log_on_all_hosts(&log, "the full restart")?.len())
     }
     /// Checks that the log still starts with `before` and that all hosts agree on it. Returns the current log.
-    fn everywhere(&mut self, before: &[Value], after: &str) -> Result<Vec<Value>> {
-        let now = self.log(USER)?;
+    fn check_log_on_all_hosts(&mut self, before: &[Value], after: &str) -> Result<Vec<Value>> {
+        let now = self.read_events(CLIENT_HOST)?;
         ensure!(now.starts_with(before), "the log changed after {after}: {now:#?}, before: {before:#?}");
-        for n in 1..USER {
-            ensure!(self.log(n)?.starts_with(&now), "host{n} lists a different log after {after}");
+        for n in 1..CLIENT_HOST {
+            ensure!(self.read_events(n)?.starts_with(&now), "host{n} lists a different log after {after}");
         }
         Ok(now)
     }
 }
 
 /// Checks that the socket receives the first `count` events, once each and in order.
-fn forwarded(socket: &UnixDatagram, count: usize) -> Result<()> {
+fn check_syslog(socket: &UnixDatagram, count: usize) -> Result<()> {
     socket.set_nonblocking(true)?;
     for seq in 1..=count {
         let (mut buffer, mut length) = ([0; 8192], 0);
-        wait_until(&format!("event {seq}"), PATIENCE, || socket.recv(&mut buffer).map(|n| length = n).is_ok())?;
+        wait_until(&format!("event {seq}"), TIMEOUT, || socket.recv(&mut buffer).map(|n| length = n).is_ok())?;
         let line = String::from_utf8_lossy(&buffer[..length]);
         ensure!(line.contains(&format!(": mycl #{seq} ")), "expected event {seq}, got: {line}");
     }

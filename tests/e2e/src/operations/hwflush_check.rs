@@ -4,41 +4,42 @@
 use anyhow::Result;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::forgetfs::{Ailment, Options};
-use testkit::hosts::{Make, Operator};
-use testkit::work_dir::Stage;
+use testkit::forgetfs::{DiskFaults, Options};
+use testkit::hosts::{HostOptions, Operator};
+use testkit::work_dir::WorkDir;
 
 const CHECK: &str = "exec pstorage-hwflush-check -s host1 -d . -b 8192 -n 24 -t 4";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The check assumes that no host reboots faster than this.
-const BOOT: Duration = Duration::from_millis(2500);
+const MIN_BOOT_TIME: Duration = Duration::from_millis(2500);
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&[])?;
-    let work_dir = Stage::set(a)?;
-    let make = Make { forget: Some(Options { seed: a.seed, ..Options::default() }), ..Make::default() };
+    a.validate_parts(&[])?;
+    let work_dir = WorkDir::create(a)?;
+    let make =
+        HostOptions { power_loss: Some(Options { seed: a.seed, ..Options::default() }), ..HostOptions::default() };
     let mut o = Operator::new(work_dir.dir(), 2, &make)?;
     let server = o.command(1, "exec pstorage-hwflush-check -l")?;
-    o.hosts.host(1).daemon("witness", server)?.wait_for("Listening on", 0, PATIENCE)?;
+    o.hosts.host(1).spawn("witness", server)?.wait_for("Listening on", 0, TIMEOUT)?;
     let rounds = a.rounds.unwrap_or(5);
     let cuts = (0..rounds).flat_map(|_| [(false, false, 0, "passed"), (true, false, 3, "FAILED")]);
     for (i, (drops_flushes, ended, code, words)) in cuts.chain([(false, true, 1, "was stopped before")]).enumerate() {
-        o.hosts.host(2).ail(Ailment { drops_flushes, ..Ailment::default() })?;
+        o.hosts.host(2).set_disk_faults(DiskFaults { drops_flushes, ..DiskFaults::default() })?;
         let check = o.command(2, CHECK)?;
-        let writer = o.hosts.host(2).daemon("writer", check)?;
-        writer.wait_for("Cut the power", i, PATIENCE)?;
+        let writer = o.hosts.host(2).spawn("writer", check)?;
+        writer.wait_for("Cut the power", i, TIMEOUT)?;
         if ended {
-            writer.terminate(PATIENCE)?;
-            std::thread::sleep(BOOT);
+            writer.terminate(TIMEOUT)?;
+            std::thread::sleep(MIN_BOOT_TIME);
         }
         o.hosts.power_cut(2)?;
-        std::thread::sleep(BOOT);
+        std::thread::sleep(MIN_BOOT_TIME);
         o.hosts.start(2)?;
-        print!("ok      {}", o.says(2, CHECK, code, words)?);
+        print!("ok      {}", o.expect_output(2, CHECK, code, words)?);
     }
     drop(o);
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(format!(
         "a correct disk passed in {rounds} of {rounds} power losses, a disk that drops flushes failed in \
          {rounds} of {rounds}; a check that was stopped early was inconclusive"

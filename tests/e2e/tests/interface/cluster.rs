@@ -1,6 +1,6 @@
 //! Runs every command that has machine-readable output against a real cluster, first healthy and then degraded.
 
-use crate::fixture::{PATIENCE, Yard};
+use crate::fixture::{Fixture, TIMEOUT};
 use crate::observed::Observed;
 use nix::libc;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use testkit::process::wait_until;
 
 #[test]
 fn output_keys_are_present() {
-    let mut cluster = Cluster { fixture: Yard::new("interface"), observed: Observed::default() };
+    let mut cluster = Cluster { fixture: Fixture::new("interface"), observed: Observed::default() };
     cluster.start("dev", "dev --name guard --dir dev --mds 1", " is ready ");
     cluster.wait_for_chunk_servers([true, true, true]);
     cluster.observe_files();
@@ -29,7 +29,7 @@ fn output_keys_are_present() {
 }
 
 struct Cluster {
-    fixture: Yard,
+    fixture: Fixture,
     observed: Observed,
 }
 
@@ -41,7 +41,7 @@ impl Cluster {
     /// Runs a command, checks its exit code and returns its output.
     #[track_caller]
     fn run(&self, line: &str, code: i32) -> String {
-        let output = self.fixture.call(&arguments(line));
+        let output = self.fixture.run(&arguments(line));
         assert_eq!(output.code, Some(code), "exit code of `{line}`: {}", output.text);
         output.text
     }
@@ -59,8 +59,8 @@ impl Cluster {
     }
 
     fn wait_for_report(&self, what: &str, is_reached: impl Fn(&Value) -> bool) {
-        let report = || serde_json::from_str(&self.fixture.call(&arguments("stat --json")).text);
-        wait_until(what, PATIENCE, || report().is_ok_and(|r| is_reached(&r))).unwrap();
+        let report = || serde_json::from_str(&self.fixture.run(&arguments("stat --json")).text);
+        wait_until(what, TIMEOUT, || report().is_ok_and(|r| is_reached(&r))).unwrap();
     }
 
     fn wait_for_chunk_servers(&self, alive: [bool; 3]) {
@@ -72,8 +72,8 @@ impl Cluster {
     }
 
     fn observe_files(&mut self) {
-        fs::create_dir(self.fixture.at("tree")).unwrap();
-        fs::write(self.fixture.at("tree/file"), vec![7; 100_000]).unwrap();
+        fs::create_dir(self.fixture.path("tree")).unwrap();
+        fs::write(self.fixture.path("tree/file"), vec![7; 100_000]).unwrap();
         self.observe("fs put", "fs put -r tree /tree", 0);
         self.observe("fs get", "fs get -r /tree downloaded", 0);
         self.observe("fs cp", "fs cp -r /tree /copied", 0);
@@ -106,7 +106,7 @@ impl Cluster {
 
     /// Observes the reports while they list a client, a lock and a job.
     fn observe_mounted(&mut self) {
-        let mount_point = MountPoint(self.fixture.at("mnt"));
+        let mount_point = MountPoint(self.fixture.path("mnt"));
         fs::create_dir(&mount_point.0).unwrap();
         let (metrics, web) = (self.free_address(0), self.free_address(1));
         self.start("mount", &format!("mount -f -o metrics={metrics} mnt"), "mounted");
@@ -171,7 +171,7 @@ impl Cluster {
         }
         self.run("service csd status", 3);
         self.observe_service_states();
-        fs::rename(self.fixture.at("dev/cs3"), self.fixture.at("dev/unplugged")).unwrap();
+        fs::rename(self.fixture.path("dev/cs3"), self.fixture.path("dev/unplugged")).unwrap();
         self.observe_service_states();
     }
 
@@ -203,7 +203,7 @@ fn assert_same_keys(what: &str, actual: &Value, expected: &Value) {
 #[track_caller]
 fn http_get(address: SocketAddr, route: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(format!("GET {route} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();

@@ -1,11 +1,11 @@
 //! The parts of the interface that need no cluster: commands, flags, program names, mount options and `pstorage.conf`.
 
-use crate::fixture::Yard;
+use crate::fixture::Fixture;
 use crate::{assert_none_missing, entries};
 use std::os::unix::process::CommandExt;
 use std::process::Output;
 
-fn run_as(fixture: &Yard, program_name: &str, args: &[&str]) -> Output {
+fn run_as(fixture: &Fixture, program_name: &str, args: &[&str]) -> Output {
     fixture.command(args).arg0(program_name).output().unwrap()
 }
 
@@ -15,14 +15,14 @@ fn failure(what: &str, output: &Output) -> Option<String> {
 }
 
 /// The parser rejects an unknown argument before it reaches a trailing `--help`, so no command is executed.
-fn rejection(fixture: &Yard, line: &str) -> Option<String> {
+fn rejection(fixture: &Fixture, line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().chain(["--help"]).collect();
     failure(line, &run_as(fixture, words[0], &words[1..]))
 }
 
 #[test]
 fn commands_and_flags_are_accepted() {
-    let fixture = Yard::new("flags");
+    let fixture = Fixture::new("flags");
     let mut missing = vec![];
     for entry in entries(include_str!("released/commands.txt")) {
         let (command, flags) = entry.split_once(':').unwrap();
@@ -41,7 +41,7 @@ fn commands_and_flags_are_accepted() {
 
 #[test]
 fn program_names_select_a_command() {
-    let fixture = Yard::new("names");
+    let fixture = Fixture::new("names");
     for (name, command) in [
         ("mdsd", "mdsd"),
         ("csd", "csd"),
@@ -59,13 +59,13 @@ fn program_names_select_a_command() {
 }
 
 /// Runs the program as mount(8) does for `mount -f`, which validates the options without mounting.
-fn fake_mount(fixture: &Yard, options: &str) -> Output {
+fn fake_mount(fixture: &Fixture, options: &str) -> Output {
     run_as(fixture, "mount.fuse.pstorage", &["pstorage://guard", ".", "-f", "-o", options])
 }
 
 #[test]
 fn mount_options_are_accepted() {
-    let fixture = Yard::new("options");
+    let fixture = Fixture::new("options");
     let options = entries(include_str!("released/mount-options.txt"));
     let missing: Vec<String> = options.filter_map(|option| failure(option, &fake_mount(&fixture, option))).collect();
     assert_none_missing("mount options", &missing);
@@ -73,11 +73,11 @@ fn mount_options_are_accepted() {
 
 #[test]
 fn configuration_keys_are_accepted() {
-    let fixture = Yard::new("conf");
+    let fixture = Fixture::new("conf");
     let keys = "cluster = guard\nfind-by = list\nnumeric.addrs = 1\nrefresh.time = 1000\nfreespace.threshold.mb = 1\n\
                 freespace.threshold.percent = 1\nmds.sort = mdsid\ncs.sort = csid\nclnt.sort = clid\n";
-    std::fs::create_dir(fixture.at("etc")).unwrap();
-    std::fs::write(fixture.at("etc/pstorage.conf"), keys).unwrap();
+    std::fs::create_dir(fixture.path("etc")).unwrap();
+    std::fs::write(fixture.path("etc/pstorage.conf"), keys).unwrap();
     let output = run_as(&fixture, "pstorage", &["mount", "--pretend", "."]);
     assert!(output.status.success() && output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -85,7 +85,7 @@ fn configuration_keys_are_accepted() {
 /// Exit code 3 needs a cluster and is checked in [`crate::cluster`].
 #[test]
 fn exit_codes_are_unchanged() {
-    let fixture = Yard::new("exit");
+    let fixture = Fixture::new("exit");
     for (program_name, args, code) in [
         ("pstorage", "--version", 0),
         ("pstorage", "trash -r missing", 1),

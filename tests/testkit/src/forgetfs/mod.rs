@@ -15,7 +15,7 @@ mod serve;
 mod tree;
 mod undo;
 
-pub use faults::Ailment;
-pub use mount::{Forgetting, MountError, Options};
-pub use tree::CutReport;
-pub use undo::{BLOCK, Loss, Lost, SECTOR};
+pub use faults::DiskFaults;
+pub use mount::{ForgetFs, MountError, Options};
+pub use tree::PowerCutReport;
+pub use undo::{BLOCK, Loss, LossStats, SECTOR};

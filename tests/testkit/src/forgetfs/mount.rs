@@ -1,8 +1,8 @@
 //! The handle of a mounted forgetfs, which cuts and restores power, injects faults and unmounts.
 
-use super::faults::Ailment;
-use super::serve::Serve;
-use super::tree::{CutReport, Tree};
+use super::faults::DiskFaults;
+use super::serve::Server;
+use super::tree::{PowerCutReport, Tree};
 use super::undo::Loss;
 use fuser::{BackgroundSession, Config, INodeNo, MountOption, SessionACL};
 use nix::mount::{MntFlags, umount2};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const DEVICE: &str = "/dev/fuse";
 /// How long an unmount waits for other users of the mount.
-const UNMOUNT_MAX: Duration = Duration::from_secs(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Settings of the power-loss simulation.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ pub enum MountError {
     NoFuse,
     /// The backing directory or the mount point is unusable.
     #[error("cannot use directory {}: {cause}; it must exist and be a writable directory", path.display())]
-    Folder { path: PathBuf, cause: io::Error },
+    Directory { path: PathBuf, cause: io::Error },
     /// The kernel refused the mount.
     #[error("failed to mount on {}: {cause}; run as root, or install fusermount3", path.display())]
     Mount { path: PathBuf, cause: io::Error },
@@ -52,30 +52,30 @@ pub enum MountError {
     Busy { path: PathBuf },
     /// A simulated power cut failed partway, leaving the backing directory in a state that no real disk could reach.
     #[error("failed to simulate a power cut in {}: {cause}; start again with an empty directory", path.display())]
-    Forget { path: PathBuf, cause: io::Error },
+    PowerCut { path: PathBuf, cause: io::Error },
 }
 
 /// A mounted file system that simulates power loss. Dropping it unmounts it.
-pub struct Forgetting {
+pub struct ForgetFs {
     tree: Arc<Tree>,
     backing: PathBuf,
     mountpoint: PathBuf,
     session: Option<BackgroundSession>,
 }
 
-impl Forgetting {
+impl ForgetFs {
     /// Mounts the directory `backing` at `mountpoint`.
-    pub fn mount(backing: &Path, mountpoint: &Path, options: &Options) -> Result<Forgetting, MountError> {
+    pub fn mount(backing: &Path, mountpoint: &Path, options: &Options) -> Result<ForgetFs, MountError> {
         if !Path::new(DEVICE).exists() {
             return Err(MountError::NoFuse);
         }
         let directory = |path: &Path| {
-            let real = path.canonicalize().map_err(|cause| MountError::Folder { path: path.into(), cause })?;
+            let real = path.canonicalize().map_err(|cause| MountError::Directory { path: path.into(), cause })?;
             if real.is_dir() {
                 Ok(real)
             } else {
                 let cause = io::Error::from(io::ErrorKind::NotADirectory);
-                Err(MountError::Folder { path: path.into(), cause })
+                Err(MountError::Directory { path: path.into(), cause })
             }
         };
         let (backing, mountpoint) = (directory(backing)?, directory(mountpoint)?);
@@ -84,33 +84,33 @@ impl Forgetting {
             let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
         }
         let tree = Tree::new(&backing, options.seed, options.loss, options.memory)
-            .map_err(|cause| MountError::Folder { path: backing.clone(), cause })?;
+            .map_err(|cause| MountError::Directory { path: backing.clone(), cause })?;
         let tree = Arc::new(tree);
         let mut config = Config::default();
         config.mount_options =
             vec![MountOption::FSName("forgetfs".into()), MountOption::DefaultPermissions, MountOption::Dev];
         config.acl = SessionACL::All;
         config.n_threads = Some(options.threads.max(1));
-        let session = fuser::spawn_mount(Serve(tree.clone()), &mountpoint, &config)
+        let session = fuser::spawn_mount(Server(tree.clone()), &mountpoint, &config)
             .map_err(|cause| MountError::Mount { path: mountpoint.clone(), cause })?;
-        Ok(Forgetting { tree, backing, mountpoint, session: Some(session) })
+        Ok(ForgetFs { tree, backing, mountpoint, session: Some(session) })
     }
     /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mountpoint
     }
     /// Returns the memory used for previous block contents, in bytes.
-    pub fn held(&self) -> usize {
-        self.tree.held()
+    pub fn memory_used(&self) -> usize {
+        self.tree.memory_used()
     }
     /// Returns true once the file system has been unmounted, including by another process.
-    pub fn is_gone(&self) -> bool {
+    pub fn is_unmounted(&self) -> bool {
         self.session.as_ref().is_none_or(|s| s.guard.is_finished())
     }
     /// Simulates a power cut: discards unsynced changes and fails all requests with EIO. Files that are open now keep
     /// failing after [`Self::power_on`].
-    pub fn power_cut(&self) -> Result<CutReport, MountError> {
-        self.tree.power_cut().map_err(|cause| MountError::Forget { path: self.backing.clone(), cause })
+    pub fn power_cut(&self) -> Result<PowerCutReport, MountError> {
+        self.tree.power_cut().map_err(|cause| MountError::PowerCut { path: self.backing.clone(), cause })
     }
     /// Restores power and serves the data that survived.
     pub fn power_on(&self) {
@@ -125,31 +125,31 @@ impl Forgetting {
         }
     }
     /// Replaces the injected faults.
-    pub fn ail(&self, a: Ailment) {
-        self.tree.ailing.set(a);
+    pub fn set_faults(&self, a: DiskFaults) {
+        self.tree.faults.set(a);
     }
     /// Unmounts and waits until no process uses the mount. All changes become durable.
     pub fn unmount(mut self) -> Result<(), MountError> {
         self.detach();
-        let deadline = Instant::now() + UNMOUNT_MAX;
-        while !self.is_gone() {
+        let deadline = Instant::now() + UNMOUNT_TIMEOUT;
+        while !self.is_unmounted() {
             if Instant::now() > deadline {
                 return Err(MountError::Busy { path: self.mountpoint.clone() });
             }
             std::thread::sleep(Duration::from_millis(2));
         }
         self.session = None;
-        self.tree.finish().map_err(|cause| MountError::Folder { path: self.backing.clone(), cause })
+        self.tree.finish().map_err(|cause| MountError::Directory { path: self.backing.clone(), cause })
     }
     fn detach(&self) {
-        self.ail(Ailment::default());
-        if !self.is_gone() {
+        self.set_faults(DiskFaults::default());
+        if !self.is_unmounted() {
             // A lazy unmount completes when the last user leaves. An error means that it is already unmounted.
             let _ = umount2(&self.mountpoint, MntFlags::MNT_DETACH);
         }
     }
 }
-impl Drop for Forgetting {
+impl Drop for ForgetFs {
     fn drop(&mut self) {
         self.detach();
     }

@@ -4,7 +4,7 @@
 //! last change of the synced file or directory, and a power cut loses only a suffix of the log.
 
 use crate::forgetfs::Loss;
-use crate::rng::Chance;
+use crate::rng::Rng;
 use nix::fcntl::{RenameFlags, renameat, renameat2};
 use nix::sys::stat::fstat;
 use nix::unistd::{UnlinkatFlags, unlinkat};
@@ -22,11 +22,11 @@ const CHANGES_MAX: usize = 1 << 16;
 
 /// A directory entry: a parent directory and a name.
 #[derive(Clone)]
-pub struct Place {
+pub struct EntryPath {
     pub dir: Arc<OwnedFd>,
     pub name: OsString,
 }
-impl Place {
+impl EntryPath {
     fn key(&self) -> nix::Result<Key> {
         fstat(&self.dir).map(|s| (s.st_dev, s.st_ino))
     }
@@ -34,13 +34,13 @@ impl Place {
 
 enum Change {
     /// A file, directory or link was created.
-    Made { at: Place, is_dir: bool },
+    Created { at: EntryPath, is_dir: bool },
     /// An entry was removed. It is held in the trash directory under the given name.
-    Removed { at: Place, attic: OsString, is_dir: bool },
+    Removed { at: EntryPath, trash: OsString, is_dir: bool },
     /// An entry was renamed. Any entry it replaced is held in the trash directory.
-    Moved { from: Place, to: Place, replaced: Option<(OsString, bool)> },
+    Renamed { from: EntryPath, to: EntryPath, replaced: Option<(OsString, bool)> },
     /// Two entries were swapped.
-    Exchanged { a: Place, b: Place },
+    Exchanged { a: EntryPath, b: EntryPath },
 }
 
 struct Entry {
@@ -52,35 +52,41 @@ struct Entry {
 }
 
 /// The undo log, and a hidden trash directory that holds removed entries until their removal is durable.
-pub struct Names {
-    attic: Arc<OwnedFd>,
+pub struct NamespaceLog {
+    trash: Arc<OwnedFd>,
     next: u64,
     log: VecDeque<Entry>,
 }
 
-impl Names {
+impl NamespaceLog {
     /// `trash` must be an empty directory on the backing file system.
-    pub fn new(trash: OwnedFd) -> Names {
-        Names { attic: Arc::new(trash), next: 0, log: VecDeque::new() }
+    pub fn new(trash: OwnedFd) -> NamespaceLog {
+        NamespaceLog { trash: Arc::new(trash), next: 0, log: VecDeque::new() }
     }
     /// Records that `file` was just created at `at`.
-    pub fn made(&mut self, at: Place, file: Key, is_dir: bool) -> io::Result<()> {
+    pub fn record_create(&mut self, at: EntryPath, file: Key, is_dir: bool) -> io::Result<()> {
         let dir = at.key()?;
-        self.push(Change::Made { at, is_dir }, [dir; 2], file)
+        self.push(Change::Created { at, is_dir }, [dir; 2], file)
     }
     /// Removes the entry `at`, which refers to `file`.
-    pub fn remove(&mut self, at: Place, file: Key, is_dir: bool) -> io::Result<()> {
+    pub fn remove(&mut self, at: EntryPath, file: Key, is_dir: bool) -> io::Result<()> {
         let dir = at.key()?;
-        let trash = self.stow(&at)?;
-        self.push(Change::Removed { at, attic: trash, is_dir }, [dir; 2], file)
+        let trash = self.move_to_trash(&at)?;
+        self.push(Change::Removed { at, trash, is_dir }, [dir; 2], file)
     }
     /// Renames `file`. `replaced` is the existing entry at `to`, if any, and whether it is a directory.
-    pub fn rename(&mut self, from: Place, to: Place, file: Key, replaced: Option<(Key, bool)>) -> io::Result<()> {
+    pub fn rename(
+        &mut self,
+        from: EntryPath,
+        to: EntryPath,
+        file: Key,
+        replaced: Option<(Key, bool)>,
+    ) -> io::Result<()> {
         let dirs = [from.key()?, to.key()?];
         let Some((other, is_dir)) = replaced else {
             let flags = RenameFlags::RENAME_NOREPLACE;
             renameat2(&from.dir, from.name.as_os_str(), &to.dir, to.name.as_os_str(), flags)?;
-            return self.push(Change::Moved { from, to, replaced: None }, dirs, file);
+            return self.push(Change::Renamed { from, to, replaced: None }, dirs, file);
         };
         if other == file {
             // POSIX specifies that renaming one hard link onto another of the same file does nothing.
@@ -89,11 +95,11 @@ impl Names {
         // Exchange first, so that a concurrent lookup never finds the target missing.
         let flags = RenameFlags::RENAME_EXCHANGE;
         renameat2(&from.dir, from.name.as_os_str(), &to.dir, to.name.as_os_str(), flags)?;
-        let trash = self.stow(&from)?;
-        self.push(Change::Moved { from, to, replaced: Some((trash, is_dir)) }, dirs, file)
+        let trash = self.move_to_trash(&from)?;
+        self.push(Change::Renamed { from, to, replaced: Some((trash, is_dir)) }, dirs, file)
     }
     /// Swaps two entries.
-    pub fn exchange(&mut self, a: Place, b: Place, file: Key) -> io::Result<()> {
+    pub fn exchange(&mut self, a: EntryPath, b: EntryPath, file: Key) -> io::Result<()> {
         let dirs = [a.key()?, b.key()?];
         renameat2(&a.dir, a.name.as_os_str(), &b.dir, b.name.as_os_str(), RenameFlags::RENAME_EXCHANGE)?;
         self.push(Change::Exchanged { a, b }, dirs, file)
@@ -109,18 +115,18 @@ impl Names {
     }
     /// Makes all changes durable.
     pub fn sync_all(&mut self) -> io::Result<()> {
-        self.settle(self.log.len())
+        self.make_durable(self.log.len())
     }
     /// Undoes a suffix of the log for a power cut. Returns the numbers of changes kept and undone.
-    pub fn forget(&mut self, loss: Loss, rng: &Chance) -> io::Result<(u64, u64)> {
+    pub fn power_cut(&mut self, loss: Loss, rng: &Rng) -> io::Result<(u64, u64)> {
         let keep = match loss {
             Loss::All => 0,
             Loss::Mixed => rng.below(self.log.len() as u64 + 1) as usize,
         };
-        self.settle(keep)?;
+        self.make_durable(keep)?;
         let mut undone = 0;
         while let Some(entry) = self.log.pop_back() {
-            self.take_back(entry.change)?;
+            self.undo(entry.change)?;
             undone += 1;
         }
         Ok((keep as u64, undone))
@@ -128,37 +134,37 @@ impl Names {
 
     fn sync_where(&mut self, of: impl Fn(&Entry) -> bool) -> io::Result<bool> {
         match self.log.iter().rposition(of) {
-            Some(last) => self.settle(last + 1).map(|()| true),
+            Some(last) => self.make_durable(last + 1).map(|()| true),
             None => Ok(false),
         }
     }
     fn push(&mut self, change: Change, dirs: [Key; 2], file: Key) -> io::Result<()> {
         self.log.push_back(Entry { change, dirs, file });
-        if self.log.len() > CHANGES_MAX { self.settle(CHANGES_MAX / 2) } else { Ok(()) }
+        if self.log.len() > CHANGES_MAX { self.make_durable(CHANGES_MAX / 2) } else { Ok(()) }
     }
-    fn stow(&mut self, at: &Place) -> io::Result<OsString> {
+    fn move_to_trash(&mut self, at: &EntryPath) -> io::Result<OsString> {
         let name = OsString::from(format!("{:08}", self.next));
         self.next += 1;
-        renameat(&at.dir, at.name.as_os_str(), &self.attic, name.as_os_str())?;
+        renameat(&at.dir, at.name.as_os_str(), &self.trash, name.as_os_str())?;
         Ok(name)
     }
-    fn settle(&mut self, count: usize) -> io::Result<()> {
+    fn make_durable(&mut self, count: usize) -> io::Result<()> {
         for entry in self.log.drain(..count) {
-            if let Change::Removed { attic: trash, is_dir, .. }
-            | Change::Moved { replaced: Some((trash, is_dir)), .. } = entry.change
+            if let Change::Removed { trash, is_dir, .. } | Change::Renamed { replaced: Some((trash, is_dir)), .. } =
+                entry.change
             {
-                unlink(&self.attic, &trash, is_dir)?;
+                unlink(&self.trash, &trash, is_dir)?;
             }
         }
         Ok(())
     }
-    fn take_back(&self, change: Change) -> io::Result<()> {
+    fn undo(&self, change: Change) -> io::Result<()> {
         match change {
-            Change::Made { at, is_dir } => unlink(&at.dir, &at.name, is_dir),
-            Change::Removed { at, attic: trash, .. } => self.bring_back(&trash, &at),
-            Change::Moved { from, to, replaced } => {
+            Change::Created { at, is_dir } => unlink(&at.dir, &at.name, is_dir),
+            Change::Removed { at, trash, .. } => self.restore(&trash, &at),
+            Change::Renamed { from, to, replaced } => {
                 renameat(&to.dir, to.name.as_os_str(), &from.dir, from.name.as_os_str())?;
-                replaced.map_or(Ok(()), |(trash, _)| self.bring_back(&trash, &to))
+                replaced.map_or(Ok(()), |(trash, _)| self.restore(&trash, &to))
             }
             Change::Exchanged { a, b } => {
                 let flags = RenameFlags::RENAME_EXCHANGE;
@@ -166,8 +172,8 @@ impl Names {
             }
         }
     }
-    fn bring_back(&self, trash: &OsStr, to: &Place) -> io::Result<()> {
-        Ok(renameat(&self.attic, trash, &to.dir, to.name.as_os_str())?)
+    fn restore(&self, trash: &OsStr, to: &EntryPath) -> io::Result<()> {
+        Ok(renameat(&self.trash, trash, &to.dir, to.name.as_os_str())?)
     }
 }
 

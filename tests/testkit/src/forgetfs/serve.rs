@@ -26,17 +26,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The largest write that the kernel may send in one request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
 /// The kernel must cache nothing, or it could serve state that a power cut has discarded.
-const NO_TIME: Duration = Duration::ZERO;
+const CACHE_TTL: Duration = Duration::ZERO;
 /// Bypass the page cache and allow concurrent writes.
-const OPENED: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
+const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 
 /// The FUSE interface of a [`Tree`].
-pub struct Serve(pub Arc<Tree>);
+pub struct Server(pub Arc<Tree>);
 
 /// Injects faults. This runs before the power lock is taken, so that a delayed request does not block a power cut.
 macro_rules! inject_faults {
     ($self:ident, $io:expr, $reply:ident) => {
-        if let Err(e) = $self.0.suffer($io) {
+        if let Err(e) = $self.0.inject_faults($io) {
             return $reply.error(e.into());
         }
     };
@@ -53,7 +53,7 @@ macro_rules! respond {
     }};
 }
 
-impl Serve {
+impl Server {
     fn entry(&self, req: &Request, parent: INodeNo, name: &OsStr, owned: bool) -> io::Result<(u64, FileStat)> {
         let (ino, stat) = self.0.look_up(parent.0, name)?;
         if owned && (req.uid(), req.gid()) != (stat.st_uid, stat.st_gid) {
@@ -70,7 +70,7 @@ impl Serve {
         name: &OsStr,
         how: impl FnOnce(&OwnedFd) -> nix::Result<()>,
     ) -> io::Result<(u64, FileStat)> {
-        let at = self.0.place(parent.0, name)?;
+        let at = self.0.entry_path(parent.0, name)?;
         self.0.make(&at, |at| Ok(how(&at.dir)?))?;
         self.entry(req, parent, name, true)
     }
@@ -82,7 +82,7 @@ impl Serve {
         mode: u32,
         flags: i32,
     ) -> io::Result<(u64, FileStat, u64)> {
-        let at = self.0.place(parent.0, name)?;
+        let at = self.0.entry_path(parent.0, name)?;
         let make = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_RDWR | OFlag::O_CLOEXEC;
         let made = self.0.make(&at, |at| {
             openat(&at.dir, name, make, Mode::from_bits_truncate(mode))?;
@@ -95,16 +95,16 @@ impl Serve {
         };
         let (ino, stat) = self.entry(req, parent, name, mine)?;
         let file = self.0.open_file(ino, true)?;
-        Ok((ino, stat, self.add(file, ino, flags)?))
+        Ok((ino, stat, self.add_handle(file, ino, flags)?))
     }
-    fn add(&self, file: File, ino: u64, flags: i32) -> io::Result<u64> {
+    fn add_handle(&self, file: File, ino: u64, flags: i32) -> io::Result<u64> {
         let (_, key) = self.0.node(ino)?;
         // O_SYNC includes the O_DSYNC bit, so this covers both.
         let sync = flags & OFlag::O_DSYNC.bits() != 0;
         Ok(self.0.add_handle(Handle { file, key, sync }))
     }
     #[allow(clippy::too_many_arguments)]
-    fn set(
+    fn set_attributes(
         &self,
         ino: u64,
         mode: Option<u32>,
@@ -132,7 +132,7 @@ impl Serve {
     }
 }
 
-impl Filesystem for Serve {
+impl Filesystem for Server {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // These settings are optimizations, so it does not matter if the kernel lacks them.
         let _ = config.set_max_write(WRITE_MAX);
@@ -147,7 +147,7 @@ impl Filesystem for Serve {
         self.0.forget_node(ino.0, nlookup);
     }
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        respond!(self, reply, self.0.stat(ino.0), |r: ReplyAttr, s| r.attr(&NO_TIME, &attr(ino.0, &s)))
+        respond!(self, reply, self.0.stat(ino.0), |r: ReplyAttr, s| r.attr(&CACHE_TTL, &attr(ino.0, &s)))
     }
     fn setattr(
         &self,
@@ -167,8 +167,8 @@ impl Filesystem for Serve {
         _: Option<fuser::BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        respond!(self, reply, self.set(ino.0, mode, uid, gid, size, atime, mtime), |r: ReplyAttr, s| {
-            r.attr(&NO_TIME, &attr(ino.0, &s))
+        respond!(self, reply, self.set_attributes(ino.0, mode, uid, gid, size, atime, mtime), |r: ReplyAttr, s| {
+            r.attr(&CACHE_TTL, &attr(ino.0, &s))
         })
     }
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
@@ -194,7 +194,7 @@ impl Filesystem for Serve {
     }
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let work = || {
-            let at = self.0.place(newparent.0, newname)?;
+            let at = self.0.entry_path(newparent.0, newname)?;
             let (fd, _) = self.0.node(ino.0)?;
             self.0.make(&at, |at| Ok(linkat(&*fd, "", &*at.dir, newname, AtFlags::AT_EMPTY_PATH)?))?;
             self.entry(req, newparent, newname, false)
@@ -202,10 +202,10 @@ impl Filesystem for Serve {
         respond!(self, reply, work(), send_entry)
     }
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        respond!(self, reply, self.0.place(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
+        respond!(self, reply, self.0.entry_path(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
     }
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        respond!(self, reply, self.0.place(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
+        respond!(self, reply, self.0.entry_path(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
     }
     fn rename(
         &self,
@@ -218,7 +218,7 @@ impl Filesystem for Serve {
         reply: ReplyEmpty,
     ) {
         let work = || {
-            let (from, to) = (self.0.place(parent.0, name)?, self.0.place(newparent.0, newname)?);
+            let (from, to) = (self.0.entry_path(parent.0, name)?, self.0.entry_path(newparent.0, newname)?);
             if flags.contains(RenameFlags::RENAME_EXCHANGE) {
                 self.0.exchange(from, to)
             } else {
@@ -229,12 +229,12 @@ impl Filesystem for Serve {
     }
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let write = flags.0 & OFlag::O_ACCMODE.bits() != OFlag::O_RDONLY.bits();
-        let work = || self.0.open_file(ino.0, write).and_then(|f| self.add(f, ino.0, flags.0));
-        respond!(self, reply, work(), |r: ReplyOpen, fh| r.opened(FileHandle(fh), OPENED))
+        let work = || self.0.open_file(ino.0, write).and_then(|f| self.add_handle(f, ino.0, flags.0));
+        respond!(self, reply, work(), |r: ReplyOpen, fh| r.opened(FileHandle(fh), OPEN_FLAGS))
     }
     fn create(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, reply: ReplyCreate) {
-        respond!(self, reply, Serve::create(self, req, parent, name, mode, flags), |r: ReplyCreate, (ino, s, fh)| {
-            r.created(&NO_TIME, &attr(ino, &s), Generation(0), FileHandle(fh), OPENED)
+        respond!(self, reply, Server::create(self, req, parent, name, mode, flags), |r: ReplyCreate, (ino, s, fh)| {
+            r.created(&CACHE_TTL, &attr(ino, &s), Generation(0), FileHandle(fh), OPEN_FLAGS)
         })
     }
     fn read(
@@ -299,7 +299,7 @@ impl Filesystem for Serve {
     }
     fn fsync(&self, _: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
         inject_faults!(self, Io::Flush, reply);
-        if self.0.ailing.now().drops_flushes {
+        if self.0.faults.get().drops_flushes {
             return reply.ok();
         }
         respond!(self, reply, self.0.handle(fh.0).and_then(|h| self.0.sync_file(h.key)), send_ok)
@@ -384,7 +384,7 @@ fn send_ok(reply: ReplyEmpty, (): ()) {
     reply.ok();
 }
 fn send_entry(reply: ReplyEntry, (ino, stat): (u64, FileStat)) {
-    reply.entry(&NO_TIME, &attr(ino, &stat), Generation(0));
+    reply.entry(&CACHE_TTL, &attr(ino, &stat), Generation(0));
 }
 fn off_t(n: u64) -> io::Result<i64> {
     i64::try_from(n).map_err(|_| Code::EFBIG.into())

@@ -1,9 +1,9 @@
 //! The state of a forgetfs: open files, unsynced changes and power.
 
-use super::faults::{Ailing, Io};
-use super::namespace::{Key, Names, Place};
-use super::undo::{Loss, Lost, Unsynced};
-use crate::rng::Chance;
+use super::faults::{FaultInjector, Io};
+use super::namespace::{EntryPath, Key, NamespaceLog};
+use super::undo::{Loss, LossStats, Unsynced};
+use crate::rng::Rng;
 use nix::fcntl::{AtFlags, OFlag, open, openat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstatat};
 use std::collections::BTreeMap;
@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 /// A hidden directory at the top of the backing directory that holds entries whose removal is not yet durable.
-pub const ATTIC: &str = ".forgetfs-attic";
+pub const TRASH_DIR: &str = ".forgetfs-attic";
 /// The root's inode number, which FUSE fixes.
 pub const ROOT: u64 = 1;
 /// Once this many files are tracked, those without unsynced changes are closed.
-const FILES_KEPT: usize = 256;
+const CLOSE_CLEAN_THRESHOLD: usize = 256;
 /// The maximum number of files with unsynced changes. Each uses a descriptor.
 const FILES_MAX: usize = 4096;
 
 /// What a power cut discarded and kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct CutReport {
+pub struct PowerCutReport {
     /// The effect on file contents and lengths.
-    pub data: Lost,
+    pub data: LossStats,
     /// The number of unsynced directory changes that survived.
     pub names_kept: u64,
     /// The number of unsynced directory changes that were undone.
@@ -74,16 +74,16 @@ pub struct Tree {
     seed: u64,
     loss: Loss,
     memory: usize,
-    chance: Chance,
+    rng: Rng,
     open: Mutex<Open>,
     /// Files with unsynced changes, each with its position in the order of first modification. The position seeds the
     /// file's losses, because inode numbers differ between runs.
     files: Mutex<BTreeMap<Key, (u64, Arc<Mutex<Unsynced>>)>>,
     changed: AtomicU64,
-    names: Mutex<Names>,
-    held: AtomicUsize,
+    names: Mutex<NamespaceLog>,
+    memory_used: AtomicUsize,
     power: RwLock<Power>,
-    pub(super) ailing: Ailing,
+    pub(super) faults: FaultInjector,
 }
 
 fn lock<T>(m: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -105,7 +105,7 @@ const ESTALE: i32 = nix::errno::Errno::ESTALE as i32;
 impl Tree {
     /// Serves `backing`. `memory` limits the previous block contents held, in bytes.
     pub fn new(backing: &Path, seed: u64, loss: Loss, memory: usize) -> io::Result<Tree> {
-        let trash = backing.join(ATTIC);
+        let trash = backing.join(TRASH_DIR);
         if trash.exists() {
             // A killed run left this behind. It contains only removed entries.
             std::fs::remove_dir_all(&trash)?;
@@ -122,14 +122,14 @@ impl Tree {
             seed,
             loss,
             memory,
-            chance: Chance::of(&[seed]),
+            rng: Rng::from_parts(&[seed]),
             open: Mutex::new(known),
             files: Mutex::default(),
             changed: AtomicU64::new(0),
-            names: Mutex::new(Names::new(open(&trash, dir, Mode::empty())?)),
-            held: AtomicUsize::new(0),
+            names: Mutex::new(NamespaceLog::new(open(&trash, dir, Mode::empty())?)),
+            memory_used: AtomicUsize::new(0),
             power: RwLock::new(Power { on: true, cuts: 0 }),
-            ailing: Ailing::default(),
+            faults: FaultInjector::default(),
         })
     }
 
@@ -139,12 +139,12 @@ impl Tree {
         if power.on { Ok(power) } else { Err(errno(EIO)) }
     }
     /// Applies the injected faults to a request before it is served.
-    pub(super) fn suffer(&self, io: Io) -> io::Result<()> {
-        self.ailing.suffer(io, &self.chance)
+    pub(super) fn inject_faults(&self, io: Io) -> io::Result<()> {
+        self.faults.inject(io, &self.rng)
     }
     /// Waits for requests in flight, discards unsynced changes, and fails later requests with EIO. Open handles stay
     /// invalid permanently, because a real power cut would kill their processes.
-    pub fn power_cut(&self) -> io::Result<CutReport> {
+    pub fn power_cut(&self) -> io::Result<PowerCutReport> {
         let mut power = self.power.write().unwrap_or_else(PoisonError::into_inner);
         power.on = false;
         let cut = power.cuts;
@@ -154,14 +154,14 @@ impl Tree {
             open.handles.clear();
             open.listings.clear();
         }
-        let mut report = CutReport::default();
+        let mut report = PowerCutReport::default();
         // The same seed and the same sequence of changes produce the same losses.
         for (nth, file) in std::mem::take(&mut *lock(&self.files)).into_values() {
-            report.data += lock(&file).forget(&Chance::of(&[self.seed, cut, nth]))?;
+            report.data += lock(&file).power_cut(&Rng::from_parts(&[self.seed, cut, nth]))?;
         }
-        self.held.store(0, Ordering::Relaxed);
-        let rng = Chance::of(&[self.seed, cut, u64::MAX]);
-        (report.names_kept, report.names_lost) = lock(&self.names).forget(self.loss, &rng)?;
+        self.memory_used.store(0, Ordering::Relaxed);
+        let rng = Rng::from_parts(&[self.seed, cut, u64::MAX]);
+        (report.names_kept, report.names_lost) = lock(&self.names).power_cut(self.loss, &rng)?;
         Ok(report)
     }
     /// Restores power. Returns the inodes that the kernel knows, whose caches the caller must invalidate.
@@ -172,11 +172,11 @@ impl Tree {
     /// Shuts down cleanly: makes all changes durable and removes the trash directory.
     pub fn finish(&self) -> io::Result<()> {
         lock(&self.names).sync_all()?;
-        std::fs::remove_dir_all(self.backing.join(ATTIC))
+        std::fs::remove_dir_all(self.backing.join(TRASH_DIR))
     }
     /// Returns the memory used for previous block contents, in bytes.
-    pub fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+    pub fn memory_used(&self) -> usize {
+        self.memory_used.load(Ordering::Relaxed)
     }
 
     /// Returns the descriptor and identity of an inode.
@@ -191,7 +191,7 @@ impl Tree {
     }
     /// Looks up a name and increments the kernel's reference count.
     pub fn look_up(&self, parent: u64, name: &OsStr) -> io::Result<(u64, FileStat)> {
-        if parent == ROOT && name == ATTIC {
+        if parent == ROOT && name == TRASH_DIR {
             return Err(errno(ENOENT));
         }
         let (dir, _) = self.node(parent)?;
@@ -228,33 +228,33 @@ impl Tree {
     }
 
     /// Resolves a parent inode and a name to an [`EntryPath`].
-    pub fn place(&self, parent: u64, name: &OsStr) -> io::Result<Place> {
-        if parent == ROOT && name == ATTIC {
+    pub fn entry_path(&self, parent: u64, name: &OsStr) -> io::Result<EntryPath> {
+        if parent == ROOT && name == TRASH_DIR {
             return Err(errno(ENOENT));
         }
-        Ok(Place { dir: self.node(parent)?.0, name: name.to_os_string() })
+        Ok(EntryPath { dir: self.node(parent)?.0, name: name.to_os_string() })
     }
     /// Runs `make`, which creates the entry `at`, and logs the creation.
-    pub fn make(&self, at: &Place, make: impl FnOnce(&Place) -> io::Result<()>) -> io::Result<()> {
+    pub fn make(&self, at: &EntryPath, make: impl FnOnce(&EntryPath) -> io::Result<()>) -> io::Result<()> {
         let mut names = lock(&self.names);
         make(at)?;
-        let (key, is_dir) = self.what(at)?;
-        names.made(at.clone(), key, is_dir)
+        let (key, is_dir) = self.identify(at)?;
+        names.record_create(at.clone(), key, is_dir)
     }
     /// Removes a directory entry.
-    pub fn remove(&self, at: Place) -> io::Result<()> {
+    pub fn remove(&self, at: EntryPath) -> io::Result<()> {
         let mut names = lock(&self.names);
-        let (key, is_dir) = self.what(&at)?;
+        let (key, is_dir) = self.identify(&at)?;
         if is_dir && !self.is_empty(&at)? {
             return Err(errno(ENOTEMPTY));
         }
         names.remove(at, key, is_dir)
     }
     /// Renames an entry. Fails if `to` exists, unless `replace` is set.
-    pub fn rename(&self, from: Place, to: Place, replace: bool) -> io::Result<()> {
+    pub fn rename(&self, from: EntryPath, to: EntryPath, replace: bool) -> io::Result<()> {
         let mut names = lock(&self.names);
-        let (key, _) = self.what(&from)?;
-        let there = match self.what(&to) {
+        let (key, _) = self.identify(&from)?;
+        let there = match self.identify(&to) {
             Ok(there) if replace => Some(there),
             Ok(_) => return Err(errno(nix::errno::Errno::EEXIST as i32)),
             Err(e) if e.raw_os_error() == Some(ENOENT) => None,
@@ -266,9 +266,9 @@ impl Tree {
         names.rename(from, to, key, there)
     }
     /// Swaps two directory entries.
-    pub fn exchange(&self, a: Place, b: Place) -> io::Result<()> {
+    pub fn exchange(&self, a: EntryPath, b: EntryPath) -> io::Result<()> {
         let mut names = lock(&self.names);
-        let (key, _) = self.what(&a)?;
+        let (key, _) = self.identify(&a)?;
         names.exchange(a, b, key)
     }
     /// Handles an fsync of a directory.
@@ -276,11 +276,11 @@ impl Tree {
         let (_, key) = self.node(ino)?;
         lock(&self.names).sync_dir(key).map(drop)
     }
-    fn what(&self, at: &Place) -> io::Result<(Key, bool)> {
+    fn identify(&self, at: &EntryPath) -> io::Result<(Key, bool)> {
         let s = fstatat(&at.dir, at.name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)?;
         Ok((key_of(&s), SFlag::from_bits_truncate(s.st_mode & SFlag::S_IFMT.bits()) == SFlag::S_IFDIR))
     }
-    fn is_empty(&self, at: &Place) -> io::Result<bool> {
+    fn is_empty(&self, at: &EntryPath) -> io::Result<bool> {
         let dir = Path::new("/proc/self/fd").join(at.dir.as_raw_fd().to_string());
         Ok(std::fs::read_dir(dir.join(&at.name))?.next().is_none())
     }
@@ -312,7 +312,7 @@ impl Tree {
         let (fd, _) = self.node(ino)?;
         let mut list = std::fs::read_dir(proc_path(&fd))?.collect::<Result<Vec<_>, _>>()?;
         if ino == ROOT {
-            list.retain(|e| e.file_name() != ATTIC);
+            list.retain(|e| e.file_name() != TRASH_DIR);
         }
         let mut open = lock(&self.open);
         open.next += 1;
@@ -332,14 +332,14 @@ impl Tree {
     /// Writes through an open file.
     pub fn write(&self, h: &Handle, offset: u64, data: &[u8]) -> io::Result<()> {
         self.change(h.key, &h.file, |u| {
-            u.write(offset, data, &self.chance)?;
+            u.write(offset, data, &self.rng)?;
             if h.sync { u.sync() } else { Ok(()) }
         })?;
         if h.sync { lock(&self.names).sync_file(h.key).map(drop) } else { Ok(()) }
     }
     /// Changes the length of a file.
     pub fn set_len(&self, key: Key, file: &File, len: u64) -> io::Result<()> {
-        self.change(key, file, |u| u.set_len(len, &self.chance, self.memory))
+        self.change(key, file, |u| u.set_len(len, &self.rng, self.memory))
     }
     /// Modifies a range with `how`, after saving its previous content.
     pub fn alter(
@@ -349,7 +349,7 @@ impl Tree {
         len: u64,
         how: impl FnOnce(&File) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.change(h.key, &h.file, |u| u.alter(offset, len, &self.chance, self.memory, how))
+        self.change(h.key, &h.file, |u| u.alter(offset, len, &self.rng, self.memory, how))
     }
     /// Handles an fsync of a file, which makes its content and its latest name durable.
     pub fn sync_file(&self, key: Key) -> io::Result<()> {
@@ -358,7 +358,7 @@ impl Tree {
             let mut u = lock(&file);
             let before = u.cost();
             u.sync()?;
-            self.held.fetch_sub(before, Ordering::Relaxed);
+            self.memory_used.fetch_sub(before, Ordering::Relaxed);
         }
         lock(&self.names).sync_file(key).map(drop)
     }
@@ -369,19 +369,19 @@ impl Tree {
         let before = u.cost();
         let result = how(&mut u);
         // Write back blocks of this file until the total is within the memory limit again.
-        let mut held = self.held.load(Ordering::Relaxed).saturating_add(u.cost()).saturating_sub(before);
+        let mut held = self.memory_used.load(Ordering::Relaxed).saturating_add(u.cost()).saturating_sub(before);
         while held > self.memory {
             let cost = u.cost();
-            if !u.write_back_one(&self.chance) {
+            if !u.write_back_one(&self.rng) {
                 break;
             }
             held = held.saturating_sub(cost.saturating_sub(u.cost()));
         }
         let after = u.cost();
         if after >= before {
-            self.held.fetch_add(after - before, Ordering::Relaxed);
+            self.memory_used.fetch_add(after - before, Ordering::Relaxed);
         } else {
-            self.held.fetch_sub(before - after, Ordering::Relaxed);
+            self.memory_used.fetch_sub(before - after, Ordering::Relaxed);
         }
         result
     }
@@ -390,14 +390,14 @@ impl Tree {
         if let Some((_, u)) = files.get(&key) {
             return Ok(u.clone());
         }
-        if files.len() >= FILES_KEPT {
+        if files.len() >= CLOSE_CLEAN_THRESHOLD {
             // No other thread can clone an entry while the table is locked, so a count of one means that it is unused.
             files.retain(|_, (_, u)| Arc::strong_count(u) > 1 || !lock(u).is_clean().unwrap_or(false));
         }
         if files.len() >= FILES_MAX {
             let victim = files.iter().find(|(_, (_, u))| Arc::strong_count(u) == 1).map(|(k, _)| *k);
             if let Some((_, u)) = victim.and_then(|k| files.remove(&k)) {
-                self.held.fetch_sub(lock(&u).cost(), Ordering::Relaxed);
+                self.memory_used.fetch_sub(lock(&u).cost(), Ordering::Relaxed);
             }
         }
         let u = Arc::new(Mutex::new(Unsynced::new(file.try_clone()?, self.loss)?));

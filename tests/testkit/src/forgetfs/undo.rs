@@ -1,6 +1,6 @@
 //! The undo state of one file: its length at the last sync, and the previous contents of the blocks written since.
 
-use crate::rng::Chance;
+use crate::rng::Rng;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -16,7 +16,7 @@ const BLOCK_LEN: usize = BLOCK as usize;
 /// The estimated memory of one index entry without its content: a B-tree slot in half-full nodes.
 const ENTRY_COST: usize = 48;
 /// The size of each read when saving the previous content of a range.
-const PIECE: u64 = 1 << 20;
+const READ_SIZE: u64 = 1 << 20;
 
 static ZEROS: [u8; BLOCK_LEN] = [0; BLOCK_LEN];
 
@@ -34,7 +34,7 @@ pub enum Loss {
 
 /// What a power cut did to the unsynced blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Lost {
+pub struct LossStats {
     /// Blocks that reverted to their previous content.
     pub lost: u64,
     /// Blocks that survived although they were not synced.
@@ -44,8 +44,8 @@ pub struct Lost {
     /// Files whose length reverted.
     pub lengths: u64,
 }
-impl AddAssign for Lost {
-    fn add_assign(&mut self, o: Lost) {
+impl AddAssign for LossStats {
+    fn add_assign(&mut self, o: LossStats) {
         self.lost += o.lost;
         self.kept += o.kept;
         self.torn += o.torn;
@@ -54,25 +54,25 @@ impl AddAssign for Lost {
 }
 
 /// The content of a block before it was overwritten.
-enum Old {
+enum OldBlock {
     /// All zeros, or beyond the end of the file.
     Zero,
     Bytes(Box<[u8]>),
 }
-impl Old {
-    fn of(content: &[u8]) -> Old {
-        if content == &ZEROS[..content.len()] { Old::Zero } else { Old::Bytes(content.into()) }
+impl OldBlock {
+    fn of(content: &[u8]) -> OldBlock {
+        if content == &ZEROS[..content.len()] { OldBlock::Zero } else { OldBlock::Bytes(content.into()) }
     }
     fn cost(&self) -> usize {
         match self {
-            Old::Zero => ENTRY_COST,
-            Old::Bytes(b) => ENTRY_COST + b.len(),
+            OldBlock::Zero => ENTRY_COST,
+            OldBlock::Bytes(b) => ENTRY_COST + b.len(),
         }
     }
     fn bytes(&self) -> &[u8] {
         match self {
-            Old::Zero => &ZEROS,
-            Old::Bytes(b) => b,
+            OldBlock::Zero => &ZEROS,
+            OldBlock::Bytes(b) => b,
         }
     }
 }
@@ -87,13 +87,13 @@ pub struct Unsynced {
     /// journal, the truncation is lost or kept atomically, and data written beyond it survives only if the truncation
     /// does.
     shrunk_to: Option<u64>,
-    blocks: BTreeMap<u64, Old>,
+    blocks: BTreeMap<u64, OldBlock>,
     cost: usize,
     loss: Loss,
     /// The block in which the latest write ended in the middle of a sector. The kernel splits long writes from
     /// unaligned buffers at any byte, so the rest of the sector may still arrive, and a partial sector must not become
     /// durable.
-    unfinished: Option<u64>,
+    partial_block: Option<u64>,
 }
 
 impl Unsynced {
@@ -101,7 +101,7 @@ impl Unsynced {
     pub fn new(file: File, loss: Loss) -> io::Result<Unsynced> {
         let durable_len = file.metadata()?.len();
         let blocks = BTreeMap::new();
-        Ok(Unsynced { file, durable_len, shrunk_to: None, blocks, cost: 0, loss, unfinished: None })
+        Ok(Unsynced { file, durable_len, shrunk_to: None, blocks, cost: 0, loss, partial_block: None })
     }
     /// Returns the memory used, in bytes.
     pub fn cost(&self) -> usize {
@@ -113,10 +113,10 @@ impl Unsynced {
     }
 
     /// Writes all of `data`.
-    pub fn write(&mut self, offset: u64, data: &[u8], rng: &Chance) -> io::Result<()> {
+    pub fn write(&mut self, offset: u64, data: &[u8], rng: &Rng) -> io::Result<()> {
         let end = offset.saturating_add(data.len() as u64);
         self.preserve(offset, end, rng, usize::MAX)?;
-        self.unfinished = (!end.is_multiple_of(SECTOR as u64)).then_some(end / BLOCK);
+        self.partial_block = (!end.is_multiple_of(SECTOR as u64)).then_some(end / BLOCK);
         self.file.write_all_at(data, offset)
     }
     /// Runs `change`, which modifies `len` bytes at `offset`, for example by punching a hole. Up to `memory` bytes of
@@ -125,7 +125,7 @@ impl Unsynced {
         &mut self,
         offset: u64,
         len: u64,
-        rng: &Chance,
+        rng: &Rng,
         memory: usize,
         change: impl FnOnce(&File) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -134,7 +134,7 @@ impl Unsynced {
     }
     /// Extends or truncates the file. A truncation whose previous content exceeds `memory` bytes is durable
     /// immediately.
-    pub fn set_len(&mut self, len: u64, rng: &Chance, memory: usize) -> io::Result<()> {
+    pub fn set_len(&mut self, len: u64, rng: &Rng, memory: usize) -> io::Result<()> {
         let now = self.file.metadata()?.len();
         if len < self.durable_len && len < now {
             self.preserve(len, now.min(self.durable_len), rng, memory)?;
@@ -142,7 +142,7 @@ impl Unsynced {
         }
         self.file.set_len(len)?;
         if self.cost > memory {
-            self.settle_truncation();
+            self.commit_truncation();
         }
         Ok(())
     }
@@ -152,30 +152,30 @@ impl Unsynced {
         self.shrunk_to = None;
         self.blocks.clear();
         self.cost = 0;
-        self.unfinished = None;
+        self.partial_block = None;
         Ok(())
     }
     /// Makes one random block durable, as background write-back may do at any time. Returns false if no block is
     /// eligible.
-    pub fn write_back_one(&mut self, rng: &Chance) -> bool {
+    pub fn write_back_one(&mut self, rng: &Rng) -> bool {
         let Some((&top, _)) = self.blocks.last_key_value() else { return false };
         let from = rng.below(top + 1);
-        let may = |b: &u64| Some(*b) != self.unfinished;
+        let may = |b: &u64| Some(*b) != self.partial_block;
         let (behind, before) = (self.blocks.range(from..), self.blocks.range(..from));
         let Some(block) = behind.chain(before).map(|(b, _)| *b).find(may) else { return false };
         if self.shrunk_to.is_some_and(|s| (block + 1) * BLOCK > s) {
-            self.settle_truncation();
+            self.commit_truncation();
         }
         self.drop_old(block);
         true
     }
 
     /// Simulates a power cut, in which each unsynced block is reverted, kept or torn.
-    pub fn forget(&mut self, rng: &Chance) -> io::Result<Lost> {
-        let mut out = Lost::default();
+    pub fn power_cut(&mut self, rng: &Rng) -> io::Result<LossStats> {
+        let mut out = LossStats::default();
         let all = self.loss == Loss::All;
         if self.shrunk_to.is_some() && !all && rng.one_in(2) {
-            self.settle_truncation();
+            self.commit_truncation();
         }
         let now = self.file.metadata()?.len();
         // If the truncation was lost, every block that ends beyond it must revert too.
@@ -218,12 +218,12 @@ impl Unsynced {
 
     /// Saves the previous content of the blocks in `from..to` that have none saved. A block that is rewritten before a
     /// sync may have been written back in between, so its saved content is sometimes replaced with the current one.
-    fn preserve(&mut self, from: u64, to: u64, rng: &Chance, memory: usize) -> io::Result<()> {
+    fn preserve(&mut self, from: u64, to: u64, rng: &Rng, memory: usize) -> io::Result<()> {
         let len = self.file.metadata()?.len();
         let mut at = from / BLOCK * BLOCK;
         let mut buf = Vec::new();
         while at < to {
-            let stop = (at + PIECE).min(to.div_ceil(BLOCK) * BLOCK);
+            let stop = (at + READ_SIZE).min(to.div_ceil(BLOCK) * BLOCK);
             buf.clear();
             buf.resize((stop - at) as usize, 0);
             if at < len {
@@ -233,9 +233,9 @@ impl Unsynced {
             for (i, content) in buf.chunks(BLOCK_LEN).enumerate() {
                 let block = at / BLOCK + i as u64;
                 let known = self.blocks.contains_key(&block);
-                if !known || (self.may_settle(block, from) && rng.one_in(4)) {
+                if !known || (self.may_be_written_back(block, from) && rng.one_in(4)) {
                     self.drop_old(block);
-                    let old = Old::of(content);
+                    let old = OldBlock::of(content);
                     self.cost += old.cost();
                     self.blocks.insert(block, old);
                 }
@@ -249,7 +249,7 @@ impl Unsynced {
     }
     /// Returns whether the current content of `block` could have been written back before a change that starts at
     /// `from`.
-    fn may_settle(&self, block: u64, from: u64) -> bool {
+    fn may_be_written_back(&self, block: u64, from: u64) -> bool {
         let behind_truncation = self.shrunk_to.is_some_and(|s| (block + 1) * BLOCK > s);
         let in_mid_sector = from > block * BLOCK && !from.is_multiple_of(SECTOR as u64);
         self.loss == Loss::Mixed && !behind_truncation && !in_mid_sector
@@ -260,7 +260,7 @@ impl Unsynced {
         }
     }
     /// Makes the pending truncation durable, so the content beyond it can no longer be restored.
-    fn settle_truncation(&mut self) {
+    fn commit_truncation(&mut self) {
         let Some(len) = self.shrunk_to.take() else { return };
         self.durable_len = len;
         let behind = self.blocks.split_off(&(len / BLOCK));
@@ -268,7 +268,7 @@ impl Unsynced {
             self.cost -= old.cost();
             let mut content = old.bytes().to_vec();
             content[len.saturating_sub(block * BLOCK).min(BLOCK) as usize..].fill(0);
-            let old = Old::of(&content);
+            let old = OldBlock::of(&content);
             self.cost += old.cost();
             self.blocks.insert(block, old);
         }
@@ -291,7 +291,7 @@ mod tests {
     fn each_sector_holds_a_previously_written_version() {
         for seed in 0..60 {
             let (path, file) = scratch(&format!("versions{seed}"));
-            let rng = Chance::seeded(seed);
+            let rng = Rng::seeded(seed);
             let mut u = Unsynced::new(file.try_clone().unwrap(), Loss::Mixed).unwrap();
             u.write(0, &[1; 16 << 12], &rng).unwrap();
             u.sync().unwrap();
@@ -308,7 +308,7 @@ mod tests {
                     u.write_back_one(&rng);
                 }
             }
-            u.forget(&rng).unwrap();
+            u.power_cut(&rng).unwrap();
             assert!(u.is_clean().unwrap());
             let content = std::fs::read(&path).unwrap();
             std::fs::remove_file(&path).unwrap();
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn losing_all_restores_content_and_length() {
         let (path, file) = scratch("all");
-        let rng = Chance::seeded(3);
+        let rng = Rng::seeded(3);
         let mut u = Unsynced::new(file.try_clone().unwrap(), Loss::All).unwrap();
         let first: Vec<u8> = (0..50_000u32).map(|i| (i % 251) as u8 + 1).collect();
         u.write(0, &first, &rng).unwrap();
@@ -332,7 +332,7 @@ mod tests {
         u.write(9_000, &[9; 70_000], &rng).unwrap();
         u.set_len(5, &rng, usize::MAX).unwrap();
         u.set_len(60_000, &rng, usize::MAX).unwrap();
-        let lost = u.forget(&rng).unwrap();
+        let lost = u.power_cut(&rng).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), first);
         assert!(lost.kept == 0 && lost.torn == 0 && lost.lengths == 1, "{lost:?}");
         std::fs::remove_file(&path).unwrap();
@@ -344,13 +344,13 @@ mod tests {
         let (mut kept, mut lost) = (0, 0);
         for seed in 0..60 {
             let (path, file) = scratch(&format!("trunc{seed}"));
-            let rng = Chance::seeded(seed);
+            let rng = Rng::seeded(seed);
             let mut u = Unsynced::new(file.try_clone().unwrap(), Loss::Mixed).unwrap();
             u.write(0, &[7; 64 << 10], &rng).unwrap();
             u.sync().unwrap();
             u.set_len(0, &rng, usize::MAX).unwrap();
             u.write(0, &[8; 32 << 10], &rng).unwrap();
-            u.forget(&rng).unwrap();
+            u.power_cut(&rng).unwrap();
             let content = std::fs::read(&path).unwrap();
             std::fs::remove_file(&path).unwrap();
             if content.len() == 64 << 10 {
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn memory_is_bounded_by_early_write_back() {
         let (path, file) = scratch("memory");
-        let rng = Chance::seeded(3);
+        let rng = Rng::seeded(3);
         let mut u = Unsynced::new(file, Loss::Mixed).unwrap();
         u.write(0, &[1; 1 << 20], &rng).unwrap();
         assert!(u.cost() <= 256 * ENTRY_COST, "zero blocks should use only an index entry: {}", u.cost());

@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 
 /// Kills orphaned hosts and unmounts stale mounts.
-pub fn clear() {
+pub fn remove_leftovers() {
     for supervisor in orphans() {
         eprintln!("killing a host left behind by an earlier test (pid {supervisor})");
         // The process may have just exited.
@@ -15,7 +15,7 @@ pub fn clear() {
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     // Unmount in reverse order, because mounts can be stacked.
-    for point in dead_points(&mounts, procfs::runs).iter().rev() {
+    for point in stale_mounts(&mounts, procfs::is_running).iter().rev() {
         eprintln!("unmounting {}, which an earlier test left behind", point.display());
         if let Err(e) = umount2(point, MntFlags::MNT_DETACH) {
             eprintln!("failed to unmount {}: {e}", point.display());
@@ -38,12 +38,12 @@ fn orphans() -> Vec<Pid> {
 
 /// Returns the mount points in default work directories (see [`crate::arguments::Arguments::new`]) whose test process
 /// has exited according to `is_running`.
-fn dead_points(mountinfo: &str, is_running: impl Fn(Pid) -> bool) -> Vec<PathBuf> {
+fn stale_mounts(mountinfo: &str, is_running: impl Fn(Pid) -> bool) -> Vec<PathBuf> {
     let points = mountinfo.lines().filter_map(|l| l.split(' ').nth(4)).map(PathBuf::from);
-    points.filter(|p| story(p).is_some_and(|pid| !is_running(pid))).collect()
+    points.filter(|p| owning_test(p).is_some_and(|pid| !is_running(pid))).collect()
 }
 /// Returns the process id of the test whose default work directory contains `path`.
-fn story(path: &Path) -> Option<Pid> {
+fn owning_test(path: &Path) -> Option<Pid> {
     let directory = path.strip_prefix("/var/tmp").ok()?.iter().next()?.to_str()?;
     let (_, pid) = directory.strip_prefix("pstorage-e2e-")?.rsplit_once('-')?;
     pid.parse().ok().map(Pid::from_raw)
@@ -60,7 +60,7 @@ mod tests {
                       42 30 0:41 / /var/tmp/pstorage-e2e-shared-8/mount rw - fuse pstorage rw\n\
                       43 30 0:42 / /var/tmp/pstorage-e2e-x rw - tmpfs none rw\n\
                       44 30 0:43 / /srv/pstorage-e2e-x-7 rw - tmpfs none rw\n";
-        let found = dead_points(mounts, |pid| pid.as_raw() == 8);
+        let found = stale_mounts(mounts, |pid| pid.as_raw() == 8);
         assert_eq!(found, [PathBuf::from("/var/tmp/pstorage-e2e-two-hosts-7/host1/disk")]);
     }
 }

@@ -4,10 +4,10 @@ use super::{Hosts, address};
 use anyhow::Result;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a `resolv.conf` with these search domains and with the hosts `servers` as name servers.
-pub fn resolver(domains: &str, servers: &[usize]) -> String {
+pub fn resolv_conf(domains: &str, servers: &[usize]) -> String {
     let servers: String = servers.iter().map(|n| format!("nameserver {}\n", address(*n))).collect();
     // With `ndots:3`, the `host` command applies the search domains to service names.
     format!("search {domains}\n{servers}options ndots:3 timeout:1 attempts:1\n")
@@ -15,18 +15,18 @@ pub fn resolver(domains: &str, servers: &[usize]) -> String {
 
 impl Hosts {
     /// Sets a host's search domains, and makes it use the DNS servers on the hosts `servers`.
-    pub fn searches(&mut self, host: usize, domains: &str, servers: &[usize]) -> Result<()> {
+    pub fn set_resolver(&mut self, host: usize, domains: &str, servers: &[usize]) -> Result<()> {
         let file = self.host(host).disk().join("resolv.conf");
         let new = !file.exists();
-        std::fs::write(&file, resolver(domains, servers))?;
+        std::fs::write(&file, resolv_conf(domains, servers))?;
         if new {
-            self.host(host).must(&["mount", "--bind", &file.display().to_string(), "/etc/resolv.conf"], PATIENCE)?;
+            self.host(host).run_ok(&["mount", "--bind", &file.display().to_string(), "/etc/resolv.conf"], TIMEOUT)?;
         }
         Ok(())
     }
     /// Starts BIND on a host. Each zone is given as its name, zone file and extra options. `keys` is added verbatim to
     /// `named.conf`.
-    pub fn named(&mut self, host: usize, zones: &[(&str, &str, &str)], keys: &str) -> Result<()> {
+    pub fn start_bind(&mut self, host: usize, zones: &[(&str, &str, &str)], keys: &str) -> Result<()> {
         let dir = self.host(host).disk().join("named");
         std::fs::create_dir(&dir)?;
         let d = dir.display();
@@ -43,7 +43,7 @@ impl Hosts {
         let h = self.host(host);
         let mut command = h.command("named")?;
         command.args(["-4", "-g", "-c"]).arg(path);
-        h.daemon("named", command)?.wait_for("all zones loaded", 0, PATIENCE)?;
+        h.spawn("named", command)?.wait_for("all zones loaded", 0, TIMEOUT)?;
         Ok(())
     }
 }

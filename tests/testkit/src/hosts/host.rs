@@ -1,14 +1,14 @@
 //! One simulated host: its disk, its configuration, and the processes that currently run on it.
 
 use super::image::Image;
-use super::init::Own;
-use super::namespaces::Space;
+use super::init::HostIdentity;
+use super::namespaces::Namespaces;
 use super::shell::Shell;
-use super::slow_link::{self, Slow};
-use crate::forgetfs::{Ailment, Forgetting, Options};
+use super::slow_link::{self, SlowLink};
+use crate::forgetfs::{DiskFaults, ForgetFs, Options};
 use crate::isolated_host::new_boot_id;
 use crate::process::Process;
-use crate::product::{self, Said};
+use crate::product::{self, CommandOutput};
 use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use std::net::Ipv4Addr;
@@ -18,9 +18,9 @@ use std::time::Duration;
 
 /// Settings for the disks of the hosts.
 #[derive(Clone, Debug, Default)]
-pub struct Make {
+pub struct HostOptions {
     /// If set, each disk is a forgetfs that loses unsynced data at a power cut. Otherwise nothing is lost.
-    pub forget: Option<Options>,
+    pub power_loss: Option<Options>,
     /// The size of each disk in MiB. With `None`, hosts share the machine's free space.
     pub disk_mib: Option<u64>,
 }
@@ -30,36 +30,46 @@ pub struct Host {
     number: usize,
     tool: PathBuf,
     dir: PathBuf,
-    pub(super) life: u32,
+    pub(super) generation: u32,
     boot_id: String,
     /// Declared before the namespaces and the disk, so that they are dropped first.
     processes: Vec<Process>,
-    space: Option<Space>,
-    disk: Option<Forgetting>,
+    namespaces: Option<Namespaces>,
+    disk: Option<ForgetFs>,
     _image: Option<Image>,
 }
 
 impl Host {
     /// Creates the directories and disk of a host, without starting it.
-    pub(super) fn new(number: usize, tool: &Path, dir: &Path, host_options: &Make) -> Result<Host> {
+    pub(super) fn new(number: usize, tool: &Path, dir: &Path, host_options: &HostOptions) -> Result<Host> {
         let dir = dir.join(format!("host{number}"));
         for directory in ["disk", "etc", "logs"] {
             std::fs::create_dir_all(dir.join(directory))?;
         }
         // The bind mount of each host's configuration needs an existing target.
-        std::fs::create_dir_all(CONFIG).with_context(|| format!("failed to create `{CONFIG}`"))?;
-        let backing = dir.join(if host_options.forget.is_some() { "backing" } else { "disk" });
+        std::fs::create_dir_all(CONFIG_DIR).with_context(|| format!("failed to create `{CONFIG_DIR}`"))?;
+        let backing = dir.join(if host_options.power_loss.is_some() { "backing" } else { "disk" });
         std::fs::create_dir_all(&backing)?;
         let image = host_options.disk_mib.map(|mib| Image::mount(&dir.join("image"), mib, &backing)).transpose()?;
-        let disk = match &host_options.forget {
+        let disk = match &host_options.power_loss {
             None => None,
             Some(o) => {
                 let options = Options { seed: o.seed.wrapping_mul(31).wrapping_add(number as u64), ..*o };
-                Some(Forgetting::mount(&backing, &dir.join("disk"), &options)?)
+                Some(ForgetFs::mount(&backing, &dir.join("disk"), &options)?)
             }
         };
         let (tool, boot_id) = (tool.to_path_buf(), new_boot_id());
-        Ok(Host { number, tool, dir, life: 0, boot_id, processes: Vec::new(), space: None, disk, _image: image })
+        Ok(Host {
+            number,
+            tool,
+            dir,
+            generation: 0,
+            boot_id,
+            processes: Vec::new(),
+            namespaces: None,
+            disk,
+            _image: image,
+        })
     }
     /// Returns the host name.
     pub fn name(&self) -> String {
@@ -74,11 +84,11 @@ impl Host {
         self.dir.join("disk")
     }
     /// Injects faults into the host's disk, which must be a forgetfs.
-    pub fn ail(&self, a: Ailment) -> Result<()> {
+    pub fn set_disk_faults(&self, a: DiskFaults) -> Result<()> {
         self.disk
             .as_ref()
             .with_context(|| format!("cannot inject faults: the disk of {} is not a forgetfs", self.name()))?
-            .ail(a);
+            .set_faults(a);
         Ok(())
     }
     /// Returns the directory that holds the logs of the host's daemons.
@@ -90,30 +100,30 @@ impl Host {
         &self.boot_id
     }
     /// Returns the host's namespaces. Fails while the host is down.
-    pub fn space(&self) -> Result<&Space> {
-        self.space.as_ref().with_context(|| format!("{} is down", self.name()))
+    pub fn namespaces(&self) -> Result<&Namespaces> {
+        self.namespaces.as_ref().with_context(|| format!("{} is down", self.name()))
     }
 
-    pub(super) fn begin(&mut self) -> Result<(u32, Pid)> {
-        if self.space.is_some() {
+    pub(super) fn boot(&mut self) -> Result<(u32, Pid)> {
+        if self.namespaces.is_some() {
             bail!("{} is already running", self.name());
         }
         let names = self.dir.with_file_name("names");
-        let binds = vec![(self.dir.join("etc"), PathBuf::from(CONFIG)), (names, PathBuf::from("/etc/hosts"))];
-        let own = Own { name: self.name(), boot_id: self.boot_id.clone(), binds };
-        let space = self.space.insert(Space::begin(&self.tool, &own, &self.dir.join("host.log"))?);
-        self.life += 1;
-        Ok((self.life, space.first()))
+        let binds = vec![(self.dir.join("etc"), PathBuf::from(CONFIG_DIR)), (names, PathBuf::from("/etc/hosts"))];
+        let own = HostIdentity { name: self.name(), boot_id: self.boot_id.clone(), binds };
+        let space = self.namespaces.insert(Namespaces::create(&self.tool, &own, &self.dir.join("host.log"))?);
+        self.generation += 1;
+        Ok((self.generation, space.init_pid()))
     }
-    pub(super) fn end(&mut self) -> Result<()> {
-        let space = self.space.take().with_context(|| format!("{} is down", self.name()))?;
-        let ended = space.end();
+    pub(super) fn kill(&mut self) -> Result<()> {
+        let space = self.namespaces.take().with_context(|| format!("{} is down", self.name()))?;
+        let ended = space.kill();
         // Dropping a process reaps it.
         self.processes.clear();
         ended
     }
     pub(super) fn power_cut(&mut self) -> Result<()> {
-        self.end()?;
+        self.kill()?;
         if let Some(d) = &self.disk {
             d.power_cut()?;
             d.power_on();
@@ -125,41 +135,41 @@ impl Host {
     /// Builds a command that runs on this host. The caller adds the arguments. It inherits the working directory unless
     /// the caller sets one.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command> {
-        Ok(self.space()?.command(program))
+        Ok(self.namespaces()?.command(program))
     }
     /// Runs a command built by [`Host::command`] and returns its output, whatever the exit status. Kills it and fails
     /// after `timeout`.
-    pub fn run(&self, command: Command, timeout: Duration) -> Result<Said> {
+    pub fn run(&self, command: Command, timeout: Duration) -> Result<CommandOutput> {
         // Omit `host-exec` and its process id from the name used in errors.
         let args: Vec<_> = command.get_args().skip(2).map(|w| w.to_string_lossy().into_owned()).collect();
-        product::call(command, &args.join(" "), &self.dir.join("logs"), timeout)
+        product::run(command, &args.join(" "), &self.dir.join("logs"), timeout)
             .with_context(|| format!("on {}", self.name()))
     }
     /// Runs a program with arguments on this host, and fails unless it succeeds.
-    pub fn must<S: AsRef<std::ffi::OsStr>>(&self, argv: &[S], timeout: Duration) -> Result<Said> {
+    pub fn run_ok<S: AsRef<std::ffi::OsStr>>(&self, argv: &[S], timeout: Duration) -> Result<CommandOutput> {
         let [program, args @ ..] = argv else { bail!("empty command") };
         let mut command = self.command(program)?;
         command.args(args);
         let output = self.run(command, timeout)?;
         if !output.status.success() {
             let argv: Vec<_> = argv.iter().map(|w| w.as_ref().to_string_lossy()).collect();
-            bail!("{}: `{}` failed with {}: {}", self.name(), argv.join(" "), output.status, output.err.trim());
+            bail!("{}: `{}` failed with {}: {}", self.name(), argv.join(" "), output.status, output.stderr.trim());
         }
         Ok(output)
     }
     /// Starts a command built by [`Host::command`] in the background, appending its output to `logs/NAME.log`. It dies
     /// when the host does. Signals sent to it also reach its children.
-    pub fn daemon(&mut self, name: &str, command: Command) -> Result<&mut Process> {
+    pub fn spawn(&mut self, name: &str, command: Command) -> Result<&mut Process> {
         let log = self.dir.join("logs").join(format!("{name}.log"));
         let process = Process::start(&format!("{}/{name}", self.name()), command, &log)?;
         self.processes.push(process);
         Ok(self.processes.last_mut().expect("a process was just pushed"))
     }
     /// Starts a pstorage server like [`Host::spawn`] and waits until it is listening.
-    pub fn server(&mut self, name: &str, command: Command, timeout: Duration) -> Result<()> {
-        const LISTENS: &str = "is listening on";
-        let before = self.process(name).map_or(Ok(0), |p| p.output().map(|o| o.matches(LISTENS).count()))?;
-        Ok(self.daemon(name, command)?.wait_for(LISTENS, before, timeout)?)
+    pub fn start_server(&mut self, name: &str, command: Command, timeout: Duration) -> Result<()> {
+        const READY_MARKER: &str = "is listening on";
+        let before = self.process(name).map_or(Ok(0), |p| p.output().map(|o| o.matches(READY_MARKER).count()))?;
+        Ok(self.spawn(name, command)?.wait_for(READY_MARKER, before, timeout)?)
     }
     /// Returns the most recently started daemon called `name`.
     pub fn process(&mut self, name: &str) -> Option<&mut Process> {
@@ -170,21 +180,21 @@ impl Host {
     pub fn shell(&self) -> Result<Shell> {
         Shell::start(&self.name(), self.command("sh")?)
     }
-    pub(super) fn slow(&mut self, slow: Slow) -> Result<()> {
+    pub(super) fn add_slow_link(&mut self, slow: SlowLink) -> Result<()> {
         let mut command = self.command(&self.tool)?;
         command.arg("host-slow-link").args(slow.arguments());
-        let process = self.daemon("slow", command)?;
+        let process = self.spawn("slow", command)?;
         process.wait_for(slow_link::READY, 0, Duration::from_secs(10))?;
-        slow_link::divert(self.space()?)
+        slow_link::redirect(self.namespaces()?)
     }
 }
 impl Drop for Host {
     fn drop(&mut self) {
         // Destroy the namespaces first. Only the `host-exec` wrappers of the processes remain after that.
-        self.space = None;
+        self.namespaces = None;
         self.processes.clear();
     }
 }
 
 /// The directory that holds cluster addresses and keys.
-pub(super) const CONFIG: &str = "/etc/pstorage";
+pub(super) const CONFIG_DIR: &str = "/etc/pstorage";

@@ -17,8 +17,8 @@ impl Image {
         let f = std::fs::File::create_new(file).with_context(|| format!("failed to create `{}`", file.display()))?;
         f.set_len(mib << 20).with_context(|| format!("failed to resize `{}`", file.display()))?;
         let plain = ["-q", "-F", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1"];
-        must("mkfs.ext4", plain.iter().map(OsStr::new).chain([file.as_os_str()]))?;
-        must("mount", ["-o", "loop"].iter().map(OsStr::new).chain([file.as_os_str(), point.as_os_str()]))?;
+        run_ok("mkfs.ext4", plain.iter().map(OsStr::new).chain([file.as_os_str()]))?;
+        run_ok("mount", ["-o", "loop"].iter().map(OsStr::new).chain([file.as_os_str(), point.as_os_str()]))?;
         Ok(Image { point: point.to_path_buf() })
     }
 }
@@ -30,7 +30,7 @@ impl Drop for Image {
     }
 }
 
-fn must<'a>(program: &str, args: impl Iterator<Item = &'a OsStr>) -> Result<()> {
+fn run_ok<'a>(program: &str, args: impl Iterator<Item = &'a OsStr>) -> Result<()> {
     let output = Command::new(program).args(args).output().with_context(|| format!("failed to start {program}"))?;
     if !output.status.success() {
         bail!("{program} failed with {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());

@@ -5,7 +5,7 @@
 //!   because the test kills it or the supervisor exits, the kernel kills all other processes of the host.
 //! - An *exec* wrapper enters the namespaces, runs one command and exits with its status.
 
-use crate::isolated_host::{at, keep_mounts, own_boot_id, own_memory};
+use crate::isolated_host::{isolate_mounts, mount_boot_id, mount_private_shm, with_step};
 use anyhow::{Context, Result, bail};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -23,11 +23,11 @@ use std::process::{Command, ExitCode, Stdio};
 /// The line that init prints once the host is set up.
 pub(super) const READY: &str = "this host is up";
 /// The directory for each host's private mount points.
-pub const POINTS: &str = "/mnt";
+pub const MOUNT_ROOT: &str = "/mnt";
 
 /// What distinguishes a host from the machine it runs on.
 #[derive(Clone, Debug, Default)]
-pub struct Own {
+pub struct HostIdentity {
     /// The host name.
     pub name: String,
     pub boot_id: String,
@@ -35,7 +35,7 @@ pub struct Own {
     pub binds: Vec<(PathBuf, PathBuf)>,
 }
 
-impl Own {
+impl HostIdentity {
     /// Returns the arguments that [`HostArguments`] parses.
     pub(super) fn arguments(&self) -> Vec<OsString> {
         let mut all: Vec<OsString> = vec![(&self.name).into(), (&self.boot_id).into()];
@@ -53,15 +53,15 @@ pub struct HostArguments {
     binds: Vec<PathBuf>,
 }
 
-impl From<HostArguments> for Own {
-    fn from(HostArguments { name, boot_id, binds }: HostArguments) -> Own {
-        Own { name, boot_id, binds: binds.chunks_exact(2).map(|b| (b[0].clone(), b[1].clone())).collect() }
+impl From<HostArguments> for HostIdentity {
+    fn from(HostArguments { name, boot_id, binds }: HostArguments) -> HostIdentity {
+        HostIdentity { name, boot_id, binds: binds.chunks_exact(2).map(|b| (b[0].clone(), b[1].clone())).collect() }
     }
 }
 
-/// Implements `host-supervisor PARENT NAME BOOT-ID [SOURCE TARGET]...`, which creates a host and waits until it exits.
+/// Implements `host-supervisor PARENT NAME MIN_BOOT_TIME-ID [SOURCE TARGET]...`, which creates a host and waits until it exits.
 /// This process must not have started a thread.
-pub fn keeper(parent: i32, identity: &Own) -> Result<ExitCode> {
+pub fn run_supervisor(parent: i32, identity: &HostIdentity) -> Result<ExitCode> {
     set_pdeathsig(Signal::SIGKILL).context("failed to set the parent-death signal")?;
     if parent != getppid().as_raw() {
         bail!("the test that requested this host has exited");
@@ -71,9 +71,9 @@ pub fn keeper(parent: i32, identity: &Own) -> Result<ExitCode> {
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWPID;
-    at("failed to create namespaces", unshare(all))?;
-    at("failed to set the host name", sethostname(&identity.name))?;
-    keep_mounts()?;
+    with_step("failed to create namespaces", unshare(all))?;
+    with_step("failed to set the host name", sethostname(&identity.name))?;
+    isolate_mounts()?;
     let mut init = Command::new(std::env::current_exe().context("failed to locate the current executable")?)
         .arg("host-init")
         .args(identity.arguments())
@@ -84,11 +84,11 @@ pub fn keeper(parent: i32, identity: &Own) -> Result<ExitCode> {
     let pipe = init.stdin.take();
     let status = init.wait()?;
     drop(pipe);
-    Ok(code(status))
+    Ok(exit_code(status))
 }
 
-/// Implements `host-init NAME BOOT-ID [SOURCE TARGET]...`, which runs as process 1 of a host.
-pub fn first(identity: &Own) -> Result<ExitCode> {
+/// Implements `host-init NAME MIN_BOOT_TIME-ID [SOURCE TARGET]...`, which runs as process 1 of a host.
+pub fn run_init(identity: &HostIdentity) -> Result<ExitCode> {
     let mut children = SigSet::empty();
     children.add(Signal::SIGCHLD);
     children.thread_block().context("failed to block SIGCHLD")?;
@@ -97,7 +97,7 @@ pub fn first(identity: &Own) -> Result<ExitCode> {
         let _ = std::io::stdin().read(&mut [0]);
         std::process::exit(1);
     });
-    mounts(identity)?;
+    mount_private_dirs(identity)?;
     println!("{READY}");
     loop {
         while matches!(waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)), Ok(s) if s != WaitStatus::StillAlive) {}
@@ -105,16 +105,19 @@ pub fn first(identity: &Own) -> Result<ExitCode> {
     }
 }
 
-fn mounts(identity: &Own) -> Result<()> {
+fn mount_private_dirs(identity: &HostIdentity) -> Result<()> {
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let none: Option<&str> = None;
-    at("failed to mount /proc", mount(Some("proc"), "/proc", Some("proc"), quiet | MsFlags::MS_NOEXEC, none))?;
-    own_memory()?;
-    own_boot_id(&identity.boot_id)?;
-    at("failed to mount a tmpfs on /mnt", mount(Some("tmpfs"), POINTS, Some("tmpfs"), quiet, Some("mode=0755")))?;
+    with_step("failed to mount /proc", mount(Some("proc"), "/proc", Some("proc"), quiet | MsFlags::MS_NOEXEC, none))?;
+    mount_private_shm()?;
+    mount_boot_id(&identity.boot_id)?;
+    with_step(
+        "failed to mount a tmpfs on /mnt",
+        mount(Some("tmpfs"), MOUNT_ROOT, Some("tmpfs"), quiet, Some("mode=0755")),
+    )?;
     for (what, place) in &identity.binds {
         let step = format!("failed to bind-mount {} on {}", what.display(), place.display());
-        at(&step, mount(Some(what), place, none, MsFlags::MS_BIND, none))?;
+        with_step(&step, mount(Some(what), place, none, MsFlags::MS_BIND, none))?;
     }
     Ok(())
 }
@@ -122,7 +125,7 @@ fn mounts(identity: &Own) -> Result<()> {
 /// Implements `host-exec PID -- COMMAND...`, which runs a command in the namespaces of process PID, in the current
 /// directory, and exits with its status. The wrapper blocks signals, so those sent to the process group affect only the
 /// command, except for SIGKILL. This process must not have started a thread.
-pub fn usher(init_pid: i32, command: &[OsString]) -> Result<ExitCode> {
+pub fn run_exec(init_pid: i32, command: &[OsString]) -> Result<ExitCode> {
     let [program, rest @ ..] = command else { bail!("host-exec takes a process id and a command") };
     set_pdeathsig(Signal::SIGKILL).context("failed to set the parent-death signal")?;
     let here = std::env::current_dir().context("failed to get the current directory")?;
@@ -135,7 +138,7 @@ pub fn usher(init_pid: i32, command: &[OsString]) -> Result<ExitCode> {
     let mut signals = SigSet::all();
     signals.remove(Signal::SIGCHLD);
     signals.thread_block().context("failed to block signals")?;
-    Ok(code(child.wait()?))
+    Ok(exit_code(child.wait()?))
 }
 
 /// Enters all namespaces of a process. The mount namespace comes last, because it changes how paths resolve.
@@ -158,7 +161,7 @@ fn enter(process: &Path) -> Result<()> {
 }
 
 /// Converts an exit status as a shell does: death by signal N becomes 128 + N.
-fn code(status: std::process::ExitStatus) -> ExitCode {
+fn exit_code(status: std::process::ExitStatus) -> ExitCode {
     let output = status.code().or_else(|| status.signal().map(|s| 128 + s)).unwrap_or(1);
     ExitCode::from(u8::try_from(output).unwrap_or(1))
 }
@@ -168,13 +171,14 @@ mod tests {
     use super::*;
     use clap::Parser;
 
-    fn parse(args: &[OsString]) -> Result<Own> {
+    fn parse(args: &[OsString]) -> Result<HostIdentity> {
         Ok(HostArguments::try_parse_from([&OsString::from("host-init")].into_iter().chain(args))?.into())
     }
 
     #[test]
     fn host_identity_round_trips_through_arguments() {
-        let identity = Own { name: "host1".into(), boot_id: "x".into(), binds: vec![("/a b".into(), "/c".into())] };
+        let identity =
+            HostIdentity { name: "host1".into(), boot_id: "x".into(), binds: vec![("/a b".into(), "/c".into())] };
         let back = parse(&identity.arguments()).unwrap();
         assert_eq!((back.name, back.boot_id, back.binds), (identity.name, identity.boot_id, identity.binds));
         assert!(parse(&["host1".into()]).is_err());

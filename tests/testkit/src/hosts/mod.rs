@@ -24,15 +24,15 @@ mod shell;
 pub mod slow_link;
 mod worker;
 
-pub use cluster::{Cluster, carry};
-pub use fio::{Figures, Fio, Way};
-pub use host::{Host, Make};
-pub use links::{BESIDE, address};
-pub use namespaces::Space;
+pub use cluster::{Cluster, move_repository};
+pub use fio::{Fio, FioResult, IoStats};
+pub use host::{Host, HostOptions};
+pub use links::{BRIDGE_ADDRESS, address};
+pub use namespaces::Namespaces;
 pub use operator::{Operator, PASSWORD};
-pub use shell::{Shell, Told};
-pub use slow_link::Slow;
-pub use worker::Player;
+pub use shell::{Shell, ShellOutput};
+pub use slow_link::SlowLink;
+pub use worker::WorkerProcess;
 
 use anyhow::{Context, Result};
 use links::Links;
@@ -49,8 +49,8 @@ pub struct Hosts {
 
 impl Hosts {
     /// Creates and starts `count` hosts. Their disks, configuration and logs go into the new directory `dir`.
-    pub fn new(dir: &Path, count: usize, options: &Make) -> Result<Hosts> {
-        cleanup::clear();
+    pub fn new(dir: &Path, count: usize, options: &HostOptions) -> Result<Hosts> {
+        cleanup::remove_leftovers();
         std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let tool = tool()?;
         let links = Links::new(&tool, &dir.join("bridge.log"))?;
@@ -79,61 +79,61 @@ impl Hosts {
         &mut self.hosts[number - 1]
     }
     /// Returns the bridge's namespaces, for clients that run outside any host. They use [`BRIDGE_ADDRESS`].
-    pub fn beside(&self) -> &Space {
-        self.links.space()
+    pub fn bridge(&self) -> &Namespaces {
+        self.links.namespaces()
     }
 
     /// Starts a host that is down and connects it to the network.
     pub fn start(&mut self, number: usize) -> Result<()> {
         let host = &mut self.hosts[number - 1];
-        let (generation, init_pid) = host.begin()?;
-        self.links.plug(number, generation, init_pid)?;
-        self.links.unsilence(number)
+        let (generation, init_pid) = host.boot()?;
+        self.links.connect(number, generation, init_pid)?;
+        self.links.reconnect(number)
     }
     /// Kills all processes of a host at once. The kernel still closes their connections, so peers notice.
     pub fn kill(&mut self, number: usize) -> Result<()> {
-        self.hosts[number - 1].end()
+        self.hosts[number - 1].kill()
     }
     /// Simulates a power cut. The host is disconnected first, so peers get no notice. Its processes die, and its shared
     /// memory and unsynced disk writes are lost.
     pub fn power_cut(&mut self, number: usize) -> Result<()> {
-        self.links.silence(number)?;
+        self.links.isolate(number)?;
         self.hosts[number - 1].power_cut()
     }
     /// Freezes a host like a paused virtual machine: no process runs and no packet passes.
     pub fn freeze(&mut self, number: usize) -> Result<()> {
-        self.links.silence(number)?;
-        self.hosts[number - 1].space()?.freeze()
+        self.links.isolate(number)?;
+        self.hosts[number - 1].namespaces()?.freeze()
     }
     /// Resumes a frozen host.
     pub fn thaw(&mut self, number: usize) -> Result<()> {
-        self.links.unsilence(number)?;
-        self.hosts[number - 1].space()?.thaw()
+        self.links.reconnect(number)?;
+        self.hosts[number - 1].namespaces()?.thaw()
     }
     /// Drops all packets from one host to another. The opposite direction is unaffected.
     pub fn cut(&mut self, from: usize, to: usize) -> Result<()> {
         self.links.cut(from, to)
     }
     /// Reverts [`Self::cut`].
-    pub fn mend(&mut self, from: usize, to: usize) -> Result<()> {
-        self.links.mend(from, to)
+    pub fn heal(&mut self, from: usize, to: usize) -> Result<()> {
+        self.links.heal(from, to)
     }
     /// Drops all packets to and from a host. Its processes keep running.
-    pub fn cut_off(&mut self, number: usize) -> Result<()> {
-        self.links.silence(number)
+    pub fn isolate(&mut self, number: usize) -> Result<()> {
+        self.links.isolate(number)
     }
     /// Reverts [`Self::isolate`].
-    pub fn rejoin(&mut self, number: usize) -> Result<()> {
-        self.links.unsilence(number)
+    pub fn reconnect(&mut self, number: usize) -> Result<()> {
+        self.links.reconnect(number)
     }
     /// Limits a host's link to `megabits` per second in each direction, until the host is restarted.
-    pub fn narrow(&mut self, number: usize, megabits: u32) -> Result<()> {
+    pub fn limit_bandwidth(&mut self, number: usize, megabits: u32) -> Result<()> {
         let host = &self.hosts[number - 1];
-        self.links.narrow(number, host.life, host.space()?, megabits)
+        self.links.limit_bandwidth(number, host.generation, host.namespaces()?, megabits)
     }
     /// Adds latency and a bandwidth limit to new TCP connections from and to a host.
-    pub fn slow(&mut self, number: usize, slow: Slow) -> Result<()> {
-        self.hosts[number - 1].slow(slow)
+    pub fn add_slow_link(&mut self, number: usize, slow: SlowLink) -> Result<()> {
+        self.hosts[number - 1].add_slow_link(slow)
     }
 }
 

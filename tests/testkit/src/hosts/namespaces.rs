@@ -1,6 +1,6 @@
 //! A handle for the namespaces of one host, which runs commands in them and freezes or kills their processes.
 
-use super::init::{Own, READY};
+use super::init::{HostIdentity, READY};
 use crate::process::{Process, wait_until};
 use crate::procfs;
 use anyhow::{Context, Result, anyhow, bail};
@@ -15,52 +15,52 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const BEGIN_MAX: Duration = Duration::from_secs(20);
-const END_MAX: Duration = Duration::from_secs(20);
-const STILL_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A set of namespaces. Dropping it kills all processes in them.
 #[derive(Debug)]
-pub struct Space {
+pub struct Namespaces {
     tool: PathBuf,
-    keeper: Process,
-    first: Pid,
+    supervisor: Process,
+    init_pid: Pid,
 }
 
-impl Space {
+impl Namespaces {
     /// Creates the namespaces. `tool` is a binary that offers [`crate::cli::Tool`], and its errors go to the file
     /// `log`.
-    pub fn begin(tool: &Path, own: &Own, log: &Path) -> Result<Space> {
+    pub fn create(tool: &Path, own: &HostIdentity, log: &Path) -> Result<Namespaces> {
         let mut c = Command::new(tool);
         c.arg("host-supervisor").arg(std::process::id().to_string()).args(own.arguments());
         let up = |log: &Path| std::fs::read_to_string(log).unwrap_or_default().matches(READY).count();
         let before = up(log);
         let mut supervisor = Process::start(&own.name, c, log)?;
-        supervisor.wait_for(READY, before, BEGIN_MAX)?;
+        supervisor.wait_for(READY, before, START_TIMEOUT)?;
         let pid = Pid::from_raw(supervisor.pid().cast_signed());
         let init_pid =
             procfs::children(pid).first().copied().with_context(|| format!("{} has no init process", own.name))?;
-        Ok(Space { tool: tool.into(), keeper: supervisor, first: init_pid })
+        Ok(Namespaces { tool: tool.into(), supervisor, init_pid })
     }
     /// Returns the id of the init process in the caller's PID namespace.
-    pub fn first(&self) -> Pid {
-        self.first
+    pub fn init_pid(&self) -> Pid {
+        self.init_pid
     }
     /// Builds a command that runs in these namespaces. The caller adds the arguments.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut c = Command::new(&self.tool);
-        c.args(["host-exec", &self.first.to_string(), "--"]).arg(program);
+        c.args(["host-exec", &self.init_pid.to_string(), "--"]).arg(program);
         c
     }
     /// Builds a command that enters only the network namespace.
-    pub fn on_network(&self, program: impl AsRef<OsStr>) -> Command {
+    pub fn network_command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut c = Command::new("nsenter");
-        c.arg(format!("--net=/proc/{}/ns/net", self.first)).arg(program);
+        c.arg(format!("--net=/proc/{}/ns/net", self.init_pid)).arg(program);
         c
     }
     /// Runs `f` on a thread in the network namespace. Sockets that it creates stay in that namespace.
-    pub fn within<T: Send>(&self, f: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-        let network = File::open(format!("/proc/{}/ns/net", self.first))
+    pub fn run_in_network<T: Send>(&self, f: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let network = File::open(format!("/proc/{}/ns/net", self.init_pid))
             .context("failed to open the host's network namespace")?;
         let inside = || {
             setns(network, CloneFlags::CLONE_NEWNET).context("failed to enter the host's network namespace")?;
@@ -72,7 +72,7 @@ impl Space {
     /// Returns the ids, in the caller's PID namespace, of all processes including init.
     pub fn processes(&self) -> BTreeSet<Pid> {
         let space = |pid: Pid| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-        let own = space(self.first);
+        let own = space(self.init_pid);
         procfs::all().into_iter().filter(|p| own.is_some() && space(*p) == own).collect()
     }
     /// Stops all processes with SIGSTOP and waits until they have stopped.
@@ -88,7 +88,7 @@ impl Space {
         }
         // A process in uninterruptible sleep counts as stopped, because it stops before it returns to user space.
         let is_stopped = |p: &Pid| procfs::state(*p).is_none_or(|s| "TDZX".contains(&s));
-        wait_until("the host to freeze", STILL_MAX, || signalled.iter().all(is_stopped))?;
+        wait_until("the host to freeze", FREEZE_TIMEOUT, || signalled.iter().all(is_stopped))?;
         Ok(())
     }
     /// Resumes all processes.
@@ -96,19 +96,19 @@ impl Space {
         self.processes().into_iter().try_for_each(|p| signal(p, Signal::SIGCONT))
     }
     /// Kills all processes at once and waits until they have exited.
-    pub fn end(mut self) -> Result<()> {
-        signal(self.first, Signal::SIGKILL)?;
-        self.keeper.wait(END_MAX).context("failed to wait for the host to exit")?;
+    pub fn kill(mut self) -> Result<()> {
+        signal(self.init_pid, Signal::SIGKILL)?;
+        self.supervisor.wait(EXIT_TIMEOUT).context("failed to wait for the host to exit")?;
         Ok(())
     }
 }
-impl Drop for Space {
+impl Drop for Namespaces {
     fn drop(&mut self) {
-        if matches!(self.keeper.ended(), Ok(Some(_))) {
+        if matches!(self.supervisor.try_wait(), Ok(Some(_))) {
             return; // The init process's id may have been reused.
         }
-        if signal(self.first, Signal::SIGKILL).is_err() || self.keeper.wait(END_MAX).is_err() {
-            eprintln!("{} did not exit; killing its supervisor", self.keeper.name());
+        if signal(self.init_pid, Signal::SIGKILL).is_err() || self.supervisor.wait(EXIT_TIMEOUT).is_err() {
+            eprintln!("{} did not exit; killing its supervisor", self.supervisor.name());
         }
     }
 }

@@ -2,9 +2,9 @@
 //! as services.
 
 use super::cluster::SIZES;
-use super::host::CONFIG;
-use super::{Hosts, Make, address};
-use crate::product::{Product, Said};
+use super::host::CONFIG_DIR;
+use super::{HostOptions, Hosts, address};
+use crate::product::{CommandOutput, Product};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 /// The password of the cluster `mycl`.
 pub const PASSWORD: &str = "correct-horse-battery";
-const PATIENCE: Duration = Duration::from_secs(120);
-const AGAIN: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A root shell on every host, with `pstorage` on its path.
 pub struct Operator {
@@ -24,9 +24,9 @@ pub struct Operator {
 
 impl Operator {
     /// Creates `count` hosts in `dir`, with the binary installed but no cluster.
-    pub fn new(dir: &Path, count: usize, options: &Make) -> Result<Operator> {
+    pub fn new(dir: &Path, count: usize, options: &HostOptions) -> Result<Operator> {
         std::fs::create_dir_all(dir)?;
-        let product = Product::copied(dir)?;
+        let product = Product::install(dir)?;
         for link in ["pstorage-mount", "pstorage-eventlog", "pstorage-hwflush-check"] {
             std::os::unix::fs::symlink(product.exe(), dir.join(link))?;
         }
@@ -38,36 +38,40 @@ impl Operator {
         let host = self.hosts.host(host);
         let mut command = host.command("sh")?;
         // With `PSTORAGE_CONFIG` set, services log there instead of in the machine's /var/log.
-        command.args(["-ec", script]).env("PATH", &self.path).env("PSTORAGE_CONFIG", CONFIG).current_dir(host.disk());
+        command
+            .args(["-ec", script])
+            .env("PATH", &self.path)
+            .env("PSTORAGE_CONFIG", CONFIG_DIR)
+            .current_dir(host.disk());
         Ok(command)
     }
     /// Runs a script and returns its output, whatever the exit status.
-    pub fn call(&mut self, host: usize, script: &str) -> Result<Said> {
+    pub fn run(&mut self, host: usize, script: &str) -> Result<CommandOutput> {
         let command = self.command(host, script)?;
-        self.hosts.host(host).run(command, PATIENCE)
+        self.hosts.host(host).run(command, TIMEOUT)
     }
     /// Runs a script and returns its standard output. Fails unless it succeeds.
-    pub fn must(&mut self, host: usize, script: &str) -> Result<String> {
-        self.within(host, script, Duration::ZERO)
+    pub fn run_ok(&mut self, host: usize, script: &str) -> Result<String> {
+        self.retry_for(host, script, Duration::ZERO)
     }
     /// Repeats a script until it succeeds, and returns its standard output.
-    pub fn until(&mut self, host: usize, script: &str) -> Result<String> {
-        self.within(host, script, PATIENCE)
+    pub fn retry(&mut self, host: usize, script: &str) -> Result<String> {
+        self.retry_for(host, script, TIMEOUT)
     }
-    fn within(&mut self, host: usize, script: &str, timeout: Duration) -> Result<String> {
+    fn retry_for(&mut self, host: usize, script: &str, timeout: Duration) -> Result<String> {
         let started = Instant::now();
         loop {
-            let Said { status, out, err, .. } = self.call(host, script)?;
+            let CommandOutput { status, stdout: out, stderr: err, .. } = self.run(host, script)?;
             if status.success() {
                 return Ok(out);
             }
             ensure!(started.elapsed() < timeout, "host{host}: `{script}` failed with {status}: {out}{err}");
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
     /// Checks that a script exits with `code` and prints `expected`. Returns its standard output and standard error.
-    pub fn says(&mut self, host: usize, script: &str, code: i32, expected: &str) -> Result<String> {
-        let Said { status, out, err, .. } = self.call(host, script)?;
+    pub fn expect_output(&mut self, host: usize, script: &str, code: i32, expected: &str) -> Result<String> {
+        let CommandOutput { status, stdout: out, stderr: err, .. } = self.run(host, script)?;
         let all = out + &err;
         let good = status.code() == Some(code) && all.contains(expected);
         ensure!(
@@ -78,49 +82,49 @@ impl Operator {
     }
     /// Runs a script and parses its output as JSON.
     pub fn json(&mut self, host: usize, script: &str) -> Result<Value> {
-        let out = self.must(host, script)?;
+        let out = self.run_ok(host, script)?;
         serde_json::from_str(&out).with_context(|| format!("`{script}` printed no valid JSON: {out}"))
     }
 
     /// Creates a cluster with three replicas and authenticates all hosts. Host N of the first three runs metadata
     /// server N in `mds` and chunk server 1024 + N in `cs`. They serve metrics on ports 2521 and 2530, and events go to
     /// the socket `/etc/pstorage/syslog`.
-    pub fn found(&mut self) -> Result<()> {
+    pub fn create_cluster(&mut self) -> Result<()> {
         for n in 1..=self.hosts.count() {
-            self.must(
+            self.run_ok(
                 n,
                 "cd /etc/pstorage; printf 'metrics = 127.0.0.1:2521\\nsyslog = %s/syslog\\n' $PWD > mds.config",
             )?;
-            self.must(n, "echo 'metrics = 127.0.0.1:2530-2539' > /etc/pstorage/cs.config")?;
+            self.run_ok(n, "echo 'metrics = 127.0.0.1:2530-2539' > /etc/pstorage/cs.config")?;
             let (own, first) = (address(n), address(1));
             let begin = if n == 1 { format!("make-mds -I -a {own} -r mds") } else { format!("-b {first} auth-node") };
-            self.must(n, &format!("echo {PASSWORD} | pstorage -c mycl {begin} -P"))?;
+            self.run_ok(n, &format!("echo {PASSWORD} | pstorage -c mycl {begin} -P"))?;
             if matches!(n, 2 | 3) {
-                self.must(n, &format!("pstorage -c mycl make-mds -a {own} -r mds"))?;
+                self.run_ok(n, &format!("pstorage -c mycl make-mds -a {own} -r mds"))?;
             }
             if n <= 3 {
-                self.must(n, "pstorage service mdsd start")?;
+                self.run_ok(n, "pstorage service mdsd start")?;
                 self.add_cs(n)?;
             }
         }
-        self.until(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
-        self.must(1, "pstorage set-attr -p -R / replicas=3:2").map(drop)
+        self.retry(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
+        self.run_ok(1, "pstorage set-attr -p -R / replicas=3:2").map(drop)
     }
     /// Creates and starts a chunk server in `cs`.
     pub fn add_cs(&mut self, host: usize) -> Result<()> {
-        self.must(host, &format!("pstorage -c mycl make-cs -r cs {}; pstorage service csd start", SIZES.join(" ")))
+        self.run_ok(host, &format!("pstorage -c mycl make-cs -r cs {}; pstorage service csd start", SIZES.join(" ")))
             .map(drop)
     }
     /// Mounts the cluster at `/mnt/mycl`, with metrics on port 2590 and its log next to the servers' logs.
     pub fn mount(&mut self, host: usize) -> Result<()> {
-        self.must(host, "mkdir -p /mnt/mycl /etc/pstorage/log")?;
-        self.must(host, "pstorage-mount -c mycl -l /etc/pstorage/log/mount.log -o metrics=127.0.0.1:2590 /mnt/mycl")
+        self.run_ok(host, "mkdir -p /mnt/mycl /etc/pstorage/log")?;
+        self.run_ok(host, "pstorage-mount -c mycl -l /etc/pstorage/log/mount.log -o metrics=127.0.0.1:2590 /mnt/mycl")
             .map(drop)
     }
     /// Returns the id of the metadata leader as seen from `host`.
     pub fn leader(&mut self, host: usize) -> Result<usize> {
         let report: Value =
-            serde_json::from_str(&self.until(host, r#"pstorage stat --json | grep '"current":true'"#)?)?;
+            serde_json::from_str(&self.retry(host, r#"pstorage stat --json | grep '"current":true'"#)?)?;
         Ok(report["answered_by"].as_u64().context("`stat` output has no `answered_by`")? as usize)
     }
 }

@@ -7,19 +7,19 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 /// Precedes the exit status that the shell prints after each command.
-const END: &[u8] = b"\x01end ";
+const END_MARKER: &[u8] = b"\x01end ";
 
 /// The output and exit status of a shell command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ShellOutput {
     /// Standard output and standard error, interleaved.
     pub out: Vec<u8>,
     /// The exit status as the shell reports it.
     pub status: i32,
     /// The time the command took.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
-impl Told {
+impl ShellOutput {
     /// Returns the output as text, without trailing whitespace.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.out).trim_end().to_string()
@@ -31,7 +31,7 @@ pub struct Shell {
     host: String,
     child: Child,
     input: ChildStdin,
-    answers: Receiver<(Vec<u8>, i32)>,
+    results: Receiver<(Vec<u8>, i32)>,
 }
 
 impl Shell {
@@ -45,21 +45,21 @@ impl Shell {
         let (send, answers) = channel();
         std::thread::spawn(move || {
             let mut output = BufReader::new(output);
-            while let Some(answer) = answer(&mut output)
+            while let Some(answer) = read_result(&mut output)
                 && send.send(answer).is_ok()
             {}
         });
-        Ok(Shell { host: host.into(), child, input, answers })
+        Ok(Shell { host: host.into(), child, input, results: answers })
     }
     /// Runs a script in a subshell and returns its output, whatever the exit status. After `timeout` it fails and
     /// leaves the shell unusable.
-    pub fn run(&mut self, script: &str, timeout: Duration) -> Result<Told> {
+    pub fn run(&mut self, script: &str, timeout: Duration) -> Result<ShellOutput> {
         let started = Instant::now();
         let gone = || format!("the shell on {} exited before running `{script}`", self.host);
         writeln!(self.input, "( {script}\n) 2>&1 </dev/null; printf '\\1end %d\\n' $?").with_context(gone)?;
         self.input.flush().with_context(gone)?;
-        match self.answers.recv_timeout(timeout) {
-            Ok((out, status)) => Ok(Told { out, status, took: started.elapsed() }),
+        match self.results.recv_timeout(timeout) {
+            Ok((out, status)) => Ok(ShellOutput { out, status, elapsed: started.elapsed() }),
             Err(RecvTimeoutError::Timeout) => {
                 bail!("{}: `{script}` timed out after {:.1} s", self.host, timeout.as_secs_f64())
             }
@@ -67,7 +67,7 @@ impl Shell {
         }
     }
     /// Like [`Self::run`], but fails unless the script succeeds.
-    pub fn must(&mut self, script: &str, timeout: Duration) -> Result<Told> {
+    pub fn run_ok(&mut self, script: &str, timeout: Duration) -> Result<ShellOutput> {
         let output = self.run(script, timeout)?;
         if output.status != 0 {
             bail!("{}: `{script}` failed with status {}: {}", self.host, output.status, output.text());
@@ -83,17 +83,17 @@ impl Drop for Shell {
 }
 
 /// Reads the output and exit status of one command. Returns `None` if the shell has exited.
-fn answer(output: &mut impl BufRead) -> Option<(Vec<u8>, i32)> {
+fn read_result(output: &mut impl BufRead) -> Option<(Vec<u8>, i32)> {
     let mut out = Vec::new();
     loop {
         let line = out.len();
         if output.read_until(b'\n', &mut out).ok()? == 0 {
             return None;
         }
-        if let Some(at) = out[line..].windows(END.len()).rposition(|w| w == END).map(|at| line + at)
+        if let Some(at) = out[line..].windows(END_MARKER.len()).rposition(|w| w == END_MARKER).map(|at| line + at)
             && out.ends_with(b"\n")
         {
-            let status = std::str::from_utf8(&out[at + END.len()..]).ok()?.trim().parse().ok()?;
+            let status = std::str::from_utf8(&out[at + END_MARKER.len()..]).ok()?.trim().parse().ok()?;
             out.truncate(at);
             return Some((out, status));
         }
@@ -104,20 +104,20 @@ fn answer(output: &mut impl BufRead) -> Option<(Vec<u8>, i32)> {
 mod tests {
     use super::*;
 
-    const MOST: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
     fn commands_run_in_sequence() {
         let mut s = Shell::start("here", Command::new("sh")).unwrap();
-        let output = s.run("printf 'a\\nb'; exit 3", MOST).unwrap();
+        let output = s.run("printf 'a\\nb'; exit 3", TIMEOUT).unwrap();
         assert_eq!((output.out.as_slice(), output.status), (&b"a\nb"[..], 3));
         assert_eq!(
-            s.must("cat; echo said >&2", MOST).unwrap().text(),
+            s.run_ok("cat; echo said >&2", TIMEOUT).unwrap().text(),
             "said",
             "stdin must be empty and stderr captured"
         );
-        assert!(s.must("false", MOST).unwrap_err().to_string().contains("`false` failed with status 1"));
-        assert_eq!(s.run("head -c 200000 /dev/zero", MOST).unwrap().out.len(), 200_000);
+        assert!(s.run_ok("false", TIMEOUT).unwrap_err().to_string().contains("`false` failed with status 1"));
+        assert_eq!(s.run("head -c 200000 /dev/zero", TIMEOUT).unwrap().out.len(), 200_000);
         assert!(s.run("sleep 5", Duration::from_millis(50)).unwrap_err().to_string().contains("timed out"));
     }
 }

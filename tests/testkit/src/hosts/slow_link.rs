@@ -5,8 +5,8 @@
 //! existing connections. A connect succeeds as soon as the proxy accepts it, so an unreachable peer shows up as a
 //! closed connection.
 
-use super::links::feed;
-use super::namespaces::Space;
+use super::links::run_with_input;
+use super::namespaces::Namespaces;
 use anyhow::{Context, Result, bail};
 use nix::sys::socket::sockopt::{Mark, OriginalDst};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, getsockopt, setsockopt, socket};
@@ -25,26 +25,26 @@ const MARK: u32 = 0x510;
 /// The line that the proxy prints once it is listening.
 pub(super) const READY: &str = "slow link proxy is ready";
 /// The size of each read, and the number of buffers queued per direction of a connection.
-const PIECE: usize = 64 << 10;
-const PIECES: usize = 256;
+const BUFFER_SIZE: usize = 64 << 10;
+const QUEUE_LENGTH: usize = 256;
 
 /// The latency and bandwidth of a slow link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slow {
+pub struct SlowLink {
     /// The added latency in each direction.
     pub delay: Duration,
     /// The bandwidth in each direction, shared by all connections. 0 means unlimited.
     pub bytes_per_s: u64,
 }
 
-impl Slow {
+impl SlowLink {
     pub(super) fn arguments(self) -> [OsString; 2] {
         [self.delay.as_micros().to_string().into(), self.bytes_per_s.to_string().into()]
     }
 }
 
 /// Redirects the host's new TCP connections to the proxy.
-pub(super) fn divert(space: &Space) -> Result<()> {
+pub(super) fn redirect(space: &Namespaces) -> Result<()> {
     let rules = format!(
         "table ip slow {{
             chain made_here {{
@@ -58,21 +58,21 @@ pub(super) fn divert(space: &Space) -> Result<()> {
             }}
         }}"
     );
-    feed(space.on_network("nft").args(["-f", "-"]), &rules)
+    run_with_input(space.network_command("nft").args(["-f", "-"]), &rules)
 }
 
 /// Implements `host-slow-link MICROSECONDS BYTES-PER-SECOND`, which proxies connections until it is killed.
-pub fn serve(slow: Slow) -> Result<ExitCode> {
+pub fn serve(slow: SlowLink) -> Result<ExitCode> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("failed to bind the slow link proxy")?;
     println!("{READY}");
-    let lanes = [Arc::new(Lane::new(slow)), Arc::new(Lane::new(slow))];
+    let lanes = [Arc::new(RateLimiter::new(slow)), Arc::new(RateLimiter::new(slow))];
     for inner in listener.incoming() {
         let inner = inner.context("failed to accept a connection")?;
         let lanes = lanes.clone();
         std::thread::spawn(move || {
             // If the destination is unreachable, closing the connection is the only way to report it.
-            if let Ok(outer) = onward(&inner) {
-                join(inner, outer, lanes);
+            if let Ok(outer) = connect_upstream(&inner) {
+                proxy(inner, outer, lanes);
             }
         });
     }
@@ -80,7 +80,7 @@ pub fn serve(slow: Slow) -> Result<ExitCode> {
 }
 
 /// Connects to the original destination of a redirected connection.
-fn onward(inner: &TcpStream) -> Result<TcpStream> {
+fn connect_upstream(inner: &TcpStream) -> Result<TcpStream> {
     let original = getsockopt(inner, OriginalDst)?;
     let to = SocketAddrV4::new(Ipv4Addr::from(u32::from_be(original.sin_addr.s_addr)), u16::from_be(original.sin_port));
     if to.port() == PORT {
@@ -94,37 +94,37 @@ fn onward(inner: &TcpStream) -> Result<TcpStream> {
 }
 
 /// Starts forwarding data in both directions.
-fn join(inner: TcpStream, outer: TcpStream, lanes: [Arc<Lane>; 2]) {
+fn proxy(inner: TcpStream, outer: TcpStream, lanes: [Arc<RateLimiter>; 2]) {
     let _ = (inner.set_nodelay(true), outer.set_nodelay(true));
     let (Ok(inner_too), Ok(outer_too)) = (inner.try_clone(), outer.try_clone()) else { return };
     let [there, back] = lanes;
-    carry(inner, outer_too, there);
-    carry(outer, inner_too, back);
+    forward(inner, outer_too, there);
+    forward(outer, inner_too, back);
 }
 
 /// Forwards one direction of a connection, with a reader thread and a writer thread that applies the delay.
-fn carry(mut from: TcpStream, to: TcpStream, lane: Arc<Lane>) {
-    let (send, receive) = sync_channel(PIECES);
+fn forward(mut from: TcpStream, to: TcpStream, lane: Arc<RateLimiter>) {
+    let (send, receive) = sync_channel(QUEUE_LENGTH);
     let delay = lane.slow.delay;
     std::thread::spawn(move || deliver(to, &receive, &lane));
     std::thread::spawn(move || {
         loop {
-            let mut piece = vec![0; PIECE];
+            let mut piece = vec![0; BUFFER_SIZE];
             // A read error is forwarded as the end of the stream.
             let n = from.read(&mut piece).unwrap_or(0);
             piece.truncate(n);
-            if !sent(&send, (Instant::now() + delay, piece)) || n == 0 {
+            if !enqueue(&send, (Instant::now() + delay, piece)) || n == 0 {
                 return;
             }
         }
     });
 }
-fn sent(send: &SyncSender<(Instant, Vec<u8>)>, piece: (Instant, Vec<u8>)) -> bool {
+fn enqueue(send: &SyncSender<(Instant, Vec<u8>)>, piece: (Instant, Vec<u8>)) -> bool {
     send.send(piece).is_ok()
 }
-fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, lane: &Lane) {
+fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, lane: &RateLimiter) {
     while let Ok((at, piece)) = pieces.recv() {
-        let at = at.max(lane.turn(piece.len()));
+        let at = at.max(lane.reserve(piece.len()));
         std::thread::sleep(at.saturating_duration_since(Instant::now()));
         if piece.is_empty() || to.write_all(&piece).is_err() {
             break;
@@ -134,17 +134,17 @@ fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, lane: &Lane
 }
 
 /// The bandwidth limit that all connections in one direction share.
-struct Lane {
-    slow: Slow,
-    free: Mutex<Instant>,
+struct RateLimiter {
+    slow: SlowLink,
+    idle_at: Mutex<Instant>,
 }
-impl Lane {
-    fn new(slow: Slow) -> Lane {
-        Lane { slow, free: Mutex::new(Instant::now()) }
+impl RateLimiter {
+    fn new(slow: SlowLink) -> RateLimiter {
+        RateLimiter { slow, idle_at: Mutex::new(Instant::now()) }
     }
     /// Reserves bandwidth for `bytes` and returns the time at which they have been transmitted.
-    fn turn(&self, bytes: usize) -> Instant {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+    fn reserve(&self, bytes: usize) -> Instant {
+        let mut free = self.idle_at.lock().unwrap_or_else(PoisonError::into_inner);
         let nanos = (bytes as u64).saturating_mul(1_000_000_000).checked_div(self.slow.bytes_per_s).unwrap_or(0);
         *free = (*free).max(Instant::now()) + Duration::from_nanos(nanos);
         *free

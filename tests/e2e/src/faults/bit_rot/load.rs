@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use testkit::library_client::{Link, Place};
-use testkit::rng::Chance;
+use testkit::library_client::{ClusterAddress, LibraryClient};
+use testkit::rng::Rng;
 use types::InodeId;
 
 const BLOCK: u64 = 4096;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the written file, in blocks.
-const WRITTEN: u64 = 2048;
+const WRITE_FILE_BLOCKS: u64 = 2048;
 
 /// Handle to the thread that runs the load.
 pub struct Load {
@@ -25,20 +25,26 @@ pub struct Load {
 
 impl Load {
     /// Starts verifying reads of `ino` against `content` and writing to a new file named `own`.
-    pub fn start(place: &Place, ino: InodeId, content: Arc<Vec<u8>>, own: &'static str, seed: u64) -> Result<Load> {
+    pub fn start(
+        place: &ClusterAddress,
+        ino: InodeId,
+        content: Arc<Vec<u8>>,
+        own: &'static str,
+        seed: u64,
+    ) -> Result<Load> {
         let (stop, ops) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (place, s, o) = (place.clone(), stop.clone(), ops.clone());
         let thread = std::thread::Builder::new().name("load".into()).spawn(move || {
-            let mut link = Link::open(&place, PATIENCE)?;
-            let own = link.create(own, PATIENCE)?;
-            let rng = Chance::of(&[seed, 4]);
+            let mut link = LibraryClient::open(&place, TIMEOUT)?;
+            let own = link.create(own, TIMEOUT)?;
+            let rng = Rng::from_parts(&[seed, 4]);
             while !s.load(Ordering::Relaxed) {
                 for _ in 0..8 {
                     compare(&mut link, ino, &content, &rng)?;
                 }
-                let offset = rng.below(WRITTEN) * BLOCK;
+                let offset = rng.below(WRITE_FILE_BLOCKS) * BLOCK;
                 let data = Bytes::from(rng.next().to_le_bytes().repeat(BLOCK as usize / 8));
-                must(&mut link, ClientOp::Write { ino: own, offset, data, buffered: false })?;
+                run_op(&mut link, ClientOp::Write { ino: own, offset, data, buffered: false })?;
                 o.fetch_add(9, Ordering::Relaxed);
             }
             link.close()
@@ -62,12 +68,12 @@ impl Drop for Load {
     }
 }
 
-fn compare(link: &mut Link, ino: InodeId, content: &[u8], rng: &Chance) -> Result<()> {
+fn compare(link: &mut LibraryClient, ino: InodeId, content: &[u8], rng: &Rng) -> Result<()> {
     let blocks = content.len() as u64 / BLOCK;
     let (first, n) = (rng.below(blocks), 1 + rng.below(16));
     let n = n.min(blocks - first);
     let (offset, length) = (first * BLOCK, (n * BLOCK) as u32);
-    let ClientAnswer::Data(got) = must(link, ClientOp::Read { ino, offset, length })? else {
+    let ClientAnswer::Data(got) = run_op(link, ClientOp::Read { ino, offset, length })? else {
         bail!("unexpected reply to a read")
     };
     let want = &content[offset as usize..offset as usize + length as usize];
@@ -77,6 +83,6 @@ fn compare(link: &mut Link, ino: InodeId, content: &[u8], rng: &Chance) -> Resul
         Some(i) => bail!("DATA CORRUPTION: read returned wrong data at offset {}", offset + i as u64),
     }
 }
-pub fn must(link: &mut Link, op: ClientOp) -> Result<ClientAnswer> {
-    link.run(op, PATIENCE)?.map_err(|e| anyhow!("{e}"))
+pub fn run_op(link: &mut LibraryClient, op: ClientOp) -> Result<ClientAnswer> {
+    link.run(op, TIMEOUT)?.map_err(|e| anyhow!("{e}"))
 }

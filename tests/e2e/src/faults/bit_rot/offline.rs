@@ -1,19 +1,19 @@
 //! Corrupts the journals, metadata, data and logs of servers between a kill and the next start.
 
 use super::online::{Store, flip};
-use super::{LOOK_MAX, SERVERS, look_at_store};
+use super::{SCRUB_TIMEOUT, SERVERS, survey_store};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use client::ClientOp;
 use host::real::{Options, RealDisk};
 use std::time::Duration;
-use testkit::dev_cluster::Dev;
-use testkit::library_client::Link;
+use testkit::dev_cluster::DevCluster;
+use testkit::library_client::LibraryClient;
 use testkit::process::wait_until;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 use types::InodeId;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BLOCK: u64 = 4096;
 /// Number of blocks written before each kill. They exist only in the journals.
 const BLOCKS: u64 = 400;
@@ -22,7 +22,7 @@ const FLIPS: usize = 20;
 
 /// Number of bits flipped in each area while servers were offline.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Down {
+pub struct OfflineCorruption {
     pub journal: usize,
     pub data: usize,
     pub structures: usize,
@@ -30,32 +30,32 @@ pub struct Down {
 }
 
 /// A file whose blocks are acknowledged but still only in the journals, because they were written one at a time.
-pub struct Fresh {
-    link: Link,
+pub struct JournaledFile {
+    link: LibraryClient,
     ino: InodeId,
     content: Vec<u8>,
 }
-impl Fresh {
-    pub fn create(dev: &Dev, name: &str) -> Result<Fresh> {
-        let mut link = Link::open(&dev.place()?, PATIENCE)?;
-        let ino = link.create(name, PATIENCE)?;
-        Ok(Fresh { link, ino, content: vec![0; (BLOCKS * BLOCK) as usize] })
+impl JournaledFile {
+    pub fn create(dev: &DevCluster, name: &str) -> Result<JournaledFile> {
+        let mut link = LibraryClient::open(&dev.address()?, TIMEOUT)?;
+        let ino = link.create(name, TIMEOUT)?;
+        Ok(JournaledFile { link, ino, content: vec![0; (BLOCKS * BLOCK) as usize] })
     }
     /// Overwrites every block with a separate write.
-    pub fn write(&mut self, rng: &Chance) -> Result<()> {
+    pub fn write(&mut self, rng: &Rng) -> Result<()> {
         for i in 0..BLOCKS {
             let data = rng.next().to_le_bytes().repeat(BLOCK as usize / 8);
             let at = (i * BLOCK) as usize;
             self.content[at..at + BLOCK as usize].copy_from_slice(&data);
             let op = ClientOp::Write { ino: self.ino, offset: i * BLOCK, data: Bytes::from(data), buffered: false };
-            super::load::must(&mut self.link, op)?;
+            super::load::run_op(&mut self.link, op)?;
         }
         Ok(())
     }
     /// Verifies that the file holds the most recently written data.
     pub fn compare(&mut self) -> Result<()> {
         let op = ClientOp::Read { ino: self.ino, offset: 0, length: self.content.len() as u32 };
-        match super::load::must(&mut self.link, op)? {
+        match super::load::run_op(&mut self.link, op)? {
             client::ClientAnswer::Data(d) if d[..] == self.content[..] => Ok(()),
             _ => bail!("DATA CORRUPTION: wrong data in the journaled file"),
         }
@@ -66,7 +66,7 @@ impl Fresh {
 }
 
 /// Flips one bit in each of up to `limit` journal batch headers of a running server. Returns how many were hit.
-pub fn damage_heads(store: &Store, limit: usize, rng: &Chance) -> Result<usize> {
+pub fn corrupt_batch_headers(store: &Store, limit: usize, rng: &Rng) -> Result<usize> {
     let batches = &store.survey().batches;
     let step = (batches.len() / limit.max(1)).max(1);
     let mut n = 0;
@@ -78,30 +78,31 @@ pub fn damage_heads(store: &Store, limit: usize, rng: &Chance) -> Result<usize> 
 }
 
 /// Kills, corrupts and restarts each chunk server in turn, then one metadata server.
-pub fn run(dev: &Dev, fresh: &mut Fresh, rng: &Chance) -> Result<Down> {
-    let mut all = Down::default();
+pub fn run(dev: &DevCluster, fresh: &mut JournaledFile, rng: &Rng) -> Result<OfflineCorruption> {
+    let mut all = OfflineCorruption::default();
     for n in 1..=SERVERS {
         fresh.write(rng)?;
-        chunk_server(dev, n, rng, &mut all).with_context(|| format!("offline corruption of chunk server {n}"))?;
+        corrupt_chunk_server(dev, n, rng, &mut all)
+            .with_context(|| format!("offline corruption of chunk server {n}"))?;
         fresh.compare()?;
     }
-    metadata_server(dev, rng, &mut all)?;
+    corrupt_metadata_server(dev, rng, &mut all)?;
     fresh.compare()?;
     Ok(all)
 }
 
 /// Kills a server. It stays down until the supervisor is told to restart servers again.
-fn fell(dev: &Dev, name: &str, kind: &str) -> Result<()> {
-    dev.neglect()?;
+fn kill_without_restart(dev: &DevCluster, name: &str, kind: &str) -> Result<()> {
+    dev.pause_restarts()?;
     dev.kill9(name)?;
-    wait_until(&format!("{kind} to exit"), PATIENCE, || dev.pid(name).is_none())?;
+    wait_until(&format!("{kind} to exit"), TIMEOUT, || dev.pid(name).is_none())?;
     Ok(())
 }
 
-fn chunk_server(dev: &Dev, n: u64, rng: &Chance, all: &mut Down) -> Result<()> {
+fn corrupt_chunk_server(dev: &DevCluster, n: u64, rng: &Rng, all: &mut OfflineCorruption) -> Result<()> {
     let name = format!("cs{n}");
-    fell(dev, &name, "a chunk server")?;
-    let store = look_at_store(dev, n)?;
+    kill_without_restart(dev, &name, "a chunk server")?;
+    let store = survey_store(dev, n)?;
     let survey = store.survey();
     let journal = store.path("journal");
     let last = *survey.batches.last().context("the journal is empty")?;
@@ -125,9 +126,9 @@ fn chunk_server(dev: &Dev, n: u64, rng: &Chance, all: &mut Down) -> Result<()> {
         flip(&store.path("super"), BLOCK - survey.superblock + 60, rng)?;
         all.structures += 2;
     }
-    dev.tend()?;
-    wait_until("the corrupted chunk server to start", PATIENCE, || dev.pid(&name).is_some())?;
-    dev.wait_healthy(LOOK_MAX)?;
+    dev.resume_restarts()?;
+    wait_until("the corrupted chunk server to start", TIMEOUT, || dev.pid(&name).is_some())?;
+    dev.wait_healthy(SCRUB_TIMEOUT)?;
     let status = dev.status()?;
     let reported = status["report"]["events"].as_array().is_some_and(|events| {
         let text =
@@ -142,11 +143,11 @@ fn chunk_server(dev: &Dev, n: u64, rng: &Chance, all: &mut Down) -> Result<()> {
 
 /// Corrupts the newest batch in an offline follower's log. The server must refuse to start and give the reason, and
 /// must start once the original bytes are restored.
-fn metadata_server(dev: &Dev, rng: &Chance, all: &mut Down) -> Result<()> {
+fn corrupt_metadata_server(dev: &DevCluster, rng: &Rng, all: &mut OfflineCorruption) -> Result<()> {
     let n = dev.leader()? % SERVERS + 1;
     let name = format!("mds{n}");
     let dir = dev.dir().join(&name).join("store");
-    fell(dev, &name, "a metadata server")?;
+    kill_without_restart(dev, &name, "a metadata server")?;
     let disk = RealDisk::open(&dir, Options::default())?;
     let batches = raft_log::survey(&mut disk.directory()).map_err(|e| anyhow::anyhow!("{e}"))?;
     drop(disk);
@@ -155,17 +156,17 @@ fn metadata_server(dev: &Dev, rng: &Chance, all: &mut Down) -> Result<()> {
     let before = std::fs::read(&path)?;
     flip(&path, last.offset + rng.below(last.length), rng)?;
     all.logs += 1;
-    dev.tend()?;
-    let refuses = || dev.said(&name).is_ok_and(|s| s.contains("will not start") && s.contains(&last.file));
-    wait_until("the corrupted metadata server to refuse to start", PATIENCE, refuses)?;
+    dev.resume_restarts()?;
+    let refuses = || dev.server_log(&name).is_ok_and(|s| s.contains("will not start") && s.contains(&last.file));
+    wait_until("the corrupted metadata server to refuse to start", TIMEOUT, refuses)?;
     // The metadata cluster must stay available in the meantime.
-    let mut link = Link::open(&dev.place()?, PATIENCE)?;
-    link.create("made while a metadata server is down", PATIENCE)?;
+    let mut link = LibraryClient::open(&dev.address()?, TIMEOUT)?;
+    link.create("made while a metadata server is down", TIMEOUT)?;
     link.close()?;
-    dev.neglect()?;
-    wait_until("the corrupted metadata server to exit", PATIENCE, || dev.pid(&name).is_none())?;
+    dev.pause_restarts()?;
+    wait_until("the corrupted metadata server to exit", TIMEOUT, || dev.pid(&name).is_none())?;
     std::fs::write(&path, before)?;
-    dev.tend()?;
-    dev.wait_healthy(LOOK_MAX)?;
+    dev.resume_restarts()?;
+    dev.wait_healthy(SCRUB_TIMEOUT)?;
     Ok(())
 }

@@ -7,23 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 use types::ChunkId;
 
 const BLOCK: usize = 4096;
 
 /// Counts of the corruption injected into one server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Done {
+pub struct Injected {
     pub flipped: u64,
     pub swapped: u64,
-    pub older: u64,
+    pub stale: u64,
     pub structures: u64,
 }
-impl Done {
+impl Injected {
     /// Total number of corrupted blocks in the data area.
     pub fn blocks(&self) -> u64 {
-        self.flipped + self.swapped + self.older
+        self.flipped + self.swapped + self.stale
     }
 }
 
@@ -35,7 +35,7 @@ pub struct Store {
 
 impl Store {
     /// Surveys the store's on-disk layout, retrying if a concurrent checkpoint interferes.
-    pub fn look(dir: &Path) -> Result<Store> {
+    pub fn load(dir: &Path) -> Result<Store> {
         let mut tries = 0;
         loop {
             let disk = RealDisk::open(dir, Options::default())?;
@@ -82,7 +82,7 @@ impl Store {
         self.change(&segment(b), b.offset, |x| x.copy_from_slice(content))
     }
     /// Counts the blocks that fail checksum verification.
-    pub fn damaged(&self) -> Result<usize> {
+    pub fn count_corrupt_blocks(&self) -> Result<usize> {
         let mut files: BTreeMap<String, File> = BTreeMap::new();
         let (mut n, mut bytes) = (0, vec![0; BLOCK]);
         for b in &self.survey.blocks {
@@ -97,7 +97,7 @@ impl Store {
     }
 }
 /// Flips a random bit of the byte at `offset` in a file.
-pub fn flip(path: &Path, offset: u64, rng: &Chance) -> Result<()> {
+pub fn flip(path: &Path, offset: u64, rng: &Rng) -> Result<()> {
     let file = File::options().read(true).write(true).open(path);
     let file = file.with_context(|| format!("failed to open `{}`", path.display()))?;
     let mut byte = [0];
@@ -117,14 +117,14 @@ pub struct Plan<'a> {
     /// Number of block pairs to swap.
     pub swaps: usize,
     /// Stale block contents, keyed by the checksum of the current contents that they replace.
-    pub older: &'a BTreeMap<u32, Vec<u8>>,
+    pub stale: &'a BTreeMap<u32, Vec<u8>>,
     pub leaves: usize,
 }
 
 /// Corrupts the stores, hitting each block of a chunk on at most one of them. Only blocks whose checksum is in
 /// `file_crcs` are touched.
-pub fn damage(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng: &Chance) -> Result<Vec<Done>> {
-    let mut done = vec![Done::default(); stores.len()];
+pub fn corrupt(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng: &Rng) -> Result<Vec<Injected>> {
+    let mut done = vec![Injected::default(); stores.len()];
     let mut hit: BTreeSet<(ChunkId, u32)> = BTreeSet::new();
     // Corrupt the leaves first, because repairing blocks rewrites leaves.
     for (s, store) in stores.iter().enumerate() {
@@ -139,7 +139,7 @@ pub fn damage(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng:
         done[s].structures += 1;
     }
     let usable = |b: &&LiveBlock| file_crcs.contains(&b.crc);
-    for (crc, content) in plan.older {
+    for (crc, content) in plan.stale {
         let s = rng.below(stores.len() as u64) as usize;
         let b = stores[s]
             .blocks()
@@ -148,7 +148,7 @@ pub fn damage(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng:
             .context("an overwritten block is missing from the store")?;
         if hit.insert((b.chunk, b.block)) {
             stores[s].put(b, content)?;
-            done[s].older += 1;
+            done[s].stale += 1;
         }
     }
     let lists: Vec<Vec<&LiveBlock>> = stores.iter().map(|s| s.blocks().iter().filter(usable).collect()).collect();
@@ -181,7 +181,7 @@ pub fn damage(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng:
 
 /// Flips one bit in the first batch of a metadata server's oldest log segment and one in its newest snapshot. Returns
 /// the names of the two files.
-pub fn damage_log(dir: &Path) -> Result<Vec<String>> {
+pub fn corrupt_log(dir: &Path) -> Result<Vec<String>> {
     let mut names: Vec<String> = Vec::new();
     for e in std::fs::read_dir(dir).with_context(|| format!("failed to list `{}`", dir.display()))? {
         names.push(e?.file_name().to_string_lossy().into_owned());

@@ -1,7 +1,7 @@
 //! Worker that contends for the files of the partitioned host. One thread reads a file while another waits for a lock,
 //! and then all files are locked and overwritten.
 
-use super::holder::{HELD, lock, locked};
+use super::holder::{HOLDER_DATA, lock, locked_path};
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::File;
 use std::io::Write;
@@ -11,10 +11,10 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 /// The content that this worker writes.
-const MINE: [u8; 4096] = [b'm'; 4096];
+const CONTENDER_DATA: [u8; 4096] = [b'm'; 4096];
 
 fn open(dir: &Path, n: u64) -> Result<File> {
-    let path = locked(dir, n);
+    let path = locked_path(dir, n);
     let f = File::options().read(true).write(true).open(&path);
     f.with_context(|| format!("failed to open {}", path.display()))
 }
@@ -23,7 +23,7 @@ fn content(f: &File) -> Result<[u8; 4096]> {
     f.read_exact_at(&mut b, 0).context("read")?;
     Ok(b)
 }
-fn says(line: &str) -> Result<()> {
+fn reply(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     Ok(out.flush()?)
@@ -31,13 +31,13 @@ fn says(line: &str) -> Result<()> {
 
 /// Takes over all files. Prints `read`, `locked` and `all` as each step completes, with the milliseconds elapsed since
 /// the command.
-fn take(dir: &Path, files: u64) -> Result<()> {
+fn take_over(dir: &Path, files: u64) -> Result<()> {
     let started = Instant::now();
-    let says = |what: &str| says(&format!("{what} {}", started.elapsed().as_millis()));
+    let says = |what: &str| reply(&format!("{what} {}", started.elapsed().as_millis()));
     std::thread::scope(|s| {
         let reader = s.spawn(|| {
-            let f = File::open(locked(dir, 0)).context("failed to open the first file")?;
-            ensure!(content(&f)? == HELD, "the first file lost its synced content");
+            let f = File::open(locked_path(dir, 0)).context("failed to open the first file")?;
+            ensure!(content(&f)? == HOLDER_DATA, "the first file lost its synced content");
             says("read")
         });
         let locker = s.spawn(|| {
@@ -53,8 +53,8 @@ fn take(dir: &Path, files: u64) -> Result<()> {
     for n in 0..files {
         let f = open(dir, n)?;
         lock(&f).with_context(|| format!("failed to lock file {n}"))?;
-        ensure!(content(&f)? == HELD, "file {n} lost its synced content");
-        f.write_all_at(&MINE, 0).with_context(|| format!("failed to write file {n}"))?;
+        ensure!(content(&f)? == HOLDER_DATA, "file {n} lost its synced content");
+        f.write_all_at(&CONTENDER_DATA, 0).with_context(|| format!("failed to write file {n}"))?;
         f.sync_all().with_context(|| format!("failed to sync file {n}"))?;
     }
     says("all")
@@ -63,22 +63,22 @@ fn take(dir: &Path, files: u64) -> Result<()> {
 fn check(dir: &Path, files: u64) -> Result<&'static str> {
     let all: Vec<_> = (0..files).map(|n| content(&open(dir, n)?)).collect::<Result<_>>()?;
     Ok(match all {
-        a if a.iter().all(|c| *c == MINE) => "mine",
-        a if a.iter().all(|c| *c == HELD) => "yours",
+        a if a.iter().all(|c| *c == CONTENDER_DATA) => "mine",
+        a if a.iter().all(|c| *c == HOLDER_DATA) => "yours",
         _ => "mixed",
     })
 }
 
-/// Entry point of `partition-contender DIR FILES PLAIN`. Executes commands from standard input and prints their
+/// Entry point of `partition-contender DIR FILES UNLOCKED_FILES`. Executes commands from standard input and prints their
 /// results.
-pub fn taker(dir: &Path, files: u64) -> Result<ExitCode> {
+pub fn run_contender(dir: &Path, files: u64) -> Result<ExitCode> {
     for line in std::io::stdin().lines() {
         let done = match line?.as_str() {
-            "take" => take(dir, files),
-            "check" => check(dir, files).and_then(says),
+            "take" => take_over(dir, files),
+            "check" => check(dir, files).and_then(reply),
             other => bail!("unknown command `{other}`"),
         };
-        done.or_else(|e| says(&format!("{e:#}")))?;
+        done.or_else(|e| reply(&format!("{e:#}")))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -8,18 +8,18 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::{Duration, Instant};
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const PIECE: usize = 1 << 20;
 /// Delay between attempts while the cluster is full.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of consecutive successful writes that count as resuming. A single write might just use leftover space.
-const ROW: usize = 16;
+const RESUME_STREAK: usize = 16;
 
 /// Appends to `path`. On ENOSPC it prints `full MS MIB`, the latency of the failed write and the amount written so far.
 /// On resuming it prints `on MS`, the latency of the slowest failed write. On `stop` it verifies the file, prints
 /// `whole MIB` and exits.
-pub fn writer(path: &Path) -> Result<ExitCode> {
+pub fn run_writer(path: &Path) -> Result<ExitCode> {
     let file = File::options().read(true).write(true).create_new(true).open(path);
     let file = file.with_context(|| format!("failed to create `{}`", path.display()))?;
     let (to, commands) = channel();
@@ -34,19 +34,19 @@ pub fn writer(path: &Path) -> Result<ExitCode> {
             Ok(()) => {
                 n += 1;
                 row += 1;
-                if row >= ROW
+                if row >= RESUME_STREAK
                     && let Some(longest) = longest.take()
                 {
-                    say(&format!("on {}", Duration::as_millis(&longest)))?;
+                    reply(&format!("on {}", Duration::as_millis(&longest)))?;
                 }
             }
             Err(e) if e.raw_os_error() == Some(nix::errno::Errno::ENOSPC as i32) => {
                 if longest.is_none() {
-                    say(&format!("full {} {n}", elapsed.as_millis()))?;
+                    reply(&format!("full {} {n}", elapsed.as_millis()))?;
                 }
                 longest = longest.max(Some(elapsed));
                 row = 0;
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(RETRY_INTERVAL);
             }
             Err(e) => return Err(e).with_context(|| format!("failed to write MiB {n} of `{}`", path.display())),
         }
@@ -56,15 +56,15 @@ pub fn writer(path: &Path) -> Result<ExitCode> {
         file.read_exact_at(&mut found, i * PIECE as u64)?;
         ensure!(found == piece(i), "MiB {i} of `{}` differs from what was written", path.display());
     }
-    say(&format!("whole {n}"))?;
+    reply(&format!("whole {n}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn piece(n: u64) -> Vec<u8> {
-    let rng = Chance::of(&[n]);
+    let rng = Rng::from_parts(&[n]);
     (0..PIECE / 8).flat_map(|_| rng.next().to_le_bytes()).collect()
 }
-fn say(line: &str) -> Result<()> {
+fn reply(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     Ok(out.flush()?)

@@ -1,51 +1,52 @@
 //! Permanent loss of a host and its disks.
 
-use super::{Ground, OTHER, PATIENCE, SERVERS, USER};
+use super::{CLIENT_HOST, Fixture, OTHER_HOST, SERVERS, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use testkit::background_reader::Files;
-use testkit::block_writer::Steady;
-use testkit::verify_load::Verify;
+use testkit::background_reader::FileSet;
+use testkit::block_writer::BackgroundWriter;
+use testkit::verify_load::VerifyLoad;
 
 const SIZE_MIB: u64 = 512;
 const BLOCKS_MIB: u64 = 64;
 /// Maximum time for which the loss of a host may stall a write.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+const MAX_WRITE_STALL: Duration = Duration::from_secs(3);
 
-impl Ground {
-    pub(super) fn host(&mut self) -> Result<String> {
+impl Fixture {
+    pub(super) fn test_host_loss(&mut self) -> Result<String> {
         let mib = self.arguments.size.unwrap_or(SIZE_MIB);
-        let files = Files::make(self.hosts.host(USER), &self.point, &self.scratch, mib)?;
+        let files = FileSet::create(self.hosts.host(CLIENT_HOST), &self.mount_point, &self.scratch, mib)?;
         let blocks = format!(
             "dd if=/dev/urandom of={}/blocks bs=1M count={BLOCKS_MIB} conv=fsync status=none",
-            self.point.display()
+            self.mount_point.display()
         );
-        self.hosts.host(USER).must(&["sh", "-c", &blocks], PATIENCE)?;
-        let load = Verify::begin(self.hosts.host(USER), &self.point, &self.scratch.join("load"), 100)?;
-        files.read(self.hosts.host(USER))?;
-        let (place, seed) = (self.cluster.place(&mut self.hosts, USER)?, self.arguments.seed);
-        let mut steady = self.hosts.beside().within(|| Steady::begin(place, "blocks", BLOCKS_MIB, seed))?;
+        self.hosts.host(CLIENT_HOST).run_ok(&["sh", "-c", &blocks], TIMEOUT)?;
+        let load = VerifyLoad::start(self.hosts.host(CLIENT_HOST), &self.mount_point, &self.scratch.join("load"), 100)?;
+        files.start_reader(self.hosts.host(CLIENT_HOST))?;
+        let (place, seed) = (self.cluster.address(&mut self.hosts, CLIENT_HOST)?, self.arguments.seed);
+        let mut steady =
+            self.hosts.bridge().run_in_network(|| BackgroundWriter::start(place, "blocks", BLOCKS_MIB, seed))?;
         std::thread::sleep(Duration::from_secs(8));
 
         // Kill the host that runs the metadata leader.
         let (leader, victim) = self.leader()?;
-        let gone = self.cluster.servers_on(&mut self.hosts, USER, victim)?;
-        let before = self.counts()?;
+        let gone = self.cluster.servers_on(&mut self.hosts, CLIENT_HOST, victim)?;
+        let before = self.server_byte_counts()?;
         let lost: u64 = gone.iter().filter_map(|id| before.get(id)).map(|c| c.1).sum();
         let died = Instant::now();
         self.hosts.kill(victim)?;
-        empty(&self.hosts.host(victim).disk())?;
+        wipe_disk(&self.hosts.host(victim).disk())?;
         // A new mount with empty caches must be able to read all data and to write.
-        self.cluster.mount(&mut self.hosts, OTHER, "")?;
-        files.compare(self.hosts.host(OTHER))?;
-        let new = format!("cd {} && mkdir new && date > new/a && cat new/a", self.point.display());
-        self.hosts.host(OTHER).must(&["sh", "-c", &new], PATIENCE)?;
-        self.cluster.unmount(&mut self.hosts, OTHER)?;
+        self.cluster.mount(&mut self.hosts, OTHER_HOST, "")?;
+        files.verify(self.hosts.host(OTHER_HOST))?;
+        let new = format!("cd {} && mkdir new && date > new/a && cat new/a", self.mount_point.display());
+        self.hosts.host(OTHER_HOST).run_ok(&["sh", "-c", &new], TIMEOUT)?;
+        self.cluster.unmount(&mut self.hosts, OTHER_HOST)?;
         steady.check()?;
         let now = Instant::now();
-        let wait = steady.times().longest(died, now, now)?;
+        let wait = steady.times().longest_gap(died, now, now)?;
         println!(
             "ok      reads and writes succeeded without host{victim}; the slowest write took {} ms",
             wait.as_millis()
@@ -54,7 +55,7 @@ impl Ground {
         // Replace the host with an empty one and remove the lost servers, as an operator would.
         self.hosts.start(victim)?;
         let started = Instant::now();
-        self.cluster.must(&mut self.hosts, USER, &["rm-mds", "--no-wait", &leader.to_string()], PATIENCE)?;
+        self.cluster.run_ok(&mut self.hosts, CLIENT_HOST, &["rm-mds", "--no-wait", &leader.to_string()], TIMEOUT)?;
         self.cluster.make_mds_only(&mut self.hosts, victim, "mds", 2510)?;
         self.cluster.start(&mut self.hosts, victim, "mds")?;
         for repo in ["cs", "cs2"] {
@@ -63,18 +64,18 @@ impl Ground {
         }
         let ids: Vec<String> = gone.iter().map(|id| id.to_string()).collect();
         let args: Vec<&str> = ["rm-cs", "--wait"].into_iter().chain(ids.iter().map(String::as_str)).collect();
-        self.cluster.must(&mut self.hosts, USER, &args, PATIENCE)?;
+        self.cluster.run_ok(&mut self.hosts, CLIENT_HOST, &args, TIMEOUT)?;
         let dropped = started.elapsed();
-        let rest = dropped + self.cluster.rest(&mut self.hosts, USER, "the host was replaced")?;
-        self.cluster.wait_voters(&mut self.hosts, USER, SERVERS)?;
-        self.cluster.wait_healthy(&mut self.hosts, USER)?;
-        let after = self.counts()?;
+        let rest = dropped + self.cluster.wait_replicated(&mut self.hosts, CLIENT_HOST, "the host was replaced")?;
+        self.cluster.wait_voters(&mut self.hosts, CLIENT_HOST, SERVERS)?;
+        self.cluster.wait_healthy(&mut self.hosts, CLIENT_HOST)?;
+        let after = self.server_byte_counts()?;
         let moved: u64 = after.iter().map(|(id, c)| c.0 - before.get(id).map_or(0, |b| b.0)).sum();
 
-        load.end(self.hosts.host(USER))?;
-        files.were_read(self.hosts.host(USER))?;
-        let compared = steady.end()?;
-        files.compare_anew(&self.cluster, &mut self.hosts, USER)?;
+        load.finish(self.hosts.host(CLIENT_HOST))?;
+        files.stop_reader(self.hosts.host(CLIENT_HOST))?;
+        let compared = steady.finish()?;
+        files.verify_after_remount(&self.cluster, &mut self.hosts, CLIENT_HOST)?;
         let line = format!(
             "lost a host with two of six chunk servers, the leader and {} MiB of replicas: no errors, \
              slowest write {} ms, re-replicated {:.0} s after the host was replaced ({:.0} s until idle), {} \
@@ -86,12 +87,12 @@ impl Ground {
             moved >> 20
         );
         println!("ok      {line}");
-        ensure!(wait <= WAIT_MAX, "{line}: a write may stall for at most {} s", WAIT_MAX.as_secs());
+        ensure!(wait <= MAX_WRITE_STALL, "{line}: a write may stall for at most {} s", MAX_WRITE_STALL.as_secs());
         Ok(line)
     }
     /// Returns the id of the metadata leader and the number of its host.
     fn leader(&mut self) -> Result<(u64, usize)> {
-        let status = self.cluster.status(&mut self.hosts, USER)?;
+        let status = self.cluster.status(&mut self.hosts, CLIENT_HOST)?;
         let all = status["report"]["mds"].as_array().context("`status` reports no metadata servers")?;
         let leader = all.iter().find(|m| m["leader"] == true).context("`status` reports no leader")?;
         let on = |host: &usize| {
@@ -104,15 +105,15 @@ impl Ground {
         ))
     }
     /// Returns the bytes fetched and the bytes allocated by each chunk server.
-    fn counts(&mut self) -> Result<BTreeMap<u64, (u64, u64)>> {
-        let all = self.cluster.servers(&mut self.hosts, USER)?;
+    fn server_byte_counts(&mut self) -> Result<BTreeMap<u64, (u64, u64)>> {
+        let all = self.cluster.servers(&mut self.hosts, CLIENT_HOST)?;
         let of = |c: &Value| Some((c["id"].as_u64()?, (c["fetched"].as_u64()?, c["allocated"].as_u64()?)));
         Ok(all.iter().filter_map(of).collect())
     }
 }
 
 /// Deletes everything on a disk.
-fn empty(disk: &std::path::Path) -> Result<()> {
+fn wipe_disk(disk: &std::path::Path) -> Result<()> {
     for e in std::fs::read_dir(disk)? {
         std::fs::remove_dir_all(e?.path()).context("failed to wipe the disk of the lost host")?;
     }

@@ -14,57 +14,57 @@ use anyhow::Result;
 use std::path::PathBuf;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, Hosts, Make};
+use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::product::Product;
 use testkit::tools;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// The main client host. Hosts 1 to 3 run the servers.
-const USER: usize = 4;
+const CLIENT_HOST: usize = 4;
 /// A second client host, which starts with empty caches.
-const OTHER: usize = 5;
+const OTHER_HOST: usize = 5;
 const SERVERS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The cluster shared by all parts of the test.
-struct Ground {
+struct Fixture {
     hosts: Hosts,
     cluster: Cluster,
-    point: PathBuf,
+    mount_point: PathBuf,
     scratch: PathBuf,
     arguments: Arguments,
 }
 
 /// Runs the test and returns its result line. `--size` is the size of the large file in MiB.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["stale-tail", "replacement", "moved-disk", "two-servers", "host"])?;
-    tools::package("fio", "fio")?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), OTHER, &Make::default())?;
-    let cluster = Cluster::on_some(&mut hosts, &product, "mycl", "3:2", SERVERS)?;
-    let mount_point = cluster.mount(&mut hosts, USER, "")?;
-    let mut fx = Ground { hosts, cluster, point: mount_point, scratch: work_dir.dir().into(), arguments: a.clone() };
+    a.validate_parts(&["stale-tail", "replacement", "moved-disk", "two-servers", "host"])?;
+    tools::require_program("fio", "fio")?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), OTHER_HOST, &HostOptions::default())?;
+    let cluster = Cluster::create_with_servers(&mut hosts, &product, "mycl", "3:2", SERVERS)?;
+    let mount_point = cluster.mount(&mut hosts, CLIENT_HOST, "")?;
+    let mut fx = Fixture { hosts, cluster, mount_point, scratch: work_dir.dir().into(), arguments: a.clone() };
     let mut results = vec![];
-    if a.wants("replacement") {
-        results.push(fx.frozen_replacement()?);
+    if a.is_selected("replacement") {
+        results.push(fx.test_replacement()?);
     }
-    if a.wants("moved-disk") {
-        results.push(fx.moved()?);
+    if a.is_selected("moved-disk") {
+        results.push(fx.test_moved_disk()?);
     }
-    if a.wants("two-servers") {
-        results.push(fx.two()?);
+    if a.is_selected("two-servers") {
+        results.push(fx.test_two_servers_lost()?);
     }
-    if a.wants("stale-tail") {
-        results.push(fx.late_tail()?);
+    if a.is_selected("stale-tail") {
+        results.push(fx.test_stale_tail()?);
     }
-    if a.wants("host") {
-        fx.cluster.double(&mut fx.hosts)?;
-        results.push(fx.host()?);
+    if a.is_selected("host") {
+        fx.cluster.expand(&mut fx.hosts)?;
+        results.push(fx.test_host_loss()?);
     }
-    let Ground { mut hosts, cluster, .. } = fx;
-    cluster.unmount(&mut hosts, USER)?;
+    let Fixture { mut hosts, cluster, .. } = fx;
+    cluster.unmount(&mut hosts, CLIENT_HOST)?;
     drop(hosts);
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(results.join("; "))
 }

@@ -1,59 +1,61 @@
 //! Two of three chunk servers are lost one after the other.
 
-use super::{Ground, OTHER, PATIENCE, USER};
+use super::{CLIENT_HOST, Fixture, OTHER_HOST, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
 /// Deadline for reads and writes that are expected to succeed.
-const GOES_ON: Duration = Duration::from_secs(10);
+const IO_DEADLINE: Duration = Duration::from_secs(10);
 /// A write that is still running after this long counts as blocked.
-const WAITS: Duration = Duration::from_secs(4);
+const BLOCKED_AFTER: Duration = Duration::from_secs(4);
 /// The hosts whose chunk servers are killed.
 const LOST: [usize; 2] = [2, 3];
 
-impl Ground {
-    pub(super) fn two(&mut self) -> Result<String> {
-        let p = self.point.display().to_string();
+impl Fixture {
+    pub(super) fn test_two_servers_lost(&mut self) -> Result<String> {
+        let p = self.mount_point.display().to_string();
         // Use one file that is being written and one that has been idle for a while.
         let write = |n: u32| {
             format!("dd if=/dev/urandom of={p}/written bs=4k count=1 seek={n} conv=notrunc oflag=direct status=none")
         };
         let read = |name: &str| format!("dd if={p}/{name} of=/dev/null bs=4k iflag=direct status=none");
-        let mut user = self.hosts.host(USER).shell()?;
-        user.must(&format!("dd if=/dev/urandom of={p}/quiet bs=1M count=8 conv=fsync status=none"), PATIENCE)?;
-        (0..16).try_for_each(|n| user.must(&write(n), PATIENCE).map(drop))?;
+        let mut user = self.hosts.host(CLIENT_HOST).shell()?;
+        user.run_ok(&format!("dd if=/dev/urandom of={p}/quiet bs=1M count=8 conv=fsync status=none"), TIMEOUT)?;
+        (0..16).try_for_each(|n| user.run_ok(&write(n), TIMEOUT).map(drop))?;
 
-        self.lose(LOST[0])?;
-        let first = user.must(&write(16), GOES_ON).context("a write failed with two of three servers")?.took;
-        self.lose(LOST[1])?;
+        self.kill_chunk_server(LOST[0])?;
+        let first = user.run_ok(&write(16), IO_DEADLINE).context("a write failed with two of three servers")?.elapsed;
+        self.kill_chunk_server(LOST[1])?;
         let reads = [
-            user.must(&read("written"), GOES_ON).context("reading the active file failed with one server")?.took,
-            user.must(&read("quiet"), GOES_ON).context("reading the idle file failed with one server")?.took,
+            user.run_ok(&read("written"), IO_DEADLINE)
+                .context("reading the active file failed with one server")?
+                .elapsed,
+            user.run_ok(&read("quiet"), IO_DEADLINE).context("reading the idle file failed with one server")?.elapsed,
         ];
-        let mut late = self.hosts.host(USER).command("sh")?;
+        let mut late = self.hosts.host(CLIENT_HOST).command("sh")?;
         late.args(["-c", &write(17)]);
-        self.hosts.host(USER).daemon("late", late)?;
-        std::thread::sleep(WAITS);
+        self.hosts.host(CLIENT_HOST).spawn("late", late)?;
+        std::thread::sleep(BLOCKED_AFTER);
         ensure!(
-            self.hosts.host(USER).process("late").context("the write was not started")?.ended()?.is_none(),
+            self.hosts.host(CLIENT_HOST).process("late").context("the write was not started")?.try_wait()?.is_none(),
             "a write did not block with one server"
         );
         // Read from another host, which must first obtain a read lease.
-        self.cluster.mount(&mut self.hosts, OTHER, "")?;
-        let elsewhere = self.hosts.host(OTHER).shell()?.must(&read("quiet"), GOES_ON);
-        let elsewhere = elsewhere.context("reading the idle file from another host failed with one server")?.took;
-        self.status_names_the_lost()?;
+        self.cluster.mount(&mut self.hosts, OTHER_HOST, "")?;
+        let elsewhere = self.hosts.host(OTHER_HOST).shell()?.run_ok(&read("quiet"), IO_DEADLINE);
+        let elsewhere = elsewhere.context("reading the idle file from another host failed with one server")?.elapsed;
+        self.check_status_lists_lost_servers()?;
 
         // Restart the server that was lost first, and so missed a write.
         let restarted = Instant::now();
         self.cluster.start(&mut self.hosts, LOST[0], "cs")?;
-        let late = self.hosts.host(USER).process("late").context("the write was not started")?;
-        let status = late.wait(PATIENCE)?;
+        let late = self.hosts.host(CLIENT_HOST).process("late").context("the write was not started")?;
+        let status = late.wait(TIMEOUT)?;
         let resumed_after = restarted.elapsed();
         ensure!(status.success(), "the blocked write exited with {status}: {}", late.output()?);
         self.cluster.start(&mut self.hosts, LOST[1], "cs")?;
-        let healthy_after = self.cluster.wait_healthy(&mut self.hosts, USER)?;
-        self.cluster.unmount(&mut self.hosts, OTHER)?;
+        let healthy_after = self.cluster.wait_healthy(&mut self.hosts, CLIENT_HOST)?;
+        self.cluster.unmount(&mut self.hosts, OTHER_HOST)?;
         let ms = |d: Duration| d.as_millis();
         let line = format!(
             "one of three servers lost: a write took {} ms; two lost: reads took {}, {} and {} ms, a write \
@@ -69,12 +71,12 @@ impl Ground {
         println!("ok      {line}");
         Ok(line)
     }
-    pub(super) fn lose(&mut self, host: usize) -> Result<()> {
+    pub(super) fn kill_chunk_server(&mut self, host: usize) -> Result<()> {
         self.hosts.host(host).process("cs").context("the chunk server is not running")?.kill9()?;
         Ok(())
     }
-    fn status_names_the_lost(&mut self) -> Result<()> {
-        let status = self.cluster.status(&mut self.hosts, USER)?;
+    fn check_status_lists_lost_servers(&mut self) -> Result<()> {
+        let status = self.cluster.status(&mut self.hosts, CLIENT_HOST)?;
         let (available, next) = (status["available"].to_string(), status["next"].to_string());
         ensure!(
             status["healthy"] == false && !available.contains("yes"),

@@ -26,9 +26,9 @@
 //!   neither to partitioned hosts nor to O_DIRECT.
 
 use super::history::{History, Mount};
-use super::order::{Zone, conflict};
-use super::record::{Answer, NEVER, Op, What};
-use super::stamp::{NOBODY, Place, Seen, Stamp};
+use super::order::{Zone, find_conflict};
+use super::record::{NEVER, Op, Outcome, Request};
+use super::stamp::{BlockId, Content, Stamp, UNWRITTEN};
 use super::syncs::Syncs;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     /// The affected block.
-    pub place: Place,
+    pub place: BlockId,
     /// Description of the violation.
     pub text: String,
     /// Indexes into the history of the operations that demonstrate the violation.
@@ -45,13 +45,13 @@ pub struct Violation {
 
 /// The result of checking a history.
 #[derive(Clone, Default, Debug)]
-pub struct Verdict {
+pub struct CheckResult {
     /// The first violation of each block, and every torn read.
     pub violations: Vec<Violation>,
     /// Number of successful buffered writes that were lost in a permitted way.
     pub lost: u64,
     /// Number of reads ignored because they were torn by writes on the same mount or overlapped a freeze.
-    pub excused: u64,
+    pub ignored: u64,
     /// Number of buffered reads whose interval was widened to cover a concurrent write.
     pub widened: u64,
 }
@@ -65,9 +65,9 @@ struct Write {
     /// The latest time at which the write can have taken effect, or [`NEVER`] if unknown.
     end: u64,
     /// When the call returned, successfully or not.
-    over: u64,
+    returned: u64,
     /// The time from which the write counts as lost, or [`NEVER`].
-    gone: u64,
+    lost_from: u64,
 }
 #[derive(Clone, Copy, Debug)]
 struct Read {
@@ -79,22 +79,22 @@ struct Read {
 }
 
 /// Checks a history against the rules in the module documentation.
-pub fn judge(h: &History) -> Verdict {
-    let mut v = Verdict::default();
-    let syncs = Syncs::of(h);
-    let mut places: BTreeMap<Place, Vec<usize>> = BTreeMap::new();
+pub fn check_history(h: &History) -> CheckResult {
+    let mut v = CheckResult::default();
+    let syncs = Syncs::new(h);
+    let mut places: BTreeMap<BlockId, Vec<usize>> = BTreeMap::new();
     for (i, o) in h.ops.iter().enumerate() {
-        if let What::Write(place, _) | What::Read(place) = o.what {
+        if let Request::Write(place, _) | Request::Read(place) = o.request {
             places.entry(place).or_default().push(i);
         }
     }
     for (place, ops) in places {
         let mut b = Block { h, place, writes: BTreeMap::new(), reads: Vec::new() };
-        if let Err(violation) = b.gather(&ops, &mut v).and_then(|()| b.read_written()) {
+        if let Err(violation) = b.collect_ops(&ops, &mut v).and_then(|()| b.check_reads_were_written()) {
             v.violations.push(violation);
             continue;
         }
-        b.lose(&syncs, &mut v);
+        b.mark_lost_writes(&syncs, &mut v);
         v.violations.extend(b.check().err());
     }
     v
@@ -102,64 +102,64 @@ pub fn judge(h: &History) -> Verdict {
 
 struct Block<'a> {
     h: &'a History,
-    place: Place,
+    place: BlockId,
     writes: BTreeMap<Stamp, Write>,
     reads: Vec<Read>,
 }
 
 impl Block<'_> {
-    fn wrong(&self, text: String, ops: impl Into<Vec<usize>>) -> Violation {
+    fn violation(&self, text: String, ops: impl Into<Vec<usize>>) -> Violation {
         let mut ops = ops.into();
         ops.sort_unstable();
         ops.dedup();
         Violation { place: self.place, text, ops }
     }
     fn mount(&self, o: &Op) -> usize {
-        self.h.players[&o.player].mount
+        self.h.workers[&o.worker].mount
     }
 
     /// Collects the writes and the reads that count.
-    fn gather(&mut self, ops: &[usize], v: &mut Verdict) -> Result<(), Violation> {
+    fn collect_ops(&mut self, ops: &[usize], v: &mut CheckResult) -> Result<(), Violation> {
         for i in ops {
             let o = &self.h.ops[*i];
-            let What::Write(_, stamp) = o.what else { continue };
-            let end = if o.answer == Some(Answer::Done) { o.end } else { NEVER };
-            let w = Write { op: *i, mount: self.mount(o), start: o.start, end, over: o.end, gone: NEVER };
+            let Request::Write(_, stamp) = o.request else { continue };
+            let end = if o.outcome == Some(Outcome::Done) { o.end } else { NEVER };
+            let w = Write { op: *i, mount: self.mount(o), start: o.start, end, returned: o.end, lost_from: NEVER };
             if let Some(other) = self.writes.insert(stamp, w) {
-                return Err(self.wrong(format!("test bug: {stamp} was written twice"), [other.op, *i]));
+                return Err(self.violation(format!("test bug: {stamp} was written twice"), [other.op, *i]));
             }
         }
         for i in ops {
             let o = &self.h.ops[*i];
-            let (What::Read(_), Some(Answer::Saw(seen))) = (o.what, &o.answer) else { continue };
+            let (Request::Read(_), Some(Outcome::Saw(seen))) = (o.request, &o.outcome) else { continue };
             let mount = self.mount(o);
             // Only concurrent writes on the same mount can justify a torn or widened read.
-            let buffered = !self.h.players[&o.player].direct;
-            let beside = |w: &&Write| buffered && w.mount == mount && w.start < o.end && o.start < w.over;
+            let buffered = !self.h.workers[&o.worker].direct;
+            let beside = |w: &&Write| buffered && w.mount == mount && w.start < o.end && o.start < w.returned;
             let stamp = match seen {
-                Seen::Whole(stamp) => *stamp,
-                Seen::Mixed(all) => {
+                Content::Whole(stamp) => *stamp,
+                Content::Mixed(all) => {
                     let own = |s: &&Stamp| self.writes.get(s).as_ref().is_some_and(beside);
                     let others = all.iter().filter(|s| !own(s)).count();
                     if others == all.len() || others > 1 {
-                        v.violations.push(self.wrong(format!("torn: {seen}"), [*i]));
+                        v.violations.push(self.violation(format!("torn: {seen}"), [*i]));
                     } else {
-                        v.excused += 1;
+                        v.ignored += 1;
                     }
                     continue;
                 }
-                Seen::Foreign => {
-                    v.violations.push(self.wrong("read data that was never written to this block".into(), [*i]));
+                Content::Foreign => {
+                    v.violations.push(self.violation("read data that was never written to this block".into(), [*i]));
                     continue;
                 }
             };
-            if buffered && self.h.mounts[mount].is_waking(o.start, o.end) {
-                v.excused += 1;
+            if buffered && self.h.mounts[mount].is_frozen_or_thawing(o.start, o.end) {
+                v.ignored += 1;
                 continue;
             }
             let mut r = Read { op: *i, stamp, mount, start: o.start, end: o.end };
             let widened = self.writes.values().filter(beside).fold(false, |_, w| {
-                (r.start, r.end) = (r.start.min(w.start), r.end.max(w.over));
+                (r.start, r.end) = (r.start.min(w.start), r.end.max(w.returned));
                 true
             });
             v.widened += u64::from(widened);
@@ -169,12 +169,14 @@ impl Block<'_> {
     }
 
     /// Checks that every stamp read was written, and that its write started before the read ended.
-    fn read_written(&self) -> Result<(), Violation> {
-        for r in self.reads.iter().filter(|r| r.stamp != NOBODY) {
+    fn check_reads_were_written(&self) -> Result<(), Violation> {
+        for r in self.reads.iter().filter(|r| r.stamp != UNWRITTEN) {
             match self.writes.get(&r.stamp) {
-                None => return Err(self.wrong(format!("{} was read but never written to this block", r.stamp), [r.op])),
+                None => {
+                    return Err(self.violation(format!("{} was read but never written to this block", r.stamp), [r.op]));
+                }
                 Some(w) if self.h.ops[r.op].end < w.start => {
-                    return Err(self.wrong(format!("{} was read before it was written", r.stamp), [r.op, w.op]));
+                    return Err(self.violation(format!("{} was read before it was written", r.stamp), [r.op, w.op]));
                 }
                 Some(_) => {}
             }
@@ -183,7 +185,7 @@ impl Block<'_> {
     }
 
     /// Marks the writes that the rules allow to be lost.
-    fn lose(&mut self, syncs: &Syncs, v: &mut Verdict) {
+    fn mark_lost_writes(&mut self, syncs: &Syncs, v: &mut CheckResult) {
         let mut elsewhere: BTreeSet<Stamp> = BTreeSet::new();
         let mut last: BTreeMap<Stamp, u64> = BTreeMap::new();
         for r in &self.reads {
@@ -195,33 +197,33 @@ impl Block<'_> {
             *at = (*at).max(self.h.ops[r.op].start);
         }
         for (stamp, w) in &mut self.writes {
-            let worker = &self.h.players[&self.h.ops[w.op].player];
+            let worker = &self.h.workers[&self.h.ops[w.op].worker];
             if worker.direct || elsewhere.contains(stamp) {
                 continue;
             }
             let shown = last.get(stamp).copied().unwrap_or(0);
             let mount: &Mount = &self.h.mounts[w.mount];
             let file = (w.mount, self.place.file);
-            let lost =
-                w.end == NEVER || !syncs.cover(file, w.end) && (mount.died || syncs.told(file, w.end.max(shown)));
+            let lost = w.end == NEVER
+                || !syncs.is_covered(file, w.end) && (mount.died || syncs.has_failed_after(file, w.end.max(shown)));
             if lost {
-                w.gone = self.h.fault_from(w.start);
-                v.lost += u64::from(w.end != NEVER && w.gone != NEVER);
+                w.lost_from = self.h.earliest_loss(w.start);
+                v.lost += u64::from(w.end != NEVER && w.lost_from != NEVER);
             }
         }
     }
 
     /// Checks the history up to each time at which a write is lost, and then in full.
     fn check(&self) -> Result<(), Violation> {
-        let mut moments: BTreeSet<u64> = self.writes.values().map(|w| w.gone).filter(|t| *t > 0).collect();
+        let mut moments: BTreeSet<u64> = self.writes.values().map(|w| w.lost_from).filter(|t| *t > 0).collect();
         moments.insert(NEVER);
         moments.into_iter().try_for_each(|until| self.check_until(until))
     }
     fn check_until(&self, until: u64) -> Result<(), Violation> {
         // The two operations are the ones that determine the zone's two times. The initial value has none.
         let mut clusters: BTreeMap<Stamp, (Zone, [Option<usize>; 2])> = BTreeMap::new();
-        clusters.insert(NOBODY, (Zone { first_end: 0, last_start: 0 }, [None; 2]));
-        for (stamp, w) in self.writes.iter().filter(|(_, w)| w.start < until && w.gone >= until) {
+        clusters.insert(UNWRITTEN, (Zone { first_end: 0, last_start: 0 }, [None; 2]));
+        for (stamp, w) in self.writes.iter().filter(|(_, w)| w.start < until && w.lost_from >= until) {
             let first_end = if w.end < until { w.end } else { NEVER };
             clusters.insert(*stamp, (Zone { first_end, last_start: w.start }, [Some(w.op); 2]));
         }
@@ -235,11 +237,11 @@ impl Block<'_> {
             }
         }
         let zones: Vec<Zone> = clusters.values().map(|c| c.0).collect();
-        let Some((a, b)) = conflict(&zones) else { return Ok(()) };
+        let Some((a, b)) = find_conflict(&zones) else { return Ok(()) };
         let pair: Vec<_> = [a, b].iter().filter_map(|i| clusters.iter().nth(*i)).collect();
         let names: Vec<String> = pair.iter().map(|(stamp, _)| stamp.to_string()).collect();
         let own = pair.iter().filter_map(|(stamp, _)| self.writes.get(stamp)).map(|w| w.op);
         let ops: Vec<usize> = pair.iter().flat_map(|(_, c)| c.1).flatten().chain(own).collect();
-        Err(self.wrong(format!("ordering cycle between {}", names.join(" and ")), ops))
+        Err(self.violation(format!("ordering cycle between {}", names.join(" and ")), ops))
     }
 }

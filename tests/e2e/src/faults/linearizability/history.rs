@@ -5,11 +5,11 @@ use super::record::{NEVER, Op};
 use std::collections::BTreeMap;
 
 /// How long after a freeze a host may still serve stale pages.
-pub const WAKING: u64 = 1_000_000_000;
+pub const THAW_GRACE_NS: u64 = 1_000_000_000;
 
 /// A process that reads and writes blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Player {
+pub struct Worker {
     /// The worker's mount, as an index into [`History::mounts`].
     pub mount: usize,
     /// Whether the worker uses O_DIRECT.
@@ -28,8 +28,8 @@ pub struct Mount {
 }
 impl Mount {
     /// Returns whether the interval overlaps a freeze or the grace period after it.
-    pub fn is_waking(&self, start: u64, end: u64) -> bool {
-        self.frozen.iter().any(|(from, to)| end > *from && start < to + WAKING)
+    pub fn is_frozen_or_thawing(&self, start: u64, end: u64) -> bool {
+        self.frozen.iter().any(|(from, to)| end > *from && start < to + THAW_GRACE_NS)
     }
 }
 
@@ -41,16 +41,16 @@ pub struct Fault {
     /// The affected client host, or `None` if only servers were affected.
     pub host: Option<usize>,
     /// When the fault was injected.
-    pub begun: u64,
+    pub started: u64,
     /// When the cluster had fully recovered.
-    pub over: u64,
+    pub recovered: u64,
 }
 
 /// Everything that the checker needs to know about a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Workers by number.
-    pub players: BTreeMap<u32, Player>,
+    pub workers: BTreeMap<u32, Worker>,
     /// All incarnations of all mounts.
     pub mounts: Vec<Mount>,
     /// Faults in chronological order. They never overlap.
@@ -62,10 +62,10 @@ pub struct History {
 impl History {
     /// Returns the earliest time at which a fault can have lost a write made at `written`: 0 if a fault was in
     /// progress, or [`NEVER`] if none followed.
-    pub fn fault_from(&self, written: u64) -> u64 {
-        match self.faults.iter().find(|f| f.over > written) {
-            Some(f) if f.begun <= written => 0,
-            Some(f) => f.begun,
+    pub fn earliest_loss(&self, written: u64) -> u64 {
+        match self.faults.iter().find(|f| f.recovered > written) {
+            Some(f) if f.started <= written => 0,
+            Some(f) => f.started,
             None => NEVER,
         }
     }

@@ -31,46 +31,46 @@ mod syncs;
 pub mod worker;
 
 use anyhow::{Result, bail};
-use faults::Deck;
-use fixture::Ground;
+use faults::FaultSchedule;
+use fixture::Fixture;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const SECONDS: u64 = 600;
 /// Maximum latency of an operation on a client host that is not itself the target of a fault.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const MAX_LATENCY: Duration = Duration::from_secs(30);
 
 /// Runs the test and returns its result line. `--seconds` sets how long new faults are injected, `--only` selects the
 /// fault kinds and `--options` sets the mount options.
 pub fn run(a: &Arguments) -> Result<String> {
-    let mut schedule = Deck::of(a)?;
-    let work_dir = Stage::set(a)?;
-    let mut fixture = Ground::set(&work_dir, a)?;
+    let mut schedule = FaultSchedule::new(a)?;
+    let work_dir = WorkDir::create(a)?;
+    let mut fixture = Fixture::set_up(&work_dir, a)?;
     let started = Instant::now();
     let lasts = Duration::from_secs(a.seconds.unwrap_or(SECONDS));
-    fixture.rest(3..=3)?;
+    fixture.run_workers_for(3..=3)?;
     let mut outcome = Ok(());
     while outcome.is_ok() && started.elapsed() < lasts {
         let at = started.elapsed().as_secs();
-        outcome = schedule.play(&mut fixture).map(|line| println!("{at:>4} s  {line}"));
+        outcome = schedule.inject_next(&mut fixture).map(|line| println!("{at:>4} s  {line}"));
     }
     // Check the recorded history even if the run failed.
     let ended = outcome.and_then(|()| fixture.finish());
     let h = fixture.history()?;
-    let v = checker::judge(&h);
-    let line = report::line(&h, &v, syncs::Syncs::of(&h).losses());
+    let v = checker::check_history(&h);
+    let line = report::summary(&h, &v, syncs::Syncs::new(&h).losses());
     if !v.violations.is_empty() {
         print!("{}", report::violations(&h, &v));
     }
     if let Err(e) = ended {
         bail!("{e:#}; results so far: {line}");
     }
-    let longest = report::longest(&h, false).map_or(0, |o| o.end - o.start);
-    if !v.violations.is_empty() || Duration::from_nanos(longest) > WAIT_MAX {
-        bail!("{line}; the latency limit is {} s", WAIT_MAX.as_secs());
+    let longest = report::slowest_op(&h, false).map_or(0, |o| o.end - o.start);
+    if !v.violations.is_empty() || Duration::from_nanos(longest) > MAX_LATENCY {
+        bail!("{line}; the latency limit is {} s", MAX_LATENCY.as_secs());
     }
-    fixture.clear()?;
-    work_dir.clear()?;
+    fixture.tear_down()?;
+    work_dir.remove()?;
     Ok(line)
 }

@@ -14,30 +14,30 @@ pub struct Zone {
 }
 impl Zone {
     /// Returns whether an operation of this zone ended before an operation of `other` started.
-    fn before(self, other: Zone) -> bool {
+    fn must_precede(self, other: Zone) -> bool {
         self.first_end < other.last_start
     }
     /// Returns whether the register must have held the value throughout `first_end..last_start`.
-    fn lasts(self) -> bool {
+    fn is_forward(self) -> bool {
         self.first_end < self.last_start
     }
 }
 
 /// Returns the indexes of two zones that must each precede the other, if there are any.
-pub fn conflict(zones: &[Zone]) -> Option<(usize, usize)> {
-    let mut lasting: Vec<usize> = (0..zones.len()).filter(|i| zones[*i].lasts()).collect();
+pub fn find_conflict(zones: &[Zone]) -> Option<(usize, usize)> {
+    let mut lasting: Vec<usize> = (0..zones.len()).filter(|i| zones[*i].is_forward()).collect();
     lasting.sort_by_key(|i| zones[*i].first_end);
     // Forward zones must not overlap.
-    if let Some(w) = lasting.windows(2).find(|w| zones[w[1]].before(zones[w[0]])) {
+    if let Some(w) = lasting.windows(2).find(|w| zones[w[1]].must_precede(zones[w[0]])) {
         return Some((w[0], w[1]));
     }
     // Every other zone needs a point between its last start and its first end that is outside all forward zones.
     // Forward zones are disjoint, so the only one that can contain it entirely is the last one that begins before its
     // last start.
-    (0..zones.len()).filter(|i| !zones[*i].lasts()).find_map(|i| {
+    (0..zones.len()).filter(|i| !zones[*i].is_forward()).find_map(|i| {
         let behind = lasting.partition_point(|l| zones[*l].first_end < zones[i].last_start);
         let around = *lasting.get(behind.checked_sub(1)?)?;
-        zones[i].before(zones[around]).then_some((around, i))
+        zones[i].must_precede(zones[around]).then_some((around, i))
     })
 }
 
@@ -45,15 +45,15 @@ pub fn conflict(zones: &[Zone]) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
-    use testkit::rng::Chance;
+    use testkit::rng::Rng;
 
     const NEVER: u64 = u64::MAX;
 
     /// An operation as (is write, value, start, end).
-    type Small = (bool, usize, u64, u64);
+    type TestOp = (bool, usize, u64, u64);
 
     /// Returns the zones of a history, or `None` if a value was read before it was written. The initial value is 0.
-    fn zones(ops: &[Small]) -> Option<Vec<Zone>> {
+    fn zones(ops: &[TestOp]) -> Option<Vec<Zone>> {
         let values = 1 + ops.iter().map(|o| o.1).max().unwrap_or(0);
         let mut all = vec![Zone { first_end: NEVER, last_start: 0 }; values];
         all[0].first_end = 0;
@@ -61,11 +61,11 @@ mod tests {
             all[*value].first_end = all[*value].first_end.min(*end);
             all[*value].last_start = all[*value].last_start.max(*start);
         }
-        let early = |r: &Small| !r.0 && ops.iter().any(|w| w.0 && w.1 == r.1 && r.3 < w.2);
+        let early = |r: &TestOp| !r.0 && ops.iter().any(|w| w.0 && w.1 == r.1 && r.3 < w.2);
         (!ops.iter().any(early)).then_some(all)
     }
     /// Reference implementation that tries every order.
-    fn tried(ops: &[Small], done: u32, value: usize, dead: &mut BTreeSet<(u32, usize)>) -> bool {
+    fn brute_force(ops: &[TestOp], done: u32, value: usize, dead: &mut BTreeSet<(u32, usize)>) -> bool {
         let open = |i: &usize| done >> i & 1 == 0;
         let all = 0..ops.len();
         if all.clone().filter(open).all(|i| ops[i].3 == NEVER) {
@@ -77,13 +77,15 @@ mod tests {
         let limit = all.clone().filter(open).map(|i| ops[i].3).min().unwrap_or(NEVER);
         all.filter(open).any(|i| {
             let (write, v, start, _) = ops[i];
-            start <= limit && (write || v == value) && tried(ops, done | 1 << i, if write { v } else { value }, dead)
+            start <= limit
+                && (write || v == value)
+                && brute_force(ops, done | 1 << i, if write { v } else { value }, dead)
         })
     }
 
     #[test]
     fn agrees_with_brute_force() {
-        let rng = Chance::seeded(5);
+        let rng = Rng::seeded(5);
         let mut count = [0; 2];
         for _ in 0..30_000 {
             let (writes, reads) = (1 + rng.below(4) as usize, 1 + rng.below(5) as usize);
@@ -97,9 +99,9 @@ mod tests {
                 let value = if write { i + 1 } else { rng.below(writes as u64 + 1) as usize };
                 (write, value, a.min(b), if write && rng.one_in(5) { NEVER } else { a.max(b) })
             };
-            let ops: Vec<Small> = (0..writes + reads).map(op).collect();
-            let fast = zones(&ops).is_some_and(|z| conflict(&z).is_none());
-            assert_eq!(fast, tried(&ops, 0, 0, &mut BTreeSet::new()), "{ops:?}");
+            let ops: Vec<TestOp> = (0..writes + reads).map(op).collect();
+            let fast = zones(&ops).is_some_and(|z| find_conflict(&z).is_none());
+            assert_eq!(fast, brute_force(&ops, 0, 0, &mut BTreeSet::new()), "{ops:?}");
             count[usize::from(fast)] += 1;
         }
         assert!(count.iter().all(|n| *n > 5000), "{count:?}: too few valid or too few invalid histories");
@@ -107,7 +109,7 @@ mod tests {
 
     #[test]
     fn known_histories() {
-        let holds = |ops: &[Small]| conflict(&zones(ops).unwrap()).is_none();
+        let holds = |ops: &[TestOp]| find_conflict(&zones(ops).unwrap()).is_none();
         let (w, r) = (true, false);
         assert!(holds(&[(w, 1, 1, 2), (r, 1, 3, 4), (w, 2, 5, 6), (r, 2, 7, 8)]));
         assert!(!holds(&[(w, 1, 1, 2), (w, 2, 3, 4), (r, 1, 5, 6)]), "stale");

@@ -12,7 +12,7 @@
 //! 7411 error 5             errno
 //! ```
 
-use super::stamp::{Place, Seen, Stamp};
+use super::stamp::{BlockId, Content, Stamp};
 use anyhow::{Context, Result, bail};
 use std::fmt;
 use std::fs::File;
@@ -24,40 +24,40 @@ pub const NEVER: u64 = u64::MAX;
 
 /// A file operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum What {
+pub enum Request {
     /// Write a whole block.
-    Write(Place, Stamp),
+    Write(BlockId, Stamp),
     /// Read a whole block.
-    Read(Place),
+    Read(BlockId),
     /// Sync a file.
     Fsync(u16),
 }
-impl fmt::Display for What {
+impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            What::Write(p, stamp) => write!(f, "write {} {} {stamp}", p.file, p.block),
-            What::Read(p) => write!(f, "read {} {}", p.file, p.block),
-            What::Fsync(file) => write!(f, "fsync {file}"),
+            Request::Write(p, stamp) => write!(f, "write {} {} {stamp}", p.file, p.block),
+            Request::Read(p) => write!(f, "read {} {}", p.file, p.block),
+            Request::Fsync(file) => write!(f, "fsync {file}"),
         }
     }
 }
 
 /// The result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum Outcome {
     /// The write or fsync succeeded.
     Done,
     /// The read returned this content.
-    Saw(Seen),
+    Saw(Content),
     /// The call failed with this errno. A failed write may still take effect.
     Error(i32),
 }
-impl fmt::Display for Answer {
+impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Answer::Done => f.write_str("done"),
-            Answer::Saw(seen) => write!(f, "saw {seen}"),
-            Answer::Error(errno) => write!(f, "error {errno}"),
+            Outcome::Done => f.write_str("done"),
+            Outcome::Saw(seen) => write!(f, "saw {seen}"),
+            Outcome::Error(errno) => write!(f, "error {errno}"),
         }
     }
 }
@@ -66,19 +66,19 @@ impl fmt::Display for Answer {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Op {
     /// The number of the worker, as used in its stamps.
-    pub player: u32,
-    pub what: What,
+    pub worker: u32,
+    pub request: Request,
     /// The time just before the call.
     pub start: u64,
     /// The time just after the call returned, or [`NEVER`].
     pub end: u64,
     /// `None` if the call never returned.
-    pub answer: Option<Answer>,
+    pub outcome: Option<Outcome>,
 }
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.player, self.what)?;
-        match &self.answer {
+        write!(f, "{} {}", self.worker, self.request)?;
+        match &self.outcome {
             Some(a) => write!(f, ": {a} after {} us", (self.end - self.start) / 1000),
             None => f.write_str(": never returned"),
         }
@@ -95,7 +95,7 @@ impl Log {
         Ok(Log(file.with_context(|| format!("failed to create `{}`", path.display()))?))
     }
     /// Appends a line prefixed with the current time.
-    pub fn note(&mut self, line: &impl fmt::Display) -> Result<()> {
+    pub fn append(&mut self, line: &impl fmt::Display) -> Result<()> {
         self.0.write_all(format!("{} {line}\n", now()).as_bytes()).context("failed to write the history")
     }
 }
@@ -111,27 +111,27 @@ pub fn parse(worker: u32, text: &str) -> Result<Vec<Op>> {
     for line in text.split_inclusive('\n').filter_map(|l| l.strip_suffix('\n')) {
         let words: Vec<&str> = line.split(' ').collect();
         let invalid = || format!("invalid line in the log of worker {worker}: `{line}`");
-        let place = |file: &str, block: &str| -> Result<Place> {
-            Ok(Place { file: file.parse().with_context(invalid)?, block: block.parse().with_context(invalid)? })
+        let place = |file: &str, block: &str| -> Result<BlockId> {
+            Ok(BlockId { file: file.parse().with_context(invalid)?, block: block.parse().with_context(invalid)? })
         };
         let at: u64 = words[0].parse().with_context(invalid)?;
         let what = match words[1..] {
-            ["write", file, block, stamp] => What::Write(place(file, block)?, stamp.parse().with_context(invalid)?),
-            ["read", file, block] => What::Read(place(file, block)?),
-            ["fsync", file] => What::Fsync(file.parse().with_context(invalid)?),
+            ["write", file, block, stamp] => Request::Write(place(file, block)?, stamp.parse().with_context(invalid)?),
+            ["read", file, block] => Request::Read(place(file, block)?),
+            ["fsync", file] => Request::Fsync(file.parse().with_context(invalid)?),
             ref answer => {
                 let answer = match answer {
-                    ["done"] => Answer::Done,
-                    ["saw", seen] => Answer::Saw(seen.parse().with_context(invalid)?),
-                    ["error", errno] => Answer::Error(errno.parse().with_context(invalid)?),
+                    ["done"] => Outcome::Done,
+                    ["saw", seen] => Outcome::Saw(seen.parse().with_context(invalid)?),
+                    ["error", errno] => Outcome::Error(errno.parse().with_context(invalid)?),
                     _ => bail!(invalid()),
                 };
-                let last = ops.last_mut().filter(|o| o.answer.is_none()).with_context(invalid)?;
-                (last.end, last.answer) = (at, Some(answer));
+                let last = ops.last_mut().filter(|o| o.outcome.is_none()).with_context(invalid)?;
+                (last.end, last.outcome) = (at, Some(answer));
                 continue;
             }
         };
-        ops.push(Op { player: worker, what, start: at, end: NEVER, answer: None });
+        ops.push(Op { worker, request: what, start: at, end: NEVER, outcome: None });
     }
     Ok(ops)
 }
@@ -144,15 +144,15 @@ mod tests {
     fn parses_lines_and_ignores_truncated_last_line() {
         let text = "1 write 0 3 12.7\n2 done\n3 read 0 3\n4 saw 12.7+0.0\n5 fsync 2\n6 error 5\n7 read 1 1\n8 sa";
         let ops = parse(9, text).unwrap();
-        let place = Place { file: 0, block: 3 };
+        let place = BlockId { file: 0, block: 3 };
         let stamp = Stamp { writer: 12, version: 7 };
         assert_eq!(
             ops[0],
-            Op { player: 9, what: What::Write(place, stamp), start: 1, end: 2, answer: Some(Answer::Done) }
+            Op { worker: 9, request: Request::Write(place, stamp), start: 1, end: 2, outcome: Some(Outcome::Done) }
         );
-        assert_eq!(ops[1].answer, Some(Answer::Saw("12.7+0.0".parse().unwrap())));
-        assert_eq!((ops[2].what, ops[2].answer.clone()), (What::Fsync(2), Some(Answer::Error(5))));
-        assert_eq!((ops[3].end, ops[3].answer.clone()), (NEVER, None));
+        assert_eq!(ops[1].outcome, Some(Outcome::Saw("12.7+0.0".parse().unwrap())));
+        assert_eq!((ops[2].request, ops[2].outcome.clone()), (Request::Fsync(2), Some(Outcome::Error(5))));
+        assert_eq!((ops[3].end, ops[3].outcome.clone()), (NEVER, None));
         assert_eq!(ops.len(), 4);
         assert!(ops[2].to_string().contains("fsync 2: error 5"));
     }

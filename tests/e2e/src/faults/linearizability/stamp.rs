@@ -19,7 +19,7 @@ pub struct Stamp {
     pub version: u32,
 }
 /// The stamp of a block that was never written and contains zeros.
-pub const NOBODY: Stamp = Stamp { writer: 0, version: 0 };
+pub const UNWRITTEN: Stamp = Stamp { writer: 0, version: 0 };
 
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,13 +36,13 @@ impl FromStr for Stamp {
 
 /// The location of a block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Place {
+pub struct BlockId {
     /// Zero-based file number.
     pub file: u16,
     /// Zero-based block number within the file.
     pub block: u16,
 }
-impl fmt::Display for Place {
+impl fmt::Display for BlockId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "file {} block {}", self.file, self.block)
     }
@@ -50,7 +50,7 @@ impl fmt::Display for Place {
 
 /// The decoded content of a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
+pub enum Content {
     /// The complete data of one write.
     Whole(Stamp),
     /// Parts of several writes, in order of first appearance.
@@ -61,29 +61,29 @@ pub enum Seen {
 
 const FOREIGN: &str = "foreign";
 
-impl fmt::Display for Seen {
+impl fmt::Display for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Seen::Whole(stamp) => stamp.fmt(f),
-            Seen::Mixed(all) => f.write_str(&all.iter().map(Stamp::to_string).collect::<Vec<_>>().join("+")),
-            Seen::Foreign => f.write_str(FOREIGN),
+            Content::Whole(stamp) => stamp.fmt(f),
+            Content::Mixed(all) => f.write_str(&all.iter().map(Stamp::to_string).collect::<Vec<_>>().join("+")),
+            Content::Foreign => f.write_str(FOREIGN),
         }
     }
 }
-impl FromStr for Seen {
+impl FromStr for Content {
     type Err = anyhow::Error;
-    fn from_str(s: &str) -> Result<Seen> {
+    fn from_str(s: &str) -> Result<Content> {
         if s == FOREIGN {
-            return Ok(Seen::Foreign);
+            return Ok(Content::Foreign);
         }
         let all: Vec<Stamp> = s.split('+').map(str::parse).collect::<Result<_>>()?;
-        Ok(if let [one] = all[..] { Seen::Whole(one) } else { Seen::Mixed(all) })
+        Ok(if let [one] = all[..] { Content::Whole(one) } else { Content::Mixed(all) })
     }
 }
 
-fn cell(place: Place, stamp: Stamp, number: usize) -> [u8; CELL] {
+fn cell(place: BlockId, stamp: Stamp, number: usize) -> [u8; CELL] {
     let mut c = [0; CELL];
-    if stamp != NOBODY {
+    if stamp != UNWRITTEN {
         c[..4].copy_from_slice(&stamp.writer.to_le_bytes());
         c[4..8].copy_from_slice(&stamp.version.to_le_bytes());
         c[8..10].copy_from_slice(&place.file.to_le_bytes());
@@ -94,29 +94,29 @@ fn cell(place: Place, stamp: Stamp, number: usize) -> [u8; CELL] {
 }
 
 /// Fills `block` with the content for the given location and stamp.
-pub fn fill(block: &mut [u8], place: Place, stamp: Stamp) {
+pub fn fill(block: &mut [u8], place: BlockId, stamp: Stamp) {
     for (i, c) in block.as_chunks_mut::<CELL>().0.iter_mut().enumerate() {
         *c = cell(place, stamp, i);
     }
 }
 
 /// Decodes the bytes that were read from `place`.
-pub fn look(bytes: &[u8], place: Place) -> Seen {
+pub fn decode(bytes: &[u8], place: BlockId) -> Content {
     let mut all: Vec<Stamp> = Vec::new();
     for (i, c) in bytes.as_chunks::<CELL>().0.iter().enumerate() {
-        let [a, b, ..] = c.as_chunks::<4>().0 else { return Seen::Foreign };
+        let [a, b, ..] = c.as_chunks::<4>().0 else { return Content::Foreign };
         let stamp = Stamp { writer: u32::from_le_bytes(*a), version: u32::from_le_bytes(*b) };
         if *c != cell(place, stamp, i) {
-            return Seen::Foreign;
+            return Content::Foreign;
         }
         if !all.contains(&stamp) {
             all.push(stamp);
         }
     }
     match all[..] {
-        _ if bytes.len() != BLOCK => Seen::Foreign,
-        [one] => Seen::Whole(one),
-        _ => Seen::Mixed(all),
+        _ if bytes.len() != BLOCK => Content::Foreign,
+        [one] => Content::Whole(one),
+        _ => Content::Mixed(all),
     }
 }
 
@@ -124,11 +124,11 @@ pub fn look(bytes: &[u8], place: Place) -> Seen {
 mod tests {
     use super::*;
 
-    const HERE: Place = Place { file: 1, block: 2 };
+    const HERE: BlockId = BlockId { file: 1, block: 2 };
     const A: Stamp = Stamp { writer: 3, version: 4 };
     const B: Stamp = Stamp { writer: 3, version: 5 };
 
-    fn block(place: Place, stamp: Stamp) -> Vec<u8> {
+    fn block(place: BlockId, stamp: Stamp) -> Vec<u8> {
         let mut b = vec![9; BLOCK];
         fill(&mut b, place, stamp);
         b
@@ -136,25 +136,25 @@ mod tests {
 
     #[test]
     fn distinguishes_whole_torn_and_foreign_blocks() {
-        assert_eq!(look(&block(HERE, A), HERE), Seen::Whole(A));
-        assert_eq!(look(&[0; BLOCK], HERE), Seen::Whole(NOBODY));
+        assert_eq!(decode(&block(HERE, A), HERE), Content::Whole(A));
+        assert_eq!(decode(&[0; BLOCK], HERE), Content::Whole(UNWRITTEN));
         let mut torn = block(HERE, A);
         torn[512..1024].copy_from_slice(&block(HERE, B)[512..1024]);
-        assert_eq!(look(&torn, HERE), Seen::Mixed(vec![A, B]));
+        assert_eq!(decode(&torn, HERE), Content::Mixed(vec![A, B]));
         torn[2048..].fill(0);
-        assert_eq!(look(&torn, HERE), Seen::Mixed(vec![A, B, NOBODY]));
-        assert_eq!(look(&block(Place { block: 3, ..HERE }, A), HERE), Seen::Foreign);
-        assert_eq!(look(&block(HERE, A)[..BLOCK - CELL], HERE), Seen::Foreign);
+        assert_eq!(decode(&torn, HERE), Content::Mixed(vec![A, B, UNWRITTEN]));
+        assert_eq!(decode(&block(BlockId { block: 3, ..HERE }, A), HERE), Content::Foreign);
+        assert_eq!(decode(&block(HERE, A)[..BLOCK - CELL], HERE), Content::Foreign);
         let mut moved = block(HERE, A);
         moved.rotate_left(512);
-        assert_eq!(look(&moved, HERE), Seen::Foreign);
+        assert_eq!(decode(&moved, HERE), Content::Foreign);
     }
 
     #[test]
     fn content_round_trips_through_text() {
-        for seen in [Seen::Whole(A), Seen::Mixed(vec![A, NOBODY]), Seen::Foreign] {
-            assert_eq!(seen.to_string().parse::<Seen>().unwrap(), seen);
+        for seen in [Content::Whole(A), Content::Mixed(vec![A, UNWRITTEN]), Content::Foreign] {
+            assert_eq!(seen.to_string().parse::<Content>().unwrap(), seen);
         }
-        assert!("3".parse::<Seen>().is_err());
+        assert!("3".parse::<Content>().is_err());
     }
 }

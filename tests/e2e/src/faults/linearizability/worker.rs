@@ -1,8 +1,8 @@
 //! Worker process that reads, writes and syncs blocks of the shared files, one operation at a time, and logs each
 //! operation. After an error it reopens the file and continues.
 
-use super::record::{Answer, Log, What, now};
-use super::stamp::{BLOCK, Place, Stamp, fill, look};
+use super::record::{Log, Outcome, Request, now};
+use super::stamp::{BLOCK, BlockId, Stamp, decode, fill};
 use ::host::buffer::AlignedBuf;
 use anyhow::Result;
 use nix::libc;
@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 /// Number of files that all hosts contend for. Each file has one lease.
 pub const SHARED: u16 = 3;
@@ -23,17 +23,17 @@ pub const FILES: u16 = 2 * SHARED;
 /// Number of blocks per file.
 pub const BLOCKS: u16 = 4;
 /// One in this many operations targets the host's own file.
-const OWN: u64 = 3;
+const OWN_FILE_ONE_IN: u64 = 3;
 /// One in this many operations picks from all files.
-const ANY: u64 = 100;
+const ANY_FILE_ONE_IN: u64 = 100;
 /// Maximum pause between operations.
-const PAUSE: u64 = 20_000;
+const MAX_PAUSE_US: u64 = 20_000;
 /// Delay between attempts to open a file.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Command-line arguments of a worker.
 #[derive(Clone, Debug, clap::Parser)]
-pub struct Orders {
+pub struct WorkerArgs {
     /// Mount point of the cluster.
     pub mount_point: PathBuf,
     /// Directory outside the mount for the logs and the stop file.
@@ -52,7 +52,7 @@ pub struct Orders {
     pub seed: u64,
 }
 
-impl Orders {
+impl WorkerArgs {
     /// Returns the command line that [`run_worker`] expects.
     pub fn arguments(&self) -> Vec<OsString> {
         let [number, own] = [u64::from(self.number), u64::from(self.own)];
@@ -67,8 +67,8 @@ impl Orders {
     pub fn log(&self) -> PathBuf {
         log(&self.dir, self.number)
     }
-    fn is_enough(&self) -> bool {
-        enough(&self.dir).exists()
+    fn is_stop_requested(&self) -> bool {
+        stop_file(&self.dir).exists()
     }
 }
 /// Returns the path of a worker's log.
@@ -76,7 +76,7 @@ pub fn log(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("worker-{number}"))
 }
 /// Returns the path of the file whose existence stops all workers.
-pub fn enough(dir: &Path) -> PathBuf {
+pub fn stop_file(dir: &Path) -> PathBuf {
     dir.join("stop")
 }
 /// Returns the path of a shared file.
@@ -85,85 +85,90 @@ pub fn file(mount_point: &Path, number: u16) -> PathBuf {
 }
 
 /// Entry point of the `linearizability-worker` subcommand.
-pub fn player(args: Orders) -> Result<ExitCode> {
+pub fn run_worker(args: WorkerArgs) -> Result<ExitCode> {
     let log = Log::create(&args.log())?;
     let memory = AlignedBuf::zeroed(BLOCK);
-    let mut p = Player { log, memory, version: 0, files: Vec::new(), orders: args };
+    let mut p = Worker { log, memory, version: 0, files: Vec::new(), args };
     for number in 0..FILES {
         let Some(f) = p.open(number) else { return Ok(ExitCode::SUCCESS) };
         p.files.push(f);
     }
-    if p.orders.verify_only {
-        p.look()?
+    if p.args.verify_only {
+        p.sync_and_read_all()?
     } else {
-        p.play()?
+        p.run_random_ops()?
     }
     Ok(ExitCode::SUCCESS)
 }
 
-struct Player {
-    orders: Orders,
+struct Worker {
+    args: WorkerArgs,
     log: Log,
     memory: AlignedBuf,
     files: Vec<File>,
     version: u32,
 }
 
-impl Player {
+impl Worker {
     /// Opens a file, retrying until it succeeds. Returns `None` if the worker is stopped first.
     fn open(&self, number: u16) -> Option<File> {
-        let path = file(&self.orders.mount_point, number);
-        let flags = if self.orders.direct { libc::O_DIRECT } else { 0 };
+        let path = file(&self.args.mount_point, number);
+        let flags = if self.args.direct { libc::O_DIRECT } else { 0 };
         loop {
             match File::options().read(true).write(true).custom_flags(flags).open(&path) {
                 Ok(f) => return Some(f),
-                Err(_) if self.orders.is_enough() => return None,
+                Err(_) if self.args.is_stop_requested() => return None,
                 Err(e) => eprintln!("{} open {}: {e}", now(), path.display()),
             }
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
-    fn play(&mut self) -> Result<()> {
-        let rng = Chance::of(&[self.orders.seed, u64::from(self.orders.number)]);
-        while !self.orders.is_enough() {
-            let file = match (rng.one_in(ANY), rng.one_in(OWN)) {
+    fn run_random_ops(&mut self) -> Result<()> {
+        let rng = Rng::from_parts(&[self.args.seed, u64::from(self.args.number)]);
+        while !self.args.is_stop_requested() {
+            let file = match (rng.one_in(ANY_FILE_ONE_IN), rng.one_in(OWN_FILE_ONE_IN)) {
                 (true, _) => rng.below(FILES.into()) as u16,
-                (_, true) => self.orders.own,
+                (_, true) => self.args.own,
                 _ => rng.below(SHARED.into()) as u16,
             };
-            let place = Place { file, block: rng.below(BLOCKS.into()) as u16 };
+            let place = BlockId { file, block: rng.below(BLOCKS.into()) as u16 };
             match rng.below(10) {
-                0..4 => self.ask(What::Read(place))?,
+                0..4 => self.execute_logged(Request::Read(place))?,
                 choice => {
                     self.version += 1;
-                    self.ask(What::Write(place, Stamp { writer: self.orders.number, version: self.version }))?;
+                    self.execute_logged(Request::Write(
+                        place,
+                        Stamp { writer: self.args.number, version: self.version },
+                    ))?;
                     if choice >= 8 {
-                        self.ask(What::Fsync(file))?;
+                        self.execute_logged(Request::Fsync(file))?;
                     }
                 }
             }
-            std::thread::sleep(Duration::from_micros(rng.below(PAUSE)));
+            std::thread::sleep(Duration::from_micros(rng.below(MAX_PAUSE_US)));
         }
         Ok(())
     }
-    fn look(&mut self) -> Result<()> {
+    fn sync_and_read_all(&mut self) -> Result<()> {
         for file in 0..FILES {
-            self.ask(What::Fsync(file))?;
-            (0..BLOCKS).try_for_each(|block| self.ask(What::Read(Place { file, block })))?;
+            self.execute_logged(Request::Fsync(file))?;
+            (0..BLOCKS).try_for_each(|block| self.execute_logged(Request::Read(BlockId { file, block })))?;
         }
         Ok(())
     }
     /// Logs an operation, executes it and logs its result.
-    fn ask(&mut self, what: What) -> Result<()> {
-        if let What::Write(place, stamp) = what {
+    fn execute_logged(&mut self, what: Request) -> Result<()> {
+        if let Request::Write(place, stamp) = what {
             fill(&mut self.memory, place, stamp);
         }
-        self.log.note(&what)?;
-        match self.done(what) {
-            Ok(answer) => self.log.note(&answer),
+        self.log.append(&what)?;
+        match self.execute(what) {
+            Ok(answer) => self.log.append(&answer),
             Err(e) => {
-                self.log.note(&Answer::Error(e.raw_os_error().unwrap_or(libc::EIO)))?;
-                let (What::Write(Place { file, .. }, _) | What::Read(Place { file, .. }) | What::Fsync(file)) = what;
+                self.log.append(&Outcome::Error(e.raw_os_error().unwrap_or(libc::EIO)))?;
+                let (Request::Write(BlockId { file, .. }, _)
+                | Request::Read(BlockId { file, .. })
+                | Request::Fsync(file)) = what;
                 // Keep the old descriptor open until a new one replaces it, which never happens if the worker is
                 // stopped.
                 if let Some(f) = self.open(file) {
@@ -173,41 +178,41 @@ impl Player {
             }
         }
     }
-    fn done(&mut self, what: What) -> io::Result<Answer> {
+    fn execute(&mut self, what: Request) -> io::Result<Outcome> {
         match what {
-            What::Write(place, _) => {
+            Request::Write(place, _) => {
                 let n = self.files[usize::from(place.file)].write_at(&self.memory, offset(place))?;
                 // A partial write of a block would be a file system bug.
-                if n == BLOCK { Ok(Answer::Done) } else { Err(io::ErrorKind::WriteZero.into()) }
+                if n == BLOCK { Ok(Outcome::Done) } else { Err(io::ErrorKind::WriteZero.into()) }
             }
-            What::Read(place) => {
+            Request::Read(place) => {
                 let n = self.files[usize::from(place.file)].read_at(&mut self.memory, offset(place))?;
-                Ok(Answer::Saw(look(&self.memory[..n], place)))
+                Ok(Outcome::Saw(decode(&self.memory[..n], place)))
             }
-            What::Fsync(file) => self.files[usize::from(file)].sync_all().map(|()| Answer::Done),
+            Request::Fsync(file) => self.files[usize::from(file)].sync_all().map(|()| Outcome::Done),
         }
     }
 }
 
-fn offset(place: Place) -> u64 {
+fn offset(place: BlockId) -> u64 {
     u64::from(place.block) * BLOCK as u64
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::record::parse;
-    use super::super::stamp::Seen;
+    use super::super::stamp::Content;
     use super::*;
     use clap::Parser;
 
-    fn parse_orders(args: &[OsString]) -> Result<Orders> {
-        Ok(Orders::try_parse_from([&OsString::from("linearizability-worker")].into_iter().chain(args))?)
+    fn parse_args(args: &[OsString]) -> Result<WorkerArgs> {
+        Ok(WorkerArgs::try_parse_from([&OsString::from("linearizability-worker")].into_iter().chain(args))?)
     }
 
     #[test]
     fn arguments_round_trip() {
         let dir = PathBuf::from("/a b");
-        let o = Orders {
+        let o = WorkerArgs {
             mount_point: "/m".into(),
             dir,
             number: 7,
@@ -216,9 +221,9 @@ mod tests {
             verify_only: false,
             seed: u64::MAX,
         };
-        let back = parse_orders(&o.arguments()).unwrap();
+        let back = parse_args(&o.arguments()).unwrap();
         assert_eq!(format!("{o:?}"), format!("{back:?}"));
-        assert!(parse_orders(&["/m".into(), "/a".into(), "x".into()]).is_err());
+        assert!(parse_args(&["/m".into(), "/a".into(), "x".into()]).is_err());
     }
 
     #[test]
@@ -228,7 +233,7 @@ mod tests {
         for number in 0..FILES {
             File::create(file(&dir, number)).unwrap().set_len(u64::from(BLOCKS) * BLOCK as u64).unwrap();
         }
-        let args = Orders {
+        let args = WorkerArgs {
             mount_point: dir.clone(),
             dir: dir.clone(),
             number: 1,
@@ -237,11 +242,11 @@ mod tests {
             verify_only: true,
             seed: 1,
         };
-        player(parse_orders(&args.arguments()).unwrap()).unwrap();
+        run_worker(parse_args(&args.arguments()).unwrap()).unwrap();
         let ops = parse(1, &std::fs::read_to_string(args.log()).unwrap()).unwrap();
         assert_eq!(ops.len(), usize::from(FILES * (BLOCKS + 1)));
-        let empty = Answer::Saw(Seen::Whole(super::super::stamp::NOBODY));
-        assert!(ops.iter().all(|o| o.answer == Some(Answer::Done) || o.answer.as_ref() == Some(&empty)));
+        let empty = Outcome::Saw(Content::Whole(super::super::stamp::UNWRITTEN));
+        assert!(ops.iter().all(|o| o.outcome == Some(Outcome::Done) || o.outcome.as_ref() == Some(&empty)));
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

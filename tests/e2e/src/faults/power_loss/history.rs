@@ -102,11 +102,11 @@ pub struct History {
     pub flushes: u64,
     /// Times at which writes were submitted and acknowledged, in order of acknowledgement.
     pub times: Vec<(u64, u64)>,
-    under_way: BTreeMap<u64, u64>,
+    in_flight: BTreeMap<u64, u64>,
     /// For each file with a flush in flight, the versions that were acknowledged when the flush began.
-    began: BTreeMap<u8, BTreeMap<u16, u64>>,
+    flushing: BTreeMap<u8, BTreeMap<u16, u64>>,
     /// The versions that were acknowledged when a flush reported a loss. Later flushes do not cover them.
-    told: BTreeMap<(u8, u16), u64>,
+    reported_lost: BTreeMap<(u8, u16), u64>,
 }
 
 impl History {
@@ -119,10 +119,10 @@ impl History {
             }
             Kind::Submit => {
                 self.blocks.entry(key).or_default().submitted.push(e.version);
-                self.under_way.insert(e.version, e.time);
+                self.in_flight.insert(e.version, e.time);
             }
             Kind::Ack => {
-                let started = self.under_way.remove(&e.version).unwrap_or(0);
+                let started = self.in_flight.remove(&e.version).unwrap_or(0);
                 let b = self.blocks.entry(key).or_default();
                 (b.acked, b.acked_at) = (e.version, e.time);
                 self.acks += 1;
@@ -131,13 +131,13 @@ impl History {
             Kind::Failed | Kind::FlushFailed => self.errors += 1,
             Kind::FlushBegin => {
                 let of_file = self.blocks.range((e.file, 0)..=(e.file, u16::MAX));
-                self.began.insert(e.file, of_file.map(|((_, n), b)| (*n, b.acked)).collect());
+                self.flushing.insert(e.file, of_file.map(|((_, n), b)| (*n, b.acked)).collect());
             }
             Kind::FlushOk => {
                 self.flushes += 1;
-                for (n, version) in self.began.remove(&e.file).unwrap_or_default() {
+                for (n, version) in self.flushing.remove(&e.file).unwrap_or_default() {
                     let key = (e.file, n);
-                    if version > self.told.get(&key).copied().unwrap_or(0)
+                    if version > self.reported_lost.get(&key).copied().unwrap_or(0)
                         && let Some(b) = self.blocks.get_mut(&key)
                     {
                         b.flushed = b.flushed.max(version);
@@ -146,9 +146,9 @@ impl History {
             }
             Kind::FlushLost => {
                 *self.lost.entry(e.file).or_default() += 1;
-                self.began.remove(&e.file);
+                self.flushing.remove(&e.file);
                 for (key, b) in self.blocks.range((e.file, 0)..=(e.file, u16::MAX)) {
-                    self.told.insert(*key, b.acked);
+                    self.reported_lost.insert(*key, b.acked);
                 }
             }
         }
@@ -168,14 +168,14 @@ impl History {
     /// If `keeps_acked` is set, no acknowledged write may be lost. Otherwise flushed writes must survive, and so must
     /// writes acknowledged after `back`, the time at which the servers restarted: those were either recovered or
     /// resent.
-    pub fn oldest(&self, key: (u8, u16), keeps_acked: bool, back: u64) -> u64 {
+    pub fn oldest_allowed(&self, key: (u8, u16), keeps_acked: bool, back: u64) -> u64 {
         let Some(b) = self.blocks.get(&key) else { return 0 };
         if keeps_acked || b.acked_at > back { b.acked } else { b.flushed }
     }
     /// Returns whether the block may hold version `found`. Version 0 means zeros.
-    pub fn allows(&self, key: (u8, u16), found: u64, keeps_acked: bool, back: u64) -> bool {
+    pub fn is_allowed(&self, key: (u8, u16), found: u64, keeps_acked: bool, back: u64) -> bool {
         let known = found == 0 || self.blocks.get(&key).is_some_and(|b| b.submitted.contains(&found));
-        known && found >= self.oldest(key, keeps_acked, back)
+        known && found >= self.oldest_allowed(key, keeps_acked, back)
     }
 }
 
@@ -210,13 +210,15 @@ mod tests {
         let k = (1, 3);
         assert_eq!((h.blocks[&k].flushed, h.blocks[&k].acked), (1, 2));
         let never = u64::MAX;
-        assert!(h.allows(k, 1, false, never) && h.allows(k, 2, false, never) && h.allows(k, 4, false, never));
-        assert!(!h.allows(k, 0, false, never), "a flushed write was lost");
-        assert!(!h.allows(k, 3, false, never), "never written");
-        assert!(!h.allows(k, 1, true, never), "an acknowledged write was lost");
-        assert!(!h.allows(k, 1, false, 3), "a write acknowledged after the restart was lost");
-        assert!(h.allows(k, 1, false, 4), "acknowledged before the restart");
-        assert!(h.allows((1, 9), 0, true, 0));
+        assert!(
+            h.is_allowed(k, 1, false, never) && h.is_allowed(k, 2, false, never) && h.is_allowed(k, 4, false, never)
+        );
+        assert!(!h.is_allowed(k, 0, false, never), "a flushed write was lost");
+        assert!(!h.is_allowed(k, 3, false, never), "never written");
+        assert!(!h.is_allowed(k, 1, true, never), "an acknowledged write was lost");
+        assert!(!h.is_allowed(k, 1, false, 3), "a write acknowledged after the restart was lost");
+        assert!(h.is_allowed(k, 1, false, 4), "acknowledged before the restart");
+        assert!(h.is_allowed((1, 9), 0, true, 0));
     }
 
     #[test]
@@ -232,8 +234,8 @@ mod tests {
             (FlushBegin, 0, 0),
             (FlushOk, 0, 0),
         ]);
-        assert!(h.allows((1, 3), 0, false, u64::MAX));
-        assert!(!h.allows((1, 4), 0, false, u64::MAX));
+        assert!(h.is_allowed((1, 3), 0, false, u64::MAX));
+        assert!(!h.is_allowed((1, 4), 0, false, u64::MAX));
         assert_eq!(h.lost[&1], 1);
     }
 

@@ -11,28 +11,28 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::library_client::Link;
-use testkit::power_loss_cluster::{HOSTS, KINDS, Machines};
+use testkit::library_client::LibraryClient;
+use testkit::power_loss_cluster::{HOSTS, KINDS, PowerLossCluster};
 use testkit::process::Process;
 use testkit::product::Product;
-use testkit::rng::Chance;
-use testkit::work_dir::Stage;
+use testkit::rng::Rng;
+use testkit::work_dir::WorkDir;
 use types::{ChunkId, InodeId, View};
 use wire::LeaseKind;
 use wire::names::{MetaOp, MetaOutcome};
-use writer::{BLOCK, BLOCKS, FILES, Meeting};
+use writer::{BLOCK, BLOCKS, FILES, WriterArgs};
 
 const ROUNDS: u64 = 5;
 /// Deadline for a write to be acknowledged after the last server has restarted.
-const BACK_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 /// Deadline for all replicas to be restored.
-const HEALTHY_MAX: Duration = Duration::from_secs(90);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of writes that must be acknowledged before the fault is injected.
-const WARM: u64 = 200;
+const WARMUP_WRITES: u64 = 200;
 
 /// The fault to inject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Row {
+enum Fault {
     /// kill -9 of some or all servers.
     Kills,
     /// One host loses power.
@@ -42,42 +42,42 @@ enum Row {
     /// The writing client dies.
     Writer,
 }
-const ROWS: [(Row, &str); 4] =
-    [(Row::Kills, "kills"), (Row::OneHost, "one-host"), (Row::AllHosts, "all-hosts"), (Row::Writer, "writer")];
+const FAULTS: [(Fault, &str); 4] =
+    [(Fault::Kills, "kills"), (Fault::OneHost, "one-host"), (Fault::AllHosts, "all-hosts"), (Fault::Writer, "writer")];
 
 /// Totals over all rounds.
 #[derive(Default)]
-struct Sums {
+struct Totals {
     rounds: u64,
-    answered: u64,
+    acked: u64,
     flushes: u64,
     /// Number of blocks that reverted to an older version where that is allowed.
     reverted: u64,
-    told: u64,
+    loss_reports: u64,
     compared: u64,
-    back: Duration,
+    max_recovery: Duration,
 }
 
 /// Runs the test and returns its result line. `--only` selects durability modes and faults.
 pub fn run(a: &Arguments) -> Result<String> {
-    let (modes, rows) = (["flush", "sync"], ROWS.map(|r| r.1));
-    a.parts(&[&modes[..], &rows[..]].concat())?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut sums = Sums::default();
-    let part = |names: &[&str], name: &str| !a.only.iter().any(|o| names.contains(&o.as_str())) || a.wants(name);
+    let (modes, rows) = (["flush", "sync"], FAULTS.map(|r| r.1));
+    a.validate_parts(&[&modes[..], &rows[..]].concat())?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut sums = Totals::default();
+    let part = |names: &[&str], name: &str| !a.only.iter().any(|o| names.contains(&o.as_str())) || a.is_selected(name);
     for sync in [false, true] {
         let durability = if sync { "sync" } else { "flush" };
         if !part(&modes, durability) {
             continue;
         }
-        let machines = Machines::new(&product, &work_dir.dir().join(durability), durability, a.seed)?;
+        let machines = PowerLossCluster::new(&product, &work_dir.dir().join(durability), durability, a.seed)?;
         let mut t =
-            Table { machines, sync, chance: Chance::of(&[a.seed, u64::from(sync)]), inodes: Vec::new(), round: 0 };
-        t.machines.dev().wait_healthy(HEALTHY_MAX)?;
+            Fixture { machines, sync, rng: Rng::from_parts(&[a.seed, u64::from(sync)]), inodes: Vec::new(), round: 0 };
+        t.machines.dev().wait_healthy(HEALTHY_TIMEOUT)?;
         for turn in 0..a.rounds.unwrap_or(ROUNDS) {
-            for (fault, name) in ROWS.into_iter().filter(|r| part(&rows, r.1)) {
-                let line = t.round(work_dir.dir(), fault, turn, &mut sums);
+            for (fault, name) in FAULTS.into_iter().filter(|r| part(&rows, r.1)) {
+                let line = t.run_round(work_dir.dir(), fault, turn, &mut sums);
                 println!(
                     "{durability} {name} {turn}: {}",
                     line.with_context(|| format!("{durability} {name} {turn}"))?
@@ -87,56 +87,56 @@ pub fn run(a: &Arguments) -> Result<String> {
         // Include one block beyond the writer's range, which the second client writes.
         let bytes = (u32::from(BLOCKS) * 2 + 1) * BLOCK as u32;
         let chunks = t.chunks()?;
-        sums.compared += t.machines.compare_copies(&chunks, bytes)?;
+        sums.compared += t.machines.compare_replicas(&chunks, bytes)?;
     }
     let line = format!(
         "{} rounds, {} writes and {} flushes acknowledged; no guaranteed data lost; {} unflushed blocks \
          reverted after power loss on all hosts, reported by {} failed flushes; service restored within \
          {:.1} s; {} blocks identical on all replicas",
         sums.rounds,
-        sums.answered,
+        sums.acked,
         sums.flushes,
         sums.reverted,
-        sums.told,
-        sums.back.as_secs_f64(),
+        sums.loss_reports,
+        sums.max_recovery.as_secs_f64(),
         sums.compared
     );
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }
 
-struct Table {
-    machines: Machines,
+struct Fixture {
+    machines: PowerLossCluster,
     sync: bool,
-    chance: Chance,
+    rng: Rng,
     /// Inodes of all files written so far.
     inodes: Vec<InodeId>,
     round: u64,
 }
 
-impl Table {
-    fn round(&mut self, dir: &Path, fault: Row, turn: u64, sums: &mut Sums) -> Result<String> {
+impl Fixture {
+    fn run_round(&mut self, dir: &Path, fault: Fault, turn: u64, sums: &mut Totals) -> Result<String> {
         self.round += 1;
         let start_time = Instant::now();
         let dir = dir.join(if self.sync { "sync" } else { "flush" });
-        let m = Meeting { repo: self.machines.repo(), dir, round: self.round };
+        let m = WriterArgs { repo: self.machines.repo(), dir, round: self.round };
         let mut c = Command::new(std::env::current_exe()?);
         c.arg("power-loss-writer").args(m.arguments());
         let mut p = Process::start("writer", c, &m.dir.join("writer.log"))?;
-        let mut h = Watched { history: History::default(), at: 0 };
-        let warm = |h: &History| h.acks >= WARM;
-        h.until(&m, &mut p, "the writer to warm up", BACK_MAX, warm)?;
-        std::thread::sleep(Duration::from_millis(self.chance.below(1000)));
+        let mut h = LogFollower { history: History::default(), at: 0 };
+        let warm = |h: &History| h.acks >= WARMUP_WRITES;
+        h.wait_until(&m, &mut p, "the writer to warm up", RECOVERY_DEADLINE, warm)?;
+        std::thread::sleep(Duration::from_millis(self.rng.below(1000)));
 
         let killed = ::host::clock::now().0;
-        let what = self.accident(fault, turn, &mut p)?;
-        std::fs::write(m.happened(), "")?;
-        std::thread::sleep(Duration::from_millis(150 + self.chance.below(1350)));
+        let what = self.inject_fault(fault, turn, &mut p)?;
+        std::fs::write(m.fault_file(), "")?;
+        std::thread::sleep(Duration::from_millis(150 + self.rng.below(1350)));
         let started = ::host::clock::now().0;
         self.machines.start_all()?;
         let starting = Instant::now();
-        let mut link = Link::open(&testkit::dev_cluster::read_place(&m.repo)?, BACK_MAX)?;
-        if fault == Row::Writer {
+        let mut link = LibraryClient::open(&testkit::dev_cluster::read_cluster_address(&m.repo)?, RECOVERY_DEADLINE)?;
+        if fault == Fault::Writer {
             h.read(&m)?;
             let ino = h.history.files.get(&0).context("the writer created no file")?;
             let op = ClientOp::Write {
@@ -145,32 +145,32 @@ impl Table {
                 data: writer::content(self.round, 0, 0, 0),
                 buffered: false,
             };
-            link.run(op, BACK_MAX)?.context("a write by a second client failed")?;
+            link.run(op, RECOVERY_DEADLINE)?.context("a write by a second client failed")?;
         } else {
             let back = |h: &History| h.times.iter().rev().take_while(|t| t.1 > started).any(|t| t.0 > killed);
-            h.until(&m, &mut p, "a write to be acknowledged after the fault", BACK_MAX, back)?;
+            h.wait_until(&m, &mut p, "a write to be acknowledged after the fault", RECOVERY_DEADLINE, back)?;
         }
         let back = starting.elapsed();
-        if fault != Row::Writer {
+        if fault != Fault::Writer {
             std::thread::sleep(Duration::from_millis(300));
-            std::fs::write(m.enough(), "")?;
-            let status = p.wait(BACK_MAX * 2)?;
+            std::fs::write(m.stop_file(), "")?;
+            let status = p.wait(RECOVERY_DEADLINE * 2)?;
             if !status.success() {
                 bail!("the writer exited with {status}: {}", p.output()?.lines().last().unwrap_or_default());
             }
         }
         h.read(&m)?;
         let h = h.history;
-        let (reverted, loss_reports) = self.judge(&mut link, fault, &h, started)?;
+        let (reverted, loss_reports) = self.verify(&mut link, fault, &h, started)?;
         link.close()?;
         self.machines.check()?;
-        let healthy = self.machines.dev().wait_healthy(HEALTHY_MAX)?;
+        let healthy = self.machines.dev().wait_healthy(HEALTHY_TIMEOUT)?;
         sums.rounds += 1;
-        sums.answered += h.acks;
+        sums.acked += h.acks;
         sums.flushes += h.flushes;
         sums.reverted += reverted;
-        sums.told += loss_reports;
-        sums.back = sums.back.max(back);
+        sums.loss_reports += loss_reports;
+        sums.max_recovery = sums.max_recovery.max(back);
         Ok(format!(
             "{what}; {} writes, {} flushes, {reverted} blocks reverted, {loss_reports} flushes reported a loss; \
              service restored after {:.1} s, healthy {:.1} s later; {:.1} s in total",
@@ -182,16 +182,16 @@ impl Table {
         ))
     }
 
-    fn accident(&mut self, fault: Row, turn: u64, writer: &mut Process) -> Result<String> {
+    fn inject_fault(&mut self, fault: Fault, turn: u64, writer: &mut Process) -> Result<String> {
         match fault {
-            Row::Kills => {
+            Fault::Kills => {
                 let all: Vec<(usize, &str)> = (0..HOSTS).flat_map(|h| KINDS.map(|k| (h, k))).collect();
                 let some: Vec<(usize, &str)> = match turn {
                     0 => all,
                     1 => all.into_iter().filter(|v| v.1 == "cs").collect(),
                     2 => all.into_iter().filter(|v| v.1 == "mds").collect(),
                     _ => {
-                        let mask = 1 + self.chance.below((1 << all.len()) - 1);
+                        let mask = 1 + self.rng.below((1 << all.len()) - 1);
                         all.into_iter().enumerate().filter(|(i, _)| mask >> i & 1 == 1).map(|(_, v)| v).collect()
                     }
                 };
@@ -199,16 +199,16 @@ impl Table {
                 let names: Vec<String> = some.iter().map(|(h, k)| format!("{k}{}", h + 1)).collect();
                 Ok(format!("killed {}", names.join(" ")))
             }
-            Row::OneHost => {
-                let h = self.chance.below(HOSTS as u64) as usize;
+            Fault::OneHost => {
+                let h = self.rng.below(HOSTS as u64) as usize;
                 self.machines.power_loss(&[h])?;
                 Ok(format!("host {} lost power", h + 1))
             }
-            Row::AllHosts => {
-                self.machines.power_loss(&Machines::all())?;
+            Fault::AllHosts => {
+                self.machines.power_loss(&PowerLossCluster::all())?;
                 Ok("all hosts lost power".into())
             }
-            Row::Writer => {
+            Fault::Writer => {
                 writer.kill9()?;
                 Ok("writer killed".into())
             }
@@ -217,8 +217,8 @@ impl Table {
 
     /// Reads all blocks and checks them against the durability guarantee. Returns the number of reverted blocks and the
     /// number of flushes that reported a loss.
-    fn judge(&mut self, link: &mut Link, fault: Row, h: &History, back: u64) -> Result<(u64, u64)> {
-        let keeps_acked = self.sync || fault != Row::AllHosts;
+    fn verify(&mut self, link: &mut LibraryClient, fault: Fault, h: &History, back: u64) -> Result<(u64, u64)> {
+        let keeps_acked = self.sync || fault != Fault::AllHosts;
         if h.errors > 0 {
             bail!("{} writes or flushes failed; see the writer's log", h.errors);
         }
@@ -226,7 +226,7 @@ impl Table {
         for file in 0..FILES {
             let ino = InodeId(*h.files.get(&file).context("the writer did not create all files")?);
             let length = u32::from(BLOCKS) * 2 * BLOCK as u32;
-            let data = match link.run(ClientOp::Read { ino, offset: 0, length }, BACK_MAX)? {
+            let data = match link.run(ClientOp::Read { ino, offset: 0, length }, RECOVERY_DEADLINE)? {
                 Ok(ClientAnswer::Data(d)) => d,
                 Ok(other) => bail!("unexpected reply to a read of file {file}: {other:?}"),
                 Err(e) => bail!("failed to read file {file}: {e}"),
@@ -238,7 +238,7 @@ impl Table {
                 let bytes = data.get(at..at + BLOCK).unwrap_or(&[]);
                 let found = writer::version_of(self.round, file, block, bytes)?;
                 let acked = h.blocks.get(&key).map_or(0, |b| b.acked);
-                if !h.allows(key, found, keeps_acked, back) {
+                if !h.is_allowed(key, found, keeps_acked, back) {
                     let b = h.blocks.get(&key).cloned().unwrap_or_default();
                     let newest = &b.submitted[b.submitted.len().saturating_sub(4)..];
                     violations.push(format!(
@@ -272,14 +272,17 @@ impl Table {
     }
 }
 
-impl Table {
+impl Fixture {
     /// Returns the chunks of all files with their current views.
     fn chunks(&self) -> Result<Vec<(ChunkId, View)>> {
-        let mut link = Link::open(&testkit::dev_cluster::read_place(&self.machines.repo())?, BACK_MAX)?;
+        let mut link = LibraryClient::open(
+            &testkit::dev_cluster::read_cluster_address(&self.machines.repo())?,
+            RECOVERY_DEADLINE,
+        )?;
         let mut all = Vec::new();
         for ino in &self.inodes {
             let op = ClientOp::Meta { op: MetaOp::Info { ino: *ino }, want: LeaseKind::None };
-            match link.run(op, BACK_MAX)? {
+            match link.run(op, RECOVERY_DEADLINE)? {
                 Ok(ClientAnswer::Meta(MetaOutcome::Info { chunks, .. })) if !chunks.is_empty() => {
                     all.extend(chunks.into_iter().map(|(_, chunk, view)| (chunk, view)));
                 }
@@ -293,19 +296,19 @@ impl Table {
 }
 
 /// Incrementally reads the writer's growing log.
-struct Watched {
+struct LogFollower {
     history: History,
     at: usize,
 }
-impl Watched {
-    fn read(&mut self, m: &Meeting) -> Result<()> {
-        let news = writer::news(&m.log(), self.at)?;
+impl LogFollower {
+    fn read(&mut self, m: &WriterArgs) -> Result<()> {
+        let news = writer::read_log_from(&m.log(), self.at)?;
         self.at += self.history.read(&news)?;
         Ok(())
     }
-    fn until(
+    fn wait_until(
         &mut self,
-        m: &Meeting,
+        m: &WriterArgs,
         p: &mut Process,
         what: &str,
         timeout: Duration,
@@ -317,7 +320,7 @@ impl Watched {
             if done(&self.history) {
                 return Ok(());
             }
-            if let Some(status) = p.ended()? {
+            if let Some(status) = p.try_wait()? {
                 bail!("the writer exited with {status}: {}", p.output()?.lines().last().unwrap_or_default());
             }
             if started.elapsed() > timeout {

@@ -10,9 +10,9 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use testkit::dev_cluster::read_place;
-use testkit::library_client::Link;
-use testkit::rng::Chance;
+use testkit::dev_cluster::read_cluster_address;
+use testkit::library_client::LibraryClient;
+use testkit::rng::Rng;
 use types::InodeId;
 
 /// Number of files written.
@@ -26,12 +26,12 @@ const DEPTH: usize = 16;
 /// On average, one flush is issued per this many writes.
 const FLUSH_ONE_IN: u64 = 150;
 /// Periods with and without flushes alternate, so that power fails with both little and much unflushed data.
-const SPELL: Duration = Duration::from_millis(800);
-const PATIENCE: Duration = Duration::from_secs(90);
+const FLUSH_PERIOD: Duration = Duration::from_millis(800);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The writer's arguments, which locate the files through which the test controls it.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Meeting {
+pub struct WriterArgs {
     /// Repository of a metadata server, used to locate the cluster.
     pub repo: PathBuf,
     /// Directory for the log and the control files.
@@ -39,17 +39,17 @@ pub struct Meeting {
     /// Round number, used in file names and as the random seed.
     pub round: u64,
 }
-impl Meeting {
+impl WriterArgs {
     /// Returns the path of the operation log.
     pub fn log(&self) -> PathBuf {
         self.dir.join(format!("history-{}", self.round))
     }
     /// Returns the path of the file that signals that the fault has been injected.
-    pub fn happened(&self) -> PathBuf {
+    pub fn fault_file(&self) -> PathBuf {
         self.dir.join(format!("fault-{}", self.round))
     }
     /// Returns the path of the file that stops the writer.
-    pub fn enough(&self) -> PathBuf {
+    pub fn stop_file(&self) -> PathBuf {
         self.dir.join(format!("stop-{}", self.round))
     }
     /// Returns the command line for the writer process.
@@ -61,7 +61,7 @@ impl Meeting {
 /// Generates a block's content, which starts with its version and is determined by the version and the location.
 pub fn content(round: u64, file: u8, block: u16, version: u64) -> Bytes {
     let mut b = ::host::buffer::AlignedBuf::zeroed(BLOCK);
-    let rng = Chance::of(&[round, u64::from(file), u64::from(block), version]);
+    let rng = Rng::from_parts(&[round, u64::from(file), u64::from(block), version]);
     for word in b.chunks_exact_mut(8) {
         word.copy_from_slice(&rng.next().to_le_bytes());
     }
@@ -81,25 +81,25 @@ pub fn version_of(round: u64, file: u8, block: u16, bytes: &[u8]) -> Result<u64>
 }
 
 #[derive(Clone, Copy)]
-enum Asked {
+enum Request {
     Write { file: u8, block: u16, version: u64 },
     Flush { file: u8 },
 }
 
 struct Writer {
-    link: Link,
+    link: LibraryClient,
     log: File,
     round: u64,
     inodes: Vec<InodeId>,
-    asked: BTreeMap<u64, Asked>,
+    in_flight: BTreeMap<u64, Request>,
     busy: BTreeSet<(u8, u16)>,
     flushing: BTreeSet<u8>,
     version: u64,
 }
 
 /// Writes until the stop file appears, then flushes every file and closes the session.
-pub fn run(m: &Meeting) -> Result<()> {
-    let link = Link::open(&read_place(&m.repo)?, PATIENCE)?;
+pub fn run(m: &WriterArgs) -> Result<()> {
+    let link = LibraryClient::open(&read_cluster_address(&m.repo)?, TIMEOUT)?;
     let path = m.log();
     let log = File::options().create_new(true).append(true).open(&path);
     let log = log.with_context(|| format!("failed to create `{}`", path.display()))?;
@@ -108,32 +108,32 @@ pub fn run(m: &Meeting) -> Result<()> {
         log,
         round: m.round,
         inodes: Vec::new(),
-        asked: BTreeMap::new(),
+        in_flight: BTreeMap::new(),
         busy: BTreeSet::new(),
         flushing: BTreeSet::new(),
         version: 0,
     };
     for file in 0..FILES {
-        let ino = w.link.create(&name(m.round, file), PATIENCE)?;
+        let ino = w.link.create(&name(m.round, file), TIMEOUT)?;
         w.inodes.push(ino);
-        w.note(Kind::Opened, file, 0, ino.0)?;
+        w.log_entry(Kind::Opened, file, 0, ino.0)?;
     }
-    let rng = Chance::of(&[m.round]);
+    let rng = Rng::from_parts(&[m.round]);
     let started = Instant::now();
-    while !m.enough().exists() {
-        let first = if m.happened().exists() { BLOCKS } else { 0 };
+    while !m.stop_file().exists() {
+        let first = if m.fault_file().exists() { BLOCKS } else { 0 };
         while w.busy.len() < DEPTH {
             let (file, block) = (rng.below(FILES.into()) as u8, first + rng.below(BLOCKS.into()) as u16);
             if w.busy.contains(&(file, block)) {
                 break;
             }
             w.write(file, block)?;
-            let flushes = (started.elapsed().as_millis() / SPELL.as_millis()).is_multiple_of(2);
+            let flushes = (started.elapsed().as_millis() / FLUSH_PERIOD.as_millis()).is_multiple_of(2);
             if flushes && rng.one_in(FLUSH_ONE_IN) && !w.flushing.contains(&file) {
                 w.flush(file)?;
             }
         }
-        w.answers()?;
+        w.process_replies()?;
     }
     w.finish()?;
     for file in 0..FILES {
@@ -148,14 +148,14 @@ pub fn name(round: u64, file: u8) -> String {
 }
 
 impl Writer {
-    fn note(&mut self, kind: Kind, file: u8, block: u16, version: u64) -> Result<()> {
+    fn log_entry(&mut self, kind: Kind, file: u8, block: u16, version: u64) -> Result<()> {
         let e = Entry { kind, file, block, version, time: ::host::clock::now().0 };
         self.log.write_all(&e.encode()).context("failed to write the history")
     }
     fn write(&mut self, file: u8, block: u16) -> Result<()> {
         self.version += 1;
         let version = self.version;
-        self.note(Kind::Submit, file, block, version)?;
+        self.log_entry(Kind::Submit, file, block, version)?;
         let data = content(self.round, file, block, version);
         let op = ClientOp::Write {
             ino: self.inodes[usize::from(file)],
@@ -164,29 +164,29 @@ impl Writer {
             buffered: false,
         };
         let ticket = self.link.submit(op);
-        self.asked.insert(ticket, Asked::Write { file, block, version });
+        self.in_flight.insert(ticket, Request::Write { file, block, version });
         self.busy.insert((file, block));
         Ok(())
     }
     fn flush(&mut self, file: u8) -> Result<()> {
-        self.note(Kind::FlushBegin, file, 0, 0)?;
+        self.log_entry(Kind::FlushBegin, file, 0, 0)?;
         let ticket = self.link.submit(ClientOp::Flush { ino: Some(self.inodes[usize::from(file)]) });
-        self.asked.insert(ticket, Asked::Flush { file });
+        self.in_flight.insert(ticket, Request::Flush { file });
         self.flushing.insert(file);
         Ok(())
     }
-    fn answers(&mut self) -> Result<()> {
-        self.link.turn(Duration::from_millis(20))?;
-        while let Some((ticket, answer)) = self.link.take() {
-            match self.asked.remove(&ticket) {
-                Some(Asked::Write { file, block, version }) => {
+    fn process_replies(&mut self) -> Result<()> {
+        self.link.poll(Duration::from_millis(20))?;
+        while let Some((ticket, answer)) = self.link.next_completion() {
+            match self.in_flight.remove(&ticket) {
+                Some(Request::Write { file, block, version }) => {
                     self.busy.remove(&(file, block));
                     if let Err(e) = &answer {
                         eprintln!("write of file {file} block {block}: {e}");
                     }
-                    self.note(if answer.is_ok() { Kind::Ack } else { Kind::Failed }, file, block, version)?;
+                    self.log_entry(if answer.is_ok() { Kind::Ack } else { Kind::Failed }, file, block, version)?;
                 }
-                Some(Asked::Flush { file }) => {
+                Some(Request::Flush { file }) => {
                     self.flushing.remove(&file);
                     let kind = match answer {
                         Ok(_) => Kind::FlushOk,
@@ -196,7 +196,7 @@ impl Writer {
                             Kind::FlushFailed
                         }
                     };
-                    self.note(kind, file, 0, 0)?;
+                    self.log_entry(kind, file, 0, 0)?;
                 }
                 None => bail!("received a reply to an unknown request"),
             }
@@ -205,18 +205,18 @@ impl Writer {
     }
     fn finish(&mut self) -> Result<()> {
         let started = Instant::now();
-        while !self.asked.is_empty() {
-            if started.elapsed() > PATIENCE {
-                bail!("{} operations are still in flight after {} s", self.asked.len(), PATIENCE.as_secs());
+        while !self.in_flight.is_empty() {
+            if started.elapsed() > TIMEOUT {
+                bail!("{} operations are still in flight after {} s", self.in_flight.len(), TIMEOUT.as_secs());
             }
-            self.answers()?;
+            self.process_replies()?;
         }
         Ok(())
     }
 }
 
 /// Returns the log's content from byte offset `at`.
-pub fn news(path: &Path, at: usize) -> Result<Vec<u8>> {
+pub fn read_log_from(path: &Path, at: usize) -> Result<Vec<u8>> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(bytes.get(at..).unwrap_or_default().to_vec()),
         // The writer has not created the log yet.

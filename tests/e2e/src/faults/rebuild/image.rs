@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use testkit::block_writer::REGION;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const BLOCK: usize = 4096;
 const MIB: usize = 1 << 20;
@@ -25,7 +25,7 @@ struct Shared {
     versions: Vec<AtomicU32>,
     /// End time, latency and offset of each write.
     writes: Mutex<Vec<(Instant, Duration, u64)>>,
-    enough: AtomicBool,
+    stop: AtomicBool,
 }
 
 /// The image file and its writer threads.
@@ -35,7 +35,7 @@ pub struct Image {
 }
 
 /// Write statistics for a time interval.
-pub struct Written {
+pub struct WriteStats {
     pub per_second: f64,
     pub p99: Duration,
     /// Total size in bytes of the regions that were written to.
@@ -59,12 +59,12 @@ impl Shared {
         );
         Ok(())
     }
-    fn mebibytes(&self) -> impl Iterator<Item = u64> {
+    fn mib_offsets(&self) -> impl Iterator<Item = u64> {
         (0..(self.versions.len() * BLOCK) as u64).step_by(MIB)
     }
-    fn work(&self, thread: u64, step: Duration) -> Result<()> {
-        let (rng, mut due) = (Chance::of(&[thread]), Instant::now());
-        while !self.enough.load(Relaxed) {
+    fn run_writer(&self, thread: u64, step: Duration) -> Result<()> {
+        let (rng, mut due) = (Rng::from_parts(&[thread]), Instant::now());
+        while !self.stop.load(Relaxed) {
             let block = rng.below(self.versions.len() as u64 / THREADS) * THREADS + thread;
             let offset = block * BLOCK as u64;
             if rng.below(READS) == 0 {
@@ -84,41 +84,41 @@ impl Shared {
 
 impl Image {
     /// Creates, fills and syncs an image of `mib` MiB.
-    pub fn make(path: &Path, mib: u64) -> Result<Image> {
+    pub fn create(path: &Path, mib: u64) -> Result<Image> {
         let file = File::options().read(true).write(true).create_new(true).custom_flags(nix::libc::O_DIRECT).open(path);
         let file = file.with_context(|| format!("failed to create `{}`", path.display()))?;
         let versions = (0..mib as usize * MIB / BLOCK).map(|_| AtomicU32::new(0)).collect();
-        let s = Shared { file, versions, writes: Mutex::default(), enough: AtomicBool::new(false) };
-        s.mebibytes().try_for_each(|at| s.file.write_all_at(&s.content(at, MIB), at))?;
+        let s = Shared { file, versions, writes: Mutex::default(), stop: AtomicBool::new(false) };
+        s.mib_offsets().try_for_each(|at| s.file.write_all_at(&s.content(at, MIB), at))?;
         s.file.sync_all()?;
         Ok(Image { shared: Arc::new(s), threads: vec![] })
     }
     /// Starts writing at up to `rate` blocks per second.
-    pub fn work(&mut self, rate: u32) {
+    pub fn start_writers(&mut self, rate: u32) {
         let step = Duration::from_secs(THREADS) / rate;
         for thread in 0..THREADS {
             let shared = self.shared.clone();
-            self.threads.push(std::thread::spawn(move || shared.work(thread, step)));
+            self.threads.push(std::thread::spawn(move || shared.run_writer(thread, step)));
         }
     }
     /// Returns statistics for the writes that completed in the interval, or `None` if there were none.
-    pub fn written(&self, from: Instant, to: Instant) -> Option<Written> {
+    pub fn write_stats(&self, from: Instant, to: Instant) -> Option<WriteStats> {
         let mut all = self.shared.writes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         all.retain(|w| (from..to).contains(&w.0));
         all.sort_unstable_by_key(|w| w.1);
         let dirty = all.iter().map(|w| w.2 / REGION).collect::<BTreeSet<_>>().len() as u64 * REGION;
-        Some(Written {
+        Some(WriteStats {
             per_second: all.len() as f64 / (to - from).as_secs_f64(),
             p99: all.get(all.len() * 99 / 100)?.1,
             dirty,
         })
     }
     /// Stops the writers and verifies the whole image. Also fails if a writer hit an error.
-    pub fn end(mut self) -> Result<()> {
-        self.shared.enough.store(true, Relaxed);
+    pub fn stop_and_verify(mut self) -> Result<()> {
+        self.shared.stop.store(true, Relaxed);
         self.threads
             .drain(..)
             .try_for_each(|t| t.join().map_err(|_| anyhow!("the writer of the image panicked"))?)?;
-        self.shared.mebibytes().try_for_each(|at| self.shared.compare(at, MIB))
+        self.shared.mib_offsets().try_for_each(|at| self.shared.compare(at, MIB))
     }
 }

@@ -2,7 +2,7 @@
 //! once.
 
 use super::image::Image;
-use super::{Ground, PATIENCE, USER};
+use super::{CLIENT_HOST, Fixture, TIMEOUT};
 use anyhow::{Context, Result, bail, ensure};
 use client::{ClientAnswer, ClientOp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,96 +14,106 @@ use wire::names::{MetaOp, MetaOutcome};
 use wire::server::Site;
 
 const FILES: usize = 2000;
-const MOVED_MAX: f64 = 1.1;
+const MAX_MOVED_RATIO: f64 = 1.1;
 /// Maximum relative error of the time estimate made after a tenth of the duration.
-const OFF_MAX: f64 = 0.25;
+const MAX_ESTIMATE_ERROR: f64 = 0.25;
 
 /// Given the servers that hold a chunk, returns how many replicas still have to be created.
-type Lacks<'a> = &'a dyn Fn(&[(CsId, &Site)]) -> usize;
+type MissingReplicas<'a> = &'a dyn Fn(&[(CsId, &Site)]) -> usize;
 
 /// Returns the content of a small file, between 8 and 128 KiB.
-fn small(n: usize) -> Vec<u8> {
+fn small_file_content(n: usize) -> Vec<u8> {
     (n as u64 + 1).to_le_bytes().repeat((n % 16 + 1) << 10)
 }
 
-impl Ground {
-    pub(super) fn layouts(&mut self, mib: u64) -> Result<()> {
-        self.add(2..USER, 0)?;
-        (0..FILES).try_for_each(|n| std::fs::write(self.point.join(n.to_string()), small(n)))?;
-        let mut image = Image::make(&self.point.join("image"), mib)?;
-        image.work(1000);
-        let set = |fx: &mut Ground, what: &str, lacks: Lacks<'_>| {
-            fx.change(what, &image, lacks, |fx| fx.must(&format!("set-attr -p -R / {what}")))
+impl Fixture {
+    pub(super) fn test_layout_changes(&mut self, mib: u64) -> Result<()> {
+        self.add_servers(2..CLIENT_HOST, 0)?;
+        (0..FILES).try_for_each(|n| std::fs::write(self.mount_point.join(n.to_string()), small_file_content(n)))?;
+        let mut image = Image::create(&self.mount_point.join("image"), mib)?;
+        image.start_writers(1000);
+        let set = |fx: &mut Fixture, what: &str, lacks: MissingReplicas<'_>| {
+            fx.measure_change(what, &image, lacks, |fx| fx.run_command(&format!("set-attr -p -R / {what}")))
         };
         set(self, "replicas=3:2", &|on| 3 - on.len())?;
         set(self, "failure-domain=rack", &|on| {
             on.len() - on.iter().map(|s| &s.1.location).collect::<BTreeSet<_>>().len()
         })?;
         set(self, "replicas=2:1", &|_| 0)?;
-        ensure!(self.lacking(&|on| on.len().abs_diff(2))? == 0, "not all chunks have two replicas");
+        ensure!(self.missing_bytes(&|on| on.len().abs_diff(2))? == 0, "not all chunks have two replicas");
 
         let two: Vec<CsId> = self.report()?.cs.iter().map(|c| c.id).step_by(2).take(2).collect();
         let ids = [0, 1].map(|i| two[i].0.to_string());
-        self.must(&format!("rm-cs {} {}", ids[0], ids[1]))?;
-        self.until("the drain to start", |r| r.joining > 0)?;
-        self.watch("a cancelled drain", |fx| fx.must(&format!("rm-cs -U {} {}", ids[0], ids[1])))?;
-        self.change(
+        self.run_command(&format!("rm-cs {} {}", ids[0], ids[1]))?;
+        self.poll_until("the drain to start", |r| r.joining > 0)?;
+        self.measure("a cancelled drain", |fx| fx.run_command(&format!("rm-cs -U {} {}", ids[0], ids[1])))?;
+        self.measure_change(
             "rm-cs of two servers after a cancelled attempt",
             &image,
             &|on| on.iter().filter(|s| two.contains(&s.0)).count(),
             |fx| {
-                let command = fx.cluster.command(fx.hosts.host(USER), &["rm-cs", "--wait", &ids[0], &ids[1]])?;
-                fx.hosts.host(USER).daemon("rm-cs", command)?;
-                fx.until("the drain to start", |r| r.joining > 0).map(drop)
+                let command = fx.cluster.command(fx.hosts.host(CLIENT_HOST), &["rm-cs", "--wait", &ids[0], &ids[1]])?;
+                fx.hosts.host(CLIENT_HOST).spawn("rm-cs", command)?;
+                fx.poll_until("the drain to start", |r| r.joining > 0).map(drop)
             },
         )?;
-        let waits = self.hosts.host(USER).process("rm-cs").context("rm-cs was not started")?;
-        ensure!(waits.wait(PATIENCE)?.success(), "rm-cs --wait failed: {}", waits.output()?);
+        let waits = self.hosts.host(CLIENT_HOST).process("rm-cs").context("rm-cs was not started")?;
+        ensure!(waits.wait(TIMEOUT)?.success(), "rm-cs --wait failed: {}", waits.output()?);
 
-        self.add([1, 3], 1)?;
+        self.add_servers([1, 3], 1)?;
         set(self, "tier=1", &|on| on.iter().filter(|s| s.1.tier != 1).count())?;
-        image.end()?;
-        self.cluster.unmount(&mut self.hosts, USER)?;
-        self.cluster.mount(&mut self.hosts, USER, "")?;
+        image.stop_and_verify()?;
+        self.cluster.unmount(&mut self.hosts, CLIENT_HOST)?;
+        self.cluster.mount(&mut self.hosts, CLIENT_HOST, "")?;
         for n in 0..FILES {
-            ensure!(std::fs::read(self.point.join(n.to_string()))? == small(n), "DATA CORRUPTION in file {n}");
+            ensure!(
+                std::fs::read(self.mount_point.join(n.to_string()))? == small_file_content(n),
+                "DATA CORRUPTION in file {n}"
+            );
         }
         Ok(())
     }
     /// Measures the data movement triggered by `cause` and checks that no replica is missing afterwards.
-    fn change(
+    fn measure_change(
         &mut self,
         what: &str,
         image: &Image,
-        lacks: Lacks<'_>,
-        cause: impl FnOnce(&mut Ground) -> Result<()>,
+        lacks: MissingReplicas<'_>,
+        cause: impl FnOnce(&mut Fixture) -> Result<()>,
     ) -> Result<()> {
-        let needed = self.lacking(lacks)?;
-        self.pass(Duration::from_secs(2))?;
-        let baseline = self.usual(image)?;
-        let work = self.watch(what, cause)?;
+        let needed = self.missing_bytes(lacks)?;
+        self.poll_for(Duration::from_secs(2))?;
+        let baseline = self.baseline_p99(image)?;
+        let work = self.measure(what, cause)?;
         ensure!(
-            self.lacking(lacks)? == 0,
+            self.missing_bytes(lacks)? == 0,
             "{what}: all jobs have finished, but some replicas are misplaced or missing"
         );
-        self.limit(work.moved as f64 <= needed as f64 * MOVED_MAX, format!("bytes ({what})"));
-        self.limit(needed == 0 || work.off.is_some_and(|off| off.abs() <= OFF_MAX), format!("time estimate ({what})"));
+        self.check_limit(work.moved as f64 <= needed as f64 * MAX_MOVED_RATIO, format!("bytes ({what})"));
+        self.check_limit(
+            needed == 0 || work.estimate_error.is_some_and(|off| off.abs() <= MAX_ESTIMATE_ERROR),
+            format!("time estimate ({what})"),
+        );
         let off = work
-            .off
+            .estimate_error
             .filter(|_| needed > 0)
             .map_or(String::new(), |off| format!(", time estimate off by {:+.0} %", off * 100.0));
-        let (moved, needed, impact) = (work.moved >> 20, needed >> 20, self.felt(what, image, baseline, &work)?);
-        self.tell(format!("{what}: {moved} MiB moved ({needed} MiB needed) in {:.0} s{off}, {impact}", work.seconds()));
+        let (moved, needed, impact) =
+            (work.moved >> 20, needed >> 20, self.latency_impact(what, image, baseline, &work)?);
+        self.record_result(format!(
+            "{what}: {moved} MiB moved ({needed} MiB needed) in {:.0} s{off}, {impact}",
+            work.seconds()
+        ));
         Ok(())
     }
     /// Returns the total size in bytes of the replicas that are missing from the chunks' views.
-    fn lacking(&mut self, lacks: Lacks<'_>) -> Result<u64> {
+    fn missing_bytes(&mut self, lacks: MissingReplicas<'_>) -> Result<u64> {
         let sites: BTreeMap<CsId, Site> = self.report()?.cs.into_iter().map(|c| (c.id, c.site)).collect();
         let mut bytes = 0;
-        for file in std::fs::read_dir(&self.point)? {
+        for file in std::fs::read_dir(&self.mount_point)? {
             let op = MetaOp::Info { ino: InodeId(file?.metadata()?.ino()) };
             let ClientAnswer::Meta(MetaOutcome::Info { attr, layout, chunks, .. }) =
-                self.ask(ClientOp::Meta { op, want: LeaseKind::None })?
+                self.request(ClientOp::Meta { op, want: LeaseKind::None })?
             else {
                 bail!("unexpected reply to the chunk query")
             };

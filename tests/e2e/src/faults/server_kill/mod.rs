@@ -5,24 +5,24 @@ mod stalls;
 
 use anyhow::{Context, Result, bail};
 use probe::Probe;
-use stalls::{Gap, Gaps};
+use stalls::{Stall, StallStats};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::content::{must_be_equal, random_file};
-use testkit::dev_cluster::Dev;
+use testkit::content::{ensure_equal, random_file};
+use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
-use testkit::rng::Chance;
-use testkit::work_dir::Stage;
+use testkit::rng::Rng;
+use testkit::work_dir::WorkDir;
 
 const ROUNDS: u64 = 20;
 const SIZE_MIB: u64 = 1024;
 /// Timeout for one transfer of the large file, including a server kill.
-const COPY_MAX: Duration = Duration::from_secs(300);
+const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Deadline for all replicas to be restored.
-const HEALTHY_MAX: Duration = Duration::from_secs(120);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Length of the windows before and after a kill in which stalls are measured.
-const WATCHED: Duration = Duration::from_secs(3);
+const STALL_WINDOW: Duration = Duration::from_secs(3);
 const SERVERS: u64 = 3;
 
 /// The role of the killed server.
@@ -30,28 +30,34 @@ const SERVERS: u64 = 3;
 enum Victim {
     Leader,
     Follower,
-    Chunks,
+    ChunkServer,
 }
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
     let file = work_dir.dir().join("file");
     let size = a.size.unwrap_or(SIZE_MIB);
     random_file(&file, size, a.seed)?;
-    let probe = Probe::start(&dev.place()?)?;
-    let rng = Chance::seeded(a.seed);
-    let mut fixture =
-        Story { probe, dev, chance: rng, times: [Duration::MAX; 2], gaps: Gaps::default(), heal: Duration::ZERO };
-    fixture.calm(work_dir.dir(), &file)?;
+    let probe = Probe::start(&dev.address()?)?;
+    let rng = Rng::seeded(a.seed);
+    let mut fixture = Fixture {
+        probe,
+        dev,
+        rng,
+        times: [Duration::MAX; 2],
+        gaps: StallStats::default(),
+        max_recovery: Duration::ZERO,
+    };
+    fixture.run_baseline(work_dir.dir(), &file)?;
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
-        fixture.round(work_dir.dir(), &file, round).with_context(|| format!("round {round}"))?;
+        fixture.run_round(work_dir.dir(), &file, round).with_context(|| format!("round {round}"))?;
     }
-    let Story { probe, mut dev, gaps, heal, .. } = fixture;
+    let Fixture { probe, mut dev, gaps, max_recovery: heal, .. } = fixture;
     let ops = probe.stop()?;
     dev.stop()?;
     let line = format!(
@@ -60,39 +66,39 @@ pub fn run(a: &Arguments) -> Result<String> {
          {gaps}",
         heal.as_secs_f64(),
     );
-    let exceeded = gaps.missed();
+    let exceeded = gaps.exceeded_limits();
     if !exceeded.is_empty() {
         bail!("{line}; limits exceeded: {}", exceeded.join(", "));
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(line)
 }
 
-struct Story {
+struct Fixture {
     /// Declared before the cluster so that it is dropped first: it waits for outstanding replies.
     probe: Probe,
-    dev: Dev,
-    chance: Chance,
+    dev: DevCluster,
+    rng: Rng,
     /// The shortest upload time and the shortest download time so far.
     times: [Duration; 2],
-    gaps: Gaps,
-    heal: Duration,
+    gaps: StallStats,
+    max_recovery: Duration,
 }
 
-impl Story {
+impl Fixture {
     /// Transfers the file both ways without a kill, to learn how long a transfer takes.
-    fn calm(&mut self, dir: &Path, file: &Path) -> Result<()> {
+    fn run_baseline(&mut self, dir: &Path, file: &Path) -> Result<()> {
         self.copy(dir, file, 0, None)?;
         self.copy(dir, file, 1, None)?;
-        self.end_of_round(dir, file)
+        self.verify_and_clean_up(dir, file)
     }
-    fn round(&mut self, dir: &Path, file: &Path, round: u64) -> Result<()> {
+    fn run_round(&mut self, dir: &Path, file: &Path, round: u64) -> Result<()> {
         let leader = self.dev.leader()?;
         // Kill the leader in even rounds. In odd rounds, cycle through the chunk servers and the followers.
         let turn = round / 2;
         let (victim, name) = match (round % 2, turn % 6) {
             (0, _) => (Victim::Leader, format!("mds{leader}")),
-            (_, t @ 0..3) => (Victim::Chunks, format!("cs{}", t + 1)),
+            (_, t @ 0..3) => (Victim::ChunkServer, format!("cs{}", t + 1)),
             (_, t) => {
                 let other = (leader + t % 2) % SERVERS + 1;
                 (Victim::Follower, format!("mds{other}"))
@@ -105,23 +111,23 @@ impl Story {
             self.copy(dir, file, step, death)?;
         }
         let died = died.context("no server was killed")?;
-        self.heal = self.heal.max(self.dev.wait_healthy(HEALTHY_MAX)?);
-        while died.elapsed() < WATCHED + Duration::from_millis(500) {
+        self.max_recovery = self.max_recovery.max(self.dev.wait_healthy(HEALTHY_TIMEOUT)?);
+        while died.elapsed() < STALL_WINDOW + Duration::from_millis(500) {
             std::thread::sleep(Duration::from_millis(20));
         }
-        let before = self.probe.gaps(died - WATCHED, died, died)?;
-        let after = self.probe.gaps(died, died + WATCHED, Instant::now())?;
+        let before = self.probe.stalls(died - STALL_WINDOW, died, died)?;
+        let after = self.probe.stalls(died, died + STALL_WINDOW, Instant::now())?;
         println!(
             "round {round}: {name} ({victim:?}) killed during {}; longest stall before and after: writes {} \
              and {} ms, namespace operations {} and {} ms",
             ["put", "get"][during],
             before.writes.as_millis(),
             after.writes.as_millis(),
-            before.names.as_millis(),
-            after.names.as_millis()
+            before.namespace.as_millis(),
+            after.namespace.as_millis()
         );
         self.gaps.add(victim, before, after);
-        self.end_of_round(dir, file)
+        self.verify_and_clean_up(dir, file)
     }
     /// Uploads (`step` 0) or downloads (`step` 1) the file. If `death` is given, kills the named server at a random
     /// point of the transfer and stores the time of the kill.
@@ -136,13 +142,13 @@ impl Story {
         let (file, download) = (file.to_string_lossy(), download.to_string_lossy());
         let args = [["fs", "put", "-q", &file, "/file"], ["fs", "get", "-q", "/file", &download]][step];
         let started = Instant::now();
-        let mut p = self.dev.begin(args[1], &args)?;
+        let mut p = self.dev.spawn(args[1], &args)?;
         if let Some((name, died)) = death {
             let baseline = self.times[step].as_micros() as u64;
-            std::thread::sleep(Duration::from_micros(baseline / 20 + self.chance.below(baseline * 17 / 20)));
+            std::thread::sleep(Duration::from_micros(baseline / 20 + self.rng.below(baseline * 17 / 20)));
             *died = Some(self.dev.kill9(name)?);
         }
-        let status = p.wait(COPY_MAX)?;
+        let status = p.wait(COPY_TIMEOUT)?;
         if !status.success() {
             bail!("{} exited with {status}: {}", args[1], p.output()?.lines().last().unwrap_or_default());
         }
@@ -150,18 +156,18 @@ impl Story {
         self.probe.check()?;
         self.dev.check()
     }
-    fn end_of_round(&mut self, dir: &Path, file: &Path) -> Result<()> {
+    fn verify_and_clean_up(&mut self, dir: &Path, file: &Path) -> Result<()> {
         let download = dir.join("back");
-        must_be_equal(file, &download)?;
+        ensure_equal(file, &download)?;
         std::fs::remove_file(&download)?;
-        self.dev.must(&["fs", "rm", "/file"], COPY_MAX)?;
+        self.dev.run_ok(&["fs", "rm", "/file"], COPY_TIMEOUT)?;
         Ok(())
     }
 }
 
 /// The longest stalls within one time window.
 #[derive(Clone, Copy, Debug)]
-struct Waits {
-    writes: Gap,
-    names: Gap,
+struct Stalls {
+    writes: Stall,
+    namespace: Stall,
 }

@@ -7,21 +7,21 @@ mod power_loss;
 use anyhow::Result;
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// Runs the test and returns its result line. `--only` selects a part, and `--size` is the size of the written file in
 /// MiB.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["offline", "power-loss"])?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
+    a.validate_parts(&["offline", "power-loss"])?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
     let mut results = vec![];
-    if a.wants("offline") {
-        results.push(offline::away(&product, &work_dir.dir().join("offline"), a)?);
+    if a.is_selected("offline") {
+        results.push(offline::run(&product, &work_dir.dir().join("offline"), a)?);
     }
-    if a.wants("power-loss") {
-        results.push(power_loss::power(&product, &work_dir.dir().join("power-loss"), a)?);
+    if a.is_selected("power-loss") {
+        results.push(power_loss::run(&product, &work_dir.dir().join("power-loss"), a)?);
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(results.join("; "))
 }

@@ -6,58 +6,58 @@ use nix::unistd::Pid;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::block_writer::{Blocks, REGION};
+use testkit::block_writer::{BlockWriter, REGION};
 use testkit::content::random_file;
-use testkit::dev_cluster::Dev;
+use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const SIZE_MIB: u64 = 2048;
-const AWAY: Duration = Duration::from_secs(60);
-const QUIET: Duration = Duration::from_secs(10);
-const QUIET_BACK_MAX: Duration = Duration::from_secs(1);
-const BACK_MAX: Duration = Duration::from_secs(60);
-const PATIENCE: Duration = Duration::from_secs(300);
+const BUSY_OUTAGE: Duration = Duration::from_secs(60);
+const IDLE_OUTAGE: Duration = Duration::from_secs(10);
+const IDLE_REJOIN_DEADLINE: Duration = Duration::from_secs(1);
+const REJOIN_DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum resync volume relative to the dirty regions.
-const PERCENT: u64 = 120;
+const MAX_RESYNC_PERCENT: u64 = 120;
 /// The server that is frozen.
 const VICTIM: &str = "cs3";
 
-pub fn away(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
+pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
     std::fs::create_dir(dir)?;
-    let mut dev = Dev::new(product, &dir.join("dev"), "flush");
+    let mut dev = DevCluster::new(product, &dir.join("dev"), "flush");
     dev.start()?;
     let file = dir.join("file");
     let mib = a.size.unwrap_or(SIZE_MIB);
     random_file(&file, mib, a.seed)?;
-    dev.must(&["fs", "put", "-q", &file.to_string_lossy(), "/file"], PATIENCE)?;
+    dev.run_ok(&["fs", "put", "-q", &file.to_string_lossy(), "/file"], TIMEOUT)?;
     std::fs::remove_file(&file)?;
-    dev.wait_healthy(PATIENCE)?;
+    dev.wait_healthy(TIMEOUT)?;
     let victim = dev.pid(VICTIM).context("the chunk server is not running")?;
-    let before = dev.settled(Some(VICTIM), "fetched")?;
+    let before = dev.settled_counter(Some(VICTIM), "fetched")?;
     let frozen = Frozen::freeze(victim)?;
-    std::thread::sleep(QUIET);
+    std::thread::sleep(IDLE_OUTAGE);
     if dev.status()?["healthy"] == true {
-        bail!("the cluster is still reported healthy after a server was frozen for {} s", QUIET.as_secs());
+        bail!("the cluster is still reported healthy after a server was frozen for {} s", IDLE_OUTAGE.as_secs());
     }
     frozen.thaw()?;
-    let quiet = dev.wait_healthy(BACK_MAX)?;
-    let moved = dev.settled(Some(VICTIM), "fetched")? - before;
-    if moved > 0 || quiet > QUIET_BACK_MAX {
+    let quiet = dev.wait_healthy(REJOIN_DEADLINE)?;
+    let moved = dev.settled_counter(Some(VICTIM), "fetched")? - before;
+    if moved > 0 || quiet > IDLE_REJOIN_DEADLINE {
         bail!("rejoin without writes was too slow or moved data: {:.2} s, {moved} bytes", quiet.as_secs_f64());
     }
 
-    let mut load = Blocks::open(&dev.place()?, "file", mib, Chance::of(&[a.seed, 60]))?;
-    load.go_on(Duration::from_secs(2), |_| Ok(false))?;
-    dev.wait_healthy(BACK_MAX)?;
-    let before = dev.settled(Some(VICTIM), "fetched")?;
+    let mut load = BlockWriter::open(&dev.address()?, "file", mib, Rng::from_parts(&[a.seed, 60]))?;
+    load.write_until(Duration::from_secs(2), |_| Ok(false))?;
+    dev.wait_healthy(REJOIN_DEADLINE)?;
+    let before = dev.settled_counter(Some(VICTIM), "fetched")?;
     load.regions.clear();
     let frozen = Frozen::freeze(victim)?;
-    load.go_on(AWAY, |_| Ok(false))?;
+    load.write_until(BUSY_OUTAGE, |_| Ok(false))?;
     frozen.thaw()?;
     let started = Instant::now();
     let mut last_poll = started;
-    let healthy = load.go_on(BACK_MAX, |_| {
+    let healthy = load.write_until(REJOIN_DEADLINE, |_| {
         if last_poll.elapsed() < Duration::from_millis(200) {
             return Ok(false);
         }
@@ -65,14 +65,14 @@ pub fn away(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
         Ok(dev.status()?["healthy"] == true)
     })?;
     if !healthy {
-        bail!("not healthy {} s after the server resumed", BACK_MAX.as_secs());
+        bail!("not healthy {} s after the server resumed", REJOIN_DEADLINE.as_secs());
     }
     let rejoin_time = started.elapsed();
     let (regions, writes) = (load.regions.len() as u64, load.writes);
     load.close()?;
-    let moved = dev.settled(Some(VICTIM), "fetched")? - before;
+    let moved = dev.settled_counter(Some(VICTIM), "fetched")? - before;
     let dirty = regions * REGION;
-    if moved == 0 || moved * 100 > dirty * PERCENT {
+    if moved == 0 || moved * 100 > dirty * MAX_RESYNC_PERCENT {
         bail!(
             "unexpected resync volume: {regions} regions ({} MiB) were written, but {} MiB moved",
             dirty >> 20,
@@ -85,9 +85,9 @@ pub fn away(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
         "offline for {} s without writes: rejoined after {:.2} s, 0 bytes moved; offline for {} s while \
          {writes} blocks of a {mib} MiB file were written: {} MiB moved for {} MiB in dirty regions ({:.2}), \
          fully replicated after {:.1} s",
-        QUIET.as_secs(),
+        IDLE_OUTAGE.as_secs(),
         quiet.as_secs_f64(),
-        AWAY.as_secs(),
+        BUSY_OUTAGE.as_secs(),
         moved >> 20,
         dirty >> 20,
         moved as f64 / dirty as f64,

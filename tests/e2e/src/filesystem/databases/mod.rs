@@ -19,28 +19,28 @@ use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::process::Process;
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const PARTS: [(&str, fn(&Path, &Product, &Arguments) -> Result<String>); 3] =
     [("pgbench", pgbench::run), ("postgres", postgres::run), ("sqlite", sqlite::run)];
 
 /// Runs the test and returns its result line. `--only` selects a part.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&PARTS.map(|p| p.0))?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
+    a.validate_parts(&PARTS.map(|p| p.0))?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
     let mut lines = Vec::new();
-    for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
+    for (name, part) in PARTS.into_iter().filter(|p| a.is_selected(p.0)) {
         let dir = work_dir.dir().join(name);
         std::fs::create_dir(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         lines.push(part(&dir, &product, a).context(name)?);
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(lines.join(" | "))
 }
 
 /// Runs a command with a timeout and returns its output. Fails unless the command succeeds.
-fn said(dir: &Path, name: &str, command: Command, timeout: Duration) -> Result<String> {
+fn run_command(dir: &Path, name: &str, command: Command, timeout: Duration) -> Result<String> {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let log = dir.join(format!("{name}-{}.out", CALLS.fetch_add(1, Ordering::Relaxed)));
     let mut p = Process::start(name, command, &log)?;

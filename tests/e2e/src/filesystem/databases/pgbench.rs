@@ -2,53 +2,53 @@
 //! PostgreSQL log. For comparison, the load also runs without kills, with `wal_sync_method=open_datasync` and on the
 //! local disk.
 
-use super::said;
+use super::run_command;
 use super::server::Server;
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use testkit::arguments::Arguments;
-use testkit::dev_cluster::Dev;
+use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
 
 /// Duration in seconds of the run with kills, and of each comparison run.
 const SECONDS: u64 = 120;
-const COMPARED: u64 = 30;
+const COMPARISON_SECONDS: u64 = 30;
 /// The pgbench scale factor. One unit is 100,000 accounts.
 const SCALE: &str = "10";
 const CLIENTS: &str = "8";
 /// Latency within this time after a kill is attributed to the kill.
-const WATCHED: Duration = Duration::from_secs(5);
-const INIT_MAX: Duration = Duration::from_secs(300);
-const HEALTHY_MAX: Duration = Duration::from_secs(120);
+const STALL_WINDOW: Duration = Duration::from_secs(5);
+const INIT_TIMEOUT: Duration = Duration::from_secs(300);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs this part and returns its result line.
 pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
     let mount_point = dir.join("mount");
     std::fs::create_dir(&mount_point)?;
-    let mut dev = Dev::new(product, &dir.join("dev"), "flush").mounted_on(&mount_point);
+    let mut dev = DevCluster::new(product, &dir.join("dev"), "flush").mounted_on(&mount_point);
     dev.start()?;
-    let mut server = filled(&mount_point.join("postgres"), &dir.join("server"))?;
+    let mut server = start_initialized(&mount_point.join("postgres"), &dir.join("server"))?;
 
     let mut deaths = Vec::new();
-    let load = Load::begin(&server, SECONDS)?;
+    let load = Load::spawn(&server, SECONDS)?;
     for (at, victim) in [(SECONDS / 3, "cs2".to_owned()), (SECONDS * 2 / 3, String::new())] {
         load.sleep_until(at);
         let name = if victim.is_empty() { format!("mds{}", dev.leader()?) } else { victim };
         dev.kill9(&name)?;
-        deaths.push((name, wall()));
+        deaths.push((name, wall_clock()));
     }
-    let killed = load.end()?;
-    dev.wait_healthy(HEALTHY_MAX)?;
-    let baseline = Load::begin(&server, COMPARED)?.end()?;
+    let killed = load.finish()?;
+    dev.wait_healthy(HEALTHY_TIMEOUT)?;
+    let baseline = Load::spawn(&server, COMPARISON_SECONDS)?.finish()?;
     server.stop()?;
     server.start(&["wal_sync_method=open_datasync"])?;
-    let open = Load::begin(&server, COMPARED)?.end()?;
+    let open = Load::spawn(&server, COMPARISON_SECONDS)?.finish()?;
     server.amcheck()?;
     server.stop()?;
-    server.checksums()?;
-    let errors = server.complaints()?;
+    server.verify_checksums()?;
+    let errors = server.logged_errors()?;
     if let Some(first) = errors.first() {
         bail!("{} errors in the PostgreSQL log; the first is: {first}", errors.len());
     }
@@ -56,8 +56,8 @@ pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
     dev.check()?;
     dev.stop()?;
 
-    let mut local = filled(&dir.join("local"), &dir.join("local-server"))?;
-    let local_disk = Load::begin(&local, COMPARED)?.end()?;
+    let mut local = start_initialized(&dir.join("local"), &dir.join("local-server"))?;
+    let local_disk = Load::spawn(&local, COMPARISON_SECONDS)?.finish()?;
     local.stop()?;
     let waits: Vec<String> =
         deaths.iter().map(|(name, at)| format!("{} ms after killing {name}", killed.longest_after(*at))).collect();
@@ -67,25 +67,25 @@ pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
         killed.tps,
         killed.longest(),
         waits.join(", "),
-        killed.longest_but(&deaths.iter().map(|d| d.1).collect::<Vec<_>>()),
-        baseline.short(),
-        open.short(),
-        local_disk.short()
+        killed.longest_excluding(&deaths.iter().map(|d| d.1).collect::<Vec<_>>()),
+        baseline.summary(),
+        open.summary(),
+        local_disk.summary()
     ))
 }
 
 /// Creates and starts a server and initializes the pgbench tables.
-fn filled(data: &Path, dir: &Path) -> Result<Server> {
+fn start_initialized(data: &Path, dir: &Path) -> Result<Server> {
     let mut server = Server::init(data, dir)?;
     server.start(&[])?;
     let mut c = server.client("pgbench");
     c.args(["-i", "-q", "-s", SCALE, "postgres"]);
-    said(dir, "pgbench", c, INIT_MAX)?;
+    run_command(dir, "pgbench", c, INIT_TIMEOUT)?;
     Ok(server)
 }
 
 /// Returns the wall-clock time since the epoch, as used in the pgbench log.
-fn wall() -> Duration {
+fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -93,14 +93,14 @@ fn wall() -> Duration {
 struct Load<'a> {
     server: &'a Server,
     prefix: String,
-    begun: Duration,
+    started: Duration,
     seconds: u64,
     thread: std::thread::JoinHandle<Result<String>>,
 }
 
 impl<'a> Load<'a> {
-    fn begin(server: &'a Server, seconds: u64) -> Result<Load<'a>> {
-        let started = wall();
+    fn spawn(server: &'a Server, seconds: u64) -> Result<Load<'a>> {
+        let started = wall_clock();
         let prefix = format!("load-{}", started.as_millis());
         let mut c: Command = server.client("pgbench");
         c.args(["-c", CLIENTS, "-j", "2", "-T", &seconds.to_string(), "-l", "--log-prefix", &prefix, "postgres"]);
@@ -108,14 +108,14 @@ impl<'a> Load<'a> {
         let dir = server.dir().to_path_buf();
         let limit = Duration::from_secs(seconds + 120);
         let thread =
-            std::thread::Builder::new().name("pgbench".into()).spawn(move || said(&dir, "pgbench", c, limit))?;
-        Ok(Load { server, prefix, begun: started, seconds, thread })
+            std::thread::Builder::new().name("pgbench".into()).spawn(move || run_command(&dir, "pgbench", c, limit))?;
+        Ok(Load { server, prefix, started, seconds, thread })
     }
     /// Sleeps until the given number of seconds after the start of the load.
     fn sleep_until(&self, second: u64) {
-        std::thread::sleep((self.begun + Duration::from_secs(second)).saturating_sub(wall()));
+        std::thread::sleep((self.started + Duration::from_secs(second)).saturating_sub(wall_clock()));
     }
-    fn end(self) -> Result<Loaded> {
+    fn finish(self) -> Result<LoadResult> {
         let output = self.thread.join().map_err(|_| anyhow::anyhow!("waiting for pgbench panicked"))??;
         if output.contains("aborted") || !output.contains("number of failed transactions: 0 ") {
             bail!("pgbench reported errors: {output}");
@@ -127,31 +127,31 @@ impl<'a> Load<'a> {
             let path = e?.path();
             if path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(&self.prefix)) {
                 let text = std::fs::read_to_string(&path)?;
-                transactions.extend(text.lines().filter_map(transaction));
+                transactions.extend(text.lines().filter_map(parse_transaction));
                 std::fs::remove_file(&path)?;
             }
         }
         if (transactions.len() as u64) < self.seconds {
             bail!("the pgbench log has only {} transactions for {} s", transactions.len(), self.seconds);
         }
-        Ok(Loaded { tps, transactions })
+        Ok(LoadResult { tps, transactions })
     }
 }
 
 /// Parses the wall-clock end time and the duration from a log line. The fields are client, transaction number, latency
 /// in µs, script, end time in seconds and its fraction in µs.
-fn transaction(line: &str) -> Option<(Duration, Duration)> {
+fn parse_transaction(line: &str) -> Option<(Duration, Duration)> {
     let f: Vec<u64> = line.split(' ').map(|f| f.parse().ok()).collect::<Option<_>>()?;
     let [_, _, elapsed, _, s, us, ..] = f[..] else { return None };
     Some((Duration::from_secs(s) + Duration::from_micros(us), Duration::from_micros(elapsed)))
 }
 
 /// The result of a pgbench run.
-struct Loaded {
+struct LoadResult {
     tps: f64,
     transactions: Vec<(Duration, Duration)>,
 }
-impl Loaded {
+impl LoadResult {
     fn longest_of(&self, which: impl Fn(Duration, Duration) -> bool) -> u128 {
         let of = self.transactions.iter().filter(|(end, elapsed)| which(*end - *elapsed, *end));
         of.map(|t| t.1).max().unwrap_or_default().as_millis()
@@ -161,12 +161,12 @@ impl Loaded {
     }
     /// Returns the longest transaction that overlaps the window after a kill, in milliseconds.
     fn longest_after(&self, death: Duration) -> u128 {
-        self.longest_of(|begin, end| end > death && begin < death + WATCHED)
+        self.longest_of(|begin, end| end > death && begin < death + STALL_WINDOW)
     }
-    fn longest_but(&self, deaths: &[Duration]) -> u128 {
-        self.longest_of(|begin, end| deaths.iter().all(|d| end <= *d || begin >= *d + WATCHED))
+    fn longest_excluding(&self, deaths: &[Duration]) -> u128 {
+        self.longest_of(|begin, end| deaths.iter().all(|d| end <= *d || begin >= *d + STALL_WINDOW))
     }
-    fn short(&self) -> String {
+    fn summary(&self) -> String {
         format!("{:.0} tps, {} ms", self.tps, self.longest())
     }
 }
@@ -178,10 +178,10 @@ mod tests {
     #[test]
     fn latency_is_attributed_to_kills() {
         let lines = ["0 1 5000 0 100 0", "1 1 700000 0 101 500000", "0 2 90000 0 200 0", "no transaction", "1 2 3"];
-        let l = Loaded { tps: 1.0, transactions: lines.into_iter().filter_map(transaction).collect() };
+        let l = LoadResult { tps: 1.0, transactions: lines.into_iter().filter_map(parse_transaction).collect() };
         assert_eq!(l.transactions.len(), 3);
         let death = Duration::from_secs(101);
-        assert_eq!((l.longest(), l.longest_after(death), l.longest_but(&[death])), (700, 700, 90));
+        assert_eq!((l.longest(), l.longest_after(death), l.longest_excluding(&[death])), (700, 700, 90));
         assert_eq!(l.longest_after(Duration::from_secs(99)), 700);
         assert_eq!(l.longest_after(Duration::from_secs(102)), 0);
     }

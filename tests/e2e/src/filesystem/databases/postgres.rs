@@ -1,23 +1,23 @@
 //! PostgreSQL under total power loss. Every acknowledged commit must survive, transactions must be atomic, and
 //! `pg_amcheck` must find no corruption.
 
-use super::fixture::Ground;
+use super::fixture::Fixture;
 use super::server::Server;
-use super::writers::{Crowd, Promised, Speech};
+use super::writers::{Progress, Protocol, Writers};
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const ROUNDS: u64 = 10;
 const CLIENTS: usize = 6;
 /// Number of commits per client before the power loss.
-const WARM: u64 = 20;
-const WARM_MAX: Duration = Duration::from_secs(90);
+const WARMUP_COMMITS: u64 = 20;
+const WARMUP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum random delay between the warm-up and the power loss.
-const LATER: u64 = 4000;
+const MAX_FAULT_DELAY_MS: u64 = 4000;
 /// Small buffers and a small WAL force constant page writes and WAL file renames and removals. Durability settings keep
 /// their defaults.
 const SETTINGS: [&str; 4] = ["shared_buffers=8MB", "max_wal_size=64MB", "min_wal_size=32MB", "checkpoint_timeout=30s"];
@@ -45,24 +45,24 @@ fn pad(client: &str, n: &str) -> String {
 
 /// Runs this part and returns its result line.
 pub fn run(dir: &Path, product: &Product, a: &Arguments) -> Result<String> {
-    let mut fixture = Ground::new(product, dir, a.seed)?;
+    let mut fixture = Fixture::new(product, dir, a.seed)?;
     let server = Server::init(&fixture.point().join("postgres"), &dir.join("server"))?;
-    let mut part = Part { server, chance: Chance::of(&[a.seed, 5432]), found: vec![0; CLIENTS] };
+    let mut part = Part { server, rng: Rng::from_parts(&[a.seed, 5432]), committed: vec![0; CLIENTS] };
     part.server.start(&SETTINGS)?;
-    part.server.ask(TABLES)?;
-    part.server.ask(&format!("insert into counters select generate_series(0, {}), 0", CLIENTS - 1))?;
+    part.server.query(TABLES)?;
+    part.server.query(&format!("insert into counters select generate_series(0, {}), 0", CLIENTS - 1))?;
     let rounds = a.rounds.unwrap_or(ROUNDS);
     let (mut remount, mut ready) = (Duration::ZERO, Duration::ZERO);
     for round in 0..rounds {
-        let (b, r) = part.round(&mut fixture, round).with_context(|| format!("round {round}"))?;
+        let (b, r) = part.run_round(&mut fixture, round).with_context(|| format!("round {round}"))?;
         (remount, ready) = (remount.max(b), ready.max(r));
     }
     part.server.stop()?;
-    part.server.checksums()?;
+    part.server.verify_checksums()?;
     fixture.check()?;
-    let commits: u64 = part.found.iter().sum();
+    let commits: u64 = part.committed.iter().sum();
     drop(part);
-    fixture.end()?;
+    fixture.shut_down()?;
     Ok(format!(
         "postgres: {rounds} total power losses, {commits} commits, none lost or partial, pg_amcheck clean \
          each time; remounted within {:.1} s, recovered within another {:.1} s",
@@ -73,37 +73,37 @@ pub fn run(dir: &Path, product: &Product, a: &Arguments) -> Result<String> {
 
 struct Part {
     server: Server,
-    chance: Chance,
+    rng: Rng,
     /// Each client's highest sequence number in the database.
-    found: Vec<u64>,
+    committed: Vec<u64>,
 }
 
 impl Part {
-    fn round(&mut self, fixture: &mut Ground, round: u64) -> Result<(Duration, Duration)> {
+    fn run_round(&mut self, fixture: &mut Fixture, round: u64) -> Result<(Duration, Duration)> {
         let started = Instant::now();
-        let protocol = Speech { opening: "\\echo ready\n".into(), statement };
+        let protocol = Protocol { opening: "\\echo ready\n".into(), statement };
         let client = || {
             let mut c = self.server.client("psql");
             c.args(["-qAtX", "-v", "ON_ERROR_STOP=1"]);
             c
         };
-        let mut writers = Crowd::start(self.server.dir(), client, &protocol, &self.found)?;
-        writers.wait(WARM, WARM_MAX)?;
-        std::thread::sleep(Duration::from_millis(self.chance.below(LATER)));
+        let mut writers = Writers::start(self.server.dir(), client, &protocol, &self.committed)?;
+        writers.wait(WARMUP_COMMITS, WARMUP_TIMEOUT)?;
+        std::thread::sleep(Duration::from_millis(self.rng.below(MAX_FAULT_DELAY_MS)));
         writers.check()?;
         fixture.check()?;
-        writers.excuse();
-        let users = self.server.frozen()?;
-        let order = fixture.accident(&users, &self.chance)?;
-        self.server.bury();
-        let progress = writers.end()?;
-        std::thread::sleep(Duration::from_millis(self.chance.below(1500)));
-        let remount = fixture.back()?;
+        writers.expect_failure();
+        let users = self.server.freeze()?;
+        let order = fixture.cut_power(&users, &self.rng)?;
+        self.server.reap();
+        let progress = writers.finish()?;
+        std::thread::sleep(Duration::from_millis(self.rng.below(1500)));
+        let remount = fixture.restore_power()?;
         let ready = self.server.start(&SETTINGS)?;
-        let before: u64 = self.found.iter().sum();
-        self.found = judge(&self.server, &progress)?;
+        let before: u64 = self.committed.iter().sum();
+        self.committed = verify(&self.server, &progress)?;
         self.server.amcheck()?;
-        let commits = self.found.iter().sum::<u64>() - before;
+        let commits = self.committed.iter().sum::<u64>() - before;
         println!(
             "postgres {round}: {commits} commits, kill order: {order}; mounted after {:.1} s, recovered \
              {:.1} s later; {:.1} s in total",
@@ -116,22 +116,22 @@ impl Part {
 }
 
 /// Checks the database against the acknowledged commits. Returns each client's highest sequence number.
-fn judge(server: &Server, progress: &[Promised]) -> Result<Vec<u64>> {
+fn verify(server: &Server, progress: &[Progress]) -> Result<Vec<u64>> {
     let wrong = server
-        .ask(&format!("select client, n from pairs where pad is distinct from {} limit 5", pad("client", "n")))?;
+        .query(&format!("select client, n from pairs where pad is distinct from {} limit 5", pad("client", "n")))?;
     if !wrong.is_empty() {
         bail!("rows (client|number) differ from what was committed: {}", wrong.replace('\n', " "));
     }
-    let rows = server.ask(
+    let rows = server.query(
         "select c.client, c.n, count(p.n), coalesce(min(p.n), 1), coalesce(max(p.n), 0) \
          from counters c left join pairs p using (client) group by c.client, c.n order by c.client",
     )?;
-    found(&rows, progress)
+    check_rows(&rows, progress)
 }
 
 /// Checks rows of the form `client|counter|count|first|last` against the acknowledged commits. Returns each client's
 /// highest sequence number.
-pub fn found(rows: &str, progress: &[Promised]) -> Result<Vec<u64>> {
+pub fn check_rows(rows: &str, progress: &[Progress]) -> Result<Vec<u64>> {
     let mut out = Vec::new();
     for (client, p) in progress.iter().enumerate() {
         let row = rows.lines().nth(client).with_context(|| format!("no row for client {client}"))?;
@@ -157,8 +157,8 @@ mod tests {
 
     #[test]
     fn rows_are_checked_against_acknowledged_commits() {
-        let p = |acked, asked| Promised { acked, asked };
-        assert_eq!(found("0|3|3|1|3\n1|0|0|1|0\n", &[p(3, 4), p(0, 1)]).unwrap(), [3, 0]);
+        let p = |acked, asked| Progress { acked, submitted: asked };
+        assert_eq!(check_rows("0|3|3|1|3\n1|0|0|1|0\n", &[p(3, 4), p(0, 1)]).unwrap(), [3, 0]);
         for (rows, why) in [
             ("0|3|3|1|3", "an acknowledged row is missing"),
             ("0|4|3|1|4", "a row in the middle is missing"),
@@ -169,7 +169,7 @@ mod tests {
             ("", "all rows are missing"),
             ("0|4|4|1", "malformed row"),
         ] {
-            assert!(found(rows, &[p(4, 5)]).is_err(), "{why}");
+            assert!(check_rows(rows, &[p(4, 5)]).is_err(), "{why}");
         }
     }
 }

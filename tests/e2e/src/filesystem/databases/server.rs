@@ -1,6 +1,6 @@
 //! Creates, starts, queries, stops and kills a packaged PostgreSQL server with a given data directory.
 
-use super::said;
+use super::run_command;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User};
@@ -13,15 +13,15 @@ use testkit::process::Process;
 use testkit::procfs::children;
 
 /// The directory in which Debian installs PostgreSQL versions.
-const PACKAGED: &str = "/usr/lib/postgresql";
+const INSTALL_DIR: &str = "/usr/lib/postgresql";
 /// PostgreSQL refuses to run as root. Its package creates this user.
 const USER: &str = "postgres";
 const READY: &str = " ready to accept connections";
-const START_MAX: Duration = Duration::from_secs(180);
-const STOP_MAX: Duration = Duration::from_secs(180);
-const ASK_MAX: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+const STOP_TIMEOUT: Duration = Duration::from_secs(180);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Markers of errors in the server log.
-const COMPLAINTS: [&str; 3] = ["ERROR:", "FATAL:", "PANIC:"];
+const ERROR_MARKERS: [&str; 3] = ["ERROR:", "FATAL:", "PANIC:"];
 
 /// A PostgreSQL server instance.
 pub struct Server {
@@ -44,10 +44,10 @@ impl Server {
                 .with_context(|| format!("failed to change the owner of `{}` to {USER}", d.display()))?;
         }
         std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700))?;
-        let s = Server { process: None, bin: newest()?, data: data.into(), dir: dir.into(), user, starts: 0 };
+        let s = Server { process: None, bin: newest_bin_dir()?, data: data.into(), dir: dir.into(), user, starts: 0 };
         let mut c = s.program("initdb");
         c.args(["-k", "-A", "trust", "-U", USER, "-D"]).arg(data);
-        said(&s.dir, "initdb", c, START_MAX)?;
+        run_command(&s.dir, "initdb", c, START_TIMEOUT)?;
         Ok(s)
     }
     /// Builds a command that runs a PostgreSQL program as the database user.
@@ -72,7 +72,7 @@ impl Server {
         }
         let started = Instant::now();
         let p = self.process.insert(Process::start("postgres", c, &self.log())?);
-        p.wait_for(READY, self.starts, START_MAX)?;
+        p.wait_for(READY, self.starts, START_TIMEOUT)?;
         self.starts += 1;
         Ok(started.elapsed())
     }
@@ -83,14 +83,14 @@ impl Server {
     pub fn stop(&mut self) -> Result<()> {
         let mut p = self.process.take().context("PostgreSQL is not running")?;
         p.signal(Signal::SIGINT)?;
-        let status = p.wait(STOP_MAX)?;
+        let status = p.wait(STOP_TIMEOUT)?;
         if !status.success() {
             bail!("PostgreSQL exited with {status} on a clean shutdown");
         }
         Ok(())
     }
     /// Stops the postmaster so that it cannot fork, and returns the ids of all server processes.
-    pub fn frozen(&mut self) -> Result<Vec<Pid>> {
+    pub fn freeze(&mut self) -> Result<Vec<Pid>> {
         let p = self.process.as_mut().context("PostgreSQL is not running")?;
         let postmaster = Pid::from_raw(p.pid().cast_signed());
         p.signal(Signal::SIGSTOP)?;
@@ -99,32 +99,32 @@ impl Server {
         Ok(all)
     }
     /// Releases the process handle after all server processes have been killed.
-    pub fn bury(&mut self) {
+    pub fn reap(&mut self) {
         self.process = None;
     }
     /// Runs a query and returns its rows, with fields separated by `|`.
-    pub fn ask(&self, sql: &str) -> Result<String> {
+    pub fn query(&self, sql: &str) -> Result<String> {
         let mut c = self.client("psql");
         c.args(["-qAtX", "-v", "ON_ERROR_STOP=1", "-c", sql]);
-        said(&self.dir, "psql", c, ASK_MAX)
+        run_command(&self.dir, "psql", c, QUERY_TIMEOUT)
     }
     /// Checks every table and index, including that each row is present in its indexes.
     pub fn amcheck(&self) -> Result<()> {
         let mut c = self.client("pg_amcheck");
         c.args(["--install-missing", "--heapallindexed", "-d", "postgres"]);
-        said(&self.dir, "pg_amcheck", c, ASK_MAX).map(drop)
+        run_command(&self.dir, "pg_amcheck", c, QUERY_TIMEOUT).map(drop)
     }
     /// Verifies the checksum of every page. The server must have been shut down cleanly.
-    pub fn checksums(&self) -> Result<()> {
+    pub fn verify_checksums(&self) -> Result<()> {
         let mut c = self.program("pg_checksums");
         c.args(["--check", "-D"]).arg(&self.data);
-        said(&self.dir, "pg_checksums", c, ASK_MAX).map(drop)
+        run_command(&self.dir, "pg_checksums", c, QUERY_TIMEOUT).map(drop)
     }
     /// Returns the error lines of the server log.
-    pub fn complaints(&self) -> Result<Vec<String>> {
+    pub fn logged_errors(&self) -> Result<Vec<String>> {
         let log = std::fs::read(self.log())?;
         let log = String::from_utf8_lossy(&log);
-        Ok(log.lines().filter(|l| COMPLAINTS.iter().any(|c| l.contains(c))).map(String::from).collect())
+        Ok(log.lines().filter(|l| ERROR_MARKERS.iter().any(|c| l.contains(c))).map(String::from).collect())
     }
     /// Returns the directory of the socket and the log.
     pub fn dir(&self) -> &Path {
@@ -134,7 +134,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if self.process.is_some()
-            && let Ok(all) = self.frozen()
+            && let Ok(all) = self.freeze()
         {
             for p in all {
                 // The process may already have exited.
@@ -145,10 +145,10 @@ impl Drop for Server {
 }
 
 /// Returns the `bin` directory of the newest installed version.
-fn newest() -> Result<PathBuf> {
-    let entries = std::fs::read_dir(PACKAGED).into_iter().flatten().flatten();
+fn newest_bin_dir() -> Result<PathBuf> {
+    let entries = std::fs::read_dir(INSTALL_DIR).into_iter().flatten().flatten();
     let versions = entries.filter_map(|e| e.file_name().to_str()?.parse::<u32>().ok());
-    let newest = versions.filter(|v| Path::new(PACKAGED).join(v.to_string()).join("bin/postgres").exists()).max();
-    let newest = newest.with_context(|| format!("no PostgreSQL in {PACKAGED}: install postgresql"))?;
-    Ok(Path::new(PACKAGED).join(newest.to_string()).join("bin"))
+    let newest = versions.filter(|v| Path::new(INSTALL_DIR).join(v.to_string()).join("bin/postgres").exists()).max();
+    let newest = newest.with_context(|| format!("no PostgreSQL in {INSTALL_DIR}: install postgresql"))?;
+    Ok(Path::new(INSTALL_DIR).join(newest.to_string()).join("bin"))
 }

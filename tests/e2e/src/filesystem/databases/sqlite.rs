@@ -1,29 +1,29 @@
 //! SQLite under total power loss, in both WAL and rollback journal mode. Every acknowledged commit must survive, and
 //! `integrity_check` must find no corruption.
 
-use super::fixture::Ground;
-use super::writers::{Crowd, Promised, Speech};
-use super::{postgres, said};
+use super::fixture::Fixture;
+use super::writers::{Progress, Protocol, Writers};
+use super::{postgres, run_command};
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 const ROUNDS: u64 = 30;
 const CLIENTS: usize = 3;
 /// Number of commits per client before the power loss.
-const WARM: u64 = 15;
-const WARM_MAX: Duration = Duration::from_secs(90);
+const WARMUP_COMMITS: u64 = 15;
+const WARMUP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum random delay between the warm-up and the power loss.
-const LATER: u64 = 2500;
-const ASK_MAX: Duration = Duration::from_secs(120);
+const MAX_FAULT_DELAY_MS: u64 = 2500;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a client waits for a database lock.
-const TIMEOUT: u64 = 30_000;
+const BUSY_TIMEOUT_MS: u64 = 30_000;
 /// The values of `pragma journal_mode` to test.
-const KINDS: [&str; 2] = ["wal", "delete"];
+const JOURNAL_MODES: [&str; 2] = ["wal", "delete"];
 
 const TABLES: &str = "
 create table pairs(client integer, n integer, pad text, primary key (client, n));
@@ -45,25 +45,25 @@ fn pad(client: &str, n: &str) -> String {
 
 /// Runs this part and returns its result line.
 pub fn run(dir: &Path, product: &Product, a: &Arguments) -> Result<String> {
-    let mut fixture = Ground::new(product, dir, a.seed)?;
-    let rng = Chance::of(&[a.seed, 3]);
+    let mut fixture = Fixture::new(product, dir, a.seed)?;
+    let rng = Rng::from_parts(&[a.seed, 3]);
     let mut files: Vec<Database> =
-        KINDS.iter().map(|k| Database::new(dir, fixture.point(), k)).collect::<Result<_>>()?;
+        JOURNAL_MODES.iter().map(|k| Database::new(dir, fixture.point(), k)).collect::<Result<_>>()?;
     let rounds = a.rounds.unwrap_or(ROUNDS);
     let mut remount = Duration::ZERO;
     for round in 0..rounds {
-        let d = &mut files[round as usize % KINDS.len()];
+        let d = &mut files[round as usize % JOURNAL_MODES.len()];
         remount =
-            remount.max(d.round(&mut fixture, &rng, round).with_context(|| format!("round {round}, {}", d.kind))?);
+            remount.max(d.run_round(&mut fixture, &rng, round).with_context(|| format!("round {round}, {}", d.kind))?);
     }
     // A database must also survive the power losses during which it was idle.
     for d in &mut files {
-        let as_found: Vec<Promised> = d.found.iter().map(|n| Promised { acked: *n, asked: *n }).collect();
-        d.judge(&as_found)?;
+        let as_found: Vec<Progress> = d.committed.iter().map(|n| Progress { acked: *n, submitted: *n }).collect();
+        d.verify(&as_found)?;
     }
     fixture.check()?;
-    fixture.end()?;
-    let commits = |d: &Database| format!("{} {}", d.found.iter().sum::<u64>(), d.kind);
+    fixture.shut_down()?;
+    let commits = |d: &Database| format!("{} {}", d.committed.iter().sum::<u64>(), d.kind);
     Ok(format!(
         "sqlite: {rounds} total power losses, commits: {}, none lost or partial, integrity_check ok each \
          time; remounted within {:.1} s",
@@ -78,67 +78,67 @@ struct Database {
     /// Directory for tool output.
     dir: PathBuf,
     /// Each client's highest sequence number in the database.
-    found: Vec<u64>,
+    committed: Vec<u64>,
 }
 
 impl Database {
     fn new(dir: &Path, mount_point: &Path, kind: &'static str) -> Result<Database> {
         let path = mount_point.join(format!("{kind}.db"));
-        let d = Database { kind, path, dir: dir.into(), found: vec![0; CLIENTS] };
+        let d = Database { kind, path, dir: dir.into(), committed: vec![0; CLIENTS] };
         let rows: Vec<String> = (0..CLIENTS).map(|c| format!("({c}, 0)")).collect();
-        d.ask(&format!("pragma journal_mode={kind}; {TABLES} insert into counters values {};", rows.join(", ")))?;
+        d.query(&format!("pragma journal_mode={kind}; {TABLES} insert into counters values {};", rows.join(", ")))?;
         Ok(d)
     }
-    fn ask(&self, sql: &str) -> Result<String> {
+    fn query(&self, sql: &str) -> Result<String> {
         let mut c = Command::new("sqlite3");
-        c.args(["-batch", "-bail", "-cmd", &format!(".timeout {TIMEOUT}")]).arg(&self.path).arg(sql);
-        said(&self.dir, "sqlite3", c, ASK_MAX)
+        c.args(["-batch", "-bail", "-cmd", &format!(".timeout {BUSY_TIMEOUT_MS}")]).arg(&self.path).arg(sql);
+        run_command(&self.dir, "sqlite3", c, QUERY_TIMEOUT)
     }
-    fn round(&mut self, fixture: &mut Ground, rng: &Chance, round: u64) -> Result<Duration> {
+    fn run_round(&mut self, fixture: &mut Fixture, rng: &Rng, round: u64) -> Result<Duration> {
         let started = Instant::now();
-        let opening = format!(".timeout {TIMEOUT}\npragma synchronous=full;\n.print ready\n");
+        let opening = format!(".timeout {BUSY_TIMEOUT_MS}\npragma synchronous=full;\n.print ready\n");
         let client = || {
             // Force line buffering, because sqlite3 block-buffers its output to a pipe.
             let mut c = Command::new("stdbuf");
             c.args(["-oL", "sqlite3", "-batch", "-bail"]).arg(&self.path);
             c
         };
-        let mut writers = Crowd::start(&self.dir, client, &Speech { opening, statement }, &self.found)?;
-        writers.wait(WARM, WARM_MAX)?;
-        std::thread::sleep(Duration::from_millis(rng.below(LATER)));
+        let mut writers = Writers::start(&self.dir, client, &Protocol { opening, statement }, &self.committed)?;
+        writers.wait(WARMUP_COMMITS, WARMUP_TIMEOUT)?;
+        std::thread::sleep(Duration::from_millis(rng.below(MAX_FAULT_DELAY_MS)));
         writers.check()?;
         fixture.check()?;
-        writers.excuse();
-        let order = fixture.accident(&writers.pids(), rng)?;
-        let progress = writers.end()?;
+        writers.expect_failure();
+        let order = fixture.cut_power(&writers.pids(), rng)?;
+        let progress = writers.finish()?;
         std::thread::sleep(Duration::from_millis(rng.below(1000)));
-        let remount = fixture.back()?;
-        let before: u64 = self.found.iter().sum();
-        self.judge(&progress)?;
+        let remount = fixture.restore_power()?;
+        let before: u64 = self.committed.iter().sum();
+        self.verify(&progress)?;
         println!(
             "sqlite {round}, {}: {} commits, kill order: {order}; mounted after {:.1} s; {:.1} s in total",
             self.kind,
-            self.found.iter().sum::<u64>() - before,
+            self.committed.iter().sum::<u64>() - before,
             remount.as_secs_f64(),
             started.elapsed().as_secs_f64()
         );
         Ok(remount)
     }
-    fn judge(&mut self, progress: &[Promised]) -> Result<()> {
-        let output = self.ask("pragma journal_mode; pragma integrity_check")?;
+    fn verify(&mut self, progress: &[Progress]) -> Result<()> {
+        let output = self.query("pragma journal_mode; pragma integrity_check")?;
         if output != format!("{}\nok\n", self.kind) {
             bail!("`{}`: integrity_check failed: {}", self.path.display(), output.trim());
         }
         let wrong =
-            self.ask(&format!("select client, n from pairs where pad is not {} limit 5", pad("client", "n")))?;
+            self.query(&format!("select client, n from pairs where pad is not {} limit 5", pad("client", "n")))?;
         if !wrong.is_empty() {
             bail!("rows (client|number) differ from what was committed: {}", wrong.replace('\n', " "));
         }
-        let rows = self.ask(
+        let rows = self.query(
             "select c.client, c.n, count(p.n), coalesce(min(p.n), 1), coalesce(max(p.n), 0) \
              from counters c left join pairs p using (client) group by c.client order by c.client",
         )?;
-        self.found = postgres::found(&rows, progress)?;
+        self.committed = postgres::check_rows(&rows, progress)?;
         Ok(())
     }
 }

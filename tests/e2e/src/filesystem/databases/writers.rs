@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 /// The line that a client prints before its first statement, so that startup is not mistaken for an acknowledgement.
 pub const GREETING: &str = "ready";
 /// Time for a client to notice that its database is gone after a power loss.
-const NOTICE_MAX: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The database-specific text that writers send to their clients.
-pub struct Speech {
+pub struct Protocol {
     /// Sent once at startup. Must make the client print [`GREETING`] on its own line.
     pub opening: String,
     /// Builds a statement that commits the row `(client, number)` and prints the number only if the commit succeeded.
@@ -28,42 +28,43 @@ pub struct Speech {
 
 /// The progress of one client. Numbers up to `acked` are committed, and numbers up to `submitted` may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Promised {
+pub struct Progress {
     /// The last number that was acknowledged.
     pub acked: u64,
     /// The last number that was submitted.
-    pub asked: u64,
+    pub submitted: u64,
 }
-impl Promised {
+impl Progress {
     /// Returns whether the database may hold exactly the numbers 1 to `found`.
     pub fn allows(self, found: u64) -> bool {
-        (self.acked..=self.asked).contains(&found)
+        (self.acked..=self.submitted).contains(&found)
     }
 }
 
 struct Writer {
     client: usize,
     from: u64,
-    asked: Arc<AtomicU64>,
+    submitted: Arc<AtomicU64>,
     acked: Arc<AtomicU64>,
-    over: Arc<AtomicBool>,
+    failure_expected: Arc<AtomicBool>,
     errors: PathBuf,
 }
 
 /// All writers and their client processes.
-pub struct Crowd {
-    over: Arc<AtomicBool>,
+pub struct Writers {
+    failure_expected: Arc<AtomicBool>,
     numbers: Vec<(u64, Arc<AtomicU64>, Arc<AtomicU64>)>,
     threads: Vec<JoinHandle<Result<()>>>,
     children: Vec<Child>,
 }
 
-impl Crowd {
+impl Writers {
     /// Starts one client per entry of `from`, which holds each client's highest committed number. Their standard error
     /// goes to files in `dir`.
-    pub fn start(dir: &Path, client: impl Fn() -> Command, protocol: &Speech, from: &[u64]) -> Result<Crowd> {
+    pub fn start(dir: &Path, client: impl Fn() -> Command, protocol: &Protocol, from: &[u64]) -> Result<Writers> {
         let over = Arc::new(AtomicBool::new(false));
-        let mut writers = Crowd { over, numbers: Vec::new(), threads: Vec::new(), children: Vec::new() };
+        let mut writers =
+            Writers { failure_expected: over, numbers: Vec::new(), threads: Vec::new(), children: Vec::new() };
         for (i, from) in from.iter().enumerate() {
             let errors = dir.join(format!("client-{i}.err"));
             let err = File::options().create(true).append(true).open(&errors)?;
@@ -76,9 +77,16 @@ impl Crowd {
             let (Some(input), Some(output)) = pipes else { bail!("{name} was started without pipes") };
             let [asked, acked] = [*from; 2].map(|n| Arc::new(AtomicU64::new(n)));
             writers.numbers.push((*from, asked.clone(), acked.clone()));
-            let writer = Writer { client: i, from: *from, asked, acked, over: writers.over.clone(), errors };
+            let writer = Writer {
+                client: i,
+                from: *from,
+                submitted: asked,
+                acked,
+                failure_expected: writers.failure_expected.clone(),
+                errors,
+            };
             let (opening, statement) = (protocol.opening.clone(), protocol.statement);
-            let work = move || writer.work(input, BufReader::new(output), &opening, statement);
+            let work = move || writer.run(input, BufReader::new(output), &opening, statement);
             writers.threads.push(std::thread::Builder::new().name(format!("writer {i}")).spawn(work)?);
         }
         Ok(writers)
@@ -92,7 +100,7 @@ impl Crowd {
                 bail!(
                     "timed out after {} s waiting for {pairs} commits per client; {:?}",
                     timeout.as_secs(),
-                    self.promised()
+                    self.progress()
                 );
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -105,8 +113,8 @@ impl Crowd {
         ended.map_or(Ok(()), |i| join(self.threads.swap_remove(i)))
     }
     /// Allows clients to fail from now on.
-    pub fn excuse(&self) {
-        self.over.store(true, Ordering::SeqCst);
+    pub fn expect_failure(&self) {
+        self.failure_expected.store(true, Ordering::SeqCst);
     }
     /// Returns the process ids of the clients.
     pub fn pids(&self) -> Vec<Pid> {
@@ -114,20 +122,20 @@ impl Crowd {
     }
     /// Reads all remaining acknowledgements, stops the clients and returns their progress. Call this after
     /// [`Writers::expect_failure`], once the database is down.
-    pub fn end(mut self) -> Result<Vec<Promised>> {
+    pub fn finish(mut self) -> Result<Vec<Progress>> {
         let started = Instant::now();
-        while self.threads.iter().any(|t| !t.is_finished()) && started.elapsed() < NOTICE_MAX {
+        while self.threads.iter().any(|t| !t.is_finished()) && started.elapsed() < EXIT_TIMEOUT {
             std::thread::sleep(Duration::from_millis(5));
         }
         self.kill();
         for t in std::mem::take(&mut self.threads) {
             join(t)?;
         }
-        Ok(self.promised())
+        Ok(self.progress())
     }
-    fn promised(&self) -> Vec<Promised> {
+    fn progress(&self) -> Vec<Progress> {
         let load = |n: &AtomicU64| n.load(Ordering::SeqCst);
-        self.numbers.iter().map(|(_, asked, acked)| Promised { acked: load(acked), asked: load(asked) }).collect()
+        self.numbers.iter().map(|(_, asked, acked)| Progress { acked: load(acked), submitted: load(asked) }).collect()
     }
     fn kill(&mut self) {
         for mut c in std::mem::take(&mut self.children) {
@@ -137,9 +145,9 @@ impl Crowd {
         }
     }
 }
-impl Drop for Crowd {
+impl Drop for Writers {
     fn drop(&mut self) {
-        self.excuse();
+        self.expect_failure();
         self.kill();
     }
 }
@@ -149,7 +157,7 @@ fn join(thread: JoinHandle<Result<()>>) -> Result<()> {
 }
 
 impl Writer {
-    fn work(
+    fn run(
         &self,
         mut input: impl Write,
         mut output: impl BufRead,
@@ -169,13 +177,13 @@ impl Writer {
         let mut running = exchange(opening, GREETING)?;
         while running {
             number += 1;
-            self.asked.store(number, Ordering::SeqCst);
+            self.submitted.store(number, Ordering::SeqCst);
             running = exchange(&statement(self.client, number), &number.to_string())?;
             if running {
                 self.acked.store(number, Ordering::SeqCst);
             }
         }
-        if self.over.load(Ordering::SeqCst) {
+        if self.failure_expected.load(Ordering::SeqCst) {
             return Ok(());
         }
         let errors = std::fs::read_to_string(&self.errors).unwrap_or_default();
@@ -190,29 +198,36 @@ mod tests {
 
     fn writer(from: u64, over: bool) -> Writer {
         let [asked, acked] = [from; 2].map(|n| Arc::new(AtomicU64::new(n)));
-        Writer { client: 0, from, asked, acked, over: Arc::new(AtomicBool::new(over)), errors: PathBuf::new() }
+        Writer {
+            client: 0,
+            from,
+            submitted: asked,
+            acked,
+            failure_expected: Arc::new(AtomicBool::new(over)),
+            errors: PathBuf::new(),
+        }
     }
-    fn numbers(w: &Writer) -> Promised {
-        Promised { acked: w.acked.load(Ordering::SeqCst), asked: w.asked.load(Ordering::SeqCst) }
+    fn numbers(w: &Writer) -> Progress {
+        Progress { acked: w.acked.load(Ordering::SeqCst), submitted: w.submitted.load(Ordering::SeqCst) }
     }
-    fn played(from: u64, output: &str) -> (Promised, Vec<u8>) {
+    fn replay(from: u64, output: &str) -> (Progress, Vec<u8>) {
         let (w, mut sent) = (writer(from, true), Vec::new());
-        w.work(&mut sent, output.as_bytes(), "hello\n", |_, n| format!("{n};")).unwrap();
+        w.run(&mut sent, output.as_bytes(), "hello\n", |_, n| format!("{n};")).unwrap();
         (numbers(&w), sent)
     }
 
     #[test]
     fn only_complete_lines_count_as_acknowledgements() {
-        assert_eq!(played(0, ""), (Promised { acked: 0, asked: 0 }, b"hello\n".into()));
-        assert_eq!(played(7, "ready\n8\n9\n"), (Promised { acked: 9, asked: 10 }, b"hello\n8;9;10;".into()));
-        assert_eq!(played(8, "ready\n9\n10").0, Promised { acked: 9, asked: 10 }, "unterminated line");
-        assert_eq!(played(8, "ready\n9\nERROR\n").0, Promised { acked: 9, asked: 10 });
-        assert!(writer(0, false).work(Vec::new(), &b"ready\n"[..], "", |_, _| String::new()).is_err());
+        assert_eq!(replay(0, ""), (Progress { acked: 0, submitted: 0 }, b"hello\n".into()));
+        assert_eq!(replay(7, "ready\n8\n9\n"), (Progress { acked: 9, submitted: 10 }, b"hello\n8;9;10;".into()));
+        assert_eq!(replay(8, "ready\n9\n10").0, Progress { acked: 9, submitted: 10 }, "unterminated line");
+        assert_eq!(replay(8, "ready\n9\nERROR\n").0, Progress { acked: 9, submitted: 10 });
+        assert!(writer(0, false).run(Vec::new(), &b"ready\n"[..], "", |_, _| String::new()).is_err());
     }
 
     #[test]
     fn allows_only_numbers_between_acked_and_submitted() {
-        let p = Promised { acked: 4, asked: 5 };
+        let p = Progress { acked: 4, submitted: 5 };
         assert_eq!([3, 4, 5, 6].map(|found| p.allows(found)), [false, true, true, false]);
     }
 }

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The kernel needs a moment to release the last process before the cgroup can be removed.
-const GONE_MAX: Duration = Duration::from_secs(5);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A memory cgroup that is removed on drop. Its processes must have exited by then.
-pub struct Cage {
+pub struct Cgroup {
     dir: PathBuf,
     version: u8,
 }
@@ -26,19 +26,19 @@ const FILES: [Files; 2] = [
     Files { limit: "memory.max", peak: "memory.peak", events: "memory.events" },
 ];
 
-impl Cage {
+impl Cgroup {
     /// Creates a cgroup that limits memory, including page cache, to `bytes`.
-    pub fn new(name: &str, bytes: u64) -> Result<Cage> {
+    pub fn new(name: &str, bytes: u64) -> Result<Cgroup> {
         let groups = std::fs::read_to_string("/proc/self/cgroup").context("failed to read /proc/self/cgroup")?;
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("failed to read /proc/self/mountinfo")?;
-        let (top, version) = place(&groups, &mounts)?;
+        let (top, version) = find_memory_cgroup(&groups, &mounts)?;
         if version == 2 {
             // The parent must delegate the memory controller to its children. It may already do so.
             let _ = std::fs::write(top.join("cgroup.subtree_control"), "+memory");
         }
         let dir = top.join(name);
         std::fs::create_dir(&dir).with_context(|| format!("failed to create cgroup `{}`", dir.display()))?;
-        let cgroup = Cage { dir, version };
+        let cgroup = Cgroup { dir, version };
         let limit = cgroup.files().limit;
         std::fs::write(cgroup.dir.join(limit), bytes.to_string())
             .with_context(|| format!("{limit}: the memory controller cannot be used in `{}`", cgroup.dir.display()))?;
@@ -59,7 +59,7 @@ impl Cage {
         c
     }
     /// Returns the number of OOM kills so far.
-    pub fn killed(&self) -> Result<u64> {
+    pub fn oom_kills(&self) -> Result<u64> {
         let events = self.read(self.files().events)?;
         let line = events.lines().find_map(|l| l.strip_prefix("oom_kill "));
         line.and_then(|n| n.trim().parse().ok()).context("the cgroup has no oom_kill counter")
@@ -73,17 +73,17 @@ impl Cage {
         std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))
     }
 }
-impl Drop for Cage {
+impl Drop for Cgroup {
     fn drop(&mut self) {
         let gone = || std::fs::remove_dir(&self.dir).is_ok();
-        if testkit::process::wait_until("removal of the cgroup", GONE_MAX, gone).is_err() {
+        if testkit::process::wait_until("removal of the cgroup", REMOVE_TIMEOUT, gone).is_err() {
             eprintln!("failed to remove cgroup {}: it still has processes", self.dir.display());
         }
     }
 }
 
 /// Returns the directory and version of this process's memory cgroup.
-fn place(groups: &str, mounts: &str) -> Result<(PathBuf, u8)> {
+fn find_memory_cgroup(groups: &str, mounts: &str) -> Result<(PathBuf, u8)> {
     let group = |wanted: &dyn Fn(&str, &str) -> bool| {
         groups.lines().find_map(|l| {
             let mut parts = l.splitn(3, ':');
@@ -122,16 +122,19 @@ mod tests {
         let one = "9:name=systemd:/\n4:memory:/a/b\n0::/\n";
         let mounts = "30 1 0:1 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n\
                       31 1 0:2 / /sys/fs/cgroup/unified rw - cgroup2 none rw\n";
-        assert_eq!(place(one, mounts).unwrap(), (PathBuf::from("/sys/fs/cgroup/memory/a/b"), 1));
+        assert_eq!(find_memory_cgroup(one, mounts).unwrap(), (PathBuf::from("/sys/fs/cgroup/memory/a/b"), 1));
         let two = "30 1 0:1 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
-        assert_eq!(place("0::/user.slice\n", two).unwrap(), (PathBuf::from("/sys/fs/cgroup/user.slice"), 2));
-        assert_eq!(place("0::/\n", two).unwrap().0, PathBuf::from("/sys/fs/cgroup"));
-        assert!(place("0::/\n", "30 1 0:1 / /proc rw - proc proc rw\n").is_err());
+        assert_eq!(
+            find_memory_cgroup("0::/user.slice\n", two).unwrap(),
+            (PathBuf::from("/sys/fs/cgroup/user.slice"), 2)
+        );
+        assert_eq!(find_memory_cgroup("0::/\n", two).unwrap().0, PathBuf::from("/sys/fs/cgroup"));
+        assert!(find_memory_cgroup("0::/\n", "30 1 0:1 / /proc rw - proc proc rw\n").is_err());
     }
 
     #[test]
     fn wrapped_command_keeps_its_arguments() {
-        let cgroup = std::mem::ManuallyDrop::new(Cage { dir: "/dev".into(), version: 1 });
+        let cgroup = std::mem::ManuallyDrop::new(Cgroup { dir: "/dev".into(), version: 1 });
         let mut c = Command::new("echo");
         c.args(["a b", "c"]);
         let words: Vec<_> = cgroup.enter(&c).get_args().map(|a| a.to_string_lossy().into_owned()).collect();

@@ -11,53 +11,53 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::dev_cluster::Dev;
-use testkit::extra_mount::Attached;
-use testkit::file_ops::forget_names;
+use testkit::dev_cluster::DevCluster;
+use testkit::extra_mount::ExtraMount;
+use testkit::file_ops::drop_dentry_cache;
 use testkit::mounts::mount_process;
 use testkit::procfs;
 use testkit::product::{Product, servers_below};
 use testkit::tools;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const ENTRIES: usize = 100_000;
-const MAKERS: usize = 8;
+const CREATE_THREADS: usize = 8;
 /// Deadline for listing the directory and calling stat on every entry.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const SCAN_DEADLINE: Duration = Duration::from_secs(2);
 /// Maximum duration of `ls -l` relative to the passthrough file system.
 const LS_PERCENT: u32 = 130;
 /// File descriptors reserved for the passthrough file system beyond one per entry.
-const OTHERS_OPEN: usize = 1000;
-const TURNS: usize = 3;
+const RESERVED_FDS: usize = 1000;
+const REPETITIONS: usize = 3;
 /// Maximum growth of a process's resident memory, in KiB, from before the directory is created to after it is removed.
 /// A server returns freed rows to its allocator, but not to the operating system.
 const GROWTH_MAX: u64 = 400 << 10;
 
-pub(super) fn run(_: &Arguments, work_dir: &Stage) -> Result<String> {
+pub(super) fn run(_: &Arguments, work_dir: &WorkDir) -> Result<String> {
     let (mount_point, local) = (work_dir.dir().join("wide"), work_dir.dir().join("local"));
     std::fs::create_dir(&mount_point)?;
     std::fs::create_dir(&local)?;
     let plain = tools::example("fuse", "passthrough")?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev-wide"), "flush").mounted_on(&mount_point);
+    let product = Product::install(work_dir.dir())?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev-wide"), "flush").mounted_on(&mount_point);
     dev.start()?;
-    let watched = watched(&dev, &mount_point)?;
+    let watched = monitored_processes(&dev, &mount_point)?;
     let before = resident(&watched)?;
 
     let ours = mount_point.join("many");
-    let made = make(&ours, ENTRIES)?;
+    let made = populate(&ours, ENTRIES)?;
     let full = resident(&watched)?;
     let mut c = Command::new(plain);
     c.arg(&local).arg(work_dir.dir().join("plain"));
-    let plain = Attached::by(c, &work_dir.dir().join("plain"), &work_dir.dir().join("plain.log"))?;
-    let compared = comparable()?;
+    let plain = ExtraMount::spawn(c, &work_dir.dir().join("plain"), &work_dir.dir().join("plain.log"))?;
+    let compared = comparison_entries()?;
     let (mine, theirs) = (mount_point.join("some"), plain.point().join("some"));
-    make(&mine, compared)?;
-    make(&local.join("some"), compared)?;
+    populate(&mine, compared)?;
+    populate(&local.join("some"), compared)?;
     let (mut stat_time, mut statx_time, mut ls) = (Duration::MAX, Duration::MAX, [Duration::MAX; 2]);
-    for _ in 0..TURNS {
-        stat_time = stat_time.min(look_through(&ours, |path| lstat(path).map(drop).map_err(Into::into))?);
-        statx_time = statx_time.min(look_through(&ours, |path| path.symlink_metadata().map(drop))?);
+    for _ in 0..REPETITIONS {
+        stat_time = stat_time.min(scan(&ours, |path| lstat(path).map(drop).map_err(Into::into))?);
+        statx_time = statx_time.min(scan(&ours, |path| path.symlink_metadata().map(drop))?);
         for (i, dir) in [&mine, &theirs].into_iter().enumerate() {
             ls[i] = ls[i].min(long_listing(dir)?);
         }
@@ -65,7 +65,7 @@ pub(super) fn run(_: &Arguments, work_dir: &Stage) -> Result<String> {
     let removed = remove(&ours)?;
     remove(&mine)?;
     remove(&theirs)?;
-    plain.detach()?;
+    plain.unmount()?;
     let after = resident(&watched)?;
     dev.check()?;
     dev.stop()?;
@@ -88,8 +88,8 @@ pub(super) fn run(_: &Arguments, work_dir: &Stage) -> Result<String> {
         s(ls[1]),
         grown.join(", ")
     );
-    if stat_time > LOOK_MAX {
-        bail!("{line}: listing with stat took more than {} s", LOOK_MAX.as_secs());
+    if stat_time > SCAN_DEADLINE {
+        bail!("{line}: listing with stat took more than {} s", SCAN_DEADLINE.as_secs());
     }
     if ls[0] > ls[1] * LS_PERCENT / 100 {
         bail!("{line}: `ls -l` is {:.2} times slower than on passthrough", s(ls[0]) / s(ls[1]));
@@ -101,7 +101,7 @@ pub(super) fn run(_: &Arguments, work_dir: &Stage) -> Result<String> {
 }
 
 /// Returns the names and process ids of the mount and the metadata servers.
-fn watched(dev: &Dev, mount_point: &Path) -> Result<Vec<(String, Pid)>> {
+fn monitored_processes(dev: &DevCluster, mount_point: &Path) -> Result<Vec<(String, Pid)>> {
     let mut all = vec![("mount".to_string(), mount_process(mount_point)?)];
     for (repo, pid) in servers_below(dev.dir()) {
         let name = repo.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -119,19 +119,19 @@ fn resident(all: &[(String, Pid)]) -> Result<Vec<u64>> {
 
 /// Returns the size of the directory used for the comparison. The passthrough file system keeps one descriptor open per
 /// entry, so the open file limit caps it.
-fn comparable() -> Result<usize> {
+fn comparison_entries() -> Result<usize> {
     let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE).context("failed to get the open file limit")?;
-    Ok(usize::try_from(limit).unwrap_or(ENTRIES).saturating_sub(OTHERS_OPEN).min(ENTRIES))
+    Ok(usize::try_from(limit).unwrap_or(ENTRIES).saturating_sub(RESERVED_FDS).min(ENTRIES))
 }
 
 /// Creates a directory with `entries` files and returns the time taken.
-fn make(dir: &Path, entries: usize) -> Result<Duration> {
+fn populate(dir: &Path, entries: usize) -> Result<Duration> {
     let started = Instant::now();
     std::fs::create_dir(dir)?;
     let name = |i: usize| -> PathBuf { dir.join(format!("an entry with a name of usual length {i:06}")) };
     std::thread::scope(|s| {
-        let share = |t| (t..entries).step_by(MAKERS).try_for_each(|i| File::create_new(name(i)).map(drop));
-        let makers: Vec<_> = (0..MAKERS).map(|t| s.spawn(move || share(t))).collect();
+        let share = |t| (t..entries).step_by(CREATE_THREADS).try_for_each(|i| File::create_new(name(i)).map(drop));
+        let makers: Vec<_> = (0..CREATE_THREADS).map(|t| s.spawn(move || share(t))).collect();
         makers.into_iter().try_for_each(|m| m.join().expect("a file creation thread panicked"))
     })
     .with_context(|| format!("failed to fill `{}`", dir.display()))?;
@@ -139,8 +139,8 @@ fn make(dir: &Path, entries: usize) -> Result<Duration> {
 }
 
 /// Lists the directory and calls `stat` on every entry, starting with cold kernel caches.
-fn look_through(dir: &Path, stat: impl Fn(&Path) -> std::io::Result<()>) -> Result<Duration> {
-    forget_names()?;
+fn scan(dir: &Path, stat: impl Fn(&Path) -> std::io::Result<()>) -> Result<Duration> {
+    drop_dentry_cache()?;
     let started = Instant::now();
     let mut seen = 0;
     for e in std::fs::read_dir(dir).with_context(|| format!("failed to list `{}`", dir.display()))? {
@@ -155,7 +155,7 @@ fn look_through(dir: &Path, stat: impl Fn(&Path) -> std::io::Result<()>) -> Resu
 }
 
 fn long_listing(dir: &Path) -> Result<Duration> {
-    forget_names()?;
+    drop_dentry_cache()?;
     let started = Instant::now();
     let status = Command::new("ls").arg("-l").arg(dir).stdout(Stdio::null()).status().context("ls")?;
     if !status.success() {

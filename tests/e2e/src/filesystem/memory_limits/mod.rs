@@ -10,19 +10,19 @@ mod pressure;
 
 use anyhow::Result;
 use testkit::arguments::Arguments;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["pressure", "large-directory"])?;
-    let work_dir = Stage::set(a)?;
+    a.validate_parts(&["pressure", "large-directory"])?;
+    let work_dir = WorkDir::create(a)?;
     let mut results = Vec::new();
-    if a.wants("pressure") {
+    if a.is_selected("pressure") {
         results.push(pressure::run(a, &work_dir)?);
     }
-    if a.wants("large-directory") {
+    if a.is_selected("large-directory") {
         results.push(large_directory::run(a, &work_dir)?);
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(results.join("; "))
 }

@@ -1,6 +1,6 @@
 //! Runs the servers, the mount and a writer under one memory limit and checks for deadlocks and OOM kills.
 
-use super::cgroup::Cage;
+use super::cgroup::Cgroup;
 use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
@@ -11,47 +11,47 @@ use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::dev_cluster::Dev;
+use testkit::dev_cluster::DevCluster;
 use testkit::mounts::mount_process;
 use testkit::process::Process;
 use testkit::procfs;
 use testkit::product::{Product, servers_below};
 use testkit::tools;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
-const BOUND: u64 = 512 << 20;
+const MEMORY_LIMIT: u64 = 512 << 20;
 const MINUTES: u64 = 5;
 /// Number and size of the writer's mapped files. Together they are several times the memory limit.
 const FILES: u64 = 2;
 const FILE_MIB: u64 = 768;
 /// If writing and syncing a small file takes longer than this, the test reports a deadlock.
-const STUCK: Duration = Duration::from_secs(60);
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that the writer gets after its run time to sync its last pages.
-const END_MAX: Duration = Duration::from_secs(180);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(super) fn run(a: &Arguments, work_dir: &Stage) -> Result<String> {
-    tools::package("fio", "fio")?;
+pub(super) fn run(a: &Arguments, work_dir: &WorkDir) -> Result<String> {
+    tools::require_program("fio", "fio")?;
     let mount_point = work_dir.dir().join("pressed");
     std::fs::create_dir(&mount_point)?;
-    let product = Product::copied(work_dir.dir())?;
-    let cgroup = Cage::new(&format!("pstorage-e2e-{}", std::process::id()), BOUND)?;
-    let mut dev = Dev::new(&product, &work_dir.dir().join("dev-pressed"), "flush").mounted_on(&mount_point);
-    dev.start_by(|c| cgroup.enter(&c))?;
+    let product = Product::install(work_dir.dir())?;
+    let cgroup = Cgroup::new(&format!("pstorage-e2e-{}", std::process::id()), MEMORY_LIMIT)?;
+    let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev-pressed"), "flush").mounted_on(&mount_point);
+    dev.start_wrapped(|c| cgroup.enter(&c))?;
     let seconds = a.rounds.unwrap_or(MINUTES) * 60;
     let mut writer =
         Process::start("fio", cgroup.enter(&writer(&mount_point, seconds)), &work_dir.dir().join("fio.log"))?;
-    let load = Load { dev: &mut dev, cage: &cgroup, point: &mount_point };
+    let load = Load { dev: &mut dev, cgroup: &cgroup, mount_point: &mount_point };
     let seen = load.watch(&mut writer, Duration::from_secs(seconds))?;
-    let wrote = written(&writer.output()?)?;
+    let wrote = written_mib(&writer.output()?)?;
     drop(writer);
     dev.stop()?;
-    let killed = cgroup.killed()?;
+    let killed = cgroup.oom_kills()?;
     let peaks: Vec<String> = seen.peaks.iter().map(|(name, kib)| format!("{name} {} MiB", kib >> 10)).collect();
     let line = format!(
         "{seconds} s in {} MiB (cgroup v{}, peak {} MiB including page cache): {wrote} MiB of mapped pages \
          dirtied and verified, small file synced within {:.1} s in all {} probes; peaks: {}; OOM kills: \
          {killed}",
-        BOUND >> 20,
+        MEMORY_LIMIT >> 20,
         cgroup.version(),
         cgroup.peak()? >> 20,
         seen.longest.as_secs_f64(),
@@ -82,7 +82,7 @@ fn writer(mount_point: &Path, seconds: u64) -> Command {
 }
 
 /// Returns the MiB written according to fio's output. Fails if fio reported errors.
-fn written(output: &str) -> Result<u64> {
+fn written_mib(output: &str) -> Result<u64> {
     let json = output.find("\n{").map_or(output, |at| &output[at..]);
     let stats: serde_json::Value =
         serde_json::from_str(json).with_context(|| format!("invalid JSON from fio: {output}"))?;
@@ -94,14 +94,14 @@ fn written(output: &str) -> Result<u64> {
 }
 
 struct Load<'a> {
-    dev: &'a mut Dev,
-    cage: &'a Cage,
-    point: &'a Path,
+    dev: &'a mut DevCluster,
+    cgroup: &'a Cgroup,
+    mount_point: &'a Path,
 }
 
 /// Measurements taken during the run.
 #[derive(Default)]
-struct Seen {
+struct Observations {
     /// Peak resident memory in KiB, by process name.
     peaks: BTreeMap<String, u64>,
     longest: Duration,
@@ -110,13 +110,13 @@ struct Seen {
 
 impl Load<'_> {
     /// Monitors the processes until the writer has exited successfully.
-    fn watch(self, writer: &mut Process, time: Duration) -> Result<Seen> {
+    fn watch(self, writer: &mut Process, time: Duration) -> Result<Observations> {
         let processes = self.processes()?;
-        let mut seen = Seen::default();
-        let probes = probes(self.point);
+        let mut seen = Observations::default();
+        let probes = start_probe(self.mount_point);
         let started = Instant::now();
         loop {
-            match probes.recv_timeout(STUCK) {
+            match probes.recv_timeout(DEADLOCK_TIMEOUT) {
                 Ok(elapsed) => {
                     let elapsed = elapsed.context("failed to write a small file under memory pressure")?;
                     seen.longest = seen.longest.max(elapsed);
@@ -125,8 +125,8 @@ impl Load<'_> {
                 Err(RecvTimeoutError::Timeout) => {
                     bail!(
                         "deadlock: a small file was not synced within {} s; {}",
-                        STUCK.as_secs(),
-                        self.state(&processes)
+                        DEADLOCK_TIMEOUT.as_secs(),
+                        self.kernel_stacks(&processes)
                     )
                 }
                 Err(RecvTimeoutError::Disconnected) => bail!("the probe thread has exited"),
@@ -134,21 +134,22 @@ impl Load<'_> {
             self.dev.check()?;
             for (name, pid) in &processes {
                 let peak = procfs::memory(*pid, "VmHWM");
-                let peak =
-                    peak.with_context(|| format!("{name} has exited; {} OOM kills", self.cage.killed().unwrap_or(0)))?;
+                let peak = peak.with_context(|| {
+                    format!("{name} has exited; {} OOM kills", self.cgroup.oom_kills().unwrap_or(0))
+                })?;
                 seen.peaks.insert(name.clone(), peak);
             }
-            if let Some(status) = writer.ended()? {
+            if let Some(status) = writer.try_wait()? {
                 if !status.success() {
                     bail!("the writer exited with {status}: {}", writer.output()?.trim());
                 }
                 return Ok(seen);
             }
-            if started.elapsed() > time + END_MAX {
+            if started.elapsed() > time + FINISH_TIMEOUT {
                 bail!(
                     "deadlock: the writer is still running after {:?}; {}",
                     started.elapsed(),
-                    self.state(&processes)
+                    self.kernel_stacks(&processes)
                 );
             }
         }
@@ -157,13 +158,13 @@ impl Load<'_> {
         let servers = servers_below(self.dev.dir()).into_iter();
         let name = |p: &Path| p.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut all: Vec<(String, Pid)> = servers.map(|(repo, pid)| (name(&repo), pid)).collect();
-        all.push(("mount".into(), mount_process(self.point)?));
+        all.push(("mount".into(), mount_process(self.mount_point)?));
         all.sort();
         Ok(all)
     }
     /// Returns the kernel stacks of all threads, for the failure message.
-    fn state(&self, processes: &[(String, Pid)]) -> String {
-        let mut out = format!("OOM kills: {}", self.cage.killed().unwrap_or(0));
+    fn kernel_stacks(&self, processes: &[(String, Pid)]) -> String {
+        let mut out = format!("OOM kills: {}", self.cgroup.oom_kills().unwrap_or(0));
         for (name, pid) in processes {
             for t in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
                 let stack = std::fs::read_to_string(t.path().join("stack")).unwrap_or_default();
@@ -176,7 +177,7 @@ impl Load<'_> {
 }
 
 /// Starts a thread outside the cgroup that repeatedly writes and syncs a small file and reports each duration.
-fn probes(mount_point: &Path) -> mpsc::Receiver<Result<Duration>> {
+fn start_probe(mount_point: &Path) -> mpsc::Receiver<Result<Duration>> {
     let (sender, receiver) = mpsc::channel();
     let path = mount_point.join("probe");
     std::thread::spawn(move || {

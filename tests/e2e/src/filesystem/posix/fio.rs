@@ -1,18 +1,18 @@
 //! Runs `fio` with checksum verification: random reads and writes of 4 KiB to 1 MiB on two files, one buffered and one
 //! with O_DIRECT.
 
-use super::Place;
+use super::Fixture;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use testkit::tools;
 
 const SIZE_MIB: u64 = 512;
 
-pub(super) fn run(p: &Place<'_>) -> Result<String> {
-    tools::package("fio", "fio")?;
+pub(super) fn run(p: &Fixture<'_>) -> Result<String> {
+    tools::require_program("fio", "fio")?;
     let seconds = (p.thousands * 3 / 2).max(5);
     let common = [
-        format!("--directory={}", p.point.display()),
+        format!("--directory={}", p.mount_point.display()),
         format!("--size={SIZE_MIB}m"),
         format!("--runtime={seconds}"),
         format!("--randseed={}", p.seed),

@@ -1,17 +1,17 @@
 //! Runs `fsx`, which applies random operations to a file and compares it with a model. Three instances run in parallel
 //! on separate files: with caching, with mmap and with `cache=none`.
 
-use super::Place;
+use super::Fixture;
 use anyhow::{Result, bail};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use testkit::extra_mount::Attached;
+use testkit::extra_mount::ExtraMount;
 use testkit::process::Process;
 use testkit::tools;
 
 const VERSION: &str = "0.3.2";
-const RUN_MAX: Duration = Duration::from_secs(3600);
+const RUN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// One fsx configuration. `mapped` holds the weight of mmap reads and writes, and the weight of page invalidations.
 struct Kind {
@@ -25,18 +25,18 @@ const KINDS: [Kind; 3] = [
     Kind { name: "cache=none", mapped: (0, 0), cached: false },
 ];
 
-pub(super) fn run(p: &Place<'_>) -> Result<String> {
-    let program = tools::crate_program("fsx", VERSION)?;
-    let plain = Attached::of(p.dev, &format!("cache=none,{}", p.options), &p.local.join("plain"))?;
+pub(super) fn run(p: &Fixture<'_>) -> Result<String> {
+    let program = tools::install_crate("fsx", VERSION)?;
+    let plain = ExtraMount::mount(p.dev, &format!("cache=none,{}", p.options), &p.local.join("plain"))?;
     let started = Instant::now();
     let mut runs = Vec::new();
     for kind in &KINDS {
-        let dir = if kind.cached { p.point } else { plain.point() };
+        let dir = if kind.cached { p.mount_point } else { plain.point() };
         runs.push((kind.name, start(&program, kind, p, dir)?, None));
     }
     while runs.iter().any(|r| r.2.is_none()) {
         for (name, process, elapsed) in runs.iter_mut().filter(|r| r.2.is_none()) {
-            if let Some(status) = process.ended()? {
+            if let Some(status) = process.try_wait()? {
                 *elapsed = Some(started.elapsed());
                 if !status.success() {
                     let output = process.output()?;
@@ -45,8 +45,8 @@ pub(super) fn run(p: &Place<'_>) -> Result<String> {
                 }
             }
         }
-        if started.elapsed() > RUN_MAX {
-            bail!("fsx timed out after {} s", RUN_MAX.as_secs());
+        if started.elapsed() > RUN_TIMEOUT {
+            bail!("fsx timed out after {} s", RUN_TIMEOUT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -54,11 +54,11 @@ pub(super) fn run(p: &Place<'_>) -> Result<String> {
         |r: &(&str, Process, Option<Duration>)| format!("{} {:.0} s", r.0, r.2.unwrap_or_default().as_secs_f64());
     let elapsed: Vec<String> = runs.iter().map(elapsed).collect();
     drop(runs);
-    plain.detach()?;
+    plain.unmount()?;
     Ok(format!("{},000 operations each without a mismatch: {}", p.thousands, elapsed.join(", ")))
 }
 
-fn start(program: &Path, kind: &Kind, p: &Place<'_>, dir: &Path) -> Result<Process> {
+fn start(program: &Path, kind: &Kind, p: &Fixture<'_>, dir: &Path) -> Result<Process> {
     let name = kind.name.replace('=', "-");
     let settings = p.local.join(format!("fsx-{name}.toml"));
     std::fs::write(&settings, self::settings(kind.mapped))?;

@@ -1,7 +1,7 @@
 //! All hosts concurrently create, rename and remove files in one directory. Every operation must be fast and take
 //! effect exactly once, and all hosts must see the same final listing.
 
-use super::{Ground, HOSTS, PATIENCE, ROUNDS};
+use super::{Fixture, HOSTS, ROUNDS, TIMEOUT};
 use anyhow::{Context, Result, bail};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
@@ -12,34 +12,34 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
 /// Duration at the default number of rounds.
 const SECONDS: u64 = 60;
-const SLOWEST_MAX: Duration = Duration::from_secs(1);
+const MAX_LATENCY: Duration = Duration::from_secs(1);
 /// Number of file names that all hosts contend for.
-const NAMES: u64 = 40;
+const SHARED_NAMES: u64 = 40;
 /// Maximum number of private files that a host keeps after a rename.
-const OWN: usize = 20;
+const PRIVATE_FILES: usize = 20;
 
 /// Runs the workers on all hosts and checks the final listing.
-pub(super) fn folder(fixture: &mut Ground, a: &Arguments) -> Result<String> {
-    let dir = fixture.point.join("directory");
+pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
+    let dir = fixture.mount_point.join("directory");
     let text = dir.display().to_string();
-    fixture.shells[0].must(&format!("mkdir {text}"), PATIENCE)?;
+    fixture.shells[0].run_ok(&format!("mkdir {text}"), TIMEOUT)?;
     let seconds = (a.rounds.unwrap_or(ROUNDS) * SECONDS / ROUNDS).max(1);
     let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
     for n in 1..=HOSTS {
         let host = fixture.hosts.host(n);
         let mut command = host.command(&exe)?;
         command.arg("shared-directory").arg(&dir).args([n as u64, seconds, a.seed].map(|v| v.to_string()));
-        host.daemon("directory", command)?;
+        host.spawn("directory", command)?;
     }
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     let (mut slow, mut wrong) = (Vec::new(), Vec::new());
     for n in 1..=HOSTS {
         let p = fixture.hosts.host(n).process("directory").context("the worker was not started")?;
-        let status = p.wait(Duration::from_secs(seconds) + PATIENCE)?;
+        let status = p.wait(Duration::from_secs(seconds) + TIMEOUT)?;
         let output = p.output()?;
         if !status.success() {
             wrong.push(format!("host{n} exited with {status}: {}", output.lines().last().unwrap_or_default()));
@@ -55,11 +55,14 @@ pub(super) fn folder(fixture: &mut Ground, a: &Arguments) -> Result<String> {
     }
     let count = |kind: &str| counts.get(kind).copied().unwrap_or(0);
     let list_script = format!("cd {text} && find . -type f -printf '%P %i %s %n\\n' | LC_ALL=C sort");
-    let first = fixture.shells[0].must(&list_script, PATIENCE)?.text();
+    let first = fixture.shells[0].run_ok(&list_script, TIMEOUT)?.text();
     for n in 2..=HOSTS {
-        let other = fixture.shells[n - 1].must(&list_script, PATIENCE)?.text();
+        let other = fixture.shells[n - 1].run_ok(&list_script, TIMEOUT)?.text();
         if other != first {
-            wrong.push(format!("the final listings of host1 and host{n} differ: {}", differing(&first, &other)));
+            wrong.push(format!(
+                "the final listings of host1 and host{n} differ: {}",
+                describe_difference(&first, &other)
+            ));
         }
     }
     let left = first.lines().filter(|l| l.starts_with("all-")).count() as u64;
@@ -67,8 +70,8 @@ pub(super) fn folder(fixture: &mut Ground, a: &Arguments) -> Result<String> {
         wrong.push(format!("{} files created and {} removed, but {left} remain", count("made"), count("removed")));
     }
     let longest = longest(&slow);
-    if longest > SLOWEST_MAX {
-        wrong.push(format!("an operation took longer than {} s", SLOWEST_MAX.as_secs()));
+    if longest > MAX_LATENCY {
+        wrong.push(format!("an operation took longer than {} s", MAX_LATENCY.as_secs()));
     }
     let line = format!(
         "{} operations in {seconds} s ({} shared names created, {} renamed, {} removed); slowest: {}",
@@ -90,19 +93,19 @@ fn longest(slow: &[String]) -> Duration {
     ms.max().map_or(Duration::MAX, Duration::from_millis)
 }
 /// Describes up to two lines that are unique to each listing.
-fn differing(one: &str, other: &str) -> String {
+fn describe_difference(one: &str, other: &str) -> String {
     let [a, b]: [BTreeSet<&str>; 2] = [one, other].map(|t| t.lines().collect());
     let only = |x: &BTreeSet<&str>, y: &BTreeSet<&str>| x.difference(y).take(2).copied().collect::<Vec<_>>().join(", ");
     format!("only in the first: `{}`, only in the second: `{}`", only(&a, &b), only(&b, &a))
 }
 
 /// Entry point of `shared-directory DIR HOST SECONDS SEED`, the worker on one host.
-pub fn crowd(dir: &Path, host: u64, seconds: u64, seed: u64) -> Result<ExitCode> {
-    let rng = Chance::of(&[seed, host]);
-    let mut c = Crowd {
+pub fn run_worker(dir: &Path, host: u64, seconds: u64, seed: u64) -> Result<ExitCode> {
+    let rng = Rng::from_parts(&[seed, host]);
+    let mut c = Worker {
         dir: dir.into(),
         host,
-        chance: rng,
+        rng,
         own: Vec::new(),
         next: 0,
         counts: BTreeMap::new(),
@@ -117,24 +120,24 @@ pub fn crowd(dir: &Path, host: u64, seconds: u64, seed: u64) -> Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-struct Crowd {
+struct Worker {
     dir: PathBuf,
     host: u64,
-    chance: Chance,
+    rng: Rng,
     own: Vec<PathBuf>,
     next: u64,
     counts: BTreeMap<&'static str, u64>,
     slowest: (Duration, &'static str),
 }
 
-impl Crowd {
+impl Worker {
     fn step(&mut self) -> Result<()> {
-        match self.chance.below(10) {
-            0..3 => self.make(),
+        match self.rng.below(10) {
+            0..3 => self.create(),
             3..5 => self.rename(),
             5..7 => self.remove(),
-            7 => self.own_new(),
-            8 => self.own_on(),
+            7 => self.create_private(),
+            8 => self.rename_private(),
             _ => self.list(),
         }
     }
@@ -149,15 +152,15 @@ impl Crowd {
     fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
-    fn wrong(&self, what: &str) {
+    fn report_error(&self, what: &str) {
         println!("wrong {what}");
     }
-    fn any(&self) -> PathBuf {
-        self.dir.join(format!("all-{}", self.chance.below(NAMES)))
+    fn random_shared_path(&self) -> PathBuf {
+        self.dir.join(format!("all-{}", self.rng.below(SHARED_NAMES)))
     }
     /// Creates a shared name, unless another host has already created it.
-    fn make(&mut self) -> Result<()> {
-        let path = self.any();
+    fn create(&mut self) -> Result<()> {
+        let path = self.random_shared_path();
         match self.call("create", || File::options().write(true).create_new(true).open(&path)) {
             Ok(mut file) => {
                 self.count("made");
@@ -169,7 +172,7 @@ impl Crowd {
         }
     }
     fn rename(&mut self) -> Result<()> {
-        let (from, to) = (self.any(), self.any());
+        let (from, to) = (self.random_shared_path(), self.random_shared_path());
         if from == to {
             return Ok(());
         }
@@ -181,7 +184,7 @@ impl Crowd {
         Ok(())
     }
     fn remove(&mut self) -> Result<()> {
-        let path = self.any();
+        let path = self.random_shared_path();
         match self.call("unlink", || std::fs::remove_file(&path)) {
             Ok(()) => self.count("removed"),
             Err(e) => self.allow(e, "unlink", ErrorKind::NotFound)?,
@@ -190,46 +193,46 @@ impl Crowd {
     }
     fn allow(&self, e: std::io::Error, name: &str, allowed: ErrorKind) -> Result<()> {
         if e.kind() != allowed {
-            self.wrong(&format!("{name} of a shared name failed: {e}"));
+            self.report_error(&format!("{name} of a shared name failed: {e}"));
         }
         Ok(())
     }
     /// Creates a private file. No other host uses its name, so operations on it must succeed.
-    fn own_new(&mut self) -> Result<()> {
+    fn create_private(&mut self) -> Result<()> {
         self.next += 1;
         let path = self.dir.join(format!("own{}-{}", self.host, self.next));
         if let Err(e) = self.call("create", || File::create_new(&path)) {
-            self.wrong(&format!("create of a private file failed: {e}"));
+            self.report_error(&format!("create of a private file failed: {e}"));
             return Ok(());
         }
         self.own.push(path);
         Ok(())
     }
     /// Renames a private file, checks both names and sometimes removes it.
-    fn own_on(&mut self) -> Result<()> {
+    fn rename_private(&mut self) -> Result<()> {
         if self.own.is_empty() {
             return Ok(());
         }
-        let i = self.chance.below(self.own.len() as u64) as usize;
+        let i = self.rng.below(self.own.len() as u64) as usize;
         let from = self.own.swap_remove(i);
         self.next += 1;
         let to = self.dir.join(format!("own{}-{}", self.host, self.next));
         if let Err(e) = self.call("rename", || rename(&from, &to)) {
-            self.wrong(&format!("rename of a private file failed: {e}"));
+            self.report_error(&format!("rename of a private file failed: {e}"));
             return Ok(());
         }
         if self.call("stat", || from.symlink_metadata()).is_ok() {
-            self.wrong("the old name of a private file still exists after a rename");
+            self.report_error("the old name of a private file still exists after a rename");
         }
         if let Err(e) = self.call("stat", || to.symlink_metadata()) {
-            self.wrong(&format!("stat of a renamed private file failed: {e}"));
+            self.report_error(&format!("stat of a renamed private file failed: {e}"));
         }
-        if self.own.len() < OWN && !self.chance.one_in(3) {
+        if self.own.len() < PRIVATE_FILES && !self.rng.one_in(3) {
             self.own.push(to);
             return Ok(());
         }
         if let Err(e) = self.call("unlink", || std::fs::remove_file(&to)) {
-            self.wrong(&format!("unlink of a private file failed: {e}"));
+            self.report_error(&format!("unlink of a private file failed: {e}"));
         }
         Ok(())
     }
@@ -241,7 +244,7 @@ impl Crowd {
         let is_mine = |p: &&PathBuf| p.file_name().is_some_and(|n| n.to_string_lossy().starts_with(&mine));
         let own: BTreeSet<&PathBuf> = found.iter().filter(is_mine).collect();
         if own != self.own.iter().collect() {
-            self.wrong(&format!("the listing has {} private files, expected {}", own.len(), self.own.len()));
+            self.report_error(&format!("the listing has {} private files, expected {}", own.len(), self.own.len()));
         }
         Ok(())
     }

@@ -1,46 +1,46 @@
 //! A file that hosts modify in turn with shell commands, and a model of its expected content.
 
-use super::tally::Verdict;
-use super::{Ground, PATIENCE};
+use super::tally::Tally;
+use super::{Fixture, TIMEOUT};
 use anyhow::Result;
 
 /// The file and its model.
-pub struct Shared<'a> {
-    ground: &'a mut Ground,
+pub struct SharedFile<'a> {
+    fixture: &'a mut Fixture,
     path: String,
     /// The expected content, or `None` if the file should not exist.
-    pub right: Option<Vec<u8>>,
-    pub verdict: Verdict,
+    pub expected: Option<Vec<u8>>,
+    pub tally: Tally,
 }
 
-impl<'a> Shared<'a> {
+impl<'a> SharedFile<'a> {
     /// Prepares a model for a file that does not exist yet.
-    pub fn new(fixture: &'a mut Ground, name: &str) -> Shared<'a> {
-        let path = fixture.point.join(name).display().to_string();
-        Shared { ground: fixture, path, right: None, verdict: Verdict::default() }
+    pub fn new(fixture: &'a mut Fixture, name: &str) -> SharedFile<'a> {
+        let path = fixture.mount_point.join(name).display().to_string();
+        SharedFile { fixture, path, expected: None, tally: Tally::default() }
     }
     /// Runs a script on a host (numbered from 1) with `$F` set to the file's path, and returns its output. The script
     /// must succeed.
     pub fn change(&mut self, host: usize, script: &str) -> Result<Vec<u8>> {
-        self.verdict.step(format!("host{host}: {script}"));
+        self.tally.step(format!("host{host}: {script}"));
         let script = self.with_path(script);
-        Ok(self.ground.shells[host - 1].must(&script, PATIENCE)?.out)
+        Ok(self.fixture.shells[host - 1].run_ok(&script, TIMEOUT)?.out)
     }
     /// Reads the file with `script` on a host and records whether the output matches the expected content.
-    pub fn look(&mut self, host: usize, script: &str) -> Result<()> {
+    pub fn check_content(&mut self, host: usize, script: &str) -> Result<()> {
         let command = self.with_path(script);
-        let result = self.ground.shells[host - 1].run(&command, PATIENCE)?;
+        let result = self.fixture.shells[host - 1].run(&command, TIMEOUT)?;
         let found = if result.status == 0 { result.out } else { format!("(failed: {})", result.text()).into_bytes() };
         let missing = || format!("(failed: cat: {}: No such file or directory)", self.path).into_bytes();
-        let expected = self.right.clone().unwrap_or_else(missing);
-        self.verdict.look(script, &format!("host{host}"), &found, &expected);
+        let expected = self.expected.clone().unwrap_or_else(missing);
+        self.tally.check(script, &format!("host{host}"), &found, &expected);
         Ok(())
     }
     /// Runs `script` on a host and records whether its output matches `expected`.
-    pub fn look_for(&mut self, host: usize, script: &str, expected: &str) -> Result<()> {
+    pub fn check_output(&mut self, host: usize, script: &str, expected: &str) -> Result<()> {
         let command = self.with_path(script);
-        let result = self.ground.shells[host - 1].run(&command, PATIENCE)?;
-        self.verdict.look(script, &format!("host{host}"), result.text().as_bytes(), expected.as_bytes());
+        let result = self.fixture.shells[host - 1].run(&command, TIMEOUT)?;
+        self.tally.check(script, &format!("host{host}"), result.text().as_bytes(), expected.as_bytes());
         Ok(())
     }
     fn with_path(&self, script: &str) -> String {
@@ -48,11 +48,11 @@ impl<'a> Shared<'a> {
     }
     /// Returns the expected file size.
     pub fn len(&self) -> usize {
-        self.right.as_ref().map_or(0, Vec::len)
+        self.expected.as_ref().map_or(0, Vec::len)
     }
     /// Overwrites a range of the expected content, extending it if necessary.
-    pub fn model(&mut self, offset: usize, bytes: &[u8]) {
-        let expected = self.right.get_or_insert_default();
+    pub fn update_model(&mut self, offset: usize, bytes: &[u8]) {
+        let expected = self.expected.get_or_insert_default();
         expected.resize(expected.len().max(offset + bytes.len()), 0);
         expected[offset..offset + bytes.len()].copy_from_slice(bytes);
     }

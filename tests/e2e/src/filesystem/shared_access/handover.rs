@@ -1,7 +1,7 @@
 //! Measures lease handover on a contended file. Two hosts write it alternately, then one writes while the other reads.
 //! The measured call is the one that has to acquire the lease.
 
-use super::{Ground, PATIENCE, ROUNDS};
+use super::{Fixture, ROUNDS, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::io::Write;
@@ -10,16 +10,16 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 use testkit::arguments::Arguments;
-use testkit::hosts::Player;
+use testkit::hosts::WorkerProcess;
 
 const BLOCK: usize = 4096;
 /// Maximum median latency.
-const MEDIAN_MAX: u64 = 3000;
+const MAX_MEDIAN_US: u64 = 3000;
 
 /// Measures both kinds of handover and checks their medians.
-pub(super) fn handover(fixture: &mut Ground, a: &Arguments) -> Result<String> {
-    let file = fixture.point.join("hot");
-    fixture.shells[0].must(&format!("head -c {BLOCK} /dev/zero > {}", file.display()), PATIENCE)?;
+pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
+    let file = fixture.mount_point.join("hot");
+    fixture.shells[0].run_ok(&format!("head -c {BLOCK} /dev/zero > {}", file.display()), TIMEOUT)?;
     let mut hosts = [start(fixture, 1, &file)?, start(fixture, 2, &file)?];
     let rounds = a.rounds.unwrap_or(ROUNDS);
     let (mut writes, mut reads) = (Vec::new(), Vec::new());
@@ -30,25 +30,32 @@ pub(super) fn handover(fixture: &mut Ground, a: &Arguments) -> Result<String> {
         call(&mut hosts[0], &format!("write {n}"))?;
         reads.push(call(&mut hosts[1], &format!("read {n}"))?);
     }
-    let line = format!("from writer to writer {}, from writer to reader {}", shape(&mut writes), shape(&mut reads));
+    let line = format!(
+        "from writer to writer {}, from writer to reader {}",
+        format_percentiles(&mut writes),
+        format_percentiles(&mut reads)
+    );
     for (what, all) in [("writer", &writes), ("reader", &reads)] {
-        ensure!(all[all.len() / 2] <= MEDIAN_MAX, "{line}: the median handover to a {what} exceeds {MEDIAN_MAX} µs");
+        ensure!(
+            all[all.len() / 2] <= MAX_MEDIAN_US,
+            "{line}: the median handover to a {what} exceeds {MAX_MEDIAN_US} µs"
+        );
     }
     Ok(line)
 }
-fn start(fixture: &mut Ground, host: usize, file: &Path) -> Result<Player> {
+fn start(fixture: &mut Fixture, host: usize, file: &Path) -> Result<WorkerProcess> {
     let mut command = fixture.hosts.host(host).command(std::env::current_exe()?)?;
     command.arg("shared-handover").arg(file);
-    Player::start(command)
+    WorkerProcess::start(command)
 }
 /// Sends a command to a worker and returns the latency that it reports, in microseconds.
-fn call(p: &mut Player, order: &str) -> Result<u64> {
-    p.order(order)?;
-    let output = p.hears(PATIENCE).with_context(|| order.to_string())?;
+fn call(p: &mut WorkerProcess, order: &str) -> Result<u64> {
+    p.send(order)?;
+    let output = p.receive(TIMEOUT).with_context(|| order.to_string())?;
     output.parse().ok().with_context(|| format!("`{order}`: {output}"))
 }
 /// Sorts the latencies and formats their median, 99th percentile and maximum.
-fn shape(all: &mut [u64]) -> String {
+fn format_percentiles(all: &mut [u64]) -> String {
     all.sort_unstable();
     let at = |per_cent: usize| all[(all.len() - 1) * per_cent / 100];
     format!("p50 {} µs, p99 {} µs, max {} µs", at(50), at(99), at(100))
@@ -60,7 +67,7 @@ fn block(number: u64) -> [u8; BLOCK] {
 
 /// Entry point of `shared-handover FILE`. Executes `write N` and `read N` commands and prints each latency in
 /// microseconds.
-pub fn player(path: &Path) -> Result<ExitCode> {
+pub fn run_worker(path: &Path) -> Result<ExitCode> {
     let f = File::options()
         .read(true)
         .write(true)

@@ -1,25 +1,25 @@
 //! One host keeps a file mapped while other hosts modify it.
 
-use super::tally::Verdict;
-use super::{Ground, HOSTS, PATIENCE, ROUNDS};
+use super::tally::Tally;
+use super::{Fixture, HOSTS, ROUNDS, TIMEOUT};
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use testkit::arguments::Arguments;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 use testkit::tools;
 
 const BLOCK: usize = 4096;
 const BLOCKS: usize = 64;
 
 /// Two hosts take turns writing blocks with write(2). The third must see each change through its mapping.
-pub(super) fn mapped(fixture: &mut Ground, a: &Arguments) -> Result<String> {
-    let file = fixture.point.join("mapped").display().to_string();
-    fixture.shells[0].must(&format!("truncate -s {} {file}", BLOCK * BLOCKS), PATIENCE)?;
+pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
+    let file = fixture.mount_point.join("mapped").display().to_string();
+    fixture.shells[0].run_ok(&format!("truncate -s {} {file}", BLOCK * BLOCKS), TIMEOUT)?;
     let mut reader = Reader::start(fixture, HOSTS, &file)?;
-    let rng = Chance::of(&[a.seed, 3]);
+    let rng = Rng::from_parts(&[a.seed, 3]);
     let mut expected = vec![checksum::crc32c(&[0; BLOCK]); BLOCKS];
-    let mut tally = Verdict::default();
+    let mut tally = Tally::default();
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
         let changer = (round % (HOSTS as u64 - 1)) as usize;
@@ -29,15 +29,20 @@ pub(super) fn mapped(fixture: &mut Ground, a: &Arguments) -> Result<String> {
             "yes 'round {round:06}' | head -c {BLOCK} \
              | dd of={file} bs={BLOCK} seek={at} conv=notrunc iflag=fullblock {direct} status=none"
         );
-        fixture.shells[changer].must(&dd, PATIENCE)?;
+        fixture.shells[changer].run_ok(&dd, TIMEOUT)?;
         tally.step(format!("host{}: dd seek={at} {direct}", changer + 1));
         let mut block = format!("round {round:06}\n").repeat(BLOCK / 13 + 1).into_bytes();
         block.truncate(BLOCK);
         expected[at] = checksum::crc32c(&block);
         let checksums: Vec<String> = expected.iter().map(|c| format!("{c:08x}")).collect();
-        tally.look("mmap read", &format!("host{HOSTS}"), reader.look()?.as_bytes(), checksums.join(" ").as_bytes());
+        tally.check(
+            "mmap read",
+            &format!("host{HOSTS}"),
+            reader.checksums()?.as_bytes(),
+            checksums.join(" ").as_bytes(),
+        );
     }
-    Ok(format!("{rounds} changes, {} checks of the mapping", tally.end()?))
+    Ok(format!("{rounds} changes, {} checks of the mapping", tally.finish()?))
 }
 
 /// The `mmap_checksums` example running on a host.
@@ -47,7 +52,7 @@ struct Reader {
     output: BufReader<ChildStdout>,
 }
 impl Reader {
-    fn start(fixture: &mut Ground, host: usize, file: &str) -> Result<Reader> {
+    fn start(fixture: &mut Fixture, host: usize, file: &str) -> Result<Reader> {
         let program = tools::example("e2e", "mmap_checksums")?;
         let mut command = fixture.hosts.host(host).command(program)?;
         command.arg(file).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -58,7 +63,7 @@ impl Reader {
         Ok(Reader { child, input, output: BufReader::new(output) })
     }
     /// Returns the current checksums of all blocks in the mapping.
-    fn look(&mut self) -> Result<String> {
+    fn checksums(&mut self) -> Result<String> {
         self.input.write_all(b"\n").context("failed to write to mmap_checksums")?;
         let mut line = String::new();
         if self.output.read_line(&mut line)? == 0 {

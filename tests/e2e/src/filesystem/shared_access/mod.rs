@@ -21,48 +21,48 @@ use anyhow::{Context, Result, bail};
 use std::path::PathBuf;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, Hosts, Make, Shell};
+use testkit::hosts::{Cluster, HostOptions, Hosts, Shell};
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const HOSTS: usize = 3;
 /// Default number of rounds. Parts that have no rounds scale their length in proportion.
 const ROUNDS: u64 = 1000;
 /// Timeout for a single command.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-type Part = fn(&mut Ground, &Arguments) -> Result<String>;
+type Part = fn(&mut Fixture, &Arguments) -> Result<String>;
 const PARTS: [(&str, Part); 16] = [
-    ("manual", manual::manual),
+    ("manual", manual::run),
     ("grow", visibility::grow),
     ("replace", visibility::replace),
     ("recreate", visibility::recreate),
     ("direct", visibility::direct),
-    ("mmap", mmap::mapped),
-    ("cells", cells::cells),
-    ("handover", handover::handover),
-    ("directory", directory::folder),
-    ("records", records::records),
-    ("borders", records::borders),
-    ("waiters", locks::waiters),
-    ("locks", locks::locks),
-    ("split-file", split_file::halves),
-    ("git", git::git),
-    ("sqlite", sqlite::sqlite),
+    ("mmap", mmap::run),
+    ("cells", cells::run),
+    ("handover", handover::run),
+    ("directory", directory::run),
+    ("records", records::test_short_records),
+    ("borders", records::test_long_records),
+    ("waiters", locks::test_waiters),
+    ("locks", locks::run),
+    ("split-file", split_file::run),
+    ("git", git::run),
+    ("sqlite", sqlite::run),
 ];
 
 /// Hosts with the cluster mounted, and a shell on each.
-struct Ground {
+struct Fixture {
     /// Declared before `hosts` so that the shells are dropped first.
     shells: Vec<Shell>,
     hosts: Hosts,
-    point: PathBuf,
+    mount_point: PathBuf,
     product: Product,
 }
 
-impl Ground {
+impl Fixture {
     /// Waits for a background process on a host to exit successfully and returns its output.
-    fn ended(&mut self, host: usize, name: &str, timeout: Duration) -> Result<String> {
+    fn wait_for_exit(&mut self, host: usize, name: &str, timeout: Duration) -> Result<String> {
         let p = self.hosts.host(host).process(name).with_context(|| format!("{name} was not started on host{host}"))?;
         let status = p.wait(timeout)?;
         let output = p.output()?;
@@ -77,16 +77,16 @@ impl Ground {
 /// durations with it. `--options` sets the mount options.
 pub fn run(a: &Arguments) -> Result<String> {
     let names: Vec<&str> = PARTS.iter().map(|p| p.0).collect();
-    a.parts(&names)?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), HOSTS, &Make::default())?;
-    let cluster = Cluster::of_three(&mut hosts, &product, "mycl", "flush")?;
+    a.validate_parts(&names)?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), HOSTS, &HostOptions::default())?;
+    let cluster = Cluster::create_three_hosts(&mut hosts, &product, "mycl", "flush")?;
     (1..=HOSTS).try_for_each(|n| cluster.mount(&mut hosts, n, &a.options).map(drop))?;
     let shells = (1..=HOSTS).map(|n| hosts.host(n).shell()).collect::<Result<_>>()?;
-    let mut fixture = Ground { shells, hosts, point: cluster.point(), product };
+    let mut fixture = Fixture { shells, hosts, mount_point: cluster.point(), product };
     let (mut passed, mut failed) = (Vec::new(), Vec::new());
-    for (name, part) in PARTS.iter().filter(|p| a.wants(p.0)) {
+    for (name, part) in PARTS.iter().filter(|p| a.is_selected(p.0)) {
         match part(&mut fixture, a) {
             Ok(line) => {
                 println!("ok      {name}: {line}");
@@ -98,7 +98,7 @@ pub fn run(a: &Arguments) -> Result<String> {
             }
         }
     }
-    let Ground { shells, mut hosts, .. } = fixture;
+    let Fixture { shells, mut hosts, .. } = fixture;
     drop(shells);
     for n in 1..=HOSTS {
         cluster.unmount(&mut hosts, n)?;
@@ -108,6 +108,6 @@ pub fn run(a: &Arguments) -> Result<String> {
         bail!("failed: {}; passed: {}", failed.join(", "), passed.join("; "));
     }
     drop(hosts);
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(format!("{HOSTS} hosts: {}", passed.join("; ")))
 }

@@ -1,7 +1,7 @@
 //! All hosts concurrently append numbered records to one file. Each record must appear exactly once, and each host's
 //! records must be in order.
 
-use super::{Ground, HOSTS, PATIENCE, ROUNDS};
+use super::{Fixture, HOSTS, ROUNDS, TIMEOUT};
 use anyhow::{Context, Result, bail};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -16,22 +16,22 @@ const RECORDS: u64 = 100_000;
 const SHORT: u64 = 15;
 const LONG: u64 = 3001;
 /// Timeout for a host to append all its records.
-const LIMIT: Duration = Duration::from_secs(1800);
+const RUN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Delay before a failed check is repeated. It is longer than a mount serves anything from its cache unconfirmed.
-const LATER: Duration = Duration::from_secs(3);
+const RECHECK_DELAY: Duration = Duration::from_secs(3);
 
 /// Appends short records from all hosts.
-pub(super) fn records(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+pub(super) fn test_short_records(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
     append(fixture, "records", a.rounds.unwrap_or(ROUNDS) * RECORDS / ROUNDS, SHORT)
 }
 /// Appends fewer, longer records that cross page boundaries.
-pub(super) fn borders(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+pub(super) fn test_long_records(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
     append(fixture, "borders", a.rounds.unwrap_or(ROUNDS) * RECORDS / ROUNDS / 5, LONG)
 }
 
-fn append(fixture: &mut Ground, name: &str, records: u64, length: u64) -> Result<String> {
-    let file = fixture.point.join(name).display().to_string();
-    fixture.shells[0].must(&format!(": > {file}"), PATIENCE)?;
+fn append(fixture: &mut Fixture, name: &str, records: u64, length: u64) -> Result<String> {
+    let file = fixture.mount_point.join(name).display().to_string();
+    fixture.shells[0].run_ok(&format!(": > {file}"), TIMEOUT)?;
     let each = records.div_ceil(HOSTS as u64);
     let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
     let started = Instant::now();
@@ -39,24 +39,24 @@ fn append(fixture: &mut Ground, name: &str, records: u64, length: u64) -> Result
         let host = fixture.hosts.host(n);
         let mut command = host.command(&exe)?;
         command.args(["shared-records", &file, &n.to_string(), &each.to_string(), &length.to_string()]);
-        host.daemon(name, command)?;
+        host.spawn(name, command)?;
     }
     let mut slowest = 0;
     for n in 1..=HOSTS {
-        let output = fixture.ended(n, name, LIMIT)?;
+        let output = fixture.wait_for_exit(n, name, RUN_TIMEOUT)?;
         let ms = output.lines().find_map(|l| l.strip_prefix("slowest ")?.parse::<u64>().ok());
         slowest = slowest.max(ms.context("a writer reported no latency")?);
     }
     let elapsed = started.elapsed();
-    let wrong = read_by_all(fixture, &file, each, length)?;
+    let wrong = check_on_all_hosts(fixture, &file, each, length)?;
     if !wrong.is_empty() {
         // Check again, to distinguish lost records from stale reads.
-        std::thread::sleep(LATER);
-        let later = read_by_all(fixture, &file, each, length)?;
+        std::thread::sleep(RECHECK_DELAY);
+        let later = check_on_all_hosts(fixture, &file, each, length)?;
         bail!(
             "{}; {} s later: {}",
             wrong.join("; "),
-            LATER.as_secs(),
+            RECHECK_DELAY.as_secs(),
             if later.is_empty() { "correct" } else { "still wrong" }
         );
     }
@@ -66,11 +66,11 @@ fn append(fixture: &mut Ground, name: &str, records: u64, length: u64) -> Result
 }
 
 /// Reads the file on every host and returns the errors found.
-fn read_by_all(fixture: &mut Ground, file: &str, each: u64, length: u64) -> Result<Vec<String>> {
+fn check_on_all_hosts(fixture: &mut Fixture, file: &str, each: u64, length: u64) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for n in 1..=HOSTS {
-        let found = fixture.shells[n - 1].must(&format!("cat {file}"), PATIENCE)?.out;
-        wrong.extend(judge(&found, each, length).err().map(|e| format!("on host{n}: {e}")));
+        let found = fixture.shells[n - 1].run_ok(&format!("cat {file}"), TIMEOUT)?.out;
+        wrong.extend(check_records(&found, each, length).err().map(|e| format!("on host{n}: {e}")));
     }
     Ok(wrong)
 }
@@ -81,7 +81,7 @@ fn record(host: u64, number: u64, length: u64) -> String {
 }
 
 /// Checks that the data consists of exactly each host's records, once each and in order.
-fn judge(found: &[u8], each: u64, length: u64) -> Result<()> {
+fn check_records(found: &[u8], each: u64, length: u64) -> Result<()> {
     let mut last = [0; HOSTS];
     for (i, bytes) in found.chunks(length as usize).enumerate() {
         let line = String::from_utf8_lossy(bytes);
@@ -105,7 +105,7 @@ fn judge(found: &[u8], each: u64, length: u64) -> Result<()> {
 
 /// Entry point of `shared-records FILE HOST COUNT LENGTH`, which appends one host's records. With long records, the
 /// first host also tails the file concurrently.
-pub fn writer(file: &Path, host: u64, count: u64, length: u64) -> Result<ExitCode> {
+pub fn run_worker(file: &Path, host: u64, count: u64, length: u64) -> Result<ExitCode> {
     let mut f =
         File::options().append(true).open(file).with_context(|| format!("failed to open {}", file.display()))?;
     let reader = (host == 1 && length == LONG).then(|| File::open(file)).transpose()?;
@@ -121,7 +121,7 @@ pub fn writer(file: &Path, host: u64, count: u64, length: u64) -> Result<ExitCod
         }
     }
     if let Some(follower) = follower {
-        judge(&follower.join().expect("the reader thread panicked")?, count, length)
+        check_records(&follower.join().expect("the reader thread panicked")?, count, length)
             .context("while tailing the file")?;
     }
     println!("slowest {}", slowest.as_millis());
@@ -131,7 +131,7 @@ pub fn writer(file: &Path, host: u64, count: u64, length: u64) -> Result<ExitCod
 /// Reads `bytes` bytes as they are appended, like `tail -f`.
 fn follow(mut file: File, bytes: u64) -> Result<Vec<u8>> {
     let (mut seen, mut grew) = (Vec::new(), Instant::now());
-    while (seen.len() as u64) < bytes && grew.elapsed() < PATIENCE {
+    while (seen.len() as u64) < bytes && grew.elapsed() < TIMEOUT {
         if file.read_to_end(&mut seen).context("failed to tail the file")? > 0 {
             grew = Instant::now();
         }
@@ -146,11 +146,11 @@ mod tests {
     #[test]
     fn detects_lost_duplicated_torn_and_reordered_records() {
         let good: Vec<String> = (1..=3).flat_map(|n| (1..=HOSTS as u64).map(move |h| record(h, n, SHORT))).collect();
-        assert!(judge(good.concat().as_bytes(), 3, SHORT).is_ok());
+        assert!(check_records(good.concat().as_bytes(), 3, SHORT).is_ok());
         let judged = |change: fn(&mut Vec<String>)| {
             let mut all = good.clone();
             change(&mut all);
-            judge(all.concat().as_bytes(), 3, SHORT).unwrap_err().to_string()
+            check_records(all.concat().as_bytes(), 3, SHORT).unwrap_err().to_string()
         };
         assert!(judged(|a| drop(a.remove(3))).contains("record 1 of host1 is followed by 3"));
         assert!(judged(|a| drop(a.pop())).contains("the last records"));

@@ -1,6 +1,6 @@
 //! All hosts concurrently write to one SQLite database in rollback journal mode, which relies on fcntl(2) locks.
 
-use super::{Ground, HOSTS, PATIENCE, ROUNDS};
+use super::{Fixture, HOSTS, ROUNDS, TIMEOUT};
 use anyhow::{Result, bail};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -9,23 +9,23 @@ use testkit::tools;
 
 /// Number of commits per host at the default number of rounds.
 const COMMITS: u64 = 500;
-const LIMIT: Duration = Duration::from_secs(1800);
+const RUN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long a host waits for a database lock.
-const TIMEOUT: u64 = 60_000;
+const BUSY_TIMEOUT_MS: u64 = 60_000;
 const TABLES: &str = "pragma journal_mode=delete; create table pairs(host integer, n integer, pad text, primary key (host, n)); \
     create index pads on pairs (pad, n); create table sums(host integer primary key, total integer not null);";
 
 /// Commits from all hosts, then checks that every row is present and that `integrity_check` passes.
-pub(super) fn sqlite(fixture: &mut Ground, a: &Arguments) -> Result<String> {
-    tools::package("sqlite3", "sqlite3")?;
-    let base = fixture.point.join("shared.db").display().to_string();
-    let ask = |sql: &str| format!("sqlite3 -batch -bail -cmd '.timeout {TIMEOUT}' {base} \"{sql}\"");
+pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
+    tools::require_program("sqlite3", "sqlite3")?;
+    let base = fixture.mount_point.join("shared.db").display().to_string();
+    let ask = |sql: &str| format!("sqlite3 -batch -bail -cmd '.timeout {BUSY_TIMEOUT_MS}' {base} \"{sql}\"");
     let rows: Vec<String> = (1..=HOSTS).map(|n| format!("({n}, 0)")).collect();
-    fixture.shells[0].must(&ask(&format!("{TABLES} insert into sums values {};", rows.join(", "))), PATIENCE)?;
+    fixture.shells[0].run_ok(&ask(&format!("{TABLES} insert into sums values {};", rows.join(", "))), TIMEOUT)?;
     let each = (a.rounds.unwrap_or(ROUNDS) * COMMITS / ROUNDS).max(10);
     let started = Instant::now();
     for host in 1..=HOSTS {
-        let mut sql = format!(".timeout {TIMEOUT}\npragma synchronous=full;\n");
+        let mut sql = format!(".timeout {BUSY_TIMEOUT_MS}\npragma synchronous=full;\n");
         for n in 1..=each {
             writeln!(
                 sql,
@@ -37,10 +37,10 @@ pub(super) fn sqlite(fixture: &mut Ground, a: &Arguments) -> Result<String> {
         std::fs::write(&commands, sql)?;
         let mut command = fixture.hosts.host(host).command("sh")?;
         command.args(["-c", &format!("exec sqlite3 -batch -bail {base} < {}", commands.display())]);
-        fixture.hosts.host(host).daemon("sqlite", command)?;
+        fixture.hosts.host(host).spawn("sqlite", command)?;
     }
     for n in 1..=HOSTS {
-        fixture.ended(n, "sqlite", LIMIT)?;
+        fixture.wait_for_exit(n, "sqlite", RUN_TIMEOUT)?;
     }
     let rate = (each * HOSTS as u64) as f64 / started.elapsed().as_secs_f64();
     let total = each * (each + 1) / 2;
@@ -49,7 +49,7 @@ pub(super) fn sqlite(fixture: &mut Ground, a: &Arguments) -> Result<String> {
     for n in 1..=HOSTS {
         let sql =
             "pragma integrity_check; select host, count(*), total from pairs join sums using (host) group by host;";
-        let output = fixture.shells[n - 1].must(&ask(sql), PATIENCE)?.text();
+        let output = fixture.shells[n - 1].run_ok(&ask(sql), TIMEOUT)?.text();
         if output != expected {
             bail!("host{n} got `{output}`, expected `{expected}`");
         }

@@ -10,14 +10,14 @@ const QUOTED: usize = 60;
 
 /// The results of a series of checks.
 #[derive(Debug, Default)]
-pub struct Verdict {
-    looks: u64,
-    wrong: BTreeMap<String, u64>,
+pub struct Tally {
+    checks: u64,
+    failures: BTreeMap<String, u64>,
     first: Option<String>,
     steps: VecDeque<String>,
 }
 
-impl Verdict {
+impl Tally {
     /// Records a step for use in a later failure message.
     pub fn step(&mut self, what: String) {
         self.steps.push_back(what);
@@ -26,26 +26,26 @@ impl Verdict {
         }
     }
     /// Records a check of type `kind` made by `who`. It fails if `found` differs from `expected`.
-    pub fn look(&mut self, kind: &str, who: &str, found: &[u8], expected: &[u8]) {
-        self.looks += 1;
+    pub fn check(&mut self, kind: &str, who: &str, found: &[u8], expected: &[u8]) {
+        self.checks += 1;
         self.step(format!("{who}: {kind}"));
         if found == expected {
             return;
         }
-        *self.wrong.entry(kind.into()).or_default() += 1;
+        *self.failures.entry(kind.into()).or_default() += 1;
         if self.first.is_none() {
             let steps: Vec<&str> = self.steps.iter().map(String::as_str).collect();
             self.first = Some(format!("{} -> {}", steps.join(" | "), difference(found, expected)));
         }
     }
     /// Returns the number of checks, or an error if any of them failed.
-    pub fn end(self) -> Result<u64> {
-        let Some(first) = self.first else { return Ok(self.looks) };
-        let wrong: Vec<String> = self.wrong.iter().map(|(kind, n)| format!("{n} by `{kind}`")).collect();
+    pub fn finish(self) -> Result<u64> {
+        let Some(first) = self.first else { return Ok(self.checks) };
+        let wrong: Vec<String> = self.failures.iter().map(|(kind, n)| format!("{n} by `{kind}`")).collect();
         bail!(
             "{} of {} checks failed: {}; first failure: {first}",
-            self.wrong.values().sum::<u64>(),
-            self.looks,
+            self.failures.values().sum::<u64>(),
+            self.checks,
             wrong.join(", ")
         )
     }
@@ -73,19 +73,19 @@ mod tests {
 
     #[test]
     fn first_failure_is_reported_with_preceding_steps() {
-        let mut v = Verdict::default();
+        let mut v = Tally::default();
         v.step("host1: echo b >>f".into());
-        v.look("cat", "host2", b"a\nb\n", b"a\nb\n");
-        v.look("stat", "host2", b"2", b"4");
-        v.look("stat", "host2", b"2", b"4");
-        let e = v.end().unwrap_err().to_string();
+        v.check("cat", "host2", b"a\nb\n", b"a\nb\n");
+        v.check("stat", "host2", b"2", b"4");
+        v.check("stat", "host2", b"2", b"4");
+        let e = v.finish().unwrap_err().to_string();
         assert!(e.contains("2 of 3 checks failed: 2 by `stat`"), "{e}");
         assert!(
             e.contains("host1: echo b >>f | host2: cat | host2: stat -> got 1 bytes, expected 1; from byte 0 got `2`"),
             "{e}"
         );
-        let mut v = Verdict::default();
-        v.look("cat", "host2", b"a", b"a");
-        assert_eq!(v.end().unwrap(), 1);
+        let mut v = Tally::default();
+        v.check("cat", "host2", b"a", b"a");
+        assert_eq!(v.finish().unwrap(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! Uses a file on the mount as a loop device with ext4. Servers are killed and the device is grown while fio writes,
 //! and then another host verifies it.
 
-use super::{FROM, Ground, TO};
+use super::{FROM, Fixture, TO};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::time::Duration;
@@ -13,11 +13,11 @@ const SMALL: &str = "--size=96m --bs=16k --verify=crc32c";
 /// Options for a file that fits only after the device has grown.
 const LARGE: &str = "--size=128m --bs=1m --verify=crc32c";
 /// Pause between two disruptions.
-const WHILE: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_secs(3);
 
-pub(super) fn run(fx: &mut Ground) -> Result<String> {
-    tools::package("fio", "fio")?;
-    tools::package("resize2fs", "e2fsprogs")?;
+pub(super) fn run(fx: &mut Fixture) -> Result<String> {
+    tools::require_program("fio", "fio")?;
+    tools::require_program("resize2fs", "e2fsprogs")?;
     let [small, large] = ["small", "large"].map(|name| Path::new(POINT).join(name));
     // Detaching a mounted loop device defers its removal until the unmount, so it is cleaned up however the test ends.
     let attach = format!(
@@ -26,16 +26,16 @@ pub(super) fn run(fx: &mut Ground) -> Result<String> {
     );
     let device = fx.sh(FROM, &attach)?;
     let options = format!("{SMALL} --rw=randwrite --fsync=32 --rate_iops=,250");
-    let writer = Fio::begin(fx.hosts.host(FROM), "small", &small, &options)?;
+    let writer = Fio::start(fx.hosts.host(FROM), "small", &small, &options)?;
     let status = fx.cluster.status(&mut fx.hosts, FROM)?;
     let leader = status["report"]["mds"].as_array().into_iter().flatten().find(|m| m["leader"] == true);
     let leader = leader.and_then(|m| m["id"].as_u64()).context("`status` reports no leader")? as usize;
     let victims = [(leader % 3 + 1, "cs"), (leader, "mds")];
     for (host, server) in victims {
-        std::thread::sleep(WHILE);
+        std::thread::sleep(PAUSE);
         fx.hosts.host(host).process(server).context("the server was not found")?.kill9()?;
     }
-    std::thread::sleep(WHILE);
+    std::thread::sleep(PAUSE);
     let size = fx.sh(
         FROM,
         &format!("truncate -s 512M device; losetup --set-capacity {device}; blockdev --getsize64 {device}"),
@@ -45,9 +45,9 @@ pub(super) fn run(fx: &mut Ground) -> Result<String> {
     if online {
         fx.sh(FROM, &format!("resize2fs {device}"))?;
     }
-    writer.must_run(fx.hosts.host(FROM))?;
+    writer.ensure_running(fx.hosts.host(FROM))?;
     victims.into_iter().try_for_each(|(host, server)| fx.cluster.start(&mut fx.hosts, host, server))?;
-    let written = writer.end(fx.hosts.host(FROM))?.write;
+    let written = writer.wait(fx.hosts.host(FROM))?.write;
     if !online {
         // Holding the device open keeps it attached while it is unmounted.
         fx.sh(FROM, &format!("exec 3<{device}; umount {POINT}; e2fsck -fn {device} >&2; resize2fs -f {device}; mount {device} {POINT}"))?;

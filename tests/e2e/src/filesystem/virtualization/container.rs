@@ -1,6 +1,6 @@
 //! Stops a container whose root is on the mount and starts it on another host, where it must continue counting.
 
-use super::{FROM, Ground, PATIENCE, TO};
+use super::{FROM, Fixture, TIMEOUT, TO};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 use testkit::tools;
@@ -20,8 +20,8 @@ while :; do
     sleep 0.02
 done"#;
 
-pub(super) fn run(fx: &mut Ground) -> Result<String> {
-    tools::package("busybox", "busybox-static")?;
+pub(super) fn run(fx: &mut Fixture) -> Result<String> {
+    tools::require_program("busybox", "busybox-static")?;
     fx.sh(
         FROM,
         "mkdir -p ct/bin ct/proc; cp /bin/busybox ct/bin; chroot ct /bin/busybox --install -s /bin; touch ct/count",
@@ -51,16 +51,16 @@ pub(super) fn run(fx: &mut Ground) -> Result<String> {
     ))
 }
 
-fn start(fx: &mut Ground, host: usize) -> Result<()> {
+fn start(fx: &mut Fixture, host: usize) -> Result<()> {
     let mut command = fx.hosts.host(host).command("unshare")?;
     command.args(["--fork", "--pid", "--mount-proc", "--net", "--uts", "--ipc", "--root"]);
     command.arg(fx.cluster.point().join("ct")).args(["/bin/sh", "-c", INIT]);
-    Ok(fx.hosts.host(host).daemon(NAME, command)?.wait_for("counted", 0, PATIENCE)?)
+    Ok(fx.hosts.host(host).spawn(NAME, command)?.wait_for("counted", 0, TIMEOUT)?)
 }
 /// Stops the container and returns how many times it counted on this host.
-fn stop(fx: &mut Ground, host: usize) -> Result<usize> {
+fn stop(fx: &mut Fixture, host: usize) -> Result<usize> {
     let process = fx.hosts.host(host).process(NAME).context("the container was not started")?;
-    let (status, output) = (process.terminate(PATIENCE)?, process.output()?);
+    let (status, output) = (process.terminate(TIMEOUT)?, process.output()?);
     ensure!(status.success(), "the container exited with {status}: {output}");
     Ok(output.matches("counted").count())
 }

@@ -13,17 +13,17 @@ use anyhow::{Context, Result};
 use std::path::PathBuf;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, Hosts, Make};
+use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// Timeout for one step. It is generous because CPU emulation is slow.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// The source and destination hosts.
 const FROM: usize = 4;
 const TO: usize = 5;
 
-type Part = fn(&mut Ground) -> Result<String>;
+type Part = fn(&mut Fixture) -> Result<String>;
 const PARTS: [(&str, Part); 4] = [
     ("raw", |g| vm::run(g, "raw")),
     ("qcow2", |g| vm::run(g, "qcow2")),
@@ -32,18 +32,18 @@ const PARTS: [(&str, Part); 4] = [
 ];
 
 /// The cluster, mounted on the source and destination hosts.
-struct Ground {
+struct Fixture {
     hosts: Hosts,
     cluster: Cluster,
     /// Directory for local files.
     dir: PathBuf,
 }
 
-impl Ground {
+impl Fixture {
     /// Runs a script with `sh -e` in the mount on a host and returns its output.
     fn sh(&mut self, host: usize, script: &str) -> Result<String> {
         let script = format!("cd {}\n{script}", self.cluster.point().display());
-        Ok(self.hosts.host(host).must(&["sh", "-ec", &script], PATIENCE)?.out.trim().into())
+        Ok(self.hosts.host(host).run_ok(&["sh", "-ec", &script], TIMEOUT)?.stdout.trim().into())
     }
     /// Returns the bytes that the destination host has received from the network.
     fn received(&mut self) -> Result<u64> {
@@ -55,19 +55,19 @@ impl Ground {
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&PARTS.map(|p| p.0))?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), TO, &Make::default())?;
-    let cluster = Cluster::of_three(&mut hosts, &product, "guests", "flush")?;
+    a.validate_parts(&PARTS.map(|p| p.0))?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), TO, &HostOptions::default())?;
+    let cluster = Cluster::create_three_hosts(&mut hosts, &product, "guests", "flush")?;
     for host in [FROM, TO] {
         cluster.mount(&mut hosts, host, &a.options)?;
     }
-    let mut fixture = Ground { hosts, cluster, dir: work_dir.dir().into() };
+    let mut fixture = Fixture { hosts, cluster, dir: work_dir.dir().into() };
     let mut outcomes = vec![];
-    for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
+    for (name, part) in PARTS.into_iter().filter(|p| a.is_selected(p.0)) {
         outcomes.push((name, part(&mut fixture)));
     }
     drop(fixture);
-    work_dir.conclude(&outcomes)
+    work_dir.finish(&outcomes)
 }

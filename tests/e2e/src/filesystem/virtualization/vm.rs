@@ -2,7 +2,7 @@
 //! guest.
 
 use super::qmp::Monitor;
-use super::{FROM, Ground, PATIENCE, TO};
+use super::{FROM, Fixture, TIMEOUT, TO};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::io::Write;
@@ -19,14 +19,14 @@ const QEMU: &str = "qemu-system-x86_64";
 const MEMORY: &str = "262152k";
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval for polling the guest's I/O counters.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The guest's fio verifies its writes after this many.
 const BACKLOG: u64 = 512;
 /// Maximum traffic to the destination in addition to guest memory: a quarter of the data in the image.
-const BESIDE_MAX: u64 = 24 << 20;
+const MAX_EXTRA_TRAFFIC: u64 = 24 << 20;
 
 /// Final size of the guest's disk, twice its initial size.
-const GROWN: u64 = 1 << 30;
+const GROWN_SIZE: u64 = 1 << 30;
 
 /// One QEMU process.
 struct Machine {
@@ -36,7 +36,7 @@ struct Machine {
 }
 
 impl Machine {
-    fn start(fx: &mut Ground, host: usize, format: &str, more: &[&str]) -> Result<Machine> {
+    fn start(fx: &mut Fixture, host: usize, format: &str, more: &[&str]) -> Result<Machine> {
         let files = fx.dir.join(format!("{format}{host}"));
         let (stem, mount_point) = (files.display(), fx.cluster.point());
         let mut c = fx.hosts.host(host).command(QEMU)?;
@@ -50,13 +50,13 @@ impl Machine {
         ]);
         c.args(["-chardev", &format!("socket,id=console,path={stem}.tty,logfile={stem}.log,server=on,wait=off")]);
         c.args(["-qmp", &format!("unix:{stem}.qmp,server=on,wait=off")]);
-        let process = fx.hosts.host(host).daemon(format, c)?;
+        let process = fx.hosts.host(host).spawn(format, c)?;
         let mut stream = None;
-        wait_until("QEMU's monitor", PATIENCE, || {
+        wait_until("QEMU's monitor", TIMEOUT, || {
             stream = UnixStream::connect(files.with_extension("qmp")).ok();
-            stream.is_some() || !matches!(process.ended(), Ok(None))
+            stream.is_some() || !matches!(process.try_wait(), Ok(None))
         })?;
-        let monitor = stream.context("QEMU has exited").and_then(Monitor::over);
+        let monitor = stream.context("QEMU has exited").and_then(Monitor::connect);
         Ok(Machine { monitor: monitor.with_context(|| process.output().unwrap_or_default())?, files })
     }
     fn console(&self) -> String {
@@ -66,17 +66,17 @@ impl Machine {
     fn wait(&mut self, what: &str, reached: impl Fn(&Machine, u64) -> bool) -> Result<()> {
         let started = Instant::now();
         loop {
-            let (_, writes) = self.monitor.done().with_context(|| self.console())?;
+            let (_, writes) = self.monitor.io_counts().with_context(|| self.console())?;
             if reached(self, writes) {
                 return Ok(());
             }
-            ensure!(started.elapsed() < PATIENCE, "timed out waiting for the guest to {what}: {}", self.console());
-            std::thread::sleep(LOOK * 5);
+            ensure!(started.elapsed() < TIMEOUT, "timed out waiting for the guest to {what}: {}", self.console());
+            std::thread::sleep(POLL_INTERVAL * 5);
         }
     }
 }
 
-pub(super) fn run(fx: &mut Ground, format: &str) -> Result<String> {
+pub(super) fn run(fx: &mut Fixture, format: &str) -> Result<String> {
     install(fx, format)?;
     let started = Instant::now();
     let mut from = Machine::start(fx, FROM, format, &[])?;
@@ -92,17 +92,17 @@ pub(super) fn run(fx: &mut Ground, format: &str) -> Result<String> {
     let before = fx.received()?;
     let (pause, memory) = migrate(&mut from.monitor, &mut to.monitor, &uri).with_context(|| to.console())?;
     let beside = (fx.received()? - before).saturating_sub(memory);
-    fx.hosts.host(FROM).process(format).context("QEMU was not started")?.terminate(PATIENCE)?;
+    fx.hosts.host(FROM).process(format).context("QEMU was not started")?.terminate(TIMEOUT)?;
     // By this point the guest has verified on the destination what it last wrote on the source.
     to.wait("resume", |_, writes| writes > 3 * BACKLOG)?;
-    let (verified, _) = to.monitor.done()?;
+    let (verified, _) = to.monitor.io_counts()?;
 
-    to.monitor.ask("block_resize", json!({"device": "virtio0", "size": GROWN}))?;
+    to.monitor.execute("block_resize", json!({"device": "virtio0", "size": GROWN_SIZE}))?;
     let mut console = UnixStream::connect(to.files.with_extension("tty"))?;
-    console.set_read_timeout(Some(PATIENCE))?;
+    console.set_read_timeout(Some(TIMEOUT))?;
     console.write_all(b"\n")?;
     std::io::copy(&mut console, &mut std::io::sink()).context("the guest did not power off")?;
-    fx.hosts.host(TO).process(format).context("QEMU was not started")?.wait(PATIENCE)?;
+    fx.hosts.host(TO).process(format).context("QEMU was not started")?.wait(TIMEOUT)?;
     let output = to.console();
     ensure!(
         output.contains("err= 0") && output.contains("the guest is done") && verified >= BACKLOG,
@@ -113,7 +113,7 @@ pub(super) fn run(fx: &mut Ground, format: &str) -> Result<String> {
     let fsck =
         fx.sh(FROM, &format!("{check} qemu-img convert -f {format} guest.{format} {copy:?}; e2fsck -fn {copy:?}"))?;
     ensure!(
-        fsck.contains(&format!("/{} blocks", GROWN / 4096)),
+        fsck.contains(&format!("/{} blocks", GROWN_SIZE / 4096)),
         "the file system has not grown: {fsck}; guest console: {output}"
     );
     let line = format!(
@@ -124,18 +124,18 @@ pub(super) fn run(fx: &mut Ground, format: &str) -> Result<String> {
         beside as f64 / f64::from(1 << 20)
     );
     ensure!(
-        pause <= PAUSE_MAX && beside <= BESIDE_MAX,
+        pause <= PAUSE_MAX && beside <= MAX_EXTRA_TRAFFIC,
         "pause over {PAUSE_MAX:?} or other traffic over {} MiB: {line}",
-        BESIDE_MAX >> 20
+        MAX_EXTRA_TRAFFIC >> 20
     );
     Ok(line)
 }
 
 /// Builds the guest's disk image and copies it to the mount.
-fn install(fx: &mut Ground, format: &str) -> Result<()> {
+fn install(fx: &mut Fixture, format: &str) -> Result<()> {
     let needs = [(QEMU, "qemu-system-x86"), ("qemu-img", "qemu-utils"), ("resize2fs", "e2fsprogs"), ("fio", "fio")];
-    needs.into_iter().try_for_each(|(program, package)| tools::package(program, package))?;
-    tools::package("busybox", "busybox-static")?;
+    needs.into_iter().try_for_each(|(program, package)| tools::require_program(program, package))?;
+    tools::require_program("busybox", "busybox-static")?;
     let image = fx.dir.join("guest.raw");
     if !image.exists() {
         fx.sh(FROM, &format!("set -- {:?} {:?}\n{}", fx.dir, tools::guest_kernel()?, include_str!("image.sh")))?;
@@ -150,21 +150,21 @@ fn install(fx: &mut Ground, format: &str) -> Result<()> {
 /// intervals.
 fn migrate(from: &mut Monitor, to: &mut Monitor, uri: &str) -> Result<(Duration, u64)> {
     // QEMU's own downtime target, in milliseconds.
-    from.ask("migrate-set-parameters", json!({"downtime-limit": 100}))?;
+    from.execute("migrate-set-parameters", json!({"downtime-limit": 100}))?;
     let started = Instant::now();
-    let mut seen = (from.done()?, to.done()?);
-    from.ask("migrate", json!({"uri": uri}))?;
+    let mut seen = (from.io_counts()?, to.io_counts()?);
+    from.execute("migrate", json!({"uri": uri}))?;
     let (mut last_poll, mut progress, mut pause) = (started, started, Duration::ZERO);
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let poll_time = Instant::now();
-        let now = (from.done()?, to.done()?);
+        let now = (from.io_counts()?, to.io_counts()?);
         if std::mem::replace(&mut seen, now) != now {
             pause = pause.max(progress.elapsed());
             progress = last_poll;
         }
         last_poll = poll_time;
-        let (state, (_, (_, writes))) = (from.ask("query-migrate", json!({}))?, now);
+        let (state, (_, (_, writes))) = (from.execute("query-migrate", json!({}))?, now);
         if state["status"] == "completed" && writes > BACKLOG / 4 {
             return Ok((
                 pause,
@@ -172,7 +172,7 @@ fn migrate(from: &mut Monitor, to: &mut Monitor, uri: &str) -> Result<(Duration,
             ));
         }
         ensure!(
-            state["status"] != "failed" && started.elapsed() < PATIENCE,
+            state["status"] != "failed" && started.elapsed() < TIMEOUT,
             "the migration failed or timed out: {state}"
         );
     }

@@ -1,23 +1,23 @@
 //! Tests the monitoring and configuration commands: `stat` against fio, `set-config` against the logs and metrics of
 //! every process, and `make-report`.
 
-use super::{USER, metric};
+use super::{CLIENT_HOST, metric_script};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 use testkit::hosts::{Operator, PASSWORD};
 
 /// Maximum difference between the rates reported by `stat` and by fio.
-const OFF_MAX: f64 = 10.0;
+const MAX_DEVIATION_PERCENT: f64 = 10.0;
 /// Deadline for a setting to reach all processes. A mount receives settings when it renews its session.
-const REACHED_MAX: Duration = Duration::from_secs(15);
+const PROPAGATION_DEADLINE: Duration = Duration::from_secs(15);
 
-pub fn stat(o: &mut Operator) -> Result<String> {
+pub fn test_stat(o: &mut Operator) -> Result<String> {
     // Use a rate that even a busy machine sustains, because fio averages over about 24 s and `stat` over only about 20
     // s of that.
-    o.must(USER, "dd if=/dev/urandom of=/mnt/mycl/fio bs=1M count=16 conv=fsync")?;
-    let own = metric(2590, "io_per_second.*write");
-    o.must(
-        USER,
+    o.run_ok(CLIENT_HOST, "dd if=/dev/urandom of=/mnt/mycl/fio bs=1M count=16 conv=fsync")?;
+    let own = metric_script(2590, "io_per_second.*write");
+    o.run_ok(
+        CLIENT_HOST,
         &format!(
             "fio --name=x --filename=/mnt/mycl/fio --direct=1 --bs=16k --time_based --ramp_time=6 --runtime=24 --rw=randread --rate_iops=25 \
                  --name=y --filename=/mnt/mycl/fio --direct=1 --bs=8k --time_based --ramp_time=6 --runtime=24 --rw=randwrite --rate_iops=10 \
@@ -25,8 +25,11 @@ pub fn stat(o: &mut Operator) -> Result<String> {
              sleep 29; pstorage stat --json > stat.json; {own} > own.json; wait $!; rm /mnt/mycl/fio"
         ),
     )?;
-    let (fio, stat, own) =
-        (o.json(USER, "cat fio.json")?, o.json(USER, "cat stat.json")?, o.json(USER, "cat own.json")?);
+    let (fio, stat, own) = (
+        o.json(CLIENT_HOST, "cat fio.json")?,
+        o.json(CLIENT_HOST, "cat stat.json")?,
+        o.json(CLIENT_HOST, "cat own.json")?,
+    );
     let (read, write, load) = (&fio["jobs"][0]["read"], &fio["jobs"][1]["write"], &stat["load"]);
     let rate = |name: &str| Some(load[name].as_f64()? / load["seconds"].as_f64()?);
     let mut most = 0f64;
@@ -39,39 +42,42 @@ pub fn stat(o: &mut Operator) -> Result<String> {
     ] {
         let (ours, theirs) = ours.zip(theirs.as_f64()).with_context(|| format!("no value for {what}"))?;
         let off = (ours / theirs - 1.0).abs() * 100.0;
-        ensure!(off <= OFF_MAX, "{what}: {ours:.1} per second, but fio reports {theirs:.1}");
+        ensure!(off <= MAX_DEVIATION_PERCENT, "{what}: {ours:.1} per second, but fio reports {theirs:.1}");
         most = most.max(off);
     }
     Ok(format!("stat is within {most:.1} % of fio"))
 }
 
-pub fn set_config(o: &mut Operator) -> Result<String> {
+pub fn test_set_config(o: &mut Operator) -> Result<String> {
     let servers = (1..=3).flat_map(|n| [(n, "mdsd", 2521), (n, "csd", 2530)]);
-    let all: Vec<_> = servers.chain([1, USER].map(|n| (n, "mount", 2590))).collect();
+    let all: Vec<_> = servers.chain([1, CLIENT_HOST].map(|n| (n, "mount", 2590))).collect();
     let traced = |log: &str| format!("grep -c ' message .* from ' /etc/pstorage/log/{log}*.log");
     let mut slowest = Duration::ZERO;
-    all.iter().try_for_each(|(n, log, _)| o.says(*n, &traced(log), 1, "0").map(drop))?;
+    all.iter().try_for_each(|(n, log, _)| o.expect_output(*n, &traced(log), 1, "0").map(drop))?;
     let version = o.json(2, "pstorage get-config --json")?["version"].clone();
     for (value, level) in [("4", 4), ("", 2)] {
         let started = Instant::now();
-        o.must(2, &format!("pstorage set-config mds.log.level={value} cs.log.level={value} client.log.level={value}"))?;
+        o.run_ok(
+            2,
+            &format!("pstorage set-config mds.log.level={value} cs.log.level={value} client.log.level={value}"),
+        )?;
         for (n, _, port) in &all {
-            o.until(*n, &format!("test $({}) = {level}", metric(*port, "log_level")))?;
+            o.retry(*n, &format!("test $({}) = {level}", metric_script(*port, "log_level")))?;
         }
         slowest = slowest.max(started.elapsed());
-        all.iter().try_for_each(|(n, log, _)| o.until(*n, &traced(log)).map(drop))?;
+        all.iter().try_for_each(|(n, log, _)| o.retry(*n, &traced(log)).map(drop))?;
     }
-    o.says(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was changed")?;
-    o.must(3, &format!("before=$({0}); sleep 2; test $before = $({0})", traced("mdsd")))?;
-    ensure!(slowest <= REACHED_MAX, "the setting took {slowest:?} to reach all processes");
+    o.expect_output(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was changed")?;
+    o.run_ok(3, &format!("before=$({0}); sleep 2; test $before = $({0})", traced("mdsd")))?;
+    ensure!(slowest <= PROPAGATION_DEADLINE, "the setting took {slowest:?} to reach all processes");
     Ok(format!("set-config reaches all {} processes within {:.1} s", all.len(), slowest.as_secs_f64()))
 }
 
 /// Checks that a report contains no secrets, even with the most verbose logging enabled while secrets are transmitted.
-pub fn report(o: &mut Operator) -> Result<String> {
+pub fn test_make_report(o: &mut Operator) -> Result<String> {
     let host = o.leader(1)?;
     let keys = "sed -n 's/^private //p' /etc/pstorage/clusters/mycl/auth_digest.key | grep . >> secrets";
-    o.must(
+    o.run_ok(
         host,
         &format!(
             "pstorage set-config mds.log.level=4 cs.log.level=4; sleep 3
@@ -83,7 +89,7 @@ pub fn report(o: &mut Operator) -> Result<String> {
              grep -q 'message ToMds.Meta' report; grep -q 'the password was changed' report"
         ),
     )?;
-    o.says(host, "grep -acFf secrets report", 1, "0")?;
-    o.says(host, "tar -tzf report.tgz | grep -cE 'founding|[.]key'", 1, "0")?;
+    o.expect_output(host, "grep -acFf secrets report", 1, "0")?;
+    o.expect_output(host, "tar -tzf report.tgz | grep -cE 'founding|[.]key'", 1, "0")?;
     Ok("make-report contains no password, key or user file".into())
 }

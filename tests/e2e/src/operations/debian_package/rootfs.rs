@@ -5,13 +5,13 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::{Path, PathBuf};
 
 /// A mounted overlay, which is unmounted on drop.
-pub struct Tree {
+pub struct Rootfs {
     /// The root directory.
-    pub point: PathBuf,
+    pub mount_point: PathBuf,
 }
-impl Tree {
+impl Rootfs {
     /// Mounts an overlay on the base system in `debian` and copies the package to its `/opt`.
-    pub fn over(debian: &Path, dir: &Path, package: &Path) -> Result<Tree> {
+    pub fn new(debian: &Path, dir: &Path, package: &Path) -> Result<Rootfs> {
         let [changes, work, mount_point] = ["changes", "work", "root"].map(|d| dir.join(d));
         for d in [&changes, &work, &mount_point] {
             std::fs::create_dir_all(d).with_context(|| format!("failed to create `{}`", d.display()))?;
@@ -20,15 +20,15 @@ impl Tree {
             format!("lowerdir={},upperdir={},workdir={}", debian.display(), changes.display(), work.display());
         mount(Some("overlay"), &mount_point, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
             .context("failed to mount the overlay")?;
-        let tree = Tree { point: mount_point };
-        std::fs::copy(package, tree.point.join("opt/pstorage.deb")).context("failed to copy the package")?;
+        let tree = Rootfs { mount_point };
+        std::fs::copy(package, tree.mount_point.join("opt/pstorage.deb")).context("failed to copy the package")?;
         Ok(tree)
     }
 }
-impl Drop for Tree {
+impl Drop for Rootfs {
     fn drop(&mut self) {
-        if let Err(e) = umount2(&self.point, MntFlags::MNT_DETACH) {
-            eprintln!("failed to unmount `{}`: {e}", self.point.display());
+        if let Err(e) = umount2(&self.mount_point, MntFlags::MNT_DETACH) {
+            eprintln!("failed to unmount `{}`: {e}", self.mount_point.display());
         }
     }
 }

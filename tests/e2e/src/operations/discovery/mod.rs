@@ -6,7 +6,7 @@ mod multicast;
 mod name_conflicts;
 mod zone;
 
-pub use zone::PRINTED;
+pub use zone::MANUAL_ZONE;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -14,79 +14,79 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::hosts::{Hosts, Make};
+use testkit::hosts::{HostOptions, Hosts};
 use testkit::process::wait_until;
-use testkit::product::{Product, Said};
+use testkit::product::{CommandOutput, Product};
 use testkit::tools;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const HOSTS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The name of a part and the function that runs it and returns its result.
-type Part = (&'static str, fn(&mut Ground) -> Result<String>);
+type Part = (&'static str, fn(&mut Fixture) -> Result<String>);
 const PARTS: [Part; 5] = [
-    ("zone", zone::play),
-    ("list", multicast::list),
-    ("multicast", multicast::multicast),
-    ("leader", leader::play),
-    ("name-conflicts", name_conflicts::play),
+    ("zone", zone::run),
+    ("list", multicast::test_bootstrap_list),
+    ("multicast", multicast::test_multicast),
+    ("leader", leader::run),
+    ("name-conflicts", name_conflicts::run),
 ];
 
 /// The hosts and the path of the `pstorage` binary.
-struct Ground {
+struct Fixture {
     hosts: Hosts,
     exe: PathBuf,
 }
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&PARTS.map(|p| p.0))?;
+    a.validate_parts(&PARTS.map(|p| p.0))?;
     let needs =
         [("named", "bind9"), ("host", "bind9-host"), ("avahi-daemon", "avahi-daemon"), ("avahi-browse", "avahi-utils")];
-    needs.into_iter().try_for_each(|(program, package)| tools::package(program, package))?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
+    needs.into_iter().try_for_each(|(program, package)| tools::require_program(program, package))?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
     let mut results = vec![];
-    for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let hosts = Hosts::new(&work_dir.dir().join(name), HOSTS, &Make::default())?;
-        let mut fx = Ground { hosts, exe: product.exe().to_path_buf() };
+    for (name, part) in PARTS.into_iter().filter(|p| a.is_selected(p.0)) {
+        let hosts = Hosts::new(&work_dir.dir().join(name), HOSTS, &HostOptions::default())?;
+        let mut fx = Fixture { hosts, exe: product.exe().to_path_buf() };
         let result = part(&mut fx).with_context(|| format!("part {name}"))?;
         println!("ok      {name}: {result}");
         results.push(result);
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(results.join("; "))
 }
 
-impl Ground {
+impl Fixture {
     /// Runs `pstorage` on a host. `by` lists the discovery methods that it may use.
-    fn call(&mut self, host: usize, by: &str, args: &[&str]) -> Result<Said> {
+    fn call(&mut self, host: usize, by: &str, args: &[&str]) -> Result<CommandOutput> {
         let h = self.hosts.host(host);
         let mut command = h.command(&self.exe)?;
         command.env("PSTORAGE_FIND_BY", by).args(args);
-        h.run(command, PATIENCE)
+        h.run(command, TIMEOUT)
     }
-    fn says(&mut self, host: usize, by: &str, args: &[&str]) -> Result<Said> {
+    fn call_ok(&mut self, host: usize, by: &str, args: &[&str]) -> Result<CommandOutput> {
         let output = self.call(host, by, args)?;
         ensure!(
             output.status.success(),
             "`{}` failed on host{host} using {by}: {} {}",
             args.join(" "),
-            output.out,
-            output.err.trim()
+            output.stdout,
+            output.stderr.trim()
         );
         Ok(output)
     }
     /// Checks that a command fails and that its error contains every string in `why`.
-    fn refuses(&mut self, host: usize, by: &str, args: &[&str], why: &[&str]) -> Result<()> {
+    fn expect_error(&mut self, host: usize, by: &str, args: &[&str], why: &[&str]) -> Result<()> {
         let output = self.call(host, by, args)?;
-        let wrong = output.status.success() || why.iter().any(|w| !output.err.contains(w));
+        let wrong = output.status.success() || why.iter().any(|w| !output.stderr.contains(w));
         ensure!(
             !wrong,
             "`{}` on host{host} using {by} should fail with {why:?}: {} {}",
             args.join(" "),
-            output.out,
-            output.err
+            output.stdout,
+            output.stderr
         );
         Ok(())
     }
@@ -94,13 +94,13 @@ impl Ground {
     fn discover(&mut self, host: usize, by: &str, name: Option<&str>) -> Result<Value> {
         let args: Vec<&str> = ["discover", "--json"].into_iter().chain(name).collect();
         let output = self.call(host, by, &args)?;
-        serde_json::from_str(&output.out)
-            .with_context(|| format!("invalid JSON from `discover` using {by}: {} {}", output.out, output.err))
+        serde_json::from_str(&output.stdout)
+            .with_context(|| format!("invalid JSON from `discover` using {by}: {} {}", output.stdout, output.stderr))
     }
     /// Creates a cluster with one metadata server at address `at` and starts it.
-    fn found(&mut self, host: usize, name: &str, at: &str) -> Result<()> {
+    fn create_cluster(&mut self, host: usize, name: &str, at: &str) -> Result<()> {
         let repo = self.repo(host, "mds");
-        self.says(host, "list", &["-c", name, "make-mds", "-I", "--no-password", "-a", at, "-r", &repo])?;
+        self.call_ok(host, "list", &["-c", name, "make-mds", "-I", "--no-password", "-a", at, "-r", &repo])?;
         self.start(host, "list", "mds", &[])?;
         Ok(())
     }
@@ -115,19 +115,19 @@ impl Ground {
         let h = self.hosts.host(host);
         let mut command = h.command(&self.exe)?;
         command.env("PSTORAGE_FIND_BY", by).args(more).args([daemon, "-r", &dir]);
-        h.server(repo, command, PATIENCE)
+        h.start_server(repo, command, TIMEOUT)
     }
     /// Writes a file in a host's private mount namespace.
     fn write(&mut self, host: usize, path: &str, text: &str) -> Result<()> {
         let aside = self.hosts.host(host).disk().join("aside");
         std::fs::write(&aside, text)?;
         let script = format!("mkdir -p $(dirname {path}) && cat {} > {path}", aside.display());
-        self.hosts.host(host).must(&["sh", "-c", &script], PATIENCE)?;
+        self.hosts.host(host).run_ok(&["sh", "-c", &script], TIMEOUT)?;
         Ok(())
     }
     /// Deletes a host's configuration and cached addresses for all clusters.
-    fn forget(&mut self, host: usize) -> Result<()> {
-        self.hosts.host(host).must(&["rm", "-rf", "/etc/pstorage/clusters"], PATIENCE)?;
+    fn clear_cluster_config(&mut self, host: usize) -> Result<()> {
+        self.hosts.host(host).run_ok(&["rm", "-rf", "/etc/pstorage/clusters"], TIMEOUT)?;
         Ok(())
     }
 }
@@ -144,28 +144,28 @@ fn names_of(v: &Value) -> BTreeSet<&str> {
     clusters(v).iter().filter_map(|c| c["name"].as_str()).collect()
 }
 /// Returns the addresses that were discovered for a cluster.
-fn named_for<'a>(v: &'a Value, name: &str) -> BTreeSet<&'a str> {
+fn addresses_of<'a>(v: &'a Value, name: &str) -> BTreeSet<&'a str> {
     let of = clusters(v).iter().filter(|c| c["name"] == name);
     of.flat_map(|c| c["named"].as_array().into_iter().flatten()).filter_map(Value::as_str).collect()
 }
 /// Fails with both sets in the message unless they are equal.
-fn same(what: &str, is: BTreeSet<&str>, should: &[&str]) -> Result<()> {
+fn check_same(what: &str, is: BTreeSet<&str>, should: &[&str]) -> Result<()> {
     if is != should.iter().copied().collect() {
         bail!("{what}: got {is:?}, expected {should:?}");
     }
     Ok(())
 }
 /// Checks that one of the notes from `discover` contains all of `words`.
-fn notes(v: &Value, args: &[&str]) -> Result<()> {
+fn check_note(v: &Value, args: &[&str]) -> Result<()> {
     let all: Vec<&str> = v["notes"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     ensure!(all.iter().any(|n| args.iter().all(|w| n.contains(w))), "no note contains {args:?}: {all:#?}");
     Ok(())
 }
 /// Waits until `discover` finds a leader for the cluster `name` and returns its address.
-fn led(fx: &mut Ground, host: usize, by: &str, name: &str) -> Result<String> {
+fn wait_for_leader(fx: &mut Fixture, host: usize, by: &str, name: &str) -> Result<String> {
     let mut last = Value::Null;
     let mut leader = None;
-    let waited = wait_until("a leader", PATIENCE, || {
+    let waited = wait_until("a leader", TIMEOUT, || {
         last = fx.discover(host, by, Some(name)).unwrap_or_else(|e| Value::String(format!("{e:#}")));
         leader = clusters(&last).iter().find_map(|c| c["leader"]["address"].as_str()).map(str::to_owned);
         leader.is_some()
@@ -174,6 +174,6 @@ fn led(fx: &mut Ground, host: usize, by: &str, name: &str) -> Result<String> {
     leader.context("there is no leader")
 }
 /// Reads a file, naming its path in any error.
-fn text(path: impl AsRef<Path>) -> Result<String> {
+fn read_file(path: impl AsRef<Path>) -> Result<String> {
     std::fs::read_to_string(path.as_ref()).with_context(|| format!("failed to read `{}`", path.as_ref().display()))
 }

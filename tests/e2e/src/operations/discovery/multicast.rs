@@ -1,6 +1,6 @@
 //! Discovery without a DNS server: local bootstrap lists, and multicast DNS interoperating with Avahi.
 
-use super::{Ground, PATIENCE, clusters, led, named_for, names_of, same};
+use super::{Fixture, TIMEOUT, addresses_of, check_same, clusters, names_of, wait_for_leader};
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use testkit::process::wait_until;
@@ -9,16 +9,16 @@ use testkit::process::wait_until;
 const LIST: &str = "# comment\n192.168.1.1:2510, 192.168.1.2:2510\n192.168.1.3:2510\n";
 const MIXED: &str = "10.0.0.1:1,10.0.0.2:2 10.0.0.3:3\t10.0.0.4:4;10.0.0.5:5\n10.0.0.6 wrong\n";
 
-pub(super) fn list(fx: &mut Ground) -> Result<String> {
+pub(super) fn test_bootstrap_list(fx: &mut Fixture) -> Result<String> {
     fx.write(1, "/etc/pstorage/clusters/listed/bs.list", LIST)?;
     let printed = ["192.168.1.1:2510", "192.168.1.2:2510", "192.168.1.3:2510"];
-    same("the manual's list", named_for(&fx.discover(1, "list", Some("listed"))?, "listed"), &printed)?;
+    check_same("the manual's list", addresses_of(&fx.discover(1, "list", Some("listed"))?, "listed"), &printed)?;
     fx.write(1, "/etc/pstorage/clusters/listed/bs.list", MIXED)?;
     let all = ["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3", "10.0.0.4:4", "10.0.0.5:5"];
-    same("a line with all separators", named_for(&fx.discover(1, "list", Some("listed"))?, "listed"), &all)?;
+    check_same("a line with all separators", addresses_of(&fx.discover(1, "list", Some("listed"))?, "listed"), &all)?;
     let why =
         ["clusters/listed/bs.list`, line 2: `10.0.0.6` has no port", "line 2: invalid address `wrong`", "-b ADDR"];
-    fx.refuses(1, "list", &["discover", "listed"], &why)?;
+    fx.expect_error(1, "list", &["discover", "listed"], &why)?;
     Ok("parsed the manual's list and a line with four separators; invalid entries are reported with their \
          line number"
         .into())
@@ -29,29 +29,29 @@ const AVAHI: usize = 2;
 /// The hosts and addresses on the second network.
 const SECOND: [(usize, &str); 2] = [(2, "fd00:7::2"), (3, "fd00:7::3")];
 
-pub(super) fn multicast(fx: &mut Ground) -> Result<String> {
-    second_network(fx)?;
-    fx.found(1, "four", "192.168.0.1")?;
-    fx.found(3, "six", "[fd00:7::3]:2510")?;
+pub(super) fn test_multicast(fx: &mut Fixture) -> Result<String> {
+    create_second_network(fx)?;
+    fx.create_cluster(1, "four", "192.168.0.1")?;
+    fx.create_cluster(3, "six", "[fd00:7::3]:2510")?;
     for (name, leader) in [("four", "192.168.0.1:2510"), ("six", "[fd00:7::3]:2510")] {
-        let found = led(fx, AVAHI, "zeroconf", name)?;
+        let found = wait_for_leader(fx, AVAHI, "zeroconf", name)?;
         ensure!(found == leader, "the leader of `{name}` is at {found}, expected {leader}");
     }
-    same("both networks", names_of(&fx.discover(AVAHI, "zeroconf", None)?), &["four", "six"])?;
-    same("one network", names_of(&fx.discover(4, "zeroconf", None)?), &["four"])?;
+    check_same("both networks", names_of(&fx.discover(AVAHI, "zeroconf", None)?), &["four", "six"])?;
+    check_same("one network", names_of(&fx.discover(4, "zeroconf", None)?), &["four"])?;
     // A lookup with all methods enabled must also succeed, despite an unreachable DNS server.
-    fx.hosts.searches(4, "pstorage.test", &[77])?;
-    fx.says(4, "list,dns,zeroconf", &["-c", "four", "fs", "ls", "/"])?;
+    fx.hosts.set_resolver(4, "pstorage.test", &[77])?;
+    fx.call_ok(4, "list,dns,zeroconf", &["-c", "four", "fs", "ls", "/"])?;
 
-    avahi(fx)?;
-    let browse = |fx: &mut Ground| {
-        fx.hosts.host(AVAHI).must(&["avahi-browse", "-rpt", "_pstorage._tcp"], PATIENCE).map(|s| s.out)
+    start_avahi(fx)?;
+    let browse = |fx: &mut Fixture| {
+        fx.hosts.host(AVAHI).run_ok(&["avahi-browse", "-rpt", "_pstorage._tcp"], TIMEOUT).map(|s| s.stdout)
     };
     let mut output = String::new();
     let lists = |output: &str, words: [&str; 3]| {
         output.lines().any(|l| l.starts_with('=') && words.iter().all(|w| l.contains(w)))
     };
-    wait_until("Avahi to list both clusters", PATIENCE, || {
+    wait_until("Avahi to list both clusters", TIMEOUT, || {
         output = browse(fx).unwrap_or_default();
         lists(&output, [";IPv4;", "cluster=four", ";192.168.0.1;2510;"])
             && lists(&output, [";IPv6;", "cluster=six", ";fd00:7::3;2510;"])
@@ -61,18 +61,18 @@ pub(super) fn multicast(fx: &mut Ground) -> Result<String> {
     let h = fx.hosts.host(AVAHI);
     let mut publish = h.command("avahi-publish")?;
     publish.args(["-s", "by-hand", "_pstorage._tcp", "2510"]);
-    h.daemon("publish", publish)?.wait_for("Established", 0, PATIENCE)?;
+    h.spawn("publish", publish)?.wait_for("Established", 0, TIMEOUT)?;
     let found = fx.discover(1, "zeroconf", Some("by-hand"))?;
     ensure!(
-        named_for(&found, "by-hand").contains("192.168.0.2:2510"),
+        addresses_of(&found, "by-hand").contains("192.168.0.2:2510"),
         "the service published by Avahi was not found: {:?}",
         clusters(&found)
     );
 
-    let status = fx.hosts.host(1).process("mds").context("the metadata server is not running")?.terminate(PATIENCE)?;
+    let status = fx.hosts.host(1).process("mds").context("the metadata server is not running")?.terminate(TIMEOUT)?;
     ensure!(status.success(), "the metadata server exited with {status}");
     // Without an mDNS goodbye, the record would stay cached for at least two minutes.
-    let gone = wait_until("an mDNS goodbye", PATIENCE, || {
+    let gone = wait_until("an mDNS goodbye", TIMEOUT, || {
         output = browse(fx).unwrap_or_else(|_| "cluster=four".into());
         !output.contains("cluster=four") && output.contains("cluster=six")
     });
@@ -85,8 +85,8 @@ pub(super) fn multicast(fx: &mut Ground) -> Result<String> {
 }
 
 /// Connects two hosts with a veth pair.
-fn second_network(fx: &mut Ground) -> Result<()> {
-    let firsts = SECOND.map(|(n, _)| fx.hosts.host(n).space().map(|s| s.first().to_string()));
+fn create_second_network(fx: &mut Fixture) -> Result<()> {
+    let firsts = SECOND.map(|(n, _)| fx.hosts.host(n).namespaces().map(|s| s.init_pid().to_string()));
     let [a, b] = firsts;
     let (a, b) = (a?, b?);
     let inside = |pid: &str, words: &str| -> Result<()> {
@@ -108,16 +108,16 @@ fn second_network(fx: &mut Ground) -> Result<()> {
 }
 
 /// Starts Avahi and the D-Bus daemon that its tools need, in a `/run` private to the host.
-fn avahi(fx: &mut Ground) -> Result<()> {
+fn start_avahi(fx: &mut Fixture) -> Result<()> {
     let h = fx.hosts.host(AVAHI);
     let script =
         "mount -t tmpfs tmpfs /run && mkdir -p /run/dbus /run/avahi-daemon && chown avahi:avahi /run/avahi-daemon";
-    h.must(&["sh", "-c", script], PATIENCE)?;
+    h.run_ok(&["sh", "-c", script], TIMEOUT)?;
     let mut bus = h.command("dbus-daemon")?;
     bus.args(["--system", "--nofork", "--nopidfile", "--print-address"]);
-    h.daemon("dbus", bus)?.wait_for("unix:", 0, PATIENCE)?;
+    h.spawn("dbus", bus)?.wait_for("unix:", 0, TIMEOUT)?;
     let mut avahi = h.command("avahi-daemon")?;
     avahi.args(["--no-rlimits", "--no-drop-root", "--no-chroot"]);
-    h.daemon("avahi", avahi)?.wait_for("Server startup complete", 0, PATIENCE)?;
+    h.spawn("avahi", avahi)?.wait_for("Server startup complete", 0, TIMEOUT)?;
     Ok(())
 }

@@ -8,28 +8,28 @@ pub struct Line {
     /// Input to type at password prompts.
     pub answers: &'static str,
     /// Text that the output must contain.
-    pub says: &'static str,
+    pub expected: &'static str,
     /// Whether this is the first command on its host that has to discover the cluster.
-    pub finds: bool,
+    pub discovers: bool,
     /// Whether the command may be retried until it succeeds.
-    pub again: bool,
+    pub retry: bool,
 }
 
 const fn on(host: usize, text: &'static str, says: &'static str) -> Line {
-    Line { host, text, answers: "", says, finds: false, again: false }
+    Line { host, text, answers: "", expected: says, discovers: false, retry: false }
 }
-const fn asks(host: usize, text: &'static str, answers: &'static str) -> Line {
+const fn interactive(host: usize, text: &'static str, answers: &'static str) -> Line {
     Line { answers, ..on(host, text, "") }
 }
 
 /// The commands from the manual.
 pub const LINES: [Line; 26] = [
-    asks(1, "pstorage -c testcl make-mds -I -p -a 192.168.0.1 -r /var/lib/pstorage/mds", "secret\nsecret"),
+    interactive(1, "pstorage -c testcl make-mds -I -p -a 192.168.0.1 -r /var/lib/pstorage/mds", "secret\nsecret"),
     on(1, "service pstorage-mdsd start", ""),
-    Line { finds: true, ..asks(2, "pstorage -c testcl auth-node", "secret") },
+    Line { discovers: true, ..interactive(2, "pstorage -c testcl auth-node", "secret") },
     on(2, "pstorage -c testcl make-mds -a 192.168.0.2 -r /var/lib/pstorage/mds", "service pstorage-mdsd start"),
     on(2, "service pstorage-mdsd start", ""),
-    Line { finds: true, ..asks(3, "pstorage -c testcl auth-node", "secret") },
+    Line { discovers: true, ..interactive(3, "pstorage -c testcl auth-node", "secret") },
     on(3, "pstorage -c testcl make-mds -a 192.168.0.3 -r /var/lib/pstorage/mds", "service pstorage-mdsd start"),
     on(3, "service pstorage-mdsd start", ""),
     on(1, "pstorage -c testcl make-cs -r /var/lib/pstorage/cs", "service pstorage-csd start"),
@@ -47,16 +47,16 @@ pub const LINES: [Line; 26] = [
     on(3, "pstorage-mount -c testcl MOUNTPOINT", ""),
     on(1, "date > MOUNTPOINT/test", ""),
     on(2, "cat MOUNTPOINT/test", "20"),
-    asks(1, "pstorage -c testcl auth-node --change-password", "other secret\nother secret"),
+    interactive(1, "pstorage -c testcl auth-node --change-password", "other secret\nother secret"),
     on(4, "host -t SRV _pstorage._tcp.my-cluster", "has SRV record 0 1 2510 s3.pstorage.test."),
     on(4, "host -t SRV _pstorage._tcp.my-second-cluster.pstorage.test", "has SRV record 0 1 2510 s2.pstorage.test."),
 ];
 
 /// Commands that are not in the manual, but that an operator would try next.
-pub const AFTER: [Line; 10] = [
+pub const FOLLOW_UP: [Line; 10] = [
     on(3, "cat MOUNTPOINT/test", "20"),
-    Line { again: true, ..on(3, "pstorage -c testcl status", "chunks have all their replicas") },
-    Line { again: true, ..on(3, "pstorage -c testcl status", ", replicas 3:2") },
+    Line { retry: true, ..on(3, "pstorage -c testcl status", "chunks have all their replicas") },
+    Line { retry: true, ..on(3, "pstorage -c testcl status", ", replicas 3:2") },
     on(3, "pstorage get-event", "the password was changed"),
     on(2, "pstorage stat", "MDS nodes: 3 of 3"),
     on(2, "pstorage list-services", "/var/lib/pstorage/cs"),

@@ -7,7 +7,7 @@
 
 mod namespace_load;
 
-pub use namespace_load::names;
+pub use namespace_load::run_namespace_load;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -15,62 +15,62 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, Hosts, Make, Player};
+use testkit::hosts::{Cluster, HostOptions, Hosts, WorkerProcess};
 use testkit::process::wait_until;
-use testkit::product::{Product, Said};
+use testkit::product::{CommandOutput, Product};
 use testkit::tools;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// Number of hosts with metadata servers. Each of them, and the client host, also runs a chunk server.
 const SERVERS: usize = 5;
 /// The client host.
-const USER: usize = 6;
+const CLIENT_HOST: usize = 6;
 /// Maximum stall of a namespace operation during a planned membership change.
-const CHANGE_MAX: u64 = 2000;
+const MAX_CHANGE_STALL_MS: u64 = 2000;
 /// Maximum stall of a namespace operation when two servers are killed.
-const DEATH_MAX: u64 = 2000;
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_KILL_STALL_MS: u64 = 2000;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The metadata servers created so far, as (id, host, name of the repository and process).
-type Made = Vec<(u64, usize, String)>;
+type Servers = Vec<(u64, usize, String)>;
 
-struct Ground {
+struct Fixture {
     hosts: Hosts,
     cluster: Cluster,
-    made: Made,
-    names: Player,
+    created: Servers,
+    namespace_load: WorkerProcess,
     /// For each step, its description and the longest stall in milliseconds.
-    waits: Vec<(String, u64)>,
+    stalls: Vec<(String, u64)>,
 }
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    tools::package("fio", "fio")?;
+    tools::require_program("fio", "fio")?;
     let rounds = a.rounds.unwrap_or(3);
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), USER, &Make::default())?;
-    let cluster = Cluster::by_the_manual(&mut hosts, &product, "mycl", "3:2")?;
-    cluster.list(&mut hosts, &(1..=SERVERS).collect::<Vec<_>>())?;
-    let mount_point = cluster.mount(&mut hosts, USER, "")?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), CLIENT_HOST, &HostOptions::default())?;
+    let cluster = Cluster::create(&mut hosts, &product, "mycl", "3:2")?;
+    cluster.write_bootstrap_list(&mut hosts, &(1..=SERVERS).collect::<Vec<_>>())?;
+    let mount_point = cluster.mount(&mut hosts, CLIENT_HOST, "")?;
     let stop_file = work_dir.dir().join("stop");
-    load(&mut hosts, &mount_point, &stop_file)?;
-    let names = player(&mut hosts, &mount_point)?;
+    start_fio(&mut hosts, &mount_point, &stop_file)?;
+    let names = start_namespace_load(&mut hosts, &mount_point)?;
     let made = vec![(1, 1, "mds".to_string())];
-    let mut fx = Ground { hosts, cluster, made, names, waits: Vec::new() };
+    let mut fx = Fixture { hosts, cluster, created: made, namespace_load: names, stalls: Vec::new() };
     let started = Instant::now();
-    let output = fx.play(rounds);
+    let output = fx.run_changes(rounds);
     if let Err(e) = &output {
         eprintln!("{e:#}");
     }
     // Report errors from the load first, because they are more informative than their consequences.
-    let operations = fx.end_load(&stop_file)?;
+    let operations = fx.stop_load(&stop_file)?;
     output?;
-    let worst = fx.waits.iter().max_by_key(|w| w.1).cloned().context("nothing was measured")?;
-    let Ground { mut hosts, cluster, .. } = fx;
-    cluster.unmount(&mut hosts, USER)?;
+    let worst = fx.stalls.iter().max_by_key(|w| w.1).cloned().context("nothing was measured")?;
+    let Fixture { mut hosts, cluster, .. } = fx;
+    cluster.unmount(&mut hosts, CLIENT_HOST)?;
     drop(hosts);
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(format!(
         "{rounds} rounds of killing two servers in {:.0} s; {operations} namespace operations without an \
          error, longest stall {} ms ({}); fio found no mismatch",
@@ -81,8 +81,8 @@ pub fn run(a: &Arguments) -> Result<String> {
 }
 
 /// Starts `fio`, which writes and verifies until `stop_file` exists.
-fn load(hosts: &mut Hosts, mount_point: &Path, stop_file: &Path) -> Result<()> {
-    let host = hosts.host(USER);
+fn start_fio(hosts: &mut Hosts, mount_point: &Path, stop_file: &Path) -> Result<()> {
+    let host = hosts.host(CLIENT_HOST);
     let script = format!(
         "mkdir -p {p}/fio && while [ ! -e {e} ]; do fio --name=members --directory={p}/fio --size=32m --numjobs=2 \
          --rw=randwrite --bs=4k --time_based --runtime=6 --rate_iops=1500 --fsync=64 --verify=crc32c --verify_fatal=1 \
@@ -92,18 +92,18 @@ fn load(hosts: &mut Hosts, mount_point: &Path, stop_file: &Path) -> Result<()> {
     );
     let mut command = host.command("sh")?;
     command.args(["-c", &script]);
-    host.daemon("fio", command)?;
+    host.spawn("fio", command)?;
     Ok(())
 }
-fn player(hosts: &mut Hosts, mount_point: &Path) -> Result<Player> {
+fn start_namespace_load(hosts: &mut Hosts, mount_point: &Path) -> Result<WorkerProcess> {
     let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
-    let mut command = hosts.host(USER).command(exe)?;
+    let mut command = hosts.host(CLIENT_HOST).command(exe)?;
     command.arg("membership-load").arg(mount_point.join("names"));
-    Player::start(command)
+    WorkerProcess::start(command)
 }
 
-impl Ground {
-    fn play(&mut self, rounds: u64) -> Result<()> {
+impl Fixture {
+    fn run_changes(&mut self, rounds: u64) -> Result<()> {
         self.change("baseline", |_| {
             std::thread::sleep(Duration::from_secs(2));
             Ok(())
@@ -116,15 +116,15 @@ impl Ground {
             self.voters()?
         );
         self.change("from two to three", |fx| fx.join(3, "mds"))?;
-        self.settle(3)?;
-        self.refusals()?;
+        self.wait_for_voters(3)?;
+        self.test_rejected_changes()?;
         self.change("from three to four", |fx| fx.join(4, "mds"))?;
         self.change("from four to five", |fx| fx.join(5, "mds"))?;
-        self.settle(5)?;
+        self.wait_for_voters(5)?;
         for round in 1..=rounds {
-            self.two_die(round)?;
+            self.kill_and_replace_two(round)?;
         }
-        self.back_to_three()
+        self.shrink_to_three()
     }
     /// Creates a metadata server on a host and starts it.
     fn join(&mut self, host: usize, repo: &str) -> Result<()> {
@@ -133,21 +133,21 @@ impl Ground {
     }
     fn make(&mut self, host: usize, repo: &str, port: u16) -> Result<u64> {
         let id = self.cluster.make_mds_only(&mut self.hosts, host, repo, port)?;
-        self.made.push((id, host, repo.into()));
+        self.created.push((id, host, repo.into()));
         Ok(id)
     }
     fn start(&mut self, host: usize, repo: &str) -> Result<()> {
         self.cluster.start(&mut self.hosts, host, repo)
     }
-    fn call(&mut self, host: usize, args: &[&str]) -> Result<Said> {
-        self.cluster.call(&mut self.hosts, host, args, PATIENCE)
+    fn call(&mut self, host: usize, args: &[&str]) -> Result<CommandOutput> {
+        self.cluster.run(&mut self.hosts, host, args, TIMEOUT)
     }
-    fn says(&mut self, host: usize, args: &[&str]) -> Result<Said> {
-        self.cluster.must(&mut self.hosts, host, args, PATIENCE)
+    fn call_success(&mut self, host: usize, args: &[&str]) -> Result<CommandOutput> {
+        self.cluster.run_ok(&mut self.hosts, host, args, TIMEOUT)
     }
     /// Returns all metadata servers as reported by the leader.
     fn servers(&mut self) -> Result<Vec<Value>> {
-        let status = self.cluster.status(&mut self.hosts, USER)?;
+        let status = self.cluster.status(&mut self.hosts, CLIENT_HOST)?;
         let list = status["report"]["mds"].as_array().context("`status` reports no metadata servers")?;
         Ok(list.clone())
     }
@@ -159,7 +159,7 @@ impl Ground {
         self.ids("voter")
     }
     /// Waits until there are exactly `count` servers and all are live voters.
-    fn settle(&mut self, count: usize) -> Result<()> {
+    fn wait_for_voters(&mut self, count: usize) -> Result<()> {
         let started = Instant::now();
         loop {
             let list = self.servers()?;
@@ -167,67 +167,70 @@ impl Ground {
             if decide == count && list.len() == count {
                 return Ok(());
             }
-            ensure!(started.elapsed() < PATIENCE, "timed out waiting for {count} live voters: {list:?}");
+            ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {count} live voters: {list:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
     /// Runs `what` and returns the longest namespace stall, in milliseconds, during it and the following half second.
-    fn measured(&mut self, what: impl FnOnce(&mut Ground) -> Result<()>) -> Result<u64> {
-        self.asks("begin")?;
+    fn measure_stall(&mut self, what: impl FnOnce(&mut Fixture) -> Result<()>) -> Result<u64> {
+        self.query_load("begin")?;
         what(self)?;
         std::thread::sleep(Duration::from_millis(500));
-        let line = self.asks("longest")?;
+        let line = self.query_load("longest")?;
         line.parse().with_context(|| format!("unexpected output from the namespace load: `{line}`"))
     }
-    fn asks(&mut self, order: &str) -> Result<String> {
-        self.names.order(order)?;
-        self.names.hears(PATIENCE).with_context(|| format!("no reply to `{order}` from the namespace load"))
+    fn query_load(&mut self, order: &str) -> Result<String> {
+        self.namespace_load.send(order)?;
+        self.namespace_load.receive(TIMEOUT).with_context(|| format!("no reply to `{order}` from the namespace load"))
     }
-    fn change(&mut self, what: &str, f: impl FnOnce(&mut Ground) -> Result<()>) -> Result<()> {
-        let ms = self.measured(f).with_context(|| what.to_string())?;
+    fn change(&mut self, what: &str, f: impl FnOnce(&mut Fixture) -> Result<()>) -> Result<()> {
+        let ms = self.measure_stall(f).with_context(|| what.to_string())?;
         println!("ok      {what}: {ms} ms");
-        ensure!(ms <= CHANGE_MAX, "{what}: a namespace operation stalled for {ms} ms, limit is {CHANGE_MAX} ms");
-        self.waits.push((what.into(), ms));
+        ensure!(
+            ms <= MAX_CHANGE_STALL_MS,
+            "{what}: a namespace operation stalled for {ms} ms, limit is {MAX_CHANGE_STALL_MS} ms"
+        );
+        self.stalls.push((what.into(), ms));
         Ok(())
     }
 
     /// Checks that a server that never starts does not vote, and that a removal that would lose the quorum is rejected
     /// with a remedy.
-    fn refusals(&mut self) -> Result<()> {
+    fn test_rejected_changes(&mut self) -> Result<()> {
         let never = self.make(4, "never", 2520)?;
         std::thread::sleep(Duration::from_secs(2));
         ensure!(self.voters()?.len() == 3, "a server that never started is a voter: {:?}", self.servers()?);
         let leader = self.ids("leader")?;
         let (id, host, repo) = self
-            .made
+            .created
             .iter()
             .find(|m| m.0 != never && !leader.contains(&m.0))
             .cloned()
             .context("there is no follower")?;
         self.kill(host, &repo)?;
-        wait_until("the leader to notice the killed metadata server", PATIENCE, || {
+        wait_until("the leader to notice the killed metadata server", TIMEOUT, || {
             self.ids("alive").is_ok_and(|alive| !alive.contains(&id))
         })?;
         let other =
-            self.made.iter().find(|m| m.0 != never && m.0 != id).map(|m| m.0).context("no other metadata server")?;
-        let output = self.call(USER, &["rm-mds", &other.to_string()])?;
-        let names_it = output.err.contains(&format!("cannot remove metadata server {other}:"))
-            && output.err.contains(&format!("Start {id}"));
+            self.created.iter().find(|m| m.0 != never && m.0 != id).map(|m| m.0).context("no other metadata server")?;
+        let output = self.call(CLIENT_HOST, &["rm-mds", &other.to_string()])?;
+        let names_it = output.stderr.contains(&format!("cannot remove metadata server {other}:"))
+            && output.stderr.contains(&format!("Start {id}"));
         ensure!(
             !output.status.success() && names_it,
             "unexpected result of removing {other} while {id} is down: {} {}",
-            output.out,
-            output.err
+            output.stdout,
+            output.stderr
         );
         self.start(host, &repo)?;
-        self.says(USER, &["rm-mds", &never.to_string()])?;
-        self.made.retain(|m| m.0 != never);
-        self.settle(3)?;
-        let output = self.call(USER, &["rm-mds", "99"])?;
+        self.call_success(CLIENT_HOST, &["rm-mds", &never.to_string()])?;
+        self.created.retain(|m| m.0 != never);
+        self.wait_for_voters(3)?;
+        let output = self.call(CLIENT_HOST, &["rm-mds", "99"])?;
         ensure!(
-            !output.status.success() && output.err.contains("has no metadata server 99"),
+            !output.status.success() && output.stderr.contains("has no metadata server 99"),
             "unexpected result of rm-mds 99: {}",
-            output.err
+            output.stderr
         );
         println!("ok      invalid changes rejected");
         Ok(())
@@ -237,17 +240,17 @@ impl Ground {
         Ok(())
     }
     /// Kills the leader and one other of five servers simultaneously, then replaces both.
-    fn two_die(&mut self, round: u64) -> Result<()> {
+    fn kill_and_replace_two(&mut self, round: u64) -> Result<()> {
         let leader = *self.ids("leader")?.first().context("there is no leader")?;
         let at = self
-            .made
+            .created
             .iter()
             .position(|m| m.0 == leader)
             .context("the leader is not a server that this test created")?;
-        let next = (at + round as usize) % self.made.len();
-        let other = if next == at { (at + 1) % self.made.len() } else { next };
-        let victims = [self.made[at].clone(), self.made[other].clone()];
-        let ms = self.measured(|fx| {
+        let next = (at + round as usize) % self.created.len();
+        let other = if next == at { (at + 1) % self.created.len() } else { next };
+        let victims = [self.created[at].clone(), self.created[other].clone()];
+        let ms = self.measure_stall(|fx| {
             for (_, host, repo) in &victims {
                 let p = fx.hosts.host(*host).process(repo).context("the process was not found")?;
                 p.signal(Signal::SIGKILL)?;
@@ -257,35 +260,38 @@ impl Ground {
             Ok(())
         })?;
         println!("ok      round {round}: killed metadata servers {leader} (the leader) and {}: {ms} ms", victims[1].0);
-        ensure!(ms <= DEATH_MAX, "a namespace operation stalled for {ms} ms after two kills, limit is {DEATH_MAX} ms");
-        self.waits.push(("two kills".into(), ms));
+        ensure!(
+            ms <= MAX_KILL_STALL_MS,
+            "a namespace operation stalled for {ms} ms after two kills, limit is {MAX_KILL_STALL_MS} ms"
+        );
+        self.stalls.push(("two kills".into(), ms));
         self.change("replacing two", |fx| {
             for (i, (id, host, _)) in victims.iter().enumerate() {
-                fx.says(USER, &["rm-mds", "--no-wait", &id.to_string()])?;
-                fx.made.retain(|m| m.0 != *id);
+                fx.call_success(CLIENT_HOST, &["rm-mds", "--no-wait", &id.to_string()])?;
+                fx.created.retain(|m| m.0 != *id);
                 // Reuse the address of the killed server.
                 fx.join(*host, &format!("mds{round}-{i}"))?;
             }
-            fx.settle(5)
+            fx.wait_for_voters(5)
         })
     }
     /// Removes the leader and then one more server.
-    fn back_to_three(&mut self) -> Result<()> {
+    fn shrink_to_three(&mut self) -> Result<()> {
         for count in [4, 3] {
             let leader = *self.ids("leader")?.first().context("there is no leader")?;
             let (id, host, repo) = self
-                .made
+                .created
                 .iter()
                 .find(|m| (m.0 == leader) == (count == 4))
                 .cloned()
                 .context("no server is left to remove")?;
             self.change(&format!("from {} to {count}", count + 1), |fx| {
-                fx.says(USER, &["rm-mds", &id.to_string()])?;
-                fx.made.retain(|m| m.0 != id);
-                fx.settle(count)
+                fx.call_success(CLIENT_HOST, &["rm-mds", &id.to_string()])?;
+                fx.created.retain(|m| m.0 != id);
+                fx.wait_for_voters(count)
             })?;
             let p = self.hosts.host(host).process(&repo).context("the process was not found")?;
-            wait_until("the removed metadata server to exit", PATIENCE, || p.ended().is_ok_and(|e| e.is_some()))?;
+            wait_until("the removed metadata server to exit", TIMEOUT, || p.try_wait().is_ok_and(|e| e.is_some()))?;
             let output = p.output()?;
             ensure!(
                 output.contains("has left the group"),
@@ -295,12 +301,12 @@ impl Ground {
         Ok(())
     }
     /// Stops both loads and returns the number of namespace operations.
-    fn end_load(&mut self, stop_file: &Path) -> Result<u64> {
-        let line = self.asks("stop")?;
+    fn stop_load(&mut self, stop_file: &Path) -> Result<u64> {
+        let line = self.query_load("stop")?;
         let count = line.parse().with_context(|| format!("unexpected output from the namespace load: `{line}`"))?;
         std::fs::write(stop_file, "")?;
-        let fio = self.hosts.host(USER).process("fio").context("fio was not started")?;
-        let status = fio.wait(PATIENCE)?;
+        let fio = self.hosts.host(CLIENT_HOST).process("fio").context("fio was not started")?;
+        let status = fio.wait(TIMEOUT)?;
         ensure!(status.success(), "fio exited with {status}: {}", fio.output()?);
         Ok(count)
     }

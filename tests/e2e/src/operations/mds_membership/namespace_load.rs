@@ -8,32 +8,32 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
 /// Number of files that exist at a time.
-const KEPT: u64 = 32;
+const LIVE_FILES: u64 = 32;
 
 /// Creates `dir` and runs the load in it, accepting commands on standard input. `begin` resets the longest latency,
 /// `longest` prints it in milliseconds, and `stop` prints the number of operations and exits.
-pub fn names(dir: &Path) -> Result<ExitCode> {
+pub fn run_namespace_load(dir: &Path) -> Result<ExitCode> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
     let (to, commands) = channel();
     std::thread::spawn(move || std::io::stdin().lock().lines().map_while(Result::ok).try_for_each(|l| to.send(l)));
-    let mut w = Work { dir, n: 0, done: 0, longest: Duration::ZERO };
+    let mut w = Worker { dir, n: 0, done: 0, longest: Duration::ZERO };
     loop {
         w.round()?;
-        match w.obey(&commands)? {
+        match w.handle_command(&commands)? {
             true => {}
             false => return Ok(ExitCode::SUCCESS),
         }
     }
 }
 
-struct Work<'a> {
+struct Worker<'a> {
     dir: &'a Path,
     n: u64,
     done: u64,
     longest: Duration,
 }
 
-impl Work<'_> {
+impl Worker<'_> {
     fn timed<T>(&mut self, what: &str, f: impl FnOnce() -> std::io::Result<T>) -> Result<T> {
         let started = Instant::now();
         let output = f().with_context(|| format!("{what} file {}", self.n))?;
@@ -51,14 +51,14 @@ impl Work<'_> {
         if output != number {
             bail!("file {number} contains `{output}`");
         }
-        if let Some(old) = self.n.checked_sub(KEPT).filter(|n| *n > 0) {
+        if let Some(old) = self.n.checked_sub(LIVE_FILES).filter(|n| *n > 0) {
             let old = self.dir.join(format!("kept-{old}"));
             self.timed("removing", || std::fs::remove_file(&old))?;
         }
         Ok(())
     }
     /// Executes a pending command, if any. Returns false when the worker should exit.
-    fn obey(&mut self, commands: &Receiver<String>) -> Result<bool> {
+    fn handle_command(&mut self, commands: &Receiver<String>) -> Result<bool> {
         let order = match commands.try_recv() {
             Ok(order) => order,
             Err(TryRecvError::Empty) => return Ok(true),

@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use testkit::hosts::Space;
+use testkit::hosts::Namespaces;
 
 /// Receive buffer size, larger than any packet on the virtual links.
 const PACKET: usize = 128 << 10;
@@ -22,16 +22,16 @@ type Flow = [u8; 12];
 
 /// A running packet capture.
 pub(super) struct Capture {
-    enough: Arc<AtomicBool>,
-    thread: JoinHandle<Result<Heard>>,
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<Result<Streams>>,
 }
 /// The captured payload of each TCP flow.
-pub(super) struct Heard(BTreeMap<Flow, Vec<u8>>);
+pub(super) struct Streams(BTreeMap<Flow, Vec<u8>>);
 
 impl Capture {
     /// Starts capturing in the network namespace `switch`.
-    pub fn begin(switch: &Space) -> Result<Capture> {
-        let all = switch.within(|| {
+    pub fn start(switch: &Namespaces) -> Result<Capture> {
+        let all = switch.run_in_network(|| {
             let flags = SockFlag::SOCK_CLOEXEC;
             let all = socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll)
                 .context("failed to open a packet socket")?;
@@ -41,19 +41,19 @@ impl Capture {
         })?;
         let stop = Arc::new(AtomicBool::new(false));
         let thread_stop = stop.clone();
-        Ok(Capture { enough: stop, thread: std::thread::spawn(move || listen(&all, &thread_stop)) })
+        Ok(Capture { stop, thread: std::thread::spawn(move || listen(&all, &thread_stop)) })
     }
-    pub fn end(self) -> Result<Heard> {
-        self.enough.store(true, Ordering::Relaxed);
+    pub fn finish(self) -> Result<Streams> {
+        self.stop.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| anyhow!("the capture thread panicked"))?
     }
 }
 
-fn listen(all: &OwnedFd, stop: &AtomicBool) -> Result<Heard> {
-    let (mut streams, mut packet) = (Heard(BTreeMap::new()), vec![0; PACKET]);
+fn listen(all: &OwnedFd, stop: &AtomicBool) -> Result<Streams> {
+    let (mut streams, mut packet) = (Streams(BTreeMap::new()), vec![0; PACKET]);
     loop {
         match recvfrom::<LinkAddr>(all.as_raw_fd(), &mut packet) {
-            Ok((n, from)) if from.is_some_and(|f| f.pkttype() != OUTGOING) => streams.take(&packet[..n]),
+            Ok((n, from)) if from.is_some_and(|f| f.pkttype() != OUTGOING) => streams.add_packet(&packet[..n]),
             Ok(_) | Err(nix::Error::EINTR) => {}
             // Stop only once the socket is drained.
             Err(nix::Error::EAGAIN) if stop.load(Ordering::Relaxed) => return Ok(streams),
@@ -63,10 +63,10 @@ fn listen(all: &OwnedFd, stop: &AtomicBool) -> Result<Heard> {
     }
 }
 
-impl Heard {
+impl Streams {
     /// Adds the payload of an Ethernet, IPv4 (RFC 791) and TCP (RFC 9293) packet. Other packets carry no pstorage
     /// traffic.
-    fn take(&mut self, packet: &[u8]) {
+    fn add_packet(&mut self, packet: &[u8]) {
         let part = || -> Option<(Flow, &[u8])> {
             let ip = packet.get(14..).filter(|ip| ip.first().is_some_and(|b| b >> 4 == 4) && ip.get(9) == Some(&6))?;
             let whole = usize::from(u16::from_be_bytes([*ip.get(2)?, *ip.get(3)?]));
@@ -84,7 +84,7 @@ impl Heard {
         }
     }
     /// Returns whether any stream contains these bytes.
-    pub fn has(&self, what: &[u8]) -> bool {
+    pub fn contains(&self, what: &[u8]) -> bool {
         self.0.values().any(|stream| stream.windows(what.len()).any(|w| w == what))
     }
     pub fn bytes(&self) -> usize {
@@ -105,12 +105,12 @@ mod tests {
             p.extend([0; 6]); // Ethernet padding is not payload.
             p
         };
-        let mut h = Heard(BTreeMap::new());
+        let mut h = Streams(BTreeMap::new());
         for p in [packet(1, b"pass"), packet(2, b"xxxx"), packet(1, b""), packet(1, b"word")] {
-            h.take(&p);
+            h.add_packet(&p);
         }
-        (0..57).for_each(|n| h.take(&packet(3, b"cut")[..n]));
-        assert!(h.has(b"password") && !h.has(b"passxxxx"));
+        (0..57).for_each(|n| h.add_packet(&packet(3, b"cut")[..n]));
+        assert!(h.contains(b"password") && !h.contains(b"passxxxx"));
         assert_eq!(h.bytes(), 12);
     }
 }

@@ -1,8 +1,8 @@
 //! Checks what a passive eavesdropper can read. File names and contents are visible only in a cluster without a
 //! password, and passwords and keys are never visible.
 
-use super::capture::{Capture, Heard};
-use super::fixture::{Ground, PASSWORD};
+use super::capture::{Capture, Streams};
+use super::fixture::{Fixture, PASSWORD};
 use anyhow::{Context, Result, ensure};
 use testkit::arguments::Arguments;
 use trust::Key;
@@ -10,38 +10,38 @@ use trust::Key;
 /// A file name, file content and second password that cannot occur in other traffic by accident.
 const FILE: &str = "name-of-a-file-5b1e07";
 const CONTENT: &str = "confidential-file-content-c4d2f;";
-const SECOND: &str = "second-secret-09be41";
+const SECOND_PASSWORD: &str = "second-secret-09be41";
 
-pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
+pub(super) fn run(fx: &mut Fixture, _: &Arguments) -> Result<String> {
     // Start with an unencrypted cluster, to show that the capture does see readable data.
     let mut open = fx.another("open", 2)?;
-    let capture = Capture::begin(open.hosts.beside())?;
-    open.found_open()?;
+    let capture = Capture::start(open.hosts.bridge())?;
+    open.init_open_cluster()?;
     open.make_cs(1, "cs")?;
-    open.settle(1, 1, 1)?;
-    work(&mut open)?;
-    let plain = capture.end()?;
+    open.wait_for_servers(1, 1, 1)?;
+    generate_traffic(&mut open)?;
+    let plain = capture.finish()?;
     ensure!(
-        plain.has(FILE.as_bytes()) && plain.has(CONTENT.as_bytes()),
+        plain.contains(FILE.as_bytes()) && plain.contains(CONTENT.as_bytes()),
         "the capture missed the file name or content in unencrypted traffic"
     );
     drop(open);
 
-    let capture = Capture::begin(fx.hosts.beside())?;
-    fx.found(&[])?;
+    let capture = Capture::start(fx.hosts.bridge())?;
+    fx.init_cluster(&[])?;
     fx.make_cs(1, "cs")?;
-    fx.fed(2, &["auth-node", "-P"], PASSWORD)?;
-    fx.settle(1, 1, 1)?;
+    fx.run_ok_with_input(2, &["auth-node", "-P"], PASSWORD)?;
+    fx.wait_for_servers(1, 1, 1)?;
     let mut secrets = vec![fx.key(2)?, fx.key(1)?];
-    work(fx)?;
+    generate_traffic(fx)?;
     // Neither a host's first service nor its second may ask for the password.
     fx.make_cs(2, "cs")?;
     fx.make_cs(2, "cs-second")?;
-    fx.settle(1, 1, 3)?;
-    fx.fed(2, &["auth-node", "--change-password", "-P"], SECOND)?;
+    fx.wait_for_servers(1, 1, 3)?;
+    fx.run_ok_with_input(2, &["auth-node", "--change-password", "-P"], SECOND_PASSWORD)?;
     secrets.extend([fx.key(2)?, fx.key(1)?]);
-    let founders = fx.founders()?;
-    let sealed = capture.end()?;
+    let founders = fx.initial_secrets()?;
+    let sealed = capture.finish()?;
     ensure!(
         sealed.bytes() > plain.bytes() / 2,
         "captured too little: {} bytes, compared with {} without a password",
@@ -50,11 +50,11 @@ pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
     );
 
     let mut hidden: Vec<(String, Vec<u8>)> = vec![];
-    for text in [PASSWORD, SECOND, FILE, CONTENT] {
+    for text in [PASSWORD, SECOND_PASSWORD, FILE, CONTENT] {
         hidden.push((text.into(), text.into()));
     }
     for key in &secrets {
-        hidden.push((format!("{key:?}"), seed(&private(key)?)?));
+        hidden.push((format!("{key:?}"), seed(&private_key(key)?)?));
     }
     hidden.push(("the authority key".into(), seed(&founders.authority)?));
     hidden.push((
@@ -62,8 +62,11 @@ pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
         founders.password.last_chunk::<32>().context("the password record is too short")?.to_vec(),
     ));
     for (what, bytes) in &hidden {
-        ensure!(!readable(&sealed, bytes), "{what} can be read on the wire");
-        ensure!(what == FILE || what == CONTENT || !readable(&plain, bytes), "{what} can be read without a password");
+        ensure!(!is_readable(&sealed, bytes), "{what} can be read on the wire");
+        ensure!(
+            what == FILE || what == CONTENT || !is_readable(&plain, bytes),
+            "{what} can be read without a password"
+        );
     }
     Ok(format!(
         "none of {} passwords, keys, names and contents is readable in {} MiB of captured traffic; without a \
@@ -73,26 +76,26 @@ pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
     ))
 }
 
-fn readable(capture: &Heard, bytes: &[u8]) -> bool {
+fn is_readable(capture: &Streams, bytes: &[u8]) -> bool {
     let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
-    capture.has(bytes) || capture.has(hex.as_bytes())
+    capture.contains(bytes) || capture.contains(hex.as_bytes())
 }
 
 /// Transfers files from the second host with `fs put` and through a mount.
-fn work(fx: &mut Ground) -> Result<()> {
+fn generate_traffic(fx: &mut Fixture) -> Result<()> {
     let letter = fx.repo(2, "letter").display().to_string();
     std::fs::write(&letter, CONTENT.repeat(40_000))?;
-    fx.says(2, &["fs", "put", &letter, &format!("/{FILE}")])?;
+    fx.run_ok(2, &["fs", "put", &letter, &format!("/{FILE}")])?;
     let mount_point = fx.mount(2)?.display().to_string();
     let script = format!(
         "cmp {letter} {mount_point}/{FILE} && cp {letter} {mount_point}/again && sync {mount_point}/again && umount {mount_point}"
     );
-    fx.hosts.host(2).must(&["sh", "-c", &script], super::fixture::PATIENCE)?;
+    fx.hosts.host(2).run_ok(&["sh", "-c", &script], super::fixture::TIMEOUT)?;
     Ok(())
 }
 
 /// Returns the private key as stored in the key file.
-pub(super) fn private(key: &Key) -> Result<Vec<u8>> {
+pub(super) fn private_key(key: &Key) -> Result<Vec<u8>> {
     let text = key.to_text("x");
     let hex = text.lines().find_map(|l| l.strip_prefix("private ")).context("the key file has no private key")?;
     let pairs = hex.as_bytes().as_chunks::<2>().0;

@@ -5,9 +5,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use testkit::hosts::{Hosts, Make, address};
+use testkit::hosts::{HostOptions, Hosts, address};
 use testkit::process::wait_until;
-use testkit::product::{Product, Said};
+use testkit::product::{CommandOutput, Product};
 use trust::{Identity, Key, ReplicatedTrust, Role, TrustManager};
 use types::ClusterId;
 
@@ -15,62 +15,62 @@ use types::ClusterId;
 pub(super) const NAME: &str = "guarded";
 /// The initial password. It cannot occur in other traffic by accident.
 pub(super) const PASSWORD: &str = "first-secret-7f3a9c";
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 /// Small chunk server sizes for tests, in MiB.
 const SIZES: [&str; 8] = ["--journal", "72", "--segment", "32", "--ring", "8", "--cache", "16"];
 
-pub(super) struct Ground {
+pub(super) struct Fixture {
     pub hosts: Hosts,
     product: Product,
     /// Bootstrap addresses for clients and new servers.
-    doors: String,
+    bootstrap: String,
 }
 
-impl Ground {
-    pub fn new(dir: &Path, hosts: usize, product: &Product) -> Result<Ground> {
-        let hosts = Hosts::new(dir, hosts, &Make::default())?;
-        Ok(Ground { hosts, product: product.clone(), doors: address(1).to_string() })
+impl Fixture {
+    pub fn new(dir: &Path, hosts: usize, product: &Product) -> Result<Fixture> {
+        let hosts = Hosts::new(dir, hosts, &HostOptions::default())?;
+        Ok(Fixture { hosts, product: product.clone(), bootstrap: address(1).to_string() })
     }
     /// Creates a separate set of hosts for another cluster.
-    pub fn another(&self, name: &str, hosts: usize) -> Result<Ground> {
-        Ground::new(&self.hosts.dir().with_file_name(name), hosts, &self.product)
+    pub fn another(&self, name: &str, hosts: usize) -> Result<Fixture> {
+        Fixture::new(&self.hosts.dir().with_file_name(name), hosts, &self.product)
     }
     /// Returns the path of the `pstorage` binary, which is the same on all hosts.
     pub fn exe(&self) -> PathBuf {
         self.product.exe().to_path_buf()
     }
     /// Runs `pstorage` on a host and returns the result, whether or not it succeeded.
-    pub fn call(&mut self, host: usize, args: &[&str]) -> Result<Said> {
-        let bootstrap = self.doors.clone();
+    pub fn call(&mut self, host: usize, args: &[&str]) -> Result<CommandOutput> {
+        let bootstrap = self.bootstrap.clone();
         self.call_at(host, &bootstrap, args)
     }
     /// Like `call`, but with explicit bootstrap addresses.
-    pub fn call_at(&mut self, host: usize, bootstrap: &str, args: &[&str]) -> Result<Said> {
+    pub fn call_at(&mut self, host: usize, bootstrap: &str, args: &[&str]) -> Result<CommandOutput> {
         let exe = self.exe();
         let h = self.hosts.host(host);
         let mut command = h.command(exe)?;
         command.env("PSTORAGE_FIND_BY", "list").args(["-c", NAME, "-b", bootstrap]).args(args);
-        h.run(command, PATIENCE)
+        h.run(command, TIMEOUT)
     }
-    pub fn says(&mut self, host: usize, args: &[&str]) -> Result<String> {
+    pub fn run_ok(&mut self, host: usize, args: &[&str]) -> Result<String> {
         let output = self.call(host, args)?;
         ensure!(
             output.status.success(),
             "`{}` failed on host{host}: {} {}",
             args.join(" "),
-            output.out,
-            output.err.trim()
+            output.stdout,
+            output.stderr.trim()
         );
-        Ok(output.out)
+        Ok(output.stdout)
     }
     /// Checks that a command fails and that its error contains every string in `why`.
-    pub fn refuses(&mut self, host: usize, args: &[&str], why: &[&str]) -> Result<()> {
+    pub fn expect_rejection(&mut self, host: usize, args: &[&str], why: &[&str]) -> Result<()> {
         let output = self.call(host, args)?;
-        judge(host, args, &output, why)
+        check_rejection(host, args, &output, why)
     }
     /// Like `call`, but passes a line on standard input.
-    pub fn feed(&mut self, host: usize, args: &[&str], line: &str) -> Result<Said> {
-        let bootstrap = self.doors.clone();
+    pub fn call_with_input(&mut self, host: usize, args: &[&str], line: &str) -> Result<CommandOutput> {
+        let bootstrap = self.bootstrap.clone();
         let exe = self.exe();
         let h = self.hosts.host(host);
         let input = h.disk().join("input");
@@ -78,22 +78,22 @@ impl Ground {
         let mut command = h.command("sh")?;
         command.env("PSTORAGE_FIND_BY", "list").args(["-c", "exec \"$0\" \"$@\" < \"$INPUT\""]).env("INPUT", &input);
         command.arg(exe).args(["-c", NAME, "-b", &bootstrap]).args(args);
-        h.run(command, PATIENCE)
+        h.run(command, TIMEOUT)
     }
-    pub fn fed(&mut self, host: usize, args: &[&str], line: &str) -> Result<String> {
-        let output = self.feed(host, args, line)?;
+    pub fn run_ok_with_input(&mut self, host: usize, args: &[&str], line: &str) -> Result<String> {
+        let output = self.call_with_input(host, args, line)?;
         ensure!(
             output.status.success(),
             "`{}` failed on host{host}: {} {}",
             args.join(" "),
-            output.out,
-            output.err.trim()
+            output.stdout,
+            output.stderr.trim()
         );
-        Ok(output.out)
+        Ok(output.stdout)
     }
-    pub fn refuses_fed(&mut self, host: usize, args: &[&str], line: &str, why: &[&str]) -> Result<()> {
-        let output = self.feed(host, args, line)?;
-        judge(host, args, &output, why)
+    pub fn expect_rejection_with_input(&mut self, host: usize, args: &[&str], line: &str, why: &[&str]) -> Result<()> {
+        let output = self.call_with_input(host, args, line)?;
+        check_rejection(host, args, &output, why)
     }
 
     /// Returns the directory of a repository.
@@ -101,37 +101,37 @@ impl Ground {
         self.hosts.host(host).disk().join(name)
     }
     /// Creates a password-protected cluster on the first host and starts it.
-    pub fn found(&mut self, more: &[&str]) -> Result<()> {
+    pub fn init_cluster(&mut self, more: &[&str]) -> Result<()> {
         let (repo, at) = (self.repo(1, "mds").display().to_string(), address(1).to_string());
         let args = ["make-mds", "-I", "-P", "-a", &at, "-r", &repo];
-        self.fed(1, &args.into_iter().chain(more.iter().copied()).collect::<Vec<_>>(), PASSWORD)?;
-        self.lead()
+        self.run_ok_with_input(1, &args.into_iter().chain(more.iter().copied()).collect::<Vec<_>>(), PASSWORD)?;
+        self.start_leader()
     }
     /// Starts the first metadata server and waits until it is the leader and can issue keys.
-    fn lead(&mut self) -> Result<()> {
+    fn start_leader(&mut self) -> Result<()> {
         self.start(1, "mds")?;
         let p = self.hosts.host(1).process("mds").context("the metadata server is not running")?;
-        Ok(p.wait_for("leading in term", 0, PATIENCE)?)
+        Ok(p.wait_for("leading in term", 0, TIMEOUT)?)
     }
     /// Creates a cluster without a password and starts it.
-    pub fn found_open(&mut self) -> Result<()> {
+    pub fn init_open_cluster(&mut self) -> Result<()> {
         let (repo, at) = (self.repo(1, "mds").display().to_string(), address(1).to_string());
-        self.says(1, &["make-mds", "-I", "--no-password", "-a", &at, "-r", &repo])?;
-        self.lead()
+        self.run_ok(1, &["make-mds", "-I", "--no-password", "-a", &at, "-r", &repo])?;
+        self.start_leader()
     }
     /// Adds a metadata server on a host that already has a key.
     pub fn join(&mut self, host: usize) -> Result<()> {
         let (repo, at) = (self.repo(host, "mds").display().to_string(), address(host).to_string());
-        self.says(host, &["make-mds", "-a", &at, "-r", &repo])?;
+        self.run_ok(host, &["make-mds", "-a", &at, "-r", &repo])?;
         self.start(host, "mds")?;
-        self.doors = format!("{},{at}", self.doors);
+        self.bootstrap = format!("{},{at}", self.bootstrap);
         Ok(())
     }
     /// Creates a chunk server and starts it.
     pub fn make_cs(&mut self, host: usize, name: &str) -> Result<()> {
         let repo = self.repo(host, name).display().to_string();
         let args: Vec<&str> = ["make-cs"].into_iter().chain(SIZES).chain(["-r", &repo]).collect();
-        self.says(host, &args)?;
+        self.run_ok(host, &args)?;
         self.start(host, name)
     }
     /// Starts a repository's daemon and waits until it listens. The prefix of the repository's name selects the daemon.
@@ -142,32 +142,32 @@ impl Ground {
         let h = self.hosts.host(host);
         let mut command = h.command(exe)?;
         command.env("PSTORAGE_FIND_BY", "list").args([kind, "-r"]).arg(repo);
-        h.server(name, command, PATIENCE)
+        h.start_server(name, command, TIMEOUT)
     }
     pub fn stop(&mut self, host: usize, name: &str) -> Result<()> {
         let p = self.hosts.host(host).process(name).with_context(|| format!("{name} is not running on host{host}"))?;
-        let status = p.terminate(PATIENCE)?;
+        let status = p.terminate(TIMEOUT)?;
         ensure!(status.success(), "{name} on host{host} exited with {status}: {}", p.output()?);
         Ok(())
     }
     pub fn mount(&mut self, host: usize) -> Result<PathBuf> {
         let mount_point = PathBuf::from("/mnt/m");
-        self.hosts.host(host).must(&["mkdir", "-p", "/mnt/m"], PATIENCE)?;
-        self.says(host, &["mount", "/mnt/m"])?;
+        self.hosts.host(host).run_ok(&["mkdir", "-p", "/mnt/m"], TIMEOUT)?;
+        self.run_ok(host, &["mount", "/mnt/m"])?;
         Ok(mount_point)
     }
 
     /// Returns the output of `status --json` on a host.
     pub fn status(&mut self, host: usize) -> Result<Value> {
         let output = self.call(host, &["status", "--json"])?;
-        serde_json::from_str(&output.out)
-            .with_context(|| format!("invalid JSON from `status`: {} {}", output.out, output.err))
+        serde_json::from_str(&output.stdout)
+            .with_context(|| format!("invalid JSON from `status`: {} {}", output.stdout, output.stderr))
     }
     /// Waits until there is a leader, `voters` metadata servers vote and `servers` chunk servers are alive.
-    pub fn settle(&mut self, host: usize, voters: usize, servers: usize) -> Result<()> {
+    pub fn wait_for_servers(&mut self, host: usize, voters: usize, servers: usize) -> Result<()> {
         let mut last = String::new();
         let alive = |v: &Value| v.as_array().map_or(0, |a| a.iter().filter(|s| s["alive"] == true).count());
-        let waited = wait_until("the servers to be alive", PATIENCE, || {
+        let waited = wait_until("the servers to be alive", TIMEOUT, || {
             let Ok(v) = self.status(host) else { return false };
             last = v["report"].to_string();
             let mds = &v["report"]["mds"];
@@ -193,7 +193,7 @@ impl Ground {
         Ok(all.iter().filter_map(|e| e["text"].as_str()).map(str::to_owned).collect())
     }
     /// Waits until each string in `words` appears in the event log, and returns how many events contain each.
-    pub fn logged(&mut self, host: usize, args: &[&str]) -> Result<Vec<usize>> {
+    pub fn wait_for_event_texts(&mut self, host: usize, args: &[&str]) -> Result<Vec<usize>> {
         let mut all = vec![];
         let count = |all: &[String], w: &str| all.iter().filter(|e| e.contains(w)).count();
         let waited = wait_until("events", Duration::from_secs(30), || {
@@ -217,13 +217,13 @@ impl Ground {
         key.with_context(|| format!("key file `{}` does not exist", path.display()))
     }
     /// Returns whether the keys of all given hosts satisfy a predicate.
-    pub fn keys(&mut self, hosts: &[usize], holds: impl Fn(&Key) -> bool) -> Result<bool> {
+    pub fn all_keys_match(&mut self, hosts: &[usize], holds: impl Fn(&Key) -> bool) -> Result<bool> {
         let all: Vec<Key> = hosts.iter().map(|h| self.key(*h)).collect::<Result<_>>()?;
         Ok(all.iter().all(holds))
     }
     /// Returns the cluster's initial authority and password record, which remain in the first server's repository only
     /// while the cluster is new.
-    pub fn founders(&mut self) -> Result<ReplicatedTrust> {
+    pub fn initial_secrets(&mut self) -> Result<ReplicatedTrust> {
         let path = self.repo(1, "mds").join("founding.json");
         let text = std::fs::read(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
         let (authority, password) = serde_json::from_slice(&text)?;
@@ -231,24 +231,24 @@ impl Ground {
     }
 }
 
-fn judge(host: usize, args: &[&str], output: &Said, why: &[&str]) -> Result<()> {
-    let wrong = output.status.success() || why.iter().any(|w| !output.err.contains(w));
+fn check_rejection(host: usize, args: &[&str], output: &CommandOutput, why: &[&str]) -> Result<()> {
+    let wrong = output.status.success() || why.iter().any(|w| !output.stderr.contains(w));
     ensure!(
         !wrong,
         "`{}` on host{host} should be rejected with {why:?}: {} {}",
         args.join(" "),
-        output.out,
-        output.err
+        output.stdout,
+        output.stderr
     );
     Ok(())
 }
 
 /// Returns the Unix time in seconds.
-pub(super) fn wall() -> u64 {
+pub(super) fn unix_time() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 /// Builds the credentials of a process that holds `key`.
-pub(super) fn keeper(key: &Key) -> Result<TrustManager> {
+pub(super) fn credentials(key: &Key) -> Result<TrustManager> {
     TrustManager::new(key.clone(), Box::new(|_: &Key| {})).map_err(|e| anyhow!("invalid key: {e}"))
 }
 /// Issues a host key that is signed by the authority in `agreed` and expires at `until`.

@@ -1,6 +1,6 @@
 //! A man-in-the-middle proxy between a test client and a metadata server that tampers with one frame.
 
-use super::fixture::{NAME, PATIENCE, keeper};
+use super::fixture::{NAME, TIMEOUT, credentials};
 use anyhow::{Context, Result, bail};
 use net::BlockingConnection;
 use std::io::{Read, Write};
@@ -14,13 +14,13 @@ use wire::{FromMds, Msg, ToMds};
 
 /// What the proxy does to the first frame after the Hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Deed {
+pub(super) enum Tampering {
     Nothing,
     /// Flips one bit.
     Flip,
     /// Turns the frame into another message of the same length with valid checksums, as an attacker who knows the
     /// plaintext can do to a stream cipher.
-    Balance,
+    Forge,
     Drop,
     Repeat,
     /// Swaps the frame with the next one.
@@ -28,24 +28,24 @@ pub(super) enum Deed {
 }
 
 /// Builds a status request with the given id.
-fn question(id: u64) -> Msg {
+fn status_request(id: u64) -> Msg {
     Msg::ToMds(ToMds::Status { id })
 }
 
 /// Sends three requests to `server` through the proxy. Returns the ids of those that got a reply, and all bytes that
 /// the client sent.
-pub(super) fn ask(server: SocketAddr, key: &Key, tampering: Deed) -> Result<(Vec<u64>, Vec<u8>)> {
+pub(super) fn send_through_proxy(server: SocketAddr, key: &Key, tampering: Tampering) -> Result<(Vec<u64>, Vec<u8>)> {
     let listener = TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, 0))?;
     let at = SocketAddr::new(std::net::Ipv4Addr::LOCALHOST.into(), listener.local_addr()?.port());
     std::thread::scope(|s| {
-        let middle = s.spawn(|| pass(&listener, server, tampering));
+        let middle = s.spawn(|| proxy(&listener, server, tampering));
         let mut answers = vec![];
-        let mut line = BlockingConnection::open(at, PATIENCE, Some(&keeper(key)?))?;
+        let mut line = BlockingConnection::open(at, TIMEOUT, Some(&credentials(key)?))?;
         line.send(&hello(key))?;
         let Msg::Hello(_) = line.receive()? else { bail!("expected a Hello message") };
         for id in 1..=3 {
             // The server may already have closed the connection.
-            let _ = line.send(&question(id));
+            let _ = line.send(&status_request(id));
         }
         line.set_read_timeout(Duration::from_secs(30))?;
         while answers.len() < 3 {
@@ -63,15 +63,15 @@ pub(super) fn ask(server: SocketAddr, key: &Key, tampering: Deed) -> Result<(Vec
 /// Builds the Hello message of a client with this key.
 pub(super) fn hello(key: &Key) -> Msg {
     let me = admission::client_id(&key.facts.host, Incarnation(77));
-    as_node(NodeId::Client(me), Security::Sealed)
+    hello_as(NodeId::Client(me), Security::Sealed)
 }
-pub(super) fn as_node(node: NodeId, security: Security) -> Msg {
+pub(super) fn hello_as(node: NodeId, security: Security) -> Msg {
     let hello = Hello::new(ClusterId::NONE, NAME, node, Incarnation(77));
     Msg::Hello(Box::new(Hello { security, ..hello }))
 }
 
 /// Proxies one connection until it closes and returns the bytes that the client sent.
-fn pass(listener: &TcpListener, to: SocketAddr, tampering: Deed) -> Result<Vec<u8>> {
+fn proxy(listener: &TcpListener, to: SocketAddr, tampering: Tampering) -> Result<Vec<u8>> {
     let (mut from, _) = listener.accept()?;
     let mut to = TcpStream::connect(to)?;
     let (mut back, mut home) = (to.try_clone()?, from.try_clone()?);
@@ -80,19 +80,19 @@ fn pass(listener: &TcpListener, to: SocketAddr, tampering: Deed) -> Result<Vec<u
         let _ = home.shutdown(Shutdown::Both);
     });
     let (mut sent, mut held, mut frames) = (vec![], None, 0);
-    while let Some(piece) = next(&mut from)? {
+    while let Some(piece) = read_record(&mut from)? {
         sent.extend_from_slice(&piece);
         let mut out = piece;
         if out[0] == sealed::FIRST_BYTE {
             frames += 1;
             if frames == 2 {
                 match tampering {
-                    Deed::Nothing => {}
-                    Deed::Flip => out[PREFIX_LEN + 70] ^= 4,
-                    Deed::Balance => balance(&mut out),
-                    Deed::Drop => continue,
-                    Deed::Repeat => out = out.repeat(2),
-                    Deed::Swap => {
+                    Tampering::Nothing => {}
+                    Tampering::Flip => out[PREFIX_LEN + 70] ^= 4,
+                    Tampering::Forge => forge(&mut out),
+                    Tampering::Drop => continue,
+                    Tampering::Repeat => out = out.repeat(2),
+                    Tampering::Swap => {
                         held = Some(out);
                         continue;
                     }
@@ -110,15 +110,15 @@ fn pass(listener: &TcpListener, to: SocketAddr, tampering: Deed) -> Result<Vec<u
     Ok(sent)
 }
 /// Turns request 1 into request 9 by XORing the ciphertext.
-fn balance(frame: &mut [u8]) {
-    let (is, wanted) = (question(1).encode().head, question(9).encode().head);
+fn forge(frame: &mut [u8]) {
+    let (is, wanted) = (status_request(1).encode().head, status_request(9).encode().head);
     for (byte, (a, b)) in frame[PREFIX_LEN..].iter_mut().zip(is.iter().zip(&wanted[..])) {
         *byte ^= a ^ b;
     }
 }
 
 /// Reads the next TLS handshake record or sealed frame. Returns `None` at the end of the stream.
-fn next(from: &mut TcpStream) -> Result<Option<Vec<u8>>> {
+fn read_record(from: &mut TcpStream) -> Result<Option<Vec<u8>>> {
     let mut head = vec![0; 5];
     if from.read_exact(&mut head).is_err() {
         return Ok(None);
@@ -144,9 +144,9 @@ mod tests {
 
     #[test]
     fn forged_frame_is_valid_without_authentication() {
-        let mut frame = [&[0; PREFIX_LEN], &question(1).encode().head[..]].concat();
-        balance(&mut frame);
+        let mut frame = [&[0; PREFIX_LEN], &status_request(1).encode().head[..]].concat();
+        forge(&mut frame);
         let head = frame.split_off(PREFIX_LEN).into();
-        assert_eq!(Msg::decode_frame(&Encoded { head, payload: Default::default() }), Ok(question(9)));
+        assert_eq!(Msg::decode_frame(&Encoded { head, payload: Default::default() }), Ok(status_request(9)));
     }
 }

@@ -13,34 +13,34 @@ mod rejections;
 mod rotation;
 
 use anyhow::{Context, Result};
-use fixture::Ground;
+use fixture::Fixture;
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 /// The name of a part, the number of hosts that it needs, and the function that runs it and returns its result.
-type Part = (&'static str, usize, fn(&mut Ground, &Arguments) -> Result<String>);
+type Part = (&'static str, usize, fn(&mut Fixture, &Arguments) -> Result<String>);
 const PARTS: [Part; 6] = [
-    ("rejections", 3, rejections::play),
-    ("rotation", 4, rotation::play),
-    ("leader-failure", 3, leader_failure::play),
-    ("overhead", 0, overhead::play),
-    ("eavesdropping", 2, eavesdropping::play),
-    ("password-guessing", 3, password_guessing::play),
+    ("rejections", 3, rejections::run),
+    ("rotation", 4, rotation::run),
+    ("leader-failure", 3, leader_failure::run),
+    ("overhead", 0, overhead::run),
+    ("eavesdropping", 2, eavesdropping::run),
+    ("password-guessing", 3, password_guessing::run),
 ];
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&PARTS.map(|p| p.0))?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
+    a.validate_parts(&PARTS.map(|p| p.0))?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
     let mut results = vec![];
-    for (name, hosts, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let mut fx = Ground::new(&work_dir.dir().join(name), hosts, &product)?;
+    for (name, hosts, part) in PARTS.into_iter().filter(|p| a.is_selected(p.0)) {
+        let mut fx = Fixture::new(&work_dir.dir().join(name), hosts, &product)?;
         let result = part(&mut fx, a).with_context(|| format!("part {name}"))?;
         println!("ok      {name}: {result}");
         results.push(result);
     }
-    work_dir.clear()?;
+    work_dir.remove()?;
     Ok(results.join("; "))
 }

@@ -4,7 +4,7 @@
 //! records as a control. The modes are interleaved in one run, and each encrypted mode is compared with its plain
 //! counterpart.
 
-use super::fixture::{Ground, NAME, keeper, make_key, wall};
+use super::fixture::{Fixture, NAME, credentials, make_key, unix_time};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
@@ -28,20 +28,20 @@ use wire::share::{ShareCtl, ShareMsg, ShareOp};
 use wire::{Encoded, Msg};
 
 /// Maximum CPU cost of sealing a 4 KiB message, for both ends together.
-const SMALL_MAX: f64 = 3.0;
+const MAX_SMALL_COST_US: f64 = 3.0;
 /// Maximum cost of sealing a 1 MiB message, as a fraction of the cost of TLS records.
-const LARGE_MAX: f64 = 1.0 / 3.0;
-const PATIENCE: Duration = Duration::from_secs(120);
+const MAX_LARGE_COST_RATIO: f64 = 1.0 / 3.0;
+const TIMEOUT: Duration = Duration::from_secs(120);
 const CLUSTER: ClusterId = ClusterId(0xc057);
 /// Workloads as (message size, messages per round, messages in flight). The window is small enough for buffers to be
 /// reused.
 const SIZES: [(usize, usize, usize); 2] = [(4096, 10_000, 500), (1 << 20, 200, 4)];
-const TURNS: u64 = 7;
+const ROUNDS: u64 = 7;
 
 /// The transport modes. The last two are implemented by this test.
-const WAYS: [&str; 4] = ["none", "sealed", "bare", "records"];
+const MODES: [&str; 4] = ["none", "sealed", "bare", "records"];
 
-pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
+pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
     let agreed = ReplicatedTrust {
         number: 1,
         since: 1,
@@ -49,22 +49,22 @@ pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
         password: Record::new(b"cost")?.encode(),
         ..ReplicatedTrust::default()
     };
-    let key = make_key(&agreed, CLUSTER, "cost", Role::Server, wall() + CERT_LIFETIME_SECS)?;
+    let key = make_key(&agreed, CLUSTER, "cost", Role::Server, unix_time() + CERT_LIFETIME_SECS)?;
     let mut results = vec![];
     let mut exceeded = vec![];
     for (bytes, messages, window) in SIZES {
         // Samples, indexed by mode and then direction.
         let mut all: [[Vec<f64>; 2]; 4] = Default::default();
-        for turn in 0..a.rounds.unwrap_or(TURNS) {
-            for i in 0..WAYS.len() {
-                let mode = (i + turn as usize) % WAYS.len();
-                let elapsed = match WAYS[mode] {
-                    "none" => product(None, bytes, messages, window),
-                    "sealed" => product(Some(&key), bytes, messages, window),
-                    "bare" => plainly(None, bytes, messages),
-                    _ => plainly(Some(&key), bytes, messages),
+        for turn in 0..a.rounds.unwrap_or(ROUNDS) {
+            for i in 0..MODES.len() {
+                let mode = (i + turn as usize) % MODES.len();
+                let elapsed = match MODES[mode] {
+                    "none" => measure_product(None, bytes, messages, window),
+                    "sealed" => measure_product(Some(&key), bytes, messages, window),
+                    "bare" => measure_blocking(None, bytes, messages),
+                    _ => measure_blocking(Some(&key), bytes, messages),
                 };
-                for (to, us) in all[mode].iter_mut().zip(elapsed.with_context(|| WAYS[mode])?) {
+                for (to, us) in all[mode].iter_mut().zip(elapsed.with_context(|| MODES[mode])?) {
                     to.push(us);
                 }
             }
@@ -81,7 +81,11 @@ pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
                 "{kib} KiB {what}: plain {:.1}, sealed {:.1} ({:+.1}), TLS records {:+.1} us",
                 us[0][d], us[1][d], sealed[d], records[d]
             ));
-            let holds = if bytes == 4096 { sealed[d] <= SMALL_MAX } else { sealed[d] <= records[d] * LARGE_MAX };
+            let holds = if bytes == 4096 {
+                sealed[d] <= MAX_SMALL_COST_US
+            } else {
+                sealed[d] <= records[d] * MAX_LARGE_COST_RATIO
+            };
             if !holds {
                 exceeded.push(format!("{kib} KiB {what}"));
             }
@@ -93,7 +97,7 @@ pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
 }
 
 /// Returns the CPU time used by this process, in microseconds.
-fn processor() -> Result<f64> {
+fn cpu_time_us() -> Result<f64> {
     let used = getrusage(UsageWho::RUSAGE_SELF)?;
     Ok((used.user_time() + used.system_time()).num_microseconds() as f64)
 }
@@ -108,29 +112,29 @@ fn payload(bytes: usize) -> Bytes {
     payload.freeze()
 }
 /// Builds a request for `n` messages. With `n` = 0 it acts as a barrier that the server echoes.
-fn order(n: u64) -> Msg {
+fn request(n: u64) -> Msg {
     Msg::ToMds(wire::ToMds::Status { id: n })
 }
 
 /// A node that counts received messages and sends messages on request.
-struct End {
+struct Endpoint {
     id: NodeId,
     payload: Bytes,
-    got: usize,
-    answered: usize,
+    received: usize,
+    barriers: usize,
 }
-impl Node for End {
+impl Node for Endpoint {
     fn id(&self) -> NodeId {
         self.id
     }
     fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
         match input {
             Input::Message(from, Msg::ToMds(wire::ToMds::Status { id })) if self.id == SERVER => {
-                let answers = if id == 0 { vec![order(0)] } else { vec![message(self.payload.clone()); id as usize] };
+                let answers = if id == 0 { vec![request(0)] } else { vec![message(self.payload.clone()); id as usize] };
                 fx.send.extend(answers.into_iter().map(|m| (from, m)));
             }
-            Input::Message(_, Msg::ToMds(_)) => self.answered += 1,
-            Input::Message(_, Msg::Share(_)) => self.got += 1,
+            Input::Message(_, Msg::ToMds(_)) => self.barriers += 1,
+            Input::Message(_, Msg::Share(_)) => self.received += 1,
             _ => {}
         }
     }
@@ -141,51 +145,51 @@ impl Node for End {
 }
 const SERVER: NodeId = NodeId::Mds(MdsId(1));
 
-fn end(id: NodeId, key: Option<&Key>, bytes: usize, to: Option<SocketAddr>) -> Result<Loop<End>> {
+fn new_endpoint(id: NodeId, key: Option<&Key>, bytes: usize, to: Option<SocketAddr>) -> Result<Loop<Endpoint>> {
     let mut config = LoopConfig::new(Hello::new(CLUSTER, NAME, id, Incarnation(1)));
     match to {
         Some(at) => config.addresses = vec![(SERVER, at.to_string())],
         None => config.listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))],
     }
     config.log = Box::new(|_| {});
-    config.trust = key.map(keeper).transpose()?;
-    Loop::new(End { id, payload: payload(bytes), got: 0, answered: 0 }, config).map_err(|e| anyhow!("{e}"))
+    config.trust = key.map(credentials).transpose()?;
+    Loop::new(Endpoint { id, payload: payload(bytes), received: 0, barriers: 0 }, config).map_err(|e| anyhow!("{e}"))
 }
-fn send(from: &mut Loop<End>, messages: impl Iterator<Item = Msg>) {
+fn send(from: &mut Loop<Endpoint>, messages: impl Iterator<Item = Msg>) {
     let mut fx = Effects::default();
     fx.send.extend(messages.map(|m| (SERVER, m)));
     from.apply(fx);
 }
-fn turn(it: &mut Loop<End>, done: impl Fn(&End) -> bool) -> Result<()> {
+fn run_until(it: &mut Loop<Endpoint>, done: impl Fn(&Endpoint) -> bool) -> Result<()> {
     let started = Instant::now();
     while !done(it.node()) {
         it.turn(Some(Duration::from_secs(1))).map_err(|e| anyhow!("{e}"))?;
-        ensure!(started.elapsed() < PATIENCE, "timed out waiting for the peer");
+        ensure!(started.elapsed() < TIMEOUT, "timed out waiting for the peer");
     }
     Ok(())
 }
 
 /// Returns the CPU time per message in each direction over the product's connections, in microseconds.
-fn product(key: Option<&Key>, bytes: usize, messages: usize, window: usize) -> Result<[f64; 2]> {
-    let mut server = end(SERVER, key, bytes, None)?;
+fn measure_product(key: Option<&Key>, bytes: usize, messages: usize, window: usize) -> Result<[f64; 2]> {
+    let mut server = new_endpoint(SERVER, key, bytes, None)?;
     let (at, stop) = (server.local_addrs()[0], server.stop_handle());
     let thread = std::thread::spawn(move || server.run().map_err(|e| anyhow!("{e}")));
     let talk = || -> Result<[f64; 2]> {
-        let mut client = end(NodeId::Client(Incarnation(7)), key, bytes, Some(at))?;
-        send(&mut client, [order(0)].into_iter());
-        turn(&mut client, |c| c.answered == 1)?;
+        let mut client = new_endpoint(NodeId::Client(Incarnation(7)), key, bytes, Some(at))?;
+        send(&mut client, [request(0)].into_iter());
+        run_until(&mut client, |c| c.barriers == 1)?;
         let m = message(payload(bytes));
-        let started = processor()?;
+        let started = cpu_time_us()?;
         for n in 1..=messages / window {
-            send(&mut client, std::iter::repeat_n(m.clone(), window).chain([order(0)]));
-            turn(&mut client, |c| c.answered == n + 1)?;
+            send(&mut client, std::iter::repeat_n(m.clone(), window).chain([request(0)]));
+            run_until(&mut client, |c| c.barriers == n + 1)?;
         }
-        let there = processor()?;
+        let there = cpu_time_us()?;
         for n in 1..=messages / window {
-            send(&mut client, [order(window as u64)].into_iter());
-            turn(&mut client, |c| c.got == n * window)?;
+            send(&mut client, [request(window as u64)].into_iter());
+            run_until(&mut client, |c| c.received == n * window)?;
         }
-        Ok([there - started, processor()? - there].map(|us| us / messages as f64))
+        Ok([there - started, cpu_time_us()? - there].map(|us| us / messages as f64))
     };
     let elapsed = talk();
     stop.stop();
@@ -236,7 +240,7 @@ impl Pipe {
 }
 
 /// Returns the CPU time per message in each direction over a blocking connection, in microseconds.
-fn plainly(key: Option<&Key>, bytes: usize, messages: usize) -> Result<[f64; 2]> {
+fn measure_blocking(key: Option<&Key>, bytes: usize, messages: usize) -> Result<[f64; 2]> {
     let m = message(payload(bytes)).encode();
     let (head, listener) = (m.head.len(), TcpListener::bind("127.0.0.1:0")?);
     let at = listener.local_addr()?;
@@ -254,12 +258,12 @@ fn plainly(key: Option<&Key>, bytes: usize, messages: usize) -> Result<[f64; 2]>
     let stream = TcpStream::connect(at)?;
     stream.set_nodelay(true)?;
     let mut end = Pipe { stream, tls: client };
-    let started = processor()?;
+    let started = cpu_time_us()?;
     (0..messages).try_for_each(|_| end.send(&m))?;
     end.read_exact(&mut [0])?;
-    let there = processor()?;
+    let there = cpu_time_us()?;
     (0..messages).try_for_each(|_| end.receive(head, bytes))?;
-    let all = processor()?;
+    let all = cpu_time_us()?;
     thread.join().map_err(|_| anyhow!("the peer thread panicked"))??;
     Ok([there - started, all - there].map(|us| us / messages as f64))
 }
@@ -273,7 +277,7 @@ fn tls(key: &Key) -> Result<(Connection, Connection)> {
     let versions = &[&rustls::version::TLS13];
     let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
     let client = client.with_root_certificates(roots).with_no_client_auth();
-    let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(super::eavesdropping::private(key)?));
+    let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(super::eavesdropping::private_key(key)?));
     let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let chain = vec![CertificateDer::from(key.certificate.clone())];
     let server = server.with_no_client_auth().with_single_cert(chain, private)?;

@@ -1,6 +1,6 @@
 //! Tests rate limiting by trying a thousand wrong passwords from one address.
 
-use super::fixture::{Ground, PASSWORD, PATIENCE};
+use super::fixture::{Fixture, PASSWORD, TIMEOUT};
 use super::mitm;
 use anyhow::{Result, bail, ensure};
 use net::BlockingConnection;
@@ -16,23 +16,23 @@ use wire::{Msg, TrustMsg};
 
 const GUESSES: usize = 1000;
 /// Number of attempts per connection.
-const EACH: usize = 15;
+const GUESSES_PER_CONNECTION: usize = 15;
 /// The host that guesses, and a host that knows the password.
-const GUESSES_AT: usize = 3;
-const KNOWS: usize = 2;
+const GUESSING_HOST: usize = 3;
+const LEGITIMATE_HOST: usize = 2;
 
-pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
-    fx.found(&[])?;
+pub(super) fn run(fx: &mut Fixture, _: &Arguments) -> Result<String> {
+    fx.init_cluster(&[])?;
     let alone = Instant::now();
-    fx.fed(KNOWS, &["auth-node", "-P"], PASSWORD)?;
+    fx.run_ok_with_input(LEGITIMATE_HOST, &["auth-node", "-P"], PASSWORD)?;
     let alone = alone.elapsed().as_secs_f64();
 
     let (server, started) = (SocketAddr::from((address(1), 2511)), Instant::now());
-    let space = fx.hosts.host(GUESSES_AT).space()?;
-    let taken = space.within(|| {
+    let space = fx.hosts.host(GUESSING_HOST).namespaces()?;
+    let taken = space.run_in_network(|| {
         let (mut done, mut taken) = (0, 0);
         while done < GUESSES {
-            let n = EACH.min(GUESSES - done);
+            let n = GUESSES_PER_CONNECTION.min(GUESSES - done);
             taken += guess(server, done, n)?;
             done += n;
         }
@@ -47,13 +47,13 @@ pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
     );
 
     // The guessing host must wait even with the correct password. Other hosts must not.
-    fx.refuses_fed(GUESSES_AT, &["auth-node", "-P"], PASSWORD, &["too many wrong passwords"])?;
+    fx.expect_rejection_with_input(GUESSING_HOST, &["auth-node", "-P"], PASSWORD, &["too many wrong passwords"])?;
     let beside = Instant::now();
-    fx.fed(KNOWS, &["auth-node", "-P"], PASSWORD)?;
+    fx.run_ok_with_input(LEGITIMATE_HOST, &["auth-node", "-P"], PASSWORD)?;
     let beside = beside.elapsed().as_secs_f64();
     ensure!(beside < 3.0 * alone + 2.0, "another host waited {beside:.1} s, {alone:.1} s without guesses");
     let output = ["192.168.0.3: refused: wrong password", "192.168.0.3: refused: too many wrong passwords"];
-    let times = fx.logged(1, &output)?;
+    let times = fx.wait_for_event_texts(1, &output)?;
     ensure!(times == [1, 1], "expected each event once, got counts {times:?}");
     Ok(format!(
         "{GUESSES} wrong passwords from one address within {elapsed} s: {taken} were processed; another host \
@@ -64,8 +64,8 @@ pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
 
 /// Tries `n` passwords over one connection and returns how many the server processed.
 fn guess(server: SocketAddr, first: usize, n: usize) -> Result<usize> {
-    let mut line = BlockingConnection::open(server, PATIENCE, None)?;
-    line.send(&mitm::as_node(NodeId::Client(Incarnation(5)), Security::None))?;
+    let mut line = BlockingConnection::open(server, TIMEOUT, None)?;
+    line.send(&mitm::hello_as(NodeId::Client(Incarnation(5)), Security::None))?;
     let Msg::Hello(_) = line.receive()? else { bail!("expected a Hello message") };
     let mut taken = 0;
     for i in first..first + n {

@@ -1,53 +1,53 @@
 //! Checks that unauthorized peers and tampered traffic are rejected and recorded in the event log.
 
 use super::connection_flood;
-use super::fixture::{Ground, NAME, PASSWORD, keeper, make_key, wall};
-use super::mitm::{self, Deed};
+use super::fixture::{Fixture, NAME, PASSWORD, credentials, make_key, unix_time};
+use super::mitm::{self, Tampering};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use net::{BlockingConnection, ConnectionError};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::hosts::{BESIDE, address};
+use testkit::hosts::{BRIDGE_ADDRESS, address};
 use trust::manager::CERT_LIFETIME_SECS;
 use trust::{Authority, Key, ReplicatedTrust, Role};
 use types::{CsId, MdsId, NodeId};
 use wire::Msg;
 use wire::hello::Security;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// A host that is admitted and later revoked, and one that is never admitted. Host 1 runs the servers.
 const MEMBER: usize = 2;
 const STRANGER: usize = 3;
 const HINT: &str = "`pstorage -c guarded auth-node`";
 
-pub(super) fn play(fx: &mut Ground, a: &Arguments) -> Result<String> {
-    fx.found(&[])?;
+pub(super) fn run(fx: &mut Fixture, a: &Arguments) -> Result<String> {
+    fx.init_cluster(&[])?;
     fx.make_cs(1, "cs")?;
-    fx.settle(1, 1, 1)?;
-    let initial = fx.founders()?;
-    let mut refused = strangers(fx)?;
-    refused += certificates(fx, &initial)?;
-    refused += in_between(fx, &initial)?;
-    refused += old_keys(fx)?;
-    let flood = connection_flood::play(fx, a.seed)?;
+    fx.wait_for_servers(1, 1, 1)?;
+    let initial = fx.initial_secrets()?;
+    let mut refused = test_unauthenticated_hosts(fx)?;
+    refused += test_certificates(fx, &initial)?;
+    refused += test_tampering(fx, &initial)?;
+    refused += test_old_keys(fx)?;
+    let flood = connection_flood::run(fx, a.seed)?;
     let events = fx.events(1)?;
     ensure!(events.len() < 200, "the rejections produced too many events: {}", events.len());
     Ok(format!("{refused} kinds of rejection, each logged as an event; {flood}"))
 }
 
 /// Tests hosts that have not authenticated with the password.
-fn strangers(fx: &mut Ground) -> Result<usize> {
-    let repo = |fx: &mut Ground, what: &str| fx.repo(STRANGER, what).display().to_string();
+fn test_unauthenticated_hosts(fx: &mut Fixture) -> Result<usize> {
+    let repo = |fx: &mut Fixture, what: &str| fx.repo(STRANGER, what).display().to_string();
     let (mds, cs, at) = (repo(fx, "mds"), repo(fx, "cs"), address(STRANGER).to_string());
-    fx.refuses(STRANGER, &["make-mds", "-a", &at, "-r", &mds], &[HINT])?;
-    fx.refuses(STRANGER, &["make-cs", "-r", &cs], &[HINT])?;
-    fx.hosts.host(STRANGER).must(&["mkdir", "-p", "/mnt/m"], PATIENCE)?;
-    fx.refuses(STRANGER, &["mount", "/mnt/m"], &[HINT])?;
-    fx.refuses(STRANGER, &["fs", "ls", "/"], &[HINT])?;
-    fx.refuses_fed(STRANGER, &["auth-node", "-P"], "no password", &["wrong password"])?;
-    fx.logged(
+    fx.expect_rejection(STRANGER, &["make-mds", "-a", &at, "-r", &mds], &[HINT])?;
+    fx.expect_rejection(STRANGER, &["make-cs", "-r", &cs], &[HINT])?;
+    fx.hosts.host(STRANGER).run_ok(&["mkdir", "-p", "/mnt/m"], TIMEOUT)?;
+    fx.expect_rejection(STRANGER, &["mount", "/mnt/m"], &[HINT])?;
+    fx.expect_rejection(STRANGER, &["fs", "ls", "/"], &[HINT])?;
+    fx.expect_rejection_with_input(STRANGER, &["auth-node", "-P"], "no password", &["wrong password"])?;
+    fx.wait_for_event_texts(
         1,
         &["192.168.0.3: refused: wrong password", "192.168.0.3: refused: the peer has no key for this cluster"],
     )?;
@@ -56,12 +56,12 @@ fn strangers(fx: &mut Ground) -> Result<usize> {
 
 /// Connects from the test's own address on the virtual network, sends `first` and returns the error. Fails if the
 /// server accepts the peer.
-fn knock(fx: &Ground, key: &Key, first: &Msg) -> Result<String> {
+fn connect_expecting_rejection(fx: &Fixture, key: &Key, first: &Msg) -> Result<String> {
     let at = SocketAddr::from((address(1), 2511));
-    fx.hosts.beside().within(|| {
-        let keeper = keeper(key)?;
+    fx.hosts.bridge().run_in_network(|| {
+        let keeper = credentials(key)?;
         let talk = || -> Result<(), ConnectionError> {
-            let mut line = BlockingConnection::open(at, PATIENCE, Some(&keeper))?;
+            let mut line = BlockingConnection::open(at, TIMEOUT, Some(&keeper))?;
             line.send(first)?;
             // The first message is the server's Hello, which it sends before it has seen ours.
             line.receive()?;
@@ -75,31 +75,33 @@ fn knock(fx: &Ground, key: &Key, first: &Msg) -> Result<String> {
 }
 
 /// Tests foreign, expired and wrong-role certificates, a replayed handshake and TLS 1.2.
-fn certificates(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
+fn test_certificates(fx: &mut Fixture, initial: &ReplicatedTrust) -> Result<usize> {
     let cluster = fx.key(1)?.facts.cluster;
     let good = |role, until| make_key(initial, cluster, "mallory", role, until);
-    let late = wall() + CERT_LIFETIME_SECS;
+    let late = unix_time() + CERT_LIFETIME_SECS;
 
     let theirs = ReplicatedTrust { authority: Authority::generate(cluster)?.encode(), ..initial.clone() };
     let foreign = make_key(&theirs, cluster, "mallory", Role::Server, late)?;
-    let output = knock(fx, &foreign, &mitm::hello(&foreign))?;
+    let output = connect_expecting_rejection(fx, &foreign, &mitm::hello(&foreign))?;
     ensure!(output.contains("signed by another authority"), "unexpected error for a foreign authority: {output}");
-    let expired = good(Role::Server, wall() - 60)?;
-    let output = knock(fx, &expired, &mitm::hello(&expired))?;
+    let expired = good(Role::Server, unix_time() - 60)?;
+    let output = connect_expecting_rejection(fx, &expired, &mitm::hello(&expired))?;
     ensure!(output.contains("has expired"), "unexpected error for an expired certificate: {output}");
     let client = good(Role::Client, late)?;
     for node in [NodeId::Mds(MdsId(9)), NodeId::Cs(CsId(1025))] {
-        knock(fx, &client, &mitm::as_node(node, Security::Sealed)).with_context(|| node.to_string())?;
+        connect_expecting_rejection(fx, &client, &mitm::hello_as(node, Security::Sealed))
+            .with_context(|| node.to_string())?;
     }
     // Record a successful connection, then replay it.
     let server = SocketAddr::from((address(1), 2511));
     let honest = good(Role::Server, late)?;
-    let (answers, sent) = fx.hosts.beside().within(|| mitm::ask(server, &honest, Deed::Nothing))?;
+    let (answers, sent) =
+        fx.hosts.bridge().run_in_network(|| mitm::send_through_proxy(server, &honest, Tampering::Nothing))?;
     ensure!(answers == [1, 2, 3], "without tampering, only requests {answers:?} got a reply");
     let raw = |bytes: &[u8]| {
-        fx.hosts.beside().within(|| {
+        fx.hosts.bridge().run_in_network(|| {
             let mut s = TcpStream::connect(server)?;
-            s.set_read_timeout(Some(PATIENCE))?;
+            s.set_read_timeout(Some(TIMEOUT))?;
             // The server may close the connection before everything is written.
             let _ = s.write_all(bytes);
             let mut all = vec![];
@@ -109,7 +111,7 @@ fn certificates(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
     };
     let back = raw(&sent)?;
     ensure!(!back.windows(4).any(|w| w == b"1FSP"), "the server sent frames after a replayed handshake");
-    let alert = raw(&tls12())?;
+    let alert = raw(&tls12_client_hello())?;
     ensure!(alert.first() == Some(&21), "expected a TLS alert in reply to TLS 1.2, got {alert:?}");
     let log = [
         "192.168.0.254: refused: the peer does not trust the authority",
@@ -119,11 +121,11 @@ fn certificates(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
         "192.168.0.254: refused: the peer does not support a compatible TLS 1.3",
         "192.168.0.254: refused: TLS handshake failed: ",
     ];
-    fx.logged(1, &log).context("certificates and handshakes")?;
+    fx.wait_for_event_texts(1, &log).context("certificates and handshakes")?;
     Ok(6)
 }
 /// Builds a TLS 1.2 ClientHello (RFC 5246) that offers no newer version.
-fn tls12() -> Vec<u8> {
+fn tls12_client_hello() -> Vec<u8> {
     let mut hello = vec![3, 3];
     hello.extend([7; 32]); // random
     hello.extend([0, 0, 2, 0xc0, 0x2b, 1, 0]); // no session, one suite, no compression
@@ -135,32 +137,32 @@ fn tls12() -> Vec<u8> {
 }
 
 /// Tests frame tampering and downgrades to an unencrypted connection.
-fn in_between(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
+fn test_tampering(fx: &mut Fixture, initial: &ReplicatedTrust) -> Result<usize> {
     let cluster = fx.key(1)?.facts.cluster;
     let server = SocketAddr::from((address(1), 2511));
-    let honest = make_key(initial, cluster, "honest", Role::Server, wall() + CERT_LIFETIME_SECS)?;
-    let tamperings = [Deed::Flip, Deed::Balance, Deed::Drop, Deed::Repeat, Deed::Swap];
+    let honest = make_key(initial, cluster, "honest", Role::Server, unix_time() + CERT_LIFETIME_SECS)?;
+    let tamperings = [Tampering::Flip, Tampering::Forge, Tampering::Drop, Tampering::Repeat, Tampering::Swap];
     for tampering in tamperings {
-        let (answers, _) = fx.hosts.beside().within(|| mitm::ask(server, &honest, tampering))?;
-        let wanted: &[u64] = if tampering == Deed::Repeat { &[1] } else { &[] };
+        let (answers, _) = fx.hosts.bridge().run_in_network(|| mitm::send_through_proxy(server, &honest, tampering))?;
+        let wanted: &[u64] = if tampering == Tampering::Repeat { &[1] } else { &[] };
         // Replies to requests before the bad frame may be lost when the connection closes.
         ensure!(wanted.starts_with(&answers), "{tampering:?}: requests {answers:?} got a reply");
     }
     // A server must ignore requests on an unencrypted connection.
-    let plain = fx.hosts.beside().within(|| {
-        let mut line = BlockingConnection::open(server, PATIENCE, None)?;
+    let plain = fx.hosts.bridge().run_in_network(|| {
+        let mut line = BlockingConnection::open(server, TIMEOUT, None)?;
         let me = NodeId::Client(types::Incarnation(5));
-        line.send(&mitm::as_node(me, Security::None))?;
+        line.send(&mitm::hello_as(me, Security::None))?;
         line.receive()?;
         line.send(&Msg::ToMds(wire::ToMds::Status { id: 1 }))?;
         Ok(line.receive().is_err())
     })?;
     ensure!(plain, "the server replied to an unencrypted request");
     // A host that has a key must refuse to talk to an unencrypted server.
-    fx.fed(MEMBER, &["auth-node", "-P"], PASSWORD)?;
-    let listener = fx.hosts.beside().within(|| Ok(TcpListener::bind((BESIDE, 2511))?))?;
+    fx.run_ok_with_input(MEMBER, &["auth-node", "-P"], PASSWORD)?;
+    let listener = fx.hosts.bridge().run_in_network(|| Ok(TcpListener::bind((BRIDGE_ADDRESS, 2511))?))?;
     let fake_server = std::thread::spawn(move || {
-        let hello = mitm::as_node(NodeId::Mds(MdsId(1)), Security::None).encode().head;
+        let hello = mitm::hello_as(NodeId::Mds(MdsId(1)), Security::None).encode().head;
         // Send the same unencrypted Hello on every connection.
         while let Ok((mut s, _)) = listener.accept() {
             let mut first = [0];
@@ -170,37 +172,43 @@ fn in_between(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
             let _ = s.write_all(&hello);
         }
     });
-    let at = BESIDE.to_string();
+    let at = BRIDGE_ADDRESS.to_string();
     let output = fx.call_at(MEMBER, &at, &["fs", "ls", "/"])?;
     // An empty connection tells the fake server to stop.
-    fx.hosts
-        .beside()
-        .within(|| TcpStream::connect((BESIDE, 2511)).context("failed to stop the fake server").map(drop))?;
+    fx.hosts.bridge().run_in_network(|| {
+        TcpStream::connect((BRIDGE_ADDRESS, 2511)).context("failed to stop the fake server").map(drop)
+    })?;
     fake_server.join().map_err(|_| anyhow!("the fake server panicked"))?;
     ensure!(
-        !output.status.success() && output.err.contains("does not use encryption"),
+        !output.status.success() && output.stderr.contains("does not use encryption"),
         "unexpected result of a downgrade attempt: {}",
-        output.err
+        output.stderr
     );
-    fx.logged(1, &["a frame was modified, replayed, dropped", "request from a peer without a key for this cluster"])?;
+    fx.wait_for_event_texts(
+        1,
+        &["a frame was modified, replayed, dropped", "request from a peer without a key for this cluster"],
+    )?;
     Ok(tamperings.len() + 2)
 }
 
 /// Tests keys that are no longer valid.
-fn old_keys(fx: &mut Ground) -> Result<usize> {
+fn test_old_keys(fx: &mut Fixture) -> Result<usize> {
     let stolen = fx.key(MEMBER)?;
-    fx.fed(1, &["auth-node", "--change-password", "-P"], "another password")?;
+    fx.run_ok_with_input(1, &["auth-node", "--change-password", "-P"], "another password")?;
     let file = fx.key_file(STRANGER);
     stolen.write(&file, NAME)?;
-    fx.refuses(STRANGER, &["fs", "ls", "/"], &["signed by another authority", HINT])?;
+    fx.expect_rejection(STRANGER, &["fs", "ls", "/"], &["signed by another authority", HINT])?;
     std::fs::remove_file(&file)?;
     // This host missed the password change, so the error must explain how to authenticate again.
-    fx.refuses(MEMBER, &["fs", "ls", "/"], &[HINT])?;
-    fx.refuses_fed(MEMBER, &["auth-node", "-P"], PASSWORD, &["wrong password"])?;
-    fx.fed(MEMBER, &["auth-node", "-P"], "another password")?;
-    fx.says(MEMBER, &["fs", "ls", "/"])?;
-    fx.says(1, &["auth-node", "--revoke", "host2"])?;
-    fx.refuses(MEMBER, &["fs", "ls", "/"], &["was revoked", HINT])?;
-    fx.logged(1, &["192.168.0.3: refused: the peer does not trust the authority", "host host2 was shut out"])?;
+    fx.expect_rejection(MEMBER, &["fs", "ls", "/"], &[HINT])?;
+    fx.expect_rejection_with_input(MEMBER, &["auth-node", "-P"], PASSWORD, &["wrong password"])?;
+    fx.run_ok_with_input(MEMBER, &["auth-node", "-P"], "another password")?;
+    fx.run_ok(MEMBER, &["fs", "ls", "/"])?;
+    fx.run_ok(1, &["auth-node", "--revoke", "host2"])?;
+    fx.expect_rejection(MEMBER, &["fs", "ls", "/"], &["was revoked", HINT])?;
+    fx.wait_for_event_texts(
+        1,
+        &["192.168.0.3: refused: the peer does not trust the authority", "host host2 was shut out"],
+    )?;
     Ok(3)
 }

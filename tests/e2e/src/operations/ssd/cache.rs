@@ -1,29 +1,29 @@
 //! Measures random reads over a slow network with and without a read cache, then checks correctness with a corrupted
 //! cache and with writes from another host.
 
-use super::{GAIN, NAME, PATIENCE};
+use super::{MIN_SPEEDUP, NAME, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, Fio, Hosts, Make, Slow};
+use testkit::hosts::{Cluster, Fio, HostOptions, Hosts, SlowLink};
 use testkit::product::Product;
-use testkit::rng::Chance;
+use testkit::rng::Rng;
 
-const LINK: Slow = Slow { delay: Duration::from_millis(1), bytes_per_s: 25_000_000 };
+const LINK: SlowLink = SlowLink { delay: Duration::from_millis(1), bytes_per_s: 25_000_000 };
 const SERVER: usize = 1;
 const READER: usize = 2;
 /// Number of places at which the cache file is corrupted.
-const WOUNDS: u64 = 600;
+const CORRUPTIONS: u64 = 600;
 /// Number of writes by the other host.
 const ROUNDS: u64 = 100;
 
 pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String> {
     let mib = a.size.unwrap_or(2048);
-    let hosts = &mut Hosts::new(&dir.join("hosts"), 2, &Make::default())?;
-    hosts.slow(READER, LINK)?;
-    let cluster = Cluster::on_some(hosts, product, NAME, "1:1", SERVER)?;
+    let hosts = &mut Hosts::new(&dir.join("hosts"), 2, &HostOptions::default())?;
+    hosts.add_slow_link(READER, LINK)?;
+    let cluster = Cluster::create_with_servers(hosts, product, NAME, "1:1", SERVER)?;
     let file = cluster.mount(hosts, SERVER, "")?.join("image");
     let set = format!("--size={mib}m --bs=64k --verify=crc32c --ioengine=libaio --iodepth=8");
     Fio::run(hosts.host(SERVER), "fill", &file, &format!("{set} --rw=write --do_verify=0 --end_fsync=1"))?;
@@ -42,15 +42,16 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     cluster.mount(hosts, READER, &format!("cache={},cachesize={mib}", cache.display()))?;
     let first = pass(hosts, "first", "--randseed=1")?;
     let second = pass(hosts, "second", "--randseed=2")?;
-    damage(&cache, a.seed)?;
+    corrupt(&cache, a.seed)?;
     pass(hosts, "damaged", "--randseed=3")?;
-    never_stale(hosts, &file)?;
+    check_no_stale_reads(hosts, &file)?;
     cluster.unmount(hosts, READER)?;
     let log = std::fs::read_to_string(hosts.host(READER).logs().join("mount.log"))?;
     let damaged =
         log.split_once(" found corrupt").and_then(|(before, _)| before.rsplit(' ').next()?.parse::<u64>().ok());
-    let damaged =
-        damaged.filter(|n| *n >= WOUNDS / 2).with_context(|| format!("too few reads hit the corruption: {log}"))?;
+    let damaged = damaged
+        .filter(|n| *n >= CORRUPTIONS / 2)
+        .with_context(|| format!("too few reads hit the corruption: {log}"))?;
     let line = format!(
         "64K random reads of {mib} MiB over {} Mbit/s: {without:.0} MiB/s, with the cache {first:.0} in the \
          first pass and {second:.0} in the second ({:.1} x); {damaged} reads detected corruption and none \
@@ -59,16 +60,16 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
         second / without,
         ROUNDS + 1
     );
-    ensure!(second >= GAIN * without, "speedup is less than {GAIN} x: {line}");
+    ensure!(second >= MIN_SPEEDUP * without, "speedup is less than {MIN_SPEEDUP} x: {line}");
     Ok(line)
 }
 
 /// Flips bits, zeroes blocks, copies valid blocks to wrong offsets and truncates the file.
-fn damage(cache: &Path, seed: u64) -> Result<()> {
-    let (file, rng) = (std::fs::File::options().read(true).write(true).open(cache)?, Chance::seeded(seed));
+fn corrupt(cache: &Path, seed: u64) -> Result<()> {
+    let (file, rng) = (std::fs::File::options().read(true).write(true).open(cache)?, Rng::seeded(seed));
     let size = file.metadata()?.len();
     let (somewhere, mut block) = (|| rng.below(size / 4096) * 4096, [0; 4096]);
-    for n in 0..WOUNDS {
+    for n in 0..CORRUPTIONS {
         let mut at = somewhere();
         file.read_exact_at(&mut block, at)?;
         match n % 3 {
@@ -84,15 +85,15 @@ fn damage(cache: &Path, seed: u64) -> Result<()> {
 
 /// Checks that the reader sees each write that the other host makes to a cached block. During the last write the reader
 /// is frozen and cannot be notified.
-fn never_stale(hosts: &mut Hosts, file: &Path) -> Result<()> {
+fn check_no_stale_reads(hosts: &mut Hosts, file: &Path) -> Result<()> {
     let (mut writer, mut reader) = (hosts.host(SERVER).shell()?, hosts.host(READER).shell()?);
     let (file, dd) = (file.display(), "dd bs=4k count=1 status=none");
     for round in 0..=ROUNDS {
         (round == ROUNDS).then(|| hosts.freeze(READER)).transpose()?;
-        writer.must(&format!("printf %08d {round} | {dd} of={file} conv=notrunc"), PATIENCE)?;
+        writer.run_ok(&format!("printf %08d {round} | {dd} of={file} conv=notrunc"), TIMEOUT)?;
         (round == ROUNDS).then(|| hosts.thaw(READER)).transpose()?;
         let seen =
-            reader.must(&format!("for _ in 1 2; do {dd} if={file} iflag=direct | head -c 8; done"), PATIENCE)?.text();
+            reader.run_ok(&format!("for _ in 1 2; do {dd} if={file} iflag=direct | head -c 8; done"), TIMEOUT)?.text();
         ensure!(seen.trim() == format!("{round:08}").repeat(2), "after write {round} the reader saw {seen:?}");
     }
     Ok(())

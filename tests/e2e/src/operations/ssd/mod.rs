@@ -13,12 +13,12 @@ use testkit::arguments::Arguments;
 use testkit::hosts::{Cluster, Hosts};
 use testkit::product::Product;
 use testkit::tools;
-use testkit::work_dir::Stage;
+use testkit::work_dir::WorkDir;
 
 const NAME: &str = "ssd";
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Minimum speedup that a fast device must provide.
-const GAIN: f64 = 5.0;
+const MIN_SPEEDUP: f64 = 5.0;
 
 type Part = fn(&Arguments, &Product, &Path) -> Result<String>;
 const PARTS: [(&str, Part); 3] =
@@ -27,28 +27,28 @@ const PARTS: [(&str, Part); 3] =
 /// Runs the test and returns its result line. `--size` is the working set read through the cache in MiB, and
 /// `--seconds` is how long writes continue with a full journal.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&PARTS.map(|p| p.0))?;
-    tools::package("fio", "fio")?;
-    let work_dir = Stage::set(a)?;
-    let product = Product::copied(work_dir.dir())?;
+    a.validate_parts(&PARTS.map(|p| p.0))?;
+    tools::require_program("fio", "fio")?;
+    let work_dir = WorkDir::create(a)?;
+    let product = Product::install(work_dir.dir())?;
     let mut outcomes = vec![];
-    for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
+    for (name, part) in PARTS.into_iter().filter(|p| a.is_selected(p.0)) {
         let dir = work_dir.dir().join(name);
         std::fs::create_dir_all(dir.join("ssd"))?;
         outcomes.push((name, part(a, &product, &dir)));
     }
-    work_dir.conclude(&outcomes)
+    work_dir.finish(&outcomes)
 }
 
 /// Stops a chunk server, moves its journal to the directory `ssd` with `configure-cs` and restarts it.
-fn attach(cluster: &Cluster, hosts: &mut Hosts, number: usize, repo: &str, ssd: &Path) -> Result<()> {
-    hosts.host(number).process(repo).context("the chunk server was not found")?.terminate(PATIENCE)?;
+fn move_journal(cluster: &Cluster, hosts: &mut Hosts, number: usize, repo: &str, ssd: &Path) -> Result<()> {
+    hosts.host(number).process(repo).context("the chunk server was not found")?.terminate(TIMEOUT)?;
     let dir = hosts.host(number).disk().join(repo);
-    cluster.must(
+    cluster.run_ok(
         hosts,
         number,
         &["configure-cs", "-r", &dir.to_string_lossy(), "-a", &ssd.to_string_lossy()],
-        PATIENCE,
+        TIMEOUT,
     )?;
     cluster.start(hosts, number, repo)?;
     cluster.wait_healthy(hosts, number).map(drop)

@@ -26,7 +26,7 @@ impl Throttle {
         let set = |file: &str, text: String| {
             std::fs::write(self.0.join(file), text).context(format!("failed to write {file}"))
         };
-        for pid in host.space()?.processes() {
+        for pid in host.namespaces()?.processes() {
             set("cgroup.procs", pid.to_string())?;
         }
         let device = host.disk().metadata()?.dev();
