@@ -41,3 +41,9 @@ pub fn digest(bytes: &[u8]) -> Vec<u8> {
 /// The former name of [`TrustManager`], kept for existing programs.
 #[doc(hidden)]
 pub use self::TrustManager as Keeper;
+
+/// The former names of [`manager`] and its items, kept for existing programs.
+#[doc(hidden)]
+pub mod keeper {
+    pub use crate::manager::{KeyStore as Store, TrustManager as Keeper};
+}

@@ -172,7 +172,7 @@ kinds! {
 }
 
 impl Kind {
-    /// The name used in the event log and in filters.
+    /// The name stored in the event log, which never changes. The command line shows some kinds under a newer name.
     pub fn name(self) -> &'static str {
         self.properties().0
     }

@@ -13,7 +13,10 @@ use net::{Loop, LoopConfig, LoopError};
 use replica::rules::Rules;
 use std::error::Error;
 use std::fmt::Debug;
+use std::path::Path;
 use std::time::Duration;
+use trust::keeper::Store;
+use trust::{Key, KeyError};
 use types::{
     ChunkId, ClusterId, CopyId, CsId, Durability, Incarnation, InodeId, Layout, LayoutChange, LayoutKind, LeaseEpoch,
     MdsId, Member, Nanos, NodeId, SessionId, Term, View, ViewVer,
@@ -370,6 +373,11 @@ members!(Loop<Client> {
     run: fn(&mut Loop<Client>) -> Result<(), LoopError>, settle: fn(&mut Loop<Client>) -> Result<(), LoopError>,
     stop_handle: fn(&Loop<Client>) -> net::Stop,
 });
+
+// Connecting to a cluster that has a password.
+members!(Key { read: fn(&Path) -> Result<Option<Key>, KeyError> });
+members!(trust::Keeper { new: fn(Key, Box<dyn Store>) -> Result<trust::Keeper, KeyError> });
+members!(dyn Store { save: fn(&mut (dyn Store + 'static), &Key), load: fn(&mut (dyn Store + 'static)) -> Option<Key> });
 
 #[test]
 fn released_traits_are_implemented() {

@@ -2,6 +2,7 @@
 //! inherit.
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::fs;
 use crate::link::Link;
 use crate::{make, units};
@@ -174,10 +175,10 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     let (replicas, durability) = (format!("{}:{}", l.norm, l.min), format!("{:?}", l.durability).to_lowercase());
     if a.json {
         let v = json!({
-            "path": a.target, "folder": kind == FileKind::Dir, "replicas": replicas, "failure-domain": domain,
+            "path": a.target, "directory": kind == FileKind::Dir, "replicas": replicas, "failure-domain": domain,
             "tier": l.tier, "chunk-size": l.chunk_bytes(), "durability": durability,
         });
-        println!("{v}");
+        println!("{}", compat::json("get-attr", v));
         return Ok(());
     }
     println!("{}: {}", a.target, if kind == FileKind::Dir { "directory" } else { "file" });

@@ -58,7 +58,7 @@ pub struct Daemon {
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     pub repository: PathBuf,
     /// Run in the background. The command returns once the server is ready.
-    #[arg(short = 'D', long, requires = "log", conflicts_with = "with_parent")]
+    #[arg(short = 'D', long, requires = "log", conflicts_with = "exit_with_parent")]
     daemonize: bool,
     /// Append log messages to FILE.
     #[arg(short = 'l', long, value_name = "FILE")]
@@ -77,8 +77,8 @@ pub struct Daemon {
     #[arg(long, value_name = "ADDR:PORT[-PORT]")]
     metrics: Option<Ports>,
     /// Shut down cleanly when the parent process exits.
-    #[arg(long)]
-    pub with_parent: bool,
+    #[arg(long, alias = "with-parent")]
+    pub exit_with_parent: bool,
 }
 
 /// If `on` is set, arranges for this process to receive SIGTERM when its parent exits.
@@ -145,7 +145,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     if apply_process_options(a)? {
         return Ok(());
     }
-    stop_with_parent(a.with_parent)?;
+    stop_with_parent(a.exit_with_parent)?;
     let dir = a.repository.as_path();
     let desc: MdsRepo = repo::read(dir, "mds.json", "make-mds")?;
     let _lock = lock_repository(dir)?;
@@ -266,7 +266,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     if apply_process_options(a)? {
         return Ok(());
     }
-    stop_with_parent(a.with_parent)?;
+    stop_with_parent(a.exit_with_parent)?;
     let dir = a.repository.as_path();
     let mut desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
     let _lock = lock_repository(dir)?;

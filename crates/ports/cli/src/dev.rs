@@ -124,7 +124,7 @@ pub fn dev(a: Dev) -> Result<()> {
     for (id, _) in &mds {
         let repo = dir.join(format!("mds{id}"));
         let _: MdsRepo = repo::read(&repo, "mds.json", "dev")?;
-        let args = vec!["mdsd".into(), "-r".into(), repo.display().to_string(), "--with-parent".into()];
+        let args = vec!["mdsd".into(), "-r".into(), repo.display().to_string(), "--exit-with-parent".into()];
         all.push(start(&exe, NodeId::Mds(MdsId(*id)), args, dir.join(format!("mds{id}.log")))?);
     }
     let stop = stop_flag()?;
@@ -159,7 +159,7 @@ pub fn dev(a: Dev) -> Result<()> {
             tier: 0,
             mds: mds.clone(),
             journal: JOURNAL,
-            journal_on: None,
+            journal_dir: None,
             segment: SEGMENT,
             ring: RING,
             cache: CACHE,
@@ -209,14 +209,14 @@ pub fn dev(a: Dev) -> Result<()> {
 
 fn start_cs(exe: &Path, dir: &Path, i: u32, id: CsId) -> Result<Process> {
     let repo = dir.join(format!("cs{i}"));
-    let args = vec!["csd".into(), "-r".into(), repo.display().to_string(), "--with-parent".into()];
+    let args = vec!["csd".into(), "-r".into(), repo.display().to_string(), "--exit-with-parent".into()];
     start(exe, NodeId::Cs(id), args, dir.join(format!("cs{i}.log")))
 }
 
 fn start_mount(exe: &Path, dir: &Path, at: &ClusterSpec, point: &Path) -> Result<Process> {
     let mut args = vec!["-c".into(), at.name()?.to_owned()];
     args.extend(at.bootstrap.iter().flat_map(|b| ["-b".to_owned(), b.clone()]));
-    args.extend(["mount", "--foreground", "--with-parent"].map(String::from));
+    args.extend(["mount", "--foreground", "--exit-with-parent"].map(String::from));
     args.push(point.display().to_string());
     start_process(exe, None, args, dir.join("mount.log"))
 }

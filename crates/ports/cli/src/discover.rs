@@ -1,6 +1,7 @@
 //! `discover`: lists the reachable clusters, how each was found, and its leader.
 
 use crate::cluster::{BOOTSTRAP_LIST, ClusterSpec, bootstrap_list, check_name, config_dirs, parse_bootstrap};
+use crate::compat;
 use crate::find::{self, DiscoveryMethod, ZEROCONF_TIMEOUT};
 use crate::known;
 use crate::probe::{ClusterInfo, ProbeIdentity, Rejected, ambiguous, probe_all};
@@ -79,7 +80,7 @@ pub fn discover(at: &ClusterSpec, a: &Discover) -> Result<ExitCode> {
     });
     let twice = ambiguous_names(&rows);
     if a.json {
-        let clusters: Vec<Value> = rows.iter().map(as_json).collect();
+        let clusters: Vec<Value> = rows.iter().map(|r| compat::json("clusters", as_json(r))).collect();
         println!(
             "{}",
             json!({"clusters": clusters, "ambiguous": twice.iter().map(|t| &t.0).collect::<Vec<_>>(), "notes": notes})
@@ -162,7 +163,7 @@ fn collect_candidates(at: &ClusterSpec, only: Option<&str>, until: Instant) -> R
                 add("list", Candidate { name: name.clone(), addresses });
             }
             if let Some(k) = known::read(&name) {
-                add("memory", Candidate { name, addresses: k.mds });
+                add("cache", Candidate { name, addresses: k.mds });
             }
         }
     }
@@ -267,11 +268,11 @@ fn as_json(r: &Row) -> Value {
     json!({
         "name": r.name,
         "id": r.group.as_ref().map(|g| format!("{:032x}", g.cluster.0)),
-        "locked": r.group.as_ref().is_some_and(|g| g.needs_auth),
+        "auth_required": r.group.as_ref().is_some_and(|g| g.needs_auth),
         "leader": r.group.as_ref().and_then(leader).map(server),
         "mds": mds,
-        "found_by": r.found_by,
-        "named": r.addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>(),
+        "sources": r.found_by,
+        "addresses": r.addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>(),
     })
 }
 fn print(rows: &[Row], whole: bool) {

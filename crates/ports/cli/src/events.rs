@@ -1,6 +1,7 @@
 //! `get-event`: prints the cluster's event log, which is the same from every host.
 
 use crate::cluster::ClusterSpec;
+use crate::compat::{self, EVENT_KINDS};
 use crate::link::Link;
 use crate::units;
 use anyhow::Result;
@@ -15,7 +16,7 @@ use wire::status::EventReport;
   pstorage -c mycl get-event                           show all retained events
   pstorage -c mycl get-event -n 20 -f                  show the last 20, then follow new ones
   pstorage -c mycl get-event --severity warn --since 12h
-  pstorage -c mycl get-event --kind cs-silent,cs-back --since '2026-12-01 08:00'
+  pstorage -c mycl get-event --kind cs-unreachable,cs-online --since '2026-12-01 08:00'
   pstorage -c mycl get-event --json | jq -r .text
 
 The metadata servers retain the last 1024 events. Times are in UTC. `pstorage-eventlog` is an alias for this command.")]
@@ -48,8 +49,10 @@ fn severities() -> impl TypedValueParser<Value = Severity> {
     PossibleValuesParser::new(Severity::ALL.map(Severity::name)).map(named)
 }
 fn kinds() -> impl TypedValueParser<Value = Kind> {
-    let all = Kind::ALL.iter().map(|k| PossibleValue::new(k.name()).help(k.description()));
-    PossibleValuesParser::new(all).map(|n| Kind::from_name(&n).unwrap_or(Kind::Other))
+    let all = Kind::ALL
+        .iter()
+        .map(|k| PossibleValue::new(EVENT_KINDS.standard(k.name())).alias(k.name()).help(k.description()));
+    PossibleValuesParser::new(all).map(|n| Kind::from_name(EVENT_KINDS.old(&n)).unwrap_or(Kind::Other))
 }
 
 impl GetEvent {
@@ -60,14 +63,13 @@ impl GetEvent {
             && self.since.is_none_or(|t| e.time >= t)
             && self.until.is_none_or(|t| e.time < t)
     }
-    fn print(&self, events: &[&EventReport]) -> Result<()> {
+    fn print(&self, events: &[&EventReport]) {
         for e in events {
             match self.json {
-                true => println!("{}", serde_json::to_string(e)?),
+                true => println!("{}", compat::json("events", e)),
                 false => println!("{}", row(&units::time(e.time), &e.source, &e.severity, &e.text)),
             }
         }
-        Ok(())
     }
 }
 
@@ -93,13 +95,13 @@ fn print_events(link: &mut Link, a: &GetEvent) -> Result<()> {
         println!("{}", row("TIME", "SYS", "SEV", "MESSAGE"));
     }
     let first = a.lines.map_or(0, |n| wanted.len().saturating_sub(n));
-    a.print(&wanted[first..])?;
+    a.print(&wanted[first..]);
     let mut newest = all.last().map_or(0, |e| e.seq);
     while a.follow && !crate::output::is_closed() {
         link.sleep(POLL_INTERVAL)?;
         let news = link.events(newest)?;
         newest = news.last().map_or(newest, |e| e.seq);
-        a.print(&news.iter().filter(|e| a.matches(e)).collect::<Vec<_>>())?;
+        a.print(&news.iter().filter(|e| a.matches(e)).collect::<Vec<_>>());
     }
     Ok(())
 }
@@ -130,6 +132,7 @@ mod tests {
     #[test]
     fn filters_select_matching_events() {
         assert_eq!(wanted(&[]), [1, 2, 3, 4]);
+        assert_eq!((wanted(&["-k", "cs-unreachable"]), wanted(&["-k", "cs-silent"])), (vec![2], vec![2]));
         assert_eq!(wanted(&["-s", "warn"]), [2, 3]);
         assert_eq!(wanted(&["-k", "cs-started,lost"]), [1, 3]);
         assert_eq!(wanted(&["--since", "1970-01-02", "--until", "1970-01-03 00:00:01"]), [2, 3]);
@@ -141,7 +144,8 @@ mod tests {
     fn kinds_are_documented() {
         let page = include_str!("../../../../docs/reference/events.md");
         for k in Kind::ALL {
-            let row = format!("| `{k}` | {} | {} | {} |", k.source().name(), k.severity().name(), k.description());
+            let name = EVENT_KINDS.standard(k.name());
+            let row = format!("| `{name}` | {} | {} | {} |", k.source().name(), k.severity().name(), k.description());
             assert!(page.contains(&row), "docs/reference/events.md lacks this line:\n{row}");
         }
     }

@@ -49,3 +49,16 @@ pub fn usage(e: &clap::Error, helper: bool) -> ExitCode {
         code => ExitCode::from(u8::try_from(code).unwrap_or(2)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_codes_are_unchanged() {
+        assert_eq!(
+            [UNHEALTHY, NOT_RUNNING, DISK_LOST_DATA, NOT_CONFIGURED, HELPER_USAGE, HELPER_FAILED],
+            [3, 3, 3, 6, 1, 32]
+        );
+    }
+}

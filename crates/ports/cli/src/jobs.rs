@@ -1,6 +1,7 @@
 //! `jobs`: shows, pauses, resumes and waits for the cluster's background jobs.
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::link::Link;
 use crate::table::{Cell, Table};
 use crate::units;
@@ -78,7 +79,8 @@ pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {
     let r = link.status()?;
     link.close()?;
     if a.json {
-        println!("{}", json!({"jobs": r.jobs, "counting": r.counting, "allowance": r.allowance}));
+        let v = json!({"jobs": r.jobs, "recount_pending": r.counting, "rate_limit": r.allowance});
+        println!("{}", compat::json("jobs", v));
     } else if r.jobs.is_empty() {
         println!(
             "{}",

@@ -1,6 +1,7 @@
 //! `locks`: lists the file locks that applications hold or are waiting for.
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::link::Link;
 use anyhow::Result;
 use std::time::Duration;
@@ -26,8 +27,8 @@ pub fn locks(at: &ClusterSpec, a: &Locks) -> Result<()> {
     let r = link.status()?;
     link.close()?;
     if a.json {
-        let out = serde_json::json!({"held": r.locks_held, "waited": r.locks_waited, "locks": r.locks});
-        println!("{out}");
+        let out = serde_json::json!({"held": r.locks_held, "waiting": r.locks_waited, "locks": r.locks});
+        println!("{}", compat::json("locks", out));
         return Ok(());
     }
     println!("{} locks held, {} waiting", r.locks_held, r.locks_waited);

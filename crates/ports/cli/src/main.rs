@@ -11,6 +11,7 @@ mod attributes;
 mod auth;
 mod bench;
 mod cluster;
+mod compat;
 mod config;
 mod daemon;
 mod defaults;
@@ -123,7 +124,7 @@ enum Command {
     Dev(dev::Dev),
     /// List the clusters that this host can find, with their leaders.
     Discover(discover::Discover),
-    /// Work with files without mounting: put, get, cp, mv, du, ls, cat, rm, mkdir, info, leftovers.
+    /// Work with files without mounting: put, get, cp, mv, du, ls, cat, rm, mkdir, info, partial-uploads.
     Fs(fs::Fs),
     /// Show whether data is safe and available, and what to do next.
     Status(status::Status),

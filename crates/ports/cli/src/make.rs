@@ -75,11 +75,11 @@ pub struct MakeCs {
     #[arg(long)]
     host: Option<String>,
     /// Put the journal below this directory on a faster device. Several servers can share the directory.
-    #[arg(short = 'j', long, value_name = "PATH")]
-    journal_on: Option<PathBuf>,
+    #[arg(short = 'j', long, alias = "journal-on", value_name = "DIR")]
+    journal_dir: Option<PathBuf>,
     /// Journal size, in MiB.
-    #[arg(short = 's', long, value_name = "MIB", default_value_t = 256)]
-    journal: u64,
+    #[arg(short = 's', long, alias = "journal", value_name = "MIB", default_value_t = 256)]
+    journal_size: u64,
     /// Size of each data segment, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 256)]
     segment: u64,
@@ -387,7 +387,7 @@ pub struct NewCs<'a> {
     /// The id and peer address of each metadata server.
     pub mds: Vec<(u32, SocketAddr)>,
     /// Directory on another device for the journal.
-    pub journal_on: Option<&'a Path>,
+    pub journal_dir: Option<&'a Path>,
     /// Sizes in bytes.
     pub journal: u64,
     pub segment: u64,
@@ -404,13 +404,13 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
         cluster: new.cluster,
         cs: new.id,
         // A journal that is replaced immediately below can be small.
-        journal_bytes: if new.journal_on.is_some() { 1 << 20 } else { new.journal },
+        journal_bytes: if new.journal_dir.is_some() { 1 << 20 } else { new.journal },
         segment_bytes: new.segment,
         max_segments: None,
     };
     chunk_store::format(&mut disk.directory(), &config)
         .with_context(|| format!("failed to format `{}`", dir.display()))?;
-    if let Some(device) = new.journal_on {
+    if let Some(device) = new.journal_dir {
         journal::replace(dir, Some(&journal::server_dir(device, new.cluster, new.id)), new.journal, || Ok(()))?;
     }
     let desc = CsRepo {
@@ -443,8 +443,8 @@ pub fn new_cs_id(link: &mut Link) -> Result<CsId> {
 pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
     let name = at.name()?;
     check_name(name)?;
-    let journal = journal::size(a.journal)?;
-    let device = a.journal_on.as_deref().map(journal::device).transpose()?;
+    let journal = journal::size(a.journal_size)?;
+    let device = a.journal_dir.as_deref().map(journal::device).transpose()?;
     for (what, mib, least) in [("segment", a.segment, 8), ("ring", a.ring, 1)] {
         if mib < least {
             bail!("invalid --{what} {mib}: the minimum is {least} MiB");
@@ -462,7 +462,7 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
         check_exposure(name, secured, a.no_password, addr, &link.group)?;
         let id = new_cs_id(&mut link)?;
         let (host, tier) = (a.host.clone().unwrap_or_default(), a.tier);
-        let (journal_on, segment) = (device.as_deref(), a.segment << 20);
+        let (journal_dir, segment) = (device.as_deref(), a.segment << 20);
         let (ring, cache) = (a.ring << 20, a.cache << 20);
         let new = NewCs {
             name,
@@ -472,7 +472,7 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
             host,
             tier,
             mds,
-            journal_on,
+            journal_dir,
             journal,
             segment,
             ring,

@@ -80,8 +80,8 @@ pub struct MountArgs {
     #[arg(short = 'f', long)]
     foreground: bool,
     /// Unmount when the parent process exits.
-    #[arg(long)]
-    pub with_parent: bool,
+    #[arg(long, alias = "with-parent")]
+    pub exit_with_parent: bool,
     /// Check the arguments but do not mount. This is the -f option of mount(8).
     #[arg(long, hide = true)]
     pretend: bool,
@@ -261,7 +261,7 @@ fn detach(ready_line: &str) {
 }
 
 fn run(a: &MountArgs, w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result<()> {
-    crate::daemon::stop_with_parent(a.with_parent)?;
+    crate::daemon::stop_with_parent(a.exit_with_parent)?;
     logging::log_to_file(a.log.as_deref())?;
     let read_cache = w.read_cache.open(|warning| {
         tracing::warn!("{warning}");

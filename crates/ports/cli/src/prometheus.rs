@@ -1,5 +1,6 @@
 //! The Prometheus text exposition format, version 0.0.4.
 
+use crate::compat;
 use std::fmt::Write;
 
 /// The HTTP content type of the format.
@@ -15,7 +16,16 @@ impl Metrics {
     pub fn new(cluster: &str, more: &str) -> Metrics {
         Metrics { text: String::new(), labels: format!("cluster=\"{cluster}\"{more}") }
     }
+    /// Adds a metric, and repeats it under its old name if it has one.
     fn family(&mut self, kind: &str, name: &str, help: &str, values: impl IntoIterator<Item = (String, f64)>) {
+        let values: Vec<(String, f64)> = values.into_iter().collect();
+        self.write_family(kind, name, help, &values);
+        let old = compat::METRICS.old(name);
+        if old != name {
+            self.write_family(kind, old, &format!("Older name of pstorage_{name}."), &values);
+        }
+    }
+    fn write_family(&mut self, kind: &str, name: &str, help: &str, values: &[(String, f64)]) {
         let _ = writeln!(self.text, "# HELP pstorage_{name} {help}\n# TYPE pstorage_{name} {kind}");
         for (labels, value) in values {
             let _ = writeln!(self.text, "pstorage_{name}{{{}{labels}}} {value}", self.labels);

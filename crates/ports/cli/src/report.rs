@@ -1,6 +1,7 @@
 //! `make-report`: collects diagnostics for remote support into one archive that contains no secrets.
 
 use crate::cluster::{ClusterSpec, config_dirs};
+use crate::compat;
 use crate::escape;
 use crate::link::Link;
 use crate::monitor::Monitor;
@@ -106,14 +107,15 @@ impl Drop for StagingDir {
 /// Writes the cluster's status and events to `dir`.
 fn collect_cluster_state(at: &ClusterSpec, dir: &Path) -> Result<()> {
     let report = Monitor::open(at, Duration::from_secs(5))?.poll()?.report;
-    std::fs::write(dir.join("status.json"), escaped_lines(serde_json::to_string_pretty(&report)?.lines()))?;
+    let report = serde_json::to_string_pretty(&compat::json("report", report))?;
+    std::fs::write(dir.join("status.json"), escaped_lines(report.lines()))?;
     let mut link = Link::open_for_queries(at, Duration::from_secs(5))?;
     let ClientAnswer::Events(events) =
         link.run_with_timeout(TIMEOUT, ClientOp::Events { after: 0, most: u32::MAX })??
     else {
         bail!("unexpected reply from the cluster: expected events")
     };
-    let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
+    let lines: Vec<String> = events.iter().map(|e| compat::json("events", e).to_string()).collect();
     std::fs::write(dir.join("events.json"), escaped_lines(lines.iter().map(String::as_str)))?;
     link.close()
 }

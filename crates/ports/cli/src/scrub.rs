@@ -1,6 +1,7 @@
 //! `scrub`: starts a manual scrub of all stored data and reports scrub results.
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::exit::UNHEALTHY;
 use crate::link::Link;
 use anyhow::{Result, bail};
@@ -98,7 +99,8 @@ pub fn scrub(at: &ClusterSpec, a: &Scrub) -> Result<ExitCode> {
     let finished = is_complete(&report, run);
     if a.json {
         let cs: Vec<_> = report.cs.iter().map(|c| json!({ "id": c.id.0, "integrity": c.integrity })).collect();
-        println!("{}", json!({ "run": run, "complete": finished, "well": healthy, "all": all, "cs": cs }));
+        let v = json!({ "run": run, "complete": finished, "healthy": healthy, "totals": all, "cs": cs });
+        println!("{}", compat::json("scrub", v));
     } else {
         print(run, finished, &all);
     }

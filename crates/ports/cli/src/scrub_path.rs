@@ -1,5 +1,6 @@
 //! `scrub PATH`: scrubs every replica of a file or directory tree and reports the results.
 
+use crate::compat;
 use crate::exit::UNHEALTHY;
 use crate::fs::{DirReader, attributes, progress_bar};
 use crate::link::Link;
@@ -31,16 +32,16 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 struct Total {
     files: u64,
     /// Files that were removed during the scrub.
-    gone: u64,
+    removed_files: u64,
     chunks: u64,
-    copies: u64,
+    replicas: u64,
     checked: u64,
-    found: u64,
-    mended: u64,
-    overtaken: u64,
+    corrupt: u64,
+    repaired: u64,
+    superseded: u64,
     pending: u64,
     lost: u64,
-    given_up: u64,
+    discarded_replicas: u64,
     compared: u64,
     differing: u64,
     /// Chunks whose replicas could not all be compared.
@@ -48,14 +49,14 @@ struct Total {
 }
 impl Total {
     fn add(&mut self, l: &ChunkScrub) {
-        self.copies += 1;
+        self.replicas += 1;
         self.checked += l.checked;
-        self.found += l.found;
-        self.mended += l.mended;
-        self.overtaken += l.overtaken;
+        self.corrupt += l.found;
+        self.repaired += l.mended;
+        self.superseded += l.overtaken;
         self.pending += l.pending;
         self.lost += l.lost;
-        self.given_up += u64::from(l.given_up);
+        self.discarded_replicas += u64::from(l.given_up);
         self.compared += u64::from(matches!(l.compared, ReplicaComparison::Same | ReplicaComparison::Differ));
         self.differing += u64::from(l.compared == ReplicaComparison::Differ);
         self.not_compared += u64::from(l.compared == ReplicaComparison::NotNow);
@@ -146,7 +147,7 @@ impl Inspection<'_> {
         for round in 0..MAX_ROUNDS {
             let gone = self.locate(&mut open, &mut known)?;
             if round == 0 {
-                self.total.gone += gone;
+                self.total.removed_files += gone;
                 self.total.chunks += known.len() as u64;
             }
             let left: Vec<(ChunkId, Member)> =
@@ -233,7 +234,7 @@ impl Inspection<'_> {
             let bytes = crate::units::bytes(self.bar.position());
             eprintln!(
                 "scrubbing: {} replicas ({bytes}) checked, {} files found so far",
-                self.total.copies, self.total.files
+                self.total.replicas, self.total.files
             );
         }
     }
@@ -248,10 +249,9 @@ impl Inspection<'_> {
         let complete = self.missing.is_empty() && t.not_compared == 0 && t.pending == 0;
         let healthy = t.lost == 0 && t.pending == 0;
         if as_json {
-            let missing: Vec<_> =
-                self.missing.iter().map(|(c, n)| json!({ "cs": c.0, "address": addr(*c), "chunks": n })).collect();
-            let v = json!({ "path": path, "complete": complete, "well": healthy, "all": t, "missing": missing });
-            println!("{v}");
+            let missing: Vec<_> = self.missing.iter().map(|(cs, n)| missing_json(*cs, addr(*cs), *n)).collect();
+            let v = json!({ "path": path, "complete": complete, "healthy": healthy, "totals": t, "missing": missing });
+            println!("{}", compat::json("scrub", v));
         } else {
             print(path, t);
             for (cs, n) in &self.missing {
@@ -264,9 +264,13 @@ impl Inspection<'_> {
         Ok(if complete && healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
     }
 }
+/// Describes a chunk server whose replicas could not be scrubbed.
+fn missing_json(cs: CsId, address: &str, chunks: u64) -> serde_json::Value {
+    json!({ "cs": cs.0, "address": address, "chunks": chunks })
+}
 fn print(path: &str, t: &Total) {
-    println!("{path}: scrubbed {} files, {} chunks, {} replicas", t.files, t.chunks, t.copies);
-    scrub::print_blocks([t.checked, t.found, t.mended, t.overtaken, t.pending, t.lost]);
+    println!("{path}: scrubbed {} files, {} chunks, {} replicas", t.files, t.chunks, t.replicas);
+    scrub::print_blocks([t.checked, t.corrupt, t.repaired, t.superseded, t.pending, t.lost]);
     println!("  chunks compared            {} ({} differed)", t.compared, t.differing);
     if t.not_compared > 0 {
         println!(
@@ -274,13 +278,18 @@ fn print(path: &str, t: &Total) {
             t.not_compared
         );
     }
-    println!("  replicas unusable          {}", t.given_up);
+    println!("  replicas unusable          {}", t.discarded_replicas);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use types::ReplicaId;
+
+    #[test]
+    fn missing_servers_keep_their_released_json_keys() {
+        assert_eq!(missing_json(CsId(1025), "a", 2), json!({ "cs": 1025, "address": "a", "chunks": 2 }));
+    }
 
     #[test]
     fn new_replicas_are_scrubbed_and_removed_ones_are_not_reported_missing() {

@@ -72,7 +72,8 @@ enum Action {
     /// Register an existing repository, such as a disk moved from another host.
     Add,
     /// Unregister a repository, so that its server is no longer started. The data is kept.
-    Forget,
+    #[value(alias = "forget")]
+    Unregister,
 }
 
 pub fn service(a: &Service) -> Result<ExitCode> {
@@ -97,7 +98,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     };
     match a.action {
         Action::Add => return add(kind, a.which.as_deref()),
-        Action::Forget => return forget(a.which.as_deref()),
+        Action::Unregister => return unregister(a.which.as_deref()),
         _ => {}
     }
     let all: Vec<Entry> = registry::read()?.into_iter().filter(|e| e.kind == kind).collect();
@@ -194,8 +195,8 @@ fn add(kind: Kind, which: Option<&str>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn forget(which: Option<&str>) -> Result<ExitCode> {
-    let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd forget DIR`") };
+fn unregister(which: Option<&str>) -> Result<ExitCode> {
+    let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd unregister DIR`") };
     let dir = registry_path(Path::new(dir))?;
     if let Ok(Some(pid)) = direct::lock_holder(&dir) {
         bail!("process {pid} is using `{}`; stop it first", dir.display());

@@ -7,6 +7,7 @@ pub use quorum::NoQuorum;
 pub use verdict::evaluate;
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::exit::UNHEALTHY;
 use crate::find;
 use crate::link::Link;
@@ -25,7 +26,7 @@ use wire::status::ClusterReport;
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl status
-  pstorage -c mycl status --json | jq .next
+  pstorage -c mycl status --json | jq .warnings
 
 Exit codes: 0 healthy; 3 the cluster responds but is not healthy; 1 it does not respond or has no quorum. Without a quorum, the
 output lists the metadata servers that are down.")]
@@ -75,12 +76,11 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
     })?;
     let v = evaluate(name, &r, &health);
     if a.json {
-        let out = json!({
-            "protection": if sealed { "sealed" } else { "none" },
-            "healthy": v.healthy, "quorum": true, "safe": v.safe, "available": v.available, "next": v.next,
-            "report": serde_json::to_value(&*r)?,
-        });
-        println!("{out}");
+        let mut out = v.to_json();
+        out["quorum"] = json!(true);
+        out["security"] = json!(if sealed { "encrypted" } else { "none" });
+        out["report"] = json!(r);
+        println!("{}", compat::json("status", out));
     } else {
         print(name, &r, &v, sealed);
     }
@@ -91,9 +91,9 @@ fn print_outage(name: &str, outage: &NoQuorum, as_json: bool) {
     let safe = "unknown: the state of the chunk servers is not available without a leader".into();
     let v = Verdict { safe, available: format!("no: {}", outage.cause()), next: outage.remedies(), healthy: false };
     if as_json {
-        let out = json!({
-            "healthy": false, "quorum": false, "safe": v.safe, "available": v.available, "next": v.next, "mds": outage.members,
-        });
+        let mut out = v.to_json();
+        out["quorum"] = json!(false);
+        out["mds"] = json!(outage.members);
         return println!("{out}");
     }
     println!("cluster {name}");

@@ -4,6 +4,7 @@ mod metrics;
 mod page;
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::monitor::{Monitor, Snapshot};
 use crate::prometheus::CONTENT_TYPE as METRICS;
 use anyhow::{Context, Result, anyhow};
@@ -84,7 +85,7 @@ fn route(path: &str, cached: &CachedState) -> (u16, &'static str, String) {
         ("/metrics", report) => (200, METRICS, metrics::text(&cached.name, report.as_ref().ok())),
         ("/" | "/status.json", Err(e)) => (503, TEXT, format!("{}\n", crate::escape::text(&format!("{e:#}")))),
         ("/", Ok(snapshot)) => (200, HTML, page::html(&cached.name, snapshot)),
-        ("/status.json", Ok(snapshot)) => match serde_json::to_string(&snapshot.report) {
+        ("/status.json", Ok(snapshot)) => match serde_json::to_string(&compat::json("report", &snapshot.report)) {
             Ok(json) => (200, "application/json", crate::escape::text(&json).into_owned()),
             Err(e) => (500, TEXT, format!("{e}\n")),
         },

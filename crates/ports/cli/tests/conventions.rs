@@ -238,7 +238,7 @@ fn servers_are_started_stopped_and_found_without_systemd() {
     host.assert_output(&["service", "mdsd", "status", "./mds"], 0, &["is running, pid"]);
     host.assert_output(&["service", "mdsd", "reload"], 0, &["is reloading its configuration"]);
     host.assert_output(&["service", "mdsd", "restart"], 0, &["has stopped", "is running, pid"]);
-    host.assert_output(&["service", "mdsd", "forget", "mds"], 1, &["stop it first"]);
+    host.assert_output(&["service", "mdsd", "unregister", "mds"], 1, &["stop it first"]);
     host.assert_output(&["service", "mdsd", "stop"], 0, &["has stopped"]);
     host.assert_output(&["service", "mdsd", "stop"], 0, &["is not running"]);
     let log = std::fs::read_to_string(host.dir.join("etc/log/mdsd-home-1.log")).unwrap();
@@ -253,8 +253,8 @@ fn servers_are_started_stopped_and_found_without_systemd() {
     // A missing disk, and a disk moved from another host.
     let moved = host.dir.join("moved");
     std::fs::rename(host.dir.join("mds"), &moved).unwrap();
-    host.assert_output(&["service", "mdsd", "status"], 3, &["is missing", "mount its disk", "forget"]);
-    host.assert_output(&["service", "mdsd", "forget", &host.dir.join("mds").display().to_string()], 0, &[]);
+    host.assert_output(&["service", "mdsd", "status"], 3, &["is missing", "mount its disk", "unregister"]);
+    host.assert_output(&["service", "mdsd", "unregister", &host.dir.join("mds").display().to_string()], 0, &[]);
     host.assert_output(&["service", "mdsd", "status"], 6, &["make-mds"]);
     host.assert_output(&["service", "mdsd", "add", "moved"], 0, &["Registered"]);
     host.assert_output(&["service", "mdsd", "start"], 0, &["is running, pid"]);

@@ -35,7 +35,7 @@ impl HostOptions {
     /// from starting.
     pub fn read(kind: Kind, a: &Daemon) -> HostOptions {
         // Servers started by `dev` are not host services, so they ignore the host's files.
-        let service = !a.with_parent;
+        let service = !a.exit_with_parent;
         let mut o = HostOptions { level: DEFAULT_LEVEL, metrics: None, syslog: service.then(|| SYSLOG.into()) };
         for path in config_dirs().iter().rev().filter(|_| service).map(|d| d.join(file_name(kind))) {
             let text = std::fs::read_to_string(&path).unwrap_or_else(|e| {

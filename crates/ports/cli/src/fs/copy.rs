@@ -6,6 +6,7 @@ use super::progress::bar;
 use super::source::Source;
 use super::target::{Destination, SourceEntry, is_within, resolve_destination, resolve_source};
 use super::uploader::{Content, NewFile, Uploader};
+use crate::compat;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, bail};
@@ -78,7 +79,8 @@ pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
     let (secs, bytes) = (started.elapsed().as_secs_f64(), c.to.bytes);
     if a.json {
         let (files, directories) = (c.to.files, c.dirs.len());
-        println!("{}", json!({ "files": files, "folders": directories, "bytes": bytes, "seconds": secs }));
+        let v = json!({ "files": files, "directories": directories, "bytes": bytes, "seconds": secs });
+        println!("{}", compat::json("fs cp", v));
     } else if !a.quiet {
         let rate = units::bytes((bytes as f64 / secs.max(0.001)) as u64);
         println!("copied {} files, {} in {secs:.1} s ({rate}/s), flushed", c.to.files, units::bytes(bytes));

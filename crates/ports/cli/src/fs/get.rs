@@ -4,6 +4,7 @@ use super::partial_download::{PartialFile, PartialTree, Version};
 use super::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
 use super::path;
 use super::progress::bar;
+use crate::compat;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, bail};
@@ -116,8 +117,8 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Resul
     let secs = started.elapsed().as_secs_f64();
     if how.json {
         let (files, bytes) = (g.files, g.bytes);
-        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": g.skipped, "kept_bytes": g.resumed_bytes });
-        println!("{v}");
+        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "skipped_files": g.skipped, "skipped_bytes": g.resumed_bytes });
+        println!("{}", compat::json("fs get", v));
     } else if !how.quiet {
         g.print_summary(secs);
     }

@@ -2,7 +2,7 @@
 
 mod copy;
 mod get;
-mod leftovers;
+mod list_partial;
 mod partial_download;
 mod partial_upload;
 mod path;
@@ -34,7 +34,7 @@ use wire::names::Attr;
 
 To continue an interrupted put or get (killed, network failure, Ctrl-C), repeat the command with --resume. Files that already
 exist with the same size and modification time are skipped, and large files continue where they stopped. A file gets its final
-name only once it is complete. `fs leftovers` lists partial uploads.")]
+name only once it is complete. `fs partial-uploads` lists partial uploads.")]
 pub struct Fs {
     #[command(subcommand)]
     command: FsCommand,
@@ -94,7 +94,8 @@ enum FsCommand {
     Cp(copy::Cp),
     Mv(rename::Mv),
     Du(usage::Du),
-    Leftovers(leftovers::Leftovers),
+    #[command(alias = "leftovers")]
+    PartialUploads(list_partial::PartialUploads),
     /// List a directory.
     #[command(after_help = "Example:\n  pstorage -c mycl fs ls -l /doc")]
     Ls {
@@ -193,7 +194,7 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
         FsCommand::Cp(a) => copy::cp(link, &a),
         FsCommand::Mv(a) => rename::mv(link, &a),
         FsCommand::Du(a) => usage::du(link, &a),
-        FsCommand::Leftovers(a) => leftovers::leftovers(link, &a),
+        FsCommand::PartialUploads(a) => list_partial::partial_uploads(link, &a),
         FsCommand::Ls { long, json, path } => show::ls(link, &path, long, json),
         FsCommand::Cat { path } => get::cat(link, &path),
         FsCommand::Rm { recursive, paths } => show::rm(link, &paths, recursive),

@@ -5,6 +5,7 @@ use super::path;
 use super::progress::bar;
 use super::source::Source;
 use super::uploader::{Content, Leftover, NewFile, Uploader};
+use crate::compat;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, anyhow, bail};
@@ -115,8 +116,8 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &Options) -> Resul
     let secs = started.elapsed().as_secs_f64();
     if how.json {
         let (files, bytes) = (p.to.files, p.to.bytes);
-        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": p.skipped, "kept_bytes": p.resumed_bytes });
-        println!("{v}");
+        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "skipped_files": p.skipped, "skipped_bytes": p.resumed_bytes });
+        println!("{}", compat::json("fs put", v));
     } else if !how.quiet {
         p.print_summary(secs);
     }

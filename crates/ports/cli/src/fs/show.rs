@@ -1,6 +1,7 @@
 //! `fs ls`, `fs rm`, `fs mkdir` and `fs info`.
 
 use super::path;
+use crate::compat;
 use crate::escape;
 use crate::link::Link;
 use crate::units;
@@ -148,8 +149,8 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
             .iter()
             .map(|(i, c, v)| {
                 let replicas: Vec<_> =
-                    v.members.iter().map(|m| json!({"cs": m.cs.0, "copy": m.copy.0, "address": addr(m.cs)})).collect();
-                json!({"index": i, "chunk": c.0, "version": v.ver.0, "copies": replicas, "joining": v.joiner.map(|j| j.cs.0)})
+                    v.members.iter().map(|m| json!({"cs": m.cs.0, "replica_id": m.copy.0, "address": addr(m.cs)})).collect();
+                json!({"index": i, "chunk": c.0, "version": v.ver.0, "replicas": replicas, "joining": v.joiner.map(|j| j.cs.0)})
             })
             .collect();
         let v = json!({
@@ -157,7 +158,7 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
             "replicas": format!("{}:{}", layout.norm, layout.min), "chunk_bytes": layout.chunk_bytes(),
             "durability": format!("{:?}", layout.durability).to_lowercase(), "chunks": chunks,
         });
-        println!("{v}");
+        println!("{}", compat::json("fs info", v));
         return Ok(());
     }
     println!("{at}: inode {}, {} {} bytes, links {}", attr.ino, mode(&attr), attr.size, attr.nlink);

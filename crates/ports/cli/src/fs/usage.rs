@@ -1,6 +1,7 @@
 //! `fs du`: sums the sizes below directories, reading one page of entries at a time.
 
 use super::path;
+use crate::compat;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result};
@@ -31,14 +32,14 @@ then use none. With -a, the command queries the chunk servers for every file."
 )]
 pub struct Du {
     /// Print only a total for each path.
-    #[arg(short, long, conflicts_with = "depth")]
-    summarise: bool,
+    #[arg(short, long, alias = "summarise", conflicts_with = "depth")]
+    summarize: bool,
     /// Print directories at most N levels below each path.
     #[arg(short, long, value_name = "N")]
     depth: Option<usize>,
     /// Print sizes in human-readable units, such as 1.5 GiB.
-    #[arg(short = 'h', long)]
-    human: bool,
+    #[arg(short = 'h', long, alias = "human")]
+    human_readable: bool,
     /// Also show the space allocated on chunk servers.
     #[arg(short, long)]
     allocated: bool,
@@ -88,8 +89,8 @@ struct Counter<'a> {
 }
 
 pub fn du(link: &mut Link, a: &Du) -> Result<()> {
-    let lines = if a.summarise { 0 } else { a.depth.unwrap_or(usize::MAX) };
-    let out = Printer { human: a.human, allocated: a.allocated, json: a.json, all: vec![] };
+    let lines = if a.summarize { 0 } else { a.depth.unwrap_or(usize::MAX) };
+    let out = Printer { human: a.human_readable, allocated: a.allocated, json: a.json, all: vec![] };
     let mut c = Counter { link, seen: BTreeSet::new(), allocated: a.allocated, lines, out };
     for p in &a.paths {
         let (attr, _) = path::resolve(c.link, p)?;
@@ -232,7 +233,8 @@ impl Printer {
     fn line(&mut self, path: &[u8], s: &Sum) {
         if self.json {
             let allocated = self.allocated.then_some(s.allocated);
-            let mut object = json!({ "bytes": s.bytes, "allocated": allocated, "files": s.files, "folders": s.dirs });
+            let mut object =
+                json!({ "bytes": s.bytes, "allocated": allocated, "files": s.files, "directories": s.dirs });
             crate::escape::set_json_name(&mut object, "path", path);
             self.all.push(object);
             return;
@@ -242,7 +244,7 @@ impl Printer {
     }
     fn end(self) -> Result<()> {
         if self.json {
-            println!("{}", serde_json::Value::from(self.all));
+            println!("{}", compat::json("fs du", self.all));
         }
         Ok(())
     }

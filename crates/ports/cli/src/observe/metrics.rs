@@ -59,7 +59,7 @@ pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> 
         [("read", l.read_bytes), ("write", l.write_bytes)].map(rate),
     );
     m.single_gauge("process_io_latency_seconds", "Average I/O request latency.", l.average() as f64 / 1e6);
-    m.single_gauge("process_io_slowest_seconds", "Maximum I/O request latency.", l.slowest as f64 / 1e6);
+    m.single_gauge("process_io_max_latency_seconds", "Maximum I/O request latency.", l.slowest as f64 / 1e6);
     event_loop.node().metrics(&mut m);
     m.text()
 }
@@ -69,7 +69,7 @@ impl Observed for MetaServer {
         MDS_LOG.value_in(&self.state().settings().collect::<Vec<_>>())
     }
     fn metrics(&self, m: &mut Metrics) {
-        m.single_gauge("process_leads", "1 if this metadata server is the leader.", self.is_leader().into());
+        m.single_gauge("process_is_leader", "1 if this metadata server is the leader.", self.is_leader().into());
         m.single_gauge(
             "process_knows_leader",
             "1 if this metadata server knows the leader.",
@@ -88,15 +88,15 @@ impl Observed for ChunkServer {
         let (space, found) = (self.space(), self.integrity());
         m.single_gauge("process_capacity_bytes", "Capacity available for data.", space.capacity as f64);
         m.single_gauge("process_allocated_bytes", "Space allocated to data.", space.allocated as f64);
-        m.single_gauge("process_copies", "Chunk replicas stored.", space.replicas as f64);
+        m.single_gauge("process_replicas", "Chunk replicas stored.", space.replicas as f64);
         m.single_gauge(
-            "process_unclean_copies",
+            "process_unclean_replicas",
             "Unclean replicas that have yet to be verified against other replicas.",
             space.unclean as f64,
         );
         m.counter("process_fetched_bytes", "Bytes fetched from other chunk servers.", space.fetched as f64);
         m.counter("process_checked_blocks", "Blocks checked for corruption.", found.checked as f64);
-        m.counter("process_damaged_blocks", "Corrupt blocks found.", found.found as f64);
+        m.counter("process_corrupt_blocks", "Corrupt blocks found.", found.found as f64);
         m.single_gauge(
             "process_lost_blocks",
             "Unrecoverable blocks, which are corrupt in every replica.",

@@ -114,7 +114,7 @@ pub fn status(chosen: &[&Entry]) -> Result<ExitCode> {
                     true => println!("The {e} in `{dir}` is not running."),
                     false => println!(
                         "The {e} is not running because `{dir}` is missing; mount its disk, or unregister \
-                         it with `pstorage service {} forget {dir}`",
+                         it with `pstorage service {} unregister {dir}`",
                         e.kind.daemon()
                     ),
                 }

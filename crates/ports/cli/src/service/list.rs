@@ -1,6 +1,7 @@
 //! `list-services`: lists the servers configured on this host.
 
 use super::direct;
+use crate::compat;
 use crate::registry::{self, Entry, Kind};
 use crate::table::{Cell, Table};
 use anyhow::Result;
@@ -37,17 +38,17 @@ pub fn list_services(a: &ListServices) -> Result<()> {
         .map(|e| direct::lock_holder(&e.repository).map(|pid| (e, pid)))
         .collect::<Result<_>>()?;
     let status = |e: &Entry, pid: Option<u32>| match (pid, e.repository.exists()) {
-        (Some(_), _) => "runs",
+        (Some(_), _) => "running",
         (None, true) => "stopped",
-        (None, false) => "no disk",
+        (None, false) => "missing",
     };
     if a.json {
         let all = found.iter().map(|(e, pid)| {
             serde_json::json!({
-                "type": e.kind, "id": e.id, "cluster": e.cluster, "status": status(e, *pid), "pid": pid, "path": e.repository,
+                "type": e.kind, "id": e.id, "cluster": e.cluster, "state": status(e, *pid), "pid": pid, "path": e.repository,
             })
         });
-        println!("{}", all.collect::<serde_json::Value>());
+        println!("{}", compat::json("list-services", all.collect::<Vec<_>>()));
         return Ok(());
     }
     let row = |(e, pid): &(Entry, Option<u32>)| {

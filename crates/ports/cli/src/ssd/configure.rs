@@ -31,7 +31,7 @@ pub struct ConfigureCs {
     #[arg(short, long, conflicts_with = "attach", group = "change")]
     drop: bool,
     /// Journal size, in MiB. Defaults to the current size.
-    #[arg(short = 's', long = "journal", value_name = "MIB", group = "change")]
+    #[arg(short = 's', long = "journal-size", alias = "journal", value_name = "MIB", group = "change")]
     size: Option<u64>,
 }
 

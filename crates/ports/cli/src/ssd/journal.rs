@@ -22,7 +22,7 @@ const MAX_MIB: u64 = 64 << 10;
 /// Validates a journal size in MiB and converts it to bytes.
 pub fn size(mib: u64) -> Result<u64> {
     if !(MIN_MIB..=MAX_MIB).contains(&mib) {
-        bail!("invalid journal size {mib} MiB (--journal, -s): expected {MIN_MIB} to {MAX_MIB}");
+        bail!("invalid journal size {mib} MiB (--journal-size, -s): expected {MIN_MIB} to {MAX_MIB}");
     }
     Ok(mib << 20)
 }

@@ -4,6 +4,7 @@ pub mod top;
 pub mod view;
 
 use crate::cluster::ClusterSpec;
+use crate::compat;
 use crate::defaults;
 use crate::escape::markup;
 use crate::monitor::Monitor;
@@ -110,7 +111,7 @@ pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
     let r = &*snapshot.report;
     let name = at.name()?;
     if a.json {
-        println!("{}", serde_json::to_string(r)?);
+        println!("{}", compat::json("report", r));
         return Ok(());
     }
     let tables = shape.tables(r);
@@ -143,11 +144,9 @@ fn xml(name: &str, head: &[String], tables: &[Table; 3]) -> String {
     for (element, t) in ["mds", "cs", "client"].into_iter().zip(tables) {
         for row in &t.rows {
             let cells = t.columns.iter().zip(row).map(|(c, cell)| {
-                format!(
-                    " {}=\"{}\"",
-                    column_name(c),
-                    markup(&cell.shown.split_whitespace().collect::<Vec<_>>().join(" "))
-                )
+                let text = cell.shown.split_whitespace().collect::<Vec<_>>().join(" ");
+                let text = if (element, *c) == ("mds", "STATUS") { compat::MDS_STATES.old(&text) } else { &text };
+                format!(" {}=\"{}\"", column_name(c), markup(text))
             });
             out.push_str(&format!("  <{element}{}/>\n", cells.collect::<String>()));
         }
@@ -173,9 +172,10 @@ mod tests {
             leaving: false,
             vitals: Default::default(),
         };
-        let r = ClusterReport { mds: vec![m], ..ClusterReport::default() };
+        let r = ClusterReport { mds: vec![MdsReport { alive: false, ..m.clone() }, m], ..ClusterReport::default() };
         let args = DisplayArgs { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
         let out = xml("a&b", &["x".into()], &args.resolve().unwrap().tables(&r));
+        assert!(out.contains("status=\"silent\""), "{out}");
         assert!(out.contains("<cluster name=\"a&amp;b\">") && out.contains("<line>x</line>"), "{out}");
         assert!(
             out.contains("<mds mdsid=\"M 2\" status=\"avail\" ctime=\"0%\"") && out.contains("host=\"h&lt;1&gt;\"/>")

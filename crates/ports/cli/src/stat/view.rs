@@ -156,10 +156,10 @@ fn ip(addr: &str) -> Option<String> {
 pub fn mds(r: &ClusterReport, numeric: bool) -> Table {
     let hosts = Hosts::new(r, numeric);
     let status = |m: &MdsReport| match (m.alive, m.leaving, m.voter) {
-        (false, ..) => "silent",
+        (false, ..) => "unreachable",
         (_, true, _) => "leaving",
         (true, false, true) => "avail",
-        (true, false, false) => "spare",
+        (true, false, false) => "non-voter",
     };
     let row = |m: &MdsReport| {
         let (v, id) = (m.vitals, f64::from(m.id.0));

@@ -83,7 +83,7 @@ impl NoQuorum {
             steps.push(format!(
                 "[{}] metadata servers {} are not responding: run `service pstorage-mdsd start` on their \
                  hosts, or check the network to them",
-                if up < needed { "no-quorum" } else { "mds-away" },
+                if up < needed { "no-quorum" } else { "mds-unreachable" },
                 down.join(", ")
             ));
         } else if self.members.is_empty() {

@@ -1,5 +1,7 @@
 //! Evaluates a leader's report: whether data is safe and available, and what the operator should do next.
 
+use crate::compat::WARNING_CODES;
+use serde_json::{Value, json};
 use wire::health::{Health, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsState};
@@ -8,8 +10,22 @@ use wire::status::{ClusterReport, CsState};
 pub struct Verdict {
     pub safe: String,
     pub available: String,
+    /// Warnings, each in the form `[code] message`.
     pub next: Vec<String>,
     pub healthy: bool,
+}
+
+impl Verdict {
+    /// Returns the keys of `status --json` that are present with or without a quorum.
+    pub fn to_json(&self) -> Value {
+        let warnings = || self.next.iter().filter_map(|line| line.strip_prefix('[')?.split_once("] "));
+        let with_old_code = |(code, message)| format!("[{}] {message}", WARNING_CODES.old(code));
+        json!({
+            "healthy": self.healthy, "safe": self.safe, "available": self.available,
+            "warnings": warnings().map(|(code, message)| json!({"code": code, "message": message})).collect::<Value>(),
+            "next": warnings().map(with_old_code).collect::<Value>(),
+        })
+    }
 }
 
 /// Space usage, in percent, at which `status` starts to warn.
@@ -31,7 +47,7 @@ pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let mut healthy = r.blocked + r.degraded + r.standby == 0 && dead_cs.is_empty() && health.failing.is_empty();
     if r.norm == 1 {
         next.push(format!(
-            "[one-copy] data has only one replica: once you have three chunk servers, run `pstorage -c \
+            "[single-replica] data has only one replica: once you have three chunk servers, run `pstorage -c \
              {name} set-attr -p -R / replicas=3:2`"
         ));
     }
@@ -73,7 +89,7 @@ pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
         ));
     } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
         next.push(format!(
-            "[filling] {percent} % of the space is used: delete files soon, or add a server with `pstorage \
+            "[space-low] {percent} % of the space is used: delete files soon, or add a server with `pstorage \
              -c {name} make-cs -r DIR`"
         ));
     }
@@ -91,7 +107,7 @@ pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     }
     if !dead_cs.is_empty() {
         next.push(format!(
-            "[cs-away] chunk servers {} are not responding: run `service pstorage-csd start` on their hosts, \
+            "[cs-unreachable] chunk servers {} are not responding: run `service pstorage-csd start` on their hosts, \
              or remove them with `pstorage -c {name} rm-cs ID`",
             dead_cs.join(", ")
         ));
@@ -103,7 +119,7 @@ pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
         let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
         let spare = run.saturating_sub(voters / 2 + 1);
         next.push(format!(
-            "[mds-away] metadata servers {} are not responding: start them, or replace them using `make-mds` \
+            "[mds-unreachable] metadata servers {} are not responding: start them, or replace them using `make-mds` \
              and `rm-mds`; {}",
             dead_mds.join(", "),
             if spare == 0 { "one more failure stops the cluster" } else { "the others still form a quorum" }
@@ -118,7 +134,7 @@ pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     }
     for c in r.cs.iter().filter(|c| !c.trouble.is_empty()) {
         healthy = false;
-        next.push(format!("[cs-trouble] chunk server {}: {}; see `pstorage -c {name} get-event`", c.id, c.trouble));
+        next.push(format!("[cs-error] chunk server {}: {}; see `pstorage -c {name} get-event`", c.id, c.trouble));
     }
     for c in &r.cleanups {
         let servers: Vec<String> = c.servers.iter().map(|s| s.to_string()).collect();
@@ -197,7 +213,7 @@ fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
     let mut next = vec![];
     if let Some(hosts) = r.braked {
         next.push(format!(
-            "[braked] recovery is suspended because {hosts} hosts are offline: check the network; if they \
+            "[recovery-suspended] recovery is suspended because {hosts} hosts are offline: check the network; if they \
              are permanently gone, run `pstorage -c {name} set-config mds.wd.max_offline_cs_hosts={hosts}`"
         ));
     }
@@ -220,7 +236,7 @@ fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
     if stuck > 0 {
         let start = if r.cs.iter().all(|c| c.alive) { "" } else { "start those that are down, or " };
         next.push(format!(
-            "[no-place] no chunk server can take {stuck} replicas: {start}add one with `pstorage -c {name} \
+            "[no-placement] no chunk server can take {stuck} replicas: {start}add one with `pstorage -c {name} \
              make-cs -r DIR`"
         ));
     }
@@ -230,8 +246,9 @@ fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{CsId, SessionId};
-    use wire::status::{CleanupReport, CsReport};
+    use types::{CsId, MdsId, SessionId};
+    use wire::jobs::JobReport;
+    use wire::status::{CleanupReport, CsReport, MdsReport};
 
     fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
         super::evaluate(name, r, &Health::default())
@@ -246,6 +263,42 @@ mod tests {
     }
     fn fill(r: &mut ClusterReport, servers: usize, allocated: u64) {
         r.cs.iter_mut().take(servers).for_each(|c| (c.allocated, c.free) = (allocated, holds(allocated).free));
+    }
+
+    #[test]
+    fn released_warning_codes_are_still_reported() {
+        let mut r = ClusterReport { norm: 1, min: 1, braked: Some(2), ..ClusterReport::default() };
+        r.cs = vec![cs(1025, true), cs(1026, false), cs(1027, true)];
+        (r.cs[0].state, r.cs[2].state) = (CsState::Slow, CsState::Maintenance);
+        (r.cs[0].trouble, r.cs[0].integrity.lost) = ("I/O error".into(), 1);
+        let (id, addr, vitals) = (MdsId(1), String::new(), Default::default());
+        r.mds = vec![MdsReport { id, addr, leader: false, alive: false, voter: true, leaving: false, vitals }];
+        r.jobs = vec![JobReport {
+            job: Job::Trim,
+            paused: true,
+            copies: 1,
+            bytes: 1,
+            stuck: 1,
+            done: 0,
+            rate: 0,
+            eta: None,
+        }];
+        r.cleanups = vec![CleanupReport { session: SessionId(7), servers: vec![], chunks: 2 }];
+        let mut next = String::new();
+        for (min, allocated) in [(1, 80), (1, 95), (3, 1)] {
+            r.min = min;
+            fill(&mut r, 3, allocated);
+            let verdict = evaluate("x", &r);
+            let json = verdict.to_json();
+            assert_eq!(json["warnings"].as_array().unwrap().len(), verdict.next.len(), "a warning has no code");
+            assert_eq!(json["warnings"][0]["code"], "single-replica");
+            next += &json["next"].to_string();
+        }
+        let released = "braked cleanup cs-away cs-slow cs-trouble filling full lost maintenance mds-away no-place \
+                        one-copy paused too-few-cs";
+        for code in released.split(' ') {
+            assert!(next.contains(&format!("\"[{code}] ")), "the released warning code [{code}] is gone");
+        }
     }
 
     #[test]
@@ -270,7 +323,7 @@ mod tests {
         fill(&mut r, 3, 80);
         let v = evaluate("x", &r);
         assert!(
-            v.healthy && v.available == "yes" && v.next[0].starts_with("[filling] 84 % of the space"),
+            v.healthy && v.available == "yes" && v.next[0].starts_with("[space-low] 84 % of the space"),
             "{:?}",
             v.next
         );

@@ -12,7 +12,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     let mut m = Metrics::new(cluster, "");
     let yes = |b: bool| f64::from(u8::from(b));
     let current = snapshot.filter(|s| s.report.current);
-    m.single_gauge("answers", "1 if at least one metadata server responds.", yes(snapshot.is_some()));
+    m.single_gauge("up", "1 if at least one metadata server responds.", yes(snapshot.is_some()));
     m.single_gauge("leader", "1 if the metadata cluster has a leader.", yes(current.is_some()));
     let healthy = current.is_some_and(|s| evaluate(cluster, &s.report, &s.health).healthy);
     m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(healthy));
@@ -20,8 +20,8 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     let mds = |f: fn(&wire::status::MdsReport) -> f64| {
         r.mds.iter().map(move |m| (format!(",mds=\"{}\"", m.id.0), f(m))).collect::<Vec<_>>()
     };
-    m.gauge("mds_answers", "1 if the metadata server responds.", mds(|m| f64::from(u8::from(m.alive))));
-    m.gauge("mds_leads", "1 if the metadata server is the leader.", mds(|m| f64::from(u8::from(m.leader))));
+    m.gauge("mds_up", "1 if the metadata server responds.", mds(|m| f64::from(u8::from(m.alive))));
+    m.gauge("mds_is_leader", "1 if the metadata server is the leader.", mds(|m| f64::from(u8::from(m.leader))));
     if !r.current {
         return m.text();
     }
@@ -65,7 +65,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     let cs = |f: fn(&wire::status::CsReport) -> f64| {
         r.cs.iter().map(move |c| (format!(",cs=\"{}\"", c.id.0), f(c))).collect::<Vec<_>>()
     };
-    m.gauge("cs_answers", "1 if the chunk server responds.", cs(|c| f64::from(u8::from(c.alive))));
+    m.gauge("cs_up", "1 if the chunk server responds.", cs(|c| f64::from(u8::from(c.alive))));
     m.gauge(
         "cs_failed",
         "1 if the chunk server's disk or directory has failed.",
@@ -78,14 +78,14 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     );
     m.gauge("cs_capacity_bytes", "Capacity of the chunk server.", cs(|c| c.capacity as f64));
     m.gauge("cs_free_bytes", "Free space for new replicas.", cs(|c| c.free as f64));
-    m.gauge("cs_copies", "Replicas stored on the chunk server.", cs(|c| c.copies as f64));
+    m.gauge("cs_replicas", "Replicas stored on the chunk server.", cs(|c| c.copies as f64));
     m.gauge(
         "cs_disk_latency_seconds",
         "Average latency of the chunk server's disk.",
         cs(|c| c.load.average() as f64 / 1e6),
     );
     m.gauge(
-        "cs_damaged_blocks_found",
+        "cs_corrupt_blocks_found",
         "Corrupt blocks found since the chunk server started.",
         cs(|c| c.integrity.found as f64),
     );

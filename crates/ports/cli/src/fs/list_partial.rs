@@ -1,7 +1,8 @@
-//! `fs leftovers`: lists or removes the partial files that interrupted uploads and copies left in the cluster.
+//! `fs partial-uploads`: lists or removes the partial files that interrupted uploads and copies left in the cluster.
 
 use super::partial_upload::{PREFIX, Record};
 use super::path;
+use crate::compat;
 use crate::link::Link;
 use crate::units;
 use anyhow::Result;
@@ -12,14 +13,14 @@ use wire::names::{DirEntry, FileKind};
 /// List or remove the partial files left by interrupted uploads.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c dev fs leftovers /                   list partial uploads with their progress and source
-  pstorage -c dev fs leftovers --remove /share     remove them
+  pstorage -c dev fs partial-uploads /                   list partial uploads with their progress and source
+  pstorage -c dev fs partial-uploads --remove /share     remove them
 
 Directories whose upload is incomplete are listed too. --remove keeps such a directory and only clears its incomplete mark.
 To continue an upload, repeat the `fs put` command with --resume. Do not remove the partial files of a running upload, or it
 will fail at the end. An interrupted `fs get` leaves `.pstorage-get-*` files in the local directory; resume it with --resume
 or delete them.")]
-pub struct Leftovers {
+pub struct PartialUploads {
     /// Remove the partial files.
     #[arg(long)]
     remove: bool,
@@ -31,7 +32,7 @@ pub struct Leftovers {
     path: String,
 }
 
-pub fn leftovers(link: &mut Link, a: &Leftovers) -> Result<()> {
+pub fn partial_uploads(link: &mut Link, a: &PartialUploads) -> Result<()> {
     let (top, _) = path::resolve(link, &a.path)?;
     let mut found = vec![];
     let mut todo = VecDeque::from([(top.ino, a.path.trim_end_matches('/').to_owned())]);
@@ -41,7 +42,7 @@ pub fn leftovers(link: &mut Link, a: &Leftovers) -> Result<()> {
             if !a.json {
                 println!("{path}: the upload of {} is incomplete", r.of.source);
             }
-            found.push(json!({ "path": path, "source": r.of.source, "folder": true }));
+            found.push(json!({ "path": path, "source": r.of.source, "directory": true }));
             if a.remove {
                 path::remove_record(link, dir)?;
             }
@@ -61,14 +62,14 @@ pub fn leftovers(link: &mut Link, a: &Leftovers) -> Result<()> {
                         println!("{}", line(&path, &e, record.as_ref(), a.remove));
                     }
                     found.push(json!({ "path": path, "size": e.attr.size, "mtime_ns": e.attr.mtime,
-                        "source": record.as_ref().map(|r| &r.of.source), "of": record.as_ref().map(|r| r.of.size),
-                        "upto": record.as_ref().map(|r| r.upto), "removed": a.remove }));
+                        "source": record.as_ref().map(|r| &r.of.source), "source_size": record.as_ref().map(|r| r.of.size),
+                        "uploaded_bytes": record.as_ref().map(|r| r.upto), "removed": a.remove }));
                 }
             }
         }
     }
     if a.json {
-        println!("{}", serde_json::Value::from(found));
+        println!("{}", compat::json("fs partial-uploads", found));
     } else if found.is_empty() {
         println!("no partial uploads below {}", a.path);
     }
