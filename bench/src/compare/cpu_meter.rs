@@ -41,9 +41,9 @@ pub struct CpuMeter {
 impl CpuMeter {
     /// Starts measuring. `system` holds the processes of the system under test, and `every` those of all systems.
     pub fn start(system: Vec<Pid>, every: &[Pid]) -> Result<CpuMeter> {
-        let resting: Vec<Pid> = every.iter().copied().filter(|p| !system.contains(p)).collect();
-        let before = sample(&system, &resting)?;
-        Ok(CpuMeter { system, idle_systems: resting, started: Instant::now(), before })
+        let idle_systems: Vec<Pid> = every.iter().copied().filter(|p| !system.contains(p)).collect();
+        let before = sample(&system, &idle_systems)?;
+        Ok(CpuMeter { system, idle_systems, started: Instant::now(), before })
     }
     /// Stops measuring. All processes of the system under test must still be running.
     pub fn stop(self) -> Result<CpuUsage> {

@@ -181,8 +181,8 @@ mod tests {
     fn accepted_attempt(states: &[(u64, u64)]) -> Result<u32> {
         let (mut states, mut tries) = (states.iter(), 0);
         let next = |states: &mut std::slice::Iter<'_, _>| {
-            let &(lacking, fetched) = states.next().expect("the state was queried too often");
-            Ok(ReplicaState { degraded: lacking, fetched })
+            let &(degraded, fetched) = states.next().expect("the state was queried too often");
+            Ok(ReplicaState { degraded, fetched })
         };
         while_fully_replicated(&mut states, next, |_| {
             tries += 1;

@@ -52,13 +52,8 @@ pub fn evaluate(measurements: &[Measurement]) -> Vec<TargetResult> {
         .filter_map(|(workload, target)| {
             let own = measurements.iter().filter(|c| c.workload == workload.name && c.system == PSTORAGE);
             let rounds: Vec<f64> = own.filter_map(|own| target.compute(workload, own, measurements)).collect();
-            let (what, needed) = target.requirement(workload);
-            (!rounds.is_empty()).then(|| TargetResult {
-                workload,
-                metric: what,
-                measured: median(rounds),
-                required: needed,
-            })
+            let (metric, required) = target.requirement(workload);
+            (!rounds.is_empty()).then(|| TargetResult { workload, metric, measured: median(rounds), required })
         })
         .collect()
 }

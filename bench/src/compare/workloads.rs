@@ -55,14 +55,14 @@ impl Workload {
     const fn new(name: &'static str, title: &'static str, load: Load) -> Workload {
         Workload { name, title, competitors: &[], references: &[], targets: &[], setup: Setup::Default, load }
     }
-    const fn against(self, rivals: Systems, beside: Systems) -> Workload {
-        Workload { competitors: rivals, references: beside, ..self }
+    const fn against(self, competitors: Systems, references: Systems) -> Workload {
+        Workload { competitors, references, ..self }
     }
-    const fn with_targets(self, bars: &'static [Target]) -> Workload {
-        Workload { targets: bars, ..self }
+    const fn with_targets(self, targets: &'static [Target]) -> Workload {
+        Workload { targets, ..self }
     }
-    const fn with_setup(self, setting: Setup) -> Workload {
-        Workload { setup: setting, ..self }
+    const fn with_setup(self, setup: Setup) -> Workload {
+        Workload { setup, ..self }
     }
 }
 const fn blocks(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {

@@ -53,20 +53,20 @@ impl Target {
                 // In every fourth run no client has a page cache, so all of them can use write proxies.
                 let pages = seed % 4 != 1;
                 // In two of five runs, re-replication waits for offline servers to restart.
-                let patient = seed % 5 < 2;
+                let waits_for_restarts = seed % 5 < 2;
                 // In two of seven runs, metadata servers are replaced and one chunk server is in another tier.
-                let changing = seed % 7 < 2;
+                let membership_changes = seed % 7 < 2;
                 // Relaying and the servers' read caches are each enabled in about half of the runs.
                 let (relays, caches) = (seed % 11 < 6, seed % 13 < 6);
-                let damage = self.plan.corruption;
+                let corruption = self.plan.corruption;
                 let sizes = if self.plan.large { Sizes::LARGE } else { Sizes::SMALL };
                 let shape = ClusterConfig {
-                    membership_changes: changing,
+                    membership_changes,
                     switches,
                     clients,
-                    corruption: damage,
+                    corruption,
                     pages,
-                    waits_for_restarts: patient,
+                    waits_for_restarts,
                     relays,
                     caches,
                     sizes,

@@ -143,8 +143,8 @@ pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>)
     system.build(&mut world);
     let work = Workload::new(system.load(), rng.fork(3));
     let faults = Faults::new(rng.fork(4), plan.corruption);
-    let rates = plan.clock_drift;
-    let (resumed, locked, forsaken, stale) = (None, None, false, Cell::new(0));
+    let clock_drift = plan.clock_drift;
+    let (resumed, locked, needs_operator, stale) = (None, None, false, Cell::new(0));
     let mut run = Run {
         world,
         system,
@@ -154,9 +154,9 @@ pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>)
         faults_ended_at: 0,
         resumed,
         locked,
-        needs_operator: forsaken,
+        needs_operator,
         stale,
-        clock_drift: rates,
+        clock_drift,
     };
     let failure = run.run_phases(plan).err().map(|mut f| {
         let how = [(plan.corruption, " --damage"), (plan.large, " --large")];

@@ -117,12 +117,12 @@ pub struct Slot {
 
 impl Slot {
     /// Creates a slot that has not run a process yet.
-    pub fn new(name: &str, role: Role, host: HostId, ring_size: usize, maker: ActorFactory) -> Slot {
+    pub fn new(name: &str, role: Role, host: HostId, ring_size: usize, factory: ActorFactory) -> Slot {
         Slot {
             name: name.into(),
             role,
             host,
-            factory: maker,
+            factory,
             node: None,
             id: None,
             generation: 0,

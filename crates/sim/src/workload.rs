@@ -63,7 +63,7 @@ impl Workload {
         let mix = (rng.range(25, 60), rng.range(1, 8), names);
         // Use a separate generator so that the rest of the run does not depend on these draws.
         let mut more = rng.fork(17);
-        let cuts = if load.truncations { more.below(3) * 6 } else { 0 };
+        let truncate_percent = if load.truncations { more.below(3) * 6 } else { 0 };
         let buffered = if load.truncations && more.percent(50) { more.range(20, 80) } else { 0 };
         let lockers = load.counter_file.map(|file| LockWorkload::new(file, more.fork(19)));
         Workload {
@@ -71,7 +71,7 @@ impl Workload {
             pause: rng.range(20, 60) * MS * u64::from(load.clients.max(2)) / 2,
             name_rng: rng.clone().fork(18),
             mix,
-            truncate_percent: cuts,
+            truncate_percent,
             buffered,
             load,
             rng,

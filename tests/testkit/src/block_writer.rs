@@ -40,10 +40,10 @@ pub struct BlockWriter {
 impl BlockWriter {
     /// Acquires the write lease of `file`, which is in the root directory and `mib` MiB long.
     pub fn open(place: &ClusterAddress, file: &str, mib: u64, rng: Rng) -> Result<BlockWriter> {
-        let mut link = LibraryClient::open(place, TIMEOUT)?;
-        let ino = link.look_up(file, LeaseKind::Write, TIMEOUT)?;
-        let (known, regions) = (BTreeMap::new(), BTreeSet::new());
-        Ok(BlockWriter { client: link, ino, blocks: (mib << 20) / BLOCK, rng, written: known, regions, writes: 0 })
+        let mut client = LibraryClient::open(place, TIMEOUT)?;
+        let ino = client.look_up(file, LeaseKind::Write, TIMEOUT)?;
+        let (written, regions) = (BTreeMap::new(), BTreeSet::new());
+        Ok(BlockWriter { client, ino, blocks: (mib << 20) / BLOCK, rng, written, regions, writes: 0 })
     }
     /// Writes until `timeout` expires or `done`, which is called before each write, returns true. Returns true in the
     /// second case.

@@ -102,12 +102,14 @@ pub fn run(mut command: Command, name: &str, output_dir: &Path, timeout: Duratio
         std::thread::sleep(Duration::from_millis(2));
     };
     let read = |i: usize| std::fs::read(&paths[i]).map(|b| String::from_utf8_lossy(&b).into_owned());
-    let (out, err) = (read(0)?, read(1)?);
+    let (stdout, stderr) = (read(0)?, read(1)?);
     for p in &paths {
         std::fs::remove_file(p).with_context(|| format!("failed to remove `{}`", p.display()))?;
     }
-    let Some(status) = status else { bail!("`{name}` timed out after {} s; standard error: {err}", timeout.as_secs()) };
-    Ok(CommandOutput { status, stdout: out, stderr: err, elapsed: started.elapsed() })
+    let Some(status) = status else {
+        bail!("`{name}` timed out after {} s; standard error: {stderr}", timeout.as_secs())
+    };
+    Ok(CommandOutput { status, stdout, stderr, elapsed: started.elapsed() })
 }
 
 /// Returns the repository path and process id of each running server whose repository is below `dir`.

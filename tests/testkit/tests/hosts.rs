@@ -151,8 +151,8 @@ fn killed_host_leaves_no_processes_and_can_restart() {
 #[test]
 fn killed_processes_close_their_connections_and_a_power_cut_does_not() {
     let dir = test_dir("power");
-    let forget = Some(Options { loss: Loss::All, ..Options::default() });
-    let mut h = Hosts::new(&dir, 2, &HostOptions { power_loss: forget, ..HostOptions::default() }).unwrap();
+    let power_loss = Some(Options { loss: Loss::All, ..Options::default() });
+    let mut h = Hosts::new(&dir, 2, &HostOptions { power_loss, ..HostOptions::default() }).unwrap();
     let listen =
         "$s = IO::Socket::INET->new(Listen => 1, LocalPort => 7001); print \"up\\n\"; $c = $s->accept; sleep 1000";
     for (host, power) in [(1, false), (2, true)] {

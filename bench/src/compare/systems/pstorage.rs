@@ -56,19 +56,9 @@ impl Pstorage {
         let into = PathBuf::from(sandbox.create_dir("program")?);
         let product = binary.map_or_else(|| Product::install(&into), |binary| Product::install_from(binary, &into))?;
         let (exe, dir) = (product.exe().display().to_string(), sandbox.create_dir("data")?);
-        let (protection, durability, setting) = (String::new(), String::new(), Setup::Default);
-        let mut own = Pstorage {
-            name,
-            sandbox,
-            product,
-            exe,
-            dir,
-            queue: "",
-            protection,
-            setup: setting,
-            durability,
-            gigabit: None,
-        };
+        let (protection, durability, setup) = (String::new(), String::new(), Setup::Default);
+        let mut own =
+            Pstorage { name, sandbox, product, exe, dir, queue: "", protection, setup, durability, gigabit: None };
         own.make_servers()?;
         let servers = own.sandbox.processes();
         own.run(&format!(

@@ -45,7 +45,7 @@ pub struct List {
 /// Parses a list of `MDS_IP:MDS_PORT` entries separated by commas, spaces, tabs, semicolons or newlines. IPv6 addresses
 /// are in brackets. Lines that start with `#` are comments.
 pub fn parse(text: &str) -> List {
-    let mut bad = Vec::new();
+    let mut invalid = Vec::new();
     let mut good = Vec::new();
     for (i, line) in text.lines().enumerate() {
         if line.trim_start().starts_with('#') {
@@ -54,15 +54,15 @@ pub fn parse(text: &str) -> List {
         for word in split_entries(line) {
             match word.parse::<SocketAddr>() {
                 Ok(a) if a.port() != 0 => good.push(a),
-                _ if bad.len() < MAX_INVALID => {
+                _ if invalid.len() < MAX_INVALID => {
                     let no_port = parse_ip(word).is_some();
-                    bad.push(InvalidEntry { line: i + 1, text: word.chars().take(80).collect(), no_port });
+                    invalid.push(InvalidEntry { line: i + 1, text: word.chars().take(80).collect(), no_port });
                 }
                 _ => {}
             }
         }
     }
-    List { addresses: distinct(good, SERVERS_MAX), invalid: bad }
+    List { addresses: distinct(good, SERVERS_MAX), invalid }
 }
 
 /// Splits a line into its entries.

@@ -91,12 +91,12 @@ impl RealDisk {
             kind: DiskErrorKind::Io,
             detail: format!("failed to start {threads} disk threads for `{}`: {e}", path.display()),
         })?;
-        let how = match (&ring, refused) {
+        let backend = match (&ring, refused) {
             (Some(_), _) => "io_uring".into(),
             (None, Some(why)) => format!("{threads} threads ({why})"),
             (None, None) => format!("{threads} threads"),
         };
-        Ok(RealDisk { directory, ring, pool, completed: Vec::new(), in_flight: 0, backend: how, zeros: options.zeros })
+        Ok(RealDisk { directory, ring, pool, completed: Vec::new(), in_flight: 0, backend, zeros: options.zeros })
     }
     /// Blocking access to the same files, under the same ids.
     pub fn directory(&self) -> RealDirectory {

@@ -64,14 +64,14 @@ impl Uring {
                 "this kernel's io_uring does not support reads and writes",
             ));
         }
-        let most = ring.params().cq_entries() as usize;
+        let max_in_ring = ring.params().cq_entries() as usize;
         Ok(Uring {
             ring,
             slots: Vec::new(),
             free: Vec::new(),
             queue: VecDeque::new(),
             in_ring: 0,
-            max_in_ring: most,
+            max_in_ring,
             results: Vec::new(),
         })
     }

@@ -17,8 +17,8 @@ pub(crate) struct Address {
 }
 impl Address {
     pub(crate) fn new(text: String) -> Address {
-        let found = text.parse().into_iter().collect();
-        Address { text, resolved: found, next: 0, tried: 0 }
+        let resolved = text.parse().into_iter().collect();
+        Address { text, resolved, next: 0, tried: 0 }
     }
     /// Whether the address is a host name, which must be resolved before each connection attempt.
     pub(crate) fn is_name(&self) -> bool {

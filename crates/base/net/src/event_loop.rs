@@ -209,9 +209,9 @@ impl<N: Node> Loop<N> {
     /// connected peers are sent the new trust policy, and revoked hosts are disconnected.
     pub fn set_authority_state(&mut self, ground: AuthorityState) {
         let now = self.now();
-        let Loop { node, links, fx, needs_settle: touched, .. } = self;
+        let Loop { node, links, fx, needs_settle, .. } = self;
         links.set_authority_state(ground, now, &mut |report| {
-            *touched = true;
+            *needs_settle = true;
             report.deliver(node, now, fx);
         });
     }
@@ -276,26 +276,13 @@ impl<N: Node> Loop<N> {
         }
         self.links.stats.turns += 1;
 
-        let Loop {
-            node,
-            links,
-            disk,
-            disk_load,
-            now,
-            fx,
-            needs_settle: touched,
-            loopback: own,
-            events,
-            done,
-            trace,
-            ..
-        } = self;
+        let Loop { node, links, disk, disk_load, now, fx, needs_settle, loopback, events, done, trace, .. } = self;
         let now = *now;
         let mut sink = |report: Report| {
             if *trace && let Report::Input(Input::Message(from, msg)) = &report {
                 fx.log.push(format!("message {} from {from}", crate::trace::kind(msg)));
             }
-            *touched = true;
+            *needs_settle = true;
             report.deliver(node, now, fx);
         };
         for event in events.drain(..) {
@@ -309,11 +296,11 @@ impl<N: Node> Loop<N> {
                 sink(Report::Input(Input::Disk(tag, result)));
             }
         }
-        for msg in std::mem::take(own) {
+        for msg in std::mem::take(loopback) {
             sink(Report::Input(Input::Message(links.own_id(), msg)));
         }
         if node.deadline() <= now {
-            *touched = true;
+            *needs_settle = true;
             node.input(now, Input::Time, fx);
         }
         self.settle()
@@ -363,7 +350,7 @@ impl<N: Node> Loop<N> {
     }
 
     fn execute(&mut self, mut effects: Effects) {
-        let Loop { node, links, disk, disk_load, now, fx, needs_settle: touched, loopback: own, fatal, .. } = self;
+        let Loop { node, links, disk, disk_load, now, fx, needs_settle, loopback, fatal, .. } = self;
         let now = *now;
         for line in effects.log.drain(..) {
             links.log.write(&line);
@@ -395,15 +382,15 @@ impl<N: Node> Loop<N> {
         let mine = links.own_id();
         for (peer, msg) in effects.send.drain(..) {
             if peer == mine {
-                own.push(msg);
+                loopback.push(msg);
                 continue;
             }
             links.send(peer, &msg, now, &mut |report| {
-                *touched = true;
+                *needs_settle = true;
                 report.deliver(node, now, fx);
             });
         }
-        if !*touched {
+        if !*needs_settle {
             // No effects were added meanwhile, so reuse the vectors' capacity in the next iteration.
             *fx = effects;
         }
@@ -415,10 +402,10 @@ impl<N: Node> Loop<N> {
         if let Some(why) = &self.fatal {
             return Err(LoopError::Node(why.clone()));
         }
-        let Loop { node, links, disk, now, fx, needs_settle: touched, .. } = self;
+        let Loop { node, links, disk, now, fx, needs_settle, .. } = self;
         let now = *now;
         links.flush(now, &mut |report| {
-            *touched = true;
+            *needs_settle = true;
             report.deliver(node, now, fx);
         });
         disk.as_mut().map_or(Ok(()), RealDisk::commit).map_err(LoopError::Disk)

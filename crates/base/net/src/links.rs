@@ -119,7 +119,7 @@ impl Links {
         dial: bool,
         limits: Limits,
         waker: Waker,
-        quiet: RateLimitedLog,
+        log: RateLimitedLog,
         trust: Option<TrustManager>,
     ) -> io::Result<Links> {
         let mut me = Links {
@@ -142,7 +142,7 @@ impl Links {
             recently_accepted: VecDeque::new(),
             policy_changed: false,
             notices: Notices::default(),
-            log: quiet,
+            log,
             stats: Stats::default(),
         };
         me.set_hello_security();

@@ -128,10 +128,10 @@ impl TrustManager {
     /// Starts with the host's current key. Renewed keys are saved to `store`.
     pub fn new(key: Key, store: Box<dyn KeyStore>) -> Result<TrustManager, KeyError> {
         let policy = TrustPolicy { authority: crate::digest(&key.authority), ..TrustPolicy::default() };
-        let (ends, throttle) = (TlsConfig::new(&key, None)?, Throttle::default());
+        let (tls, throttle) = (TlsConfig::new(&key, None)?, Throttle::default());
         let saved = BTreeMap::new();
         Ok(TrustManager {
-            tls: ends,
+            tls,
             policy,
             key,
             authority_state: None,

@@ -82,9 +82,9 @@ fn derive<const N: usize>(secret: &[u8; 32], what: &str) -> [u8; N] {
 }
 
 impl Chain {
-    fn new(secret: [u8; 32], most: u64) -> Chain {
+    fn new(secret: [u8; 32], rekey_after: u64) -> Chain {
         let key = UnboundKey::new(&AES_128_GCM, &derive::<16>(&secret, "key")).expect("an AES-128 key has 16 bytes");
-        Chain { key: LessSafeKey::new(key), iv: derive(&secret, "iv"), secret, number: 0, blocks: 0, rekey_after: most }
+        Chain { key: LessSafeKey::new(key), iv: derive(&secret, "iv"), secret, number: 0, blocks: 0, rekey_after }
     }
     /// Switches to the next key if the current one has reached its limit. Called at the start of each frame.
     fn rekey_if_due(&mut self) {

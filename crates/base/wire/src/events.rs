@@ -237,9 +237,9 @@ const UNTAGGED_PHRASES: &[(&str, Kind)] = &[
 /// Parses a stored event line. Never fails: an unrecognized line gets [`Kind::Other`].
 pub fn parse_line(line: &str) -> ParsedEvent<'_> {
     if let Some((head, text)) = line.split_once('\t') {
-        let (name, about) = head.split_once(' ').unwrap_or((head, ""));
-        if !name.is_empty() && name.bytes().all(|b| b == b'-' || b.is_ascii_lowercase()) && !about.contains(' ') {
-            return ParsedEvent { kind: Kind::from_name(name).unwrap_or(Kind::Other), subject: about, text };
+        let (name, subject) = head.split_once(' ').unwrap_or((head, ""));
+        if !name.is_empty() && name.bytes().all(|b| b == b'-' || b.is_ascii_lowercase()) && !subject.contains(' ') {
+            return ParsedEvent { kind: Kind::from_name(name).unwrap_or(Kind::Other), subject, text };
         }
     }
     let kind = UNTAGGED_PHRASES.iter().find(|s| line.contains(s.0)).map_or(Kind::Other, |s| s.1);
@@ -254,9 +254,9 @@ mod tests {
     fn every_kind_round_trips_through_a_line() {
         for kind in Kind::ALL.iter().copied() {
             assert_eq!(Kind::from_name(kind.name()), Some(kind), "two kinds have the same name");
-            for about in ["", "1026"] {
-                let kept = format_line(kind, about, "it happened\tso");
-                assert_eq!(parse_line(&kept), ParsedEvent { kind, subject: about, text: "it happened\tso" });
+            for subject in ["", "1026"] {
+                let kept = format_line(kind, subject, "it happened\tso");
+                assert_eq!(parse_line(&kept), ParsedEvent { kind, subject, text: "it happened\tso" });
             }
             assert!(kind.description().ends_with('.'), "{kind}");
         }

@@ -155,18 +155,8 @@ pub struct ShareMsg {
 impl ShareMsg {
     /// Creates a message without a payload.
     pub fn new(ino: InodeId, share: LeaseEpoch, op: OpId, truncate_gen: u32, ctl: ShareCtl) -> ShareMsg {
-        let (begun, attempt) = (FirstAttempt::default(), 0);
-        ShareMsg {
-            ino,
-            share,
-            op,
-            truncate_gen,
-            first_attempt: begun,
-            attempt,
-            ctl,
-            crcs: Vec::new(),
-            payload: Bytes::new(),
-        }
+        let (first_attempt, attempt) = (FirstAttempt::default(), 0);
+        ShareMsg { ino, share, op, truncate_gen, first_attempt, attempt, ctl, crcs: Vec::new(), payload: Bytes::new() }
     }
     /// Sets the payload and computes its checksums.
     pub fn with_payload(self, payload: Bytes) -> ShareMsg {

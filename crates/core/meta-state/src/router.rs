@@ -69,11 +69,11 @@ impl<K: Kv> State<K> {
         members::open(&kv)?;
         trust::open(&kv)?;
         events::open(&kv)?;
-        let names = Namespace::open(&kv)?;
+        let namespace = Namespace::open(&kv)?;
         let chunks = Chunks::open(&kv)?;
         let sessions = Sessions::open(&kv)?;
         let locks = Locks::open(&kv)?;
-        Ok(State { kv, namespace: names, chunks, sessions, locks })
+        Ok(State { kv, namespace, chunks, sessions, locks })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
@@ -144,8 +144,8 @@ impl<K: Kv> State<K> {
                 self.namespace.create_root(kv, *layout, *time);
                 Outcome::Done
             }
-            Command::Op { id, time, op, place, openers: keepers } => {
-                self.apply_op(&Request { index, id: *id, time: *time, op, place: place.as_deref(), keepers })
+            Command::Op { id, time, op, place, openers } => {
+                self.apply_op(&Request { index, id: *id, time: *time, op, place: place.as_deref(), keepers: openers })
             }
             Command::OpenSession { incarnation, may_cache, time } => {
                 Outcome::Session(self.sessions.open_session(kv, *incarnation, *may_cache, *time))

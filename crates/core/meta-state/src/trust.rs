@@ -99,12 +99,9 @@ pub fn change<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> Resul
     for host in old {
         kv.delete(&key(&host));
     }
-    let number = t.version + 1;
+    let version = t.version + 1;
     put_previous(kv, &PreviousTrust { since: t.password_since, authority: Some(t.authority) });
-    put(
-        kv,
-        &Trust { version: number, password_since: number, authority: authority.clone(), password: password.clone() },
-    );
+    put(kv, &Trust { version, password_since: version, authority: authority.clone(), password: password.clone() });
     Ok(())
 }
 
@@ -116,8 +113,8 @@ pub fn finish_change<K: Kv>(kv: &mut K, since: u64) -> bool {
         return false;
     }
     put_previous(kv, &PreviousTrust { authority: None, ..b });
-    let number = t.version + 1;
-    put(kv, &Trust { version: number, ..t });
+    let version = t.version + 1;
+    put(kv, &Trust { version, ..t });
     true
 }
 
@@ -130,9 +127,9 @@ pub fn revoke<K: Kv>(kv: &mut K, host: &str) -> Result<(), MetaError> {
     if kv.get(&key(host)).is_none() && revoked(kv).count() >= REVOKED_MAX {
         return Err(MetaError::RevokedFull);
     }
-    let number = t.version + 1;
-    put(kv, &Trust { version: number, ..t });
-    table::put(kv, &key(host), &Counter(number));
+    let version = t.version + 1;
+    put(kv, &Trust { version, ..t });
+    table::put(kv, &key(host), &Counter(version));
     Ok(())
 }
 

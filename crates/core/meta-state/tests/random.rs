@@ -425,9 +425,9 @@ fn command(r: &mut Rng, w: &World) -> Command {
                 }
                 op => (op, session),
             };
-            let keepers = (0..r.below(3)).map(|_| (ino(r, &m), SessionId(1 + r.below(20)))).collect();
+            let openers = (0..r.below(3)).map(|_| (ino(r, &m), SessionId(1 + r.below(20)))).collect();
             let id = OpId { session, slot: r.below(3) as u16, seq: 1 + w.index as u32 - r.below(2) as u32 };
-            Command::Op { id, time, op, place: r.one_in(2).then(|| servers(r)), openers: keepers }
+            Command::Op { id, time, op, place: r.one_in(2).then(|| servers(r)), openers }
         }
         10 => Command::OpenSession { incarnation: types::Incarnation(r.below(6)), may_cache: r.one_in(2), time },
         11 => Command::ResumeSession { session, incarnation: types::Incarnation(r.below(6)), time },

@@ -198,8 +198,8 @@ fn only_a_session_that_references_an_orphan_can_link_it() {
     // Other sessions have the file open when it is unlinked. One of them has ended, and one entry is for another inode.
     w.apply(Command::CloseSession { session: third, time: 1 });
     let id = w.id();
-    let keepers = vec![(f, other), (f, third), (types::InodeId(1), mine)];
-    let c = Command::Op { id, time: 5, op: unlink("y"), place: None, openers: keepers };
+    let openers = vec![(f, other), (f, third), (types::InodeId(1), mine)];
+    let c = Command::Op { id, time: 5, op: unlink("y"), place: None, openers };
     assert!(matches!(w.apply(c), Outcome::Op { result: Ok(_), gone, .. } if gone.is_empty()));
     assert_eq!((w.state.orphans(mine), w.state.orphans(other)), (vec![], vec![f]));
     assert_eq!(w.op(link("z")), Err(MetaError::NotFound), "this session does not reference the orphan");

@@ -64,7 +64,7 @@ impl Table {
         let mut all: Vec<(Site, Server)> = servers.into_iter().collect();
         all.sort_unstable_by_key(|(site, s)| (*site, s.cs));
         let mut slots: Vec<Slot> = Vec::with_capacity(all.len());
-        let mut before = vec![0];
+        let mut weight_sums = vec![0];
         let mut sum = 0u64;
         for (i, (site, server)) in all.iter().enumerate() {
             let mut domains = slots.last().map_or([0; DOMAINS.len()], |s| s.domains);
@@ -74,7 +74,7 @@ impl Table {
                 domains[d as usize] += u32::from(new);
             }
             sum = sum.saturating_add(server.weight());
-            before.push(sum);
+            weight_sums.push(sum);
             slots.push(Slot { server: *server, domains });
         }
         let mut ids: Vec<(CsId, usize)> = slots.iter().enumerate().map(|(i, s)| (s.server.cs, i)).collect();
@@ -87,11 +87,11 @@ impl Table {
                 *r = at..at + r.end;
                 at = r.end;
             }
-            ranges.sort_by_key(|r| Reverse(before[r.end] - before[r.start]));
+            ranges.sort_by_key(|r| Reverse(weight_sums[r.end] - weight_sums[r.start]));
             ranges.truncate(LARGEST_DOMAINS_MAX);
             ranges
         });
-        Table { slots, weight_sums: before, ids, largest }
+        Table { slots, weight_sums, ids, largest }
     }
     /// Adds `bytes` that are about to be written to the server's usage.
     pub fn reserve(&mut self, cs: CsId, bytes: u64) {

@@ -263,8 +263,8 @@ impl ChunkStore {
         truncations: &mut Truncations,
         report: &mut OpenReport,
     ) {
-        let Item { idx, head, ext: decoded, ring_payload: kept, bad, .. } = item;
-        let from_ring = kept.is_some();
+        let Item { idx, head, ext: decoded, ring_payload, bad, .. } = item;
+        let from_ring = ring_payload.is_some();
         let chunk = head.header.chunk;
         if idx <= self.superblock.covered {
             if let Ok(ext) = decoded {
@@ -274,7 +274,7 @@ impl ChunkStore {
             }
             return;
         }
-        let payload = kept.unwrap_or_default();
+        let payload = ring_payload.unwrap_or_default();
         let verdict = match (&decoded, faults.get(&chunk)) {
             _ if truncations.contains_key(&chunk) => Err("an earlier record is missing".into()),
             (_, Some((at, why))) if *at == idx => Err(why.clone()),

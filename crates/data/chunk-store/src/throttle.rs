@@ -24,17 +24,24 @@ pub(crate) struct ThrottledAck {
 
 impl ChunkStore {
     /// Like [`Self::ack_when`], but first waits until the throttle admits the request.
-    pub(crate) fn ack_throttled(&mut self, ticket: Ticket, chunk: ChunkId, idx: u64, how: AckLevel, fx: &mut Effects) {
+    pub(crate) fn ack_throttled(
+        &mut self,
+        ticket: Ticket,
+        chunk: ChunkId,
+        idx: u64,
+        level: AckLevel,
+        fx: &mut Effects,
+    ) {
         // The original journal shares its disk with the merges, which already slows writers down enough.
         if self.superblock.journal_number == 0 {
-            return self.ack_when(ticket, chunk, idx, how, fx);
+            return self.ack_when(ticket, chunk, idx, level, fx);
         }
         self.throttled.push_back(ThrottledAck {
             position: self.space.head + self.journal_reserved,
             ticket,
             chunk,
             idx,
-            level: how,
+            level,
         });
     }
 

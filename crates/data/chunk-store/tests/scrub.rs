@@ -17,8 +17,8 @@ impl Bench {
         let (mut at, mut all) = (Some(Structure::Super), Vec::new());
         while let Some(what) = at {
             let mut done = self.run(|s, fx| s.check_structures(Ticket(5), what, fx).unwrap());
-            let Some(Done::MetadataScrubbed { bad, next, retry: again }) = done.pop() else { panic!("{done:?}") };
-            assert!(!again || next == Some(what));
+            let Some(Done::MetadataScrubbed { bad, next, retry }) = done.pop() else { panic!("{done:?}") };
+            assert!(!retry || next == Some(what));
             all.extend(bad);
             at = next;
         }

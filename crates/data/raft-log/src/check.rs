@@ -71,8 +71,8 @@ impl Log {
             return self.push_done(Done::Checked(ticket, found));
         };
         c.busy = true;
-        let at = c.bytes.len() as u64;
-        let op = DiskOp::Read { file: t.file, offset: at, len: (t.end - at).min(READ_BYTES) as u32 };
+        let offset = c.bytes.len() as u64;
+        let op = DiskOp::Read { file: t.file, offset, len: (t.end - offset).min(READ_BYTES) as u32 };
         self.submit(OpKind::Check, op, ops);
     }
     /// Handles the completion of a scrub read.

@@ -102,16 +102,16 @@ fn a_last_batch_with_a_blank_sector_is_discarded_and_reported() {
     assert!(batches.windows(2).all(|w| w[0].seq + 1 == w[1].seq), "{batches:?}");
     for sector in 0..8 {
         let (disk, _) = written();
-        let (name, at) = last_block(&disk);
-        assert!(batches.last().is_some_and(|b| (&b.file, b.offset, b.length) == (&name, at, 4096)), "{batches:?}");
+        let (name, offset) = last_block(&disk);
+        assert!(batches.last().is_some_and(|b| (&b.file, b.offset, b.length) == (&name, offset, 4096)), "{batches:?}");
         let mut d = disk.clone();
         let file = d.open(&name).unwrap();
-        let mut block = d.read(file, at, 4096).unwrap().to_vec();
+        let mut block = d.read(file, offset, 4096).unwrap().to_vec();
         block[sector * 512..][..512].fill(0);
-        d.write(file, at, &block).unwrap();
+        d.write(file, offset, &block).unwrap();
         let (_, rec) = try_open(&disk).unwrap();
         assert_eq!((rec.entries.len(), rec.hard.commit), (7, 7), "{sector}");
-        assert_eq!(rec.torn, Some(TornBatch { file: name, offset: at }), "{sector}");
+        assert_eq!(rec.torn, Some(TornBatch { file: name, offset }), "{sector}");
     }
 }
 

@@ -193,20 +193,14 @@ impl ChunkServer {
         let Some(leader) = self.mds_link.leader else { return };
         let start = i.part * INVENTORY_PART_SIZE;
         let end = (start + INVENTORY_PART_SIZE).min(i.copies.len());
-        let copies = i.copies[start..end].to_vec();
+        let replicas = i.copies[start..end].to_vec();
         let last = end == i.copies.len();
         let part = i.part as u32;
         let store = &self.store;
         let bad = |c: &ChunkId| store.replica(*c).is_none_or(|s| s.unclean || s.joining.is_some());
-        let doubtful = copies.iter().map(|c| c.0).filter(bad).collect();
-        let msg = CsToMds::Inventory {
-            cs: self.cfg.cs,
-            incarnation: self.cfg.incarnation,
-            part,
-            last,
-            replicas: copies,
-            unusable: doubtful,
-        };
+        let unusable = replicas.iter().map(|c| c.0).filter(bad).collect();
+        let msg =
+            CsToMds::Inventory { cs: self.cfg.cs, incarnation: self.cfg.incarnation, part, last, replicas, unusable };
         fx.send.push((NodeId::Mds(leader), Msg::CsToMds(msg)));
     }
 
@@ -374,32 +368,32 @@ impl ChunkServer {
             }
             // Blocking a session is permanent regardless of which leader requested it, so no term is checked.
             MdsToCs::FenceSession { session, epoch, dead } => self.fence_session(from, session, epoch, dead),
-            MdsToCs::FenceChunk { chunk, epoch, replica: copy, initial, against } => {
+            MdsToCs::FenceChunk { chunk, epoch, replica, initial, against } => {
                 if self.mds_link.accept_term(epoch.term()) {
-                    self.fence_chunk(from, chunk, epoch, copy, initial, against, fx);
+                    self.fence_chunk(from, chunk, epoch, replica, initial, against, fx);
                 }
             }
-            MdsToCs::MarkClean { chunk, epoch, replica: copy, against, written, last } => {
+            MdsToCs::MarkClean { chunk, epoch, replica, against, written, last } => {
                 if self.mds_link.accept_term(epoch.term()) {
-                    self.clear_unclean(from, Clear { chunk, epoch, copy, against, written, last }, fx);
+                    self.clear_unclean(from, Clear { chunk, epoch, copy: replica, against, written, last }, fx);
                 }
             }
-            MdsToCs::Converge { chunk, epoch, replica: copy, winner, last, ranges, ops } => {
+            MdsToCs::Converge { chunk, epoch, replica, winner, last, ranges, ops } => {
                 if self.mds_link.accept_term(epoch.term()) {
-                    self.converge(from, Converge { chunk, epoch, copy, winner, last, ranges, ops }, fx);
+                    self.converge(from, Converge { chunk, epoch, copy: replica, winner, last, ranges, ops }, fx);
                 }
             }
-            MdsToCs::Replace { chunk, epoch, replica: copy, supersedes, source } => {
+            MdsToCs::Replace { chunk, epoch, replica, supersedes, source } => {
                 if self.mds_link.accept_term(epoch.term()) {
-                    self.replace(from, Replace { chunk, epoch, copy, supersedes, source }, fx);
+                    self.replace(from, Replace { chunk, epoch, copy: replica, supersedes, source }, fx);
                 }
             }
-            MdsToCs::Verify { number, replicas: copies } => {
+            MdsToCs::Verify { number, replicas } => {
                 let reply = from;
-                self.vouches.push(VouchJob { reply, number, copies });
+                self.vouches.push(VouchJob { reply, number, copies: replicas });
             }
-            MdsToCs::Delete { chunk, replica: copy, term, trash } => {
-                self.delete(now, from, (chunk, copy), term, trash, fx)
+            MdsToCs::Delete { chunk, replica, term, trash } => {
+                self.delete(now, from, (chunk, replica), term, trash, fx)
             }
             MdsToCs::Probe => self.heartbeat(now, fx),
         }

@@ -33,10 +33,10 @@ pub(crate) struct Replace {
 
 /// Builds the request used to fetch data on the leader's behalf. It carries the fence's epoch, which the source has
 /// already promised, so the source does not compare `stable`.
-fn fetch_request(chunk: ChunkId, copy: ReplicaId, epoch: LeaseEpoch) -> ReplicaRequest {
+fn fetch_request(chunk: ChunkId, replica: ReplicaId, epoch: LeaseEpoch) -> ReplicaRequest {
     ReplicaRequest {
         chunk,
-        replica: copy,
+        replica,
         member: true,
         session: SessionId::GROUP,
         epoch,
@@ -158,12 +158,12 @@ impl ChunkServer {
         &mut self,
         reply: NodeId,
         chunk: ChunkId,
-        copy: ReplicaId,
+        replica: ReplicaId,
         epoch: LeaseEpoch,
         ok: bool,
         fx: &mut Effects,
     ) {
-        let msg = CsToMds::Converged { cs: self.cfg.cs, chunk, replica: copy, epoch, ok };
+        let msg = CsToMds::Converged { cs: self.cfg.cs, chunk, replica, epoch, ok };
         fx.send.push((reply, Msg::CsToMds(msg)));
     }
 

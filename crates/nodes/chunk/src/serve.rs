@@ -344,11 +344,11 @@ impl ChunkServer {
             self.answer_flush(now, job, fx);
         }
         let (cs, incarnation) = (self.cfg.cs, self.cfg.incarnation);
-        for VouchJob { reply, number, mut copies } in vouches {
+        for VouchJob { reply, number, copies: mut replicas } in vouches {
             // A replica that has finished its resync may already be a member without having learned of the commit.
             let good = |c: &ReplicaState| !c.unclean && c.joining.is_none_or(|j| j.copied);
-            copies.retain(|(chunk, copy)| self.store.replica(*chunk).is_some_and(|c| c.copy == *copy && good(c)));
-            fx.send.push((reply, Msg::CsToMds(CsToMds::Verified { cs, incarnation, number, replicas: copies })));
+            replicas.retain(|(chunk, copy)| self.store.replica(*chunk).is_some_and(|c| c.copy == *copy && good(c)));
+            fx.send.push((reply, Msg::CsToMds(CsToMds::Verified { cs, incarnation, number, replicas })));
         }
     }
     fn answer_flush(&mut self, now: Nanos, job: FlushJob, fx: &mut Effects) {

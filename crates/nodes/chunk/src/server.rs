@@ -348,16 +348,16 @@ impl ChunkServer {
         }
     }
     pub(crate) fn replica_context(&self, chunk: ChunkId) -> ReplicaContext<'_> {
-        let copy = self.store.replica(chunk);
-        let filling = match (copy, self.volatile.get(&chunk)) {
+        let replica = self.store.replica(chunk);
+        let resyncing = match (replica, self.volatile.get(&chunk)) {
             (Some(c), Some(l)) => l.copy == c.copy && l.resync.is_some(),
             _ => false,
         };
         ReplicaContext {
             rules: &self.cfg.rules,
             server: self.store.server(),
-            replica: copy,
-            resyncing: filling,
+            replica,
+            resyncing,
             reconciled: self.mds_link.reconciled,
         }
     }
@@ -468,13 +468,13 @@ impl ChunkServer {
     /// Returns the space figures that are reported to the leader.
     pub fn space(&self) -> Space {
         let (capacity, used) = self.capacity_and_used();
-        let (copies, unclean) = self.store.replicas().fold((0, 0), |n, c| (n.0 + 1, n.1 + u64::from(c.unclean)));
+        let (replicas, unclean) = self.store.replicas().fold((0, 0), |n, c| (n.0 + 1, n.1 + u64::from(c.unclean)));
         Space {
             capacity,
             allocated: used.saturating_sub(self.trash.bytes),
             trash: self.trash.bytes,
             overhead: self.store.usage().journal_size,
-            replicas: copies,
+            replicas,
             unclean,
             fetched: self.fetched,
         }

@@ -93,8 +93,8 @@ impl ChunkServer {
             }
         }
     }
-    pub(crate) fn send_deleted(&mut self, reply: NodeId, chunk: ChunkId, copy: ReplicaId, fx: &mut Effects) {
-        fx.send.push((reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, replica: copy })));
+    pub(crate) fn send_deleted(&mut self, reply: NodeId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
+        fx.send.push((reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, replica })));
     }
 
     /// Purges chunks that have expired or whose space is needed, oldest first.

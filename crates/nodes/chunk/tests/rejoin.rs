@@ -21,8 +21,8 @@ fn zeros(w: &mut World, to: u32, r: ReplicaRequest, seq: u64, block: u32) {
     w.deliver(HOLDER, to, Msg::Write(m));
 }
 /// Builds a request sent under view version `ver`, which is degraded if `short`.
-fn under(ver: u32, short: bool, copy: u32, stable: u64) -> ReplicaRequest {
-    ReplicaRequest { ver: ViewVer(ver), degraded: short, ..req(copy, 1, stable) }
+fn under(ver: u32, degraded: bool, copy: u32, stable: u64) -> ReplicaRequest {
+    ReplicaRequest { ver: ViewVer(ver), degraded, ..req(copy, 1, stable) }
 }
 
 /// Writes eight records to both servers, one per region. Then 1026 leaves with a ninth record that only it has, and

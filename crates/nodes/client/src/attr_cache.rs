@@ -144,16 +144,16 @@ mod tests {
     fn at(ms: u64) -> Nanos {
         Nanos::from_millis(10_000 + ms)
     }
-    fn kept(term: u64, forgets: u64) -> AttrCacheGrant {
-        AttrCacheGrant { term: Term(term), invalidations: forgets }
+    fn kept(term: u64, invalidations: u64) -> AttrCacheGrant {
+        AttrCacheGrant { term: Term(term), invalidations }
     }
 
     /// Returns a client that is attached in the given term.
     fn client(term: u64) -> Client {
         let mut c = Client::new(ClientConfig::new(vec![LEADER], Incarnation(1), 0), at(0));
         let (session, term) = (SessionId(5), Term(term));
-        let (settled, gone, servers) = (types::LeaseEpoch::NONE, vec![], vec![]);
-        let m = FromMds::AttachOk { session, term, settled, revoked: gone, servers, stamp: at(0).0 };
+        let (settled, revoked, servers) = (types::LeaseEpoch::NONE, vec![], vec![]);
+        let m = FromMds::AttachOk { session, term, settled, revoked, servers, stamp: at(0).0 };
         c.on_mds_message(LEADER, m, &mut Effects::default());
         assert!(c.attached());
         c

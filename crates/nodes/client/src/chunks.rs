@@ -76,16 +76,16 @@ impl Client {
         got: Result<Vec<ChunkGrant>, MetaError>,
     ) {
         let Some(f) = self.files.get_mut(&ino) else { return };
-        let Some(Mapping { id: want, first, count, allocate, sent_at: asked }) = f.mapping else { return };
+        let Some(Mapping { id: want, first, count, allocate, sent_at }) = f.mapping else { return };
         if want != id || f.lease.as_ref().map(|l| l.epoch) != Some(epoch) {
             return;
         }
         f.mapping = None;
         match got {
             Ok(chunks) => {
-                f.confirmed_at = asked;
+                f.confirmed_at = sent_at;
                 if !allocate {
-                    f.absent.extend((first..first.saturating_add(count)).map(|i| (i, asked)));
+                    f.absent.extend((first..first.saturating_add(count)).map(|i| (i, sent_at)));
                 }
                 self.install_chunks(ino, chunks);
                 self.drop_truncated_unflushed(ino, first, count);

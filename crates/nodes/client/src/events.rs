@@ -166,8 +166,8 @@ mod tests {
     }
     fn lease(epoch: u64) -> Option<Lease> {
         let epoch = LeaseEpoch(epoch);
-        let (unsettled, since, share) = (Nanos::ZERO, Nanos::ZERO, LeaseEpoch::NONE);
-        Some(Lease { kind: LeaseKind::Read, epoch, takeover_requested_at: unsettled, since, share })
+        let (takeover_requested_at, since, share) = (Nanos::ZERO, Nanos::ZERO, LeaseEpoch::NONE);
+        Some(Lease { kind: LeaseKind::Read, epoch, takeover_requested_at, since, share })
     }
 
     #[test]

@@ -379,9 +379,9 @@ impl Client {
         match &f.lease {
             Some(l) if l.epoch == epoch => {
                 f.recalled = true;
-                let left = f.remaining_work();
+                let remaining = f.remaining_work();
                 self.dirty.insert(ino);
-                self.send_to_leader(ToMds::RecallProgress { session, incarnation, ino, epoch, remaining: left }, fx);
+                self.send_to_leader(ToMds::RecallProgress { session, incarnation, ino, epoch, remaining }, fx);
             }
             Some(l) if l.epoch > epoch => {}
             // The recall is for a replacement lease whose grant has not arrived. Both must end, the held one first.

@@ -444,8 +444,8 @@ impl Client {
                 ShareCtl::Request(what) => self.on_shared_writer_request(c, m, what, fx),
                 ShareCtl::Reply(said) => self.on_proxy_reply(c, m, said),
             },
-            (NodeId::Cs(cs), Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress: look })) => {
-                self.on_inspection_progress(cs, chunk, id, look)
+            (NodeId::Cs(cs), Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress })) => {
+                self.on_inspection_progress(cs, chunk, id, progress)
             }
             _ => {} // A message for another role, or from a newer version.
         }

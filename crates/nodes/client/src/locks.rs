@@ -81,9 +81,8 @@ impl Client {
             LockAction::Set { kind, wait } => {
                 self.lockers.insert(locker);
                 if wait {
-                    let asked = self.now;
-                    self.lock_waits
-                        .insert(ticket, Waiter { ino, family, queued: false, cancelled: false, polled_at: asked });
+                    let polled_at = self.now;
+                    self.lock_waits.insert(ticket, Waiter { ino, family, queued: false, cancelled: false, polled_at });
                 }
                 MetaOp::Lock { ino, family, lock: lock(kind), wait: wait.then_some(ticket) }
             }

@@ -466,8 +466,8 @@ impl Client {
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
             }
             ClientOp::Read { ino, offset, length } => {
-                let (parts, under) = (vec![], LeaseEpoch::NONE);
-                let kind = OpKind::Read { ino, offset, length, parts, wanted: length, lease_epoch: under };
+                let (parts, lease_epoch) = (vec![], LeaseEpoch::NONE);
+                let kind = OpKind::Read { ino, offset, length, parts, wanted: length, lease_epoch };
                 self.ops.insert(ticket, Op::new(0, kind, self.now).measured_as(Work::Read, length as usize));
                 let now = self.now;
                 let f = self.file(ino);
@@ -501,9 +501,9 @@ impl Client {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
                 self.query_cluster(ticket, ToMds::Status { id: ticket }, fx);
             }
-            ClientOp::Events { after, most } => {
+            ClientOp::Events { after, most: limit } => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
-                self.query_cluster(ticket, ToMds::Events { id: ticket, after, limit: most }, fx);
+                self.query_cluster(ticket, ToMds::Events { id: ticket, after, limit }, fx);
             }
             ClientOp::Scrub => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));

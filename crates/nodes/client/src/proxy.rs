@@ -100,9 +100,8 @@ impl WriteProxy {
             None if m.op.session <= self.evicted_upto => ShareReply::Ended,
             _ => ShareReply::Refused,
         };
-        let open = answer == ShareReply::Ended;
-        self.outcomes
-            .insert(key, SlotOutcome { seq: m.op.seq, attempt: m.attempt, maybe_applied: open, final_reply: None });
+        let maybe_applied = answer == ShareReply::Ended;
+        self.outcomes.insert(key, SlotOutcome { seq: m.op.seq, attempt: m.attempt, maybe_applied, final_reply: None });
         (!may).then_some(answer)
     }
     /// Frees the operation's slot, unless a later operation is using it.
@@ -313,8 +312,7 @@ impl Client {
             self.proxy.free_slot(a.op, ticket);
             let end = self.files.get(&a.ino).map_or(0, |f| f.end());
             let unapplied = self.proxy.is_certainly_unapplied(&a);
-            let written =
-                |at| a.placed.map_or(ShareReply::Ended, |placed| ShareReply::Written { at, end, location: placed });
+            let written = |at| a.placed.map_or(ShareReply::Ended, |location| ShareReply::Written { at, end, location });
             let mut bytes = Bytes::new();
             let what = match (result, a.kind) {
                 _ if a.needs_own_lease => ShareReply::NeedsLease,

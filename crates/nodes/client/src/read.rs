@@ -182,7 +182,7 @@ impl Client {
             return false;
         }
         match &mut op.kind {
-            OpKind::Read { length, lease_epoch: under, .. } => (*length, *under) = (real as u32, epoch),
+            OpKind::Read { length, lease_epoch, .. } => (*length, *lease_epoch) = (real as u32, epoch),
             OpKind::Extents { length, .. } => *length = real,
             _ => {}
         }
@@ -545,11 +545,10 @@ impl Client {
             (ReadReply::Data(data), None) => {
                 let data = self.with_dirty(&r, data);
                 let epoch = self.held_epoch(r.ino);
-                if let Some(OpKind::Read { parts, lease_epoch: under, .. }) =
-                    self.ops.get_mut(&r.ticket).map(|o| &mut o.kind)
+                if let Some(OpKind::Read { parts, lease_epoch, .. }) = self.ops.get_mut(&r.ticket).map(|o| &mut o.kind)
                 {
                     parts.push((r.at, data));
-                    if *under != epoch && self.cfg.keeps_pages {
+                    if *lease_epoch != epoch && self.cfg.keeps_pages {
                         mark!("client.read-over-leases");
                         // The size and the other parts were read under an earlier lease and would be stale in the front
                         // end's cache.

@@ -267,8 +267,8 @@ impl Client {
         if self.link.detached {
             return;
         }
-        let Link { queries: asked, mds, .. } = &mut self.link;
-        for a in asked.values_mut().filter(|a| a.sent == Nanos::ZERO || now.since(a.sent) >= CALL_RETRY_INTERVAL) {
+        let Link { queries, mds, .. } = &mut self.link;
+        for a in queries.values_mut().filter(|a| a.sent == Nanos::ZERO || now.since(a.sent) >= CALL_RETRY_INTERVAL) {
             a.sent = now;
             fx.send.extend(mds.iter().map(|m| (NodeId::Mds(*m), Msg::ToMds(a.what.clone()))));
         }
@@ -400,7 +400,7 @@ impl Client {
             self.link.awaiting = None;
         }
         match m {
-            FromMds::AttachOk { session, term, settled, revoked: gone, servers, stamp } => {
+            FromMds::AttachOk { session, term, settled, revoked, servers, stamp } => {
                 if term < self.link.term || !leader || (self.link.attached && term == self.link.term) {
                     return;
                 }
@@ -422,7 +422,7 @@ impl Client {
                     self.files.values_mut().for_each(|f| f.reclaimable = false);
                 }
                 self.update_addresses(servers, fx);
-                for h in gone {
+                for h in revoked {
                     self.on_revoked(h.ino, h.epoch, fx);
                 }
                 for i in 0..SLOTS {
@@ -468,19 +468,19 @@ impl Client {
                     }
                 }
             }
-            FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable: kept } => {
+            FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable } => {
                 if session == self.link.session {
-                    self.call_done(usize::from(slot), seq, outcome, grant, kept, fx);
+                    self.call_done(usize::from(slot), seq, outcome, grant, cacheable, fx);
                 }
             }
-            FromMds::Shared { ino, share, proxy, addr, attr, layout, newest_chunk: chunks } => {
-                self.on_proxy_assigned(ino, share, proxy, addr, &attr, layout, chunks, fx);
+            FromMds::Shared { ino, share, proxy, addr, attr, layout, newest_chunk } => {
+                self.on_proxy_assigned(ino, share, proxy, addr, &attr, layout, newest_chunk, fx);
             }
             FromMds::QueryFileEnd { ino, epoch, number } => self.report_file_end(ino, epoch, number, fx),
             FromMds::Locked { number } => self.on_lock_granted(number),
             FromMds::InvalidateAttrs { term, number, inos } => self.on_invalidate(term, number, inos, fx),
             FromMds::Grant(g) => self.on_grant(g, fx),
-            FromMds::Mapped { ino, epoch, id, chunks } => self.on_mapped(ino, epoch, id, chunks),
+            FromMds::Mapped { ino, epoch, id, chunks: newest_chunk } => self.on_mapped(ino, epoch, id, newest_chunk),
             FromMds::Recall { ino, epoch, .. } => self.on_recall(ino, epoch, fx),
             FromMds::ReturnOk { ino, epoch } => self.on_returned(ino, epoch),
             FromMds::Revoke { ino, epoch } => self.on_revoked(ino, epoch, fx),

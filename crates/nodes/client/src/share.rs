@@ -113,7 +113,7 @@ impl Client {
         addr: String,
         attr: &Attr,
         layout: Layout,
-        chunks: ChunkId,
+        newest_chunk: ChunkId,
         fx: &mut Effects,
     ) {
         if self.cfg.is_write_proxy() {
@@ -141,9 +141,9 @@ impl Client {
         self.abandon_proxy(ino, false);
         let f = self.file(ino);
         f.layout = layout;
-        let begun = FirstAttempt { truncate_gen: attr.truncate_gen, newest_chunk: chunks };
-        let from = if f.refused == share { now + REFUSED_RETRY_DELAY } else { now };
-        f.shared = Some(Shared { epoch: share, proxy, begun, last_reply: from, not_before: from, over: false });
+        let begun = FirstAttempt { truncate_gen: attr.truncate_gen, newest_chunk };
+        let not_before = if f.refused == share { now + REFUSED_RETRY_DELAY } else { now };
+        f.shared = Some(Shared { epoch: share, proxy, begun, last_reply: not_before, not_before, over: false });
         f.known_end = attr.size;
         self.unplan_reads(ino);
         mark!("client.shares");
@@ -237,7 +237,7 @@ impl Client {
         for (what, data) in parts {
             let op = tried.map_or_else(|| self.allocate_slot(ticket), |t| t.op);
             let begun = tried.filter(|t| t.sent).map_or(now, |t| t.begun);
-            let (open, attempt) = tried.map_or((false, 0), |t| (t.sent, t.attempt));
+            let (maybe_applied, attempt) = tried.map_or((false, 0), |t| (t.sent, t.attempt));
             self.file(ino).proxy_requests.push(ProxyRequest {
                 ticket,
                 op,
@@ -246,7 +246,7 @@ impl Client {
                 since,
                 begun,
                 sent: Nanos::ZERO,
-                maybe_applied: open,
+                maybe_applied,
                 attempt,
             });
         }
@@ -359,10 +359,10 @@ impl Client {
         self.free_slot(part.op);
         match (reply, part.what) {
             (
-                ShareReply::Written { at, end, location: placed },
+                ShareReply::Written { at, end, location },
                 ShareOp::Write { .. } | ShareOp::Append { .. } | ShareOp::CompareWrite { .. },
             ) => {
-                note_proxied_write(self.file(m.ino), end, placed);
+                note_proxied_write(self.file(m.ino), end, location);
                 self.unsynced.insert(m.ino);
                 self.set_append_offset(part.ticket, at);
                 self.op_part_done(part.ticket, None);
@@ -503,13 +503,13 @@ pub(crate) fn decode_compare_write(offset: u64, both: Bytes) -> Change {
 }
 
 /// Splits a write into requests that each lie within one chunk and have at most `max_len` bytes.
-fn split_for_proxy(mut at: u64, mut data: Bytes, chunk_log2: u8, max_len: u32) -> Vec<(ShareOp, Bytes)> {
+fn split_for_proxy(mut offset: u64, mut data: Bytes, chunk_log2: u8, max_len: u32) -> Vec<(ShareOp, Bytes)> {
     let mut parts = vec![];
     while !data.is_empty() {
-        let to_end = (1u64 << chunk_log2) - (at & ((1 << chunk_log2) - 1));
+        let to_end = (1u64 << chunk_log2) - (offset & ((1 << chunk_log2) - 1));
         let n = (data.len() as u64).min(to_end).min(u64::from(max_len));
-        parts.push((ShareOp::Write { offset: at }, data.split_to(n as usize)));
-        at += n;
+        parts.push((ShareOp::Write { offset }, data.split_to(n as usize)));
+        offset += n;
     }
     parts
 }

@@ -86,7 +86,7 @@ impl Consensus {
             max_committed_size_per_ready: APPLY_BYTES,
             ..raft::Config::default()
         };
-        let groups = vec![(ram.snapshot.index, ram.snapshot.conf.clone())];
+        let configurations = vec![(ram.snapshot.index, ram.snapshot.conf.clone())];
         let delivered = (ram.snapshot.index, ram.snapshot.term);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, ram, &logger).map_err(|e| ConsensusError::Config(e.to_string()))?;
@@ -103,7 +103,7 @@ impl Consensus {
             persisted: Ticket(0),
             installing: 0,
             saving: None,
-            configurations: groups,
+            configurations,
             delivered,
             role,
             reads: 0,

@@ -40,8 +40,8 @@ struct CacheHolder {
     pending: BTreeMap<u64, PendingInvalidation>,
 }
 impl CacheHolder {
-    fn new(until: Nanos, anything: Nanos) -> CacheHolder {
-        CacheHolder { generation: 0, until, unknown_until: anything, invalidations: 0, pending: BTreeMap::new() }
+    fn new(until: Nanos, unknown_until: Nanos) -> CacheHolder {
+        CacheHolder { generation: 0, until, unknown_until, invalidations: 0, pending: BTreeMap::new() }
     }
 }
 

@@ -49,8 +49,8 @@ impl MetaServer {
     /// Handles an integrity message from a chunk server. Leader only.
     pub(crate) fn handle_integrity_message(&mut self, from: CsId, m: IntegrityMsg, fx: &mut Effects) {
         match m {
-            IntegrityMsg::Report { cs, incarnation, integrity, events: news } if cs == from => {
-                self.handle_integrity_report(cs, incarnation, integrity, news, fx);
+            IntegrityMsg::Report { cs, incarnation, integrity, events } if cs == from => {
+                self.handle_integrity_report(cs, incarnation, integrity, events, fx);
             }
             IntegrityMsg::GetMembers { cs, incarnation, chunks } if cs == from => {
                 let member = |c: ChunkId| self.state.chunk(c).map(|r| (c, r.view.members));

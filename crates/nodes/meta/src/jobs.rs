@@ -61,7 +61,7 @@ impl Progress {
         }
     }
     fn report(&self, job: Job, paused: bool) -> JobReport {
-        let Remaining { replicas: copies, bytes, stuck } = self.left;
+        let Remaining { replicas, bytes, stuck } = self.left;
         let work = self.left.work();
         let span = self.counts.front().zip(self.counts.back()).map(|(a, b)| (b.0.since(a.0), a.1));
         let span =
@@ -72,7 +72,7 @@ impl Progress {
         JobReport {
             job,
             paused,
-            copies,
+            copies: replicas,
             bytes,
             stuck,
             done,
@@ -230,9 +230,9 @@ mod tests {
     #[test]
     fn a_job_stalls_when_it_could_advance_and_does_not() {
         let mut jobs = Jobs::default();
-        let mut stalled = |minute: u64, copies: u64, stuck: u64| {
+        let mut stalled = |minute: u64, replicas: u64, stuck: u64| {
             let now = Nanos::from_secs(60 * minute);
-            jobs.open.entry(Job::Trim).or_default().record(now, Remaining { replicas: copies, bytes: 0, stuck });
+            jobs.open.entry(Job::Trim).or_default().record(now, Remaining { replicas, bytes: 0, stuck });
             jobs.stalled(now).count() == 1
         };
         assert_eq!([stalled(20, 5, 0), stalled(29, 6, 0), stalled(31, 6, 0)], [false, false, true]);

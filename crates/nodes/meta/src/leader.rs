@@ -56,11 +56,11 @@ impl Held {
     }
     /// Returns the record to keep when this lease is revoked from `session`, or `None` for a read lease.
     pub fn revoked(&self, session: SessionId) -> Option<RevokedWriter> {
-        let Held { epoch, exclusive_since: unbroken, reclaims, .. } = *self;
+        let Held { epoch, exclusive_since, reclaims, .. } = *self;
         (self.kind == LeaseKind::Write).then_some(RevokedWriter {
             session,
             epoch,
-            exclusive_since: unbroken,
+            exclusive_since,
             reclaims,
             min_epoch_proposed: false,
         })

@@ -229,16 +229,14 @@ impl MetaServer {
             let replaces = before.map_or(LeaseEpoch::NONE, |h| h.epoch);
             let continued = before.map(|h| h.exclusive_since);
             let revoked = f.last_writer.take().filter(|d| d.session == w.session);
-            let unbroken = revoked.map(|d| d.exclusive_since).or(continued).unwrap_or(epoch);
+            let exclusive_since = revoked.map(|d| d.exclusive_since).or(continued).unwrap_or(epoch);
             let reclaims = revoked.filter(|_| !f.queue.is_empty()).map(|d| d.reclaims.incremented(now));
             let reclaims = reclaims.unwrap_or_default();
             if before.is_some() {
                 mark!("lease.upgraded");
             }
-            f.holders.insert(
-                w.session,
-                Held { exclusive_since: unbroken, replaces, share, reclaims, ..Held::new(w.want, epoch) },
-            );
+            f.holders
+                .insert(w.session, Held { exclusive_since, replaces, share, reclaims, ..Held::new(w.want, epoch) });
             self.track_proxy_lease(ino, w.session, epoch);
             if let Some(g) = self.grant_message(ino, w.session, w.want, epoch) {
                 grants.push(g);
@@ -371,7 +369,7 @@ impl MetaServer {
         let chunks = self.state.all_chunks(ino).take(GRANT_CHUNKS);
         let chunks = chunks.filter_map(|(index, chunk, _)| self.chunk_grant(index, chunk)).collect();
         let held = l.files.get(&ino).and_then(|f| f.holders.get(&session));
-        let (unbroken, replaces) = held.map_or((epoch, LeaseEpoch::NONE), |h| (h.exclusive_since, h.replaces));
+        let (exclusive_since, replaces) = held.map_or((epoch, LeaseEpoch::NONE), |h| (h.exclusive_since, h.replaces));
         let share = held.map_or(LeaseEpoch::NONE, |h| h.share);
         Some(Grant {
             session,
@@ -383,7 +381,7 @@ impl MetaServer {
             layout,
             chunks,
             losses: self.state.losses(ino).map(to_chunk_loss).collect(),
-            exclusive_since: unbroken,
+            exclusive_since,
             replaces,
             zero,
             share,

@@ -275,9 +275,7 @@ impl MetaServer {
                 }
             }
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
-            (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit: most })) => {
-                self.events(c, id, after, most, fx)
-            }
+            (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit })) => self.events(c, id, after, limit, fx),
             (NodeId::Client(_), Msg::Health(HealthMsg::Query)) => {
                 fx.send.push((from, Msg::Health(HealthMsg::Reply(Box::new(health::report(self))))));
             }

@@ -322,8 +322,8 @@ impl MetaServer {
         }
         let now = self.now;
         let l = self.leader.as_mut().filter(|l| l.attached.contains_key(&session))?;
-        let forgets = l.attr_caches.grant(session, &inos, now)?;
-        Some(AttrCacheGrant { term: l.term, invalidations: forgets })
+        let invalidations = l.attr_caches.grant(session, &inos, now)?;
+        Some(AttrCacheGrant { term: l.term, invalidations })
     }
     /// Returns true if no other session is writing the inode or waiting to write it.
     fn has_no_other_writer(&self, ino: InodeId, session: SessionId) -> bool {
@@ -353,13 +353,13 @@ impl MetaServer {
         &mut self,
         r: PendingRead,
         place: Option<Vec<types::CsId>>,
-        keepers: Vec<(InodeId, SessionId)>,
+        openers: Vec<(InodeId, SessionId)>,
         file: Option<InodeId>,
         touches: Vec<InodeId>,
     ) {
         let id = r.id();
-        let notify = keepers.iter().map(|(_, s)| *s).collect();
-        let cmd = Command::Op { id, time: self.wall_time(), op: r.op.clone(), place, openers: keepers };
+        let notify = openers.iter().map(|(_, s)| *s).collect();
+        let cmd = Command::Op { id, time: self.wall_time(), op: r.op.clone(), place, openers };
         let in_flight = InFlightOp { client: r.client, id, op: r.op.clone(), want: r.want, file, touches, notify };
         // A proposal fails only if this server is no longer the leader.
         if self.propose(&cmd, OnApply::Op(in_flight))

@@ -152,8 +152,8 @@ impl Placing<'_> {
 
 impl MetaServer {
     pub(crate) fn placing(&self) -> Placing<'_> {
-        let (servers, places, without) = (&self.servers, &self.placement_cache, &self.leaving);
-        Placing { servers, cache: places, excluded: without, state: &self.state, now: self.now }
+        let (servers, cache, excluded) = (&self.servers, &self.placement_cache, &self.leaving);
+        Placing { servers, cache, excluded, state: &self.state, now: self.now }
     }
     /// Returns the placement rule for a file with this layout.
     pub(crate) fn rule(&self, layout: &Layout) -> Rule {

@@ -62,7 +62,7 @@ impl MetaServer {
                 if self.state.admin_state(cs) == AdminState::Dropped {
                     return fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Dropped { cs })));
                 }
-                let (copies, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
+                let (replicas, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
                 let known = self.state.server(cs).map_or(Incarnation::NONE, |s| s.incarnation);
                 self.monitor.seen.record_registration(cs, incarnation, known, lost_memory);
                 if self.servers.get(&cs).is_some_and(|s| s.incarnation != incarnation)
@@ -75,7 +75,7 @@ impl MetaServer {
                 s.host = host.clone();
                 s.site = Some(site);
                 (s.space, s.reserved) = (space, reserved);
-                s.replicas = copies;
+                s.replicas = replicas;
                 s.proxy = proxy;
                 disks::share_free_space(self, cs, incarnation);
                 self.placement_cache.invalidate();
@@ -84,7 +84,7 @@ impl MetaServer {
                 let cmd = Command::RegisterCs { cs, incarnation, boot, lost_memory, addr, host, capacity, time };
                 self.propose(&cmd, OnApply::Register { cs, incarnation, lost_memory });
             }
-            CsToMds::Inventory { cs, incarnation, part, last, replicas: copies, unusable: doubtful }
+            CsToMds::Inventory { cs, incarnation, part, last, replicas, unusable }
                 if cs == from && self.is_current(cs, incarnation) =>
             {
                 if let Some(l) = &mut self.leader {
@@ -92,18 +92,18 @@ impl MetaServer {
                         l.unusable.retain(|(c, _)| *c != cs);
                         l.inventoried.remove(&cs);
                     }
-                    l.unusable.extend(doubtful.into_iter().map(|c| (cs, c)));
+                    l.unusable.extend(unusable.into_iter().map(|c| (cs, c)));
                     if last {
                         l.inventoried.insert(cs);
                     }
                 }
-                self.reconcile(cs, &copies, fx);
+                self.reconcile(cs, &replicas, fx);
                 if last {
                     self.check_unusable_replicas(cs);
                 }
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::InventoryOk { incarnation, part })));
             }
-            CsToMds::Heartbeat { cs, incarnation, space, load, last_error, tails, resyncing: filling, stalled }
+            CsToMds::Heartbeat { cs, incarnation, space, load, last_error, tails, resyncing, stalled }
                 if cs == from =>
             {
                 if !self.is_current(cs, incarnation) {
@@ -120,8 +120,8 @@ impl MetaServer {
                 let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
                 l.throttle.charge(space.fetched.saturating_sub(before));
                 let (term, rate_limit) = (l.term, l.throttle.rate_limit_per_server());
-                self.record_resync_progress(cs, filling);
-                let (copies, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
+                self.record_resync_progress(cs, resyncing);
+                let (replicas, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
                 let is_slow = self.has_high_latency(cs, &load);
                 let settings = self.state.settings().filter(|(name, _)| name.starts_with("cs.")).collect();
                 if let Some(s) = self.servers.get_mut(&cs) {
@@ -130,7 +130,7 @@ impl MetaServer {
                     if s.slow_since.is_some_and(|since| now.since(since) >= SLOW_DURATION) {
                         s.slow_until = now + SLOW_TTL;
                     }
-                    s.replicas = copies;
+                    s.replicas = replicas;
                     s.last_error = last_error;
                     s.suspicion.stalled = stalled;
                     if stalled >= PROBE_TIMEOUT {
@@ -153,17 +153,17 @@ impl MetaServer {
             CsToMds::MarkedClean { cs, epoch, ok, report } if cs == from => {
                 takeovers::cleared(self, cs, epoch, ok, report, fx)
             }
-            CsToMds::Converged { cs, chunk, replica: copy, epoch, ok } if cs == from => {
-                takeovers::converged(self, cs, chunk, copy, epoch, ok, fx);
+            CsToMds::Converged { cs, chunk, replica, epoch, ok } if cs == from => {
+                takeovers::converged(self, cs, chunk, replica, epoch, ok, fx);
             }
             CsToMds::Replaced { cs, epoch, ok, report } if cs == from => {
                 takeovers::replaced(self, cs, epoch, ok, report, fx)
             }
-            CsToMds::Verified { cs, incarnation, number, replicas: copies } if cs == from => {
-                self.handle_verified(cs, incarnation, number, &copies);
+            CsToMds::Verified { cs, incarnation, number, replicas } if cs == from => {
+                self.handle_verified(cs, incarnation, number, &replicas);
             }
-            CsToMds::Deleted { cs, chunk, replica: copy } if cs == from => {
-                self.propose(&Command::Deleted { cs, chunk, copy }, OnApply::Nothing);
+            CsToMds::Deleted { cs, chunk, replica } if cs == from => {
+                self.propose(&Command::Deleted { cs, chunk, copy: replica }, OnApply::Nothing);
             }
             _ => {} // The id in the message does not match the sender.
         }
@@ -288,9 +288,9 @@ impl MetaServer {
             }
         }
     }
-    fn delete(&self, cs: CsId, chunk: ChunkId, copy: ReplicaId, fx: &mut Effects) {
+    fn delete(&self, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
-        let m = MdsToCs::Delete { chunk, replica: copy, term: l.term, trash: self.state.chunk(chunk).is_none() };
+        let m = MdsToCs::Delete { chunk, replica, term: l.term, trash: self.state.chunk(chunk).is_none() };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
     }
 

@@ -43,9 +43,9 @@ pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> Ses
 impl MetaServer {
     /// Handles a message from a client. Leader only.
     pub(crate) fn handle_client_message(&mut self, c: Incarnation, m: ToMds, fx: &mut Effects) {
-        if let ToMds::Attach { incarnation, session, held, ends, may_cache, sharing, description: about, stamp } = m {
+        if let ToMds::Attach { incarnation, session, held, ends, may_cache, sharing, description, stamp } = m {
             if incarnation == c {
-                let who = Attaching { held, stamp, sharing, description: about };
+                let who = Attaching { held, stamp, sharing, description };
                 self.attach(c, session, who, ends, may_cache, fx);
             }
             return;
@@ -109,8 +109,8 @@ impl MetaServer {
             }
             ToMds::Unsettled { ino, epoch, chunk, .. } => self.handle_unsettled_chunk(session, ino, epoch, chunk, fx),
             ToMds::FileEndReply { number, end, .. } => self.handle_end_reply(session, number, end),
-            ToMds::RecallProgress { ino, epoch, remaining: left, .. } => {
-                self.handle_recall_progress(session, ino, epoch, left)
+            ToMds::RecallProgress { ino, epoch, remaining, .. } => {
+                self.handle_recall_progress(session, ino, epoch, remaining)
             }
             ToMds::InvalidateAck { term, number, .. } => self.handle_invalidate_ack(session, term, number, fx),
             ToMds::RevokeAck { ino, epoch, end, .. } => self.handle_revoke_ack(session, ino, epoch, end),
@@ -156,20 +156,12 @@ impl MetaServer {
         let term = l.term;
         let first = !l.attached.contains_key(&session);
         let is_newer = l.attached.get(&session).is_none_or(|a| a.stamp < stamp);
-        let (about, load) = (who.description.clone(), Load::default());
-        let a = Attached {
-            incarnation: c,
-            last_seen: now,
-            reset: None,
-            dead: false,
-            stamp,
-            sharing,
-            description: about,
-            load,
-        };
+        let (description, load) = (who.description.clone(), Load::default());
+        let a =
+            Attached { incarnation: c, last_seen: now, reset: None, dead: false, stamp, sharing, description, load };
         l.attached.insert(session, a);
         l.nodes.insert(c, session);
-        let mut gone = vec![];
+        let mut revoked = vec![];
         let mut lost = vec![];
         for h in held {
             let known = l.files.get(&h.ino).and_then(|f| f.holders.get(&session)).map(|x| x.epoch);
@@ -179,7 +171,7 @@ impl MetaServer {
             let inode = self.state.inode(h.ino);
             let over = inode.is_none_or(|i| h.epoch < i.min_lease_epoch);
             if !first || h.epoch.term() >= term || known.is_some() || over {
-                gone.push(*h);
+                revoked.push(*h);
                 continue;
             }
             // The lease is redeclared from an older term. If two leases conflict, the higher epoch wins.
@@ -191,7 +183,7 @@ impl MetaServer {
                 mark!("session.redeclared-too-late");
                 // Track the revocation until the client acknowledges it, because a later leader might accept the lease.
                 l.record_revocation(h.ino, session, h.epoch, higher, (now, now));
-                gone.push(*h);
+                revoked.push(*h);
                 continue;
             }
             let losers: Vec<SessionId> = f.holders.iter().filter(|(_, x)| conflicts(x)).map(|(s, _)| *s).collect();
@@ -204,7 +196,7 @@ impl MetaServer {
             }
             l.file(h.ino).holders.insert(session, Held::new(h.kind, h.epoch));
         }
-        lost.extend(gone.iter().map(|h| (h.ino, session)));
+        lost.extend(revoked.iter().map(|h| (h.ino, session)));
         for (ino, session) in lost {
             self.track_stale_pages(ino, session);
         }
@@ -214,7 +206,7 @@ impl MetaServer {
         let Some(l) = &self.leader else { return };
         let settled = l.settled(session);
         let servers = self.addresses();
-        let m = FromMds::AttachOk { session, term, settled, revoked: gone, servers, stamp };
+        let m = FromMds::AttachOk { session, term, settled, revoked, servers, stamp };
         fx.send.push((NodeId::Client(c), Msg::FromMds(m)));
     }
     /// Revokes the leases that the client did not declare. Their grants were lost or are still in flight, or the client

@@ -173,17 +173,10 @@ impl MetaServer {
     }
     pub(crate) fn send_not_shared(&self, ino: InodeId, session: SessionId, fx: &mut Effects) {
         let Some(proxy) = self.attached(session).map(|a| a.incarnation) else { return };
-        let chunks = self.state.newest_chunk();
+        let newest_chunk = self.state.newest_chunk();
         let Some(meta_state::InodeView { attr, layout, .. }) = self.state.inode(ino) else { return };
-        let m = FromMds::Shared {
-            ino,
-            share: LeaseEpoch::NONE,
-            proxy,
-            addr: String::new(),
-            attr,
-            layout,
-            newest_chunk: chunks,
-        };
+        let m =
+            FromMds::Shared { ino, share: LeaseEpoch::NONE, proxy, addr: String::new(), attr, layout, newest_chunk };
         self.send_session(session, m, fx);
     }
 
@@ -215,7 +208,7 @@ impl MetaServer {
         true
     }
     fn join_share(&mut self, ino: InodeId, session: SessionId, plain: LeaseKind, fx: &mut Effects) -> Route {
-        let chunks = self.state.newest_chunk();
+        let newest_chunk = self.state.newest_chunk();
         let Some(l) = &mut self.leader else { return Route::Lease(plain) };
         let f = l.file(ino);
         let Some(s) = &mut f.share else { return Route::Lease(plain) };
@@ -230,15 +223,8 @@ impl MetaServer {
             x.writers.insert(session);
         });
         let Some(meta_state::InodeView { attr, layout, .. }) = self.state.inode(ino) else { return Route::Redirected };
-        let m = FromMds::Shared {
-            ino,
-            share: s.epoch,
-            proxy: s.proxy,
-            addr: s.addr.clone(),
-            attr,
-            layout,
-            newest_chunk: chunks,
-        };
+        let m =
+            FromMds::Shared { ino, share: s.epoch, proxy: s.proxy, addr: s.addr.clone(), attr, layout, newest_chunk };
         f.queue.retain(|w| w.session != session);
         self.send_session(session, m, fx);
         Route::Redirected

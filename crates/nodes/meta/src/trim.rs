@@ -100,14 +100,14 @@ impl MetaServer {
             for m in &others {
                 ask.entry(m.cs).or_default().push((c, m.copy));
             }
-            let open = others.iter().map(|m| m.cs).collect();
-            l.trims.insert(c, Trim { ver, victim, requested_at: now, number, pending: open });
+            let pending = others.iter().map(|m| m.cs).collect();
+            l.trims.insert(c, Trim { ver, victim, requested_at: now, number, pending });
         }
         if !ask.is_empty() {
             l.verifications = number;
         }
-        for (cs, copies) in ask {
-            fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Verify { number, replicas: copies })));
+        for (cs, replicas) in ask {
+            fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Verify { number, replicas })));
         }
         for (c, ver, victim) in unasked {
             self.propose_view_change(c, ver, ViewChange::Drop(victim));

@@ -39,9 +39,9 @@ impl Cluster {
         let options = consensus::OpenOptions { cluster: Some(cluster), ..Default::default() };
         let (log, _) = consensus::open(&mut disk, &options).unwrap();
         let layout = Layout { norm: 3, min: 2, ..Layout::default() };
-        let found = Some(Command::Init { cluster, name: "t".into(), layout, mds: vec![], time: 1 });
+        let init = Some(Command::Init { cluster, name: "t".into(), layout, mds: vec![], time: 1 });
         let peers = vec![(me, "mds".into())];
-        let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 9, rules: Rules::ALL, init: found };
+        let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 9, rules: Rules::ALL, init };
         let now = Nanos::from_secs(1);
         let leader = MetaServer::new(cfg, log, State::new(), now);
         let (servers, failing, session) = (vec![], vec![], SessionId::NONE);
@@ -117,14 +117,18 @@ impl Cluster {
             (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceSession { session, epoch, .. })) => {
                 return Some(CsToMds::SessionFenced { cs, session, epoch, reports: vec![] });
             }
-            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceChunk { chunk, epoch, replica: copy, .. })) => {
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceChunk { chunk, epoch, replica, .. })) => {
                 let last = Seq(if self.merges_fail { cs.0.into() } else { 0 });
-                let report =
-                    ReplicaReport { unclean: false, absent: false, last, ..replica::member::lost_report(chunk, copy) };
+                let report = ReplicaReport {
+                    unclean: false,
+                    absent: false,
+                    last,
+                    ..replica::member::lost_report(chunk, replica)
+                };
                 return Some(CsToMds::Fenced { cs, incarnation: Incarnation(cs.0.into()), epoch, report });
             }
-            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Converge { chunk, epoch, replica: copy, .. })) => {
-                return Some(CsToMds::Converged { cs, chunk, replica: copy, epoch, ok: !self.merges_fail });
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Converge { chunk, epoch, replica, .. })) => {
+                return Some(CsToMds::Converged { cs, chunk, replica, epoch, ok: !self.merges_fail });
             }
             _ => {}
         }

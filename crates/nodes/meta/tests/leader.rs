@@ -65,17 +65,9 @@ impl Group {
         let found = Command::Init { cluster: CLUSTER, name: "t".into(), layout: LAYOUT, mds: vec![], time: 1 };
         let now = Nanos::from_secs(1);
         let server = open(&mut disk, 9, Some(found), now);
-        let (told, sessions) = (BTreeMap::new(), BTreeMap::new());
-        let mut g = Group {
-            disk,
-            server,
-            now,
-            received: told,
-            sessions,
-            fences: vec![],
-            fenced_chunks: BTreeSet::new(),
-            seq: 0,
-        };
+        let (received, sessions) = (BTreeMap::new(), BTreeMap::new());
+        let mut g =
+            Group { disk, server, now, received, sessions, fences: vec![], fenced_chunks: BTreeSet::new(), seq: 0 };
         g.advance(100);
         assert!(g.server.is_leader() && g.server.state().cluster().is_some());
         for c in [A, B, C] {
@@ -290,11 +282,11 @@ impl Group {
     }
 }
 
-fn open(disk: &mut MemoryDisk, nonce: u64, found: Option<Command>, now: Nanos) -> MetaServer {
+fn open(disk: &mut MemoryDisk, nonce: u64, init: Option<Command>, now: Nanos) -> MetaServer {
     let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed: 1, ..consensus::OpenOptions::default() };
     let (log, _) = consensus::open(disk, &options).unwrap();
     let (peers, rules) = (vec![(ME, "mds".into())], Rules::ALL);
-    MetaServer::new(MetaConfig { id: ME, peers, wall_base: 0, nonce, rules, init: found }, log, State::new(), now)
+    MetaServer::new(MetaConfig { id: ME, peers, wall_base: 0, nonce, rules, init }, log, State::new(), now)
 }
 
 fn new() -> NewInode {
@@ -460,9 +452,9 @@ fn waiting_truncation_does_not_outlive_its_lease() {
 fn recall_waits_while_the_holder_makes_progress() {
     const SILENT: u64 = u64::MAX;
     let taken = |g: &Group| g.received[&A].iter().any(|m| matches!(m, FromMds::Revoke { .. }));
-    let leaving = |g: &mut Group, ino, epoch, left| {
+    let leaving = |g: &mut Group, ino, epoch, remaining| {
         let (session, incarnation) = (g.sessions[&A], A);
-        g.send(A, ToMds::RecallProgress { session, incarnation, ino, epoch, remaining: left });
+        g.send(A, ToMds::RecallProgress { session, incarnation, ino, epoch, remaining });
     };
     // Each case lists the remaining work reported every 2.5 s, and the number of such intervals that the leader waits.
     let halting = [9, 8, 7, 7, 7, 7, 7, 7];
@@ -475,10 +467,10 @@ fn recall_waits_while_the_holder_makes_progress() {
         g.advance(2);
         assert!(g.received[&A].iter().any(|m| matches!(m, FromMds::Recall { .. })));
         leaving(&mut g, ino, epoch, 100);
-        let kept = reports.iter().take_while(|left| {
+        let kept = reports.iter().take_while(|remaining| {
             g.advance(50);
-            if **left != SILENT {
-                leaving(&mut g, ino, epoch, **left);
+            if **remaining != SILENT {
+                leaving(&mut g, ino, epoch, **remaining);
             }
             !taken(&g)
         });

@@ -32,12 +32,12 @@ struct Group {
     gap: u32,
 }
 
-fn start(me: MdsId, disk: &mut MemoryDisk, found: Option<Command>, now: Nanos) -> Member {
+fn start(me: MdsId, disk: &mut MemoryDisk, init: Option<Command>, now: Nanos) -> Member {
     let seed = u64::from(me.0);
     let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed, ..consensus::OpenOptions::default() };
     let (log, recovered) = consensus::open(disk, &options).unwrap();
     let state = recovered.snapshot.map_or_else(State::new, |s| State::load(&s.data).unwrap());
-    let cfg = MetaConfig { id: me, peers: vec![], wall_base: 0, nonce: now.0 + seed, rules: Rules::ALL, init: found };
+    let cfg = MetaConfig { id: me, peers: vec![], wall_base: 0, nonce: now.0 + seed, rules: Rules::ALL, init };
     let server = MetaServer::new(cfg, log, state, now);
     Member { disk: disk.clone(), server, ops: VecDeque::new(), fatal: None, addresses: BTreeMap::new() }
 }
@@ -58,8 +58,8 @@ impl Group {
         let mds = vec![(me, address(me))];
         let found = Command::Init { cluster: CLUSTER, name: "t".into(), layout: Layout::default(), mds, time: 1 };
         let first = start(me, &mut format(me, &[me]), Some(found), now);
-        let (members, net, heard) = (BTreeMap::from([(me, first)]), VecDeque::new(), vec![]);
-        let mut g = Group { now, members, net, replies: heard, clients: 100, gap: 0 };
+        let (members, net, replies) = (BTreeMap::from([(me, first)]), VecDeque::new(), vec![]);
+        let mut g = Group { now, members, net, replies, clients: 100, gap: 0 };
         g.advance(60);
         assert_eq!(g.leader(), Some(me));
         g.gap = 0;

@@ -41,9 +41,9 @@ impl Group {
             let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed, ..consensus::OpenOptions::default() };
             let (log, _) = consensus::open(&mut disk, &options).unwrap();
             let layout = Layout::default();
-            let found = Some(Command::Init { cluster: CLUSTER, name: "t".into(), layout, mds: vec![], time: 1 });
+            let init = Some(Command::Init { cluster: CLUSTER, name: "t".into(), layout, mds: vec![], time: 1 });
             let peers = ids.iter().map(|m| (*m, format!("mds{m}"))).collect();
-            let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 70 + seed, rules: Rules::ALL, init: found };
+            let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 70 + seed, rules: Rules::ALL, init };
             let server = MetaServer::new(cfg, log, State::new(), now);
             (me, Member { disk, server, ops: VecDeque::new(), fatal: None })
         };

@@ -83,9 +83,9 @@ pub struct Incoming {
 }
 impl Incoming {
     /// Wraps the request in the first `len` bytes of `buffer`. `entry` is as in [`Ticket::entry`].
-    pub(crate) fn new(buffer: Buffer, len: usize, dialect: ParseOptions, entry: u32) -> Incoming {
+    pub(crate) fn new(buffer: Buffer, len: usize, parse_options: ParseOptions, entry: u32) -> Incoming {
         let unique = InHeader::read_from_prefix(buffer.request(len)).map_or(0, |(head, _)| head.unique);
-        Incoming { buffer, len, parse_options: dialect, unique, entry, sums: None }
+        Incoming { buffer, len, parse_options, unique, entry, sums: None }
     }
     /// Computes the payload checksums if the request is a block-aligned write.
     pub(crate) fn compute_sums(&mut self) {

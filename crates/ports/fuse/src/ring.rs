@@ -184,8 +184,8 @@ impl RingQueue {
         };
         let epoll = watch().map_err(|errno| QueueError::System { what: "poll the FUSE io_uring", errno })?;
         let fd = device.device().as_fd().as_raw_fd();
-        let (entries, lent, ready) = (Vec::new(), vec![0; cpus], VecDeque::new());
-        let mut queue = RingQueue { device, fd, ring, entries, payload, in_kernel: lent, ready, epoll, taken: 0 };
+        let (entries, in_kernel, ready) = (Vec::new(), vec![0; cpus], VecDeque::new());
+        let mut queue = RingQueue { device, fd, ring, entries, payload, in_kernel, ready, epoll, taken: 0 };
         for cpu in 0..cpus as u16 {
             queue.replenish(cpu)?;
         }

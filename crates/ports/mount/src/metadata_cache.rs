@@ -46,14 +46,14 @@ impl MetadataCache {
     }
 
     /// Caches the attributes of one inode. `written` is true if this mount is writing it.
-    pub fn insert(&mut self, attr: &Attr, bare: bool, written: bool) {
+    pub fn insert(&mut self, attr: &Attr, no_xattrs: bool, written: bool) {
         if self.inodes.len() >= MAX_INODES {
             self.inodes.clear();
         }
         if attr.kind == FileKind::Dir && attr.size == 0 {
             self.names.insert_empty(attr.ino);
         }
-        self.inodes.insert(attr.ino, CachedInode { attr: attr.clone(), no_xattrs: bare, written });
+        self.inodes.insert(attr.ino, CachedInode { attr: attr.clone(), no_xattrs, written });
     }
     /// Caches a page of directory entries following `after`, requested at the logical time `since`. Attributes of files
     /// that other hosts write are skipped, because only the writer knows them. `written` returns whether this mount

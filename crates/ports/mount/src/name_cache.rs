@@ -138,19 +138,16 @@ impl NameCache {
         self.evict_if_full();
         let mut page: BTreeMap<Vec<u8>, Option<InodeId>> = page.map(|(n, ino)| (n.to_vec(), Some(ino))).collect();
         let Some(last) = page.keys().next_back().cloned().or_else(|| end.then(Vec::new)) else { return };
-        let next_at = page.keys().nth(page.len() / 2).cloned().unwrap_or_default();
+        let prefetch_at = page.keys().nth(page.len() / 2).cloned().unwrap_or_default();
         page.extend(unsure.filter(|n| *n > after && (end || *n <= &last[..])).map(|n| (n.to_vec(), None)));
         let to = (!end).then_some(last);
         match self.ranges.get_mut(&directory) {
             Some(f) if f.to.as_deref() == Some(after) => {
                 f.names.append(&mut page);
-                (f.to, f.prefetch_at) = (to, next_at);
+                (f.to, f.prefetch_at) = (to, prefetch_at);
                 f.trim();
             }
-            _ => drop(
-                self.ranges
-                    .insert(directory, NameRange { from: after.to_vec(), to, names: page, prefetch_at: next_at }),
-            ),
+            _ => drop(self.ranges.insert(directory, NameRange { from: after.to_vec(), to, names: page, prefetch_at })),
         }
     }
     /// Marks a name as unknown while it is being changed.

@@ -229,7 +229,7 @@ impl PendingOps {
     ) -> u64 {
         self.next += 1;
         let retry = is_retryable(op).then(|| op.clone());
-        let asked = (self.changes.now(), generation);
+        let submitted_at = (self.changes.now(), generation);
         let change = change.map(|(touch, before)| Change { begun: self.changes.begin(&touch), touch, before });
         let interruptible = then.is_interruptible(op);
         let offline = if let ClientOp::Meta { op, .. } = op { RootQuery::of(op, &then) } else { None };
@@ -240,7 +240,7 @@ impl PendingOps {
             interrupted: false,
             offline,
             retry,
-            submitted_at: asked,
+            submitted_at,
             change,
             then,
         };

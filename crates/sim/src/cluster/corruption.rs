@@ -58,12 +58,13 @@ impl Survey {
         let now = world.now();
         for (slot, hit) in self.corrupted.clone() {
             let gone = world.slot(slot).disk_failed;
-            let whole = if self.is_repaired(world, slot, &hit) { Some(hit.intact_since.unwrap_or(now)) } else { None };
-            if gone || whole.is_some_and(|since| now - since >= CONFIRM_REPAIRED_AFTER) {
+            let intact_since =
+                if self.is_repaired(world, slot, &hit) { Some(hit.intact_since.unwrap_or(now)) } else { None };
+            if gone || intact_since.is_some_and(|since| now - since >= CONFIRM_REPAIRED_AFTER) {
                 self.corrupted.remove(&slot);
                 world.note(|| format!("the disk of slot {} is repaired", slot.0));
             } else {
-                self.corrupted.insert(slot, Corruption { intact_since: whole, ..hit });
+                self.corrupted.insert(slot, Corruption { intact_since, ..hit });
             }
         }
     }

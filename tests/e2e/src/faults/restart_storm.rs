@@ -56,12 +56,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     let work_dir = WorkDir::create(a)?;
     let product = Product::install(work_dir.dir())?;
     // Use enough threads that stalled flushes cannot occupy all of them.
-    let forget = Some(Options { threads: 48, seed: a.seed, ..Options::default() });
-    let mut hosts = Hosts::new(
-        &work_dir.dir().join("hosts"),
-        CLIENT_HOST,
-        &HostOptions { power_loss: forget, ..HostOptions::default() },
-    )?;
+    let power_loss = Some(Options { threads: 48, seed: a.seed, ..Options::default() });
+    let mut hosts =
+        Hosts::new(&work_dir.dir().join("hosts"), CLIENT_HOST, &HostOptions { power_loss, ..HostOptions::default() })?;
     let cluster = Cluster::create_with_servers(&mut hosts, &product, "mycl", "3:2", HOSTS)?;
     cluster.expand(&mut hosts)?;
     cluster.run_ok(&mut hosts, CLIENT_HOST, &["set-attr", "-p", "/", "chunk-size=16M"], TIMEOUT)?;

@@ -47,12 +47,12 @@ pub struct Cluster {
 impl Cluster {
     fn new(name: &str, product: &Product) -> Result<Cluster> {
         let exe = product.exe().to_path_buf();
-        let mounter = exe.with_file_name(MOUNT_HELPER);
-        if !mounter.exists() {
-            std::os::unix::fs::symlink(&exe, &mounter)
-                .with_context(|| format!("failed to create `{}`", mounter.display()))?;
+        let mount_helper = exe.with_file_name(MOUNT_HELPER);
+        if !mount_helper.exists() {
+            std::os::unix::fs::symlink(&exe, &mount_helper)
+                .with_context(|| format!("failed to create `{}`", mount_helper.display()))?;
         }
-        Ok(Cluster { name: name.into(), exe, mount_helper: mounter })
+        Ok(Cluster { name: name.into(), exe, mount_helper })
     }
     /// Creates and starts a cluster as the manual describes, with a metadata server on the first host and a chunk
     /// server on every host. `replicas` is the layout, such as `3:2`.

@@ -41,8 +41,8 @@ impl Fio {
         let job = serde_json::from_str::<Value>(json).context("failed to parse fio's output")?["jobs"][0].take();
         ensure!(job["error"] == 0, "{}: error {}: {notes}", self.0, job["error"]);
         let stats = |v: &Value| {
-            let longest = Duration::from_nanos(v["lat_ns"]["max"].as_u64()?);
-            Some(IoStats { count: v["total_ios"].as_u64()?, per_second: v["iops"].as_f64()?, max_latency: longest })
+            let max_latency = Duration::from_nanos(v["lat_ns"]["max"].as_u64()?);
+            Some(IoStats { count: v["total_ios"].as_u64()?, per_second: v["iops"].as_f64()?, max_latency })
         };
         let (read, write) =
             stats(&job["read"]).zip(stats(&job["write"])).context("fio's output lacks read or write statistics")?;

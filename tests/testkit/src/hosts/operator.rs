@@ -61,18 +61,18 @@ impl Operator {
     fn retry_for(&mut self, host: usize, script: &str, timeout: Duration) -> Result<String> {
         let started = Instant::now();
         loop {
-            let CommandOutput { status, stdout: out, stderr: err, .. } = self.run(host, script)?;
+            let CommandOutput { status, stdout, stderr, .. } = self.run(host, script)?;
             if status.success() {
-                return Ok(out);
+                return Ok(stdout);
             }
-            ensure!(started.elapsed() < timeout, "host{host}: `{script}` failed with {status}: {out}{err}");
+            ensure!(started.elapsed() < timeout, "host{host}: `{script}` failed with {status}: {stdout}{stderr}");
             std::thread::sleep(RETRY_INTERVAL);
         }
     }
     /// Checks that a script exits with `code` and prints `expected`. Returns its standard output and standard error.
     pub fn expect_output(&mut self, host: usize, script: &str, code: i32, expected: &str) -> Result<String> {
-        let CommandOutput { status, stdout: out, stderr: err, .. } = self.run(host, script)?;
-        let all = out + &err;
+        let CommandOutput { status, stdout, stderr, .. } = self.run(host, script)?;
+        let all = stdout + &stderr;
         let good = status.code() == Some(code) && all.contains(expected);
         ensure!(
             good,

@@ -42,14 +42,14 @@ impl Shell {
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             bail!("the shell on {host} was started without pipes")
         };
-        let (send, answers) = channel();
+        let (send, results) = channel();
         std::thread::spawn(move || {
             let mut output = BufReader::new(output);
             while let Some(answer) = read_result(&mut output)
                 && send.send(answer).is_ok()
             {}
         });
-        Ok(Shell { host: host.into(), child, input, results: answers })
+        Ok(Shell { host: host.into(), child, input, results })
     }
     /// Runs a script in a subshell and returns its output, whatever the exit status. After `timeout` it fails and
     /// leaves the shell unusable.

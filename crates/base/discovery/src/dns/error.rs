@@ -102,10 +102,10 @@ pub struct QueryError {
 }
 impl fmt::Display for QueryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let QueryError { name, kind, error: fault, .. } = self;
+        let QueryError { name, kind, error, .. } = self;
         match self.server {
-            Some(s) => write!(f, "DNS server {}, {kind} `{name}`: {fault}", s.ip()),
-            None => write!(f, "DNS, {kind} `{name}`: {fault}"),
+            Some(s) => write!(f, "DNS server {}, {kind} `{name}`: {error}", s.ip()),
+            None => write!(f, "DNS, {kind} `{name}`: {error}"),
         }
     }
 }

@@ -25,28 +25,28 @@ pub struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     /// Creates a resolver whose queries all end by `until`.
-    pub fn new(conf: &'a Conf, until: Instant) -> Resolver<'a> {
-        Resolver { conf, deadline: until, unresponsive: RefCell::default() }
+    pub fn new(conf: &'a Conf, deadline: Instant) -> Resolver<'a> {
+        Resolver { conf, deadline, unresponsive: RefCell::default() }
     }
 
     /// Tries the servers in turn until one gives a definitive response.
     pub fn query(&self, name: &str, kind: RecordType) -> Result<Vec<Data>, QueryError> {
-        let query_error = |server, fault| QueryError { server, name: name.into(), kind, error: fault };
+        let query_error = |server, error| QueryError { server, name: name.into(), kind, error };
         let mut first = None;
         let mut servers = self.conf.servers.clone();
         servers.sort_by_key(|s| self.unresponsive.borrow().contains(s));
         for server in &servers {
-            let fault = match self.query_server(*server, name, kind) {
+            let error = match self.query_server(*server, name, kind) {
                 Ok(found) => return Ok(found),
                 Err(f) => f,
             };
-            if fault.is_final() {
-                return Err(query_error(Some(*server), fault));
+            if error.is_final() {
+                return Err(query_error(Some(*server), error));
             }
-            if matches!(fault, DnsError::Timeout | DnsError::System(_)) {
+            if matches!(error, DnsError::Timeout | DnsError::System(_)) {
                 self.unresponsive.borrow_mut().insert(*server);
             }
-            first = first.or(Some(query_error(Some(*server), fault)));
+            first = first.or(Some(query_error(Some(*server), error)));
         }
         Err(first.unwrap_or_else(|| query_error(None, DnsError::Timeout)))
     }
@@ -70,8 +70,7 @@ impl<'a> Resolver<'a> {
     /// Transfers a zone from one server. An unsigned transfer that fails midway still returns the records received so
     /// far.
     pub fn transfer(&self, server: SocketAddr, zone: &str) -> (Zone, Option<QueryError>) {
-        let query_error =
-            |fault| QueryError { server: Some(server), name: zone.into(), kind: RecordType::Axfr, error: fault };
+        let query_error = |error| QueryError { server: Some(server), name: zone.into(), kind: RecordType::Axfr, error };
         let key = self.conf.key.as_ref();
         let (mut t, first) = match random_id().and_then(|id| Transfer::begin(id, zone, key, unix_seconds())) {
             Ok(begun) => begun,

@@ -86,8 +86,8 @@ impl Namespace {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = time;
         self.rewrite(kv, ino, inode.size, &inode);
-        let nameless = (inode.nlink == 0).then_some(ino);
-        Applied { unlinked: nameless, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
+        let unlinked = (inode.nlink == 0).then_some(ino);
+        Applied { unlinked, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
     }
 
     /// Adjusts a directory's entry and link counts and updates its times.

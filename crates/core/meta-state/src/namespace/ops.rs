@@ -129,7 +129,7 @@ impl Namespace {
 
     /// Applies a modifying operation atomically.
     pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, ctx: &OpContext) -> Result<Applied, MetaError> {
-        let OpContext { session, time, chunks: stored } = *ctx;
+        let OpContext { session, time, chunks } = *ctx;
         let done = |()| Applied::of(MetaOutcome::Done);
         match op {
             MetaOp::Create { parent, name, new, body, layout, exclusive } => {
@@ -144,24 +144,24 @@ impl Namespace {
             MetaOp::Link { ino, parent, name } => self.link(kv, *ino, (*parent, name), ctx),
             MetaOp::Unlink { parent, name, keep: _ } => self.unlink(kv, *parent, name, time),
             MetaOp::Forget { ino } => {
-                let nameless = self.release_orphan(kv, session, *ino).then_some(*ino);
-                Ok(Applied { unlinked: nameless, ..done(()) })
+                let unlinked = self.release_orphan(kv, session, *ino).then_some(*ino);
+                Ok(Applied { unlinked, ..done(()) })
             }
             MetaOp::Rmdir { parent, name } => self.rmdir(kv, *parent, name, time),
             MetaOp::Rename { parent, name, to_parent, to_name, mode, keep: _ } => {
                 self.rename(kv, (*parent, name), (*to_parent, to_name), *mode, time)
             }
-            MetaOp::Setattr { ino, set } => self.setattr(kv, *ino, set, time, stored.end),
+            MetaOp::Setattr { ino, set } => self.setattr(kv, *ino, set, time, chunks.end),
             MetaOp::Truncate { ino, size, epoch: _, end, zeroed } => {
-                self.truncate(kv, *ino, Truncation { size: *size, end: *end, zeroed: *zeroed }, stored, time)
+                self.truncate(kv, *ino, Truncation { size: *size, end: *end, zeroed: *zeroed }, chunks, time)
             }
             MetaOp::SetBody { ino, body, mtime, epoch: _ } => {
-                self.set_inline_data(kv, *ino, body, *mtime, stored, time)
+                self.set_inline_data(kv, *ino, body, *mtime, chunks, time)
             }
-            MetaOp::Unbody { ino, epoch: _ } => self.convert_to_chunks(kv, *ino, stored),
+            MetaOp::Unbody { ino, epoch: _ } => self.convert_to_chunks(kv, *ino, chunks),
             MetaOp::Setxattr { ino, name, value, mode } => self.set_xattr(kv, *ino, name, value, *mode, time).map(done),
             MetaOp::Removexattr { ino, name } => self.remove_xattr(kv, *ino, name, time).map(done),
-            MetaOp::SetLayout { ino, change } => self.set_layout(kv, *ino, *change, stored, time).map(done),
+            MetaOp::SetLayout { ino, change } => self.set_layout(kv, *ino, *change, chunks, time).map(done),
             MetaOp::SetTier { ino, tier } => self.set_tier(kv, *ino, *tier).map(done),
             MetaOp::Lookup { .. }
             | MetaOp::Getattr { .. }

@@ -266,8 +266,8 @@ impl Driver {
         let others: Vec<(InodeId, u64)> = (0..count).map(|_| (aimed, *self.r.pick(&candidates))).collect();
         self.seq += 1;
         let id = OpId { session: SessionId(session), slot: (self.seq % 64) as u16, seq: self.seq };
-        let keepers = others.iter().map(|(i, s)| (*i, SessionId(*s))).collect();
-        let c = Command::Op { id, time: self.m.time, op: op.clone(), place: None, openers: keepers };
+        let openers = others.iter().map(|(i, s)| (*i, SessionId(*s))).collect();
+        let c = Command::Op { id, time: self.m.time, op: op.clone(), place: None, openers };
         let Outcome::Op { result, replayed: false, .. } = self.apply(&c) else { return Err("not applied".into()) };
         // The fixture's own session is live too, so it can also hold orphans.
         let want = self.m.apply(session, &op, &others);

@@ -77,8 +77,8 @@ mod tests {
     use types::{LeaseEpoch, ReplicaId, Seq};
 
     fn held(cs: u32, last: Option<u64>, digest: u64) -> ReplicaDigest {
-        let stands = last.map(|l| ReplicaPosition { replica: ReplicaId(cs), written: LeaseEpoch(1), last: Seq(l) });
-        ReplicaDigest { cs: CsId(cs), position: stands, digest }
+        let position = last.map(|l| ReplicaPosition { replica: ReplicaId(cs), written: LeaseEpoch(1), last: Seq(l) });
+        ReplicaDigest { cs: CsId(cs), position, digest }
     }
 
     #[test]

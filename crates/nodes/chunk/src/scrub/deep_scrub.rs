@@ -47,9 +47,9 @@ impl ChunkServer {
     fn begin_manual_scrub(&mut self, now: Nanos) {
         let mark = self.store.scrub_progress();
         if self.scrubber.requested_run > mark.run && mark.requested != self.scrubber.requested_run {
-            let asked = self.scrubber.requested_run;
-            self.store.set_scrub_progress(ScrubProgress { chunk: ChunkId::NONE, unit: 0, requested: asked, ..mark });
-            self.scrubber.counts.asked = asked;
+            let requested = self.scrubber.requested_run;
+            self.store.set_scrub_progress(ScrubProgress { chunk: ChunkId::NONE, unit: 0, requested, ..mark });
+            self.scrubber.counts.asked = requested;
             self.scrubber.pass_bytes = 0;
             self.scrubber.stage = Stage::Structures(Structure::Super);
             self.scrubber.clock.make_due(now);
@@ -71,14 +71,14 @@ impl ChunkServer {
     }
     pub(crate) fn on_structures_checked(&mut self, now: Nanos, done: Done) {
         self.scrubber.reading = false;
-        let Done::MetadataScrubbed { bad, next, retry: again } = done else { return };
+        let Done::MetadataScrubbed { bad, next, retry } = done else { return };
         self.scrubber.stage = next.map_or(Stage::Data, Stage::Structures);
         if !bad.is_empty() {
             self.scrubber.counts.rewritten += bad.len() as u64;
             self.log(format!("rewrote corrupt on-disk structures from memory: {}", bad.join(", ")));
             self.scrubber.events.record_rewrite(now, bad);
         }
-        if again {
+        if retry {
             self.scrubber.clock.postpone_until(now + STRUCTURE_RETRY_DELAY);
         } else {
             self.schedule_next_read(now, 32 * u64::from(BLOCK));

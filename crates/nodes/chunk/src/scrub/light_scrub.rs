@@ -238,20 +238,20 @@ impl ChunkServer {
             Verdict::Outvoted(odd) => {
                 self.scrubber.counts.differing += 1;
                 for h in odd {
-                    let Some(stands) = h.position else { continue };
+                    let Some(position) = h.position else { continue };
                     if h.cs == self.cfg.cs {
                         self.abandon_replica(chunk, "its content differs from the majority of the replicas");
                     } else {
-                        let m = IntegrityMsg::Outvoted { chunk, position: stands, digest: h.digest };
+                        let m = IntegrityMsg::Outvoted { chunk, position, digest: h.digest };
                         fx.send.push((NodeId::Cs(h.cs), Msg::Integrity(m)));
                     }
                 }
             }
             Verdict::NoMajority => {
                 self.scrubber.counts.differing += 1;
-                let Some(stands) = all.iter().find(|h| h.cs == self.cfg.cs).and_then(|h| h.position) else { return };
+                let Some(position) = all.iter().find(|h| h.cs == self.cfg.cs).and_then(|h| h.position) else { return };
                 let reported = &mut self.scrubber.light.reported;
-                if reported.len() < TRACKED_MAX && reported.insert(chunk, stands) != Some(stands) {
+                if reported.len() < TRACKED_MAX && reported.insert(chunk, position) != Some(position) {
                     let text = format!(
                         "chunk {chunk}: replicas differ although each matches its own checksums, and no \
                          majority agrees; compare the file with a backup and rewrite the affected range"

@@ -234,8 +234,8 @@ impl ChunkServer {
     /// Handles the completion of a store operation that the scrubber started.
     pub(crate) fn on_scrub_task_done(&mut self, now: Nanos, task: Task, done: Done, fx: &mut Effects) {
         match task {
-            Task::CheckUnits { chunk, per_block: each, confirming: seen } => {
-                self.on_units_checked(now, chunk, (each, seen), done)
+            Task::CheckUnits { chunk, per_block, confirming } => {
+                self.on_units_checked(now, chunk, (per_block, confirming), done)
             }
             Task::Structures => self.on_structures_checked(now, done),
             Task::WriteRepair { chunk, first, blocks } => self.on_repair_written(now, chunk, first, blocks, &done),

@@ -49,16 +49,9 @@ impl ChunkServer {
         };
         let wanted: Vec<u32> = blocks.iter().filter(here).map(|b| b.0).collect();
         let number = self.scrubber.allocate_id();
-        let stands = self.replica_position(chunk);
-        let mut reply = PendingRepairReply {
-            to,
-            chunk,
-            id,
-            position: stands,
-            pending_reads: 0,
-            blocks: BTreeMap::new(),
-            damaged: vec![],
-        };
+        let position = self.replica_position(chunk);
+        let mut reply =
+            PendingRepairReply { to, chunk, id, position, pending_reads: 0, blocks: BTreeMap::new(), damaged: vec![] };
         for block in wanted {
             let t = self.ticket();
             if self.store.read(Ticket(t), chunk, block * BLOCK, BLOCK, true, &mut self.sfx).is_ok() {

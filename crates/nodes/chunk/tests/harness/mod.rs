@@ -221,10 +221,10 @@ impl World {
                 servers: vec![],
                 settings: vec![],
             },
-            Msg::Integrity(integrity::IntegrityMsg::Report { integrity, events: news, incarnation, .. }) => {
+            Msg::Integrity(integrity::IntegrityMsg::Report { integrity, events, incarnation, .. }) => {
                 self.reports.insert(cs, *integrity);
-                let newest = news.last().map_or(0, |n| n.0);
-                self.events.extend(news.iter().map(|n| events::parse_line(&n.1).text.to_owned()));
+                let newest = events.last().map_or(0, |n| n.0);
+                self.events.extend(events.iter().map(|n| events::parse_line(&n.1).text.to_owned()));
                 let heard = integrity::IntegrityMsg::ReportAck {
                     incarnation: *incarnation,
                     last_event: newest,

@@ -33,14 +33,14 @@ pub fn setup(mutant: Option<&str>) -> Result<Fixture, String> {
 pub fn setup_with(config: ClusterConfig, mutant: Option<&str>) -> Result<Fixture, String> {
     let unknown = || format!("unknown mutant `{}`", mutant.unwrap_or_default());
     let switches = Switches::without(mutant).ok_or_else(unknown)?;
-    let mut stage = Driver::new(Cluster::new(ClusterConfig { switches, ..config }), 1);
-    stage.run_for(5 * S);
-    let w = &stage.world;
+    let mut driver = Driver::new(Cluster::new(ClusterConfig { switches, ..config }), 1);
+    driver.run_for(5 * S);
+    let w = &driver.world;
     let (mds, cs, clients) = (w.slots_of(Role::Mds), w.slots_of(Role::Cs), w.slots_of(Role::Client));
     for c in clients.clone() {
-        stage.read(c, 0, 0)?;
+        driver.read(c, 0, 0)?;
     }
-    Ok(Fixture { driver: stage, mds, cs, clients, drained: BTreeMap::new() })
+    Ok(Fixture { driver, mds, cs, clients, drained: BTreeMap::new() })
 }
 
 /// Fails unless a block holds `value`.

@@ -16,8 +16,8 @@ fn history(ops: &[(u32, &str, &str)]) -> History {
     }
     h
 }
-fn fault(started: u64, over: u64) -> Fault {
-    Fault { what: "something".into(), host: None, started, recovered: over }
+fn fault(started: u64, recovered: u64) -> Fault {
+    Fault { what: "something".into(), host: None, started, recovered }
 }
 /// Returns the violations in a history that has a fault from time 100 to 200.
 fn violations(ops: &[(u32, &str, &str)]) -> Vec<String> {

@@ -131,13 +131,13 @@ impl World {
     }
     /// Advances a worker's operation by one step: applies it, or returns its result.
     fn advance_op(&mut self, worker: u32) {
-        let Some((what, start, answer)) = self.in_flight.remove(&worker) else { return };
+        let Some((request, start, answer)) = self.in_flight.remove(&worker) else { return };
         if let Some(answer) = answer {
             let end = self.tick();
-            return self.h.ops.push(Op { worker, request: what, start, end, outcome: Some(answer) });
+            return self.h.ops.push(Op { worker, request, start, end, outcome: Some(answer) });
         }
-        let answer = self.apply_op(worker, what);
-        self.in_flight.insert(worker, (what, start, answer));
+        let answer = self.apply_op(worker, request);
+        self.in_flight.insert(worker, (request, start, answer));
     }
     /// Applies an operation. Returns `None` if it has to wait.
     fn apply_op(&mut self, worker: u32, what: Request) -> Option<Outcome> {
@@ -212,12 +212,12 @@ impl World {
         // In-flight operations never return, but some of them take effect.
         let theirs: Vec<u32> = self.in_flight.keys().copied().filter(|p| self.h.workers[p].mount == mount).collect();
         for worker in theirs {
-            let Some((what, start, happened)) = self.in_flight.remove(&worker) else { continue };
-            let (writes, direct) = (matches!(what, Request::Write(..)), self.h.workers[&worker].direct);
+            let Some((request, start, happened)) = self.in_flight.remove(&worker) else { continue };
+            let (writes, direct) = (matches!(request, Request::Write(..)), self.h.workers[&worker].direct);
             if happened.is_none() && writes && direct && self.dirty.is_none() && self.rng.one_in(2) {
-                self.apply_op(worker, what);
+                self.apply_op(worker, request);
             }
-            self.h.ops.push(Op { worker, request: what, start, end: NEVER, outcome: None });
+            self.h.ops.push(Op { worker, request, start, end: NEVER, outcome: None });
         }
     }
     fn advance_fault(&mut self) {
@@ -256,8 +256,8 @@ impl World {
                 if let Some((block, stamp)) = self.replay.take() {
                     self.servers.insert(block, stamp);
                 }
-                let over = self.tick();
-                self.h.faults.push(Fault { what: "model fault".into(), host: None, started, recovered: over });
+                let recovered = self.tick();
+                self.h.faults.push(Fault { what: "model fault".into(), host: None, started, recovered });
             }
         }
     }

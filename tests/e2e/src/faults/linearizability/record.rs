@@ -115,7 +115,7 @@ pub fn parse(worker: u32, text: &str) -> Result<Vec<Op>> {
             Ok(BlockId { file: file.parse().with_context(invalid)?, block: block.parse().with_context(invalid)? })
         };
         let at: u64 = words[0].parse().with_context(invalid)?;
-        let what = match words[1..] {
+        let request = match words[1..] {
             ["write", file, block, stamp] => Request::Write(place(file, block)?, stamp.parse().with_context(invalid)?),
             ["read", file, block] => Request::Read(place(file, block)?),
             ["fsync", file] => Request::Fsync(file.parse().with_context(invalid)?),
@@ -131,7 +131,7 @@ pub fn parse(worker: u32, text: &str) -> Result<Vec<Op>> {
                 continue;
             }
         };
-        ops.push(Op { worker, request: what, start: at, end: NEVER, outcome: None });
+        ops.push(Op { worker, request, start: at, end: NEVER, outcome: None });
     }
     Ok(ops)
 }

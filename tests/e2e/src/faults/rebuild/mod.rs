@@ -172,8 +172,9 @@ impl Fixture {
         // Server statistics lag by up to half a second.
         let after = fetched(&self.poll_for(Duration::from_secs(1))?);
         let moved = after.iter().map(|(cs, bytes)| bytes - before.get(cs).unwrap_or(&0)).sum();
-        let off = forecasts.iter().find(|f| f.0 >= elapsed / 10.0).map(|(at, eta)| (at + eta - elapsed) / elapsed);
-        Ok(Work { from, to, moved, estimate_error: off })
+        let estimate_error =
+            forecasts.iter().find(|f| f.0 >= elapsed / 10.0).map(|(at, eta)| (at + eta - elapsed) / elapsed);
+        Ok(Work { from, to, moved, estimate_error })
     }
     fn check_limit(&mut self, holds: bool, what: String) {
         self.exceeded.extend((!holds).then_some(what));

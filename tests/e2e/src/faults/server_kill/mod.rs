@@ -57,14 +57,14 @@ pub fn run(a: &Arguments) -> Result<String> {
     for round in 0..rounds {
         fixture.run_round(work_dir.dir(), &file, round).with_context(|| format!("round {round}"))?;
     }
-    let Fixture { probe, mut dev, gaps, max_recovery: heal, .. } = fixture;
+    let Fixture { probe, mut dev, gaps, max_recovery, .. } = fixture;
     let ops = probe.stop()?;
     dev.stop()?;
     let line = format!(
         "{size} MiB uploaded, downloaded and verified {rounds} times with one server killed each time; \
          healthy again within {:.1} s; {ops} concurrent operations without an error; longest stall in ms: \
          {gaps}",
-        heal.as_secs_f64(),
+        max_recovery.as_secs_f64(),
     );
     let exceeded = gaps.exceeded_limits();
     if !exceeded.is_empty() {

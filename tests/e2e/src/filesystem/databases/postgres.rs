@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn rows_are_checked_against_acknowledged_commits() {
-        let p = |acked, asked| Progress { acked, submitted: asked };
+        let p = |acked, submitted| Progress { acked, submitted };
         assert_eq!(check_rows("0|3|3|1|3\n1|0|0|1|0\n", &[p(3, 4), p(0, 1)]).unwrap(), [3, 0]);
         for (rows, why) in [
             ("0|3|3|1|3", "an acknowledged row is missing"),

@@ -62,9 +62,8 @@ impl Writers {
     /// Starts one client per entry of `from`, which holds each client's highest committed number. Their standard error
     /// goes to files in `dir`.
     pub fn start(dir: &Path, client: impl Fn() -> Command, protocol: &Protocol, from: &[u64]) -> Result<Writers> {
-        let over = Arc::new(AtomicBool::new(false));
-        let mut writers =
-            Writers { failure_expected: over, numbers: Vec::new(), threads: Vec::new(), children: Vec::new() };
+        let failure_expected = Arc::new(AtomicBool::new(false));
+        let mut writers = Writers { failure_expected, numbers: Vec::new(), threads: Vec::new(), children: Vec::new() };
         for (i, from) in from.iter().enumerate() {
             let errors = dir.join(format!("client-{i}.err"));
             let err = File::options().create(true).append(true).open(&errors)?;
@@ -75,12 +74,12 @@ impl Writers {
             let pipes = (child.stdin.take(), child.stdout.take());
             writers.children.push(child);
             let (Some(input), Some(output)) = pipes else { bail!("{name} was started without pipes") };
-            let [asked, acked] = [*from; 2].map(|n| Arc::new(AtomicU64::new(n)));
-            writers.numbers.push((*from, asked.clone(), acked.clone()));
+            let [submitted, acked] = [*from; 2].map(|n| Arc::new(AtomicU64::new(n)));
+            writers.numbers.push((*from, submitted.clone(), acked.clone()));
             let writer = Writer {
                 client: i,
                 from: *from,
-                submitted: asked,
+                submitted,
                 acked,
                 failure_expected: writers.failure_expected.clone(),
                 errors,
@@ -197,11 +196,11 @@ mod tests {
     use super::*;
 
     fn writer(from: u64, over: bool) -> Writer {
-        let [asked, acked] = [from; 2].map(|n| Arc::new(AtomicU64::new(n)));
+        let [submitted, acked] = [from; 2].map(|n| Arc::new(AtomicU64::new(n)));
         Writer {
             client: 0,
             from,
-            submitted: asked,
+            submitted,
             acked,
             failure_expected: Arc::new(AtomicBool::new(over)),
             errors: PathBuf::new(),

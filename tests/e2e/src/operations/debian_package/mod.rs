@@ -111,11 +111,11 @@ impl Container {
             .arg(&tree.mount_point)
             .arg(std::process::id().to_string());
         let before = std::fs::read_to_string(log).unwrap_or_default().matches(BOOT_COMPLETE).count();
-        let mut outer = Process::start("systemd", command, log)?;
-        let up = outer.wait_for(BOOT_COMPLETE, before, TIMEOUT);
-        let own = Pid::from_raw(outer.pid().cast_signed());
-        let first = procfs::children(own).first().copied().context("systemd is not running")?;
-        let booted = Container { nspawn: outer, init: first };
+        let mut nspawn = Process::start("systemd", command, log)?;
+        let up = nspawn.wait_for(BOOT_COMPLETE, before, TIMEOUT);
+        let own = Pid::from_raw(nspawn.pid().cast_signed());
+        let init = procfs::children(own).first().copied().context("systemd is not running")?;
+        let booted = Container { nspawn, init };
         up?;
         Ok(booted)
     }

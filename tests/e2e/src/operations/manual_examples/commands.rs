@@ -15,8 +15,8 @@ pub struct Line {
     pub retry: bool,
 }
 
-const fn on(host: usize, text: &'static str, says: &'static str) -> Line {
-    Line { host, text, answers: "", expected: says, discovers: false, retry: false }
+const fn on(host: usize, text: &'static str, expected: &'static str) -> Line {
+    Line { host, text, answers: "", expected, discovers: false, retry: false }
 }
 const fn interactive(host: usize, text: &'static str, answers: &'static str) -> Line {
     Line { answers, ..on(host, text, "") }

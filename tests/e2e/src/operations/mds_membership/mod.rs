@@ -55,9 +55,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mount_point = cluster.mount(&mut hosts, CLIENT_HOST, "")?;
     let stop_file = work_dir.dir().join("stop");
     start_fio(&mut hosts, &mount_point, &stop_file)?;
-    let names = start_namespace_load(&mut hosts, &mount_point)?;
-    let made = vec![(1, 1, "mds".to_string())];
-    let mut fx = Fixture { hosts, cluster, created: made, namespace_load: names, stalls: Vec::new() };
+    let namespace_load = start_namespace_load(&mut hosts, &mount_point)?;
+    let created = vec![(1, 1, "mds".to_string())];
+    let mut fx = Fixture { hosts, cluster, created, namespace_load, stalls: Vec::new() };
     let started = Instant::now();
     let output = fx.run_changes(rounds);
     if let Err(e) = &output {
