@@ -6,7 +6,7 @@ mod fixture;
 
 use fixture::{Fixture, TIMEOUT, UNPRIVILEGED_UID};
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
@@ -132,6 +132,57 @@ fn overwrites_do_not_fill_a_btrfs_disk() {
     for entry in fs::read_dir(disk.join("store")).unwrap() {
         let path = entry.unwrap().path();
         assert_eq!(host::cow::overwrite_of(&path).unwrap(), host::cow::Overwrite::InPlaceUnlessShared, "{path:?}");
+    }
+}
+
+#[test]
+fn punching_a_huge_sparse_range_needs_little_memory() {
+    let Some(mut c) = Cluster::new("punch", 400) else { return };
+    let file = File::options().create_new(true).read(true).write(true).open(c.mount("a", "rw").join("image")).unwrap();
+    let size = 2 << 40;
+    let places = [0, (4 << 30) - 2, 1 << 40, size - 4];
+    places.iter().for_each(|at| file.write_all_at(b"data", *at).unwrap());
+    file.sync_all().unwrap();
+    let status = format!("/proc/{}/status", c.fixture.process("a").pid());
+    let peak_kib = || -> u64 {
+        let status = fs::read_to_string(&status).unwrap();
+        status.lines().find_map(|l| l.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok()).unwrap()
+    };
+    let before = peak_kib();
+    let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    fallocate(&file, punch, 1, size.cast_signed() - 2).unwrap();
+    assert!(peak_kib() - before < 32 << 10, "the mount grew from {before} to {} KiB", peak_kib());
+    for (at, expected) in places.into_iter().zip([b"d\0\0\0", &[0; 4], &[0; 4], b"\0\0\0a"]) {
+        let mut found = [1; 4];
+        file.read_exact_at(&mut found, at).unwrap();
+        assert_eq!(&found, expected, "at {at}");
+    }
+}
+
+#[test]
+fn a_new_file_waits_for_a_restarting_server() {
+    let Some(mut c) = Cluster::new("restart", 400) else { return };
+    let path = c.mount("a", "rw").join("file");
+    c.fixture.stop("cs");
+    let mut writer = c.shell("writer", r#"head -c 1M /dev/zero >"$0""#, &path);
+    wait_until("the file to be created", TIMEOUT, || path.exists()).unwrap();
+    // Leaves time for the allocation to be refused. A slow run makes the test weaker, but cannot fail it.
+    std::thread::sleep(Duration::from_secs(2));
+    c.fixture.start("cs", &["csd", "-r", "cs"], "is listening on");
+    assert!(writer.wait(TIMEOUT).unwrap().success(), "{:?}", writer.output());
+    assert!(fs::read(&path).unwrap() == vec![0; 1 << 20]);
+}
+
+#[test]
+fn root_without_cap_fsetid_removes_set_user_id() {
+    let Some(mut c) = Cluster::new("fsetid", 400) else { return };
+    let path = c.mount("a", "suid").join("file");
+    fs::write(&path, "content").unwrap();
+    for (prefix, mode) in [("", 0o6777), ("setpriv --bounding-set=-fsetid --inh-caps=-fsetid", 0o777)] {
+        fs::set_permissions(&path, Permissions::from_mode(0o6777)).unwrap();
+        let mut punch = c.shell("punch", &format!(r#"{prefix} fallocate -p -l 2 "$0""#), &path);
+        assert!(punch.wait(TIMEOUT).unwrap().success(), "{:?}", punch.output());
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, mode, "{prefix}");
     }
 }
 

@@ -98,6 +98,36 @@ fn a_restored_server_is_repaired_and_scrub_compares_its_idle_replicas() {
 }
 
 #[test]
+fn restored_replicas_do_not_count_as_available() {
+    let mut fx = cluster("stale", "3:2", &["a", "b", "c"]);
+    put(&fx, "/file", "content").assert_success();
+    for dir in ["b", "c"] {
+        fx.stop(dir);
+        run(&fx, "cp", &["-a", dir, &format!("{dir}.backup")]);
+        start(&mut fx, dir);
+        fx.wait_servers(NAME, 0, 3);
+    }
+    wait_healthy(&fx);
+    ["a", "b", "c"].into_iter().for_each(|dir| fx.stop(dir));
+    for dir in ["b", "c"] {
+        fs::remove_dir_all(fx.path(dir)).unwrap();
+        fs::rename(fx.path(&format!("{dir}.backup")), fx.path(dir)).unwrap();
+        start(&mut fx, dir);
+    }
+    wait_until("two running servers and an offline chunk", TIMEOUT, || {
+        let report = &json(&fx, &["status", "--json"])["report"];
+        let running = report["cs"].as_array().unwrap().iter().filter(|cs| cs["alive"] == true).count();
+        let unclean = report["cs"].as_array().unwrap().iter().filter(|cs| cs["unclean"] == 1).count();
+        (running, unclean) == (2, 2) && report["offline"] == 1
+    })
+    .unwrap();
+    assert!(!run_on_cluster(&fx, &["status"]).text.contains("available: yes"));
+    start(&mut fx, "a");
+    assert_content(&fx, "/file", "content");
+    wait_healthy(&fx);
+}
+
+#[test]
 fn a_clone_of_a_running_server_is_refused_and_may_replace_a_stopped_one() {
     let mut fx = cluster("cloned", "1", &["a"]);
     put(&fx, "/file", "content").assert_success();

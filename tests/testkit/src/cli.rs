@@ -112,7 +112,7 @@ pub fn parse_with_name<C: Parser>() -> (C, String) {
 /// Runs a test or benchmark and prints its one-line result.
 pub fn run_test(name: &str, flags: Flags, run: fn(&Arguments) -> Result<String>) -> Result<ExitCode> {
     let arguments = Arguments::new(name, flags)?;
-    // A failure goes to standard output too, because `cargo xtask` records the measurements from there.
+    // A failure goes to standard output too, because its text includes the measurements.
     let outcome = run(&arguments).map_err(|e| format!("{e:#}"));
     let (Ok(line) | Err(line)) = &outcome;
     println!("{name}: {line}");

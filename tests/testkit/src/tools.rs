@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Fails unless `program`, from the Debian package `package`, is on the path. `cargo xtask evidence` installs the
+/// Fails unless `program`, from the Debian package `package`, is on the path. `cargo xtask setup` installs the
 /// packages that tests need.
 pub fn require_program(program: &str, package: &str) -> Result<()> {
     on_path(program).map(drop).with_context(|| format!("`{program}` not found; install the package {package}"))

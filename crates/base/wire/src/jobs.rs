@@ -32,6 +32,11 @@ impl Job {
     pub fn pause_setting(self) -> &'static Setting {
         &PAUSED[self as usize]
     }
+    /// The former name of [`Self::pause_setting`], kept for existing programs.
+    #[doc(hidden)]
+    pub fn paused(self) -> &'static Setting {
+        self.pause_setting()
+    }
 }
 
 /// The progress of a job.

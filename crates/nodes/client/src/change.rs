@@ -15,6 +15,8 @@ use wire::names::MetaError;
 
 /// Maximum length of a zero record. Four of them may be outstanding per chunk.
 pub(crate) const ZERO_MAX: u32 = 4 << 20;
+/// A longer range is zeroed in steps of this size, so that memory use does not grow with the size of a sparse file.
+const ZERO_STEP: u64 = 1024 * ZERO_MAX as u64;
 
 /// A queued change.
 #[derive(Debug)]
@@ -26,11 +28,13 @@ pub(crate) struct QueuedChange {
     pub attempt: Option<PriorAttempt>,
     /// A dirty page that the front end can drop only after it has been written.
     pub page: bool,
+    /// Earlier steps of this change have started. It counts as one part of its operation until the last step starts.
+    pub has_started: bool,
 }
 
 impl QueuedChange {
     pub fn new(ticket: u64, since: Nanos, change: Change) -> QueuedChange {
-        QueuedChange { ticket, since, change, attempt: None, page: false }
+        QueuedChange { ticket, since, change, attempt: None, page: false, has_started: false }
     }
 }
 
@@ -83,10 +87,11 @@ impl Client {
                 break;
             }
             let (ticket, since, change, tried) = (w.ticket, w.since, w.change.clone(), w.attempt);
+            let is_part = w.has_started || tried.is_some_and(|t| t.part);
             match self.start_change(ino, ticket, since, change, tried, fx) {
                 StartResult::Started => {
                     self.pop_change(ino);
-                    if tried.is_some_and(|t| t.part) {
+                    if is_part {
                         self.op_part_done(ticket, None);
                     }
                 }
@@ -97,7 +102,13 @@ impl Client {
                 }
             }
         }
+        let has_pieces = |c: &Client| c.files.get(&ino).is_some_and(|f| !f.pieces.is_empty());
+        let had_pieces = has_pieces(self);
         self.pump_pieces(ino, fx);
+        let awaits_step = self.files.get(&ino).and_then(|f| f.changes.front()).is_some_and(|w| w.has_started);
+        if awaits_step && had_pieces && !has_pieces(self) {
+            self.dirty.insert(ino);
+        }
     }
     fn pop_change(&mut self, ino: InodeId) {
         if let Some(f) = self.files.get_mut(&ino) {
@@ -309,6 +320,13 @@ impl Client {
         let Some(f) = self.files.get(&ino) else { return StartResult::Wait };
         let size = f.end().max(f.dequeued_end);
         let busy = !f.pieces.is_empty() || f.in_flight > 0 || f.writing_out > 0;
+        let step_end = (offset + 1).next_multiple_of(ZERO_STEP);
+        if end - offset > ZERO_STEP && step_end < end.min(size) {
+            if f.pieces.is_empty() {
+                self.start_zero_step(ino, step_end);
+            }
+            return StartResult::Wait;
+        }
         if keep_size && end > size && !self.ensure_size_confirmed(ino, since, fx) {
             return StartResult::Wait;
         }
@@ -322,10 +340,22 @@ impl Client {
         }
         if grow {
             self.call_truncate(ino, ticket, end);
-        } else if n == 0 {
+        } else if n == 0 && self.ops.get(&ticket).is_some_and(|op| op.left == 0) {
             self.complete_immediately(ticket);
         }
         StartResult::Started
+    }
+    /// Starts the first queued change, which zeroes a long range, up to `step_end`. The rest stays in the queue.
+    fn start_zero_step(&mut self, ino: InodeId, step_end: u64) {
+        let Some(w) = self.files.get_mut(&ino).and_then(|f| f.changes.front_mut()) else { return };
+        let Change::Zero { offset, length, discard, .. } = &mut w.change else { return };
+        let (ticket, since, start, discard) = (w.ticket, w.since, *offset, *discard);
+        (*offset, *length) = (step_end, *length - (step_end - start));
+        let is_first = !std::mem::replace(&mut w.has_started, true);
+        let pieces = self.add_zeros(ino, ticket, since, start, step_end, discard);
+        if let Some(op) = self.ops.get_mut(&ticket) {
+            op.left += pieces + usize::from(is_first);
+        }
     }
     /// Queues zero pieces for `start..end`, which must lie within the file. Returns the number of pieces.
     pub(crate) fn add_zeros(

@@ -17,6 +17,8 @@ const MAP_RETRY_INTERVAL: Nanos = Nanos::from_millis(500);
 pub(crate) const POSITION_TIMEOUT: Nanos = Nanos::from_millis(300);
 /// Number of chunks mapped by one request for a read.
 const MAP_AHEAD: u32 = 16;
+/// Maximum number of chunks per file that are remembered as holes. Forgetting them only costs another `Map` request.
+const HOLES_MAX: usize = 1 << 16;
 
 impl Client {
     pub(crate) fn install_chunks(&mut self, ino: InodeId, chunks: Vec<ChunkGrant>) {
@@ -85,6 +87,9 @@ impl Client {
             Ok(chunks) => {
                 f.confirmed_at = sent_at;
                 if !allocate {
+                    if f.absent.len() >= HOLES_MAX {
+                        f.absent.clear();
+                    }
                     f.absent.extend((first..first.saturating_add(count)).map(|i| (i, sent_at)));
                 }
                 self.install_chunks(ino, chunks);

@@ -356,7 +356,7 @@ fields!(Integrity {
     run: u64,
 });
 variants!(Job { Replicate, Release, Relocate, Balance, Trim, Scrub });
-members!(Job { ALL: [Job; 6], name: fn(Job) -> &'static str });
+members!(Job { ALL: [Job; 6], name: fn(Job) -> &'static str, paused: fn(Job) -> &'static wire::settings::Setting });
 const _: u64 = wire::locks::TO_END;
 
 // Driving a client, with the event loop of the `net` crate or without it.

@@ -48,29 +48,35 @@ pub(crate) struct Census {
 
 impl Census {
     /// Takes time in proportion to the replicas on the `unreachable` servers, of which `offline` are no longer waited for.
-    pub fn take(state: &State, unreachable: &BTreeSet<CsId>, offline: &BTreeSet<CsId>) -> Census {
+    /// The `unclean` replicas may lack acknowledged writes, so they count as unreachable until they are verified.
+    pub fn take(
+        state: &State,
+        unreachable: &BTreeSet<CsId>,
+        offline: &BTreeSet<CsId>,
+        unclean: &BTreeSet<(CsId, ChunkId)>,
+    ) -> Census {
         let (counts, urgent) = (state.counts(), state.urgent() as u64);
         let (healthy, degraded, single) = (counts.healthy, counts.degraded - urgent, counts.single);
         let mut census = Census { healthy, degraded, urgent, single, ..Census::default() };
-        for cs in unreachable {
-            for chunk in state.chunks_on(*cs, ChunkId::NONE).filter_map(|c| state.chunk(c)) {
-                let down = || chunk.view.members.iter().map(|m| m.cs).filter(|cs| unreachable.contains(cs));
-                // A chunk on several unreachable servers is counted with the first of them.
-                if down().min() != Some(*cs) {
-                    continue;
-                }
-                let members = chunk.view.members.len();
-                let (reachable, awaited) =
-                    (members - down().count(), down().filter(|cs| !offline.contains(cs)).count());
-                let counted = match chunk.is_degraded() {
-                    false => ChunkState::Healthy,
-                    true if chunk.spare() == 0 => ChunkState::Urgent,
-                    true => ChunkState::Degraded,
-                };
-                *census.count(counted) -= 1;
-                *census.count(ChunkState::of(&chunk, reachable, awaited)) += 1;
-                census.single = census.single + u64::from(reachable == 1) - u64::from(members == 1);
+        let on_unreachable = unreachable.iter().flat_map(|cs| state.chunks_on(*cs, ChunkId::NONE).map(|c| (*cs, c)));
+        for (cs, id) in on_unreachable.chain(unclean.iter().copied().filter(|(cs, _)| !unreachable.contains(cs))) {
+            let Some(chunk) = state.chunk(id) else { continue };
+            let is_down = |cs: &CsId| unreachable.contains(cs) || unclean.contains(&(*cs, id));
+            let down = || chunk.view.members.iter().map(|m| m.cs).filter(is_down);
+            // A chunk with several such replicas is counted with the first of them.
+            if down().min() != Some(cs) {
+                continue;
             }
+            let members = chunk.view.members.len();
+            let (reachable, awaited) = (members - down().count(), down().filter(|cs| !offline.contains(cs)).count());
+            let counted = match chunk.is_degraded() {
+                false => ChunkState::Healthy,
+                true if chunk.spare() == 0 => ChunkState::Urgent,
+                true => ChunkState::Degraded,
+            };
+            *census.count(counted) -= 1;
+            *census.count(ChunkState::of(&chunk, reachable, awaited)) += 1;
+            census.single = census.single + u64::from(reachable == 1) - u64::from(members == 1);
         }
         census
     }

@@ -54,6 +54,13 @@ impl MetaServer {
             return;
         }
         let enough = chunks.iter().all(|(_, v)| v.len() >= usize::from(layout.min));
+        // A server that is restarting or slow is no lack of space. The client retries until it is back or declared offline.
+        if !enough && kind == LeaseKind::Write {
+            let awaited = self.awaited_servers_with_space();
+            if chunks.iter().all(|(_, v)| v.len() + awaited >= usize::from(layout.min)) {
+                return;
+            }
+        }
         if !enough {
             self.monitor.seen.record_no_space(self.now, layout, chunks.iter().map(|(_, v)| v.len()).min().unwrap_or(0));
         }
@@ -62,6 +69,21 @@ impl MetaServer {
             return self.send_map_result(&a, Err(e), fx);
         }
         self.propose(&Command::AllocChunks { ino: a.ino, chunks }, OnApply::Alloc(a));
+    }
+    /// Counts the servers that take no new replicas at the moment but are expected to again without an operator's help.
+    fn awaited_servers_with_space(&self) -> usize {
+        let offline = self.offline();
+        let awaited = self.servers.iter().filter(|(cs, s)| {
+            let is_absent = !self.is_running(**cs) || s.is_slow(self.now);
+            // A server that has not reported to this leader has no known capacity.
+            let may_have_space = s.free() > 0 || s.space.capacity == 0;
+            is_absent
+                && may_have_space
+                && s.admin_state.is_in_service()
+                && s.last_error.is_empty()
+                && !offline.contains(cs)
+        });
+        awaited.count()
     }
     /// Replies to a `Map` request whose read index has been reached.
     pub(crate) fn serve_map(&mut self, a: MapRequest, fx: &mut Effects) {

@@ -72,10 +72,14 @@ impl MetaServer {
     pub(crate) fn census(&self, offline: &BTreeSet<CsId>) -> Census {
         if !self.is_leader() {
             // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
-            return Census { healthy: 0, ..Census::take(&self.state, &BTreeSet::new(), offline) };
+            return Census { healthy: 0, ..Census::take(&self.state, &BTreeSet::new(), offline, &BTreeSet::new()) };
         }
         let unreachable = self.servers.keys().copied().filter(|cs| !self.is_running(*cs)).collect();
-        Census::take(&self.state, &unreachable, offline)
+        // An inventory can be out of date, so an entry counts only while the server's heartbeats confirm unclean replicas.
+        let is_confirmed =
+            |(cs, _): &&(CsId, types::ChunkId)| self.servers.get(cs).is_some_and(|s| s.space.unclean > 0);
+        let unclean = self.leader.iter().flat_map(|l| &l.unusable).filter(is_confirmed).copied().collect();
+        Census::take(&self.state, &unreachable, offline, &unclean)
     }
 
     /// Returns the ended sessions whose fences are incomplete, with the remaining work. Empty on a follower.

@@ -36,6 +36,16 @@ impl Caller {
     }
 }
 
+/// Returns true if the thread `pid` runs without CAP_FSETID, as root does in a restricted container. A thread that cannot
+/// be inspected is assumed to have it.
+pub(crate) fn lacks_fsetid(pid: u32) -> bool {
+    const CAP_FSETID: u64 = 1 << 4;
+    let status = std::fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let effective = status.lines().find_map(|l| u64::from_str_radix(l.strip_prefix("CapEff:")?.trim(), 16).ok());
+    effective.is_some_and(|capabilities| capabilities & CAP_FSETID == 0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -392,10 +392,9 @@ impl FileSystem {
     }
 }
 
-/// Returns true if the caller is not root. The kernel reports missing privileges with writes, but not with other data
-/// changes.
+/// Returns true if the caller lacks CAP_FSETID. The kernel reports that with writes, but not with other data changes.
 pub(crate) fn is_unprivileged(r: &Request<'_>) -> bool {
-    r.uid != 0
+    r.uid != 0 || crate::caller::lacks_fsetid(r.pid)
 }
 
 /// Builds the reply to SEEK_DATA or SEEK_HOLE. `runs` cover the file from `offset` to its end.

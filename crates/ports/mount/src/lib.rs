@@ -17,6 +17,7 @@ mod dentries;
 mod directories;
 mod errors;
 mod files;
+mod held_ranges;
 mod locks;
 mod metadata_cache;
 mod name_cache;

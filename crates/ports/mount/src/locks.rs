@@ -3,6 +3,7 @@
 //! The kernel reports when a process closes a file (FLUSH, with the lock owner) and when an open file description is
 //! released (RELEASE), but not which locks to release. This module therefore tracks the owners that may hold locks.
 
+use crate::held_ranges::HeldRanges;
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
 use crate::system::{FileSystem, Shell};
@@ -45,6 +46,8 @@ pub(crate) struct Locks {
     owners: BTreeMap<Owner, BTreeSet<u64>>,
     /// The owners by handle. Locks of an open file description end with it, and RELEASE is the only notice of that.
     by_handle: BTreeMap<u64, BTreeSet<Owner>>,
+    /// What each of the `owners` has locked or is requesting. Only those are affected by the loss of the session.
+    ranges: BTreeMap<Owner, HeldRanges>,
     /// Files whose locks were lost with the session. Their applications still assume that they hold the locks.
     lost: BTreeSet<InodeId>,
 }
@@ -57,6 +60,7 @@ impl Locks {
     /// Removes an owner that no longer holds locks on this file, and returns true if it may have held any. Its handles
     /// can live on in other processes, and their release must not affect the locks it takes later.
     fn remove_owner(&mut self, owner: Owner) -> bool {
+        self.ranges.remove(&owner);
         let Some(handles) = self.owners.remove(&owner) else { return false };
         for fh in handles {
             self.by_handle.get_mut(&fh).map(|owners| owners.remove(&owner));
@@ -70,6 +74,7 @@ impl Locks {
         for owner in self.by_handle.remove(&fh).unwrap_or_default() {
             if self.owners.get_mut(&owner).is_some_and(|handles| handles.remove(&fh) && handles.is_empty()) {
                 self.owners.remove(&owner);
+                self.ranges.remove(&owner);
                 ended.push(owner);
             }
         }
@@ -86,7 +91,9 @@ impl Locks {
     }
     /// Marks all locks as lost.
     pub fn session_lost(&mut self) {
-        self.lost.extend(std::mem::take(&mut self.owners).into_keys().map(|(ino, ..)| ino));
+        let holders = std::mem::take(&mut self.ranges).into_iter().filter(|(_, ranges)| !ranges.is_empty());
+        self.lost.extend(holders.map(|((ino, ..), _)| ino));
+        self.owners.clear();
         self.by_handle.clear();
     }
 }
@@ -123,6 +130,9 @@ impl FileSystem {
         let request = LockRequest { call, fh: l.fh, held_before: self.locks.owners.contains_key(&owner) };
         if l.kind != LockKind::Unlock {
             self.locks.record(l.fh, owner);
+            self.locks.ranges.entry(owner).or_default().request(unique);
+        } else if let Some(ranges) = self.locks.ranges.get_mut(&owner) {
+            ranges.unlock(call.start..call.end);
         }
         self.submit(sh, unique, ClientOp::Lock(call), Continuation::Locked(Box::new(request)));
     }
@@ -140,8 +150,12 @@ impl FileSystem {
         answer: LockResult,
         sh: &mut impl Shell,
     ) {
+        if let Some(ranges) = self.locks.ranges.get_mut(&request.owner()) {
+            ranges.end_request(unique);
+        }
         match answer {
             LockResult::Held => {
+                self.locks.ranges.entry(request.owner()).or_default().lock(request.call.start..request.call.end);
                 // Another thread of the owner may have closed a descriptor during the wait.
                 self.locks.record(request.fh, request.owner());
                 sh.reply(unique, Reply::empty());

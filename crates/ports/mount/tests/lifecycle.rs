@@ -233,6 +233,27 @@ fn only_idempotent_operations_are_retried() {
 }
 
 #[test]
+fn released_and_refused_locks_are_not_lost_with_the_session() {
+    use fuse::request::{Lock, LockKind};
+    use wire::{locks::LockResult, names::MetaOutcome};
+    let mut b = bench();
+    let lock = Lock { fh: 0, owner: 7, start: 0, end: 9, kind: LockKind::Write, pid: 1, flock: false };
+    b.open(9);
+    for (kind, outcome) in [
+        (LockKind::Write, MetaOutcome::Lock(LockResult::Held)),
+        (LockKind::Unlock, MetaOutcome::Done),
+        (LockKind::Write, MetaOutcome::Lock(LockResult::Circle)),
+    ] {
+        b.request(9, Op::SetLk { lock: Lock { kind, ..lock }, wait: false });
+        b.complete(Ok(ClientAnswer::Meta(outcome)));
+    }
+    b.fs.event(b.now, Event::SessionLost, &mut b.record);
+    let u = b.request(9, Op::Read(fuse::request::Read { fh: 0, offset: 0, size: 4096, flags: 0, lock_owner: None }));
+    b.complete(Ok(ClientAnswer::Data(vec![1; 4096].into())));
+    assert_eq!(b.reply(u), Ok(vec![1; 4096]));
+}
+
+#[test]
 fn io_on_a_file_with_lost_locks_fails_until_it_is_closed() {
     use fuse::request::{Lock, LockKind};
     let mut b = bench();

@@ -86,8 +86,8 @@ impl Cluster {
         self.observe("get-attr", "get-attr -p /other", 0);
         self.observe("scrub", "scrub --now --wait", 0);
         // The scrub is incomplete while a replica is still catching up.
-        let is_complete = || self.fixture.call(&arguments("scrub /tree")).code == Some(0);
-        wait_until("the scrub is complete", PATIENCE, is_complete).unwrap();
+        let is_complete = || self.fixture.run(&arguments("scrub /tree")).code == Some(0);
+        wait_until("the scrub is complete", TIMEOUT, is_complete).unwrap();
         self.observe("scrub PATH", "scrub /tree", 0);
         self.observe("bench", "bench --seconds 0.01 --size 16 --raw . --case sequential", 0);
         self.observe("discover", "discover", 0);

@@ -59,7 +59,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     if let Err(e) = &outcome {
         eprintln!("{e:#}");
     }
-    let Fixture { mut hosts, cluster, load, results: mut results, .. } = fx;
+    let Fixture { mut hosts, cluster, load, mut results, .. } = fx;
     // Report errors from the load first, because they are more informative than their consequences.
     load.finish(hosts.host(CLIENT_HOST))?;
     files.stop_reader(hosts.host(CLIENT_HOST))?;
