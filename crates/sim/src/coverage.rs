@@ -197,7 +197,7 @@ const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("refusal StaleView", "a client with an old view also has an old epoch or replica id, and those are checked first"),
     ("refusal Failed", "a server exits when its disk fails"),
     ("branch member.refuse.stale-view", "see the refusal StaleView"),
-    ("branch pull.no-room", "simulated journals rarely fill up"),
+    ("branch pull.no-space", "simulated journals rarely fill up"),
     ("branch pull.mark-not-taken", "simulated journals rarely fill up"),
     ("branch sequencer.server-down", "follows a crash report from a parent process, which is not simulated"),
     ("branch sequencer.joiner-far-behind", "a run writes less than 32 MiB"),
@@ -207,10 +207,10 @@ const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("branch takeover.below-stable", "defensive check: no clean replica ends below the stable record"),
     ("branch converge.half-filled", "defensive check: a resyncing replica is never asked to merge"),
     ("branch sequencer.old-view", "defensive check: the client compares view versions first"),
-    ("branch takeover.older-copy", "defensive check: the server reports the named replica as lost first"),
+    ("branch takeover.older-replica", "defensive check: the server reports the named replica as lost first"),
     ("branch client.loss-by-number", "defensive check: the same grant already reports the loss"),
     ("branch client.other-session", "defensive check: a session is abandoned before another one is requested"),
-    ("branch replace.heir-half-filled", "defensive check: a resyncing replica is never chosen as authoritative"),
+    ("branch replace.successor-half-filled", "defensive check: a resyncing replica is never chosen as authoritative"),
 ];
 
 /// Counts of one run, or sums over runs.

@@ -207,7 +207,7 @@ fn make_report_finishes_when_the_servers_of_a_mount_are_down() {
     testkit::mounts::clean_up(&point);
     let output = report.output().unwrap();
     assert!(ended.unwrap().success() && fx.path("r.tgz").exists(), "{output}");
-    assert!(output.contains("omitted from the report: the cluster"), "{output}");
+    assert!(output.contains("omitted from the report: cluster status"), "{output}");
 }
 
 #[test]
