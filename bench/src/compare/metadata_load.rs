@@ -29,7 +29,7 @@ pub struct MetadataLoad {
 /// What the directory must contain before a load runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    NoFiles,
+    Nothing,
     /// All files exist and are empty.
     EmptyFiles,
     /// All files exist and have their content.
@@ -44,7 +44,7 @@ impl MetadataLoad {
         // Check one file instead of listing the directory, which would warm the mount's cache for the load.
         let length = |at: Option<&PathBuf>| at.and_then(|p| std::fs::metadata(p).ok()).map(|m| m.len());
         let wanted = if self.precondition == Precondition::FilledFiles { FILE_SIZE as u64 } else { 0 };
-        if self.precondition == Precondition::NoFiles || length(paths.last()) != Some(wanted) {
+        if self.precondition == Precondition::Nothing || length(paths.last()) != Some(wanted) {
             if directory.exists() {
                 std::fs::remove_dir_all(&directory)
                     .with_context(|| format!("failed to remove `{}`", directory.display()))?;
@@ -53,7 +53,7 @@ impl MetadataLoad {
                 std::fs::create_dir_all(own).with_context(|| format!("failed to create `{}`", own.display()))?;
             }
             let make = match self.precondition {
-                Precondition::NoFiles => return Ok(()),
+                Precondition::Nothing => return Ok(()),
                 Precondition::EmptyFiles => file_ops::create,
                 Precondition::FilledFiles => file_ops::write,
             };
@@ -105,7 +105,7 @@ mod tests {
             files: 20,
             threads: 3,
             dir_per_thread: false,
-            precondition: Precondition::NoFiles,
+            precondition: Precondition::Nothing,
         };
         create.prepare(&top).unwrap();
         let all = |files| assert_eq!(std::fs::read_dir(top.join(DIRECTORY)).unwrap().count(), files);

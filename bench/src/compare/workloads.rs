@@ -85,7 +85,7 @@ const CREATE: MetadataLoad = MetadataLoad {
     files: 5000,
     threads: 1,
     dir_per_thread: false,
-    precondition: Precondition::NoFiles,
+    precondition: Precondition::Nothing,
 };
 const STAT: MetadataLoad = MetadataLoad { step: file_ops::stat, precondition: Precondition::EmptyFiles, ..CREATE };
 const UNLINK: MetadataLoad = MetadataLoad { step: file_ops::unlink, ..STAT };

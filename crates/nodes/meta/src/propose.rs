@@ -87,7 +87,7 @@ impl MetaServer {
     pub(crate) fn event(&mut self, kind: Kind, about: impl Display, text: impl Display) {
         self.event_line(events::format_line(kind, about, text));
     }
-    /// Proposes an already formatted [event line](events::line).
+    /// Proposes an already formatted [event line](events::format_line).
     pub(crate) fn event_line(&mut self, text: String) {
         let time = self.wall_time();
         self.propose(&Command::Event { time, text }, OnApply::Nothing);
