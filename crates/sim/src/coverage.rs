@@ -51,7 +51,7 @@ kinds! {
     Msg::ToMds(ToMds::Attach { .. }) => "Attach",
     Msg::ToMds(ToMds::Renew { .. }) => "Renew",
     Msg::ToMds(ToMds::Detach { .. }) => "Detach",
-    Msg::ToMds(ToMds::Meta { .. }) => "Meta",
+    Msg::ToMds(ToMds::Meta { .. } | ToMds::Remove { .. }) => "Meta",
     Msg::ToMds(ToMds::Map { .. }) => "Map",
     Msg::ToMds(ToMds::Return { .. }) => "Return",
     Msg::ToMds(ToMds::ViewChange { .. }) => "ViewChange",

@@ -16,6 +16,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Barrier;
 use std::time::Duration;
 use testkit::process::{Process, wait_until};
 
@@ -293,6 +294,36 @@ fn the_loser_of_a_create_race_cannot_write_the_winners_file() {
     }
     drop(loser.stdin.take());
     loser.wait().unwrap();
+}
+
+#[test]
+fn a_rename_does_not_replace_a_file_that_root_has_just_created_in_a_sticky_directory() {
+    let Some(mut c) = Cluster::new("sticky", 200) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    fs::create_dir(a.join("tmp")).unwrap();
+    fs::set_permissions(a.join("tmp"), Permissions::from_mode(0o1777)).unwrap();
+    let mut created = vec![];
+    for round in 0..60 {
+        let (source, target) = (b.join(format!("tmp/s{round}")), format!("tmp/t{round}"));
+        let barrier = Barrier::new(2);
+        std::thread::scope(|s| {
+            s.spawn(|| {
+                // The file system user id belongs to the thread.
+                nix::unistd::setfsuid(UNPRIVILEGED_UID.into());
+                let written = fs::write(&source, "");
+                barrier.wait();
+                written.unwrap();
+                if let Err(e) = fs::rename(&source, b.join(&target)) {
+                    assert_eq!(e.raw_os_error(), Some(libc::EPERM));
+                }
+            });
+            barrier.wait();
+            created.extend(File::create_new(a.join(&target)).map(|_| a.join(&target)));
+        });
+    }
+    for path in created {
+        assert_eq!(fs::metadata(&path).unwrap().uid(), 0, "{} was replaced", path.display());
+    }
 }
 
 #[test]

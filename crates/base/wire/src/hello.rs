@@ -27,9 +27,14 @@ impl Features {
     pub const HEALTH: Features = Features(1 << 4);
     /// [`crate::DataCtl::Backlogged`].
     pub const BACKLOG: Features = Features(1 << 6);
+    /// [`crate::ToMds::Remove`].
+    pub const STICKY_CHECK: Features = Features(1 << 8);
     /// All features that this program supports.
-    pub const SUPPORTED: Features =
-        Features::LEASE_RECLAIM.union(Features::STORE_LINEAGE).union(Features::HEALTH).union(Features::BACKLOG);
+    pub const SUPPORTED: Features = Features::LEASE_RECLAIM
+        .union(Features::STORE_LINEAGE)
+        .union(Features::HEALTH)
+        .union(Features::BACKLOG)
+        .union(Features::STICKY_CHECK);
 
     pub const fn union(self, other: Features) -> Features {
         Features(self.0 | other.0)

@@ -295,6 +295,18 @@ pub enum ToMds {
         /// At most this many events are returned, preferring the newest.
         limit: u32,
     },
+    /// Like `Meta`, for an Unlink, Rmdir or Rename on behalf of a user. It fails with `Changed` if it would remove an
+    /// entry that the sticky bit of its directory protects from that user.
+    Remove {
+        session: SessionId,
+        incarnation: Incarnation,
+        /// The session slot, shared with `Meta`.
+        slot: u16,
+        /// Increases by one with each operation in the slot.
+        seq: u32,
+        op: MetaOp,
+        remover: crate::names::Remover,
+    },
 }
 
 /// Messages from a metadata server to a client.

@@ -148,7 +148,7 @@ impl Msg {
     /// with a client-only key may not send it.
     pub fn is_admin(&self) -> bool {
         match self {
-            Msg::ToMds(ToMds::Meta { op, .. }) => op.is_for_operators(),
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) => op.is_for_operators(),
             Msg::ToMds(ToMds::Death { node, .. }) => !matches!(node, types::NodeId::Client(_)),
             Msg::ToMds(ToMds::Scrub { .. }) => true,
             _ => false,
@@ -161,6 +161,7 @@ impl Msg {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Health(_) => Features::HEALTH,
+            Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             _ => Features::NONE,
         }

@@ -124,6 +124,25 @@ pub enum RenameMode {
     Exchange,
 }
 
+/// The user who removes or replaces a directory entry. The client's kernel checks the sticky bit against the inode that
+/// it looked up, but another host may have pointed the name at a different inode since.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Remover {
+    pub uid: u32,
+    /// Inodes that the kernel has allowed this user to remove, possibly because of a capability.
+    pub checked: Vec<InodeId>,
+}
+
+impl Remover {
+    /// Returns true unless the sticky bit of `directory` protects `entry` from this user.
+    pub fn may_remove(&self, directory: &Attr, entry: &Attr) -> bool {
+        const STICKY: u16 = 0o1000;
+        directory.mode & STICKY == 0
+            || [directory.uid, entry.uid].contains(&self.uid)
+            || self.checked.contains(&entry.ino)
+    }
+}
+
 /// Whether setting an extended attribute may create it, replace it, or both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum XattrMode {

@@ -26,6 +26,14 @@ pub enum ClientOp {
         /// The lease to acquire in the same round trip on the file that the operation refers to or creates.
         want: LeaseKind,
     },
+    /// An Unlink, Rmdir or Rename on behalf of a user. It fails with `Changed` if the sticky bit forbids it. A leader
+    /// of the first release makes no such check.
+    Remove {
+        /// The operation.
+        op: MetaOp,
+        /// The user.
+        remover: wire::names::Remover,
+    },
     /// Write bytes. An unbuffered write is acknowledged according to the file's durability setting.
     ///
     /// A buffered write is acknowledged once it is in this client's memory, where the client's reads see it. It is
@@ -390,6 +398,10 @@ impl Client {
             ClientOp::Unwait { ticket: waits } => {
                 self.cancel_lock_wait(waits);
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
+            }
+            ClientOp::Remove { op, remover } => {
+                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
+                self.call_remove(ticket, op, remover);
             }
             ClientOp::Meta { op, want } => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));

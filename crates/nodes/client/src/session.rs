@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{InodeId, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
 use wire::hello::Features;
 use wire::meta::HeldLease;
-use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
+use wire::names::{Attr, MetaError, MetaOp, MetaOutcome, Remover};
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind, Msg, ToMds};
 
@@ -33,6 +33,7 @@ struct Call {
     purpose: CallPurpose,
     op: MetaOp,
     want: LeaseKind,
+    remover: Option<Remover>,
 }
 #[derive(Debug, Default)]
 struct Slot {
@@ -141,8 +142,11 @@ impl Link {
     }
     /// Whether the current leader commits a lease floor before it gives a revoked writer's file to another session.
     pub fn leader_reclaims(&self) -> bool {
+        self.leader_supports(Features::LEASE_RECLAIM)
+    }
+    fn leader_supports(&self, feature: Features) -> bool {
         let leader = self.mds[self.current % self.mds.len()];
-        self.features.get(&leader).is_some_and(|f| f.contains(Features::LEASE_RECLAIM))
+        self.features.get(&leader).is_some_and(|f| f.contains(feature))
     }
     /// Whether a read lease carried a fence that the leader has not yet settled with this session.
     pub fn has_unsettled_fences(&self) -> bool {
@@ -176,7 +180,12 @@ impl Client {
 
     /// Queues a namespace call.
     pub(crate) fn call(&mut self, purpose: CallPurpose, op: MetaOp, want: LeaseKind) {
-        self.link.queue.push_back(Call { purpose, op, want });
+        self.link.queue.push_back(Call { purpose, op, want, remover: None });
+    }
+    /// Queues an application's call that removes an entry on behalf of a user.
+    pub(crate) fn call_remove(&mut self, ticket: u64, op: MetaOp, remover: Remover) {
+        let purpose = CallPurpose::Application(ticket);
+        self.link.queue.push_back(Call { purpose, op, want: LeaseKind::None, remover: Some(remover) });
     }
     /// Removes the lock requests that have not been sent from the queue and returns their tickets.
     pub(crate) fn take_unsent_locks(&mut self) -> Vec<u64> {
@@ -226,11 +235,16 @@ impl Client {
     fn send_slot(&mut self, i: usize, fx: &mut Effects) {
         let now = self.now;
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
+        let checks_sticky_bit = self.link.leader_supports(Features::STICKY_CHECK);
         let s = &mut self.link.slots[i];
         let Some((c, sent)) = &mut s.call else { return };
         *sent = now;
         let (op, want, seq) = (c.op.clone().asked_by(session), c.want, s.seq);
-        self.send_to_leader(ToMds::Meta { session, incarnation, slot: i as u16, seq, op, want }, fx);
+        let m = match c.remover.clone().filter(|_| checks_sticky_bit) {
+            Some(remover) => ToMds::Remove { session, incarnation, slot: i as u16, seq, op, remover },
+            None => ToMds::Meta { session, incarnation, slot: i as u16, seq, op, want },
+        };
+        self.send_to_leader(m, fx);
     }
 
     fn attach(&mut self, fx: &mut Effects) {
@@ -554,7 +568,7 @@ impl Client {
         {
             mark!("client.answer-behind-own-writes");
             let op = if call.op.is_write() { MetaOp::Getattr { ino: attr.ino } } else { call.op };
-            return self.link.queue.push_front(Call { purpose: call.purpose, op, want: LeaseKind::None });
+            return self.link.queue.push_front(Call { op, want: LeaseKind::None, ..call });
         }
         self.on_call_reply(call.purpose, &call.op, outcome, attrs_current);
     }

@@ -135,6 +135,10 @@ impl Leader {
     fn is_changing(&self, op: &MetaOp) -> bool {
         resolved_entries(op).iter().any(|n| self.pending_entries.contains_key(n))
     }
+    /// Returns true if the operation would overtake a held-back one that has already resolved one of its entries.
+    fn is_overtaking(&self, op: &MetaOp) -> bool {
+        self.held_back.iter().flat_map(|h| resolved_entries(&h.op.op)).any(|n| modified_entries(op).contains(&n))
+    }
     fn begin_op(&mut self, op: &MetaOp, touches: &[InodeId]) {
         for n in modified_entries(op) {
             *self.pending_entries.entry(n).or_default() += 1;
@@ -205,10 +209,13 @@ impl MetaServer {
         }
         // The inode that loses a link must be known for certain, but an operation in flight may point the entry at
         // another inode.
-        if l.is_changing(&r.op) {
+        if l.is_changing(&r.op) || l.is_overtaking(&r.op) {
             l.deferred.retain(|d| !same(d));
             l.deferred.push(r);
             return;
+        }
+        if self.is_protected_by_sticky_bit(&r) && !self.state.has_cached_reply(id) {
+            return self.reply_to_op(r.client, id, &r.op, r.want, Err(MetaError::Changed), fx);
         }
         let touches = self.affected_inodes(&r.op);
         let now = self.now;
@@ -225,6 +232,16 @@ impl MetaServer {
         if let Some(l) = &mut self.leader {
             l.held_back.push(HeldBack { op: r, touches, waits });
         }
+    }
+    /// Returns true if the operation would remove an entry that its user may not remove.
+    fn is_protected_by_sticky_bit(&self, r: &PendingRead) -> bool {
+        let Some(remover) = &r.remover else { return false };
+        resolved_entries(&r.op).into_iter().any(|(parent, name)| {
+            match (self.state.inode(parent), self.state.query(&MetaOp::Lookup { parent, name })) {
+                (Some(directory), Ok(MetaOutcome::Attr { attr, .. })) => !remover.may_remove(&directory.attr, &attr),
+                _ => false,
+            }
+        })
     }
     /// Returns all inodes whose attributes an operation changes.
     fn affected_inodes(&self, op: &MetaOp) -> Vec<InodeId> {

@@ -15,7 +15,7 @@ use meta_state::{AdminState, Command, Outcome, State};
 use std::fmt::Display;
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, OpId, SessionId, Term};
 use wire::events::{self, Kind};
-use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::names::{MetaError, MetaOp, MetaOutcome, Remover};
 use wire::{FromMds, LeaseKind, Msg};
 
 const TOKEN_LEN: usize = 16;
@@ -57,6 +57,7 @@ pub(crate) struct PendingRead {
     pub seq: u32,
     pub op: MetaOp,
     pub want: LeaseKind,
+    pub remover: Option<Remover>,
 }
 
 impl PendingRead {

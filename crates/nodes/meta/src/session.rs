@@ -54,6 +54,7 @@ impl MetaServer {
             ToMds::Renew { session, incarnation, .. }
             | ToMds::Detach { session, incarnation }
             | ToMds::Meta { session, incarnation, .. }
+            | ToMds::Remove { session, incarnation, .. }
             | ToMds::Map { session, incarnation, .. }
             | ToMds::Return { session, incarnation, .. }
             | ToMds::ViewChange { session, incarnation, .. }
@@ -96,7 +97,11 @@ impl MetaServer {
             }
             ToMds::Detach { .. } => self.detach(session, fx),
             ToMds::Meta { slot, seq, op, want, .. } => {
-                self.handle_meta_op(PendingRead { client: c, session, slot, seq, op, want }, fx);
+                self.handle_meta_op(PendingRead { client: c, session, slot, seq, op, want, remover: None }, fx);
+            }
+            ToMds::Remove { slot, seq, op, remover, .. } => {
+                let (want, remover) = (LeaseKind::None, Some(remover));
+                self.handle_meta_op(PendingRead { client: c, session, slot, seq, op, want, remover }, fx);
             }
             ToMds::Map { ino, epoch, first, count, allocate, id, .. } => {
                 self.handle_map(MapRequest { session, ino, epoch, id, first, count }, allocate, fx);

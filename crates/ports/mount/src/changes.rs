@@ -64,6 +64,7 @@ pub(crate) fn change_set(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Opti
         | ClientOp::Drop { ino }
         | ClientOp::Revoked { ino, .. } => Some(ChangeSet::one(*ino)),
         ClientOp::Meta { op, want } => meta_change_set(op, *want, resolve),
+        ClientOp::Remove { op, .. } => meta_change_set(op, LeaseKind::None, resolve),
         _ => Some(ChangeSet::anything(vec![])),
     }
 }

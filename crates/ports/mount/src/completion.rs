@@ -201,8 +201,10 @@ impl FileSystem {
             }
             (Continuation::RemovedDir { directory }, e) => {
                 self.unmark_directory_removed(directory);
-                sh.reply(unique, Reply::error(errors::of(e)));
+                self.complete_err(unique, Continuation::Done, e, sh);
             }
+            // The sticky bit protects an inode that the kernel has not checked. ESTALE makes it look the name up again.
+            (_, ClientError::Meta(MetaError::Changed)) => sh.reply(unique, Reply::error(Errno::STALE)),
             (Continuation::Created { parent, name, flags, new }, ClientError::Meta(MetaError::Exists))
                 if flags & EXCL == 0 =>
             {
@@ -236,6 +238,7 @@ impl FileSystem {
     pub(crate) fn reply_entry(&mut self, unique: u64, parent: InodeId, name: &[u8], attr: &Attr, sh: &mut impl Shell) {
         let entry = self.entry(attr, sh);
         self.note_entry(parent, name, &entry);
+        self.recent.set_thread(parent, name, sh.thread(unique));
         sh.reply(unique, Reply::entry(&entry));
     }
 

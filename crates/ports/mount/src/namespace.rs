@@ -9,7 +9,7 @@ use fuse::reply::Reply;
 use fuse::request::{Op, Request};
 use types::InodeId;
 use wire::LeaseKind;
-use wire::names::{FileKind, MetaOp, NewInode, RenameMode};
+use wire::names::{FileKind, MetaOp, NewInode, Remover, RenameMode};
 
 /// Maximum length of a name, in bytes.
 const NAME_MAX: usize = 255;
@@ -66,15 +66,15 @@ impl FileSystem {
             Op::Unlink { name } => {
                 let keep = self.may_be_open(parent, name);
                 let op = MetaOp::Unlink { parent, name: name.to_vec(), keep };
-                self.submit_meta(sh, r.unique, op, Continuation::Removed { keep });
+                self.submit(sh, r.unique, self.removal(r, op, sh), Continuation::Removed { keep });
                 self.recent.remove(parent, name);
             }
             Op::RmDir { name } => {
-                let op = MetaOp::Rmdir { parent, name: name.to_vec() };
+                let op = self.removal(r, MetaOp::Rmdir { parent, name: name.to_vec() }, sh);
                 let open = self.recent.get(parent, name).filter(|d| self.is_directory_open(*d));
                 self.recent.remove(parent, name);
-                let Some(directory) = open else { return self.submit_meta(sh, r.unique, op, Continuation::Done) };
-                let op = Box::new(ClientOp::Meta { op, want: LeaseKind::None });
+                let Some(directory) = open else { return self.submit(sh, r.unique, op, Continuation::Done) };
+                let op = Box::new(op);
                 self.submit_meta(
                     sh,
                     r.unique,
@@ -91,19 +91,35 @@ impl FileSystem {
                 };
                 let to_parent = InodeId(new_parent);
                 let keep = mode == RenameMode::Replace && self.may_be_open(to_parent, new_name);
+                let (from, to) = ((parent, name.to_vec()), (to_parent, new_name.to_vec()));
+                let op = MetaOp::Rename { parent, name: from.1.clone(), to_parent, to_name: to.1.clone(), mode, keep };
+                let op = self.removal(r, op, sh);
                 self.recent.remove(parent, name);
                 self.recent.remove(to_parent, new_name);
-                let (name, to_name) = (name.to_vec(), new_name.to_vec());
-                let (from, to) = ((parent, name.clone()), (to_parent, to_name.clone()));
                 let then = Continuation::Renamed { from, to, exchange: mode == RenameMode::Exchange, keep };
-                let op = MetaOp::Rename { parent, name, to_parent, to_name, mode, keep };
-                self.submit_meta(sh, r.unique, op, then);
+                self.submit(sh, r.unique, op, then);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
         }
     }
 
+    /// Returns the client operation for an unlink, rmdir or rename. The leader repeats the kernel's check of the sticky
+    /// bit, because another host may have changed the names since the kernel looked them up.
+    fn removal(&self, r: &Request<'_>, op: MetaOp, sh: &impl Shell) -> ClientOp {
+        if r.uid == 0 {
+            return ClientOp::Meta { op, want: LeaseKind::None };
+        }
+        let seen = |parent: &InodeId, name: &[u8]| self.recent.seen_by(*parent, name, sh.thread(r.unique));
+        let checked = match &op {
+            MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => [seen(parent, name), None],
+            MetaOp::Rename { parent, name, to_parent, to_name, .. } => [seen(parent, name), seen(to_parent, to_name)],
+            _ => [None, None],
+        };
+        ClientOp::Remove { op, remover: Remover { uid: r.uid, checked: checked.into_iter().flatten().collect() } }
+    }
+
     fn look_up(&mut self, unique: u64, parent: InodeId, name: &[u8], sh: &mut impl Shell) {
+        self.recent.clear_thread(parent, name, sh.thread(unique));
         // Servers that export the mount look up "." and "..", which are not stored as directory entries.
         let dots = name == b"." || name == b"..";
         if !dots && !self.cache_timeout(parent, sh).is_zero() {

@@ -225,6 +225,9 @@ impl Shell for Kernel {
     fn is_connected(&self) -> bool {
         self.client.node().attached()
     }
+    fn thread(&self, unique: u64) -> u32 {
+        self.tickets.get(&unique).map_or(0, |(_, caller)| caller.pid)
+    }
     fn is_caller_dying(&self, unique: u64) -> bool {
         self.tickets.get(&unique).is_some_and(|(_, caller)| caller.is_dying())
     }

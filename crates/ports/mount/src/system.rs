@@ -99,6 +99,10 @@ pub trait Shell {
     fn is_connected(&self) -> bool {
         true
     }
+    /// Returns the id of the thread behind a request that has no reply yet, or 0 if it is unknown.
+    fn thread(&self, _unique: u64) -> u32 {
+        0
+    }
     /// Returns true if the process behind this request is being killed or exiting, so that it will never see the reply.
     fn is_caller_dying(&self, _unique: u64) -> bool {
         false
