@@ -17,7 +17,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use testkit::process::{Process, wait_until};
 
 const NAME: &str = "mounts";
@@ -324,6 +324,27 @@ fn a_rename_does_not_replace_a_file_that_root_has_just_created_in_a_sticky_direc
     for path in created {
         assert_eq!(fs::metadata(&path).unwrap().uid(), 0, "{} was replaced", path.display());
     }
+}
+
+#[test]
+fn two_mounts_that_create_and_remove_one_name_do_not_keep_waiting_for_each_other() {
+    let Some(mut c) = Cluster::new("same-name", 200) else { return };
+    let points = [c.mount("a", "rw"), c.mount("b", "rw")];
+    let end = Instant::now() + Duration::from_secs(6);
+    let count_stalls = |path: PathBuf| {
+        let mut stalls = 0;
+        while Instant::now() < end {
+            let begun = Instant::now();
+            // The other mount may remove the name first.
+            let _ = File::options().append(true).create(true).open(&path).and_then(|_| fs::remove_file(&path));
+            stalls += u32::from(begun.elapsed() > Duration::from_millis(900));
+        }
+        stalls
+    };
+    let stalls = std::thread::scope(|s| {
+        points.map(|p| s.spawn(move || count_stalls(p.join("lock")))).map(|t| t.join().unwrap())
+    });
+    assert!(stalls.iter().all(|n| *n <= 2), "rounds that took a second: {stalls:?}");
 }
 
 #[test]

@@ -70,15 +70,18 @@ pub(crate) fn to_fuse(a: &names::Attr, view: Option<FileView>) -> Attr {
 }
 
 impl FileSystem {
-    /// Builds a FUSE entry from `attr`. If the kernel receives it under a name, the caller must pass it to
+    /// Builds a FUSE entry from `attr`. If the kernel receives it under a name in `parent`, the caller must pass it to
     /// [`Self::note_entry`].
-    pub(crate) fn entry(&self, attr: &names::Attr, sh: &impl Shell) -> Entry {
+    pub(crate) fn entry(&self, parent: Option<InodeId>, attr: &names::Attr, sh: &impl Shell) -> Entry {
+        // Attributes are withheld too: an invalidation misses an inode that the kernel is still creating from this reply.
+        let quiet = !parent.is_some_and(|p| self.dentries.is_contended(p, self.now));
+        let cacheable = quiet && sh.can_expire_entries();
         Entry {
             nodeid: attr.ino.0,
             generation: u64::from(attr.generation),
             attr: to_fuse(attr, self.visible_view(attr.ino, sh)),
-            entry_valid: if sh.can_expire_entries() { self.cache_timeout(attr.ino, sh) } else { Duration::ZERO },
-            attr_valid: self.attr_valid(attr, sh),
+            entry_valid: if cacheable { self.cache_timeout(attr.ino, sh) } else { Duration::ZERO },
+            attr_valid: if quiet { self.attr_valid(attr, sh) } else { Duration::ZERO },
         }
     }
     /// Records that the kernel received `entry` under this name.

@@ -128,14 +128,13 @@ impl FileSystem {
                 self.complete_open(unique, ino, flags, &attr, sh);
             }
             (Continuation::Created { parent, name, flags, .. }, MetaOutcome::Attr { attr, .. }) => {
-                let entry = self.reply_created(unique, &attr, flags, sh);
-                self.note_entry(parent, &name, &entry);
+                self.reply_created(unique, Some((parent, name)), &attr, flags, sh);
                 if let Some(f) = self.open.get_mut(&attr.ino) {
                     f.unprivileged.capabilities = Some(self.now);
                 }
             }
             (Continuation::TmpFile { flags }, MetaOutcome::Attr { attr, .. }) => {
-                self.reply_created(unique, &attr, flags, sh);
+                self.reply_created(unique, None, &attr, flags, sh);
                 if let Some(f) = self.open.get_mut(&attr.ino) {
                     f.unlinked = true;
                 }
@@ -144,8 +143,7 @@ impl FileSystem {
                 self.open_existing(unique, (parent, name), &attr, flags, new.uid, sh);
             }
             (Continuation::FoundTruncated { name, flags }, MetaOutcome::Attr { attr, .. }) => {
-                let entry = self.reply_created(unique, &attr, flags, sh);
-                self.note_entry(name.0, &name.1, &entry);
+                self.reply_created(unique, Some(name), &attr, flags, sh);
             }
             (Continuation::Renamed { from, to, exchange, keep }, outcome) => {
                 self.dentries.renamed(self.now, &from, &to, exchange);
@@ -236,7 +234,7 @@ impl FileSystem {
     }
 
     pub(crate) fn reply_entry(&mut self, unique: u64, parent: InodeId, name: &[u8], attr: &Attr, sh: &mut impl Shell) {
-        let entry = self.entry(attr, sh);
+        let entry = self.entry(Some(parent), attr, sh);
         self.note_entry(parent, name, &entry);
         self.recent.set_thread(parent, name, sh.thread(unique));
         sh.reply(unique, Reply::entry(&entry));

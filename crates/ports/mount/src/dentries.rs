@@ -2,7 +2,8 @@
 //!
 //! Entries are expired one by one, never invalidated: invalidating an entry detaches whatever is mounted on or below
 //! it. An expiry takes the directory's lock, which a request waiting for the other host may hold. The wait is bounded
-//! because everything the kernel has cached times out by itself.
+//! because everything the kernel has cached times out by itself. Two hosts that change one directory would wait for each
+//! other in this way again and again, so the kernel may not cache the entries of such a directory.
 
 use crate::changes::Name;
 use crate::privileges::Unprivileged;
@@ -18,6 +19,26 @@ const TIMEOUT: Nanos = Nanos(ATTR_CACHE_TTL.0 + 50_000_000);
 /// The thread that revalidates an entry stores the new timeout without a lock when it wakes up, and would overwrite an
 /// expiry that overtook it. Entries are therefore expired no sooner than this after the reply.
 const SETTLE: Nanos = Nanos::from_millis(10);
+/// A directory is contended while both this mount and another host have changed it within this time.
+const CONTENTION_WINDOW: Nanos = Nanos::from_secs(60);
+/// Maximum number of inodes in a [`LastChanges`]. Beyond it, all are dropped.
+const MAX_CHANGED: usize = 1 << 14;
+
+/// The time of the last change of each inode.
+#[derive(Debug, Default)]
+struct LastChanges(BTreeMap<InodeId, Nanos>);
+
+impl LastChanges {
+    fn insert(&mut self, ino: InodeId, now: Nanos) {
+        if self.0.len() >= MAX_CHANGED {
+            self.0.clear();
+        }
+        self.0.insert(ino, now);
+    }
+    fn is_within(&self, window: Nanos, ino: InodeId, now: Nanos) -> bool {
+        self.0.get(&ino).is_some_and(|at| now.since(*at) < window)
+    }
+}
 
 /// A request from the metadata leader to invalidate cached attributes.
 #[derive(Debug)]
@@ -40,9 +61,19 @@ pub(crate) struct Dentries {
     /// Confirmed in order, because a later invalidation may rely on an earlier one's notifications.
     invalidations: BTreeMap<u64, Invalidation>,
     next_invalidation: u64,
+    changed_here: LastChanges,
+    changed_elsewhere: LastChanges,
 }
 
 impl Dentries {
+    /// Records that this mount changes a name in `directory`, during which the kernel holds the directory's lock.
+    pub fn note_local_change(&mut self, directory: InodeId, now: Nanos) {
+        self.changed_here.insert(directory, now);
+    }
+    /// Returns true if both this mount and another host have recently changed the directory.
+    pub fn is_contended(&self, directory: InodeId, now: Nanos) -> bool {
+        [&self.changed_elsewhere, &self.changed_here].iter().all(|c| c.is_within(CONTENTION_WINDOW, directory, now))
+    }
     pub fn insert(&mut self, now: Nanos, name: Name, ino: InodeId) {
         self.remove(&name);
         self.by_inode.entry(ino).or_default().insert(name.clone());
@@ -89,10 +120,15 @@ impl FileSystem {
         let (mut unsent, mut send_at) = (Vec::new(), self.now);
         for ino in inos {
             sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Invalidated(id));
+            d.changed_elsewhere.insert(*ino, self.now);
             // The entries stay recorded, because a rename in progress may still move them.
             for name in d.by_inode.get(ino).into_iter().flatten() {
                 send_at = send_at.max(d.by_name.get(name).map_or(Nanos::ZERO, |(_, at)| *at + SETTLE));
                 unsent.push(name.clone());
+                // This expiry competes with local requests for the directory's lock.
+                if d.changed_here.is_within(TIMEOUT, name.0, self.now) {
+                    d.changed_elsewhere.insert(name.0, self.now);
+                }
             }
             if let Some(f) = self.open.get_mut(ino) {
                 f.unprivileged = Unprivileged::default();

@@ -134,7 +134,7 @@ impl FileSystem {
             // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
             // that it looks the file up itself.
             let known = (e.certain && d.cache_generation == sh.cache_generation()) || sh.view(e.attr.ino).is_some();
-            let entry = (plus && known).then(|| self.entry(&e.attr, sh));
+            let entry = (plus && known).then(|| self.entry(Some(d.ino), &e.attr, sh));
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
                 break;
             }

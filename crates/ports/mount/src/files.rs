@@ -14,7 +14,7 @@ use fuse::Errno;
 use fuse::flags::file::{ACCESS, APPEND, DIRECT, DSYNC, READ_ONLY, TRUNC, WRITE_ONLY};
 use fuse::flags::open;
 use fuse::notify::Notice;
-use fuse::reply::{Entry, Opened, Reply};
+use fuse::reply::{Opened, Reply};
 use fuse::request::{Op, Request};
 use types::{InodeId, Nanos};
 use wire::LeaseKind;
@@ -151,15 +151,24 @@ impl FileSystem {
         let opened = self.new_handle(ino, flags, sh);
         sh.reply(unique, Reply::opened(opened));
     }
-    /// Replies to CREATE or TMPFILE and returns the entry sent to the kernel.
-    pub(crate) fn reply_created(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) -> Entry {
+    /// Replies to CREATE or TMPFILE.
+    pub(crate) fn reply_created(
+        &mut self,
+        unique: u64,
+        name: Option<Name>,
+        attr: &Attr,
+        flags: u32,
+        sh: &mut impl Shell,
+    ) {
         let opened = self.new_handle(attr.ino, flags, sh);
         if let Some(f) = self.open.get_mut(&attr.ino) {
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
-        let entry = self.entry(attr, sh);
+        let entry = self.entry(name.as_ref().map(|n| n.0), attr, sh);
         sh.reply(unique, Reply::created(&entry, opened));
-        entry
+        if let Some((parent, name)) = name {
+            self.note_entry(parent, &name, &entry);
+        }
     }
     /// Handles a create that lost the race against another host. The kernel checks no permissions on a file it believes
     /// to be new, so ESTALE is returned to make it look the name up and open it normally. The kernel retries only once,
@@ -189,8 +198,7 @@ impl FileSystem {
                 Continuation::FoundTruncated { name, flags },
             );
         }
-        let entry = self.reply_created(unique, attr, flags, sh);
-        self.note_entry(name.0, &name.1, &entry);
+        self.reply_created(unique, Some(name), attr, flags, sh);
     }
     /// Allocates a file handle and chooses its open flags. FLUSH requests stay enabled, because closing a file releases
     /// locks.

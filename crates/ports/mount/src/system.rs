@@ -201,6 +201,7 @@ impl FileSystem {
             _ => self.recent.get(directory, name),
         });
         let change = touch.map(|t| {
+            t.names.iter().for_each(|(directory, _)| self.dentries.note_local_change(*directory, self.now));
             let before = known.begin_change(&t);
             (t, before)
         });
