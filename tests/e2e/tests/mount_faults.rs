@@ -348,6 +348,43 @@ fn two_mounts_that_create_and_remove_one_name_do_not_keep_waiting_for_each_other
 }
 
 #[test]
+fn a_file_that_another_mount_keeps_replacing_can_always_be_opened_and_read() {
+    let Some(mut c) = Cluster::new("replace", 200) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    let replace = || {
+        fs::write(a.join("new"), [7; 9000]).unwrap();
+        fs::rename(a.join("new"), a.join("file")).unwrap();
+    };
+    replace();
+    std::thread::scope(|s| {
+        let writer = s.spawn(|| (0..150).for_each(|_| replace()));
+        while !writer.is_finished() {
+            assert_eq!(fs::read(b.join("file")).unwrap(), [7; 9000]);
+        }
+    });
+}
+
+#[test]
+fn a_lock_file_that_its_holders_remove_can_always_be_opened_and_locked() {
+    let Some(mut c) = Cluster::new("lock-file", 200) else { return };
+    let points = [c.mount("a", "rw"), c.mount("b", "rw")];
+    let take_turns = |path: PathBuf| {
+        for _ in 0..100 {
+            let file = File::options().write(true).create(true).truncate(false).open(&path).unwrap();
+            file.lock().unwrap();
+            if file.metadata().unwrap().nlink() > 0 {
+                fs::remove_file(&path).unwrap();
+            }
+        }
+    };
+    std::thread::scope(|s| {
+        for point in points.iter().chain(&points) {
+            s.spawn(move || take_turns(point.join("lock")));
+        }
+    });
+}
+
+#[test]
 fn a_write_removes_set_user_id_and_capabilities_at_once() {
     let Some(mut c) = Cluster::new("suid", 400) else { return };
     testkit::tools::require_program("setcap", "libcap2-bin").unwrap();

@@ -567,8 +567,10 @@ impl Client {
             && written.contains(&attr.ino)
         {
             mark!("client.answer-behind-own-writes");
+            // A repeated lookup may find another file, on which the caller has no lease yet.
+            let want = if matches!(call.op, MetaOp::Lookup { .. }) { call.want } else { LeaseKind::None };
             let op = if call.op.is_write() { MetaOp::Getattr { ino: attr.ino } } else { call.op };
-            return self.link.queue.push_front(Call { op, want: LeaseKind::None, ..call });
+            return self.link.queue.push_front(Call { op, want, ..call });
         }
         self.on_call_reply(call.purpose, &call.op, outcome, attrs_current);
     }

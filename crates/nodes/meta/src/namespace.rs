@@ -46,6 +46,13 @@ pub(crate) struct InFlightOp {
     notify: Vec<SessionId>,
 }
 
+impl InFlightOp {
+    /// Returns true if the operation removes a link to this inode.
+    pub fn unlinks(&self, ino: InodeId) -> bool {
+        self.file == Some(ino) && unlink_target(&self.op).is_some()
+    }
+}
+
 /// Returns the directory entries that an operation creates, removes or renames.
 fn modified_entries(op: &MetaOp) -> Vec<Name> {
     match op {
@@ -139,6 +146,11 @@ impl Leader {
     fn is_overtaking(&self, op: &MetaOp) -> bool {
         self.held_back.iter().flat_map(|h| resolved_entries(&h.op.op)).any(|n| modified_entries(op).contains(&n))
     }
+    /// Sets a request aside until the next operation has been applied. It replaces an earlier try.
+    pub(crate) fn defer(&mut self, r: PendingRead) {
+        self.deferred.retain(|d| (d.session, d.slot) != (r.session, r.slot));
+        self.deferred.push(r);
+    }
     fn begin_op(&mut self, op: &MetaOp, touches: &[InodeId]) {
         for n in modified_entries(op) {
             *self.pending_entries.entry(n).or_default() += 1;
@@ -210,9 +222,7 @@ impl MetaServer {
         // The inode that loses a link must be known for certain, but an operation in flight may point the entry at
         // another inode.
         if l.is_changing(&r.op) || l.is_overtaking(&r.op) {
-            l.deferred.retain(|d| !same(d));
-            l.deferred.push(r);
-            return;
+            return l.defer(r);
         }
         if self.is_protected_by_sticky_bit(&r) && !self.state.has_cached_reply(id) {
             return self.reply_to_op(r.client, id, &r.op, r.want, Err(MetaError::Changed), fx);

@@ -341,8 +341,20 @@ impl MetaServer {
             }
         }
     }
+    /// Returns true if a proposed command removes a link to the inode.
+    fn is_being_unlinked(&self, ino: InodeId) -> bool {
+        self.leader.as_ref().is_some_and(|l| l.pending_updates.contains_key(&ino))
+            && self.pending.values().any(|then| matches!(then, OnApply::Op(op) if op.unlinks(ino)))
+    }
     fn reply_to_query(&mut self, r: &PendingRead, fx: &mut Effects) {
         let result = self.evaluate_query(r.session, &r.op);
+        // The command that removes the link already lists the file's openers, and this session would be missing.
+        if r.want != LeaseKind::None
+            && matches!(&result, Ok(MetaOutcome::Attr { attr, .. }) if self.is_being_unlinked(attr.ino))
+            && let Some(l) = &mut self.leader
+        {
+            return l.defer(r.clone());
+        }
         self.reply_to_op(r.client, r.id(), &r.op, r.want, result, fx);
     }
 

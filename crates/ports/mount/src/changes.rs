@@ -73,7 +73,7 @@ fn meta_change_set(
     want: LeaseKind,
     resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>,
 ) -> Option<ChangeSet> {
-    if !op.is_write() && want == LeaseKind::None {
+    if matches!(op, MetaOp::Lookup { .. }) || (!op.is_write() && want == LeaseKind::None) {
         return None;
     }
     Some(match op {

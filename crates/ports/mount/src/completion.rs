@@ -5,12 +5,13 @@ use crate::errors;
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
 use crate::system::{After, FileSystem, Shell};
-use client::{ClientAnswer, ClientError};
+use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::Errno;
 use fuse::flags::file::EXCL;
 use fuse::notify::Notice;
 use fuse::reply::{Reply, StatFs};
 use types::InodeId;
+use wire::LeaseKind;
 use wire::locks::LockResult;
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
@@ -111,6 +112,13 @@ impl FileSystem {
             (Continuation::Entry { parent, name }, MetaOutcome::Attr { attr, .. }) => {
                 self.reply_entry(unique, parent, &name, &attr, sh);
             }
+            (Continuation::Pinned { parent, name }, MetaOutcome::Attr { attr, .. }) => {
+                if attr.kind == FileKind::File {
+                    self.retries.pin(sh.thread(unique), attr.ino, self.now);
+                    self.start_idling(attr.ino);
+                }
+                self.reply_entry(unique, parent, &name, &attr, sh);
+            }
             (Continuation::Attr, MetaOutcome::Attr { attr, .. }) => {
                 let a = attr::to_fuse(&attr, self.visible_view(attr.ino, sh));
                 sh.reply(unique, Reply::attr(&a, self.attr_valid(&attr, sh)));
@@ -145,11 +153,11 @@ impl FileSystem {
             (Continuation::FoundTruncated { name, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.reply_created(unique, Some(name), &attr, flags, sh);
             }
-            (Continuation::Renamed { from, to, exchange, keep }, outcome) => {
+            (Continuation::Renamed { from, to, exchange, keep, target }, outcome) => {
                 self.dentries.renamed(self.now, &from, &to, exchange);
-                self.complete_meta(unique, Continuation::Removed { keep }, outcome, sh);
+                self.complete_meta(unique, Continuation::Removed { keep, target }, outcome, sh);
             }
-            (Continuation::Removed { keep }, MetaOutcome::Removed { gone }) => {
+            (Continuation::Removed { keep, .. }, MetaOutcome::Removed { gone }) => {
                 sh.reply(unique, Reply::empty());
                 if let Some(gone) = gone {
                     self.on_unlinked(&gone, keep, sh);
@@ -206,8 +214,9 @@ impl FileSystem {
             (Continuation::Created { parent, name, flags, new }, ClientError::Meta(MetaError::Exists))
                 if flags & EXCL == 0 =>
             {
-                let op = MetaOp::Lookup { parent, name: name.clone() };
-                self.submit_meta(sh, unique, op, Continuation::Found { parent, name, flags, new });
+                // The lease request tells the leader that the file is open here.
+                let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.clone() }, want: LeaseKind::Read };
+                self.submit(sh, unique, op, Continuation::Found { parent, name, flags, new });
             }
             // The host that won the race to create the file has removed it again.
             (Continuation::Found { parent, name, flags, new }, ClientError::Meta(MetaError::NotFound)) => {
@@ -223,7 +232,7 @@ impl FileSystem {
                 | Continuation::Statx
                 | Continuation::AttrAfter(..),
                 ClientError::Meta(MetaError::NotFound),
-            ) => sh.reply(unique, Reply::error(Errno::STALE)),
+            ) => self.retry_path_walk(unique, sh),
             // Directories cannot be hard-linked.
             (Continuation::Linked { .. }, ClientError::Meta(MetaError::IsDir)) => {
                 sh.reply(unique, Reply::error(Errno::PERM))
@@ -247,6 +256,7 @@ impl FileSystem {
             Continuation::Opened { .. }
             | Continuation::Truncated { .. }
             | Continuation::Created { .. }
+            | Continuation::Pinned { .. }
             | Continuation::Found { .. }
             | Continuation::FoundTruncated { .. } => Continuation::OpenAbandoned,
             Continuation::TmpFile { .. } => Continuation::TmpFileAbandoned,
@@ -279,6 +289,7 @@ impl FileSystem {
         }
         match self.open.get_mut(&unlinked.ino) {
             Some(f) => f.unlinked = true,
+            None if kept && self.retries.is_pinned(unlinked.ino, self.now) => {}
             None => self.release_unlinked(unlinked.ino, kept, sh),
         }
     }

@@ -31,6 +31,8 @@ const FILE_MAX: u64 = i64::MAX as u64;
 const IDLE_LEASE_TIMEOUT: Nanos = Nanos::from_secs(30);
 /// Maximum number of closed files whose leases are retained.
 const MAX_IDLE_LEASES: usize = 50_000;
+/// Number of released orphans that are remembered.
+const MAX_RELEASED: usize = 256;
 
 /// A file that at least one application has open.
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,21 +135,36 @@ impl FileSystem {
             return self.submit_clearing_privileges(unique, ino, kill, op, Continuation::Truncated { ino, flags }, sh);
         }
         let writes = flags & ACCESS != 0;
-        if sh.view(ino).is_some_and(|v| v.kind == LeaseKind::Write || !writes) {
+        let may_be_gone = self.released.contains(&ino) || self.pending.is_discarding(ino);
+        if sh.view(ino).is_some_and(|v| v.kind == LeaseKind::Write || !writes) && !may_be_gone {
             return self.reply_opened(unique, ino, flags, sh);
         }
-        let want = if writes { LeaseKind::Write } else { LeaseKind::Read };
+        self.request_open(unique, ino, flags, sh);
+    }
+    fn request_open(&mut self, unique: u64, ino: InodeId, flags: u32, sh: &mut impl Shell) {
+        let want = if flags & ACCESS != 0 { LeaseKind::Write } else { LeaseKind::Read };
         let op = ClientOp::Meta { op: MetaOp::Open { ino }, want };
         self.submit(sh, unique, op, Continuation::Opened { ino, flags });
     }
     pub(crate) fn complete_open(&mut self, unique: u64, ino: InodeId, flags: u32, attr: &Attr, sh: &mut impl Shell) {
+        if self.pending.is_discarding(ino) {
+            // The outcome of that removal decides whether the file can be opened.
+            return self.request_open(unique, ino, flags, sh);
+        }
+        if attr.nlink == 0 && !self.open.contains_key(&ino) && !self.retries.is_pinned(ino, self.now) {
+            // The file may be retained only for other sessions, and would vanish when they close it.
+            self.release_unlinked(ino, true, sh);
+            return self.retry_path_walk(unique, sh);
+        }
         self.reply_opened(unique, ino, flags, sh);
         if let Some(f) = self.open.get_mut(&ino) {
+            f.unlinked |= attr.nlink == 0;
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
     }
     /// Registers a new handle and replies to OPEN.
     pub(crate) fn reply_opened(&mut self, unique: u64, ino: InodeId, flags: u32, sh: &mut impl Shell) {
+        self.retries.end(sh.thread(unique));
         let opened = self.new_handle(ino, flags, sh);
         sh.reply(unique, Reply::opened(opened));
     }
@@ -160,6 +177,7 @@ impl FileSystem {
         flags: u32,
         sh: &mut impl Shell,
     ) {
+        self.retries.end(sh.thread(unique));
         let opened = self.new_handle(attr.ino, flags, sh);
         if let Some(f) = self.open.get_mut(&attr.ino) {
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
@@ -187,7 +205,8 @@ impl FileSystem {
         let writes = flags & ACCESS != READ_ONLY || flags & TRUNC != 0;
         let needed = if reads { 0o400 } else { 0 } | if writes { 0o200 } else { 0 };
         if attr.kind != FileKind::File || attr.uid != uid || attr.mode & needed != needed || has_set_id(attr) {
-            return sh.reply(unique, Reply::error(Errno::STALE));
+            self.start_idling(attr.ino);
+            return self.retry_path_walk(unique, sh);
         }
         if flags & TRUNC != 0 && attr.size > 0 {
             let ino = attr.ino;
@@ -271,7 +290,7 @@ impl FileSystem {
         let nameless = f.unlinked;
         self.open.remove(&ino);
         self.locks.closed(ino);
-        if nameless {
+        if nameless && !self.retries.is_pinned(ino, self.now) {
             return self.release_unlinked(ino, true, sh);
         }
         if sh.view(ino).is_some_and(|v| v.dirty) {
@@ -289,6 +308,11 @@ impl FileSystem {
     /// Releases an unlinked file that is no longer open. `orphaned` is true if the metadata cluster may be retaining it
     /// as an orphan for this session.
     pub(crate) fn release_unlinked(&mut self, ino: InodeId, orphaned: bool, sh: &mut impl Shell) {
+        self.retries.unpin(ino);
+        if self.released.len() >= MAX_RELEASED {
+            self.released.pop_front();
+        }
+        self.released.push_back(ino);
         self.cached.remove(&ino);
         self.pages.remove(&ino);
         self.stop_idling(ino);
@@ -351,7 +375,7 @@ impl FileSystem {
     fn on_orphan(&mut self, ino: InodeId, sh: &mut impl Shell) {
         match self.open.get_mut(&ino) {
             Some(f) => f.unlinked = true,
-            None if self.pending.may_open(ino) => {}
+            None if self.pending.may_open(ino) || self.retries.is_pinned(ino, self.now) => {}
             None => self.release_unlinked(ino, true, sh),
         }
     }

@@ -28,6 +28,7 @@ mod pending;
 mod privileges;
 pub mod read_cache;
 mod recent_lookups;
+mod retries;
 pub mod serve;
 mod sync;
 mod system;

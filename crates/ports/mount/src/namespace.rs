@@ -64,9 +64,10 @@ impl FileSystem {
                 self.submit_meta(sh, r.unique, op, Continuation::Linked { ino, parent, name: name.to_vec() });
             }
             Op::Unlink { name } => {
-                let keep = self.may_be_open(parent, name);
+                let target = self.recent.get(parent, name);
+                let keep = self.may_be_open(target);
                 let op = MetaOp::Unlink { parent, name: name.to_vec(), keep };
-                self.submit(sh, r.unique, self.removal(r, op, sh), Continuation::Removed { keep });
+                self.submit(sh, r.unique, self.removal(r, op, sh), Continuation::Removed { keep, target });
                 self.recent.remove(parent, name);
             }
             Op::RmDir { name } => {
@@ -90,13 +91,14 @@ impl FileSystem {
                     _ => return sh.reply(r.unique, Reply::error(Errno::INVAL)),
                 };
                 let to_parent = InodeId(new_parent);
-                let keep = mode == RenameMode::Replace && self.may_be_open(to_parent, new_name);
+                let target = self.recent.get(to_parent, new_name).filter(|_| mode == RenameMode::Replace);
+                let keep = mode == RenameMode::Replace && self.may_be_open(target);
                 let (from, to) = ((parent, name.to_vec()), (to_parent, new_name.to_vec()));
                 let op = MetaOp::Rename { parent, name: from.1.clone(), to_parent, to_name: to.1.clone(), mode, keep };
                 let op = self.removal(r, op, sh);
                 self.recent.remove(parent, name);
                 self.recent.remove(to_parent, new_name);
-                let then = Continuation::Renamed { from, to, exchange: mode == RenameMode::Exchange, keep };
+                let then = Continuation::Renamed { from, to, exchange: mode == RenameMode::Exchange, keep, target };
                 self.submit(sh, r.unique, op, then);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
@@ -120,6 +122,10 @@ impl FileSystem {
 
     fn look_up(&mut self, unique: u64, parent: InodeId, name: &[u8], sh: &mut impl Shell) {
         self.recent.clear_thread(parent, name, sh.thread(unique));
+        if self.retries.is_retrying(sh.thread(unique), self.now) {
+            let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.to_vec() }, want: LeaseKind::Read };
+            return self.submit(sh, unique, op, Continuation::Pinned { parent, name: name.to_vec() });
+        }
         // Servers that export the mount look up "." and "..", which are not stored as directory entries.
         let dots = name == b"." || name == b"..";
         if !dots && !self.cache_timeout(parent, sh).is_zero() {
@@ -142,9 +148,9 @@ impl FileSystem {
         self.submit_meta(sh, unique, MetaOp::Lookup { parent, name: name.to_vec() }, then);
     }
 
-    /// Returns true unless the name is known to refer to a file that is not open on this mount.
-    fn may_be_open(&self, parent: InodeId, name: &[u8]) -> bool {
-        self.recent.get(parent, name).is_none_or(|ino| self.open.contains_key(&ino))
+    /// Returns true unless the inode is known and is neither open on this mount nor about to be opened.
+    fn may_be_open(&self, ino: Option<InodeId>) -> bool {
+        ino.is_none_or(|ino| self.open.contains_key(&ino) || self.retries.is_pinned(ino, self.now))
     }
 }
 

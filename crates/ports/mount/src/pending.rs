@@ -27,6 +27,8 @@ const SCAN_INTERVAL: Nanos = Nanos::from_millis(500);
 pub(crate) enum Continuation {
     /// Reply with an entry, as for LOOKUP, and record the name.
     Entry { parent: InodeId, name: Vec<u8> },
+    /// Like `Entry`, for a repeated lookup that has requested a lease.
+    Pinned { parent: InodeId, name: Vec<u8> },
     /// Reply with attributes.
     Attr,
     /// Reply with attributes including the birth time.
@@ -50,9 +52,10 @@ pub(crate) enum Continuation {
     /// Send an empty reply.
     Done,
     /// Reply to UNLINK. With `keep`, an inode that lost its last link is retained as an orphan for this session.
-    Removed { keep: bool },
+    /// `target` is the inode that the name last referred to.
+    Removed { keep: bool, target: Option<InodeId> },
     /// Reply to RENAME, and treat a replaced entry as in `Removed`.
-    Renamed { from: Name, to: Name, exchange: bool, keep: bool },
+    Renamed { from: Name, to: Name, exchange: bool, keep: bool, target: Option<InodeId> },
     /// Save the attributes of an open directory, then remove it with `op`.
     AttrBeforeRmdir { directory: InodeId, op: Box<ClientOp> },
     /// Reply to the RMDIR of an open directory.
@@ -116,6 +119,7 @@ impl Continuation {
             Continuation::Entry { .. } => matches!(op, ClientOp::Meta { op: MetaOp::Lookup { .. }, .. }),
             Continuation::Attr | Continuation::Statx => matches!(op, ClientOp::Meta { op: MetaOp::Getattr { .. }, .. }),
             Continuation::Opened { .. }
+            | Continuation::Pinned { .. }
             | Continuation::Found { .. }
             | Continuation::TmpFile { .. }
             | Continuation::AttrBeforeRmdir { .. }
@@ -200,6 +204,15 @@ impl PendingOps {
     /// Returns true if a pending operation may open this file.
     pub fn may_open(&self, ino: InodeId) -> bool {
         self.ops.values().any(|w| w.then.may_open(ino))
+    }
+    /// Returns true if a pending unlink or rename has told the leader that this file is not open here.
+    pub fn is_discarding(&self, ino: InodeId) -> bool {
+        self.ops.values().any(|w| match w.then {
+            Continuation::Removed { keep, target } | Continuation::Renamed { keep, target, .. } => {
+                !keep && target == Some(ino)
+            }
+            _ => false,
+        })
     }
     /// Source and target of the renames in progress.
     pub fn renames(&self) -> impl Iterator<Item = (&Name, &Name)> {

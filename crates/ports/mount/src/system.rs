@@ -11,6 +11,7 @@ use crate::offline::LastKnown;
 use crate::pages::Pages;
 use crate::pending::{Continuation, DeferredReply, PendingOps};
 use crate::recent_lookups::RecentLookups;
+use crate::retries::Retries;
 use crate::sync::WriteErrors;
 use bytes::Bytes;
 use client::{ClientOp, FileView};
@@ -19,7 +20,7 @@ use fuse::flags::file::ACCESS;
 use fuse::notify::Notice;
 use fuse::reply::Reply;
 use fuse::request::{Op, Request};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::LeaseKind;
@@ -131,6 +132,9 @@ pub struct FileSystem {
     pub(crate) directories: BTreeMap<u64, Directory>,
     pub(crate) next_handle: u64,
     pub(crate) recent: RecentLookups,
+    /// The latest unlinked files that were released. A lease on one may still arrive, but does not retain the file.
+    pub(crate) released: VecDeque<InodeId>,
+    pub(crate) retries: Retries,
     pub(crate) metadata: MetadataCache,
     pub(crate) dentries: Dentries,
     pub(crate) write_errors: WriteErrors,
@@ -156,6 +160,8 @@ impl FileSystem {
             directories: BTreeMap::new(),
             next_handle: 1,
             recent: RecentLookups::default(),
+            released: VecDeque::new(),
+            retries: Retries::default(),
             metadata: MetadataCache::default(),
             dentries: Dentries::default(),
             write_errors: WriteErrors::default(),
