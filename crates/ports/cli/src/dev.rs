@@ -193,7 +193,7 @@ pub fn dev(a: Dev) -> Result<()> {
         println!("mounted on {}", point.display());
     }
     println!(
-        "try these in another terminal:\n  pstorage -c {0} fs put /etc/os-release /\n  pstorage -c {0} \
+        "try these in another terminal:\n  pstorage -c {0} fs put /etc/hosts /\n  pstorage -c {0} \
          fs ls -l /\n  pstorage -c {0} status\nPress Ctrl-C to stop. The data is kept for the next start.",
         a.name
     );
