@@ -165,6 +165,8 @@ fn a_new_file_waits_for_a_restarting_server() {
     let Some(mut c) = Cluster::new("restart", 400) else { return };
     let path = c.mount("a", "rw").join("file");
     c.fixture.stop("cs");
+    let is_down = || c.fixture.run_on_cluster(NAME, 0, &["status", "--json"]).text.contains(r#""alive":false"#);
+    wait_until("the leader to notice", TIMEOUT, is_down).unwrap();
     let mut writer = c.shell("writer", r#"head -c 1M /dev/zero >"$0""#, &path);
     wait_until("the file to be created", TIMEOUT, || path.exists()).unwrap();
     // Leaves time for the allocation to be refused. A slow run makes the test weaker, but cannot fail it.
