@@ -1,7 +1,7 @@
 //! The observed state: membership, transient node attributes, fail counts and operation history.
 
 use super::keyword::keywords;
-use super::{Agent, Millis, Score, Task, Timestamp};
+use super::{Agent, Millis, Primitive, Score, Task, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -166,6 +166,16 @@ impl OperationRecord {
 }
 
 impl ResourceHistory {
+    /// The history that [`Probed`] stands for.
+    pub fn clean_probe(primitive: &Primitive) -> ResourceHistory {
+        let expected = ReturnCode::NOT_RUNNING;
+        let record = OperationRecord {
+            transition: Some(TransitionKey { action: 0, transition: 0, expected, controller: 0 }),
+            ..OperationRecord::new(format!("{}_last_0", primitive.id), Task::Monitor, Millis::ZERO, 1, expected)
+        };
+        ResourceHistory { id: primitive.id.clone(), agent: primitive.agent.clone(), operations: vec![record] }
+    }
+
     /// Whether the history holds nothing but a probe that found the resource stopped, as expected.
     pub fn is_clean_probe(&self) -> bool {
         matches!(&self.operations[..], [record] if record.task == Task::Monitor
