@@ -8,6 +8,7 @@ use super::{METADATA_SERVERS, SharedRoster};
 use crate::actor::{HostId, Role, SlotId};
 use crate::block;
 use crate::world::World;
+use bytes::Bytes;
 use meta_state::{AdminState, ROOT};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, ChunkId, CsId, InodeId, Member, Seq};
@@ -235,26 +236,20 @@ impl Survey {
     /// are consistent.
     pub fn inspect(&self, world: &mut World, ranges: &[(u32, u32)], chunk_blocks: u32) -> Result<(), String> {
         for c in &self.chunks {
-            let mut first: Option<(Member, Vec<u8>)> = None;
-            let mut gone = 0;
-            for m in &c.members {
-                // A server whose disk failed permanently stays a member of chunks that have not been written since.
-                if self.slot(*m).is_some_and(|s| world.node::<ChunkActor>(s).is_none()) && gone == 0 {
-                    gone = 1;
-                    continue;
-                }
-                let data = self.content(world, c, *m, ranges, chunk_blocks)?;
-                match &first {
-                    None => first = Some((*m, data)),
-                    Some((other, d)) if *d != data => {
-                        let at = d.iter().zip(&data).position(|(a, b)| a != b).unwrap_or(0);
-                        return Err(format!(
-                            "{:?}: replicas {other:?} and {m:?} differ at byte {at} of the used ranges",
-                            c.id
-                        ));
-                    }
-                    Some(_) => {}
-                }
+            // A server whose disk failed permanently stays a member of chunks that have not been written since.
+            let mut members = c.members.clone();
+            let is_down = |m: &Member| self.slot(*m).is_some_and(|s| world.node::<ChunkActor>(s).is_none());
+            if let Some(down) = members.iter().position(is_down) {
+                members.remove(down);
+            }
+            let locate = |m: &Member| {
+                let slot = self.slot(*m).ok_or_else(|| format!("{m:?} is on an unknown server"))?;
+                world.node::<ChunkActor>(slot).map(|_| (*m, slot)).ok_or_else(|| format!("the server of {m:?} is down"))
+            };
+            let members = members.iter().map(locate).collect::<Result<Vec<_>, _>>()?;
+            let used = ranges.iter().flat_map(|(first, count)| *first..first + count);
+            for b in used.filter(|b| b / chunk_blocks == c.index) {
+                compare_block(world, c.id, &members, b % chunk_blocks)?;
             }
         }
         let mut hashes: BTreeMap<u64, u64> = BTreeMap::new();
@@ -272,41 +267,37 @@ impl Survey {
         }
         Ok(())
     }
+}
 
-    /// Reads the used ranges of a member directly from its disk.
-    fn content(
-        &self,
-        world: &mut World,
-        c: &Chunk,
-        m: Member,
-        ranges: &[(u32, u32)],
-        chunk_blocks: u32,
-    ) -> Result<Vec<u8>, String> {
-        let Some(slot) = self.slot(m) else { return Err(format!("{m:?} is on an unknown server")) };
-        let mut disk = world.slot(slot).disk.memory.clone();
-        let Some(s) = world.node::<ChunkActor>(slot) else { return Err(format!("the server of {m:?} is down")) };
-        let written = s.0.replica(c.id).is_some();
-        let mut all = Vec::new();
-        for (first, count) in ranges {
-            for b in *first..first + count {
-                if b / chunk_blocks != c.index {
-                    continue;
-                }
-                if !written {
-                    block::fill(0, &mut all);
-                    continue;
-                }
-                let at = b % chunk_blocks * BLOCK;
-                let (data, crcs) = s.0.store().read_blocking(&mut disk, c.id, at, BLOCK).map_err(|e| e.to_string())?;
-                if crcs != [checksum::crc32c(&data)] {
-                    return Err(format!("{:?} {m:?}: block {b} does not match its checksum", c.id));
-                }
-                if let block::Seen::Torn(v, at) = block::read(&data) {
-                    return Err(format!("{:?} {m:?}: block {b} is torn: value {v} up to byte {at}", c.id));
-                }
-                all.extend_from_slice(&data);
-            }
+/// Checks that block `b` of a chunk is intact and the same on all members.
+fn compare_block(world: &mut World, chunk: ChunkId, members: &[(Member, SlotId)], b: u32) -> Result<(), String> {
+    let Some(((first, slot), others)) = members.split_first() else { return Ok(()) };
+    let (data, crc) = read_block(world, *slot, chunk, b)?;
+    if crc != checksum::crc32c(&data) {
+        return Err(format!("{chunk:?} {first:?}: block {b} does not match its checksum"));
+    }
+    if let block::Seen::Torn(v, at) = block::read(&data) {
+        return Err(format!("{chunk:?} {first:?}: block {b} is torn: value {v} up to byte {at}"));
+    }
+    for (other, slot) in others {
+        let (other_data, other_crc) = read_block(world, *slot, chunk, b)?;
+        if other_data != data || other_crc != crc {
+            return Err(format!("{chunk:?}: replicas {first:?} and {other:?} differ in block {b} or its checksum"));
         }
-        Ok(all)
+    }
+    Ok(())
+}
+
+/// Reads a block and its stored checksum directly from a chunk server's disk.
+fn read_block(world: &mut World, slot: SlotId, chunk: ChunkId, b: u32) -> Result<(Bytes, u32), String> {
+    let mut disk = world.slot(slot).disk.memory.clone();
+    let server = &world.node::<ChunkActor>(slot).ok_or("the chunk server is down")?.0;
+    if server.replica(chunk).is_none() {
+        let zeros = Bytes::from_static(&[0; BLOCK as usize]);
+        return Ok((zeros.clone(), checksum::crc32c(&zeros)));
+    }
+    match server.store().read_blocking(&mut disk, chunk, b * BLOCK, BLOCK).map_err(|e| e.to_string())? {
+        (data, crcs) if crcs.len() == 1 => Ok((data, crcs[0])),
+        (_, crcs) => Err(format!("{chunk:?}: block {b} has {} checksums", crcs.len())),
     }
 }
