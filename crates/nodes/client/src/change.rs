@@ -1,7 +1,7 @@
 //! The per-file queue of modifications. Changes are dequeued in submission order once nothing earlier blocks them, and
 //! each turns into write pieces, buffered bytes or a metadata call.
 
-use crate::file::{Content, Piece};
+use crate::file::{Content, File, Piece};
 use crate::op::OpKind;
 use crate::retry::Lookup;
 use crate::share::PriorAttempt;
@@ -102,11 +102,11 @@ impl Client {
                 }
             }
         }
-        let has_pieces = |c: &Client| c.files.get(&ino).is_some_and(|f| !f.pieces.is_empty());
-        let had_pieces = has_pieces(self);
+        // A change that runs in steps starts its next step once the pieces of the previous one have been issued.
+        let awaits_step = |f: &File| f.changes.front().is_some_and(|w| w.has_started) && !f.pieces.is_empty();
+        let was_waiting = self.files.get(&ino).is_some_and(awaits_step);
         self.pump_pieces(ino, fx);
-        let awaits_step = self.files.get(&ino).and_then(|f| f.changes.front()).is_some_and(|w| w.has_started);
-        if awaits_step && had_pieces && !has_pieces(self) {
+        if was_waiting && self.files.get(&ino).is_some_and(|f| f.pieces.is_empty()) {
             self.dirty.insert(ino);
         }
     }

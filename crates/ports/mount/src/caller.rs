@@ -18,20 +18,17 @@ pub(crate) struct Caller {
 impl Caller {
     /// True if the thread will never see the reply.
     pub fn is_dying(self) -> bool {
-        // Not `stat`: reading it takes a lock that execve holds while it waits for us to close its descriptors.
-        let status = || std::fs::read(format!("/proc/{}/status", self.pid));
-        self.pid != 0 && status().is_ok_and(|s| self.is_dying_by(&String::from_utf8_lossy(&s)))
+        read_status(self.pid).is_some_and(|status| self.is_dying_by(&status))
     }
 
     fn is_dying_by(self, status: &str) -> bool {
-        let field = |name: &str| status.lines().find_map(|l| l.strip_prefix(name));
-        let mask = |name| field(name).and_then(|v| u128::from_str_radix(v.trim(), 16).ok()).unwrap_or(0);
+        let mask = |name| hex_field(status, name).unwrap_or(0);
         let bit = |signal: rustix::process::Signal| 1u128 << (signal.as_raw() - 1);
         let harmless = HARMLESS.into_iter().map(bit).sum::<u128>();
         let fatal = !(mask("SigBlk:") | mask("SigIgn:") | mask("SigCgt:") | harmless);
         // An exiting process gives up its memory before it closes its files. Kernel threads have none either, but only
         // they can ignore SIGKILL.
-        let exiting = field("VmSize:").is_none() && mask("SigIgn:") & bit(rustix::process::Signal::KILL) == 0;
+        let exiting = field(status, "VmSize:").is_none() && mask("SigIgn:") & bit(rustix::process::Signal::KILL) == 0;
         (mask("SigPnd:") | mask("ShdPnd:")) & fatal != 0 || (self.closes && exiting)
     }
 }
@@ -39,11 +36,23 @@ impl Caller {
 /// Returns true if the thread `pid` runs without CAP_FSETID, as root does in a restricted container. A thread that cannot
 /// be inspected is assumed to have it.
 pub(crate) fn lacks_fsetid(pid: u32) -> bool {
-    const CAP_FSETID: u64 = 1 << 4;
-    let status = std::fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let effective = status.lines().find_map(|l| u64::from_str_radix(l.strip_prefix("CapEff:")?.trim(), 16).ok());
+    const CAP_FSETID: u128 = 1 << 4;
+    let effective = read_status(pid).and_then(|status| hex_field(&status, "CapEff:"));
     effective.is_some_and(|capabilities| capabilities & CAP_FSETID == 0)
+}
+
+/// Reads `status`, because `stat` takes a lock that execve holds while it waits for the mount to close its descriptors.
+fn read_status(pid: u32) -> Option<String> {
+    let bytes = (pid != 0).then(|| std::fs::read(format!("/proc/{pid}/status")))?.ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|l| l.strip_prefix(name))
+}
+
+fn hex_field(status: &str, name: &str) -> Option<u128> {
+    u128::from_str_radix(field(status, name)?.trim(), 16).ok()
 }
 
 #[cfg(test)]

@@ -209,8 +209,6 @@ impl FileSystem {
                 self.unmark_directory_removed(directory);
                 self.complete_err(unique, Continuation::Done, e, sh);
             }
-            // The sticky bit protects an inode that the kernel has not checked. ESTALE makes it look the name up again.
-            (_, ClientError::Meta(MetaError::Changed)) => sh.reply(unique, Reply::error(Errno::STALE)),
             (Continuation::Created { parent, name, flags, new }, ClientError::Meta(MetaError::Exists))
                 if flags & EXCL == 0 =>
             {

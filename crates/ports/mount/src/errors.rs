@@ -29,8 +29,9 @@ pub(crate) fn of_meta(e: MetaError) -> Errno {
         | MetaError::CsFull
         | MetaError::NoPassword
         | MetaError::Changing
-        | MetaError::Changed
         | MetaError::RevokedFull => Errno::INVAL,
+        // The sticky bit protects an inode that the kernel has not checked. ESTALE makes it look the name up again.
+        MetaError::Changed => Errno::STALE,
         // These concern leases and sessions, which applications know nothing about.
         MetaError::NotHeld | MetaError::SessionGone | MetaError::Unzeroed => Errno::IO,
     }

@@ -39,30 +39,38 @@ impl LockRequest {
     }
 }
 
+/// What one owner has done since it last closed the file.
+#[derive(Default)]
+struct OwnerState {
+    /// The handles through which it has locked.
+    handles: BTreeSet<u64>,
+    /// What it has locked or is requesting. Only these ranges are affected by the loss of the session.
+    ranges: HeldRanges,
+}
+
 /// The owners that may hold locks through this mount.
 #[derive(Default)]
 pub(crate) struct Locks {
-    /// The handles through which each owner has locked since it last closed the file.
-    owners: BTreeMap<Owner, BTreeSet<u64>>,
+    owners: BTreeMap<Owner, OwnerState>,
     /// The owners by handle. Locks of an open file description end with it, and RELEASE is the only notice of that.
     by_handle: BTreeMap<u64, BTreeSet<Owner>>,
-    /// What each of the `owners` has locked or is requesting. Only those are affected by the loss of the session.
-    ranges: BTreeMap<Owner, HeldRanges>,
     /// Files whose locks were lost with the session. Their applications still assume that they hold the locks.
     lost: BTreeSet<InodeId>,
 }
 
 impl Locks {
-    fn record(&mut self, fh: u64, owner: Owner) {
-        self.owners.entry(owner).or_default().insert(fh);
+    /// Records that `owner` locks through `fh`, and returns its ranges.
+    fn record(&mut self, fh: u64, owner: Owner) -> &mut HeldRanges {
         self.by_handle.entry(fh).or_default().insert(owner);
+        let state = self.owners.entry(owner).or_default();
+        state.handles.insert(fh);
+        &mut state.ranges
     }
     /// Removes an owner that no longer holds locks on this file, and returns true if it may have held any. Its handles
     /// can live on in other processes, and their release must not affect the locks it takes later.
     fn remove_owner(&mut self, owner: Owner) -> bool {
-        self.ranges.remove(&owner);
-        let Some(handles) = self.owners.remove(&owner) else { return false };
-        for fh in handles {
+        let Some(state) = self.owners.remove(&owner) else { return false };
+        for fh in state.handles {
             self.by_handle.get_mut(&fh).map(|owners| owners.remove(&owner));
         }
         true
@@ -72,9 +80,8 @@ impl Locks {
     fn released(&mut self, fh: u64) -> Vec<Owner> {
         let mut ended = Vec::new();
         for owner in self.by_handle.remove(&fh).unwrap_or_default() {
-            if self.owners.get_mut(&owner).is_some_and(|handles| handles.remove(&fh) && handles.is_empty()) {
+            if self.owners.get_mut(&owner).is_some_and(|o| o.handles.remove(&fh) && o.handles.is_empty()) {
                 self.owners.remove(&owner);
-                self.ranges.remove(&owner);
                 ended.push(owner);
             }
         }
@@ -91,9 +98,8 @@ impl Locks {
     }
     /// Marks all locks as lost.
     pub fn session_lost(&mut self) {
-        let holders = std::mem::take(&mut self.ranges).into_iter().filter(|(_, ranges)| !ranges.is_empty());
+        let holders = std::mem::take(&mut self.owners).into_iter().filter(|(_, o)| !o.ranges.is_empty());
         self.lost.extend(holders.map(|((ino, ..), _)| ino));
-        self.owners.clear();
         self.by_handle.clear();
     }
 }
@@ -129,10 +135,9 @@ impl FileSystem {
         let (call, owner) = (call(ino, l, wait, false), (ino, family(l), l.owner));
         let request = LockRequest { call, fh: l.fh, held_before: self.locks.owners.contains_key(&owner) };
         if l.kind != LockKind::Unlock {
-            self.locks.record(l.fh, owner);
-            self.locks.ranges.entry(owner).or_default().request(unique);
-        } else if let Some(ranges) = self.locks.ranges.get_mut(&owner) {
-            ranges.unlock(call.start..call.end);
+            self.locks.record(l.fh, owner).request(unique);
+        } else if let Some(state) = self.locks.owners.get_mut(&owner) {
+            state.ranges.unlock(call.start..call.end);
         }
         self.submit(sh, unique, ClientOp::Lock(call), Continuation::Locked(Box::new(request)));
     }
@@ -150,14 +155,13 @@ impl FileSystem {
         answer: LockResult,
         sh: &mut impl Shell,
     ) {
-        if let Some(ranges) = self.locks.ranges.get_mut(&request.owner()) {
-            ranges.end_request(unique);
+        if let Some(state) = self.locks.owners.get_mut(&request.owner()) {
+            state.ranges.end_request(unique);
         }
         match answer {
             LockResult::Held => {
-                self.locks.ranges.entry(request.owner()).or_default().lock(request.call.start..request.call.end);
                 // Another thread of the owner may have closed a descriptor during the wait.
-                self.locks.record(request.fh, request.owner());
+                self.locks.record(request.fh, request.owner()).lock(request.call.start..request.call.end);
                 sh.reply(unique, Reply::empty());
             }
             LockResult::Busy(_) => sh.reply(unique, Reply::error(Errno::AGAIN)),
