@@ -125,7 +125,7 @@ marks::switches! {
     /// A file's required replica count changes only while the file has no lease holder and no fenced session can still
     /// read it.
     layouts_wait_for_readers,
-    /// A replica that took part in a takeover is no longer suspect.
+    /// A replica that took part in a takeover, or was replaced by a join, is no longer suspect.
     suspicions_end,
     /// A data loss records the takeover that found it, so two losses that end at the same record stay distinct.
     losses_name_takeovers,

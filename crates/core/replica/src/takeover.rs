@@ -220,6 +220,10 @@ impl Takeover {
     pub fn has_clean_reply(&self, cs: CsId) -> bool {
         self.clean.contains_key(&cs)
     }
+    /// The servers whose replicas have replied and are clean.
+    pub fn clean_servers(&self) -> impl Iterator<Item = CsId> {
+        self.clean.keys().copied()
+    }
     /// The epoch of the fence.
     pub fn epoch(&self) -> LeaseEpoch {
         self.epoch

@@ -48,16 +48,18 @@ impl MetaServer {
             let v = self.placing().choose(usize::from(layout.norm), rule, &[], seed);
             chunks.push((i, v));
         }
-        // A new leader soon learns which servers are alive. Until then, drop the request and let the client retry.
-        let unheard = self.servers.values().any(|s| !s.registered && !s.is_dead(self.now));
-        if unheard && chunks.iter().any(|(_, v)| v.len() < usize::from(layout.norm)) {
+        // In both of the following cases the request is dropped, and the client retries.
+        let placing = self.placing();
+        // A new leader soon learns which servers are alive.
+        if placing.has_unregistered_servers() && chunks.iter().any(|(_, v)| v.len() < usize::from(layout.norm)) {
             return;
         }
-        let enough = chunks.iter().all(|(_, v)| v.len() >= usize::from(layout.min));
-        // A server that is restarting or slow is no lack of space. The client retries until it is back or declared offline.
+        let min = usize::from(layout.min);
+        let enough = chunks.iter().all(|(_, v)| v.len() >= min);
+        // A server that is restarting or slow is no lack of space, until it is declared offline.
         if !enough && kind == LeaseKind::Write {
-            let awaited = self.awaited_servers_with_space();
-            if chunks.iter().all(|(_, v)| v.len() + awaited >= usize::from(layout.min)) {
+            let awaited = placing.awaited_servers(self.rule(&layout), &self.offline());
+            if chunks.iter().all(|(_, v)| v.len() + awaited >= min) {
                 return;
             }
         }
@@ -69,21 +71,6 @@ impl MetaServer {
             return self.send_map_result(&a, Err(e), fx);
         }
         self.propose(&Command::AllocChunks { ino: a.ino, chunks }, OnApply::Alloc(a));
-    }
-    /// Counts the servers that take no new replicas at the moment but are expected to again without an operator's help.
-    fn awaited_servers_with_space(&self) -> usize {
-        let offline = self.offline();
-        let awaited = self.servers.iter().filter(|(cs, s)| {
-            let is_absent = !self.is_running(**cs) || s.is_slow(self.now);
-            // A server that has not reported to this leader has no known capacity.
-            let may_have_space = s.free() > 0 || s.space.capacity == 0;
-            is_absent
-                && may_have_space
-                && s.admin_state.is_in_service()
-                && s.last_error.is_empty()
-                && !offline.contains(cs)
-        });
-        awaited.count()
     }
     /// Replies to a `Map` request whose read index has been reached.
     pub(crate) fn serve_map(&mut self, a: MapRequest, fx: &mut Effects) {

@@ -90,10 +90,27 @@ impl Placing<'_> {
     }
     /// Returns true if the server accepts new replicas.
     fn is_eligible(&self, cs: CsId) -> bool {
-        self.servers.get(&cs).is_some_and(|s| {
-            let well = s.registered && !s.is_dead(self.now) && !s.is_slow(self.now) && s.last_error.is_empty();
-            well && s.admin_state.is_in_service() && !self.excluded.contains(&cs) && s.free() > 0
-        })
+        self.servers.get(&cs).is_some_and(|s| self.is_responsive(s) && self.is_in_use(cs, s) && s.free() > 0)
+    }
+    fn is_responsive(&self, s: &Server) -> bool {
+        s.registered && !s.is_dead(self.now) && !s.is_slow(self.now)
+    }
+    /// Returns true unless the server has failed or is being emptied.
+    fn is_in_use(&self, cs: CsId, s: &Server) -> bool {
+        s.last_error.is_empty() && s.admin_state.is_in_service() && !self.excluded.contains(&cs)
+    }
+    /// Returns true if a server has neither registered with this leader nor timed out.
+    pub fn has_unregistered_servers(&self) -> bool {
+        self.servers.values().any(|s| !s.registered && !s.is_dead(self.now))
+    }
+    /// Counts the servers that take no replicas under `rule` now but are expected to again without an operator's help.
+    pub fn awaited_servers(&self, rule: Rule, offline: &BTreeSet<CsId>) -> usize {
+        let awaited = self.servers.iter().filter(|(cs, s)| {
+            // The capacity and tier of a server that has not reported to this leader are unknown.
+            let may_fit = (s.free() > 0 || s.space.capacity == 0) && (s.site.is_none() || rule.allows(s.tier()));
+            may_fit && !self.is_responsive(s) && self.is_in_use(**cs, s) && !offline.contains(cs)
+        });
+        awaited.count()
     }
     /// Reserves space on a server for a new replica of this chunk that has not been proposed yet.
     pub fn reserve(&self, cs: CsId, chunk: ChunkId) {

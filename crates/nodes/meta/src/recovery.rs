@@ -144,6 +144,10 @@ impl MetaServer {
         for (c, ver, to) in plan.joins {
             if let (Some(l), Some(rec)) = (&mut self.leader, self.state.chunk(c)) {
                 l.failures.copy_started(self.now, c, rec.view.members);
+                // The server's inventory described an earlier replica, which this join replaces.
+                if self.cfg.rules.suspicions_end {
+                    l.unusable.remove(&(to, c));
+                }
             }
             self.propose_view_change(c, ver, ViewChange::JoinBegin(to));
         }

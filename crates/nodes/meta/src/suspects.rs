@@ -56,8 +56,8 @@ impl MetaServer {
         due.into_iter().for_each(|c| self.mark_suspect(c));
     }
 
-    /// Schedules another takeover if a member with an unusable replica returned too late for the one that just ended.
-    pub(crate) fn recheck_after_takeover(&mut self, chunk: ChunkId) {
+    /// Schedules a takeover if a running member's replica is still listed as unusable after a takeover or a view change.
+    pub(crate) fn recheck_unusable_members(&mut self, chunk: ChunkId) {
         let Some(l) = &self.leader else { return };
         let Some(r) = self.state.chunk(chunk) else { return };
         let back = |cs: CsId| self.servers.get(&cs).is_some_and(|s| !s.is_dead(self.now));

@@ -74,8 +74,9 @@ impl MetaServer {
                             }
                         }
                         // Every participant is clean now, whatever its server reported about the previous replica.
-                        let stay = !self.cfg.rules.suspicions_end;
-                        l.unusable.retain(|(cs, c)| stay || *c != chunk || !r.takeover.has_clean_reply(*cs));
+                        for cs in r.takeover.clean_servers().filter(|_| self.cfg.rules.suspicions_end) {
+                            l.unusable.remove(&(cs, chunk));
+                        }
                     }
                     l.unwanted.retain(|(c, _)| *c != chunk);
                     l.lasts.insert(chunk, last);
@@ -91,7 +92,7 @@ impl MetaServer {
                     if winner.file_end > 0 && self.state.end_may_change_state(&end, EndSource::Fence) {
                         self.propose_ends(vec![end], None);
                     }
-                    self.recheck_after_takeover(chunk);
+                    self.recheck_unusable_members(chunk);
                 }
                 Action::Restart(why) => {
                     let (restarts, retry) = (r.restarts + 1, r.takeover.retry());

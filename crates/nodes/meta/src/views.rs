@@ -234,4 +234,8 @@ pub(crate) fn view_changed(m: &mut MetaServer, chunk: ChunkId, outcome: Outcome,
         _ => {}
     }
     m.announce_view(chunk, fx);
+    if view.joiner.is_none() && rules.suspicions_end {
+        // An inventory that was taken during the join lists the new member as unusable.
+        m.recheck_unusable_members(chunk);
+    }
 }

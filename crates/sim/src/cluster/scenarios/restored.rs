@@ -21,6 +21,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "a member is restored while every server is down; the new leader has only the replicated state",
             while_all_are_down as Script,
         ),
+        (
+            "restored-and-left-alone",
+            "a restored member is repaired, and serves reads after every other chunk server has died",
+            left_alone as Script,
+        ),
     ]
 }
 
@@ -51,7 +56,7 @@ fn overwritten_since_backup(c: &mut Fixture) -> Result<(SlotId, MemoryDisk, u64)
 }
 
 /// Checks that the restored server is a member again, and that all replicas are identical and hold the latest value.
-fn check_repaired(mut c: Fixture, member: SlotId, value: u64) -> Result<(), String> {
+fn check_repaired(c: &mut Fixture, member: SlotId, value: u64) -> Result<(), String> {
     c.driver.run_for(10 * S);
     c.until_three_members("the repair", 30 * S)?;
     let (chunk, members) = (c.first_chunk()?.id, c.three_members()?);
@@ -61,8 +66,7 @@ fn check_repaired(mut c: Fixture, member: SlotId, value: u64) -> Result<(), Stri
         c.driver.world.node::<ChunkActor>(slot)?.0.store().read_blocking(&mut disk, chunk, 0, 64 * BLOCK).ok()
     });
     ensure(contents.iter().all(|c| c.is_some() && *c == contents[0]), "the replicas differ")?;
-    expect_value("the overwritten block", c.driver.read(c.clients[1], 0, 0)?, value)?;
-    c.driver.finish()
+    expect_value("the overwritten block", c.driver.read(c.clients[1], 0, 0)?, value)
 }
 
 fn after_missed_write(mutant: Option<&str>) -> Result<(), String> {
@@ -73,7 +77,8 @@ fn after_missed_write(mutant: Option<&str>) -> Result<(), String> {
     c.settled_write(c.clients[0], 32)?;
     restore(&mut c, member, backup);
     c.start(&[member]);
-    check_repaired(c, member, value)
+    check_repaired(&mut c, member, value)?;
+    c.driver.finish()
 }
 
 fn while_all_are_down(mutant: Option<&str>) -> Result<(), String> {
@@ -83,5 +88,21 @@ fn while_all_are_down(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&servers);
     restore(&mut c, member, backup);
     c.start(&servers);
-    check_repaired(c, member, value)
+    check_repaired(&mut c, member, value)?;
+    c.driver.finish()
+}
+
+fn left_alone(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup_with(ClusterConfig { waits_for_restarts: true, ..ClusterConfig::default() }, mutant)?;
+    let (member, backup, value) = overwritten_since_backup(&mut c)?;
+    stop(&mut c, member)?;
+    restore(&mut c, member, backup);
+    c.start(&[member]);
+    check_repaired(&mut c, member, value)?;
+    let others: Vec<SlotId> = c.cs.iter().copied().filter(|cs| *cs != member).collect();
+    c.kill(&others);
+    c.driver.run_for(5 * S);
+    expect_value("the block on the only server", c.driver.read(c.clients[0], 0, 0)?, value)?;
+    c.start(&others);
+    c.driver.finish()
 }
