@@ -35,7 +35,8 @@ pub fn check(configuration: &Configuration) -> Result<(), (String, &'static str)
     exceeds(relations(configuration), MAX_RELATIONS, "constrained resource pairs", "use smaller sets and tags")
 }
 
-fn instances(configuration: &Configuration) -> usize {
+/// An upper bound for the number of primitive instances.
+pub fn instances(configuration: &Configuration) -> usize {
     let largest = |sets: &[AttributeSet]| sets.iter().filter_map(|set| set.get("clone-max")?.parse().ok()).max();
     let default = largest(&configuration.resource_defaults).unwrap_or(0).max(configuration.nodes.len()).max(1);
     let count = |resource: &Resource| match resource {

@@ -80,6 +80,7 @@ const CLUSTER: &[Known] = &[
     // May be negative, which asks for a value derived from the watchdog's own timeout.
     renamed("stonith-watchdog-timeout", &["fencing-watchdog-timeout"], Type::Text),
     renamed("fence-reaction", &["fencing-reaction"], Type::Text),
+    option("allow-unfenced-recovery", Type::Boolean),
     option("have-watchdog", Type::Boolean),
     option("startup-fencing", Type::Boolean),
     option("concurrent-fencing", Type::Boolean),

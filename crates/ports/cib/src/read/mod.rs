@@ -57,6 +57,7 @@ fn read_document(text: &str, findings: &mut Findings) -> Result<Cluster> {
 
 fn read_cib(root: &Element, parser: &mut Parser, text: &str, findings: &mut Findings) -> Result<Cluster> {
     let schema = Schema::of(root)?;
+    let dialect = status::Dialect::of(root, schema);
     let mut configuration: Option<Configuration> = None;
     let mut nodes = None;
     let mut early_status = None;
@@ -68,7 +69,7 @@ fn read_cib(root: &Element, parser: &mut Parser, text: &str, findings: &mut Find
                 configuration = Some(configuration::read(&mut Context::new(&tree, schema, findings), &tree)?);
             }
             ("status", Some(configuration)) if is_first_status => {
-                nodes = Some(status::read(parser, text, configuration, schema, findings)?);
+                nodes = Some(status::read(parser, text, configuration, dialect, findings)?);
             }
             ("status", None) if is_first_status => {
                 early_status = Some(parser.clone());
@@ -82,7 +83,7 @@ fn read_cib(root: &Element, parser: &mut Parser, text: &str, findings: &mut Find
     }
     let mut configuration = configuration.ok_or_else(|| root.problem("<configuration> is missing", "add it"))?;
     if let Some(mut parser) = early_status {
-        nodes = Some(status::read(&mut parser, text, &configuration, schema, findings)?);
+        nodes = Some(status::read(&mut parser, text, &configuration, dialect, findings)?);
     }
 
     let number = |name| root.parse(name, |text| text.trim().parse::<u64>().ok(), "use a whole number from 0");

@@ -5,17 +5,32 @@
 use super::context::{Findings, Schema};
 use super::epoch_seconds;
 use super::history::HistoryReader;
-use crate::diagnostic::{Result, Severity};
+use crate::diagnostic::{Result, Severity, excerpt};
 use crate::xml::{A_BOOLEAN, Element, Parser};
 use ha_policy::model::value::parse_bool;
 use ha_policy::model::{Configuration, FailCount, Millis, NodeState, Score, Task};
 use std::collections::{BTreeMap, HashMap};
 
+#[derive(Clone, Copy)]
+pub struct Dialect {
+    is_heartbeat: bool,
+    /// Since feature set 3.0.13 there is a fail count per operation. Pacemaker ignores counts of the other kind.
+    counts_per_operation: bool,
+}
+
+impl Dialect {
+    pub fn of(root: &Element, schema: Schema) -> Dialect {
+        let feature_set = root.get("crm_feature_set").unwrap_or_default().split('.');
+        let counts_per_operation = feature_set.map(|part| part.parse::<u32>().unwrap_or(0)).ge([3, 0, 13]);
+        Dialect { is_heartbeat: schema == Schema::Unnamed, counts_per_operation }
+    }
+}
+
 pub fn read(
     parser: &mut Parser,
     text: &str,
     configuration: &Configuration,
-    schema: Schema,
+    dialect: Dialect,
     findings: &mut Findings,
 ) -> Result<Vec<NodeState>> {
     let mut history = HistoryReader::new(configuration, text);
@@ -47,10 +62,19 @@ pub fn read(
         }
         history.finish(&mut node);
         // Heartbeat records a shutdown request here. Later files may carry the attribute along without effect.
-        if let Some(time) = element.get("shutdown").filter(|time| schema == Schema::Unnamed && *time != "0") {
+        if let Some(time) = element.get("shutdown").filter(|time| dialect.is_heartbeat && *time != "0") {
             node.attributes.entry("shutdown".to_string()).or_insert_with(|| time.to_string());
         }
         node.fail_counts = extract_fail_counts(&mut node.attributes);
+        let is_foreign = |count: &mut FailCount| count.operation.is_some() != dialect.counts_per_operation;
+        for count in node.fail_counts.extract_if(.., is_foreign).filter(|count| count.count != Score::ZERO) {
+            let cause = format!("the fail count of `{}` does not fit crm_feature_set", excerpt(&count.resource));
+            let remedy = match dialect.counts_per_operation {
+                true => "it counts only if it is named fail-count-RESOURCE#OPERATION_INTERVAL",
+                false => "it counts only if <cib> has a crm_feature_set of 3.0.13 or later",
+            };
+            findings.add(Severity::Note, element.problem(cause, remedy));
+        }
         nodes.push(node);
     }
     Ok(nodes)

@@ -12,7 +12,7 @@ use output::Output;
 /// The newest schema that Pacemaker 2.1.5 knows. Later releases upgrade it when they read it.
 pub const SCHEMA: &str = "pacemaker-3.9";
 /// The feature set of Pacemaker 2.1.5, which tells a reader how to interpret the operation history.
-const FEATURE_SET: &str = "3.16.2";
+const FEATURE_SET: &str = "3.16.1";
 
 /// Missing, malformed and duplicate IDs are replaced by new ones.
 pub fn write(cluster: &Cluster) -> String {
@@ -30,7 +30,10 @@ pub fn write(cluster: &Cluster) -> String {
         .optional("dc-uuid", dc.map(|node| &node.id))
         .optional("execution-date", state.recorded_at.map(|time| time.0));
     configuration::write(&mut out, configuration);
-    status::write(&mut out, configuration, state);
+    // Pacemaker's crm_verify takes an empty section to mean that all nodes are lost, and warns.
+    if !state.nodes.is_empty() {
+        status::write(&mut out, configuration, state);
+    }
     out.close();
     out.finish()
 }

@@ -4,9 +4,10 @@ use super::FEATURE_SET;
 use super::configuration::write_agent;
 use super::output::Output;
 use ha_policy::model::{
-    Configuration, NodeState, OperationRecord, PartialDigest, Probed, ResourceHistory, State, TransitionKey,
+    Configuration, Millis, NodeState, OperationRecord, PartialDigest, Probed, ResourceHistory, Score, State, Task,
+    Timestamp, TransitionKey,
 };
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 pub fn write(out: &mut Output, configuration: &Configuration, state: &State) {
     out.open("status");
@@ -28,11 +29,16 @@ pub fn write(out: &mut Output, configuration: &Configuration, state: &State) {
 
 fn write_attributes(out: &mut Output, id: &str, node: &NodeState) {
     let mut pairs: Vec<(String, String)> = node.attributes.clone().into_iter().collect();
+    let mut counts: BTreeMap<String, (Score, Option<Timestamp>)> = BTreeMap::new();
     for failure in &node.fail_counts {
-        let operation = failure.operation.as_ref().map(|(task, interval)| format!("#{task}_{}", interval.0));
-        let subject = format!("{}{}", failure.resource, operation.unwrap_or_default());
-        pairs.push((format!("fail-count-{subject}"), failure.count.to_string()));
-        pairs.extend(failure.last_failure.map(|time| (format!("last-failure-{subject}"), time.0.to_string())));
+        // The current format has no count for a resource as a whole, so an old one is attributed to its probe.
+        let (task, interval) = failure.operation.clone().unwrap_or((Task::Monitor, Millis::ZERO));
+        let sum = counts.entry(format!("{}#{task}_{}", failure.resource, interval.0)).or_default();
+        *sum = (sum.0 + failure.count, sum.1.max(failure.last_failure));
+    }
+    for (subject, (count, last_failure)) in counts {
+        pairs.push((format!("fail-count-{subject}"), count.to_string()));
+        pairs.extend(last_failure.map(|time| (format!("last-failure-{subject}"), time.0.to_string())));
     }
     if pairs.is_empty() {
         return;
