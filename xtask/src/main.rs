@@ -46,6 +46,9 @@ enum Task {
     /// Compare pstorage with other systems, or run a named benchmark; `cargo xtask bench help` lists them
     #[command(disable_help_flag = true)]
     Bench(Forwarded),
+    /// Compare the HA planner with Pacemaker's scheduler; `cargo xtask ha-check --help` lists the comparisons
+    #[command(disable_help_flag = true)]
+    HaCheck(Forwarded),
     /// Count instructions on the I/O paths and fail if a count exceeds its baseline by more than 3%
     Counts {
         /// Save the counts as the new baseline
@@ -95,6 +98,7 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
             let default = args.first().is_none_or(|arg| arg.starts_with('-')).then_some("compare");
             return Err(launch::exec(root, &["--package", "bench"], default, &args));
         }
+        Task::HaCheck(Forwarded { args }) => return Err(launch::exec(root, &["--package", "ha-check"], None, &args)),
         Task::Counts { record } => report.check("counts", || counts::run(root, record)),
         Task::Fuzz(options) => return fuzz::run(root, &options),
         Task::Deb { program } => {

@@ -1,6 +1,16 @@
 //! The HA manager's policy: a pure function from configuration, observed state and time to a plan.
+//!
+//! [`plan()`] runs four stages, each in its own module: `cluster`, `constraints`, `placement` and `schedule`.
+//! `docs/internals/ha-planner.md` describes them.
 
+mod cluster;
+mod constraints;
+mod ids;
 pub mod model;
+mod placement;
 mod plan;
+mod planner;
+mod schedule;
 
 pub use plan::*;
+pub use planner::{explain, plan};

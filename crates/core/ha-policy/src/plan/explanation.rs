@@ -43,6 +43,8 @@ pub struct Term {
 pub enum Source {
     #[error("location {constraint}")]
     Location { constraint: String },
+    #[error("the score of the node itself")]
+    NodeScore,
     #[error("stickiness")]
     Stickiness,
     /// The resource is the dependent. For the members of a group, the constraint is the group.

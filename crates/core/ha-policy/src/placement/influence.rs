@@ -1,0 +1,146 @@
+//! Lets the preferences of colocated resources affect a resource that is about to be placed.
+//!
+//! A primary is placed before its dependents, so it must choose a node that suits them, too. Their scores are added to
+//! its own, scaled by the scores of the colocations, and so are those of their dependents in turn.
+
+use super::board::Board;
+use super::table::{Sheet, Table, Weight};
+use crate::constraints::colocation::Colocation;
+use crate::ids::{NodeId, ResourceId};
+use crate::model::Score;
+use crate::plan::Source;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A resource counts once for each path that leads to it, and paths can multiply exponentially. After this many
+/// visits, each further resource counts only once.
+const MAX_REPEATED_VISITS: usize = 2000;
+
+#[derive(Clone, Copy)]
+pub struct Influence {
+    /// Follows colocations from dependent to primary instead of the other way.
+    pub towards_primaries: bool,
+    /// Never makes a node ineligible. A clone must not give up an instance for the sake of a dependent.
+    pub keeps_nodes: bool,
+    /// Applies the scores of the first resource even if they leave no node.
+    pub binding: bool,
+}
+
+struct Visit {
+    resource: ResourceId,
+    /// The number of the resource's colocations that have been followed.
+    followed: usize,
+    repels: bool,
+}
+
+/// Whether a dependent has a say in where `primary` goes.
+pub fn has_influence(board: &Board, colocation: &Colocation, primary: ResourceId) -> bool {
+    colocation.influence || board.cluster.status[primary].active.is_empty()
+}
+
+impl Influence {
+    pub const OF_DEPENDENTS: Influence = Influence { towards_primaries: false, keeps_nodes: false, binding: false };
+
+    /// Adds to `sheet` the scores of `start`, which `colocation` leads to, and of the resources beyond it.
+    pub fn apply(self, board: &Board, sheet: &mut Sheet, start: ResourceId, colocation: &Colocation) {
+        self.apply_except(board, sheet, start, colocation, None);
+    }
+
+    /// Does not follow colocations that lead to `except`.
+    pub fn apply_except(
+        self,
+        board: &Board,
+        sheet: &mut Sheet,
+        start: ResourceId,
+        colocation: &Colocation,
+        except: Option<ResourceId>,
+    ) {
+        let tree = &board.cluster.tree;
+        let mut on_path = BTreeSet::from_iter(except);
+        let mut path: Vec<Visit> = Vec::new();
+        let mut next = Some((start, colocation, colocation.score));
+        let mut visits = 0;
+        loop {
+            if let Some((resource, colocation, score)) = next.take().filter(|next| !on_path.contains(&next.0)) {
+                let binding = self.binding && visits == 0;
+                visits += 1;
+                // The first member of a group carries the group's scores, and leads to the other members.
+                let first_member = tree[resource].children.first().filter(|_| tree[resource].is_group());
+                if let Some(&member) = first_member {
+                    next = Some((member, colocation, score));
+                } else if !self.merge(board, sheet, resource, colocation, score, binding) {
+                    continue;
+                }
+                on_path.insert(resource);
+                path.push(Visit { resource, followed: 0, repels: score.is_negative() });
+                continue;
+            }
+            let Some(visit) = path.last_mut() else { return };
+            let ties = &board.entries[visit.resource].ties;
+            let Some(&id) = if self.towards_primaries { &ties.primaries } else { &ties.dependents }.get(visit.followed)
+            else {
+                if visits < MAX_REPEATED_VISITS {
+                    on_path.remove(&visit.resource);
+                }
+                path.pop();
+                continue;
+            };
+            visit.followed += 1;
+            let colocation = board.colocation(id);
+            let score = if visit.repels { -colocation.score } else { colocation.score };
+            if self.towards_primaries {
+                next = Some((colocation.primary, colocation, score));
+            } else if has_influence(board, colocation, colocation.primary) {
+                next = Some((colocation.dependent, colocation, score));
+            }
+        }
+    }
+
+    /// Returns false if the scores of `other` would leave no node, in which case only a binding change is made.
+    fn merge(
+        self,
+        board: &Board,
+        sheet: &mut Sheet,
+        other: ResourceId,
+        colocation: &Colocation,
+        score: Score,
+        binding: bool,
+    ) -> bool {
+        let by_place = colocation.attribute.map(|attribute| best_by_attribute(board, board.table(other), attribute));
+        let theirs = by_place.as_ref().unwrap_or(board.table(other));
+        let sum = |own: Weight, theirs: Option<Weight>| match theirs.unwrap_or(Weight::BANNED) {
+            // That a resource cannot run on a node does not attract one that must avoid it.
+            theirs if score.is_negative() && !theirs.is_allowed() => own,
+            theirs => own + theirs.scaled(score),
+        };
+        let is_spared = |own: Weight, sum: Weight| self.keeps_nodes && own.is_allowed() && !sum.is_allowed();
+        let mut table = sheet.table.zip(theirs, |own, theirs| {
+            let (own, sum) = (own?, sum(own?, theirs));
+            Some(if is_spared(own, sum) && own.score == Score::ZERO { own } else { sum })
+        });
+        let leaves_a_node = board.has_candidate(&table);
+        if self.keeps_nodes {
+            let lowest = |own: Weight| Weight { score: Score::new(1), kept: own.kept };
+            table = sheet.table.zip(&table, |own, sum| Some(if is_spared(own?, sum?) { lowest(own?) } else { sum? }));
+        }
+        if leaves_a_node || binding {
+            let resource = &board.cluster.tree[other];
+            sheet.replace(table, || Source::Dependent {
+                constraint: colocation.id.to_string(),
+                resource: resource.label(),
+            });
+        }
+        leaves_a_node
+    }
+}
+
+/// Gives each node the best weight among the available nodes that have the same value of an attribute.
+fn best_by_attribute(board: &Board, table: &Table, attribute: &str) -> Table {
+    let nodes = &board.cluster.nodes;
+    let place = |node: NodeId| nodes[node].attribute(attribute).map(str::to_ascii_lowercase);
+    let mut best: BTreeMap<Option<String>, Option<Weight>> = BTreeMap::new();
+    for (node, weight) in table.dense(nodes.all.len()).filter(|&(node, _)| board.available[node]) {
+        let best = best.entry(place(node)).or_default();
+        *best = weight.max(*best);
+    }
+    Table::with(None, nodes.all.ids().filter_map(|node| Some((node, (*best.get(&place(node))?)?))))
+}

@@ -1,0 +1,109 @@
+//! Replaces the stop and start of a moving resource by a live migration, where the order of actions allows one.
+
+use super::Context;
+use super::graph::{Adjacency, Edge, Graph, Link, Verb};
+use crate::ids::{NodeId, ResourceId, StepId};
+use crate::model::OrderAction::{Start, Stop};
+use crate::plan::Reason;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Copy)]
+struct Move {
+    resource: ResourceId,
+    source: NodeId,
+    target: NodeId,
+    stop: StepId,
+    start: StepId,
+}
+
+pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>) {
+    let candidates = context.cluster.tree.all.ids().filter_map(|id| candidate(context, graph, id));
+    let mut moves: BTreeMap<StepId, Move> = candidates.map(|candidate| (candidate.stop, candidate)).collect();
+    if moves.is_empty() {
+        return;
+    }
+    let is_live = |step: StepId| graph.steps[step].runs() || matches!(graph.steps[step].verb, Verb::Join(_));
+    let live = || graph.edges.iter().copied().filter(|edge| is_live(edge.first) && is_live(edge.then));
+    let outgoing = Adjacency::new(graph.steps.len(), live().filter(|edge| edge.link != Link::Soft), |edge| edge.first);
+    let incoming = Adjacency::new(graph.steps.len(), live(), |edge| edge.then);
+    // A resource that cannot migrate stops after all, which may rule out the migration of others.
+    loop {
+        let stuck: Vec<StepId> =
+            moves.values().filter(|&&m| must_stop_first(m, &moves, &outgoing)).map(|m| m.stop).collect();
+        if stuck.is_empty() {
+            break;
+        }
+        moves.retain(|stop, _| stuck.binary_search(stop).is_err());
+    }
+
+    graph.edges.retain(|edge| moves.get(&edge.first).is_none_or(|m| m.start != edge.then));
+    for &Move { resource, source, target, stop, start } in moves.values() {
+        let arrive = graph.add(Verb::MigrateFrom(source), Some(resource), Some(target), Some(Reason::Move));
+        let mut begin = arrive;
+        if context.cluster.status[resource].half_migrated.is_some() {
+            for other in Vec::from_iter(graph.find(resource, Verb::Do(Stop)).filter(|&other| other != stop)) {
+                graph.steps[other].need = None;
+            }
+        } else {
+            begin = graph.add(Verb::MigrateTo(target), Some(resource), Some(source), Some(Reason::Move));
+            graph.link(begin, arrive, Link::Waits);
+        }
+        // The migration takes the place of both steps, so it waits for what either would have waited for.
+        let others = |edge: &&Edge| {
+            graph.steps[edge.first].resource != Some(resource) || matches!(graph.steps[edge.first].verb, Verb::Join(_))
+        };
+        let before_stop = incoming.of(stop).iter().filter(|edge| !moves.contains_key(&edge.first));
+        let waits: Vec<Edge> = incoming.of(start).iter().chain(before_stop).filter(others).copied().collect();
+        for Edge { first, link, .. } in waits {
+            graph.link(
+                first,
+                begin,
+                if link == Link::Soft || graph.steps[first].verb == Verb::Do(Stop) {
+                    Link::Soft
+                } else {
+                    Link::Sequence
+                },
+            );
+        }
+        graph.link(arrive, stop, Link::Waits);
+        graph.link(arrive, start, Link::Waits);
+        graph.steps[start].implied = true;
+    }
+}
+
+fn candidate(context: &Context, graph: &Graph, resource: ResourceId) -> Option<Move> {
+    let (cluster, status) = (context.cluster, &context.cluster.status[resource]);
+    if !cluster.tree[resource].meta.allow_migrate || !status.managed || status.failed || status.start_pending {
+        return None;
+    }
+    let (source, target) = (cluster.current_node(resource)?, context.targets[resource].node?);
+    let is_single = match status.half_migrated {
+        Some(pair) => pair == (source, target) && status.active.len() == 2,
+        None => status.active.len() == 1,
+    };
+    let stop = graph.running(resource, Stop).find(|&stop| graph.steps[stop].node == Some(source))?;
+    let start = graph.running(resource, Start).next()?;
+    (is_single && source != target && cluster.nodes[source].is_responsive()).then_some(Move {
+        resource,
+        source,
+        target,
+        stop,
+        start,
+    })
+}
+
+/// Whether the start waits for something that in turn waits for the stop, such as the restart of what it depends on.
+fn must_stop_first(candidate: Move, moves: &BTreeMap<StepId, Move>, outgoing: &Adjacency) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut stack = vec![candidate.stop];
+    while let Some(step) = stack.pop() {
+        let own_start = moves.get(&step).map(|other| other.start);
+        for edge in outgoing.of(step).iter().filter(|edge| Some(edge.then) != own_start) {
+            if edge.then == candidate.start {
+                return true;
+            }
+            stack.extend(seen.insert(edge.then).then_some(edge.then));
+        }
+    }
+    false
+}

@@ -1,0 +1,199 @@
+//! Spreads "needed" and "blocked" along the edges until nothing changes.
+//!
+//! Neither is ever taken back, so each step changes at most twice.
+
+use super::Context;
+use super::graph::{Adjacency, Edge, Graph, Link, Need, Obstacle, Verb, completion};
+use crate::ids::{IdVec, NodeId, ResourceId, StepId};
+use crate::model::OrderAction::{self, Promote, Start, Stop};
+use crate::model::{Role, Score};
+use crate::plan::{Blocked, Reason};
+use std::collections::{BTreeSet, VecDeque};
+
+struct Propagator<'p, 'c, 'a> {
+    context: &'p Context<'c, 'a>,
+    graph: &'p mut Graph<'a>,
+    queue: VecDeque<StepId>,
+    queued: IdVec<StepId, bool>,
+    /// The nodes on which an instance needs the action that a clone's `Done` step stands for.
+    needed_on: BTreeSet<(StepId, NodeId)>,
+}
+
+pub fn run<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>) {
+    let count = graph.steps.len();
+    let binding = || graph.edges.iter().copied().filter(|edge| !matches!(edge.link, Link::Soft | Link::Sequence));
+    let outgoing = Adjacency::new(count, binding(), |edge| edge.first);
+    let incoming = Adjacency::new(count, binding(), |edge| edge.then);
+    let queue = VecDeque::new();
+    let mut propagator =
+        Propagator { context, graph, queue, queued: IdVec::filled(false, count), needed_on: BTreeSet::new() };
+    for id in propagator.graph.steps.ids() {
+        let step = &propagator.graph.steps[id];
+        if step.is_needed() || step.is_blocked() || step.quota > 0 || matches!(step.verb, Verb::Done(Start | Promote)) {
+            propagator.enqueue(id);
+        }
+    }
+    while let Some(step) = propagator.queue.pop_front() {
+        propagator.check_members(step);
+        propagator.check_quota(step, incoming.of(step));
+        propagator.queued[step] = false;
+        propagator.inform_parent(step);
+        propagator.hold_back_dependents(step);
+        outgoing.of(step).iter().for_each(|&edge| propagator.apply(edge));
+        incoming.of(step).iter().filter(|edge| edge.link != Link::AnyOf).for_each(|&edge| propagator.apply(edge));
+    }
+}
+
+impl Propagator<'_, '_, '_> {
+    fn enqueue(&mut self, step: StepId) {
+        if !std::mem::replace(&mut self.queued[step], true) {
+            self.queue.push_back(step);
+        }
+    }
+
+    fn require(&mut self, step: StepId, need: Need) {
+        if !self.graph.steps[step].is_needed() {
+            self.graph.steps[step].need = Some(need);
+            self.enqueue(step);
+        }
+    }
+
+    fn block(&mut self, step: StepId, obstacle: Obstacle) {
+        if !self.graph.steps[step].is_blocked() {
+            self.graph.steps[step].obstacle = Some(obstacle);
+            self.enqueue(step);
+        }
+    }
+
+    /// A group completes an action if all its members can, and a clone if any instance can.
+    fn check_members(&mut self, id: StepId) {
+        let (cluster, graph) = (self.context.cluster, &*self.graph);
+        let (Verb::Done(action), Some(resource)) = (graph.steps[id].verb, graph.steps[id].resource) else { return };
+        let members = cluster.tree[resource].children.iter();
+        let steps =
+            || members.clone().filter_map(|&member| graph.find(member, completion(cluster, member, action)).next());
+        let blocked = steps().find(|&step| graph.steps[step].is_blocked());
+        if let Some(blocked) = blocked
+            && (cluster.tree[resource].is_group() || steps().all(|step| graph.steps[step].is_blocked()))
+        {
+            self.block(id, Obstacle::WaitsFor(blocked));
+        }
+    }
+
+    fn check_quota(&mut self, id: StepId, incoming: &[Edge]) {
+        let steps = &self.graph.steps;
+        let runnable = incoming.iter().filter(|edge| edge.link == Link::AnyOf && !steps[edge.first].is_blocked());
+        let quota = steps[id].quota as usize;
+        if runnable.take(quota).count() < quota {
+            self.block(id, Obstacle::Own(Blocked::TooFewPredecessors));
+        }
+    }
+
+    fn inform_parent(&mut self, id: StepId) {
+        let (tree, step) = (&self.context.cluster.tree, &self.graph.steps[id]);
+        let (Verb::Do(action) | Verb::Done(action), Some(resource)) = (step.verb, step.resource) else { return };
+        if step.verb != completion(self.context.cluster, resource, action) {
+            return;
+        }
+        let (is_needed, node) = (step.is_needed(), step.node);
+        for holder in tree.lineage(resource).skip(1) {
+            let begin = self.graph.first(holder, action);
+            let Some((begin, end)) = begin.zip(self.graph.find(holder, Verb::Done(action)).next()) else { continue };
+            if is_needed {
+                self.require(begin, Need::Own(Reason::Ordering));
+                self.require(end, Need::RequiredBy(id));
+                self.needed_on.extend(node.filter(|_| tree[holder].is_clone()).map(|node| (end, node)));
+            }
+            self.enqueue(begin);
+            self.enqueue(end);
+        }
+    }
+
+    /// A resource must not start beside a primary that does not.
+    fn hold_back_dependents(&mut self, id: StepId) {
+        let (context, step) = (self.context, &self.graph.steps[id]);
+        let (Verb::Do(action @ (Start | Promote)), Some(resource), Some(_)) = (step.verb, step.resource, step.node)
+        else {
+            return;
+        };
+        let (tree, colocations) = (&context.cluster.tree, &context.constraints.colocations);
+        let top = tree[resource].top;
+        let is_blocked = |id| self.graph.first(id, action).is_none_or(|step| self.graph.steps[step].is_blocked());
+        if !step.is_blocked() || colocations.ties[top].dependents.is_empty() || !tree.primitives(top).all(is_blocked) {
+            return;
+        }
+        for tie in colocations.ties[top].dependents.iter().map(|&tie| &colocations.all[tie]) {
+            if tie.score == Score::INFINITY && (action == Start || tie.primary_role == Some(Role::Promoted)) {
+                let held = if tie.dependent_role == Some(Role::Promoted) { Promote } else { Start };
+                for step in self.steps_below(tie.dependent, held) {
+                    self.block(step, Obstacle::WaitsFor(id));
+                }
+            }
+        }
+    }
+
+    fn steps_below(&self, resource: ResourceId, action: OrderAction) -> Vec<StepId> {
+        let primitives = self.context.cluster.tree.primitives(resource);
+        primitives.flat_map(|primitive| self.graph.find(primitive, Verb::Do(action))).collect()
+    }
+
+    /// Whether the first step is needed as far as the second is concerned. A clone counts only on the second's node.
+    fn is_needed_for(&self, edge: Edge) -> bool {
+        let (tree, first, then) =
+            (&self.context.cluster.tree, &self.graph.steps[edge.first], &self.graph.steps[edge.then]);
+        if !first.is_needed() || !first.resource.is_some_and(|resource| tree[resource].is_clone()) {
+            return first.is_needed();
+        }
+        let group = then.resource.filter(|&resource| tree[resource].is_group() && then.verb == Verb::Do(Start));
+        let node = then.node.or_else(|| self.context.location(group?));
+        node.is_none_or(|node| self.needed_on.contains(&(edge.first, node)))
+    }
+
+    fn apply(&mut self, edge: Edge) {
+        let Edge { first, then, link } = edge;
+        let (cluster, steps) = (self.context.cluster, &self.graph.steps);
+        let (is_needed, is_blocked) = (self.is_needed_for(edge), steps[first].is_blocked());
+        match link {
+            Link::AnyOf if is_blocked => self.enqueue(then),
+            Link::Prepares | Link::Restart if steps[then].is_needed() => self.require(first, Need::RequiredBy(then)),
+            Link::Restart if steps[then].is_blocked() && !is_blocked => self.require(first, Need::Unrunnable(then)),
+            _ => {}
+        }
+        let steps = &self.graph.steps;
+        let is_stuck = is_blocked
+            && steps[first].verb == Verb::Do(Stop)
+            && steps[first].resource.is_some_and(|id| cluster.status[id].blocked);
+        let repeats = is_needed && matches!(link, Link::Repeats | Link::Requires | Link::Restart);
+        let blocks = match link {
+            Link::Soft | Link::Sequence | Link::AnyOf => false,
+            Link::Gates | Link::Requires | Link::OneWay => is_blocked,
+            Link::Repeats | Link::Waits => is_stuck,
+            Link::Prepares | Link::Restart => is_stuck || (is_blocked && steps[first].is_needed()),
+        };
+        if !repeats && !blocks {
+            return;
+        }
+        // What holds for a group or clone holds for each of its members.
+        let affected = match (steps[then].verb, steps[then].resource) {
+            (Verb::Do(action), Some(resource)) if !cluster.tree[resource].is_primitive() => {
+                self.steps_below(resource, action)
+            }
+            _ => vec![then],
+        };
+        for step in affected {
+            if repeats && self.graph.steps[step].node.is_some() {
+                self.require(step, Need::RequiredBy(first));
+            }
+            if blocks && (link != Link::OneWay || !self.is_settled(step)) {
+                self.block(step, Obstacle::WaitsFor(first));
+            }
+        }
+    }
+
+    /// Whether the step is the start of a resource that is where it should be, and that nothing restarts.
+    fn is_settled(&self, id: StepId) -> bool {
+        let step = &self.graph.steps[id];
+        let is_there = |(resource, node)| self.context.cluster.status[resource].active == [node];
+        !step.is_needed() && step.verb == Verb::Do(Start) && step.resource.zip(step.node).is_some_and(is_there)
+    }
+}
