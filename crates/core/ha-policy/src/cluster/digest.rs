@@ -29,6 +29,8 @@ pub struct Parameters<'a> {
     values: Values<'a>,
     timeout: Option<String>,
     is_fence_device: bool,
+    /// The start operation has parameters of its own, which a reload would not get.
+    has_start_parameters: bool,
 }
 
 impl<'a> Parameters<'a> {
@@ -38,12 +40,15 @@ impl<'a> Parameters<'a> {
         let task = if recurs { task } else { &Task::Start };
         let (node, operations) = (&cluster.nodes[node], cluster.operations(resource));
         let mut values = cluster.tree.parameters(resource, node, cluster.scope());
-        if let Some(operation) = operations.find(task, interval) {
-            cluster.scope().on(node).collect(&operation.parameters, &mut values);
+        let own =
+            operations.find(task, interval).map(|operation| cluster.scope().on(node).values(&operation.parameters));
+        let has_start_parameters = !recurs && own.as_ref().is_some_and(|own| !own.is_empty());
+        for (name, value) in own.into_iter().flatten() {
+            values.entry(name).or_insert(value);
         }
         values.retain(|name, _| !name.starts_with("CRM_meta") && !matches!(*name, "id" | "crm_feature_set"));
         let timeout = recurs.then(|| operations.timeout(task, interval).0.to_string());
-        Parameters { values, timeout, is_fence_device: cluster.tree[resource].is_fence_device() }
+        Parameters { values, timeout, has_start_parameters, is_fence_device: cluster.tree[resource].is_fence_device() }
     }
 
     pub fn digest(&self) -> Digest {
@@ -70,6 +75,7 @@ impl<'a> Parameters<'a> {
             return Change::None;
         }
         match &record.restart_digest {
+            Some(_) if self.has_start_parameters => Change::NeedsRestart,
             Some(recorded) => {
                 let needs_restart =
                     |name: &str| recorded.parameters.as_ref().is_none_or(|l| l.iter().any(|n| n == name));

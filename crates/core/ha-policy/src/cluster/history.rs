@@ -3,7 +3,7 @@
 use super::operations::Response;
 use super::replay::Replay;
 use super::tree::{MultipleActive, split_instance};
-use super::{Cluster, Status};
+use super::{Cluster, Recorded, Status};
 use crate::ids::{NodeId, ResourceId};
 use crate::model::{JoinState, ResourceHistory, Role, State};
 use crate::plan::{FenceCause, Source, Warning};
@@ -11,8 +11,7 @@ use std::collections::BTreeMap;
 
 struct Reader<'r, 'a> {
     cluster: &'r mut Cluster<'a>,
-    /// The instance of an anonymous clone that is active on a node.
-    instance_on: BTreeMap<(ResourceId, NodeId), ResourceId>,
+
     /// For each anonymous clone, the number of leading instances that are known to be active.
     taken: BTreeMap<ResourceId, usize>,
     /// By their ID in the history, which may be that of a group or clone.
@@ -20,7 +19,7 @@ struct Reader<'r, 'a> {
 }
 
 pub fn read<'a>(cluster: &mut Cluster<'a>, state: &'a State) {
-    let mut reader = Reader { cluster, instance_on: BTreeMap::new(), taken: BTreeMap::new(), orphans: BTreeMap::new() };
+    let mut reader = Reader { cluster, taken: BTreeMap::new(), orphans: BTreeMap::new() };
     for entry in &state.nodes {
         let Some(node) = reader.cluster.nodes.find(&entry.name) else { continue };
         let (options, status) = (&reader.cluster.options, &reader.cluster.nodes[node]);
@@ -68,7 +67,7 @@ impl<'a> Reader<'_, 'a> {
             cluster.warnings.push(Warning::Blocked { resource: name.to_string() });
         }
         if host.is_responsive() && !history.is_clean_probe() {
-            cluster.findings.histories.push((id, node, history));
+            cluster.findings.histories.push(Recorded { resource: id, node, history, is_active: role.is_some() });
         }
         if let Some(role) = role {
             status.failed |= response != Response::Ignore;
@@ -93,7 +92,7 @@ impl<'a> Reader<'_, 'a> {
                 active.push(node);
             }
             if tree[holder].parent.is_some_and(|parent| tree[parent].is_clone()) {
-                self.instance_on.entry((tree[id].top, node)).or_insert(holder);
+                findings.instance_on.entry((tree[id].top, node)).or_insert(holder);
             }
         }
         if nodes[node].maintenance {
@@ -142,7 +141,7 @@ impl<'a> Reader<'_, 'a> {
     fn anonymous_instance(&mut self, first: ResourceId, node: NodeId) -> ResourceId {
         let cluster = &*self.cluster;
         let (tree, clone) = (&cluster.tree, cluster.tree[first].top);
-        let found = match self.instance_on.get(&(clone, node)) {
+        let found = match cluster.findings.instance_on.get(&(clone, node)) {
             // A second active instance on the same node is one too many.
             Some(&instance) => {
                 Some(tree.counterpart(first, instance)).filter(|&id| cluster.status[id].active.is_empty())

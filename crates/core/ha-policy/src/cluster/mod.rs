@@ -69,12 +69,21 @@ pub struct Findings<'a> {
     known: BTreeSet<(ResourceId, NodeId)>,
     /// By [`Cluster::representative`].
     failures: BTreeMap<(ResourceId, NodeId), failures::Failures>,
+    /// The first instance of a clone that is active on a node.
+    pub instance_on: BTreeMap<(ResourceId, NodeId), ResourceId>,
     /// The failures that are to be forgotten.
     pub to_clear: BTreeMap<(ResourceId, NodeId), Reason>,
     /// The histories of responsive nodes, which may hold recurring operations and outdated digests.
-    pub histories: Vec<(ResourceId, NodeId, &'a ResourceHistory)>,
+    pub histories: Vec<Recorded<'a>>,
     /// The recurring operations that must be started again because their failure has expired, by record ID.
     pub expired_monitors: BTreeSet<(NodeId, &'a str)>,
+}
+
+pub struct Recorded<'a> {
+    pub resource: ResourceId,
+    pub node: NodeId,
+    pub history: &'a ResourceHistory,
+    pub is_active: bool,
 }
 
 impl Status<'_> {

@@ -6,7 +6,7 @@ use crate::ids::{IdVec, NodeId};
 use crate::model::value::is_true;
 use crate::model::{self, Configuration, JoinState, NoQuorumPolicy, NodeKind, NodeState, Score, State};
 use crate::plan::{FenceCause, Source};
-use std::cmp::Ordering;
+
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
@@ -112,7 +112,7 @@ impl<'a> Nodes<'a> {
     pub fn new(config: &'a Configuration, state: &'a State, options: &Options<'a>, scope: Scope) -> Nodes<'a> {
         let states: BTreeMap<&str, &NodeState> = state.nodes.iter().map(|node| (node.name.as_str(), node)).collect();
         let mut sorted: Vec<&model::Node> = config.nodes.iter().collect();
-        sorted.sort_by(|a, b| compare_names(&a.name, &b.name));
+        sorted.sort_by_key(|node| &node.name);
         let all: IdVec<NodeId, Node> = sorted
             .into_iter()
             .map(|node| {
@@ -200,19 +200,4 @@ fn failure_attributes(state: &NodeState) -> BTreeMap<String, String> {
         attributes.extend(failures.last_failure.map(|time| (format!("last-failure-{name}"), time.0.to_string())));
     }
     attributes
-}
-
-/// Compares runs of digits by their value, so that `node2` comes before `node10`, and ignores case.
-fn compare_names(left: &str, right: &str) -> Ordering {
-    fn parts(name: &str) -> impl Iterator<Item = (u8, u64, usize)> {
-        name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()).map(|run| {
-            if !run[0].is_ascii_digit() {
-                return (run[0].to_ascii_lowercase(), 0, 0);
-            }
-            let value =
-                run.iter().fold(0u64, |sum, digit| sum.saturating_mul(10).saturating_add((digit - b'0').into()));
-            (b'0', value, run.len())
-        })
-    }
-    parts(left).cmp(parts(right))
 }

@@ -315,8 +315,17 @@ impl<'a> Builder<'_, 'a> {
             let value = values.get(name).map(|text| Score::parse_lossy(text).get());
             value.map_or(default, |value| value.max(0).unsigned_abs())
         };
-        let unique = flag(&values, "globally-unique", false);
-        let (wanted, limit) = (count("clone-max", nodes.max(1)), MAX_INSTANCES.max(nodes));
+        let primitives = match &clone.child {
+            Cloned::Primitive(primitive) => std::slice::from_ref(primitive),
+            Cloned::Group(group) => &group.members,
+        };
+        // Other classes of agent can neither tell their instances apart nor promote them.
+        let all_are =
+            |classes: &[AgentClass]| primitives.iter().all(|primitive| classes.contains(&primitive.agent.class));
+        let wants_unique = flag(&values, "globally-unique", false);
+        let unique = wants_unique && all_are(&[AgentClass::Ocf, AgentClass::Stonith]);
+        let (wanted, limit) =
+            (count("clone-max", nodes.max(1)), if wants_unique && !unique { nodes } else { MAX_INSTANCES.max(nodes) });
         if wanted > limit && unique {
             warnings.push(Warning::TooManyInstances { resource: clone.id.clone(), limit });
         }
@@ -328,7 +337,7 @@ impl<'a> Builder<'_, 'a> {
             ordered: flag(&values, "ordered", false),
             interleave: flag(&values, "interleave", false),
             notify: flag(&values, "notify", false),
-            promotable: flag(&values, "promotable", false),
+            promotable: flag(&values, "promotable", false) && all_are(&[AgentClass::Ocf]),
             promoted_max: count("promoted-max", 1),
             promoted_node_max: count("promoted-node-max", 1),
         };

@@ -38,7 +38,8 @@ pub fn seniority(board: &Board, instance: ResourceId) -> impl Ord + use<> {
         (!board.available[node], has_failed, Reverse(colocation_weight(board, clone, node)))
     });
     let (priority, number) = (Reverse(board.entries[instance].priority), cluster.tree[instance].number);
-    (home.is_none(), status.active.len() > 1, priority, at_home, number)
+    let is_banned = home.is_none() && !status.active.is_empty();
+    (status.active.len() > 1, is_banned, priority, home.is_none(), at_home, number)
 }
 
 /// How much the resources that are colocated with a clone want a node.

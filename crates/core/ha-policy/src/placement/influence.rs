@@ -62,13 +62,15 @@ impl Influence {
         loop {
             if let Some((resource, colocation, score)) = next.take().filter(|next| !on_path.contains(&next.0)) {
                 let binding = self.binding && visits == 0;
-                visits += 1;
                 // The first member of a group carries the group's scores, and leads to the other members.
                 let first_member = tree[resource].children.first().filter(|_| tree[resource].is_group());
                 if let Some(&member) = first_member {
                     next = Some((member, colocation, score));
-                } else if !self.merge(board, sheet, resource, colocation, score, binding) {
-                    continue;
+                } else {
+                    visits += 1;
+                    if !self.merge(board, sheet, resource, colocation, score, binding) {
+                        continue;
+                    }
                 }
                 on_path.insert(resource);
                 path.push(Visit { resource, followed: 0, repels: score.is_negative() });

@@ -57,7 +57,9 @@ fn agent_score(board: &Board, instance: ResourceId, node: NodeId) -> Option<Scor
     let scores = cluster.tree.primitives(instance).filter_map(|id| {
         // A score on a node that has not been probed may be left from an earlier run. Before any probe, it is all there is.
         let is_unexplored = cluster.status[id].active.is_empty() && !cluster.is_recorded_anywhere(id);
-        let counts = cluster.is_recorded(id, node) || is_unexplored;
+        let is_own = |other: ResourceId| other == instance || cluster.tree[id].unique;
+        let holder = cluster.findings.instance_on.get(&(cluster.tree[id].top, node));
+        let counts = holder.is_none_or(|&holder| is_own(holder)) && (cluster.is_recorded(id, node) || is_unexplored);
         attribute(cluster, id, node).filter(|_| counts && board.table(id).allows(node))
     });
     scores.reduce(|sum, score| sum + score)

@@ -116,6 +116,8 @@ impl fmt::Display for Task {
 pub enum Reason {
     #[error("the resource is not active")]
     Inactive,
+    #[error("an earlier start has not reported its result")]
+    StartPending,
     #[error("the resource moves to another node")]
     Move,
     #[error("the resource's role changes")]

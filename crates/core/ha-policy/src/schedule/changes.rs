@@ -1,9 +1,9 @@
 //! Compares what is running with the current definitions.
 
-use crate::cluster::Cluster;
 use crate::cluster::digest::{Change, Parameters};
 use crate::cluster::operations::is_probe;
 use crate::cluster::replay::in_call_order;
+use crate::cluster::{Cluster, Recorded};
 use crate::ids::{NodeId, ResourceId};
 use crate::model::{ExecutionStatus, Millis, OperationRecord, ResourceHistory, ReturnCode, Task};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +26,7 @@ pub struct Changes<'a> {
 
 pub fn detect<'a>(cluster: &Cluster<'a>) -> Changes<'a> {
     let mut changes = Changes::default();
-    for &(id, node, history) in &cluster.findings.histories {
-        let is_active = cluster.status[id].active.contains(&node);
+    for &Recorded { resource: id, node, history, is_active } in &cluster.findings.histories {
         let is_checked = is_active && cluster.nodes[node].is_available() && cluster.tree[id].definition().is_some();
         let mut change = Change::None;
         if is_checked && cluster.tree[id].agent() != Some(&history.agent) {

@@ -58,9 +58,7 @@ pub fn add_fencing<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>) {
             Verb::Do(Stop | Demote) => {
                 let Some(&fence) = fences.get(&node) else { continue };
                 graph.steps[id].implied = true;
-                if cluster.status[resource].managed {
-                    graph.steps[id].need.get_or_insert(super::graph::Need::RequiredBy(fence));
-                }
+
                 if requires >= Requires::Fencing {
                     graph.link(fence, id, Link::Sequence);
                 }

@@ -59,6 +59,7 @@ pub fn schedule<'a>(
     propagate::run(context, graph);
 
     // Then those that only follow from what will run.
+    primitives::repeat_pending_starts(context, graph);
     orders::separate(context, graph);
     migration::add(context, graph);
     orders::make_room(context, graph);

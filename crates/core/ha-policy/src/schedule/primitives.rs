@@ -3,7 +3,7 @@
 //! An active primitive that stays as it is also gets the steps of a restart, in case an order constraint calls for one.
 
 use super::Context;
-use super::graph::{Graph, Link, Verb};
+use super::graph::{Graph, Link, Need, Verb};
 use crate::cluster::tree::{MultipleActive, Requires};
 use crate::ids::{NodeId, ResourceId, StepId};
 use crate::model::OrderAction::{self, Demote, Promote, Start, Stop};
@@ -19,7 +19,8 @@ pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, id: ResourceId,
     }
     let restart = restart_reason(context, id, is_multiple);
     let spared = target.node.filter(|node| {
-        restart == Some(Reason::MultipleActive)
+        is_multiple
+            && !status.stop_on.contains(node)
             && resource.meta.multiple_active == MultipleActive::StopUnexpected
             && status.active.contains(node)
     });
@@ -67,6 +68,15 @@ pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, id: ResourceId,
     }
     if target.node.is_none() && resource.number.is_none() && stop == Some(Reason::NoNode) {
         warnings.push(Warning::NoNode { resource: resource.name.to_string() });
+    }
+}
+
+/// Starts are idempotent, so repeating one is a safe way to wait for it. Unlike a restart, it needs no other action.
+pub fn repeat_pending_starts(context: &Context, graph: &mut Graph) {
+    for (id, _) in context.cluster.status.iter().filter(|(_, status)| status.start_pending && status.managed) {
+        if let Some(start) = graph.first(id, Start).filter(|&start| !graph.steps[start].is_blocked()) {
+            graph.steps[start].need.get_or_insert(Need::Own(Reason::StartPending));
+        }
     }
 }
 

@@ -123,7 +123,7 @@ impl Propagator<'_, '_, '_> {
             return;
         }
         for tie in colocations.ties[top].dependents.iter().map(|&tie| &colocations.all[tie]) {
-            if tie.score == Score::INFINITY && (action == Start || tie.primary_role == Some(Role::Promoted)) {
+            if tie.score == Score::INFINITY && (action == Promote) == (tie.primary_role == Some(Role::Promoted)) {
                 let held = if tie.dependent_role == Some(Role::Promoted) { Promote } else { Start };
                 for step in self.steps_below(tie.dependent, held) {
                     self.block(step, Obstacle::WaitsFor(id));
