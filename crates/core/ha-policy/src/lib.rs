@@ -10,6 +10,7 @@ pub mod model;
 mod placement;
 mod plan;
 mod planner;
+pub mod scenario;
 mod schedule;
 
 pub use plan::*;
