@@ -1,4 +1,4 @@
-//! `cargo xtask deb`: builds the Debian package. Static files come from `package/`, and the binary generates the
+//! `cargo xtask deb`: builds the Debian packages. Static files come from `package/`, and the binary generates the
 //! commands' man pages and the shell completions. dpkg-shlibdeps finds the library dependencies, and dpkg-deb packs the
 //! result.
 
@@ -26,6 +26,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/etc/cs.config", "etc/pstorage/", 0o644),
     ("package/etc/logrotate", "etc/logrotate.d/pstorage", 0o644),
     ("package/etc/bs.list", "usr/share/doc/pstorage/examples/", 0o644),
+    ("package/examples/ha-cluster.xml", "usr/share/doc/pstorage/examples/", 0o644),
     ("package/debian/copyright", "usr/share/doc/pstorage/", 0o644),
     ("package/debian/postinst", "DEBIAN/", 0o755),
     ("package/debian/prerm", "DEBIAN/", 0o755),
@@ -42,6 +43,10 @@ const LINKS: &[(&str, &str)] = &[
     ("usr/sbin/mount.fuse.pstorage", "../bin/pstorage"),
     ("lib/systemd/system-generators/pstorage-generator", "/usr/bin/pstorage"),
 ];
+/// The package with the links that are named after Pacemaker's tools. They are separate, so that pstorage itself can be
+/// installed beside Pacemaker.
+const CRM_PACKAGE: &str = "pstorage-crm";
+const CRM_TOOLS: &[&str] = &["crm_verify"];
 /// Generated completion files, and where each shell looks for them.
 const COMPLETIONS: &[(&str, &str)] = &[
     ("pstorage.bash", "usr/share/bash-completion/completions/pstorage"),
@@ -50,8 +55,8 @@ const COMPLETIONS: &[(&str, &str)] = &[
 ];
 const EMPTY_DIRS: &[&str] = &["etc/pstorage/clusters", "var/lib/pstorage"];
 
-/// Builds the package from `program`, or from a fresh release build, and returns the package's path.
-pub fn build(root: &Path, program: Option<PathBuf>) -> Result<PathBuf, String> {
+/// Builds the packages from `program`, or from a fresh release build, and returns their paths, the main package last.
+pub fn build(root: &Path, program: Option<PathBuf>) -> Result<[PathBuf; 2], String> {
     let program = match program {
         Some(path) => path,
         None => {
@@ -66,7 +71,30 @@ pub fn build(root: &Path, program: Option<PathBuf>) -> Result<PathBuf, String> {
     }
     stage_files(root, &stage, &program)?;
     stage_man_pages(root, &out, &stage, &program)?;
-    assemble(root, &out, &stage)
+    let main = assemble(root, &out, &stage)?;
+    Ok([build_crm_package(root, &out, &stage)?, main])
+}
+
+/// Uses the pages and the documentation that were staged for the main package.
+fn build_crm_package(root: &Path, out: &Path, main_stage: &Path) -> Result<PathBuf, String> {
+    let stage = out.join("stage-crm");
+    if stage.exists() {
+        std::fs::remove_dir_all(&stage).map_err(|e| format!("{}: {e}", stage.display()))?;
+    }
+    create_dir(&stage.join("usr/sbin"))?;
+    for tool in CRM_TOOLS {
+        let link = stage.join("usr/sbin").join(tool);
+        symlink("../bin/pstorage", &link).map_err(|e| format!("{}: {e}", link.display()))?;
+        let page = stage.join(format!("usr/share/man/man1/{tool}.1"));
+        write(&page, read(&out.join(format!("pages/crm/{tool}.1")))?, 0o644)?;
+        compress(&page)?;
+    }
+    for name in ["copyright", "changelog.gz"] {
+        let text = read(&main_stage.join("usr/share/doc/pstorage").join(name))?;
+        write(&stage.join("usr/share/doc").join(CRM_PACKAGE).join(name), text, 0o644)?;
+    }
+    let control = String::from_utf8_lossy(&read(&root.join("package/debian/control-crm"))?).into_owned();
+    pack(CRM_PACKAGE, &control, "all", out, &stage)
 }
 
 fn run_tool(command: &mut Command) -> Result<String, String> {
@@ -171,13 +199,19 @@ fn assemble(root: &Path, out: &Path, stage: &Path) -> Result<PathBuf, String> {
     let depends = run_tool(Command::new("dpkg-shlibdeps").args(["-O", "-e"]).arg(exe).current_dir(&source))?;
     let depends =
         depends.trim().strip_prefix("shlibs:Depends=").ok_or("dpkg-shlibdeps reported no dependencies")?.to_owned();
+    let control = String::from_utf8_lossy(&read(&root.join("package/debian/control"))?).replace("@DEPENDS@", &depends);
+    pack("pstorage", &control, &architecture, out, stage)
+}
+
+/// Completes the control files, and packs the staged files.
+fn pack(name: &str, control: &str, architecture: &str, out: &Path, stage: &Path) -> Result<PathBuf, String> {
+    let version = env!("CARGO_PKG_VERSION");
     let size = run_tool(Command::new("du").args(["-sk", "--exclude=DEBIAN"]).arg(stage))?;
-    let control = String::from_utf8_lossy(&read(&root.join("package/debian/control"))?)
+    let control = control
         .replace("@VERSION@", version)
-        .replace("@ARCHITECTURE@", &architecture)
+        .replace("@ARCHITECTURE@", architecture)
         .replace("@MAINTAINER@", &maintainer())
-        .replace("@SIZE@", size.split_whitespace().next().unwrap_or("0"))
-        .replace("@DEPENDS@", &depends);
+        .replace("@SIZE@", size.split_whitespace().next().unwrap_or("0"));
     write(&stage.join("DEBIAN/control"), control, 0o644)?;
     let files =
         run_tool(Command::new("find").args([".", "-type", "f", "-not", "-path", "./DEBIAN/*"]).current_dir(stage))?;
@@ -185,10 +219,12 @@ fn assemble(root: &Path, out: &Path, stage: &Path) -> Result<PathBuf, String> {
     files.sort();
     // dpkg preserves local changes to conffiles across upgrades.
     let conffiles: String = files.iter().filter(|f| f.starts_with("etc/")).map(|f| format!("/{f}\n")).collect();
-    write(&stage.join("DEBIAN/conffiles"), conffiles, 0o644)?;
+    if !conffiles.is_empty() {
+        write(&stage.join("DEBIAN/conffiles"), conffiles, 0o644)?;
+    }
     let sums = run_tool(Command::new("md5sum").args(&files).current_dir(stage))?;
     write(&stage.join("DEBIAN/md5sums"), sums, 0o644)?;
-    let package = out.join(format!("pstorage_{version}_{architecture}.deb"));
+    let package = out.join(format!("{name}_{version}_{architecture}.deb"));
     run_tool(Command::new("dpkg-deb").args(["--root-owner-group", "--build"]).arg(stage).arg(&package))?;
     Ok(package)
 }

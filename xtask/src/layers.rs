@@ -29,6 +29,8 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("mount", "fuse"),
     ("pstorage", "fuse"),
     ("pstorage", "mount"),
+    ("pstorage", "ha-cli"),
+    ("ha-cli", "cib"),
     ("e2e", "testkit"),
     ("bench", "testkit"),
 ];

@@ -57,7 +57,7 @@ enum Task {
     },
     /// Fuzz the decoders with libFuzzer; failing inputs are saved in fuzz/corpus
     Fuzz(fuzz::Options),
-    /// Build the Debian package in target/deb
+    /// Build the Debian packages in target/deb
     Deb {
         /// Package this pstorage binary instead of building one
         #[arg(long, value_name = "FILE")]
@@ -103,7 +103,7 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
         Task::Fuzz(options) => return fuzz::run(root, &options),
         Task::Deb { program } => {
             // The `debian-package` test reads the path from the last line of output.
-            println!("{}", deb::build(root, program)?.display());
+            deb::build(root, program)?.iter().for_each(|package| println!("{}", package.display()));
             return Ok(Report::default());
         }
     }

@@ -16,7 +16,7 @@ const HELPER_USAGE: u8 = 1;
 const HELPER_FAILED: u8 = 32;
 
 /// Every exit code with its description for the man page.
-pub const CODES: [(u8, &str); 6] = [
+pub const CODES: [(u8, &str); 7] = [
     (0, "Success."),
     (
         1,
@@ -31,6 +31,7 @@ pub const CODES: [(u8, &str); 6] = [
     ),
     (NOT_CONFIGURED, "No server of the requested kind is configured on this host (service)."),
     (HELPER_FAILED, "Mounting failed when called by mount(8)."),
+    (ha_cli::EXIT_INVALID, "The configuration has errors or warnings (ha verify)."),
 ];
 
 /// Returns the exit code for a failed command. `helper` is set when the caller is mount(8).

@@ -23,6 +23,7 @@ mod events;
 mod exit;
 mod find;
 mod fs;
+mod ha;
 mod hwflush;
 mod jobs;
 mod keys;
@@ -93,6 +94,7 @@ const EXAMPLES: &str = "Examples:
   pstorage -c mycl -b 10.0.0.1 auth-node         authenticate another host with the password
   pstorage -c mycl make-cs -r /var/lib/pstorage/cs
   pstorage service csd status                    check this host's chunk servers
+  pstorage ha what-if --cib cib.xml              find the node failures that services survive
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 the cluster responds but is not healthy (status, scrub). See pstorage(1) for
 the full list.";
@@ -146,6 +148,7 @@ enum Command {
     Mount(mount::MountArgs),
     /// Benchmark the cluster through the client library and compare it with the raw disk.
     Bench(bench::Bench),
+    Ha(ha_cli::Ha),
     #[command(hide = true)]
     Pages(man_pages::Pages),
     /// Generate systemd units. Called by systemd with its three generator output directories.
@@ -158,6 +161,9 @@ enum Command {
 fn main() -> ExitCode {
     host::allocator::keep_freed_memory();
     logging::init();
+    if program_name().as_deref() == Some(ha::CRM_VERIFY) {
+        return exit_code(Ok(ha::crm_verify()), false);
+    }
     let (args, helper) = expand_args();
     let args = match Args::try_parse_from(&args) {
         Ok(args) => args,
@@ -211,6 +217,7 @@ fn main() -> ExitCode {
         Command::Scrub(a) => return exit_code(scrub::scrub(&at, &a), helper),
         Command::Mount(a) => mount::mount(at, &a),
         Command::Bench(a) => bench::bench(&at, &a),
+        Command::Ha(a) => return exit_code(ha::ha(&a), helper),
         Command::Pages(a) => man_pages::pages(Args::command(), &a),
         Command::GenerateUnits { dirs } => dirs.first().map_or(Ok(()), |normal| service::generate(normal)),
     };
@@ -222,6 +229,10 @@ fn exit_code(r: anyhow::Result<ExitCode>, helper: bool) -> ExitCode {
         eprintln!("pstorage: {e:#}");
         exit::failed(helper)
     })
+}
+
+fn program_name() -> Option<String> {
+    Some(PathBuf::from(std::env::args_os().next()?).file_name()?.to_string_lossy().into_owned())
 }
 
 fn command_for_program_name(name: &str) -> Option<&'static str> {
@@ -243,8 +254,7 @@ fn command_for_program_name(name: &str) -> Option<&'static str> {
 /// and exit codes its own meaning.
 fn expand_args() -> (Vec<std::ffi::OsString>, bool) {
     let mut args: Vec<_> = std::env::args_os().collect();
-    let name = args.first().map(PathBuf::from).and_then(|p| p.file_name().map(|n| n.to_string_lossy().into_owned()));
-    if let Some(name) = name
+    if let Some(name) = program_name()
         && let Some(command) = command_for_program_name(&name)
     {
         args.insert(1, command.into());

@@ -2,7 +2,7 @@
 
 use crate::exit;
 use anyhow::{Context, Result};
-use clap::Command;
+use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Generate man pages and shell completions.
 #[derive(clap::Args)]
 pub struct Pages {
-    /// Output directory. `man1`, `man8` and `completions` are created in it.
+    /// Output directory. `man1`, `man8`, `crm` and `completions` are created in it.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -30,6 +30,7 @@ const SEE_ALSO: &[(&str, &str)] = &[
     ("pstorage-discover", "pstorage-discovery(7)"),
     ("pstorage-auth-node", "pstorage-config-files(7)"),
     ("pstorage-get-event", "pstorage-eventlog(1), pstorage-status(1), journalctl(1)"),
+    ("crm_verify", "pstorage-ha-verify(1), pstorage-ha-simulate(1)"),
     ("mdsd", "pstorage-make-mds(1), pstorage-service(1), pstorage-config-files(7)"),
     ("csd", "pstorage-make-cs(1), pstorage-service(1), pstorage-config-files(7)"),
 ];
@@ -46,6 +47,10 @@ pub fn pages(command: Command, a: &Pages) -> Result<()> {
         Ok(dir)
     };
     write(&root, &make("man1")?)?;
+    // Pacemaker has a page of the same name, so this one goes into the package that holds the link.
+    let mut crm_verify = ha_cli::CrmVerify::command();
+    crm_verify.build();
+    write(&crm_verify, &make("crm")?)?;
     // mount(8) and its helpers belong in section 8.
     std::fs::write(make("man8")?.join("mount.fuse.pstorage.8"), ".so man1/pstorage-mount.1\n")?;
     let completions = make("completions")?;
@@ -84,6 +89,8 @@ fn page(name: &str, command: &Command) -> Result<Vec<u8>> {
         for (code, meaning) in exit::CODES {
             text.push_str(&format!(".TP\n.B {code}\n{}\n", escape_roff(meaning)));
         }
+    } else if name == crate::ha::CRM_VERIFY {
+        text.push_str("See the notes above.\n");
     } else {
         text.push_str("See\n.BR pstorage (1).\n");
     }

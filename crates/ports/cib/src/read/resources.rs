@@ -26,7 +26,6 @@ const INLINE_OPTIONS: [&str; 12] = [
     "globally-unique",
     "interleave",
 ];
-const CLONES: [&str; 3] = ["clone", "master", "master_slave"];
 
 pub struct Resources {
     pub templates: Vec<Primitive>,
@@ -156,7 +155,7 @@ impl<'t> ResourceReader<'_, 't> {
         )?;
         let id = self.unique_id(element)?;
         let (mut meta, parameters) = read_meta_and_parameters(self.context, element, Scope::Resource, &INLINE_OPTIONS)?;
-        if CLONES[1..].contains(&element.name) {
+        if element.name != "clone" {
             set_value(&mut meta, "promotable", "true");
         }
         if self.context.schema == Schema::Major(4) {

@@ -1,0 +1,63 @@
+//! Reads and saves CIB files.
+
+use anyhow::{Result, anyhow};
+use cib::limits::MAX_BYTES;
+use ha_policy::model::Cluster;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+pub fn display_name(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_string() } else { path.display().to_string() }
+}
+
+/// Reads a file, or standard input for `-`.
+pub fn read(path: &Path) -> Result<Vec<u8>> {
+    let name = display_name(path);
+    let unreadable = |error: io::Error| anyhow!("cannot read {name}: {error}; give the path of a readable CIB file");
+    let (source, size): (Box<dyn Read>, u64) = if path == Path::new("-") {
+        (Box::new(io::stdin()), 0)
+    } else {
+        let file = File::open(path).map_err(unreadable)?;
+        let size = file.metadata().map_err(unreadable)?.len();
+        (Box::new(file), size)
+    };
+    let mut bytes = Vec::new();
+    if size <= MAX_BYTES as u64 {
+        bytes.reserve(size as usize + 1);
+        source.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    }
+    if size.max(bytes.len() as u64) > MAX_BYTES as u64 {
+        let limit = MAX_BYTES >> 20;
+        return Err(anyhow!("{name} is larger than the limit of {limit} MiB; remove its <status> section"));
+    }
+    Ok(bytes)
+}
+
+/// Replaces a file in one step, so that it may also be the input. A new file is private, because the parameters of
+/// fence devices include passwords.
+pub fn save(path: &Path, cluster: &Cluster) -> Result<()> {
+    replace(path, cib::write(cluster).as_bytes())
+        .map_err(|error| anyhow!("cannot save {}: {error}; choose a file in a writable directory", path.display()))
+}
+
+fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let existing = fs::metadata(path).ok();
+    if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
+        return fs::write(path, contents);
+    }
+    let target = if existing.is_some() { fs::canonicalize(path)? } else { path.to_path_buf() };
+    let temporary = target.with_added_extension(format!("{}.tmp", std::process::id()));
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let result = file
+        .write_all(contents)
+        .and_then(|()| existing.map_or(Ok(()), |metadata| file.set_permissions(metadata.permissions())))
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(&temporary, &target));
+    if result.is_err() {
+        // The first error is the one to report.
+        let _ = fs::remove_file(&temporary);
+    }
+    result
+}

@@ -1,0 +1,180 @@
+//! `pstorage ha what-if`: tries every failure of one or two nodes.
+
+use crate::Console;
+use crate::columns::{self, count};
+use crate::scenario::{Scenario, print_warnings, warnings_json};
+use anyhow::{Result, bail};
+use ha_policy::Warning;
+use ha_policy::scenario::{Baseline, Survival};
+use serde_json::{Map, Value, json};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+
+/// The number of pairs grows with the square of the nodes, and so does the time that each takes.
+const MAX_NODES_FOR_PAIRS: usize = 128;
+/// A longer list of services ends with the number of those left out.
+const MAX_LISTED: usize = 8;
+
+/// Try every failure of one node and of two nodes, and show which services survive.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct WhatIf {
+    /// The largest number of nodes that fail together.
+    #[arg(long, default_value_t = 2, value_name = "1|2", value_parser = clap::value_parser!(u8).range(1..=2))]
+    failures: u8,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    scenario: Scenario,
+}
+
+const EXAMPLES: &str = "Examples:
+  pstorage ha what-if --cib cib.xml
+  pstorage ha what-if --cib running.xml --standby node3 --failures 1
+
+The cluster first settles after the given events. A service is a top-level resource other than a fence device. It survives if
+each of its primitives that ran before still runs somewhere, and if it is still promoted somewhere. Pairs are tried for up to
+128 online nodes.";
+
+impl WhatIf {
+    pub fn run(&self, console: &mut dyn Console) -> Result<()> {
+        let simulation = self.scenario.load_running(console)?;
+        match simulation.cluster.state.nodes.iter().filter(|node| node.is_online()).count() {
+            0 => bail!("there is no online node that could fail; name the nodes with --node-up NODE,NODE,..."),
+            online if online > MAX_NODES_FOR_PAIRS && self.failures == 2 => {
+                bail!(
+                    "{online} nodes are online, and pairs are tried for up to {MAX_NODES_FOR_PAIRS}; use --failures 1"
+                )
+            }
+            _ => {}
+        }
+        let baseline = Baseline::new(simulation);
+        print_warnings(console, &baseline.warnings);
+        if baseline.services.is_empty() {
+            bail!("no service runs even without a failure; `pstorage ha simulate` shows why");
+        }
+        let mut failures: Vec<Vec<&str>> = baseline.online.iter().map(|node| vec![node.as_str()]).collect();
+        for (index, first) in baseline.online.iter().enumerate().filter(|_| self.failures == 2) {
+            failures.extend(baseline.online[index + 1..].iter().map(|second| vec![first.as_str(), second]));
+        }
+        let results = try_all(&baseline, &failures, console)?;
+        if self.json {
+            console.print(&to_json(&baseline, &results).to_string());
+        } else {
+            print(console, &baseline, &results);
+        }
+        Ok(())
+    }
+}
+
+/// Uses all CPUs. Gives up early if nothing reads the output any longer.
+fn try_all(baseline: &Baseline, failures: &[Vec<&str>], console: &mut dyn Console) -> Result<Vec<Survival>> {
+    let next = AtomicUsize::new(0);
+    let total = failures.len() as u64;
+    let mut results = Vec::new();
+    std::thread::scope(|scope| {
+        let (sender, receiver) = mpsc::channel();
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from).min(failures.len()) {
+            let (sender, next) = (sender.clone(), &next);
+            // The planner gets as much stack as it has on the main thread.
+            std::thread::Builder::new().stack_size(8 << 20).spawn_scoped(scope, move || {
+                let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < failures.len());
+                std::iter::from_fn(take)
+                    .try_for_each(|index| sender.send((index, baseline.lose(&failures[index]))))
+                    .ok()
+            })?;
+        }
+        drop(sender);
+        for result in receiver {
+            results.push(result);
+            if console.is_closed() {
+                console.progress(total, total);
+                break;
+            }
+            console.progress(results.len() as u64, total);
+        }
+        anyhow::Ok(())
+    })?;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| Ok(result?)).collect()
+}
+
+/// How many of the failures of `size` nodes all services survive, and how many were tried.
+fn tally(results: &[Survival], size: usize) -> (usize, usize) {
+    let tried = results.iter().filter(|result| result.failed.len() == size);
+    (tried.clone().filter(|result| result.lost.is_empty()).count(), tried.count())
+}
+
+fn to_json(baseline: &Baseline, results: &[Survival]) -> Value {
+    let failure = |result: &Survival| {
+        json!({
+            "nodes": result.failed,
+            "survives": result.lost.is_empty(),
+            "quorum": result.has_quorum,
+            "lost": result.lost,
+            "moved": result.moved.iter().map(|(id, nodes)| (id.clone(), json!(nodes))).collect::<Map<_, _>>(),
+            "warnings": warnings_json(first_of_each_kind(&result.warnings)),
+        })
+    };
+    let summary = |size| {
+        let (survived, tried) = tally(results, size);
+        json!({"tried": tried, "survived": survived})
+    };
+    json!({
+        "services": baseline.services.iter().map(|s| (s.id.clone(), json!(s.nodes))).collect::<Map<_, _>>(),
+        "stopped": baseline.stopped,
+        "single": summary(1),
+        "double": summary(2),
+        "failures": results.iter().map(failure).collect::<Value>(),
+        "warnings": warnings_json(&baseline.warnings),
+    })
+}
+
+fn first_of_each_kind(warnings: &[Warning]) -> impl Iterator<Item = &Warning> {
+    let mut seen = std::collections::BTreeSet::new();
+    warnings.iter().filter(move |warning| seen.insert(warning.code()))
+}
+
+fn shorten(items: impl ExactSizeIterator<Item = String>) -> String {
+    let more = items.len().checked_sub(MAX_LISTED).filter(|more| *more > 0).map(|more| format!("and {more} more"));
+    items.take(MAX_LISTED).chain(more).collect::<Vec<_>>().join(", ")
+}
+
+fn cause(result: &Survival) -> Option<&'static str> {
+    let cause = |warning: &Warning| match warning {
+        Warning::UnfencedNode { .. } => Some("fencing is disabled"),
+        Warning::CannotFence { .. } | Warning::NoDeviceForNode { .. } => Some("a failed node cannot be fenced"),
+        _ => None,
+    };
+    let has_no_node = result.warnings.iter().any(|warning| matches!(warning, Warning::NoNode { .. }));
+    let quorum = (!result.has_quorum).then_some("no quorum");
+    quorum.or(result.warnings.iter().find_map(cause)).or(has_no_node.then_some("no remaining node may run them"))
+}
+
+fn print(console: &mut dyn Console, baseline: &Baseline, results: &[Survival]) {
+    let mut rows = vec![["FAILED NODES", "RESULT", "DETAILS"].map(String::from)];
+    for result in results {
+        let (verdict, details) = if !result.lost.is_empty() {
+            let cause = cause(result).map(|cause| format!(" ({cause})")).unwrap_or_default();
+            ("LOST", shorten(result.lost.iter().cloned()) + &cause)
+        } else if result.moved.is_empty() {
+            ("survives", "nothing moves".to_string())
+        } else {
+            ("survives", shorten(result.moved.iter().map(|(id, nodes)| format!("{id} to {}", nodes.join(" and ")))))
+        };
+        rows.push([result.failed.join(" + "), verdict.to_string(), details]);
+    }
+    let (services, nodes) = (count(baseline.services.len(), "service"), count(baseline.online.len(), "node"));
+    console.print(&format!("{services} on {nodes}:"));
+    columns::print(console, &rows);
+    console.print("");
+    for (size, kind) in [(1, "single"), (2, "double")] {
+        if let (survived, tried @ 1..) = tally(results, size) {
+            console.print(&format!("All services survive {survived} of {}.", count(tried, &format!("{kind} failure"))));
+        }
+    }
+    if !baseline.stopped.is_empty() {
+        console.print(&format!("Stopped even without a failure: {}.", shorten(baseline.stopped.iter().cloned())));
+    }
+}
