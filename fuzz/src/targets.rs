@@ -1,6 +1,7 @@
 //! The fuzz targets, and helpers for patching inputs.
 
 mod commands;
+mod configuration;
 mod discovery;
 mod files;
 mod messages;
@@ -27,6 +28,7 @@ pub fn all() -> Vec<Target> {
     all.extend(requests::all());
     all.extend(discovery::all());
     all.extend(trust::all());
+    all.extend(configuration::all());
     all
 }
 
