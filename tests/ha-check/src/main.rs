@@ -1,7 +1,15 @@
 //! `cargo xtask ha-check`: compares the HA planner with Pacemaker's scheduler.
 #![forbid(unsafe_code)]
 
+mod bench;
+mod command;
 mod conformance;
+mod differential;
+mod failover;
+mod pacemaker;
+#[cfg(test)]
+mod properties;
+mod random;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -12,11 +20,17 @@ use std::process::ExitCode;
 enum Command {
     /// Plan a directory of CIB files under Pacemaker's rules and compare the results with expected ones
     Cases(conformance::Options),
+    Differential(differential::Differential),
+    Failover(failover::Failover),
+    Bench(bench::Bench),
 }
 
 fn main() -> ExitCode {
     let passed = match Command::parse() {
         Command::Cases(options) => conformance::run(&options),
+        Command::Differential(command) => command.run(),
+        Command::Failover(command) => command.run(),
+        Command::Bench(command) => command.run(),
     };
     match passed {
         Ok(true) => ExitCode::SUCCESS,
