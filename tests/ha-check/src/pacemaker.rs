@@ -14,7 +14,7 @@ pub fn version() -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_string())
 }
 
-/// Returns `None` if Pacemaker cannot carry out its own plan, which happens when the plan has a cycle.
+/// Returns `None` if Pacemaker cannot carry out its own plan, because an action in it waits for ever.
 pub fn simulate(cib: &str) -> Result<Option<Summary>> {
     let mut command = Command::new("crm_simulate");
     command.args(["--simulate", "--xml-pipe", "--output-as=xml"]).env("LC_ALL", "C").env("TZ", "UTC");
