@@ -9,6 +9,7 @@ pub mod limits;
 mod options;
 mod pattern;
 mod read;
+mod shape;
 mod write;
 mod xml;
 

@@ -10,6 +10,7 @@ use quick_xml::XmlVersion;
 use quick_xml::events::Event;
 use quick_xml::events::attributes::{AttrError, Attributes};
 use std::borrow::Cow;
+use std::io::BufRead;
 
 pub const A_BOOLEAN: &str = "use true or false";
 pub const A_SCORE: &str = "use an integer, INFINITY or -INFINITY";
@@ -175,6 +176,16 @@ impl<'a> Parser<'a> {
             None => format!("</{}> has no start tag", excerpt(name)),
         };
         Err(Problem::new(offset, cause, "remove the stray end tag or add the missing one"))
+    }
+
+    /// The text from the next child of the current element on.
+    pub fn rest(&self) -> &'a str {
+        self.text.get(self.reader.buffer_position() as usize..).filter(|_| !self.is_empty).unwrap_or_default()
+    }
+
+    /// Passes over the start of [`Self::rest`], which must consist of whole elements.
+    pub fn advance(&mut self, length: usize) {
+        self.reader.stream().consume(length);
     }
 
     /// Leaves the current element.

@@ -1,12 +1,13 @@
 //! Reads a node's operation history.
 //!
-//! In a large cluster nearly all records are probes that found a resource stopped. They are recognised without
-//! allocating and summarised in [`Probed`].
+//! In a large cluster nearly all records are probes that found a resource stopped. They are recognised by their
+//! [`Shape`] and summarised in [`Probed`].
 
 use super::context::Findings;
 use super::epoch_seconds;
 use crate::diagnostic::{Problem, Result, Severity};
 use crate::limits::MAX_INSTANCES;
+use crate::shape::Shape;
 use crate::xml::{Parser, Tag};
 use ha_policy::model::{
     Agent, AgentClass, Configuration, Digest, ExecutionStatus, Keyword, Millis, NodeState, OperationRecord,
@@ -15,11 +16,15 @@ use ha_policy::model::{
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
+/// A file has one for each combination of optional attributes, such as `provider`.
+const MAX_SHAPES: usize = 8;
+
 type Field<'a> = Option<Cow<'a, str>>;
 
 /// The attributes of `<lrm_resource>`.
 #[derive(Default)]
 struct RawResource<'a> {
+    offset: usize,
     id: Field<'a>,
     class: Field<'a>,
     provider: Field<'a>,
@@ -48,6 +53,31 @@ struct RawRecord<'a> {
     migrate_target: Field<'a>,
 }
 
+/// The values that tell whether a history of one record is a clean probe.
+struct ProbeFields<'a>([Option<&'a str>; 10]);
+
+impl<'a> ProbeFields<'a> {
+    const NAMES: [(&'static str, &'static str); 10] = [
+        ("lrm_resource", "id"),
+        ("lrm_resource", "class"),
+        ("lrm_resource", "provider"),
+        ("lrm_resource", "type"),
+        ("lrm_rsc_op", "id"),
+        ("lrm_rsc_op", "operation"),
+        ("lrm_rsc_op", "interval"),
+        ("lrm_rsc_op", "rc-code"),
+        ("lrm_rsc_op", "op-status"),
+        ("lrm_rsc_op", "transition-key"),
+    ];
+
+    fn of(resource: &'a RawResource, record: &'a RawRecord) -> Self {
+        let RawResource { id, class, provider, kind, .. } = resource;
+        let RawRecord { operation, interval, return_code, status, transition, .. } = record;
+        let fields = [id, class, provider, kind, &record.id, operation, interval, return_code, status, transition];
+        ProbeFields(fields.map(|field| field.as_deref()))
+    }
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Seen {
     No,
@@ -55,7 +85,7 @@ enum Seen {
     History,
 }
 
-pub struct HistoryReader<'c> {
+pub struct HistoryReader<'c, 'a> {
     /// The primitives that [`Probed`] can cover.
     primitives: Vec<&'c Primitive>,
     index: HashMap<&'c str, usize>,
@@ -65,70 +95,98 @@ pub struct HistoryReader<'c> {
     next: usize,
     /// All IDs that have a history and are not among `primitives`.
     others: HashSet<String>,
+    /// How clean probes have been written so far.
+    shapes: Vec<Shape<'a, 10>>,
 }
 
-impl<'c> HistoryReader<'c> {
+impl<'c, 'a> HistoryReader<'c, 'a> {
     pub fn new(configuration: &'c Configuration, text: &str) -> Self {
         // The time of a probe decides whether it supersedes a migration, so then every record is kept.
-        let has_migration = text.contains("migrate_source");
+        let has_migration = memchr::memmem::find(text.as_bytes(), b"migrate_source").is_some();
         let primitives: Vec<_> = configuration.uncloned_primitives().filter(|_| !has_migration).collect();
         let index = primitives.iter().enumerate().map(|(i, primitive)| (primitive.id.as_str(), i)).collect();
-        HistoryReader { seen: vec![Seen::No; primitives.len()], primitives, index, next: 0, others: HashSet::new() }
+        let seen = vec![Seen::No; primitives.len()];
+        HistoryReader { primitives, index, seen, next: 0, others: HashSet::new(), shapes: Vec::new() }
     }
 
     /// Reads the rest of `<lrm>`.
-    pub fn read(&mut self, parser: &mut Parser, node: &mut NodeState, findings: &mut Findings) -> Result<()> {
-        let mut records = Vec::new();
-        while let Some(tag) = parser.child()? {
+    pub fn read(&mut self, parser: &mut Parser<'a>, node: &mut NodeState, findings: &mut Findings) -> Result<()> {
+        loop {
+            while let Some(length) = self.read_familiar_probe(parser.rest()) {
+                parser.advance(length);
+            }
+            let text = parser.rest();
+            let Some(tag) = parser.child()? else { return Ok(()) };
             match tag.name {
                 "lrm_resources" => self.read(parser, node, findings)?,
                 "lrm_resource" => {
-                    records.clear();
-                    while let Some(tag) = parser.child()? {
-                        if tag.name == "lrm_rsc_op" {
-                            records.push(RawRecord::default());
-                            records.last_mut().map_or(Ok(()), |record| record.fill(tag))?;
-                        }
-                        parser.skip()?;
+                    let (resource, records) = (RawResource::read(tag)?, read_records(parser)?);
+                    if !matches!(&records[..], [record] if self.take_probe(ProbeFields::of(&resource, record))) {
+                        node.resources.extend(self.history(resource, &records, findings)?);
+                    } else if self.shapes.len() < MAX_SHAPES {
+                        self.shapes.extend(Shape::of(&text[..text.len() - parser.rest().len()], ProbeFields::NAMES));
                     }
-                    node.resources.extend(self.resource(tag, &records, findings)?);
                 }
                 _ => parser.skip()?,
             }
         }
-        Ok(())
     }
 
-    fn resource(
+    /// Takes a clean probe that is written like an earlier one from the start of `text`, and returns its length.
+    fn read_familiar_probe(&mut self, text: &str) -> Option<usize> {
+        let (length, fields) = self.shapes.iter().find_map(|shape| shape.read(text))?;
+        self.take_probe(ProbeFields(fields)).then_some(length)
+    }
+
+    fn position(&mut self, id: &str) -> Option<usize> {
+        let is_next = self.primitives.get(self.next).is_some_and(|primitive| primitive.id == id);
+        let position = if is_next { self.next } else { *self.index.get(id)? };
+        self.next = position + 1;
+        Some(position)
+    }
+
+    /// Notes a history of one record if [`Probed`] can stand for it: see [`ResourceHistory::is_clean_probe`].
+    fn take_probe(&mut self, ProbeFields(fields): ProbeFields) -> bool {
+        let [Some(id), class, provider, kind, record, Some("monitor"), Some("0"), Some("7"), Some("0"), Some(key)] =
+            fields
+        else {
+            return false;
+        };
+        let mut key = key.as_bytes().splitn(4, |byte| *byte == b':');
+        let is_expected = key.nth(2) == Some(b"7") && key.next().is_some();
+        let Some(position) = self.position(id) else { return false };
+        let agent = &self.primitives[position].agent;
+        let is_clean = is_expected
+            && self.seen[position] == Seen::No
+            && !record.is_some_and(|id| id.ends_with("_last_failure_0"))
+            && (class, kind) == (Some(agent.class.as_str()), Some(&agent.kind))
+            && (agent.provider.is_none() || provider == agent.provider.as_deref());
+        if is_clean {
+            self.seen[position] = Seen::CleanProbe;
+        }
+        is_clean
+    }
+
+    fn history(
         &mut self,
-        tag: Tag,
+        raw: RawResource,
         records: &[RawRecord],
         findings: &mut Findings,
     ) -> Result<Option<ResourceHistory>> {
-        let raw = RawResource::read(tag)?;
         let class = raw.class.as_deref().and_then(AgentClass::parse);
         let (Some(id), Some(class), Some(kind)) = (raw.id, class, raw.kind) else {
             let cause = "<lrm_resource> lacks a valid id, class or type and is skipped";
-            findings.add(Severity::Warning, Problem::new(tag.offset, cause, "remove it"));
+            findings.add(Severity::Warning, Problem::new(raw.offset, cause, "remove it"));
             return Ok(None);
         };
         let provider = raw.provider.filter(|_| class == AgentClass::Ocf);
-        let is_next = self.primitives.get(self.next).is_some_and(|primitive| primitive.id == id);
-        if let Some(i) = if is_next { Some(self.next) } else { self.index.get(&*id).copied() } {
-            self.next = i + 1;
-            let agent = &self.primitives[i].agent;
-            let is_same_agent =
-                agent.class == class && agent.kind == kind && agent.provider.as_deref() == provider.as_deref();
-            if is_same_agent && self.seen[i] == Seen::No && matches!(records, [record] if record.is_clean_probe()) {
-                self.seen[i] = Seen::CleanProbe;
-                return Ok(None);
-            }
-            self.seen[i] = Seen::History;
+        if let Some(position) = self.position(&id) {
+            self.seen[position] = Seen::History;
         } else if !self.others.contains(&*id) {
             self.others.insert(id.to_string());
             if self.others.len() > 2 * MAX_INSTANCES {
                 let cause = format!("the status has histories of more than {} resources", 2 * MAX_INSTANCES);
-                return Err(Problem::new(tag.offset, cause, "remove those that are no longer configured"));
+                return Err(Problem::new(raw.offset, cause, "remove those that are no longer configured"));
             }
         }
         let mut operations = Vec::with_capacity(records.len());
@@ -159,9 +217,23 @@ impl<'c> HistoryReader<'c> {
     }
 }
 
+/// Reads the rest of `<lrm_resource>`.
+fn read_records<'a>(parser: &mut Parser<'a>) -> Result<Vec<RawRecord<'a>>> {
+    let mut records = Vec::new();
+    while let Some(tag) = parser.child()? {
+        if tag.name == "lrm_rsc_op" {
+            let mut record = RawRecord::default();
+            record.fill(tag)?;
+            records.push(record);
+        }
+        parser.skip()?;
+    }
+    Ok(records)
+}
+
 impl<'a> RawResource<'a> {
     fn read(tag: Tag<'a>) -> Result<Self> {
-        let mut raw = RawResource::default();
+        let mut raw = RawResource { offset: tag.offset, ..RawResource::default() };
         tag.for_each_attribute(|name, value| {
             match name {
                 "id" => raw.id = Some(value),
@@ -202,20 +274,6 @@ impl<'a> RawRecord<'a> {
             *field = Some(value);
             Ok(())
         })
-    }
-
-    /// Agrees with [`ResourceHistory::is_clean_probe`] whenever it returns true.
-    fn is_clean_probe(&self) -> bool {
-        let is = |field: &Field, value: &str| field.as_deref() == Some(value);
-        is(&self.operation, "monitor")
-            && is(&self.interval, "0")
-            && is(&self.return_code, "7")
-            && is(&self.status, "0")
-            && self.transition.as_deref().is_some_and(|key| {
-                let mut fields = key.as_bytes().splitn(4, |byte| *byte == b':');
-                fields.nth(2) == Some(b"7") && fields.next().is_some()
-            })
-            && !self.id.as_deref().is_some_and(|id| id.ends_with("_last_failure_0"))
     }
 
     fn parse(&self) -> Option<OperationRecord> {

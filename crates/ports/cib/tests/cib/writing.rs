@@ -32,5 +32,11 @@ fn probes_are_summarised_when_read_and_spelled_out_when_written() {
         vec![NodeState { probed, ..NodeState::online("node1") }, NodeState { resources, ..NodeState::online("node2") }];
     let written = cib::write(&cluster);
     assert_eq!(written.matches("<lrm_rsc_op ").count(), 11 + 1);
-    assert_eq!(read(written), cluster);
+    assert_eq!(read(&written), cluster);
+    assert_eq!(read(written.replace('"', "'")), cluster, "single quotes take the reader's slow path");
+
+    // The last probe is written like the others, but has found the resource active.
+    let last = written.find(r#"<lrm_resource id="queue-daemon""#).unwrap();
+    let found = written[..last].to_string() + &written[last..].replacen(r#"rc-code="7""#, r#"rc-code="0""#, 1);
+    assert_eq!(read(found).state.nodes[0].resources[0].id, "queue-daemon");
 }
