@@ -75,8 +75,10 @@ pub fn enforce_thresholds(cluster: &mut Cluster) {
     for (id, node) in Vec::from_iter(cluster.findings.failures.keys().copied()) {
         let resource = &cluster.tree[id];
         let count = effective_count(cluster, id, node);
+        // In an anonymous clone, Pacemaker lets the other instances count a failure that `on-fail` ignores.
+        let is_ignored = cluster.status[id].failure_ignored && (resource.unique || cluster.options.is_native());
         if resource.meta.migration_threshold.is_some_and(|threshold| count >= threshold)
-            && !cluster.status[id].failure_ignored
+            && !is_ignored
             && !cleared.contains(&(id, node))
         {
             let banned = if resource.unique { id } else { resource.top };

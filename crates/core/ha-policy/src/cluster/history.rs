@@ -41,7 +41,8 @@ impl<'a> Reader<'_, 'a> {
             cluster.findings.known.insert((representative, node));
         }
         let name = cluster.tree[id].name;
-        cluster.status[representative].has_history |= history.id == name;
+        cluster.status[id].has_history |= history.id == name;
+        cluster.status[id].is_explored |= role.is_some();
 
         let role = role.filter(|&role| role > Role::Stopped);
         let host = &mut cluster.nodes[node];

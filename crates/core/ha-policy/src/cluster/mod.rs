@@ -11,8 +11,8 @@ pub mod replay;
 pub mod rules;
 pub mod tree;
 
-use crate::ids::{Id, IdVec, NodeId, ResourceId};
-use crate::model::{Configuration, NoQuorumPolicy, PlacementRules, ResourceHistory, Role, State, Timestamp};
+use crate::ids::{IdVec, NodeId, ResourceId};
+use crate::model::{Configuration, Millis, NoQuorumPolicy, PlacementRules, ResourceHistory, Role, State, Timestamp};
 use crate::plan::{Instance, Reason, Source, Warning};
 use nodes::Nodes;
 use options::Options;
@@ -57,7 +57,10 @@ pub struct Status<'a> {
     pub migrated_from: Vec<NodeId>,
     /// The ID in the history, if it is that of an anonymous instance with a number.
     pub recorded_as: Option<&'a str>,
+    /// Whether a node has a history under the plain name.
     pub has_history: bool,
+    /// Whether a node has reported the state of this very instance.
+    pub is_explored: bool,
 }
 
 /// What the history demands beyond the status of each resource.
@@ -75,8 +78,8 @@ pub struct Findings<'a> {
     pub to_clear: BTreeMap<(ResourceId, NodeId), Reason>,
     /// The histories of responsive nodes, which may hold recurring operations and outdated digests.
     pub histories: Vec<Recorded<'a>>,
-    /// The recurring operations that must be started again because their failure has expired, by record ID.
-    pub expired_monitors: BTreeSet<(NodeId, &'a str)>,
+    /// The recurring operations that must be started again because their failure has expired, by interval.
+    pub expired_monitors: BTreeSet<(ResourceId, NodeId, Millis)>,
 }
 
 pub struct Recorded<'a> {
@@ -104,6 +107,7 @@ impl Status<'_> {
             migrated_from: Vec::new(),
             recorded_as: None,
             has_history: false,
+            is_explored: false,
         }
     }
 }
@@ -165,11 +169,6 @@ impl<'a> Cluster<'a> {
     /// Whether the history has a record of the primitive on the node.
     pub fn is_recorded(&self, id: ResourceId, node: NodeId) -> bool {
         self.findings.known.contains(&(self.representative(id), node))
-    }
-
-    pub fn is_recorded_anywhere(&self, id: ResourceId) -> bool {
-        let id = self.representative(id);
-        self.findings.known.range((id, NodeId::new(0))..).next().is_some_and(|&(found, _)| found == id)
     }
 
     pub fn instance(&self, id: ResourceId) -> Instance {

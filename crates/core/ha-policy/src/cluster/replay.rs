@@ -6,7 +6,6 @@ use super::{Cluster, failures};
 use crate::ids::{NodeId, ResourceId};
 use crate::model::{ExecutionStatus, Millis, OperationRecord, ResourceHistory, ReturnCode, Role, Task, Timestamp};
 use crate::plan::{Reason, Source};
-use std::cmp::Ordering;
 
 /// What a record means, given its return code and the one that was expected.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,7 +87,7 @@ impl<'r, 'a> Replay<'r, 'a> {
             if record.interval == Millis::ZERO {
                 return;
             } else if self.cluster.nodes[self.node].is_responsive() {
-                self.cluster.findings.expired_monitors.insert((self.node, &record.id));
+                self.cluster.findings.expired_monitors.insert((self.resource, self.node, record.interval));
                 return;
             }
         }
@@ -104,7 +103,8 @@ impl<'r, 'a> Replay<'r, 'a> {
             _ => match response() {
                 Response::Ignore => {
                     self.succeed(record, expected);
-                    self.cluster.status[self.resource].failure_ignored = true;
+                    let representative = self.cluster.representative(self.resource);
+                    self.cluster.status[representative].failure_ignored = true;
                 }
                 response => {
                     self.fail(record, code, response);
@@ -275,9 +275,8 @@ impl<'r, 'a> Replay<'r, 'a> {
         let changes_state = |later: &&OperationRecord| {
             matches!(later.task, Task::Start | Task::Stop | Task::MigrateTo | Task::MigrateFrom)
         };
-        if self.history.operations.iter().filter(changes_state).any(|later| later.call_id > record.call_id) {
-            return;
-        }
+        let has_source_moved_on =
+            self.history.operations.iter().filter(changes_state).any(|later| later.call_id > record.call_id);
         self.role = Some(Role::Started);
         let source = self.cluster.nodes[self.node].name;
         let arrival = there
@@ -288,6 +287,8 @@ impl<'r, 'a> Replay<'r, 'a> {
         let has_moved_on = has_newer_state(there, arrival.unwrap_or(record), arrival.is_some());
         let status = &mut self.cluster.status[self.resource];
         match arrival {
+            None if has_source_moved_on && is_target_online && !has_moved_on => self.also_active_on = Some(target),
+            _ if has_source_moved_on => {}
             Some(arrival) if arrival.return_code == ReturnCode::OK && arrival.status == ExecutionStatus::Done => {
                 self.role = Some(Role::Stopped);
                 status.migrated_from.push(self.node);
@@ -356,8 +357,10 @@ fn has_newer_state(records: &[OperationRecord], event: &OperationRecord, is_same
             || is_probe(&record.task, record.interval)
     };
     records.iter().filter(|record| record.status != ExecutionStatus::Pending).filter(shows_state).any(|record| {
-        let order =
-            if is_same_node { record.call_id.cmp(&event.call_id) } else { record.changed_at.cmp(&event.changed_at) };
-        order == Ordering::Greater
+        if is_same_node {
+            record.call_id > event.call_id
+        } else {
+            event.changed_at.is_some() && record.changed_at > event.changed_at
+        }
     })
 }

@@ -29,6 +29,19 @@ pub struct Ties {
     pub dependents: Vec<ColocationId>,
 }
 
+impl Ties {
+    /// Restores the order of both lists.
+    pub fn sort(&mut self, cluster: &Cluster, all: &IdVec<ColocationId, Colocation>) {
+        let importance = |id: ResourceId| {
+            let resource = &cluster.tree[id];
+            let size = (resource.is_promotable(), resource.is_clone(), resource.is_group());
+            (Reverse((resource.meta.priority, size)), resource.name)
+        };
+        self.primaries.sort_by_key(|&id| importance(all[id].primary));
+        self.dependents.sort_by_key(|&id| importance(all[id].dependent));
+    }
+}
+
 pub struct Colocations<'a> {
     pub all: IdVec<ColocationId, Colocation<'a>>,
     pub ties: IdVec<ResourceId, Ties>,
@@ -79,15 +92,7 @@ pub fn resolve<'a>(cluster: &Cluster<'a>, warnings: &mut Vec<Warning>) -> Coloca
         ties[colocation.dependent].primaries.push(id);
         ties[colocation.primary].dependents.push(id);
     }
-    let importance = |id: ResourceId| {
-        let resource = &tree[id];
-        let size = (resource.is_promotable(), resource.is_clone(), resource.is_group());
-        (Reverse((resource.meta.priority, size)), resource.name)
-    };
-    for ties in ties.values_mut() {
-        ties.primaries.sort_by_key(|&id| importance(all[id].primary));
-        ties.dependents.sort_by_key(|&id| importance(all[id].dependent));
-    }
+    ties.values_mut().for_each(|ties| ties.sort(cluster, &all));
     Colocations { all, ties }
 }
 

@@ -3,12 +3,15 @@
 use crate::cluster::Cluster;
 use crate::ids::ResourceId;
 use crate::model::{self, OrderAction, OrderKind, OrderSubject, ResourceSet};
+use std::collections::BTreeSet;
 
 /// What an order implies beyond the sequence of its two actions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Strength {
     /// Nothing.
     Optional,
+    /// Nothing, and the sequence itself is arbitrary.
+    Serial,
     /// The second action is repeated whenever the first one runs.
     Repeats,
     /// As `Repeats`, and the second action cannot run unless the first one can.
@@ -65,6 +68,11 @@ pub fn resolve<'a>(cluster: &Cluster<'a>) -> Orders<'a> {
             }
         }
     }
+    if !cluster.options.is_native() {
+        // Of several constraints on the same two actions, Pacemaker heeds only the first, even if it is the weakest.
+        let mut seen = BTreeSet::new();
+        orders.pairs.retain(|order| order.strength == Strength::Serial || seen.insert((order.first, order.then)));
+    }
     orders
 }
 
@@ -85,7 +93,8 @@ impl Resolver<'_, '_> {
 
     fn add(&mut self, first: Event, then: Event, kind: OrderKind, direction: Direction) {
         let strength = match direction {
-            _ if kind != OrderKind::Mandatory => Strength::Optional,
+            _ if kind == OrderKind::Optional => Strength::Optional,
+            _ if kind == OrderKind::Serialize => Strength::Serial,
             Direction::OneWay => Strength::OneWay,
             Direction::Backward => Strength::Mirror,
             Direction::Forward if is_rising(first.1) => Strength::Requires,

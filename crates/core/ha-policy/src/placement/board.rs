@@ -147,6 +147,14 @@ impl<'b, 'a> Board<'b, 'a> {
         self.cluster.tree[id].number.is_none() && !self.cluster.tree[id].is_fence_device()
     }
 
+    /// Gives a resource further colocations.
+    pub fn add_ties(&mut self, id: ResourceId, primaries: &[ColocationId], dependents: &[ColocationId]) {
+        let ties = &mut self.entries[id].ties;
+        ties.primaries.splice(0..0, primaries.iter().copied());
+        ties.dependents.splice(0..0, dependents.iter().copied());
+        ties.sort(self.cluster, &self.constraints.colocations.all);
+    }
+
     /// Applies a change to the sheets of a resource and of everything in it.
     pub fn edit_subtree(&mut self, id: ResourceId, edit: impl Fn(&mut Sheet)) {
         self.cluster.tree.subtree(id).for_each(|id| edit(&mut self.entries[id].sheet));

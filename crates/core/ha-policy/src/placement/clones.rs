@@ -156,8 +156,6 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
             let tie = board.colocation(tie);
             (has_choice || tie.score.is_negative()) && has_influence(board, tie, instance)
         });
-        let own = &mut self.board.entries[instance].ties;
-        own.primaries.splice(0..0, ties.primaries.into_iter().rev());
-        own.dependents.splice(0..0, ties.dependents.into_iter().rev());
+        self.board.add_ties(instance, &ties.primaries, &ties.dependents);
     }
 }

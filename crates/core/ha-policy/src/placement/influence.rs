@@ -112,7 +112,7 @@ impl Influence {
         let sum = |own: Weight, theirs: Option<Weight>| match theirs.unwrap_or(Weight::BANNED) {
             // That a resource cannot run on a node does not attract one that must avoid it.
             theirs if score.is_negative() && !theirs.is_allowed() => own,
-            theirs => own + theirs.scaled(score),
+            theirs => own + theirs.scaled(score, board.cluster.options.is_native()),
         };
         let is_spared = |own: Weight, sum: Weight| self.keeps_nodes && own.is_allowed() && !sum.is_allowed();
         let mut table = sheet.table.zip(theirs, |own, theirs| {

@@ -136,10 +136,10 @@ fn hand_ties_to_members(board: &mut Board, group: ResourceId) {
     let mandatory =
         Vec::from_iter(ties.primaries.iter().copied().filter(|&tie| board.colocation(tie).score == Score::INFINITY));
     for &member in members.iter().skip_while(|&&member| status[member].managed).skip(1) {
-        board.entries[member].ties.primaries.splice(0..0, mandatory.iter().copied());
+        board.add_ties(member, &mandatory, &[]);
     }
-    board.entries[first].ties.primaries.extend(ties.primaries);
-    board.entries[last].ties.dependents.extend(ties.dependents);
+    board.add_ties(first, &ties.primaries, &[]);
+    board.add_ties(last, &[], &ties.dependents);
 }
 
 fn follow(board: &mut Board, id: ResourceId, index: usize) {
@@ -187,7 +187,7 @@ fn finish_primitive(board: &mut Board, id: ResourceId, preferred: Option<NodeId>
         chooser.best(board, id)
     } else {
         board.entries[id].role = Some(status.role);
-        cluster.current_node(id).filter(|_| !status.failed || status.role == Role::Promoted)
+        cluster.current_node(id)
     };
     if board.entries[id].sheet.is_traced() {
         let explanation = chooser.explain(board, id, node);

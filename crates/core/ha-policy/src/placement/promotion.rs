@@ -16,19 +16,15 @@ use std::collections::BTreeMap;
 /// Draws the instances to the nodes on which the agent has set a positive promotion score.
 pub fn prefer_promotable_nodes(board: &mut Board, clone: ResourceId) {
     let cluster = board.cluster;
-    // The instances of an anonymous clone share their attributes, so one look at each node is enough.
-    let mut offers: Vec<NodeId> = Vec::new();
-    for (index, &instance) in cluster.tree[clone].children.iter().enumerate() {
-        if index == 0
-            || cluster.tree[clone].unique
-            || cluster.tree.primitives(instance).any(|id| cluster.status[id].recorded_as.is_some())
-        {
-            let has_offer =
-                |&node: &NodeId| cluster.tree.primitives(instance).any(|id| attribute(cluster, id, node).is_some());
-            offers.extend(cluster.nodes.all.ids().filter(|&node| board.available[node]).filter(has_offer));
-            offers.sort_unstable();
-            offers.dedup();
-        }
+    let instances = &cluster.tree[clone].children;
+    let names = instances.iter().take(1).flat_map(|&first| cluster.tree.primitives(first));
+    let prefixes: Vec<String> = names.map(|id| format!("master-{}", cluster.tree[id].name)).collect();
+    let has_offer = |node: NodeId, prefix: &str| {
+        cluster.nodes[node].attributes.range(prefix..).next().is_some_and(|(name, _)| name.starts_with(prefix))
+    };
+    let mut offers: Vec<NodeId> = cluster.nodes.all.ids().filter(|&node| board.available[node]).collect();
+    offers.retain(|&node| prefixes.iter().any(|prefix| has_offer(node, prefix)));
+    for &instance in instances {
         for &node in &offers {
             if let Some(score) = agent_score(board, instance, node).filter(|&score| score > Score::ZERO) {
                 let entry = &mut board.entries[instance];
@@ -43,11 +39,13 @@ pub fn prefer_promotable_nodes(board: &mut Board, clone: ResourceId) {
 fn attribute(cluster: &Cluster, id: ResourceId, node: NodeId) -> Option<Score> {
     let (resource, node) = (&cluster.tree[id], &cluster.nodes[node]);
     let of = |name: &str| node.attribute(&format!("master-{name}"));
-    let value = if resource.unique {
-        of(&resource.label())
-    } else {
-        cluster.status[id].recorded_as.and_then(of).or_else(|| of(resource.name))
+    let status = &cluster.status[id];
+    let numbered = match status.recorded_as {
+        Some(name) => of(name),
+        None if resource.unique || !status.has_history => of(&resource.label()),
+        None => None,
     };
+    let value = numbered.or_else(|| of(resource.name).filter(|_| !resource.unique));
     value.map(Score::parse_lossy)
 }
 
@@ -56,11 +54,12 @@ fn agent_score(board: &Board, instance: ResourceId, node: NodeId) -> Option<Scor
     let cluster = board.cluster;
     let scores = cluster.tree.primitives(instance).filter_map(|id| {
         // A score on a node that has not been probed may be left from an earlier run. Before any probe, it is all there is.
-        let is_unexplored = cluster.status[id].active.is_empty() && !cluster.is_recorded_anywhere(id);
+
         let is_own = |other: ResourceId| other == instance || cluster.tree[id].unique;
         let holder = cluster.findings.instance_on.get(&(cluster.tree[id].top, node));
-        let counts = holder.is_none_or(|&holder| is_own(holder)) && (cluster.is_recorded(id, node) || is_unexplored);
-        attribute(cluster, id, node).filter(|_| counts && board.table(id).allows(node))
+        let counts = !cluster.status[id].is_explored
+            || (holder.is_none_or(|&holder| is_own(holder)) && cluster.is_recorded(id, node));
+        (counts && board.table(id).allows(node)).then(|| attribute(cluster, id, node))?
     });
     scores.reduce(|sum, score| sum + score)
 }

@@ -26,13 +26,18 @@ impl Weight {
     }
 
     /// The part of the weight that passes through a colocation with this score.
-    pub fn scaled(self, by: Score) -> Weight {
+    ///
+    /// A preference is never rounded away. Without `keeps_sign` a tiny one takes the sign of `by`, as in Pacemaker.
+    pub fn scaled(self, by: Score, keeps_sign: bool) -> Weight {
         let unit = i64::from(Score::INFINITY.get());
         let product = i64::from(self.score.get()) * i64::from(by.get());
-        // A preference is never rounded away.
-        let magnitude = ((product.abs() + unit / 2) / unit).max(1);
+        let score = match (product.abs() + unit / 2) / unit {
+            0 if keeps_sign => product.signum(),
+            0 => product.signum().abs() * i64::from(by.get().signum()),
+            magnitude => magnitude * product.signum(),
+        };
         let kept = if by.is_finite() { 0 } else { self.kept.saturating_mul(by.get().signum()) };
-        Weight { score: Score::new(magnitude * product.signum()), kept }
+        Weight { score: Score::new(score), kept }
     }
 }
 

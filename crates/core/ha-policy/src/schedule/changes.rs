@@ -39,9 +39,12 @@ pub fn detect<'a>(cluster: &Cluster<'a>) -> Changes<'a> {
                 false => Change::None,
             };
             if record.interval != Millis::ZERO {
-                let is_stale =
-                    cluster.findings.expired_monitors.contains(&(node, &record.id)) || compare() != Change::None;
-                changes.recurring.entry((id, node)).or_default().push(Recurring { record, is_stale });
+                // The copy of the last failure remains after the operation has been cancelled.
+                if !record.is_last_failure() {
+                    let has_expired = cluster.findings.expired_monitors.contains(&(id, node, record.interval));
+                    let is_stale = has_expired || compare() != Change::None;
+                    changes.recurring.entry((id, node)).or_default().push(Recurring { record, is_stale });
+                }
             } else if matches!(record.task, Task::Start | Task::Monitor | Task::Promote | Task::MigrateFrom) {
                 change = change.max(compare());
             }

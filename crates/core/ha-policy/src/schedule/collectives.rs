@@ -19,7 +19,9 @@ pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, id: ResourceId)
             graph.link_all((member, completion(cluster, member, action)), (id, Verb::Done(action)), Link::Sequence);
         }
         for &earlier in &phases[..index] {
-            graph.link_all((id, Verb::Done(earlier)), (id, Verb::Do(action)), Link::Sequence);
+            // The members of a group order themselves, and may migrate, in which case they stop last.
+            let link = if cluster.tree[id].is_group() { Link::Soft } else { Link::Sequence };
+            graph.link_all((id, Verb::Done(earlier)), (id, Verb::Do(action)), link);
         }
     }
     match cluster.tree[id].kind {

@@ -16,26 +16,49 @@ struct Move {
     start: StepId,
 }
 
-pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>) {
-    let candidates = context.cluster.tree.all.ids().filter_map(|id| candidate(context, graph, id));
-    let mut moves: BTreeMap<StepId, Move> = candidates.map(|candidate| (candidate.stop, candidate)).collect();
+/// The resources that are to migrate, by their stop on the source.
+pub struct Migrations(BTreeMap<StepId, Move>);
+
+impl Migrations {
+    /// All resources that could migrate if no other action were in the way.
+    pub fn candidates(context: &Context, graph: &Graph) -> Migrations {
+        let candidates = context.cluster.tree.all.ids().filter_map(|id| candidate(context, graph, id));
+        Migrations(candidates.map(|candidate| (candidate.stop, candidate)).collect())
+    }
+
+    /// The starts that interrupt no service, and so restart nothing that is ordered after them.
+    pub fn starts(&self) -> BTreeSet<StepId> {
+        self.0.values().map(|candidate| candidate.start).collect()
+    }
+
+    /// Drops the candidates that must stop and start after all. Returns whether there were any.
+    pub fn drop_impossible(&mut self, graph: &Graph) -> bool {
+        let before = self.0.len();
+        if before == 0 {
+            return false;
+        }
+        let firm = live_edges(graph).filter(|edge| edge.link != Link::Soft);
+        let outgoing = Adjacency::new(graph.steps.len(), firm, |edge| edge.first);
+        for candidate in Vec::from_iter(self.0.values().copied()) {
+            let can_run = graph.steps[candidate.stop].runs() && graph.steps[candidate.start].runs();
+            if !can_run || must_stop_first(candidate, &self.0, &outgoing) {
+                self.0.remove(&candidate.stop);
+            }
+        }
+        self.0.len() < before
+    }
+}
+
+fn live_edges<'g>(graph: &'g Graph) -> impl Iterator<Item = Edge> + 'g {
+    let is_live = |step: StepId| graph.steps[step].runs() || matches!(graph.steps[step].verb, Verb::Join(_));
+    graph.edges.iter().copied().filter(move |edge| is_live(edge.first) && is_live(edge.then))
+}
+
+pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, Migrations(moves): Migrations) {
     if moves.is_empty() {
         return;
     }
-    let is_live = |step: StepId| graph.steps[step].runs() || matches!(graph.steps[step].verb, Verb::Join(_));
-    let live = || graph.edges.iter().copied().filter(|edge| is_live(edge.first) && is_live(edge.then));
-    let outgoing = Adjacency::new(graph.steps.len(), live().filter(|edge| edge.link != Link::Soft), |edge| edge.first);
-    let incoming = Adjacency::new(graph.steps.len(), live(), |edge| edge.then);
-    // A resource that cannot migrate stops after all, which may rule out the migration of others.
-    loop {
-        let stuck: Vec<StepId> =
-            moves.values().filter(|&&m| must_stop_first(m, &moves, &outgoing)).map(|m| m.stop).collect();
-        if stuck.is_empty() {
-            break;
-        }
-        moves.retain(|stop, _| stuck.binary_search(stop).is_err());
-    }
-
+    let incoming = Adjacency::new(graph.steps.len(), live_edges(graph), |edge| edge.then);
     graph.edges.retain(|edge| moves.get(&edge.first).is_none_or(|m| m.start != edge.then));
     for &Move { resource, source, target, stop, start } in moves.values() {
         let arrive = graph.add(Verb::MigrateFrom(source), Some(resource), Some(target), Some(Reason::Move));

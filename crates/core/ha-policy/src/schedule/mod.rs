@@ -56,12 +56,20 @@ pub fn schedule<'a>(
     let unfencing = fencing::Unfencing::add(context, graph);
     probes::add(context, graph, &unfencing);
     orders::add_constraints(context, graph);
-    propagate::run(context, graph);
 
-    // Then those that only follow from what will run.
+    // A resource that turns out unable to migrate restarts its dependents, which may keep others from migrating.
+    let mut migrations = migration::Migrations::candidates(context, graph);
+    loop {
+        propagate::run(context, graph, &migrations.starts());
+        orders::separate(context, graph);
+        if !migrations.drop_impossible(graph) {
+            break;
+        }
+    }
+
+    // Then the steps that only follow from what will run.
+    migration::add(context, graph, migrations);
     primitives::repeat_pending_starts(context, graph);
-    orders::separate(context, graph);
-    migration::add(context, graph);
     orders::make_room(context, graph);
     upkeep::add(context, graph);
     notify::add(context, graph);

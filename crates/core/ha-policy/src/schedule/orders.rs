@@ -14,6 +14,7 @@ pub fn add_constraints<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>) {
     for order in &context.constraints.orders.pairs {
         let link = match order.strength {
             Strength::Optional => Link::Sequence,
+            Strength::Serial => Link::Soft,
             Strength::Repeats => Link::Repeats,
             Strength::Requires => Link::Requires,
             Strength::Mirror => Link::Waits,
@@ -47,6 +48,15 @@ fn connect<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, first: Event, t
     if first.1 == Promote && graph.find(first.0, verb).next().is_none() {
         let impossible = graph.add_lifecycle(verb, first.0, None, None);
         graph.block(impossible, Blocked::NoNode);
+    }
+    // For Pacemaker, a clone in which no instance can stop or demote never completes that action.
+    let has_no_step = |&instance: &ResourceId| graph.first(instance, first.1).is_none();
+    if link == Link::OneWay
+        && !cluster.options.is_native()
+        && tree[first.0].is_clone()
+        && tree[first.0].children.iter().all(has_no_step)
+    {
+        Vec::from_iter(graph.find(first.0, verb)).into_iter().for_each(|end| graph.block(end, Blocked::NoNode));
     }
     graph.link_all((first.0, verb), (then.0, Verb::Do(then.1)), link);
 }

@@ -142,7 +142,7 @@ fn obstacle(context: &Context, id: ResourceId, action: OrderAction, node: Option
     };
     if !is_rising && context.is_fenced[node] {
         None
-    } else if action == Stop && !status.managed {
+    } else if (action == Stop && !status.managed) || (action == Start && status.blocked) {
         Some(Blocked::Unmanaged)
     } else if !cluster.nodes[node].online {
         Some(Blocked::NodeOffline)

@@ -13,20 +13,22 @@ use std::collections::{BTreeSet, VecDeque};
 struct Propagator<'p, 'c, 'a> {
     context: &'p Context<'c, 'a>,
     graph: &'p mut Graph<'a>,
+    seamless: &'p BTreeSet<StepId>,
     queue: VecDeque<StepId>,
     queued: IdVec<StepId, bool>,
     /// The nodes on which an instance needs the action that a clone's `Done` step stands for.
     needed_on: BTreeSet<(StepId, NodeId)>,
 }
 
-pub fn run<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>) {
+/// `seamless` holds the starts that do not make other steps necessary.
+pub fn run<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, seamless: &BTreeSet<StepId>) {
     let count = graph.steps.len();
     let binding = || graph.edges.iter().copied().filter(|edge| !matches!(edge.link, Link::Soft | Link::Sequence));
     let outgoing = Adjacency::new(count, binding(), |edge| edge.first);
     let incoming = Adjacency::new(count, binding(), |edge| edge.then);
     let queue = VecDeque::new();
     let mut propagator =
-        Propagator { context, graph, queue, queued: IdVec::filled(false, count), needed_on: BTreeSet::new() };
+        Propagator { context, graph, seamless, queue, queued: IdVec::filled(false, count), needed_on: BTreeSet::new() };
     for id in propagator.graph.steps.ids() {
         let step = &propagator.graph.steps[id];
         if step.is_needed() || step.is_blocked() || step.quota > 0 || matches!(step.verb, Verb::Done(Start | Promote)) {
@@ -119,7 +121,13 @@ impl Propagator<'_, '_, '_> {
         let (tree, colocations) = (&context.cluster.tree, &context.constraints.colocations);
         let top = tree[resource].top;
         let is_blocked = |id| self.graph.first(id, action).is_none_or(|step| self.graph.steps[step].is_blocked());
-        if !step.is_blocked() || colocations.ties[top].dependents.is_empty() || !tree.primitives(top).all(is_blocked) {
+        // Pacemaker does not hold back the dependents of a group.
+        let is_exempt = tree[top].is_group() && !context.cluster.options.is_native();
+        if is_exempt
+            || !step.is_blocked()
+            || colocations.ties[top].dependents.is_empty()
+            || !tree.primitives(top).all(is_blocked)
+        {
             return;
         }
         for tie in colocations.ties[top].dependents.iter().map(|&tie| &colocations.all[tie]) {
@@ -163,7 +171,9 @@ impl Propagator<'_, '_, '_> {
         let is_stuck = is_blocked
             && steps[first].verb == Verb::Do(Stop)
             && steps[first].resource.is_some_and(|id| cluster.status[id].blocked);
-        let repeats = is_needed && matches!(link, Link::Repeats | Link::Requires | Link::Restart);
+        let repeats = is_needed
+            && !self.seamless.contains(&first)
+            && matches!(link, Link::Repeats | Link::Requires | Link::Restart);
         let blocks = match link {
             Link::Soft | Link::Sequence | Link::AnyOf => false,
             Link::Gates | Link::Requires | Link::OneWay => is_blocked,

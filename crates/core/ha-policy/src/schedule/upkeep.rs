@@ -69,9 +69,10 @@ impl<'a> Upkeep<'_, '_, 'a> {
         let is_paused = status.maintenance || cluster.nodes[self.node].maintenance;
         let applies = |operation: &Operation| match operation.role {
             _ if is_paused => false,
-            None | Some(Role::Started) => matches!(role, Role::Started | Role::Unpromoted),
-            Some(Role::Unpromoted) => matches!(role, Role::Started | Role::Unpromoted),
-            Some(wanted) => wanted == role,
+            None | Some(Role::Started | Role::Unpromoted) => matches!(role, Role::Started | Role::Unpromoted),
+            Some(Role::Promoted) => role == Role::Promoted,
+            // The instances of an anonymous clone share one history, so none of them is stopped on its own.
+            Some(Role::Stopped) => role == Role::Stopped && cluster.tree[self.id].unique,
         };
 
         // A stop ends the recurring operations.
