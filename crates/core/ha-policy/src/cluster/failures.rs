@@ -75,12 +75,10 @@ pub fn enforce_thresholds(cluster: &mut Cluster) {
     for (id, node) in Vec::from_iter(cluster.findings.failures.keys().copied()) {
         let resource = &cluster.tree[id];
         let count = effective_count(cluster, id, node);
-        // In an anonymous clone, Pacemaker lets the other instances count a failure that `on-fail` ignores.
-        let is_ignored = cluster.status[id].failure_ignored && (resource.unique || cluster.options.is_native());
-        if resource.meta.migration_threshold.is_some_and(|threshold| count >= threshold)
-            && !is_ignored
-            && !cleared.contains(&(id, node))
-        {
+        // Pacemaker exempts only the instance that failed, and the other instances of an anonymous clone ban them all.
+        let is_exempt = (cluster.status[id].failure_ignored || cleared.contains(&(id, node)))
+            && (resource.unique || cluster.options.is_native() || cluster.tree[resource.top].children.len() == 1);
+        if resource.meta.migration_threshold.is_some_and(|threshold| count >= threshold) && !is_exempt {
             let banned = if resource.unique { id } else { resource.top };
             cluster.findings.bans.push((banned, Some(node), Source::Threshold));
             let (resource, node) = (resource.name.to_string(), cluster.nodes[node].name.to_string());

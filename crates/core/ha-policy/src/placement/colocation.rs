@@ -118,7 +118,9 @@ impl Tie<'_, '_, '_> {
             }
         }
         let options = tree[colocation.dependent].as_clone().zip(tree[clone].as_clone());
-        if options.is_some_and(|(own, theirs)| own.interleave && own.node_max == theirs.node_max) {
+        // Pacemaker relates an interleaved instance to one peer only, which does not keep it away from the others.
+        let is_native = cluster.options.is_native();
+        if !is_native && options.is_some_and(|(own, theirs)| own.interleave && own.node_max == theirs.node_max) {
             match self.local_instance(clone, None) {
                 Some(instance) => self.with(instance),
                 None if self.is_mandatory() => {
@@ -128,8 +130,10 @@ impl Tie<'_, '_, '_> {
                 None => {}
             }
         } else if self.is_mandatory() {
-            let usable =
-                instances.iter().filter(|&&instance| !cluster.any_primitive(instance, |status| status.blocked));
+            let usable = instances.iter().filter(|&&instance| {
+                let is_complete = || tree.primitives(instance).all(|id| self.board.entries[id].node.is_some());
+                !cluster.any_primitive(instance, |status| status.blocked) && (!is_native || is_complete())
+            });
             let nodes = usable.filter_map(|&instance| Some((self.board.location(instance)?, Weight::default())));
             self.commit(self.board.table(self.dependent).plus(&Table::with(Some(Weight::BANNED), nodes)));
         } else {

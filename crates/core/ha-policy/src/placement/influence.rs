@@ -7,7 +7,7 @@ use super::board::Board;
 use super::table::{Sheet, Table, Weight};
 use crate::constraints::colocation::Colocation;
 use crate::ids::{NodeId, ResourceId};
-use crate::model::Score;
+use crate::model::{Role, Score};
 use crate::plan::Source;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,12 +29,15 @@ struct Visit {
     resource: ResourceId,
     /// The number of the resource's colocations that have been followed.
     followed: usize,
-    repels: bool,
+    /// The score of the colocation that led here, as it affects the resource being placed.
+    score: Score,
 }
 
 /// Whether a dependent has a say in where `primary` goes.
 pub fn has_influence(board: &Board, colocation: &Colocation, primary: ResourceId) -> bool {
-    colocation.influence || board.cluster.status[primary].active.is_empty()
+    let is_disabled = board.cluster.status[colocation.dependent].role_limit == Some(Role::Stopped);
+    (colocation.influence || board.cluster.status[primary].active.is_empty())
+        && !(is_disabled && board.cluster.options.is_native())
 }
 
 impl Influence {
@@ -73,7 +76,7 @@ impl Influence {
                     }
                 }
                 on_path.insert(resource);
-                path.push(Visit { resource, followed: 0, repels: score.is_negative() });
+                path.push(Visit { resource, followed: 0, score });
                 continue;
             }
             let Some(visit) = path.last_mut() else { return };
@@ -88,7 +91,7 @@ impl Influence {
             };
             visit.followed += 1;
             let colocation = board.colocation(id);
-            let score = if visit.repels { -colocation.score } else { colocation.score };
+            let Some(score) = onward_score(board, visit.score, colocation.score) else { continue };
             if self.towards_primaries {
                 next = Some((colocation.primary, colocation, score));
             } else if has_influence(board, colocation, colocation.primary) {
@@ -133,6 +136,16 @@ impl Influence {
         }
         leaves_a_node
     }
+}
+
+/// The strength of a colocation that is reached through one of strength `so_far`, or `None` if it does not count.
+fn onward_score(board: &Board, so_far: Score, next: Score) -> Option<Score> {
+    if !board.cluster.options.is_native() {
+        return Some(if so_far.is_negative() { -next } else { next });
+    }
+    // A chain is as weak as its links together, so nothing mandatory passes through a soft one. That two resources
+    // avoid the same third says nothing about each other.
+    (!so_far.is_negative() || !next.is_negative()).then(|| Weight::from(so_far).scaled(next, true).score)
 }
 
 /// Gives each node the best weight among the available nodes that have the same value of an attribute.

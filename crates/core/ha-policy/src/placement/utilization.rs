@@ -100,9 +100,9 @@ fn companions(board: &Board, id: ResourceId) -> BTreeSet<ResourceId> {
         let ties = &board.entries[resource].ties;
         let mandatory = ties.primaries.iter().chain(&ties.dependents).map(|&tie| board.colocation(tie));
         let mandatory = mandatory.filter(|tie| tie.score == Score::INFINITY);
-        // A clone has other instances to offer, so it draws in only what depends on it.
+        // What depends on a clone needs only one of its instances, so it does not count for each.
         let partners = mandatory.flat_map(|tie| {
-            let skips_dependent = tree[tie.dependent].is_clone() && !tree[tie.primary].is_clone();
+            let skips_dependent = tree[tie.primary].is_clone() && !tree[tie.dependent].is_clone();
             [Some(tie.primary), Some(tie.dependent).filter(|_| !skips_dependent)].into_iter().flatten()
         });
         let members = tree[resource].children.iter().copied().filter(|_| tree[resource].is_group());

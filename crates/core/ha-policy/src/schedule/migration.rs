@@ -41,7 +41,7 @@ impl Migrations {
         let outgoing = Adjacency::new(graph.steps.len(), firm, |edge| edge.first);
         for candidate in Vec::from_iter(self.0.values().copied()) {
             let can_run = graph.steps[candidate.stop].runs() && graph.steps[candidate.start].runs();
-            if !can_run || must_stop_first(candidate, &self.0, &outgoing) {
+            if !can_run || must_stop_first(graph, candidate, &self.0, &outgoing) {
                 self.0.remove(&candidate.stop);
             }
         }
@@ -71,23 +71,20 @@ pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, Migrations(move
             begin = graph.add(Verb::MigrateTo(target), Some(resource), Some(source), Some(Reason::Move));
             graph.link(begin, arrive, Link::Waits);
         }
+        let mut waits = Vec::new();
         // The migration takes the place of both steps, so it waits for what either would have waited for.
         let others = |edge: &&Edge| {
             graph.steps[edge.first].resource != Some(resource) || matches!(graph.steps[edge.first].verb, Verb::Join(_))
         };
-        let before_stop = incoming.of(stop).iter().filter(|edge| !moves.contains_key(&edge.first));
-        let waits: Vec<Edge> = incoming.of(start).iter().chain(before_stop).filter(others).copied().collect();
-        for Edge { first, link, .. } in waits {
-            graph.link(
-                first,
-                begin,
-                if link == Link::Soft || graph.steps[first].verb == Verb::Do(Stop) {
-                    Link::Soft
-                } else {
-                    Link::Sequence
-                },
-            );
+        for edge in incoming.of(start).iter().filter(others) {
+            let link = if edge.link == Link::Soft { Link::Soft } else { Link::Sequence };
+            waits.push(Edge { first: edge.first, then: begin, link });
         }
+        // Dependents that migrate themselves follow this resource, and stop later.
+        for edge in incoming.of(stop).iter().filter(others).filter(|edge| !moves.contains_key(&edge.first)) {
+            waits.push(Edge { first: edge.first, then: begin, link: Link::Soft });
+        }
+        graph.edges.append(&mut waits);
         graph.link(arrive, stop, Link::Waits);
         graph.link(arrive, start, Link::Waits);
         graph.steps[start].implied = true;
@@ -116,7 +113,7 @@ fn candidate(context: &Context, graph: &Graph, resource: ResourceId) -> Option<M
 }
 
 /// Whether the start waits for something that in turn waits for the stop, such as the restart of what it depends on.
-fn must_stop_first(candidate: Move, moves: &BTreeMap<StepId, Move>, outgoing: &Adjacency) -> bool {
+fn must_stop_first(graph: &Graph, candidate: Move, moves: &BTreeMap<StepId, Move>, outgoing: &Adjacency) -> bool {
     let mut seen = BTreeSet::new();
     let mut stack = vec![candidate.stop];
     while let Some(step) = stack.pop() {
@@ -125,7 +122,12 @@ fn must_stop_first(candidate: Move, moves: &BTreeMap<StepId, Move>, outgoing: &A
             if edge.then == candidate.start {
                 return true;
             }
-            stack.extend(seen.insert(edge.then).then_some(edge.then));
+            // What delays another migration also delays the stop that ends it.
+            let other = graph.steps[edge.then]
+                .resource
+                .and_then(|id| graph.running(id, Stop).find_map(|stop| moves.get(&stop)));
+            let delayed = other.filter(|other| other.start == edge.then).map(|other| other.stop);
+            stack.extend([edge.then].into_iter().chain(delayed).filter(|&next| seen.insert(next)));
         }
     }
     false

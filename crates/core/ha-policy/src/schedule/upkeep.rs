@@ -66,13 +66,14 @@ impl<'a> Upkeep<'_, '_, 'a> {
         let status = &cluster.status[self.id];
         let [demote, stop, start, promote] = [Demote, Stop, Start, Promote].map(|action| self.running(action));
         let role = super::outcome::role_after(context, self.graph, self.id, self.node);
+        let is_unique = cluster.tree[self.id].unique;
         let is_paused = status.maintenance || cluster.nodes[self.node].maintenance;
         let applies = |operation: &Operation| match operation.role {
             _ if is_paused => false,
             None | Some(Role::Started | Role::Unpromoted) => matches!(role, Role::Started | Role::Unpromoted),
             Some(Role::Promoted) => role == Role::Promoted,
             // The instances of an anonymous clone share one history, so none of them is stopped on its own.
-            Some(Role::Stopped) => role == Role::Stopped && cluster.tree[self.id].unique,
+            Some(Role::Stopped) => role == Role::Stopped && is_unique,
         };
 
         // A stop ends the recurring operations.
