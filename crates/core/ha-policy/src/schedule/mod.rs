@@ -60,7 +60,7 @@ pub fn schedule<'a>(
     // A resource that turns out unable to migrate restarts its dependents, which may keep others from migrating.
     let mut migrations = migration::Migrations::candidates(context, graph);
     loop {
-        propagate::run(context, graph, &migrations.starts());
+        propagate::run(context, graph, migrations.starts());
         orders::separate(context, graph);
         if !migrations.drop_impossible(graph) {
             break;

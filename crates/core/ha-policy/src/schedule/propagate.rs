@@ -3,7 +3,7 @@
 //! Neither is ever taken back, so each step changes at most twice.
 
 use super::Context;
-use super::graph::{Adjacency, Edge, Graph, Link, Need, Obstacle, Verb, completion};
+use super::graph::{Adjacency, Edge, Graph, Link, Need, Obstacle, Step, Verb, completion};
 use crate::ids::{IdVec, NodeId, ResourceId, StepId};
 use crate::model::OrderAction::{self, Promote, Start, Stop};
 use crate::model::{Role, Score};
@@ -16,12 +16,33 @@ struct Propagator<'p, 'c, 'a> {
     seamless: &'p BTreeSet<StepId>,
     queue: VecDeque<StepId>,
     queued: IdVec<StepId, bool>,
-    /// The nodes on which an instance needs the action that a clone's `Done` step stands for.
-    needed_on: BTreeSet<(StepId, NodeId)>,
+    /// The nodes on which a member will perform the action that a `Done` step stands for, and `None` for any node.
+    needed_on: BTreeSet<(StepId, Option<NodeId>)>,
 }
 
 /// `seamless` holds the starts that do not make other steps necessary.
-pub fn run<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, seamless: &BTreeSet<StepId>) {
+pub fn run<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, mut seamless: BTreeSet<StepId>) {
+    spread(context, graph, &seamless);
+    if !context.cluster.options.is_native() {
+        return;
+    }
+    // An action that will not run is no reason to restart others, or every plan would restart them again.
+    let is_futile = |step: &Step| {
+        let is_unmanaged = step.resource.is_some_and(|id| !context.cluster.status[id].managed);
+        step.is_needed() && step.node.is_some() && (step.is_blocked() || is_unmanaged)
+    };
+    let before = seamless.len();
+    seamless.extend(graph.steps.iter().filter(|(_, step)| is_futile(step)).map(|(id, _)| id));
+    if seamless.len() > before {
+        for step in graph.steps.values_mut() {
+            step.need.take_if(|need| !matches!(need, Need::Own(_)));
+            step.obstacle.take_if(|obstacle| !matches!(obstacle, Obstacle::Own(_)));
+        }
+        spread(context, graph, &seamless);
+    }
+}
+
+fn spread<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, seamless: &BTreeSet<StepId>) {
     let count = graph.steps.len();
     let binding = || graph.edges.iter().copied().filter(|edge| !matches!(edge.link, Link::Soft | Link::Sequence));
     let outgoing = Adjacency::new(count, binding(), |edge| edge.first);
@@ -104,7 +125,9 @@ impl Propagator<'_, '_, '_> {
             if is_needed {
                 self.require(begin, Need::Own(Reason::Ordering));
                 self.require(end, Need::RequiredBy(id));
-                self.needed_on.extend(node.filter(|_| tree[holder].is_clone()).map(|node| (end, node)));
+                if node.is_some() && !self.seamless.contains(&id) {
+                    self.needed_on.extend([(end, node), (end, None)]);
+                }
             }
             self.enqueue(begin);
             self.enqueue(end);
@@ -145,22 +168,22 @@ impl Propagator<'_, '_, '_> {
         primitives.flat_map(|primitive| self.graph.find(primitive, Verb::Do(action))).collect()
     }
 
-    /// Whether the first step is needed as far as the second is concerned. A clone counts only on the second's node.
-    fn is_needed_for(&self, edge: Edge) -> bool {
+    /// Whether the first step makes the second one happen again. A clone counts only on the second's node.
+    fn triggers(&self, edge: Edge) -> bool {
         let (tree, first, then) =
             (&self.context.cluster.tree, &self.graph.steps[edge.first], &self.graph.steps[edge.then]);
-        if !first.is_needed() || !first.resource.is_some_and(|resource| tree[resource].is_clone()) {
-            return first.is_needed();
-        }
+        let (Verb::Done(_), Some(holder)) = (first.verb, first.resource) else {
+            return first.is_needed() && (edge.link == Link::Restart || !self.seamless.contains(&edge.first));
+        };
         let group = then.resource.filter(|&resource| tree[resource].is_group() && then.verb == Verb::Do(Start));
-        let node = then.node.or_else(|| self.context.location(group?));
-        node.is_none_or(|node| self.needed_on.contains(&(edge.first, node)))
+        let node = then.node.or_else(|| self.context.location(group?)).filter(|_| tree[holder].is_clone());
+        self.needed_on.contains(&(edge.first, node))
     }
 
     fn apply(&mut self, edge: Edge) {
         let Edge { first, then, link } = edge;
         let (cluster, steps) = (self.context.cluster, &self.graph.steps);
-        let (is_needed, is_blocked) = (self.is_needed_for(edge), steps[first].is_blocked());
+        let (is_needed, is_blocked) = (steps[first].is_needed(), steps[first].is_blocked());
         match link {
             Link::AnyOf if is_blocked => self.enqueue(then),
             Link::Prepares | Link::Restart if steps[then].is_needed() => self.require(first, Need::RequiredBy(then)),
@@ -171,14 +194,11 @@ impl Propagator<'_, '_, '_> {
         let is_stuck = is_blocked
             && steps[first].verb == Verb::Do(Stop)
             && steps[first].resource.is_some_and(|id| cluster.status[id].blocked);
-        let repeats = is_needed
-            && !self.seamless.contains(&first)
-            && matches!(link, Link::Repeats | Link::Requires | Link::Restart);
+        let repeats = matches!(link, Link::Repeats | Link::Requires | Link::Restart) && self.triggers(edge);
         let blocks = match link {
             Link::Soft | Link::Sequence | Link::AnyOf => false,
             Link::Gates | Link::Requires | Link::OneWay => is_blocked,
-            Link::Repeats | Link::Waits => is_stuck,
-            Link::Prepares | Link::Restart => is_stuck || (is_blocked && steps[first].is_needed()),
+            Link::Repeats | Link::Waits | Link::Prepares | Link::Restart => is_stuck || (is_blocked && is_needed),
         };
         if !repeats && !blocks {
             return;

@@ -50,7 +50,7 @@ pub fn sort(graph: &mut Graph) -> Vec<Sorted> {
             let is_binding = !matches!(edge.link, Link::Soft | Link::Sequence | Link::AnyOf);
             if !graph.steps[edge.first].is_blocked() {
                 after.push(edge.first);
-            } else if is_binding && !is_frame(graph, step) {
+            } else if is_binding {
                 graph.steps[step].obstacle.get_or_insert(Obstacle::WaitsFor(edge.first));
             }
         }
@@ -68,11 +68,6 @@ pub fn sort(graph: &mut Graph) -> Vec<Sorted> {
         sorted.push(Sorted { step, after: Vec::new() });
     }
     sorted
-}
-
-/// Whether the step opens an action of a group or clone. Propagation has dealt with the members.
-fn is_frame(graph: &Graph, step: StepId) -> bool {
-    matches!(graph.steps[step].verb, Verb::Do(_)) && graph.steps[step].node.is_none()
 }
 
 impl Waiting {
