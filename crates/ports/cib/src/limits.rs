@@ -1,7 +1,8 @@
 //! The limits beyond which a document is refused, so that no input exhausts time or memory.
 
 use ha_policy::model::{
-    AttributeSet, ColocationSubject, Configuration, LocationSubject, OrderKind, OrderSubject, Resource, ResourceSet,
+    AttributeSet, Cluster, ColocationSubject, Configuration, LocationSubject, NodeState, OrderKind, OrderSubject,
+    Resource, ResourceSet,
 };
 
 /// The size of a document in bytes.
@@ -24,6 +25,32 @@ pub const MAX_RELATIONS: usize = 200_000;
 /// Location constraints with `rsc-pattern` plus fencing levels with `target-pattern`.
 pub const MAX_PATTERNS: usize = 256;
 
+/// The probes of one transition: each online node needs one for each primitive that it knows nothing about.
+pub const MAX_PROBES: usize = 1_000_000;
+
+/// Checks [`MAX_PROBES`], which depends on the state and so must be checked again after nodes join.
+pub fn check_probes(Cluster { configuration, state }: &Cluster) -> Result<(), (String, &'static str)> {
+    let is_unique = |resource: &Resource| {
+        let mut sets = resource.meta().iter().chain(&configuration.resource_defaults);
+        matches!(resource, Resource::Clone(_)) && sets.any(|set| set.get("globally-unique") == Some("true"))
+    };
+    let count = |resource| {
+        if is_unique(resource) { instances_of(configuration, resource) } else { resource.primitives().len() }
+    };
+    let per_node = configuration.resources.iter().map(count).fold(0, usize::saturating_add);
+    let missing = |node: &NodeState| {
+        let covered = configuration.uncloned_primitives().filter(|primitive| node.probed.covers(&primitive.id));
+        per_node.saturating_sub(covered.count().max(node.resources.len()))
+    };
+    match state.nodes.iter().filter(|node| node.is_online()).map(missing).fold(0, usize::saturating_add) {
+        ..=MAX_PROBES => Ok(()),
+        probes => {
+            let cause = format!("the plan would need {probes} probes, and the limit is {MAX_PROBES}");
+            Err((cause, "bring fewer nodes up at once"))
+        }
+    }
+}
+
 /// Checks the limits that depend on the number of nodes or on expansion. Returns the cause and the remedy.
 pub fn check(configuration: &Configuration) -> Result<(), (String, &'static str)> {
     let exceeds = |count: usize, limit: usize, what: &str, remedy| match count > limit {
@@ -37,13 +64,18 @@ pub fn check(configuration: &Configuration) -> Result<(), (String, &'static str)
 
 /// An upper bound for the number of primitive instances.
 pub fn instances(configuration: &Configuration) -> usize {
+    configuration.resources.iter().map(|resource| instances_of(configuration, resource)).fold(0, usize::saturating_add)
+}
+
+fn instances_of(configuration: &Configuration, resource: &Resource) -> usize {
     let largest = |sets: &[AttributeSet]| sets.iter().filter_map(|set| set.get("clone-max")?.parse().ok()).max();
-    let default = largest(&configuration.resource_defaults).unwrap_or(0).max(configuration.nodes.len()).max(1);
-    let count = |resource: &Resource| match resource {
-        Resource::Clone(clone) => largest(&clone.meta).unwrap_or(default).saturating_mul(resource.primitives().len()),
+    let default = || largest(&configuration.resource_defaults).unwrap_or(0).max(configuration.nodes.len()).max(1);
+    match resource {
+        Resource::Clone(clone) => {
+            largest(&clone.meta).unwrap_or_else(default).saturating_mul(resource.primitives().len())
+        }
         _ => resource.primitives().len(),
-    };
-    configuration.resources.iter().map(count).fold(0, usize::saturating_add)
+    }
 }
 
 fn relations(configuration: &Configuration) -> usize {

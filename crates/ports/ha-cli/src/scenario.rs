@@ -142,6 +142,7 @@ impl Scenario {
         self.unstandby.iter().try_for_each(|node| simulation.set_standby(node, false)).context("--unstandby")?;
         self.stop.iter().try_for_each(|id| simulation.set_target_role(id, Role::Stopped)).context("--stop")?;
         self.start.iter().try_for_each(|id| simulation.set_target_role(id, Role::Started)).context("--start")?;
+        cib::limits::check_probes(&simulation.cluster).map_err(|(cause, remedy)| anyhow!("{cause}; {remedy}"))?;
         self.op_inject.iter().try_for_each(|result| simulation.inject(result)).context("--op-inject")?;
         self.op_fail.iter().try_for_each(|result| simulation.fail_operation(result)).context("--op-fail")?;
         self.quorum.into_iter().for_each(|has_quorum| simulation.set_quorum(has_quorum));

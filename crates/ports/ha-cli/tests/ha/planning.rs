@@ -69,6 +69,14 @@ fn mistaken_events_are_refused_with_a_remedy() {
 }
 
 #[test]
+fn a_start_with_too_many_probes_is_refused() {
+    let primitives: String = (0..2000).map(|n| format!("<primitive id='p{n}' class='lsb' type='x'/>")).collect();
+    let file = edited_example("probes", "<resources>", &format!("<resources>{primitives}"));
+    let nodes: Vec<String> = (0..500).map(|n| format!("n{n}")).collect();
+    assert_contains(&ha(&file, &format!("simulate --node-up {}", nodes.join(","))).stderr, "1006500 probes");
+}
+
+#[test]
 fn an_invalid_value_stops_the_native_rules_only() {
     let file = edited_example("invalid", "freeze", "frozen");
     for (rules, code) in [("native", 1), ("pacemaker", 0)] {
