@@ -80,9 +80,7 @@ fn try_all(baseline: &Baseline, failures: &[Vec<&str>], console: &mut dyn Consol
             // The planner gets as much stack as it has on the main thread.
             std::thread::Builder::new().stack_size(8 << 20).spawn_scoped(scope, move || {
                 let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < failures.len());
-                std::iter::from_fn(take)
-                    .try_for_each(|index| sender.send((index, baseline.lose(&failures[index]))))
-                    .ok()
+                while take().is_some_and(|index| sender.send((index, baseline.lose(&failures[index]))).is_ok()) {}
             })?;
         }
         drop(sender);
