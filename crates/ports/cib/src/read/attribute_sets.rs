@@ -199,19 +199,23 @@ fn option_value(context: &mut Context, pair: &Pair, known: &Known) -> Result<Opt
             return Ok(matches!(kind, Type::Score).then(|| Score::parse_lossy(value).to_string()));
         }
     };
-    if known.name == "on-fail" && normalized == "restart-container" {
-        return Err(pair.element.unsupported("container resources", "use on-fail=restart"));
-    }
     if !known.name.ends_with(FAILURE_STICKINESS) {
         return Ok(Some(normalized));
     }
     match normalized.as_str() {
         "0" => Ok(None),
         "-INFINITY" => Ok(Some("1".to_string())),
-        _ => Err(pair.element.unsupported(
-            &format!("values of {} other than 0 and -INFINITY", known.name),
-            "set migration-threshold to the number of failures after which a resource is to move",
-        )),
+        _ => {
+            let feature = format!("values of {} other than 0 and -INFINITY", known.name);
+            let remedy = "set migration-threshold to the number of failures after which a resource is to move";
+            let problem = pair.element.unsupported(&feature, remedy);
+            // Only Heartbeat acts on the option. Files that were upgraded to Pacemaker may still carry it.
+            if context.schema == Schema::Unnamed {
+                return Err(problem);
+            }
+            context.findings.add(Severity::Error, problem);
+            Ok(None)
+        }
     }
 }
 

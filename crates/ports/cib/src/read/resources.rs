@@ -202,7 +202,8 @@ fn read_operation<'t>(context: &mut Context<'t>, element: &'t Element<'t>) -> Re
     context.check(element, &[&timing[..], &options].concat(), &["instance_attributes", "meta_attributes"])?;
     let on_fail = element.keyword("on-fail")?;
     if on_fail == Some(OnFail::RestartContainer) {
-        return Err(element.unsupported("container resources", "use on-fail=\"restart\""));
+        let cause = "the resource has no container, so `restart-container` has no effect";
+        context.findings.add(Severity::Note, element.problem(cause, "remove `on-fail`"));
     }
     let (meta, parameters) = read_meta_and_parameters(context, element, Scope::Operation, &["requires", "prereq"])?;
     let start_delay = context.tolerate(element.duration("start-delay"));

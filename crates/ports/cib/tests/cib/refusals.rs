@@ -1,6 +1,6 @@
 //! Invalid documents, unsupported features and limits.
 
-use crate::{CONSTRAINTS, EXAMPLE, edited, line_of};
+use crate::{CONSTRAINTS, EXAMPLE, HEARTBEAT, edited, line_of};
 use cib::Severity;
 
 #[track_caller]
@@ -32,6 +32,7 @@ fn unsupported_features_are_refused_by_name() {
     ] {
         assert_addition_refused(anchor, addition, &format!("{feature} are not supported"));
     }
+    assert_refused(&edited(HEARTBEAT, "-INFINITY", "-100"), None, "set migration-threshold");
 }
 
 #[test]
