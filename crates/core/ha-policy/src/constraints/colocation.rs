@@ -116,10 +116,19 @@ fn pairs(constraint: &model::Colocation) -> Vec<Pair<'_>> {
     };
     let mut pairs = Vec::new();
     for set in sets.iter().filter(|set| set.sequential) {
-        for (earlier, later) in members(set).zip(members(set).skip(1)) {
-            let (dependent, primary) =
-                if set.ordering == SetOrdering::Group { (later, earlier) } else { (earlier, later) };
-            pairs.push(Pair { dependent, primary, score: set.score.unwrap_or(score), attribute: None });
+        let score = set.score.unwrap_or(score);
+        let pair = |dependent, primary| Pair { dependent, primary, score, attribute: None };
+        for (index, (earlier, later)) in members(set).zip(members(set).skip(1)).enumerate() {
+            if score.is_negative() {
+                // Being apart is not transitive, so each member must avoid all earlier ones.
+                pairs.extend(members(set).take(index + 1).map(|earlier| pair(later, earlier)));
+            } else {
+                pairs.push(if set.ordering == SetOrdering::Group {
+                    pair(later, earlier)
+                } else {
+                    pair(earlier, later)
+                });
+            }
         }
     }
     // Each set depends on the next. In a sequential set, the members at the ends stand for the others.

@@ -71,7 +71,7 @@ pub fn resolve<'a>(cluster: &Cluster<'a>) -> Orders<'a> {
     if !cluster.options.is_native() {
         // Of several constraints on the same two actions, Pacemaker heeds only the first, even if it is the weakest.
         let mut seen = BTreeSet::new();
-        orders.pairs.retain(|order| order.strength == Strength::Serial || seen.insert((order.first, order.then)));
+        orders.pairs.retain(|order| seen.insert((order.first, order.then)));
     }
     orders
 }

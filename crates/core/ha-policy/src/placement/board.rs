@@ -150,8 +150,8 @@ impl<'b, 'a> Board<'b, 'a> {
     /// Gives a resource further colocations.
     pub fn add_ties(&mut self, id: ResourceId, primaries: &[ColocationId], dependents: &[ColocationId]) {
         let ties = &mut self.entries[id].ties;
-        ties.primaries.splice(0..0, primaries.iter().copied());
-        ties.dependents.splice(0..0, dependents.iter().copied());
+        ties.primaries.splice(0..0, primaries.iter().rev().copied());
+        ties.dependents.splice(0..0, dependents.iter().rev().copied());
         ties.sort(self.cluster, &self.constraints.colocations.all);
     }
 

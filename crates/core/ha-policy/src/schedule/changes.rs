@@ -5,7 +5,7 @@ use crate::cluster::operations::is_probe;
 use crate::cluster::replay::in_call_order;
 use crate::cluster::{Cluster, Recorded};
 use crate::ids::{NodeId, ResourceId};
-use crate::model::{ExecutionStatus, Millis, OperationRecord, ResourceHistory, ReturnCode, Task};
+use crate::model::{ExecutionStatus, Millis, NoQuorumPolicy, OperationRecord, ResourceHistory, ReturnCode, Task};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A recurring operation that a node is running.
@@ -26,8 +26,11 @@ pub struct Changes<'a> {
 
 pub fn detect<'a>(cluster: &Cluster<'a>) -> Changes<'a> {
     let mut changes = Changes::default();
+    // Pacemaker stops a changed resource even if, without quorum, it cannot start it again.
+    let is_frozen = cluster.options.is_native() && cluster.options.quorum_policy() == NoQuorumPolicy::Freeze;
     for &Recorded { resource: id, node, history, is_active } in &cluster.findings.histories {
-        let is_checked = is_active && cluster.nodes[node].is_available() && cluster.tree[id].definition().is_some();
+        let is_checked =
+            is_active && !is_frozen && cluster.nodes[node].is_available() && cluster.tree[id].definition().is_some();
         let mut change = Change::None;
         if is_checked && cluster.tree[id].agent() != Some(&history.agent) {
             change = Change::NeedsRestart;

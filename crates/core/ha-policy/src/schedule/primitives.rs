@@ -136,11 +136,11 @@ fn obstacle(context: &Context, id: ResourceId, action: OrderAction, node: Option
     let is_rising = matches!(action, Start | Promote);
     let lacks_quorum = match cluster.options.quorum_policy() {
         NoQuorumPolicy::Ignore => false,
-        NoQuorumPolicy::Freeze => context.targets[id].role > status.role,
+        NoQuorumPolicy::Freeze => context.targets[id].role > status.role || context.changes.restart.contains(&id),
         NoQuorumPolicy::Demote => status.role < Role::Unpromoted,
         NoQuorumPolicy::Stop | NoQuorumPolicy::Suicide => true,
     };
-    if !is_rising && context.is_fenced[node] {
+    if !is_rising && context.is_fenced[node] && (status.managed || status.blocked || cluster.options.is_native()) {
         None
     } else if (action == Stop && !status.managed) || (action == Start && status.blocked) {
         Some(Blocked::Unmanaged)
