@@ -207,13 +207,11 @@ fn hard_constraints_hold(simulation: &Simulation, run: &Run) -> Result<(), Strin
 }
 
 #[test]
-#[ignore = "the native rules do not pass this yet"]
 fn hard_constraints_always_hold() {
     play(Control::Full, PlacementRules::Native, hard_constraints_hold);
 }
 
 #[test]
-#[ignore = "the native rules do not pass this yet"]
 fn planning_again_after_a_plan_settles() {
     play(Control::Partial, PlacementRules::Native, |_, run| {
         let work: Vec<String> = run.next.runnable().map(|action| action.task.to_string()).collect();

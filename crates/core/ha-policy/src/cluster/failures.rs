@@ -6,6 +6,7 @@ use super::tree::split_instance;
 use crate::ids::{NodeId, ResourceId};
 use crate::model::{ExecutionStatus, OperationRecord, ResourceHistory, Score, Timestamp};
 use crate::plan::{Source, Warning};
+use std::collections::BTreeSet;
 
 /// The failures of all operations of one resource on one node.
 #[derive(Clone, Copy, Default)]
@@ -70,7 +71,7 @@ pub fn effective_count(cluster: &Cluster, resource: ResourceId, node: NodeId) ->
 }
 
 pub fn enforce_thresholds(cluster: &mut Cluster) {
-    let cleared: std::collections::BTreeSet<_> =
+    let cleared: BTreeSet<_> =
         cluster.findings.to_clear.keys().map(|&(resource, node)| (cluster.representative(resource), node)).collect();
     for (id, node) in Vec::from_iter(cluster.findings.failures.keys().copied()) {
         let resource = &cluster.tree[id];

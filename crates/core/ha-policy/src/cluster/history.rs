@@ -89,7 +89,8 @@ impl<'a> Reader<'_, 'a> {
             status[holder].role = status[holder].role.max(role);
             // The history is read node by node, so a clone can only have the node as its last.
             let active = &mut status[holder].active;
-            if if tree[holder].is_clone() { active.last() != Some(&node) } else { !active.contains(&node) } {
+            let is_listed = if tree[holder].is_clone() { active.last() == Some(&node) } else { active.contains(&node) };
+            if !is_listed {
                 active.push(node);
             }
             if tree[holder].parent.is_some_and(|parent| tree[parent].is_clone()) {
@@ -130,8 +131,8 @@ impl<'a> Reader<'_, 'a> {
             _ => None,
         };
         found.or_else(|| self.orphans.get(history.id.as_str()).copied()).unwrap_or_else(|| {
-            let Cluster { tree, options, clock, .. } = &mut *self.cluster;
-            let orphan = tree.add_orphan(&history.id, &history.agent, options, super::Scope::new(clock));
+            let scope = self.cluster.scope();
+            let orphan = self.cluster.tree.add_orphan(&history.id, &history.agent, &self.cluster.options, scope);
             self.orphans.insert(&history.id, orphan);
             self.add_statuses();
             orphan
@@ -158,16 +159,17 @@ impl<'a> Reader<'_, 'a> {
         // An instance that needs no fencing may start elsewhere at once, so one on a lost node does not use up a number.
         let is_everywhere =
             tree[clone].as_clone().is_some_and(|options| options.max as usize == cluster.nodes.all.len());
-        let counts = cluster.needs_fencing(first) || cluster.nodes[node].is_responsive() || is_everywhere;
-        found
-            .filter(|&id| counts || !cluster.options.unfenced_recovery && !cluster.options.fencing || tree[id].orphan)
-            .unwrap_or_else(|| {
-                let Cluster { tree, options, clock, .. } = &mut *self.cluster;
-                let instance = tree.add_orphan_instance(clone, options, super::Scope::new(clock));
-                let id = tree.counterpart(first, instance);
-                self.add_statuses();
-                id
-            })
+        let is_replaceable = !cluster.needs_fencing(first)
+            && !cluster.nodes[node].is_responsive()
+            && !is_everywhere
+            && (cluster.options.fencing || cluster.options.unfenced_recovery);
+        if let Some(id) = found.filter(|&id| !is_replaceable || tree[id].orphan) {
+            return id;
+        }
+        let scope = cluster.scope();
+        let instance = self.cluster.tree.add_orphan_instance(clone, &self.cluster.options, scope);
+        self.add_statuses();
+        self.cluster.tree.counterpart(first, instance)
     }
 
     fn add_statuses(&mut self) {

@@ -12,7 +12,9 @@ pub mod rules;
 pub mod tree;
 
 use crate::ids::{IdVec, NodeId, ResourceId};
-use crate::model::{Configuration, Millis, NoQuorumPolicy, PlacementRules, ResourceHistory, Role, State, Timestamp};
+use crate::model::{
+    Configuration, Millis, NoQuorumPolicy, NodeState, PlacementRules, ResourceHistory, Role, State, Timestamp,
+};
 use crate::plan::{Instance, Reason, Source, Warning};
 use nodes::Nodes;
 use options::Options;
@@ -179,7 +181,7 @@ impl<'a> Cluster<'a> {
     /// Whether the state of the primitive on the node is known, so that it needs no probe.
     pub fn is_known(&self, id: ResourceId, node: NodeId) -> bool {
         let resource = &self.tree[id];
-        let probed = |state: &crate::model::NodeState| state.probed.covers(resource.name);
+        let probed = |state: &NodeState| state.probed.covers(resource.name);
         (resource.number.is_none() && self.nodes[node].state.is_some_and(probed)) || self.is_recorded(id, node)
     }
 

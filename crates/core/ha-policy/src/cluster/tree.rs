@@ -3,7 +3,7 @@
 use super::nodes::Node;
 use super::options::Options;
 use super::rules::{Scope, Values, leading_integer};
-use crate::ids::{IdVec, ResourceId};
+use crate::ids::{Id, IdVec, ResourceId};
 use crate::model::value::parse_bool;
 use crate::model::{
     self, Agent, AgentClass, AttributeSet, CloneSet, Cloned, Configuration, Group, Keyword, Millis, Primitive, Role,
@@ -379,7 +379,7 @@ impl<'a> Builder<'_, 'a> {
             name,
             kind,
             parent,
-            top: above.map_or(crate::ids::Id::new(tree.all.len()), |above| above.top),
+            top: above.map_or(ResourceId::new(tree.all.len()), |above| above.top),
             children: Vec::new(),
             number,
             unique: above.is_none_or(|above| above.unique),

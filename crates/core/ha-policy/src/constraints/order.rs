@@ -144,8 +144,10 @@ impl Resolver<'_, '_> {
     fn between(&mut self, first_set: &ResourceSet, then_set: &ResourceSet) {
         let (firsts, thens, kind) = (self.events(first_set), self.events(then_set), self.constraint.kind);
         let needs_one = first_set.require_all == Some(false) && is_rising(first_set.action.unwrap_or_default());
-        // In a sequential set, the members at the ends stand for the others.
-        let involved = |set: &ResourceSet| if set.sequential { 1 } else { set.resources.len() };
+        // In a sequential set, the members at the ends stand for the others. Pacemaker relates all of them, unless
+        // `sequential` is spelled out.
+        let is_native = self.cluster.options.is_native();
+        let involved = |set: &ResourceSet| if set.sequential && is_native { 1 } else { set.resources.len() };
         for &first in firsts.iter().rev().take(involved(first_set)) {
             for &then in thens.iter().take(involved(then_set)) {
                 if !needs_one {

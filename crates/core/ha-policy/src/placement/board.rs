@@ -7,6 +7,7 @@ use crate::constraints::colocation::{Colocation, Ties};
 use crate::ids::{ColocationId, IdVec, NodeId, ResourceId};
 use crate::model::{Role, Score};
 use crate::plan::Explanation;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,10 @@ pub struct Board<'b, 'a> {
     pub spares: super::native::Spares,
     /// The instances of each clone that have been placed, by node.
     pub instances: BTreeMap<(ResourceId, NodeId), Vec<ResourceId>>,
+    /// How often the scores of one resource have been added to those of another.
+    pub visits: Cell<usize>,
+    /// The instances of each placed clone, in the sequence in which they chose.
+    pub sequences: BTreeMap<ResourceId, Vec<ResourceId>>,
     pub explanations: BTreeMap<ResourceId, Explanation>,
 }
 
@@ -77,6 +82,8 @@ impl<'b, 'a> Board<'b, 'a> {
             capacity: super::utilization::Capacity::new(cluster),
             spares: super::native::Spares::new(cluster, constraints),
             instances: BTreeMap::new(),
+            visits: Cell::new(0),
+            sequences: BTreeMap::new(),
             explanations: BTreeMap::new(),
         }
     }

@@ -26,6 +26,7 @@ pub fn place(board: &mut Board, clone: ResourceId, options: &CloneOptions) {
     if options.promotable {
         promotion::choose_roles(board, clone, options, &instances);
     }
+    board.sequences.insert(clone, instances);
 }
 
 /// Sorts first the instances that have the best claim to stay as they are.
@@ -102,7 +103,9 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
                 self.try_place(instance, None);
             } else {
                 self.board.edit_subtree(instance, |sheet| sheet.ban_everywhere(&Source::CloneLimit));
-                place_resource(self.board, instance, None);
+                for id in cluster.tree.subtree(instance) {
+                    self.board.assign(id, None);
+                }
             }
         }
     }

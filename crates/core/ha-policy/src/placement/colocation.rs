@@ -137,7 +137,7 @@ impl Tie<'_, '_, '_> {
             let nodes = usable.filter_map(|&instance| Some((self.board.location(instance)?, Weight::default())));
             self.commit(self.board.table(self.dependent).plus(&Table::with(Some(Weight::BANNED), nodes)));
         } else {
-            instances.iter().for_each(|&instance| self.with(instance));
+            self.board.sequences.get(&clone).cloned().into_iter().flatten().for_each(|instance| self.with(instance));
         }
     }
 

@@ -15,6 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// visits, each further resource counts only once.
 const MAX_REPEATED_VISITS: usize = 2000;
 
+/// Along a chain, each resource visits all later ones. After this many visits in one plan, only the nearest count.
+const MAX_VISITS_PER_PLAN: usize = 2_000_000;
+const NEAREST: usize = 8;
+
 #[derive(Clone, Copy)]
 pub struct Influence {
     /// Follows colocations from dependent to primary instead of the other way.
@@ -71,6 +75,7 @@ impl Influence {
                     next = Some((member, colocation, score));
                 } else {
                     visits += 1;
+                    board.visits.update(|visits| visits + 1);
                     if !self.merge(board, sheet, resource, colocation, score, binding) {
                         continue;
                     }
@@ -79,8 +84,13 @@ impl Influence {
                 path.push(Visit { resource, followed: 0, score });
                 continue;
             }
-            let Some(visit) = path.last_mut() else { return };
-            let ties = &board.entries[visit.resource].ties;
+            let is_exhausted = visits >= NEAREST && board.visits.get() >= MAX_VISITS_PER_PLAN;
+            let Some(visit) = path.last_mut().filter(|_| !is_exhausted) else { return };
+            // Pacemaker sees the dependents of a group only once the group has handed them to its last member.
+            let is_hidden =
+                !self.towards_primaries && tree[visit.resource].is_group() && !board.cluster.options.is_native();
+            let holder = tree[visit.resource].children.last().filter(|_| is_hidden).unwrap_or(&visit.resource);
+            let ties = &board.entries[*holder].ties;
             let Some(&id) = if self.towards_primaries { &ties.primaries } else { &ties.dependents }.get(visit.followed)
             else {
                 if visits < MAX_REPEATED_VISITS {

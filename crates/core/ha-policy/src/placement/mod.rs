@@ -161,11 +161,9 @@ fn finish_primitive(board: &mut Board, id: ResourceId, preferred: Option<NodeId>
     let status = &cluster.status[id];
     let mut sheet = board.entries[id].sheet.clone();
     // Dependents cannot take away the last node, so they make no difference to a resource that has only one.
-    if sheet.is_traced()
-        || cluster.tree[id].number.is_some()
-        || board.count(&sheet.table, |weight| weight != Weight::BANNED) > 1
-        || !board.has_candidate(&sheet.table)
-    {
+    let has_one_node =
+        board.count(&sheet.table, |weight| weight != Weight::BANNED) == 1 && board.has_candidate(&sheet.table);
+    if !has_one_node || sheet.is_traced() || cluster.tree[id].number.is_some() {
         for tie in board.entries[id].ties.dependents.iter().map(|&tie| board.colocation(tie)) {
             if has_influence(board, tie, tie.primary) {
                 Influence::OF_DEPENDENTS.apply(board, &mut sheet, tie.dependent, tie);

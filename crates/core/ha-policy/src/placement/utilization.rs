@@ -11,6 +11,9 @@ use crate::plan::Source;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Each resource of a chain looks at the whole chain, so the search for those that must fit together ends here.
+const MAX_COMPANIONS: usize = 256;
+
 type Amounts<'a> = BTreeMap<&'a str, i64>;
 
 /// Empty under the default strategy.
@@ -96,7 +99,7 @@ fn companions(board: &Board, id: ResourceId) -> BTreeSet<ResourceId> {
     let tree = &board.cluster.tree;
     let mut seen = BTreeSet::from([id]);
     let mut queue = vec![id];
-    while let Some(resource) = queue.pop() {
+    while let Some(resource) = queue.pop().filter(|_| seen.len() < MAX_COMPANIONS) {
         let ties = &board.entries[resource].ties;
         let mandatory = ties.primaries.iter().chain(&ties.dependents).map(|&tie| board.colocation(tie));
         let mandatory = mandatory.filter(|tie| tie.score == Score::INFINITY);

@@ -3,6 +3,7 @@
 use super::Context;
 use super::graph::{Graph, Link, Verb};
 use crate::cluster::Cluster;
+use crate::cluster::nodes::Node;
 use crate::cluster::tree::Requires;
 use crate::ids::{IdVec, NodeId, ResourceId, StepId};
 use crate::model::OrderAction::{Demote, Promote, Start, Stop};
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 pub fn targets(cluster: &Cluster, warnings: &mut Vec<Warning>) -> IdVec<NodeId, bool> {
     // Fencing is pointless if nothing would be recovered.
     let manages_any = cluster.status.values().any(|status| status.managed);
-    let decide = |(id, node): (NodeId, &crate::cluster::nodes::Node)| {
+    let decide = |(id, node): (NodeId, &Node)| {
         let Some(cause) = node.unclean.clone() else { return false };
         let is_fenced = manages_any && cluster.can_fence(id);
         if cluster.options.fencing && !is_fenced {

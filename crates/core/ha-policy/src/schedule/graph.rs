@@ -1,7 +1,7 @@
 //! The graph of everything that could happen, in which propagation decides what must and what cannot.
 
 use crate::cluster::Cluster;
-use crate::ids::{IdVec, NodeId, ResourceId, StepId};
+use crate::ids::{Id, IdVec, NodeId, ResourceId, StepId};
 use crate::model::{self, Millis, OrderAction};
 use crate::plan::{Blocked, NotifyPhase, Reason};
 
@@ -213,7 +213,6 @@ pub struct Adjacency {
 
 impl Adjacency {
     pub fn new(steps: usize, edges: impl Iterator<Item = Edge>, side: impl Fn(&Edge) -> StepId) -> Adjacency {
-        use crate::ids::Id;
         let mut edges: Vec<Edge> = edges.collect();
         edges.sort_by_key(&side);
         let mut starts = vec![0; steps + 1];
@@ -223,7 +222,7 @@ impl Adjacency {
     }
 
     pub fn of(&self, step: StepId) -> &[Edge] {
-        let index = crate::ids::Id::index(step);
+        let index = step.index();
         &self.edges[self.starts[index]..self.starts[index + 1]]
     }
 }

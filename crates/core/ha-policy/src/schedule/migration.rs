@@ -7,6 +7,9 @@ use crate::model::OrderAction::{Start, Stop};
 use crate::plan::Reason;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A resource whose stop delays more steps than this is restarted, which is always safe.
+const MAX_SEARCH: usize = 2000;
+
 #[derive(Clone, Copy)]
 struct Move {
     resource: ResourceId,
@@ -24,6 +27,10 @@ impl Migrations {
     pub fn candidates(context: &Context, graph: &Graph) -> Migrations {
         let candidates = context.cluster.tree.all.ids().filter_map(|id| candidate(context, graph, id));
         Migrations(candidates.map(|candidate| (candidate.stop, candidate)).collect())
+    }
+
+    pub fn clear(&mut self) {
+        self.0.clear();
     }
 
     /// The starts that interrupt no service, and so restart nothing that is ordered after them.
@@ -119,7 +126,7 @@ fn must_stop_first(graph: &Graph, candidate: Move, moves: &BTreeMap<StepId, Move
     while let Some(step) = stack.pop() {
         let own_start = moves.get(&step).map(|other| other.start);
         for edge in outgoing.of(step).iter().filter(|edge| Some(edge.then) != own_start) {
-            if edge.then == candidate.start {
+            if edge.then == candidate.start || seen.len() > MAX_SEARCH {
                 return true;
             }
             // What delays another migration also delays the stop that ends it.

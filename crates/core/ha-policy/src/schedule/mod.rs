@@ -21,6 +21,9 @@ use crate::ids::{IdVec, NodeId, ResourceId};
 use crate::placement::Target;
 use crate::plan::{Action, ResourcePlan, Warning};
 
+/// If migrations still rule each other out after this many rounds, all moving resources are restarted instead.
+const MAX_MIGRATION_ROUNDS: u32 = 8;
+
 /// What the graph is built from.
 struct Context<'c, 'a> {
     cluster: &'c Cluster<'a>,
@@ -59,11 +62,13 @@ pub fn schedule<'a>(
 
     // A resource that turns out unable to migrate restarts its dependents, which may keep others from migrating.
     let mut migrations = migration::Migrations::candidates(context, graph);
-    loop {
+    for round in 1.. {
         propagate::run(context, graph, migrations.starts());
         orders::separate(context, graph);
         if !migrations.drop_impossible(graph) {
             break;
+        } else if round == MAX_MIGRATION_ROUNDS {
+            migrations.clear();
         }
     }
 

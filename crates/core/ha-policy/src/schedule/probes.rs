@@ -7,7 +7,7 @@ use crate::ids::{NodeId, ResourceId};
 use crate::model::OrderAction::{Start, Stop};
 use crate::model::{Discovery, Probed};
 use crate::plan::{Blocked, Reason};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, unfencing: &Unfencing) {
     let (cluster, tree) = (context.cluster, &context.cluster.tree);
@@ -16,11 +16,12 @@ pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, unfencing: &Unf
     }
     // Nodes that have probed everything need no look at each resource, which keeps a settled cluster cheap.
     let nodes: Vec<NodeId> = cluster.nodes.all.ids().filter(|&node| cluster.nodes[node].is_responsive()).collect();
-    let (mut unlisted, mut listed) = (Vec::new(), BTreeSet::new());
+    let mut unlisted = Vec::new();
+    let mut listed: BTreeMap<ResourceId, Vec<NodeId>> = BTreeMap::new();
     for &node in &nodes {
         match cluster.nodes[node].state.map(|state| &state.probed) {
             Some(Probed::AllExcept(names)) => {
-                listed.extend(names.iter().filter_map(|name| Some((tree.find(name)?, node))))
+                names.iter().filter_map(|name| tree.find(name)).for_each(|id| listed.entry(id).or_default().push(node));
             }
             _ => unlisted.push(node),
         }
@@ -29,12 +30,12 @@ pub fn add<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, unfencing: &Unf
         if cluster.representative(id) != id {
             continue;
         }
-        let (shared, own) = match resource.number {
-            Some(_) => (&nodes, listed.range((id, crate::ids::Id::new(0))..).take(0)),
-            None => (&unlisted, listed.range((id, crate::ids::Id::new(0))..).take(usize::MAX)),
+        let candidates = match resource.number {
+            Some(_) => [&nodes[..], &[]],
+            None => [&unlisted[..], listed.get(&id).map_or(&[][..], |nodes| nodes)],
         };
-        let candidates = shared.iter().copied().chain(own.take_while(|pair| pair.0 == id).map(|pair| pair.1));
-        let unknown: Vec<NodeId> = candidates.filter(|&node| !cluster.is_known(id, node)).collect();
+        let unknown: Vec<NodeId> =
+            candidates.into_iter().flatten().copied().filter(|&node| !cluster.is_known(id, node)).collect();
         if !unknown.is_empty() {
             probe(context, graph, unfencing, id, &discoverable(context, id, unknown));
         }
@@ -79,8 +80,7 @@ fn probe<'a>(
         unfencing.order_before(cluster, graph, id, step, Link::Sequence);
     }
     // A probe may find a dependent that must stop first.
-    let earlier = cluster.tree[id].parent.filter(|&parent| cluster.tree[parent].is_group());
-    if let Some(group) = earlier {
+    if let Some(group) = resource.parent.filter(|&parent| cluster.tree[parent].is_group()) {
         graph.link_all_after(probed, (group, Verb::Do(Stop)), Link::Soft);
     }
 }

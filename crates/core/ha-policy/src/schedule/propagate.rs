@@ -118,19 +118,24 @@ impl Propagator<'_, '_, '_> {
         if step.verb != completion(self.context.cluster, resource, action) {
             return;
         }
-        let (is_needed, node) = (step.is_needed(), step.node);
+        let (is_needed, is_blocked, node) = (step.is_needed(), step.is_blocked(), step.node);
         for holder in tree.lineage(resource).skip(1) {
             let begin = self.graph.first(holder, action);
             let Some((begin, end)) = begin.zip(self.graph.find(holder, Verb::Done(action)).next()) else { continue };
             if is_needed {
                 self.require(begin, Need::Own(Reason::Ordering));
                 self.require(end, Need::RequiredBy(id));
-                if node.is_some() && !self.seamless.contains(&id) {
-                    self.needed_on.extend([(end, node), (end, None)]);
-                }
+                // A one-way order on the holder may now apply to this member.
+                self.enqueue(begin);
             }
-            self.enqueue(begin);
-            self.enqueue(end);
+            let triggers = is_needed && node.is_some() && !self.seamless.contains(&id);
+            if triggers && self.needed_on.insert((end, node)) {
+                self.needed_on.insert((end, None));
+                self.enqueue(end);
+            }
+            if is_blocked && !self.graph.steps[end].is_blocked() {
+                self.enqueue(end);
+            }
         }
     }
 
