@@ -287,15 +287,18 @@ impl<'r, 'a> Replay<'r, 'a> {
         let has_moved_on = has_newer_state(there, arrival.unwrap_or(record), arrival.is_some());
         let status = &mut self.cluster.status[self.resource];
         match arrival {
-            None if has_source_moved_on && is_target_online && !has_moved_on => self.also_active_on = Some(target),
+            None if is_target_online && !has_moved_on => {
+                let starts_again =
+                    |later: &OperationRecord| later.task == Task::Start && later.call_id > record.call_id;
+                if !self.history.operations.iter().any(starts_again) {
+                    status.half_migrated = Some((self.node, target));
+                }
+                self.also_active_on = Some(target);
+            }
             _ if has_source_moved_on => {}
             Some(arrival) if arrival.return_code == ReturnCode::OK && arrival.status == ExecutionStatus::Done => {
                 self.role = Some(Role::Stopped);
                 status.migrated_from.push(self.node);
-            }
-            None if is_target_online && !has_moved_on => {
-                status.half_migrated = Some((self.node, target));
-                self.also_active_on = Some(target);
             }
             Some(_) if is_target_online && !has_moved_on => self.also_active_on = Some(target),
             _ => self.response = self.response.max(Response::Restart),
