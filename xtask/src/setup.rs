@@ -70,6 +70,11 @@ pub fn for_advisories() -> Vec<String> {
     install_crate("cargo-deny", "cargo-deny", "checking security advisories").into_iter().collect()
 }
 
+/// Installs Pacemaker's command-line tools, without its daemons.
+pub fn for_ha_check() -> Vec<String> {
+    install_packages(&[("/usr/sbin/crm_simulate", "pacemaker-cli-utils", "comparing HA plans")])
+}
+
 /// Installs valgrind and the runner that reads its output.
 pub fn for_counts() -> Vec<String> {
     let purpose = "counting instructions";

@@ -32,8 +32,10 @@ enum Run {
     IgnoredTests,
     /// Checks the dependencies against the RustSec advisory database.
     Advisories,
+    /// Arguments for `ha-check`, which runs Pacemaker's `crm_simulate`.
+    HaCheck(&'static str),
 }
-use Run::{Advisories, Cargo, EndToEnd, IgnoredTests, Sim};
+use Run::{Advisories, Cargo, EndToEnd, HaCheck, IgnoredTests, Sim};
 
 /// Every test enforces its own limits and exits with a non-zero status if it misses one.
 const TESTS: &[(&str, Run)] = &[
@@ -87,6 +89,8 @@ const TESTS: &[(&str, Run)] = &[
     ("ssd", EndToEnd("ssd")),
     // A release build checks 1,500 random topologies instead of 60.
     ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
+    ("ha-differential", HaCheck("differential")),
+    ("ha-bench", HaCheck("bench")),
     ("ignored-tests", IgnoredTests),
     ("counts", Cargo("xtask counts")),
     ("advisories", Advisories),
@@ -102,7 +106,7 @@ impl Run {
         match self {
             Sim(_) => "sim",
             EndToEnd(_) => "e2e",
-            Cargo(_) | IgnoredTests | Advisories => "other",
+            Cargo(_) | IgnoredTests | Advisories | HaCheck(_) => "other",
         }
     }
 
@@ -113,6 +117,7 @@ impl Run {
             Cargo(args) => Step::cargo(name, args),
             IgnoredTests => suite::workspace_tests(name).args(["--", "--ignored", "soak_"]),
             Advisories => Step::cargo(name, "deny check advisories"),
+            HaCheck(args) => Step::cargo(name, &format!("run --release --package ha-check -- {args}")),
         };
         let required_output = REQUIRED_OUTPUT.iter().find(|(test, _)| *test == name).map(|(_, text)| *text);
         Step { timeout: TIMEOUT, required_output, ..step }
@@ -139,6 +144,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         }
         if needs(|run| matches!(run, Advisories)) {
             problems.extend(setup::for_advisories());
+        }
+        if needs(|run| matches!(run, HaCheck(_))) {
+            problems.extend(setup::for_ha_check());
         }
         problems
     });
