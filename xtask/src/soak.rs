@@ -1,7 +1,7 @@
 //! `cargo xtask soak`: tests that take too long for CI.
 
+use crate::setup;
 use crate::step::{Report, Step};
-use crate::{setup, suite};
 use clap::Args;
 use std::path::Path;
 use std::time::Duration;
@@ -27,15 +27,12 @@ enum Run {
     EndToEnd(&'static str),
     /// Arguments for cargo.
     Cargo(&'static str),
-    /// Workspace tests that are marked `#[ignore]` and have `soak_` in their name. Other ignored tests must not run:
-    /// they are child processes of a test, or they regenerate golden files.
-    IgnoredTests,
     /// Checks the dependencies against the RustSec advisory database.
     Advisories,
     /// Arguments for `ha-check`, which runs Pacemaker's `crm_simulate`.
     HaCheck(&'static str),
 }
-use Run::{Advisories, Cargo, EndToEnd, HaCheck, IgnoredTests, Sim};
+use Run::{Advisories, Cargo, EndToEnd, HaCheck, Sim};
 
 /// Every test enforces its own limits and exits with a non-zero status if it misses one.
 const TESTS: &[(&str, Run)] = &[
@@ -85,13 +82,14 @@ const TESTS: &[(&str, Run)] = &[
     ("hwflush-check", EndToEnd("hwflush-check")),
     ("manual-examples", EndToEnd("manual-examples")),
     ("mds-membership", EndToEnd("mds-membership --rounds 10")),
+    ("metadata-scale", EndToEnd("metadata-scale")),
     ("security", EndToEnd("security")),
     ("ssd", EndToEnd("ssd")),
+    ("upgrade", EndToEnd("upgrade")),
     // A release build checks 1,500 random topologies instead of 60.
     ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
-    ("ignored-tests", IgnoredTests),
     ("counts", Cargo("xtask counts")),
     ("advisories", Advisories),
     ("fuzz", Cargo("xtask fuzz --minutes 10 --jobs 2")),
@@ -107,6 +105,7 @@ impl Run {
             Sim(_) => "sim",
             EndToEnd(_) => "e2e",
             Cargo(_) | IgnoredTests | Advisories | HaCheck(_) => "other",
+            Cargo(_) | Advisories => "other",
         }
     }
 
@@ -115,7 +114,6 @@ impl Run {
             Sim(args) => Step::cargo(name, &format!("run --release --package sim --all-features -- {args}")),
             EndToEnd(args) => Step::cargo(name, &format!("run --release --package e2e -- {args}")),
             Cargo(args) => Step::cargo(name, args),
-            IgnoredTests => suite::workspace_tests(name).args(["--", "--ignored", "soak_"]),
             Advisories => Step::cargo(name, "deny check advisories"),
             HaCheck(args) => Step::cargo(name, &format!("run --release --package ha-check -- {args}")),
         };
@@ -139,8 +137,6 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         let mut problems = Vec::new();
         if needs(|run| matches!(run, EndToEnd(_))) {
             problems.extend(setup::for_end_to_end());
-        } else if needs(|run| matches!(run, IgnoredTests)) {
-            problems.extend(setup::for_tests());
         }
         if needs(|run| matches!(run, Advisories)) {
             problems.extend(setup::for_advisories());

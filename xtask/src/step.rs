@@ -2,8 +2,9 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,10 @@ pub struct Step {
     pub timeout: Duration,
     /// If set, the step fails unless a line of standard output contains this text.
     pub required_output: Option<&'static str>,
+    /// The working directory, relative to the workspace unless it is absolute.
+    pub dir: PathBuf,
+    /// Whether standard output is printed as it arrives.
+    pub is_echoed: bool,
 }
 
 impl Step {
@@ -38,6 +43,8 @@ impl Step {
             env: Vec::new(),
             timeout: DEFAULT_TIMEOUT,
             required_output: None,
+            dir: PathBuf::new(),
+            is_echoed: true,
         }
     }
     pub fn cargo(name: &str, args: &str) -> Step {
@@ -69,11 +76,11 @@ pub fn cargo() -> String {
     std::env::var("CARGO").unwrap_or_else(|_| "cargo".into())
 }
 
-/// Runs a step without standard input. Its standard output is echoed as it arrives and appended to `lines`.
+/// Runs a step without standard input. Its standard output is appended to `lines`.
 pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), String> {
     let deadline = Instant::now() + step.timeout;
     let mut command = command(&step.program);
-    command.args(&step.args).current_dir(root).stdin(Stdio::null()).stdout(Stdio::piped());
+    command.args(&step.args).current_dir(root.join(&step.dir)).stdin(Stdio::null()).stdout(Stdio::piped());
     command.envs(step.env.iter().map(|(name, value)| (name, value)));
     // A separate process group lets a timeout kill everything that the step started.
     let mut child = command.process_group(0).spawn().map_err(|e| format!("failed to start {}: {e}", step.program))?;
@@ -93,7 +100,9 @@ pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), 
     loop {
         match receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(line) => {
-                println!("{line}");
+                if step.is_echoed {
+                    println!("{line}");
+                }
                 lines.push(line);
             }
             Err(RecvTimeoutError::Disconnected) => break,
@@ -150,6 +159,22 @@ struct StepResult {
     error: Option<String>,
 }
 
+impl StepResult {
+    fn of(root: &Path, step: &Step, lines: &mut Vec<String>) -> StepResult {
+        let start = Instant::now();
+        let error = execute(root, step, lines).err();
+        let (passed, failed) = count_tests(lines).unwrap_or((u64::from(error.is_none()), 0));
+        // A build error or a crash fails the step without any test being reported as failed.
+        let failed = failed.max(u64::from(error.is_some()));
+        StepResult { name: step.name.clone(), duration: start.elapsed(), passed, failed, error }
+    }
+    fn add(&mut self, other: StepResult) {
+        self.duration += other.duration;
+        (self.passed, self.failed) = (self.passed + other.passed, self.failed + other.failed);
+        self.error = self.error.take().into_iter().chain(other.error).reduce(|a, b| format!("{a}; {b}"));
+    }
+}
+
 impl std::fmt::Display for StepResult {
     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
         let verdict = if self.failed == 0 { "ok" } else { "FAILED" };
@@ -171,12 +196,33 @@ impl Report {
     /// Runs a command. A command that reports no test totals counts as one test.
     pub fn run(&mut self, root: &Path, step: &Step) {
         println!("== {}: {} {}", step.name, step.program, step.args.join(" "));
-        let (start, mut lines) = (Instant::now(), Vec::new());
-        let error = execute(root, step, &mut lines).err();
-        let (passed, failed) = count_tests(&lines).unwrap_or((u64::from(error.is_none()), 0));
-        // A build error or a crash fails the step without any test being reported as failed.
-        let failed = failed.max(u64::from(error.is_some()));
-        self.push(StepResult { name: step.name.clone(), duration: start.elapsed(), passed, failed, error });
+        self.push(StepResult::of(root, step, &mut Vec::new()));
+    }
+    /// Runs up to `jobs` commands at a time, in order, and prints the output of each when it ends. Steps with the same
+    /// name share one result, whose duration is their sum.
+    pub fn run_concurrently(&mut self, root: &Path, steps: Vec<Step>, jobs: usize) {
+        let (queue, (sender, finished)) = (Mutex::new(steps.into_iter()), mpsc::channel());
+        let next = || queue.lock().ok()?.next();
+        let mut results: Vec<StepResult> = Vec::new();
+        std::thread::scope(|scope| {
+            for sender in vec![sender; jobs] {
+                scope.spawn(move || {
+                    while let Some(step) = next() {
+                        let (step, mut lines) = (Step { is_echoed: false, ..step }, Vec::new());
+                        let _ = sender.send((StepResult::of(root, &step, &mut lines), step, lines));
+                    }
+                });
+            }
+            for (mut result, step, lines) in finished {
+                println!("== {}: {} {}\n{}", step.name, step.program, step.args.join(" "), lines.join("\n"));
+                result.error = result.error.map(|error| format!("{}: {error}", step.program));
+                match results.iter_mut().find(|other| other.name == result.name) {
+                    Some(total) => total.add(result),
+                    None => results.push(result),
+                }
+            }
+        });
+        results.into_iter().for_each(|result| self.push(result));
     }
     /// Runs a check, which returns one message per problem.
     pub fn check(&mut self, name: &str, check: impl FnOnce() -> Vec<String>) {
@@ -255,6 +301,18 @@ mod tests {
         assert_eq!(totals, [(1, 0), (5, 0), (5, 1), (5, 2), (0, 1), (1, 0), (0, 1)]);
         assert_eq!(report.results[2].error.as_deref(), Some("exit status: 3"));
         assert_eq!(report.finish(), ExitCode::FAILURE);
+    }
+
+    #[test]
+    fn concurrent_steps_with_one_name_share_a_result() {
+        let other = Step { name: "other".into(), ..sh("test $PWD = /") };
+        let steps =
+            vec![sh("echo 'test result: x. 5 passed; 0 failed'"), sh("exit 3"), Step { dir: "/".into(), ..other }];
+        let mut report = Report::default();
+        report.run_concurrently(&std::env::temp_dir(), steps, 2);
+        let mut totals: Vec<_> = report.results.iter().map(|r| (r.name.as_str(), r.passed, r.failed)).collect();
+        totals.sort_unstable();
+        assert_eq!(totals, [("other", 1, 0), ("sh", 5, 1)]);
     }
 
     #[test]

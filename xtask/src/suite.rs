@@ -1,10 +1,11 @@
-//! `cargo xtask test`: the workspace tests, then simulator seeds and crash images.
+//! `cargo xtask test`: the workspace tests, simulator seeds and crash images.
 //!
 //! All steps share the dev build, because a second, optimised build takes longer than it saves. The simulator's
 //! scenarios are among the workspace tests.
 
 use crate::setup;
-use crate::step::{Report, Step};
+use crate::step::{self, Report, Step};
+use serde_json::Value;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
@@ -15,20 +16,45 @@ const SIM_STEPS: [(&str, &str); 4] = [
     ("images", "images --count 5000"),
 ];
 
+/// Without all features, the simulator only tests itself.
+const CARGO_TEST: &str = "test --workspace --all-features";
+/// The number of programs that run at a time. Many tests mostly wait for other processes.
+const JOBS: usize = 3;
+/// Keeps freed memory in the process. The simulator otherwise spends a third of its time in page faults.
+const SIM_MALLOC: &str = "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=4000000000";
+
 /// Runs every step, even after a failure, so that one run reports all problems.
 pub fn run(root: &Path, report: &mut Report) {
     report.check("setup", setup::for_tests);
-    report.run(root, &workspace_tests("workspace-tests"));
-    for (name, args) in SIM_STEPS {
-        report.run(root, &Step::new(name, &built_binary("sim"), args));
+    let mut steps = Vec::new();
+    report.check("build", || build_tests(root).map(|tests| steps = tests).err().into_iter().collect());
+    if steps.is_empty() {
+        return;
     }
+    let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
+    steps.extend(SIM_STEPS.map(sim));
+    steps.push(Step::cargo("doc-tests", &format!("{CARGO_TEST} --doc")));
+    report.run_concurrently(root, steps, JOBS);
 }
 
-/// Returns the step that runs `cargo test` on the whole workspace.
-pub fn workspace_tests(name: &str) -> Step {
-    // Without all features, the simulator only tests itself. Without `PSTORAGE_BIN`, tests that run the binary would
-    // build it again with different features.
-    Step::cargo(name, "test --workspace --all-features --no-fail-fast").env("PSTORAGE_BIN", &built_binary("pstorage"))
+/// Builds the workspace's tests, and returns one step for each test program.
+fn build_tests(root: &Path) -> Result<Vec<Step>, String> {
+    let build = Step::cargo("build", &format!("{CARGO_TEST} --no-run --message-format json-render-diagnostics"));
+    let mut lines = Vec::new();
+    step::execute(root, &Step { is_echoed: false, ..build }, &mut lines)?;
+    let mut steps: Vec<Step> = lines.iter().filter_map(|line| test_step(&serde_json::from_str(line).ok()?)).collect();
+    // The longest tests start first.
+    steps.sort_by_key(|step| (!step.dir.ends_with("sim"), !step.dir.ends_with("e2e"), step.program.clone()));
+    if steps.is_empty() { Err("cargo reported no test programs".into()) } else { Ok(steps) }
+}
+
+/// Returns the step that runs a test program as cargo would, if the message announces one.
+fn test_step(message: &Value) -> Option<Step> {
+    let program = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
+    let dir = Path::new(message["manifest_path"].as_str()?).parent()?.into();
+    // Without `PSTORAGE_BIN`, tests that run the binary would build it again with different features.
+    let step = Step::new("workspace-tests", program, "").env("PSTORAGE_BIN", &built_binary("pstorage"));
+    Some(Step { dir, ..step })
 }
 
 /// Returns the path of a binary that `cargo test` builds next to xtask.
