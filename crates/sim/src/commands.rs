@@ -60,7 +60,10 @@ impl Target {
                 let (relays, caches) = (seed % 11 < 6, seed % 13 < 6);
                 let corruption = self.plan.corruption;
                 let sizes = if self.plan.large { Sizes::LARGE } else { Sizes::SMALL };
+                // About half of the runs start at feature level 1 and are upgraded in the middle.
+                let upgrade_at = (seed % 17 < 9).then_some(50 + seed * 37 % 600);
                 let shape = ClusterConfig {
+                    upgrade_at,
                     membership_changes,
                     switches,
                     clients,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use wire::integrity::IntegrityMsg;
 use wire::share::{ShareCtl, ShareMsg, ShareOp, ShareReply};
+use wire::snapshot::SnapshotMsg;
 use wire::{CsToMds, DataCtl, FromMds, MdsToCs, Msg, Refusal, ReplicaReply, ToMds};
 
 macro_rules! kinds {
@@ -29,6 +30,11 @@ kinds! {
     Msg::ReplicaData(_) => "ReplicaData",
     Msg::Raft(_) => "Raft",
     Msg::Health(_) => "Health",
+    Msg::Admin(_) => "Admin",
+    Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
+    Msg::Snapshot(SnapshotMsg::Fetch(_)) => "SnapshotFetch",
+    Msg::Snapshot(SnapshotMsg::Piece(_)) => "SnapshotPiece",
+    Msg::Snapshot(SnapshotMsg::Corrupt { .. }) => "SnapshotCorrupt",
     Msg::Data(DataCtl::Read { .. }) => "Read",
     Msg::Data(DataCtl::Allocation { .. }) => "Allocation",
     Msg::Data(DataCtl::Allocated { .. }) => "Allocated",
@@ -190,6 +196,10 @@ const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("message Death", "sent by a supervising parent process, which is not simulated; covered by end-to-end tests"),
     ("message Down", "follows a crash report from a parent process, which is not simulated"),
     ("message RolledBack", "no seed restores a store; covered by the restored-* scenarios"),
+    ("message SnapshotCorrupt", "no seed corrupts a metadata server's disk; covered by the consensus tests"),
+    ("branch salvage.metadata-behind", "no seed restores metadata; covered by the metadata-* scenarios"),
+    ("branch salvage.term-raised", "no seed restores metadata; covered by the metadata-* scenarios"),
+    ("branch salvage.chunk-changed", "no seed loses all replicas of a chunk; covered by the lost-chunk-* scenarios"),
     ("message Duplicate", "the simulator runs one process per server; an end-to-end test runs two"),
     ("message Unknown", "every simulated server is registered with the metadata cluster"),
     ("message Allocation", "sent only for extent queries; covered by the zeros-and-extents scenario"),

@@ -26,7 +26,7 @@ pub struct Load {
 
 /// A system under simulation.
 pub trait System {
-    /// Adds hosts and slots; the run starts them.
+    /// Adds the simulated hosts and their process slots, without starting the processes.
     fn build(&mut self, world: &mut World);
     /// Returns what the workload may use.
     fn load(&self) -> Load;

@@ -96,6 +96,12 @@ enum Command {
     /// The event log is the same on all metadata servers and survives restarts.
     #[command(name = "event-durability")]
     EventDurability(Flags),
+    /// A cluster of the first release is upgraded under load, partly rolled back, and finalized.
+    #[command(name = "upgrade")]
+    Upgrade(Flags),
+    /// Memory, restart time and create rate stay in proportion up to five million files.
+    #[command(name = "metadata-scale")]
+    MetadataScale(Flags),
     /// Every kind of failure reaches the event log and syslog exactly once.
     #[command(name = "event-log")]
     EventLog(Flags),
@@ -188,6 +194,8 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Discovery(flags) => run_test(name, flags, operations::discovery::run),
         Command::Drain(flags) => run_test(name, flags, operations::drain::run),
         Command::EventDurability(flags) => run_test(name, flags, operations::event_durability::run),
+        Command::Upgrade(flags) => run_test(name, flags, operations::upgrade::run),
+        Command::MetadataScale(flags) => run_test(name, flags, operations::metadata_scale::run),
         Command::EventLog(flags) => run_test(name, flags, operations::event_log::run),
         Command::FirstUse(flags) => run_test(name, flags, operations::first_use::run),
         Command::HwflushCheck(flags) => run_test(name, flags, operations::hwflush_check::run),

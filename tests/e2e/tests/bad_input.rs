@@ -220,7 +220,7 @@ fn corrupt_repositories_are_rejected() {
     let text = fs::read_to_string(fx.path("mds/mds.json")).unwrap();
     let id = text.split("cluster_id\": \"").nth(1).unwrap()[..32].to_string();
     let other: String = id.chars().rev().collect();
-    let peers = "leave it stopped and keep its directory";
+    let peers = "pstorage metadata rebuild";
     let snapshot = "store/snap-0000000000000001-00000001";
     let mds: [(&str, Corruption<'_>, &[&str]); 13] = [
         ("store/super", Corruption::Flip(20, 8160), &["metadata server 1", "`super` is corrupt", peers]),

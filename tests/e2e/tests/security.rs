@@ -92,9 +92,12 @@ fn password_admits_hosts_and_changing_it_invalidates_old_keys() {
     fx.run_on_cluster(NAME, 0, &["status"]).assert_error(&["was revoked", &hint]);
     switch_host(&mut fx, "first");
     let output = fx.run_on_cluster(NAME, 0, &["status", "--json"]).text;
-    for event in
-        ["wrong password", "has no key for this cluster", "the password was changed", "host second was shut out"]
-    {
+    for event in [
+        "wrong password",
+        "has no key for this cluster",
+        "the password was changed",
+        "the key of host second was revoked",
+    ] {
         assert_eq!(output.matches(event).count().min(1), 1, "no event contains `{event}`: {output}");
     }
 }

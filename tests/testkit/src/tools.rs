@@ -128,7 +128,7 @@ fn profile_dir() -> Result<PathBuf> {
     let me = std::env::current_exe().context("failed to locate the current executable")?;
     Ok(me.parent().context("the current executable has no parent directory")?.to_path_buf())
 }
-fn target_dir() -> Result<PathBuf> {
+pub(crate) fn target_dir() -> Result<PathBuf> {
     Ok(profile_dir()?.parent().context("the current executable is not in a cargo target directory")?.to_path_buf())
 }
 

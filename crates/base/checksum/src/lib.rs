@@ -23,6 +23,14 @@ pub fn crc32c_vectored(parts: &[&[u8]]) -> u32 {
     d.finalize() as u32
 }
 
+/// Continues a checksum: returns the CRC32C of the bytes whose checksum is `crc`, followed by `data`. The checksum of
+/// no bytes is 0.
+pub fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
+    let mut d = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
+    d.update(data);
+    d.finalize() as u32
+}
+
 /// Returns the CRC32C of a record, treating its own [`LEN`]-byte checksum field at offset `at` as zero. The field must
 /// lie within the record.
 pub fn crc32c_with_zeroed_field(record: &[u8], at: usize) -> u32 {
@@ -38,6 +46,14 @@ pub fn crc32c_with_zeroed_field(record: &[u8], at: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_checksum_can_be_continued_at_any_point() {
+        let data: Vec<u8> = (0..3000u32).map(|i| (i * 7 + i / 256) as u8).collect();
+        for at in [0, 1, 7, 64, 1000, 2999, 3000] {
+            assert_eq!(crc32c_append(crc32c_append(0, &data[..at]), &data[at..]), crc32c(&data), "{at}");
+        }
+    }
 
     /// The bit-by-bit reference implementation.
     fn bitwise_crc32c(data: &[u8]) -> u32 {

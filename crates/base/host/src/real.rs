@@ -15,6 +15,8 @@ use std::time::Duration;
 /// The environment variable that overrides [`Options::uring`]. The only valid value is `pool`, which selects the thread
 /// pool.
 pub const DISK_ENV: &str = "PSTORAGE_DISK";
+/// Larger files are only allocated. They hold bulk data, and filling one would delay the creation of a log segment.
+const ZERO_FILL_MAX: u64 = 64 << 20;
 /// The number of threads used without io_uring. More would only help disks with deep queues.
 const POOL_THREADS: usize = 8;
 
@@ -132,7 +134,9 @@ impl RealDisk {
                 Work::Write { file, offset, data }
             }
             DiskOp::Flush { file } => Work::Flush { file: self.directory.get(file)? },
-            DiskOp::Create { name, size } => Work::Create { name, size, zeros: self.zeros },
+            DiskOp::Create { name, size } => {
+                Work::Create { name, size, zeros: if size > ZERO_FILL_MAX { ZeroFill::Allocated } else { self.zeros } }
+            }
             DiskOp::Remove { name } => Work::Remove { name },
         };
         match (&mut self.ring, work) {

@@ -1,7 +1,7 @@
 //! Cluster events for operators.
 //!
-//! An event is stored as one line of text: its kind, its subject, a tab and a message. Because the event log and the
-//! reports that feed it carry plain text, any version can store events produced by a newer one.
+//! An event travels as one line of text: its kind, its subject, a tab and a message. Any version can therefore show
+//! the events of a newer one.
 
 use std::fmt::{self, Display};
 
@@ -167,6 +167,14 @@ kinds! {
     NoKeys = "no-keys", Auth, Err;
     /// A setting was changed.
     Setting = "setting", Mds, Info;
+    /// The cluster's feature level was raised.
+    Upgrade = "upgrade", Mds, Info;
+    /// A metadata server failed to write a snapshot.
+    SnapshotFailed = "snapshot-failed", Jrn, Warn;
+    /// The metadata is close to its memory limit.
+    MetadataFull = "metadata-full", Mds, Warn;
+    /// The metadata was restored from a backup or recovered from one server.
+    Restore = "restore", Mds, Warn;
     /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }

@@ -10,8 +10,45 @@ pub const PROTOCOL_MAX: u16 = 2;
 /// The incompatible feature bits that this program knows. A peer that sets any other bit is rejected.
 pub const INCOMPAT_KNOWN: u64 = 0;
 
+/// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
+pub const FEATURE_LEVEL: u8 = 2;
+
+/// The version number of a program.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Release {
+    pub major: u8,
+    pub minor: u8,
+    pub patch: u8,
+}
+
+impl Release {
+    /// The first release, which advertises no version.
+    pub const FIRST: Release = Release { major: 0, minor: 1, patch: 0 };
+    /// The version of this program.
+    pub const CURRENT: Release = Release {
+        major: version_part(env!("CARGO_PKG_VERSION_MAJOR")),
+        minor: version_part(env!("CARGO_PKG_VERSION_MINOR")),
+        patch: version_part(env!("CARGO_PKG_VERSION_PATCH")),
+    };
+}
+
+const fn version_part(text: &str) -> u8 {
+    match u8::from_str_radix(text, 10) {
+        Ok(number) => number,
+        Err(_) => panic!("each part of the version must be below 256"),
+    }
+}
+
+impl core::fmt::Display for Release {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
+    }
+}
+
 /// Optional protocol features: the bits of [`Hello::compat`]. A peer closes the connection on a message that it cannot
 /// decode, so each message added after the first release belongs to a feature (see [`crate::Msg::required_features`]).
+///
+/// The upper four bytes hold the sender's version and the highest feature level that it supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Features(pub u64);
 
@@ -29,12 +66,34 @@ impl Features {
     pub const BACKLOG: Features = Features(1 << 6);
     /// [`crate::ToMds::Remove`].
     pub const STICKY_CHECK: Features = Features(1 << 8);
+    /// The messages of [`crate::snapshot`].
+    pub const SNAPSHOT_PIECES: Features = Features(1 << 9);
+    /// The messages of [`crate::admin`]. A client also treats a chunk whose view is empty as lost.
+    pub const ADMIN: Features = Features(1 << 10);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
         .union(Features::HEALTH)
         .union(Features::BACKLOG)
-        .union(Features::STICKY_CHECK);
+        .union(Features::STICKY_CHECK)
+        .union(Features::SNAPSHOT_PIECES)
+        .union(Features::ADMIN)
+        .with_version(Release::CURRENT, FEATURE_LEVEL);
+
+    /// Replaces the version and the feature level.
+    pub const fn with_version(self, release: Release, level: u8) -> Features {
+        let version = u32::from_be_bytes([release.major, release.minor, release.patch, level]);
+        Features((version as u64) << 32 | self.0 & u32::MAX as u64)
+    }
+    /// The sender's version.
+    pub fn release(self) -> Release {
+        let [major, minor, patch, ..] = self.0.to_be_bytes();
+        Release { major, minor, patch }.max(Release::FIRST)
+    }
+    /// The highest feature level that the sender supports.
+    pub fn level(self) -> u8 {
+        self.0.to_be_bytes()[3].max(1)
+    }
 
     pub const fn union(self, other: Features) -> Features {
         Features(self.0 | other.0)

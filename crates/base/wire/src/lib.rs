@@ -3,6 +3,7 @@
 //! This crate only encodes and validates. The protocol logic is in the crates under `crates/core` and `crates/nodes`.
 #![forbid(unsafe_code)]
 
+pub mod admin;
 pub mod data;
 pub mod events;
 pub mod frame;
@@ -19,6 +20,7 @@ pub mod raft;
 pub mod server;
 pub mod settings;
 pub mod share;
+pub mod snapshot;
 pub mod status;
 pub mod trust;
 mod write_header;

@@ -1,5 +1,6 @@
 //! The top-level message type, and its encoding into frames.
 
+use crate::admin::{AdminMsg, Request};
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
 use crate::health::HealthMsg;
@@ -9,6 +10,7 @@ use crate::meta::{FromMds, ToMds};
 use crate::raft::RaftMessage;
 use crate::server::{CsToMds, MdsToCs};
 use crate::share::ShareMsg;
+use crate::snapshot::{Piece, SnapshotMsg};
 use crate::trust::TrustMsg;
 use crate::{DecodeError, WRITE_HEADER_LEN, WriteHeader, WriteKind};
 use bytes::Bytes;
@@ -49,6 +51,10 @@ pub enum Msg {
     Trust(TrustMsg),
     /// Free space and failing tasks.
     Health(HealthMsg),
+    /// The transfer of a metadata snapshot.
+    Snapshot(SnapshotMsg),
+    /// Upgrades, backups and recovery.
+    Admin(Box<AdminMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -77,6 +83,16 @@ mod opcode {
     pub const TRUST: u16 = 14;
     pub const RELAY: u16 = 15;
     pub const HEALTH: u16 = 16;
+    pub const SNAPSHOT: u16 = 17;
+    pub const ADMIN: u16 = 18;
+    /// The opcodes of the frames that may have a payload.
+    pub const WITH_PAYLOAD: [u16; 7] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT];
+}
+
+impl From<AdminMsg> for Msg {
+    fn from(m: AdminMsg) -> Msg {
+        Msg::Admin(Box::new(m))
+    }
 }
 
 impl Msg {
@@ -99,6 +115,9 @@ impl Msg {
             Msg::Share(m) => encode_postcard(opcode::SHARE, m, m.payload.clone()),
             Msg::Trust(m) => encode_postcard(opcode::TRUST, m, Bytes::new()),
             Msg::Health(m) => encode_postcard(opcode::HEALTH, m, Bytes::new()),
+            Msg::Snapshot(m @ SnapshotMsg::Piece(piece)) => encode_postcard(opcode::SNAPSHOT, m, piece.payload.clone()),
+            Msg::Snapshot(m) => encode_postcard(opcode::SNAPSHOT, m, Bytes::new()),
+            Msg::Admin(m) => encode_postcard(opcode::ADMIN, m, Bytes::new()),
         }
     }
 
@@ -112,9 +131,7 @@ impl Msg {
         if checksum::crc32c(body) != header.body_crc {
             return Err(DecodeError::BodyCrc);
         }
-        let carries = [opcode::WRITE, opcode::RELAY, opcode::READ, opcode::REPLICA_DATA, opcode::REPAIR, opcode::SHARE]
-            .contains(&header.opcode);
-        if !carries && !payload.is_empty() {
+        if !payload.is_empty() && !opcode::WITH_PAYLOAD.contains(&header.opcode) {
             return Err(DecodeError::Field("payload"));
         }
         Ok(match header.opcode {
@@ -140,6 +157,12 @@ impl Msg {
             opcode::SHARE => Msg::Share(decode_postcard::<ShareMsg>(body)?.attach_payload(payload)?),
             opcode::TRUST => Msg::Trust(decode_postcard(body)?),
             opcode::HEALTH => Msg::Health(decode_postcard(body)?),
+            opcode::SNAPSHOT => Msg::Snapshot(match decode_postcard(body)? {
+                SnapshotMsg::Piece(piece) => SnapshotMsg::Piece(Piece { payload, ..piece }),
+                m if payload.is_empty() => m,
+                _ => return Err(DecodeError::Field("payload")),
+            }),
+            opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
         })
     }
@@ -150,7 +173,8 @@ impl Msg {
         match self {
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) => op.is_for_operators(),
             Msg::ToMds(ToMds::Death { node, .. }) => !matches!(node, types::NodeId::Client(_)),
-            Msg::ToMds(ToMds::Scrub { .. }) => true,
+            Msg::ToMds(ToMds::Scrub { .. }) | Msg::Snapshot(_) => true,
+            Msg::Admin(m) => !matches!(**m, AdminMsg::Request(Request::Status)),
             _ => false,
         }
     }
@@ -161,6 +185,8 @@ impl Msg {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Health(_) => Features::HEALTH,
+            Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
+            Msg::Admin(_) => Features::ADMIN,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             _ => Features::NONE,

@@ -128,8 +128,42 @@ pub const SCRUB_DAYS: Setting = Setting {
          configuration.",
 };
 
+/// The memory of the replicated state at which creating files fails.
+pub const MEMORY_LIMIT: Setting = Setting {
+    name: "mds.memory.limit",
+    default: 0,
+    range: (0, 1 << 30),
+    description: "MiB of memory that the metadata may use on each metadata server. At the limit, creating files fails \
+         with ENOSPC. 0 means half of the memory of the leader's host.",
+};
+/// The total size of the file contents that are stored in inodes.
+pub const INLINE_BUDGET: Setting = Setting {
+    name: "mds.memory.inline_budget",
+    default: 256,
+    range: (0, 1 << 30),
+    description: "MiB of contents of small files that are stored with the metadata. Further small files are stored in \
+         chunks.",
+};
+/// The interval between automatic metadata backups.
+pub const BACKUP_INTERVAL: Setting = Setting {
+    name: "mds.backup.interval",
+    default: 21_600,
+    range: (1, 366 * 86_400),
+    description: "Seconds between the automatic backups that each metadata server makes in its directory.",
+};
+/// The number of automatic metadata backups that are retained.
+pub const BACKUP_COUNT: Setting = Setting {
+    name: "mds.backup.count",
+    default: 4,
+    range: (0, 1000),
+    description: "Number of automatic backups that each metadata server retains. 0 turns them off.",
+};
+
+/// Not a setting, but sent to clients along with theirs while [`INLINE_BUDGET`] is used up.
+pub const INLINE_IS_FULL: &str = "client.inline.full";
+
 /// All settings, sorted by name.
-pub const ALL: [Setting; 18] = [
+pub const ALL: [Setting; 22] = [
     CLIENT_LOG,
     CS_LOG,
     PAUSED[5],
@@ -138,7 +172,11 @@ pub const ALL: [Setting; 18] = [
     FILL_MARGIN,
     FREE_MARGIN,
     STRICT_TIER,
+    BACKUP_COUNT,
+    BACKUP_INTERVAL,
     MDS_LOG,
+    INLINE_BUDGET,
+    MEMORY_LIMIT,
     PAUSED[3],
     PAUSED[1],
     PAUSED[2],

@@ -1,5 +1,6 @@
 //! The commands of the Raft log and their encoding.
 
+use crate::events::EventRecord;
 use serde::de::Error as _;
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,6 +8,7 @@ use types::{
     BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Member, OpId, ReplicaId,
     Seq, SessionId, ViewVer,
 };
+use wire::admin::FileProblem;
 use wire::meta::FileEnd;
 use wire::names::MetaOp;
 use wire::trust::Secret;
@@ -38,6 +40,67 @@ pub enum ViewChange {
     Reset {
         /// The new members.
         survivors: Vec<Member>,
+    },
+}
+
+/// A view that was chosen from the replicas that the chunk servers reported.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RebuiltView {
+    /// The new members.
+    pub members: Vec<Member>,
+    /// The other reported replicas.
+    pub obsolete: Vec<Member>,
+    /// The highest view version that any of them has seen.
+    pub highest_ver: ViewVer,
+}
+
+/// A step in reconciling the metadata with the chunk servers, after a restore or the loss of a chunk's servers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum SalvageStep {
+    /// Adds a chunk server that was created after the restored metadata was saved.
+    Adopt {
+        /// The server's id.
+        cs: CsId,
+    },
+    /// Replaces a chunk's view.
+    RebuildView {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The new view.
+        view: RebuiltView,
+    },
+    /// Records whether a chunk has no usable replica.
+    SetLost {
+        /// The chunk.
+        chunk: ChunkId,
+        /// True makes reads and writes of the chunk fail.
+        is_lost: bool,
+    },
+    /// Removes a chunk from its file, which then has a hole there.
+    Unmap {
+        /// The chunk.
+        chunk: ChunkId,
+    },
+    /// Adds a file to the report.
+    Report {
+        /// The file.
+        ino: InodeId,
+        /// What is wrong with it.
+        problem: FileProblem,
+    },
+    /// Raises a file's truncation generation to one that its replicas have, so that it is not used a second time.
+    RaiseTruncateGen {
+        /// The file.
+        ino: InodeId,
+        /// The generation.
+        truncate_gen: u32,
+    },
+    /// Makes the files of a restored cluster available, with ids beyond those on the chunk servers.
+    FinishRestore {
+        /// The highest chunk id that a chunk server has.
+        last_chunk: ChunkId,
+        /// The highest inode id in a replica.
+        last_inode: InodeId,
     },
 }
 
@@ -269,6 +332,34 @@ pub enum Command {
         /// Time of the command.
         time: i64,
     },
+    /// Appends an event with its fields to the event log. Outcome: `Done`.
+    RecordEvent {
+        /// Time of the event.
+        time: i64,
+        /// The event.
+        record: EventRecord,
+    },
+    /// Records that a metadata server listens on a new address. Outcome: `Done`.
+    SetMdsAddress {
+        /// The server.
+        mds: MdsId,
+        /// Its peer address.
+        addr: String,
+        /// Time of the command.
+        time: i64,
+    },
+    /// Raises the next chunk id. Outcome: `Done`.
+    SkipChunkIds {
+        /// The next id.
+        next: ChunkId,
+    },
+    /// Reconciles the metadata with the chunk servers. Outcome: `Done` or `Refused`.
+    Salvage {
+        /// What to do.
+        step: SalvageStep,
+        /// Time of the command.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -295,6 +386,18 @@ impl Command {
         }
     }
 
+    /// Returns the feature level below which the command must not be proposed, because older servers cannot decode it.
+    pub fn required_level(&self) -> u16 {
+        match self {
+            Command::Batch(list) => list.iter().map(Command::required_level).max().unwrap_or(0),
+            Command::RecordEvent { .. }
+            | Command::SetMdsAddress { .. }
+            | Command::SkipChunkIds { .. }
+            | Command::Salvage { .. } => 2,
+            _ => 0,
+        }
+    }
+
     /// Returns the command's timestamp, if it has one.
     pub fn time(&self) -> Option<i64> {
         match self {
@@ -309,6 +412,9 @@ impl Command {
             | Command::SetEnds { time, .. }
             | Command::MdsLeft { time, .. }
             | Command::DropCs { time, .. }
+            | Command::RecordEvent { time, .. }
+            | Command::SetMdsAddress { time, .. }
+            | Command::Salvage { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

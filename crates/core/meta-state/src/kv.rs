@@ -86,6 +86,18 @@ pub struct MemoryKv {
     map: BTreeMap<Key, Box<[u8]>>,
     /// Sum of the digests of all rows.
     sum: u64,
+    /// Total size of all keys and values.
+    payload: u64,
+    frozen: Option<Frozen>,
+}
+
+/// What is needed to read the rows as they were at [`MemoryKv::freeze`], in key order, while they change.
+#[derive(Clone, Default)]
+struct Frozen {
+    /// The last key that has been read.
+    cursor: Option<Key>,
+    /// The frozen value of each unread key that has changed since. `None` means that it did not exist.
+    originals: BTreeMap<Key, Option<Box<[u8]>>>,
 }
 
 /// Computes the digest of one row. Every input bit affects it. It detects accidental differences and is not
@@ -110,7 +122,74 @@ fn row_digest(key: &[u8], value: &[u8]) -> u64 {
 impl MemoryKv {
     /// Returns the total size of all keys and values, excluding tree and allocator overhead.
     pub fn payload_bytes(&self) -> u64 {
-        self.map.iter().map(|(k, v)| (k.bytes().len() + v.len()) as u64).sum()
+        self.payload
+    }
+    /// Starts a frozen view of the current rows, which replaces any earlier one. It costs memory only for the rows that
+    /// change before they have been read.
+    pub(crate) fn freeze(&mut self) {
+        self.frozen = Some(Frozen::default());
+    }
+    /// Ends the frozen view.
+    pub(crate) fn thaw(&mut self) {
+        self.frozen = None;
+    }
+    /// Passes the next rows of the frozen view to `each` until that returns false. Returns true if the view is
+    /// exhausted, which ends it.
+    pub(crate) fn read_frozen(&mut self, mut each: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+        let Some(Frozen { cursor, originals }) = &mut self.frozen else { return true };
+        let start = cursor.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(key.bytes()));
+        let mut current = self.map.range::<[u8], _>((start, Bound::Unbounded)).peekable();
+        let last = loop {
+            let original = originals.first_entry().filter(|o| current.peek().is_none_or(|(key, _)| o.key() <= *key));
+            if let Some((key, value)) = original.map(|o| o.remove_entry()) {
+                current.next_if(|(k, _)| **k == key);
+                if value.is_some_and(|value| !each(key.bytes(), &value)) {
+                    break key;
+                }
+            } else if let Some((key, value)) = current.next() {
+                if !each(key.bytes(), value) {
+                    break key.clone();
+                }
+            } else {
+                self.frozen = None;
+                return true;
+            }
+        };
+        *cursor = Some(last);
+        false
+    }
+    /// Saves the value of `key` for the frozen view before it changes.
+    fn preserve(&mut self, key: &[u8]) {
+        if let Some(Frozen { cursor, originals }) = &mut self.frozen
+            && cursor.as_ref().is_none_or(|read| read.bytes() < key)
+        {
+            originals.entry(Key::new(key)).or_insert_with(|| self.map.get(key).cloned());
+        }
+    }
+}
+
+/// Builds a [`MemoryKv`] from rows in key order, which is faster than inserting them and fills the tree's nodes.
+#[derive(Default)]
+pub(crate) struct SortedRows {
+    rows: Vec<(Key, Box<[u8]>)>,
+    sum: u64,
+    payload: u64,
+}
+
+impl SortedRows {
+    /// Appends a row. Returns false if its key does not follow the previous one.
+    pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let is_in_order = self.rows.last().is_none_or(|(last, _)| last.bytes() < key);
+        self.sum = self.sum.wrapping_add(row_digest(key, value));
+        self.payload += (key.len() + value.len()) as u64;
+        self.rows.push((Key::new(key), value.into()));
+        is_in_order
+    }
+    pub fn count(&self) -> u64 {
+        self.rows.len() as u64
+    }
+    pub fn finish(self) -> MemoryKv {
+        MemoryKv { map: BTreeMap::from_iter(self.rows), sum: self.sum, payload: self.payload, frozen: None }
     }
 }
 
@@ -119,23 +198,27 @@ impl Kv for MemoryKv {
         self.map.get(key).map(|v| Cow::Borrowed(&**v))
     }
     fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.preserve(key);
         self.sum = self.sum.wrapping_add(row_digest(key, value));
-        if let Some(old) = self.map.get(key) {
-            self.sum = self.sum.wrapping_sub(row_digest(key, old));
-        }
-        match self.map.get_mut(key) {
-            // Most updates, such as those of counters and times, keep the length of the value.
-            Some(old) if old.len() == value.len() => old.copy_from_slice(value),
-            Some(old) => *old = value.into(),
-            None => {
-                self.map.insert(Key::new(key), value.into());
-            }
+        self.payload += (key.len() + value.len()) as u64;
+        let Some(old) = self.map.get_mut(key) else {
+            self.map.insert(Key::new(key), value.into());
+            return;
+        };
+        self.sum = self.sum.wrapping_sub(row_digest(key, old));
+        self.payload -= (key.len() + old.len()) as u64;
+        // Most updates, such as those of counters and times, keep the length of the value.
+        match old.len() == value.len() {
+            true => old.copy_from_slice(value),
+            false => *old = value.into(),
         }
     }
     fn delete(&mut self, key: &[u8]) -> bool {
+        self.preserve(key);
         let old = self.map.remove(key);
         if let Some(old) = &old {
             self.sum = self.sum.wrapping_sub(row_digest(key, old));
+            self.payload -= (key.len() + old.len()) as u64;
         }
         old.is_some()
     }
@@ -204,6 +287,40 @@ mod tests {
         let all: Vec<_> = a.range(&[], None).map(|(k, _)| k.into_owned()).collect();
         all.iter().for_each(|k| assert!(a.delete(k)));
         assert_eq!(a.digest(), empty.digest());
+    }
+
+    #[test]
+    fn a_frozen_view_ignores_later_changes() {
+        let rows =
+            |kv: &MemoryKv| kv.range(&[], None).map(|(k, v)| (k.into_owned(), v.into_owned())).collect::<Vec<_>>();
+        for seed in 0..200u64 {
+            let mut state = seed;
+            let mut random = |below: u64| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                (state >> 33) % below
+            };
+            let mut kv = MemoryKv::default();
+            (0..random(40)).for_each(|_| kv.put(&[random(50) as u8], &[random(256) as u8]));
+            let (expected, mut seen) = (rows(&kv), Vec::new());
+            kv.freeze();
+            loop {
+                for _ in 0..random(8) {
+                    match (random(50) as u8, random(4) as usize) {
+                        (key, 0) => drop(kv.delete(&[key])),
+                        (key, len) => kv.put(&[key], &vec![random(256) as u8; len]),
+                    }
+                }
+                let collect = |key: &[u8], value: &[u8]| {
+                    seen.push((key.to_vec(), value.to_vec()));
+                    random(3) > 0
+                };
+                if kv.read_frozen(collect) {
+                    break;
+                }
+            }
+            assert_eq!(seen, expected, "seed {seed}");
+            assert_eq!(kv.payload_bytes(), rows(&kv).iter().map(|(k, v)| (k.len() + v.len()) as u64).sum());
+        }
     }
 
     #[test]

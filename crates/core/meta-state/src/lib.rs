@@ -2,7 +2,7 @@
 //! every metadata server reaches the same state.
 //!
 //! All state lives in one ordered key-value store ([`kv`]). The modules `namespace`, `chunks`, `sessions`, `locks`,
-//! `settings`, `trust` and `events` each own some tables and never import each other. `router` defines [`State`],
+//! `settings`, `trust`, `restores` and `events` each own some tables and never import each other. `router` defines [`State`],
 //! dispatches each command to its module and propagates effects between modules. This crate does not read a clock, draw
 //! random numbers or perform I/O; commands carry their own timestamps.
 #![forbid(unsafe_code)]
@@ -18,7 +18,9 @@ mod namespace;
 mod outcome;
 mod query;
 mod reap;
+mod restores;
 mod router;
+mod salvage;
 mod sessions;
 mod settings;
 mod snapshot;
@@ -26,8 +28,8 @@ mod table;
 mod trust;
 
 pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Server};
-pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, ViewChange};
-pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event};
+pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
+pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
 pub use kv::{Kv, MemoryKv};
 pub use locks::{LOCKS_MAX, LockRules, Table as LockTable, Ticket, Wait};
 pub use members::{MDS_MAX, Member as MdsMember};
@@ -35,9 +37,11 @@ pub use namespace::{FILE_MAX, LINK_MAX, NAME_RULES, NORM_MAX, READDIR_ENTRIES_MA
 pub use outcome::{AllocError, Outcome, Refused, RegisterResult, SessionRefusal, ViewRefusal, ViewResult};
 pub use query::{Counts, INFO_CHUNKS_MAX, InodeView};
 pub use reap::REMOVE_CHUNKS_MAX;
+pub use restores::Restore;
 pub use router::{Applied, State};
+pub use salvage::{AHEAD_KEY_PREFIX, RestoreRequest, clock_id};
 pub use sessions::{Block, SLOTS, Session};
-pub use settings::{Cluster, FEATURE_LEVEL, SETTING_MAX};
-pub use snapshot::{LoadError, SNAPSHOT_HEADER_LEN, SNAPSHOT_VERSION};
+pub use settings::{Cluster, SETTING_MAX};
+pub use snapshot::{LoadError, SNAPSHOT_HEADER_LEN, SNAPSHOT_VERSION, SnapshotCursor, SnapshotLoader};
 pub use table::RowError;
 pub use trust::{PreviousTrust, REVOKED_MAX, Trust};

@@ -79,6 +79,22 @@ pub fn add<K: Kv>(kv: &mut K, nonce: u64, addr: &str) -> Result<MdsId, MetaError
     Ok(id)
 }
 
+/// Changes the address of a server. Returns true if it was different.
+pub fn set_address<K: Kv>(kv: &mut K, id: MdsId, addr: &str) -> bool {
+    let is_valid = !addr.is_empty() && addr.len() <= TEXT_MAX;
+    let Some(m) = get(kv, id).filter(|m| is_valid && m.addr != addr) else { return false };
+    table::put(kv, &key(id), &Member { addr: addr.to_owned(), ..m });
+    true
+}
+
+/// Makes this server the only one, without lowering the next id.
+pub fn replace_all<K: Kv>(kv: &mut K, id: MdsId, addr: &str) {
+    let next = u64::from(next(kv).0).max(u64::from(id.0) + 1);
+    table::delete_prefix(kv, &[MDS]);
+    table::put(kv, &key(id), &Member { addr: addr.to_owned(), nonce: 0, leaving: false });
+    table::set_counter(kv, system::NEXT_MDS, next);
+}
+
 /// Marks a server as leaving. The last remaining server cannot be removed.
 pub fn remove<K: Kv>(kv: &mut K, id: MdsId) -> Result<(), MetaError> {
     let m = get(kv, id).ok_or(MetaError::NoMds)?;

@@ -74,6 +74,9 @@ pub enum Refused {
     /// The named argument is out of range.
     #[error("invalid {0}")]
     Argument(&'static str),
+    /// The command needs this feature level.
+    #[error("the command needs feature level {0}; run `pstorage upgrade finalize`")]
+    Level(u16),
 }
 /// The reason why a session was not opened or resumed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -285,7 +285,7 @@ impl<K: Kv> State<K> {
     pub fn cluster(&self) -> Option<Cluster> {
         settings::cluster(&self.kv)
     }
-    /// Returns the feature level, or 0 before `Init`. If it exceeds [`crate::FEATURE_LEVEL`], this binary is too old to
+    /// Returns the feature level, or 0 before `Init`. If it exceeds [`wire::hello::FEATURE_LEVEL`], this binary is too old to
     /// serve.
     pub fn feature_level(&self) -> u16 {
         settings::level(&self.kv)
@@ -327,5 +327,21 @@ impl<K: Kv> State<K> {
     /// Returns the underlying rows, for tools that print or compare states.
     pub fn kv(&self) -> &K {
         &self.kv
+    }
+}
+
+/// The memory that a row takes beyond its key and value: its slot in the tree, and the allocator's overhead.
+const ROW_OVERHEAD: u64 = 80;
+/// The memory that an entry of a chunk index takes.
+const INDEX_ENTRY_BYTES: u64 = 32;
+
+impl State {
+    /// Estimates the memory of the state in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.kv.payload_bytes() + self.kv.rows() * ROW_OVERHEAD + self.chunks.index_entries() * INDEX_ENTRY_BYTES
+    }
+    /// Returns the total size of the file contents that are stored in inodes.
+    pub fn inline_bytes(&self) -> u64 {
+        self.namespace.totals().inline
     }
 }

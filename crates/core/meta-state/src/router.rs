@@ -1,15 +1,14 @@
 //! The top-level state. It dispatches commands to the modules and propagates effects between them.
-//!
-//! Event texts written here are part of the replicated state. Changing one makes servers of different versions diverge.
 
 use crate::chunks::{self, AdminState, Chunks, Loss, MINT_MAX, Registration};
 use crate::command::{Command, EndSource};
-use crate::events;
+use crate::events::{self, messages};
 use crate::kv::{Kv, MemoryKv};
 use crate::locks::{LockRules, Locks, Ticket};
 use crate::members;
 use crate::namespace::{self, ChunkInfo, FILE_MAX, Namespace, OpContext, layout_error};
 use crate::outcome::{AllocError, Outcome, Refused, RegisterResult};
+use crate::restores;
 use crate::sessions::{self, Admission, Sessions};
 use crate::settings::{self, Cluster, TEXT_MAX};
 use crate::table::{self, Row, RowError, system, system_key};
@@ -69,6 +68,7 @@ impl<K: Kv> State<K> {
         members::open(&kv)?;
         trust::open(&kv)?;
         events::open(&kv)?;
+        restores::open(&kv)?;
         let namespace = Namespace::open(&kv)?;
         let chunks = Chunks::open(&kv)?;
         let sessions = Sessions::open(&kv)?;
@@ -118,13 +118,17 @@ impl<K: Kv> State<K> {
         if index <= at.index {
             return;
         }
-        events::append(&mut self.kv, at.time, &format!("the command at log index {index} was skipped by an operator"));
+        events::record(&mut self.kv, at.time, messages::command_skipped(index));
         table::put(&mut self.kv, &system_key(system::APPLIED), &Applied { index, ..at });
     }
 
     fn apply_single(&mut self, index: u64, cmd: &Command) -> Outcome {
         if !settings::is_initialized(&self.kv) && !matches!(cmd, Command::Init { .. }) {
             return Outcome::Refused(Refused::NoCluster);
+        }
+        let required = cmd.required_level();
+        if required > 0 && required > self.feature_level() && !matches!(cmd, Command::Batch(_)) {
+            return Outcome::Refused(Refused::Level(required));
         }
         let kv = &mut self.kv;
         match cmd {
@@ -214,7 +218,7 @@ impl<K: Kv> State<K> {
             }
             Command::MdsLeft { mds, time } => {
                 if members::finish_removal(kv, *mds) {
-                    events::append(kv, *time, &format!("metadata server {mds} has left the group"));
+                    events::record(kv, *time, messages::mds_left(mds));
                 }
                 Outcome::Done
             }
@@ -222,7 +226,7 @@ impl<K: Kv> State<K> {
                 if self.chunks.admin_state(*cs) == AdminState::Releasing && self.chunks.replicas_on(*cs) == 0 {
                     let _ = self.chunks.set_admin_state(kv, *cs, AdminState::Dropped, *time);
                     chunks::remove_all_tombstones(kv, *cs);
-                    events::append(kv, *time, &format!("chunk server {cs} holds nothing any more and was dropped"));
+                    events::record(kv, *time, messages::cs_removed(cs));
                 }
                 Outcome::Done
             }
@@ -236,7 +240,7 @@ impl<K: Kv> State<K> {
             }
             Command::KeysRenewed { since, time } => {
                 if trust::finish_change(kv, *since) {
-                    events::append(kv, *time, "the change of the password has ended: older keys are worth nothing");
+                    events::record(kv, *time, messages::password_change_finished());
                 }
                 Outcome::Done
             }
@@ -246,6 +250,23 @@ impl<K: Kv> State<K> {
                 Outcome::Done
             }
             Command::LowWater { session } => Outcome::LowWater(self.sessions.raise_low_water(kv, *session)),
+            Command::RecordEvent { time, record } => {
+                events::record(kv, *time, record.clone());
+                Outcome::Done
+            }
+            Command::SetMdsAddress { mds, addr, time } => {
+                if members::set_address(kv, *mds, addr) {
+                    events::record(kv, *time, messages::mds_moved(mds, addr));
+                }
+                Outcome::Done
+            }
+            Command::SkipChunkIds { next } => {
+                chunks::skip_ids(kv, *next);
+                Outcome::Done
+            }
+            Command::Salvage { step, time } => {
+                done(self.apply_salvage(step, index, *time).then_some(()).ok_or(Refused::Argument("salvage step")))
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
@@ -305,8 +326,7 @@ impl<K: Kv> State<K> {
             MetaOp::RmMds { mds } => {
                 self.ensure_initial_members()?;
                 members::remove(&mut self.kv, *mds)?;
-                let text = format!("metadata server {mds} is to leave the group");
-                events::append(&mut self.kv, r.time, &text);
+                events::record(&mut self.kv, r.time, messages::mds_leaving(mds));
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::ReleaseCs { cs, force } => {
@@ -316,43 +336,41 @@ impl<K: Kv> State<K> {
                     return Err(MetaError::TooFewCs);
                 }
                 if self.chunks.set_admin_state(&mut self.kv, *cs, AdminState::Releasing, r.time)? {
-                    let text = format!("chunk server {cs} is being released: its copies are made anew on others");
-                    events::append(&mut self.kv, r.time, &text);
+                    events::record(&mut self.kv, r.time, messages::cs_draining(cs));
                 }
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::KeepCs { cs } => {
                 if self.chunks.set_admin_state(&mut self.kv, *cs, AdminState::Serving, r.time)? {
-                    events::append(&mut self.kv, r.time, &format!("chunk server {cs} stays"));
+                    events::record(&mut self.kv, r.time, messages::cs_in_service(cs));
                 }
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::MaintainCs { cs } => {
                 if self.chunks.set_admin_state(&mut self.kv, *cs, AdminState::Maintenance, r.time)? {
-                    let text = format!("chunk server {cs} is in maintenance: it is waited for when it is away");
-                    events::append(
-                        &mut self.kv,
-                        r.time,
-                        &wire::events::format_line(wire::events::Kind::CsRelease, cs, text),
-                    );
+                    events::record(&mut self.kv, r.time, messages::cs_in_maintenance(cs).about(cs));
                 }
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::ChangePassword { authority, password } => {
                 trust::change(&mut self.kv, authority, password)?;
-                events::append(&mut self.kv, r.time, "the password was changed: hosts that are connected get new keys");
+                events::record(&mut self.kv, r.time, messages::password_changed());
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::Revoke { host } => {
                 trust::revoke(&mut self.kv, host)?;
-                events::append(&mut self.kv, r.time, &format!("host {host} was shut out"));
+                events::record(&mut self.kv, r.time, messages::host_revoked(host));
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::Configure { changes, version } => {
                 settings::change(&mut self.kv, changes, *version)?;
                 for (key, value) in changes {
-                    let value = if value.is_empty() { "as usual" } else { value };
-                    events::append(&mut self.kv, r.time, &format!("the setting {key} is now {value}"));
+                    let event = if value.is_empty() {
+                        messages::setting_reset(key)
+                    } else {
+                        messages::setting_changed(key, value)
+                    };
+                    events::record(&mut self.kv, r.time, event);
                 }
                 return self.query(&MetaOp::Settings);
             }
@@ -402,7 +420,7 @@ impl<K: Kv> State<K> {
         let before = members::next(&self.kv);
         let id = members::add(&mut self.kv, nonce, addr)?;
         if id == before {
-            events::append(&mut self.kv, time, &format!("metadata server {id} at {addr} is to join the group"));
+            events::record(&mut self.kv, time, messages::mds_joining(id, addr));
         }
         let born = cluster.mds.iter().map(|(id, _)| *id).collect();
         let group = members::all(&self.kv).map(|(id, m)| (id, m.addr)).collect();
@@ -442,11 +460,7 @@ impl<K: Kv> State<K> {
     fn set_end(&mut self, end: &FileEnd, source: EndSource, time: i64) -> Result<u64, MetaError> {
         let taken = self.namespace.set_end(&mut self.kv, end, source)?;
         if taken.unzeroed {
-            let text = format!(
-                "inode {}: an end at {} was reported before the file was zeroed past {}; it does not count",
-                end.ino, end.size, taken.size
-            );
-            events::append(&mut self.kv, time, &text);
+            events::record(&mut self.kv, time, messages::size_ignored(end.ino, end.size, taken.size));
         }
         Ok(taken.size)
     }

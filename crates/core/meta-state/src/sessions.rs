@@ -220,6 +220,15 @@ impl Sessions {
         new
     }
 
+    /// Removes all sessions, and continues at id `next`. Chunk servers reject every earlier session.
+    pub fn end_all<K: Kv>(&mut self, kv: &mut K, next: SessionId) {
+        table::delete_prefix(kv, &[SESSION]);
+        table::delete_prefix(kv, &[SLOT]);
+        table::set_counter(kv, system::NEXT_SESSION, next.0);
+        table::set_counter(kv, system::LOW_WATER, next.0);
+        *self = Sessions::default();
+    }
+
     /// Returns the blocked sessions at or above the low-water mark, in id order.
     pub fn blocked(&self) -> impl Iterator<Item = (SessionId, Block)> + '_ {
         self.blocked.iter().map(|(s, b)| (*s, *b))

@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, MdsId};
 use wire::names::MetaError;
 
-/// The highest feature level that this binary supports.
-pub const FEATURE_LEVEL: u16 = 1;
 /// Maximum length of a setting's value, in bytes.
 pub const SETTING_MAX: usize = 64 << 10;
 /// Maximum length of a setting key, cluster name, address or host name, in bytes.
@@ -41,10 +39,11 @@ pub fn is_initialized<K: Kv>(kv: &K) -> bool {
     kv.get(&system_key(system::CLUSTER)).is_some()
 }
 
-/// Writes the cluster record and the initial feature level.
+/// Writes the cluster record and the first feature level. A new cluster raises the level with its next command, so that
+/// every release applies `Init` alike.
 pub fn init<K: Kv>(kv: &mut K, cluster: &Cluster) {
     table::put(kv, &system_key(system::CLUSTER), cluster);
-    table::set_counter(kv, system::FEATURES, FEATURE_LEVEL.into());
+    table::set_counter(kv, system::FEATURES, 1);
 }
 
 /// Returns the feature level, or 0 before `Init`.
@@ -163,7 +162,7 @@ mod tests {
         let mut kv = MemoryKv::default();
         assert_eq!((level(&kv), is_initialized(&kv)), (0, false));
         init(&mut kv, &Cluster { id: ClusterId(1), name: "c".into(), mds: vec![], created: 0 });
-        assert_eq!((level(&kv), is_initialized(&kv)), (FEATURE_LEVEL, true));
+        assert_eq!((level(&kv), is_initialized(&kv)), (1, true));
         raise_level(&mut kv, 7);
         raise_level(&mut kv, 3);
         assert_eq!(level(&kv), 7);

@@ -1,9 +1,10 @@
 //! Snapshot encoding: a header, the rows in key order, and a checksum. See `docs/internals/formats/meta-state.md`.
 
-use crate::kv::{Kv, MemoryKv};
+use crate::kv::{Kv, MemoryKv, SortedRows};
 use crate::router::{Applied, State};
-use crate::table::{self, Counter, KeyReader, RowError, SYSTEM, prefix_end, system};
+use crate::table::{self, Counter, KeyReader, RowError, SYSTEM, prefix_end, system, system_key};
 use types::ClusterId;
+use wire::hello::FEATURE_LEVEL;
 
 /// The snapshot format version that this binary reads and writes.
 pub const SNAPSHOT_VERSION: u16 = 1;
@@ -11,6 +12,8 @@ pub const SNAPSHOT_VERSION: u16 = 1;
 pub const SNAPSHOT_HEADER_LEN: usize = 64;
 /// Size of the key and value lengths that precede each row, in bytes.
 const ROW_HEADER_LEN: usize = 6;
+/// Size of the checksum that follows the rows, in bytes.
+const TRAILER_LEN: usize = 4;
 const MAGIC: [u8; 8] = *b"PSTMETA\0";
 /// The incompatible feature bits that this binary supports.
 const INCOMPAT_KNOWN: u32 = 0;
@@ -20,7 +23,7 @@ const INCOMPAT_KNOWN: u32 = 0;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoadError {
     /// The input is shorter than the header or a row length requires.
-    #[error("metadata snapshot is truncated; fetch it again")]
+    #[error("metadata snapshot is truncated")]
     Short,
     /// The magic number is not that of a metadata snapshot.
     #[error("not a metadata snapshot (invalid magic number)")]
@@ -32,11 +35,14 @@ pub enum LoadError {
     #[error("metadata snapshot requires unsupported features {0:#x}; upgrade pstorage")]
     Features(u32),
     /// The header's checksum does not match.
-    #[error("metadata snapshot header checksum mismatch; fetch it again")]
+    #[error("metadata snapshot is corrupt (header checksum mismatch)")]
     HeaderCrc,
     /// The checksum of the rows does not match.
-    #[error("metadata snapshot data checksum mismatch; fetch it again")]
+    #[error("metadata snapshot is corrupt (data checksum mismatch)")]
     BodyCrc,
+    /// The cluster's feature level is above what this binary supports.
+    #[error("the cluster is at feature level {0}, but this release supports only {FEATURE_LEVEL}; upgrade pstorage")]
+    Level(u16),
     /// A reserved field is not zero.
     #[error("metadata snapshot uses a reserved field; upgrade pstorage")]
     Reserved,
@@ -56,17 +62,8 @@ pub enum LoadError {
 impl<K: Kv> State<K> {
     /// Serializes the whole state. Two states that applied the same commands produce identical bytes.
     pub fn snapshot(&self) -> Vec<u8> {
-        let size: usize = self.kv.range(&[], None).map(|(k, v)| ROW_HEADER_LEN + k.len() + v.len()).sum();
-        let mut out = Vec::with_capacity(SNAPSHOT_HEADER_LEN + size + 4);
-        out.extend_from_slice(&self.header());
-        for (k, v) in self.kv.range(&[], None) {
-            let key_len = u16::try_from(k.len()).expect("keys are at most 264 bytes");
-            let value_len = u32::try_from(v.len()).expect("values are far smaller than 4 GiB");
-            out.extend_from_slice(&key_len.to_le_bytes());
-            out.extend_from_slice(&value_len.to_le_bytes());
-            out.extend_from_slice(&k);
-            out.extend_from_slice(&v);
-        }
+        let mut out = self.header().to_vec();
+        self.kv.range(&[], None).for_each(|(key, value)| push_row(&mut out, &key, &value));
         let crc = checksum::crc32c(&out[SNAPSHOT_HEADER_LEN..]);
         out.extend_from_slice(&crc.to_le_bytes());
         out
@@ -97,31 +94,121 @@ impl<K: Kv> State<K> {
     }
 }
 
+fn push_row(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    let key_len = u16::try_from(key.len()).expect("keys are at most 264 bytes");
+    let value_len = u32::try_from(value.len()).expect("values are far smaller than 4 GiB");
+    out.extend_from_slice(&key_len.to_le_bytes());
+    out.extend_from_slice(&value_len.to_le_bytes());
+    out.extend_from_slice(key);
+    out.extend_from_slice(value);
+}
+
+/// The progress of a snapshot that is produced in pieces while the state keeps changing.
+#[derive(Debug)]
+pub struct SnapshotCursor {
+    /// The header, until it has been produced.
+    header: Option<[u8; SNAPSHOT_HEADER_LEN]>,
+    /// The checksum of the rows so far, or `None` after the last piece.
+    crc: Option<u32>,
+}
+
 impl State<MemoryKv> {
-    /// Loads a snapshot written by [`State::snapshot`] without panicking on any input. Each row is validated on its
-    /// own; [`State::check`] verifies that the rows are consistent with each other.
+    /// Returns the length of a snapshot of the current state.
+    pub fn snapshot_len(&self) -> u64 {
+        (SNAPSHOT_HEADER_LEN + TRAILER_LEN) as u64 + self.kv.rows() * ROW_HEADER_LEN as u64 + self.kv.payload_bytes()
+    }
+    /// Starts a snapshot of the current state, whose pieces add up to the result of [`State::snapshot`]. Only the
+    /// latest cursor may be used.
+    pub fn begin_snapshot(&mut self) -> SnapshotCursor {
+        self.kv.freeze();
+        SnapshotCursor { header: Some(self.header()), crc: Some(0) }
+    }
+    /// Returns the next piece, which has about `bytes` bytes, or `None` after the last one.
+    pub fn snapshot_piece(&mut self, cursor: &mut SnapshotCursor, bytes: usize) -> Option<Vec<u8>> {
+        let crc = cursor.crc?;
+        let mut out = Vec::with_capacity(bytes + 4096);
+        out.extend(cursor.header.take().iter().flatten());
+        let rows_start = out.len();
+        let is_last = self.kv.read_frozen(|key, value| {
+            push_row(&mut out, key, value);
+            out.len() < bytes
+        });
+        let crc = checksum::crc32c_append(crc, &out[rows_start..]);
+        cursor.crc = (!is_last).then_some(crc);
+        if is_last {
+            out.extend_from_slice(&crc.to_le_bytes());
+        }
+        Some(out)
+    }
+    /// Gives up a snapshot before its last piece.
+    pub fn abandon_snapshot(&mut self, _cursor: SnapshotCursor) {
+        self.kv.thaw();
+    }
+
+    /// Loads a snapshot that is in memory as a whole; see [`SnapshotLoader`].
     pub fn load(bytes: &[u8]) -> Result<State<MemoryKv>, LoadError> {
-        let (header, rest) = bytes.split_first_chunk::<SNAPSHOT_HEADER_LEN>().ok_or(LoadError::Short)?;
-        let (body, crc) = rest.split_last_chunk::<4>().ok_or(LoadError::Short)?;
-        let rows = check_header(header)?;
-        if checksum::crc32c(body) != u32::from_le_bytes(*crc) {
+        let mut loader = SnapshotLoader::default();
+        loader.feed(bytes);
+        loader.finish()
+    }
+}
+
+/// Loads a snapshot from pieces, without panicking on any input. Each row is validated on its own; [`State::check`]
+/// verifies that the rows are consistent with each other.
+#[derive(Default)]
+pub struct SnapshotLoader {
+    header: Option<[u8; SNAPSHOT_HEADER_LEN]>,
+    /// Input that does not form a whole header or row yet. The trailing checksum ends up here too.
+    unparsed: Vec<u8>,
+    /// The checksum of the parsed rows.
+    crc: u32,
+    rows: SortedRows,
+    /// The number of the first row that is out of order.
+    misplaced: Option<u64>,
+}
+
+impl SnapshotLoader {
+    /// Takes the next piece. Errors are reported by [`Self::finish`].
+    pub fn feed(&mut self, piece: &[u8]) {
+        self.unparsed.extend_from_slice(piece);
+        let mut rest = &self.unparsed[..];
+        if self.header.is_none() {
+            let Some((header, after)) = rest.split_first_chunk() else { return };
+            (self.header, rest) = (Some(*header), after);
+        }
+        let body = rest;
+        while let Some((key, value, after)) = parse_row(rest).filter(|(.., after)| after.len() >= TRAILER_LEN) {
+            let number = self.rows.count();
+            if !self.rows.push(key, value) {
+                self.misplaced.get_or_insert(number);
+            }
+            rest = after;
+        }
+        self.crc = checksum::crc32c_append(self.crc, &body[..body.len() - rest.len()]);
+        self.unparsed.drain(..self.unparsed.len() - rest.len());
+    }
+    /// Verifies the snapshot and builds the state's indexes.
+    pub fn finish(self) -> Result<State<MemoryKv>, LoadError> {
+        let header = self.header.ok_or(LoadError::Short)?;
+        let (partial_row, crc) = self.unparsed.split_last_chunk::<TRAILER_LEN>().ok_or(LoadError::Short)?;
+        let rows = check_header(&header)?;
+        if checksum::crc32c_append(self.crc, partial_row) != u32::from_le_bytes(*crc) {
             return Err(LoadError::BodyCrc);
         }
-        let mut kv = MemoryKv::default();
-        let (mut rest, mut last, mut n) = (body, None::<&[u8]>, 0);
-        while !rest.is_empty() {
-            let (key, value, after) = parse_row(rest).ok_or(LoadError::Short)?;
-            if last.is_some_and(|l| l >= key) {
-                return Err(LoadError::Order(n));
-            }
-            kv.put(key, value);
-            (rest, last) = (after, Some(key));
-            n += 1;
+        if let Some(number) = self.misplaced {
+            return Err(LoadError::Order(number));
         }
-        if n != rows {
+        if !partial_row.is_empty() {
+            return Err(LoadError::Short);
+        }
+        if self.rows.count() != rows {
             return Err(LoadError::Count);
         }
-        let state = State::open(kv).map_err(LoadError::Row)?;
+        let kv = self.rows.finish();
+        let level = kv.get(&system_key(system::FEATURES)).and_then(|value| table::decode::<Counter>(&[], &value).ok());
+        let too_new = level.filter(|l| l.0 > FEATURE_LEVEL.into()).map(|l| l.0.try_into().unwrap_or(u16::MAX));
+        // The level explains an unreadable row better than the row's own error does.
+        let state = State::open(kv).map_err(|e| too_new.map_or(LoadError::Row(e), LoadError::Level))?;
         let mine = state.header();
         if mine[32..48] != header[32..48] {
             return Err(LoadError::Header("cluster id"));
@@ -170,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 19] = [
+    const KNOWN: [u8; 22] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -190,6 +277,9 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::MDS,
         table::ADMIN_STATE,
         table::REVOKED,
+        table::CHUNK_GAP,
+        table::LOST_CHUNK,
+        table::REPORTED_FILE,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());
@@ -206,11 +296,11 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         let what = r.u8().and_then(|what| r.end(what));
         match what {
             // The owning module validates these rows.
-            Some(system::CLUSTER | system::TRUST | system::PREVIOUS_TRUST) => {}
+            Some(system::CLUSTER | system::TRUST | system::PREVIOUS_TRUST | system::RESTORE) => {}
             Some(system::APPLIED) => {
                 table::decode::<Applied>(&k, &v)?;
             }
-            Some(system::NEXT_INODE..=system::NEXT_MDS | system::SETTINGS) => {
+            Some(system::NEXT_INODE..=system::NEXT_MDS | system::SETTINGS | system::REPORTED_FILES) => {
                 let c = table::decode::<Counter>(&k, &v)?;
                 if c.0 == 0 && what != Some(system::LOW_WATER) {
                     return Err(RowError::new(&k, "counter is zero"));

@@ -48,6 +48,12 @@ pub const MDS: u8 = 19;
 pub const ADMIN_STATE: u8 = 20;
 /// Revoked host: [name].
 pub const REVOKED: u8 = 21;
+/// Chunk ids that were skipped: [first id]. Feature level 2.
+pub const CHUNK_GAP: u8 = 22;
+/// Chunk without a usable replica: [ino][chunk]. Feature level 2.
+pub const LOST_CHUNK: u8 = 23;
+/// File that may be stale or incomplete: [ino]. Feature level 2.
+pub const REPORTED_FILE: u8 = 24;
 
 /// Rows of [`SYSTEM`].
 pub mod system {
@@ -77,6 +83,10 @@ pub mod system {
     pub const PREVIOUS_TRUST: u8 = 12;
     /// Number of setting changes so far.
     pub const SETTINGS: u8 = 13;
+    /// The latest restore. Feature level 2.
+    pub const RESTORE: u8 = 14;
+    /// Number of rows in [`super::REPORTED_FILE`]. Feature level 2.
+    pub const REPORTED_FILES: u8 = 15;
 }
 
 /// Exclusive upper bound of id counters. A 64-bit id is a 12-bit shard above a 52-bit counter, and this Raft group is
@@ -195,10 +205,16 @@ impl RowError {
         RowError { key: key.to_vec(), why }
     }
 }
-/// A value stored in a table. Fields may only be appended, and each addition increments the version.
+/// A value stored in a table. A changed row is a new type with the next version, and is written only from the feature
+/// level that introduces it.
 pub trait Row: Serialize + DeserializeOwned {
     /// First byte of the value.
     const VERSION: u8 = 1;
+    /// Converts a row whose version is lower than [`Self::VERSION`], typically by calling [`decode`] for the previous
+    /// type.
+    fn upgrade(key: &[u8], _value: &[u8]) -> Result<Self, RowError> {
+        Err(RowError::new(key, "unsupported row version"))
+    }
 }
 
 /// Encodes a row.
@@ -211,7 +227,10 @@ pub fn encode<T: Row>(row: &T) -> Vec<u8> {
 /// Decodes a row without panicking on any input.
 pub fn decode<T: Row>(key: &[u8], value: &[u8]) -> Result<T, RowError> {
     let Some((version, body)) = value.split_first() else { return Err(RowError::new(key, "value is empty")) };
-    if *version != T::VERSION {
+    if *version < T::VERSION {
+        return T::upgrade(key, value);
+    }
+    if *version > T::VERSION {
         return Err(RowError::new(key, "unsupported row version; upgrade pstorage"));
     }
     match postcard::take_from_bytes(body) {

@@ -202,3 +202,42 @@ fn command_encoding_is_stable() {
     );
     assert_eq!(hex(Command::Reap { steps: 300 }), "010cac02");
 }
+
+/// A state that has every table and row of feature level 2, and is built with each of its commands.
+#[test]
+fn level_2_format_is_stable() {
+    use meta_state::{Kv, RebuiltView, RestoreRequest, SalvageStep, messages};
+    use wire::admin::FileProblem;
+    let (mut w, mds, time) = (build(), types::MdsId(1), 1_800_000_000_000_000_000);
+    w.apply(Command::FeatureLevel { level: 2 });
+    w.state.begin_restore(&RestoreRequest { mds, addr: "127.0.0.1:1", term: Term(2), time });
+    let (chunk, record) = (ChunkId(1), w.state.chunk(ChunkId(1)).unwrap());
+    let (members, obsolete) = record.view.members.split_at(2);
+    let view = RebuiltView { members: members.into(), obsolete: obsolete.into(), highest_ver: ViewVer(3) };
+    let steps = [
+        SalvageStep::Adopt { cs: types::CsId(1040) },
+        SalvageStep::RebuildView { chunk, view },
+        SalvageStep::SetLost { chunk, is_lost: true },
+        SalvageStep::Unmap { chunk: ChunkId(3) },
+        SalvageStep::Report { ino: record.ino, problem: FileProblem::Lost },
+        SalvageStep::RaiseTruncateGen { ino: record.ino, truncate_gen: 7 },
+        SalvageStep::FinishRestore { last_chunk: ChunkId(1 << 45), last_inode: types::InodeId(9) },
+    ];
+    let mut commands = steps.map(|step| Command::Salvage { step, time }).to_vec();
+    commands.extend([
+        Command::SkipChunkIds { next: ChunkId(1 << 46) },
+        Command::SetMdsAddress { mds, addr: "127.0.0.2:1".into(), time },
+        Command::RecordEvent { time, record: messages::level_raised(2).about(mds) },
+    ]);
+    let batch = Command::Batch(commands);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-2.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, batch.encode()).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == batch.encode(), "the encoding of a command changed");
+    w.apply(batch);
+    let s = load_golden("snapshot-level-2.bin", &w);
+    assert!([22, 23, 24].iter().all(|table| s.kv().range(&[*table], Some(&[table + 1])).next().is_some()));
+    assert!(s.restore().is_some_and(|restore| restore.is_finished && restore.first_new_chunk.0 > 1 << 45));
+    assert!(s.lost_chunks().contains(&chunk) && s.inode(record.ino).is_some_and(|i| i.attr.truncate_gen == 7));
+}

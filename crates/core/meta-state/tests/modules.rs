@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-const MODULES: [&str; 7] = ["namespace", "chunks", "sessions", "locks", "settings", "events", "trust"];
+const MODULES: [&str; 8] = ["restores", "namespace", "chunks", "sessions", "locks", "settings", "events", "trust"];
 
 fn sources(at: &Path, name: &str) -> Vec<(String, String)> {
     let file = at.join(format!("{name}.rs"));

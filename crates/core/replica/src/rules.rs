@@ -127,6 +127,8 @@ marks::switches! {
     layouts_wait_for_readers,
     /// A replica that took part in a takeover, or was replaced by a join, is no longer suspect.
     suspicions_end,
+    /// Files are unavailable while a chunk server has ids that the metadata has not issued.
+    old_metadata_is_held,
     /// A data loss records the takeover that found it, so two losses that end at the same record stay distinct.
     losses_name_takeovers,
     /// A write dequeued under an earlier lease is subject to the same waits as one dequeued now.

@@ -96,7 +96,7 @@ pub struct Seal {
     pub was: LeaseEpoch,
     /// The written epoch after the takeover.
     pub to: LeaseEpoch,
-    /// The newest record, which the takeover did not change.
+    /// The sequence number of the last write, which is the same before and after the takeover.
     pub last: Seq,
 }
 
@@ -219,6 +219,11 @@ impl Takeover {
     /// Whether the replica on `cs` has replied and is clean.
     pub fn has_clean_reply(&self, cs: CsId) -> bool {
         self.clean.contains_key(&cs)
+    }
+    /// Whether all members have replied and none has content that could be used.
+    pub fn has_no_replica(&self) -> bool {
+        let have_all_replied = self.unclean.len() == self.view.members.len();
+        self.phase == Phase::Fence && have_all_replied && self.survivor().is_none()
     }
     /// The servers whose replicas have replied and are clean.
     pub fn clean_servers(&self) -> impl Iterator<Item = CsId> {

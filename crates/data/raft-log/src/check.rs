@@ -1,12 +1,11 @@
 //! Online scrubbing of the log. Everything that was reported durable is read back and verified, one file at a time and
 //! in pieces, while appends continue.
 
-use crate::block::{
-    BLOCK, Identity, SUPER, SegmentHead, SnapshotHead, SuperBlock, padded, segment_name, snapshot_name,
-};
+use crate::block::{BLOCK, Identity, SUPER, SegmentHead, SuperBlock, segment_name, snapshot_name};
 use crate::error::Corruption;
 use crate::log::{Done, Log, OpKind, Ticket};
 use crate::record::{BatchHead, decode_batch};
+use crate::snapshot::SnapshotInfo;
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskError, DiskOp, FileId, Tag};
 use std::collections::VecDeque;
@@ -18,7 +17,7 @@ const READ_BYTES: u64 = 1 << 20;
 enum Kind {
     Super,
     Segment { number: u64, first_seq: u64 },
-    Snapshot { index: u64, term: u64 },
+    Snapshot { index: u64, term: u64, len: u64 },
 }
 #[derive(Clone, Copy, Debug)]
 struct Target {
@@ -32,9 +31,30 @@ struct Target {
 pub(crate) struct Check {
     ticket: Ticket,
     todo: VecDeque<Target>,
+    /// The number of bytes read from the current file.
+    offset: u64,
+    /// What has been read from the current file. Of a snapshot, which can be very large, only the header is retained.
     bytes: Vec<u8>,
+    /// The checksum of the snapshot data read so far.
+    crc: u32,
     busy: bool,
     found: Vec<Corruption>,
+}
+
+impl Check {
+    /// Takes the next piece of the current file.
+    fn absorb(&mut self, kind: Kind, piece: &[u8]) {
+        match kind {
+            Kind::Snapshot { len, .. } => {
+                let (header, data) = piece.split_at(if self.offset == 0 { BLOCK.min(piece.len()) } else { 0 });
+                let left = (BLOCK as u64 + len).saturating_sub(self.offset + header.len() as u64);
+                self.bytes.extend_from_slice(header);
+                self.crc = checksum::crc32c_append(self.crc, &data[..left.min(data.len() as u64) as usize]);
+            }
+            Kind::Super | Kind::Segment { .. } => self.bytes.extend_from_slice(piece),
+        }
+        self.offset += piece.len() as u64;
+    }
 }
 
 impl Log {
@@ -49,14 +69,19 @@ impl Log {
         }
         let mut todo: VecDeque<Target> =
             [Target { kind: Kind::Super, file: self.super_file, end: 2 * BLOCK as u64 }].into();
-        for (index, term, file, end) in self.snapshots.files() {
-            todo.push_back(Target { kind: Kind::Snapshot { index, term }, file, end });
+        for s in self.snapshots.files() {
+            let SnapshotInfo { index, term, len, .. } = s.info;
+            todo.push_back(Target {
+                kind: Kind::Snapshot { index, term, len },
+                file: s.file,
+                end: s.info.file_bytes(),
+            });
         }
         for s in self.durable_segments() {
             let kind = Kind::Segment { number: s.number, first_seq: s.first_seq };
             todo.push_back(Target { kind, file: s.file, end: s.end });
         }
-        self.check = Some(Check { ticket, todo, bytes: Vec::new(), busy: false, found: Vec::new() });
+        self.check = Some(Check { ticket, todo, offset: 0, bytes: Vec::new(), crc: 0, busy: false, found: Vec::new() });
     }
 
     /// Submits the next read of the scrub, or completes it.
@@ -71,7 +96,7 @@ impl Log {
             return self.push_done(Done::Checked(ticket, found));
         };
         c.busy = true;
-        let offset = c.bytes.len() as u64;
+        let offset = c.offset;
         let op = DiskOp::Read { file: t.file, offset, len: (t.end - offset).min(READ_BYTES) as u32 };
         self.submit(OpKind::Check, op, ops);
     }
@@ -82,19 +107,19 @@ impl Log {
         let Some(t) = c.todo.front().copied() else { return };
         let verdict = match r {
             DiskDone::Data(b) => {
-                c.bytes.extend_from_slice(&b);
-                if (c.bytes.len() as u64) < t.end {
+                c.absorb(t.kind, &b);
+                if c.offset < t.end {
                     return;
                 }
                 let bytes = Bytes::from(std::mem::take(&mut c.bytes));
-                verify_file(&self.sup, t.kind, &bytes)
+                verify_file(&self.sup, t.kind, &bytes, c.crc)
             }
-            DiskDone::Failed(DiskError { detail, .. }) => Err((c.bytes.len() as u64, detail)),
+            DiskDone::Failed(DiskError { detail, .. }) => Err((c.offset, detail)),
             DiskDone::Ok | DiskDone::Created(_) => {
                 Err((0, "the disk returned a result of the wrong type for a read".into()))
             }
         };
-        c.bytes = Vec::new();
+        (c.offset, c.bytes, c.crc) = (0, Vec::new(), 0);
         c.todo.pop_front();
         // Ignore errors in a file that has since been removed, or in a superblock that is being written.
         if let Err((offset, what)) = verdict
@@ -107,7 +132,7 @@ impl Log {
         match kind {
             Kind::Super => !self.super_busy,
             Kind::Segment { number, .. } => self.durable_segments().any(|s| s.number == number),
-            Kind::Snapshot { index, term } => self.snapshots.files().any(|s| (s.0, s.1) == (index, term)),
+            Kind::Snapshot { index, .. } => self.snapshot_at(index).is_some(),
         }
     }
     fn record_corruption(&mut self, kind: Kind, offset: u64, what: String) {
@@ -121,7 +146,7 @@ impl Log {
                 self.corrupt_through = self.corrupt_through.max(number);
                 segment_name(number)
             }
-            Kind::Snapshot { index, term } => snapshot_name(index, term),
+            Kind::Snapshot { index, term, .. } => snapshot_name(index, term),
         };
         if let Some(c) = &mut self.check {
             c.found.push(Corruption { file, offset, from_index: 0, what });
@@ -130,7 +155,7 @@ impl Log {
 }
 
 /// Verifies the content of a file. The error holds the offset and a description of the corruption.
-fn verify_file(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String)> {
+fn verify_file(sup: &SuperBlock, kind: Kind, bytes: &Bytes, data_crc: u32) -> Result<(), (u64, String)> {
     match kind {
         Kind::Super => {
             let both = [SuperBlock::decode(&bytes[..BLOCK]), SuperBlock::decode(&bytes[BLOCK..])];
@@ -147,7 +172,12 @@ fn verify_file(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, 
             }
         }
         Kind::Segment { number, first_seq } => verify_segment(sup.id, number, first_seq, bytes),
-        Kind::Snapshot { index, term } => verify_snapshot(sup.id, index, term, bytes),
+        Kind::Snapshot { index, term, len } => match SnapshotInfo::decode_header("", bytes) {
+            Ok((id, h)) if (id, h.index, h.term, h.len) == (sup.id, index, term, len) => {
+                (h.crc == data_crc).then_some(()).ok_or((BLOCK as u64, "checksum mismatch in the snapshot data".into()))
+            }
+            _ => Err((0, "the snapshot header is corrupt".into())),
+        },
     }
 }
 fn verify_segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
@@ -167,15 +197,4 @@ fn verify_segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> R
         (at, seq) = (at + head.span(), seq + 1);
     }
     Ok(())
-}
-fn verify_snapshot(id: Identity, index: u64, term: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
-    let head = match SnapshotHead::decode(&bytes[..BLOCK]) {
-        Ok(h) if h.id == id && h.index == index && h.term == term => h,
-        _ => return Err((0, "the snapshot header is corrupt".into())),
-    };
-    let data = usize::try_from(head.data_len).ok().and_then(|n| bytes.get(BLOCK..BLOCK + n));
-    match data {
-        Some(d) if checksum::crc32c(d) == head.data_crc && BLOCK + padded(d.len()) == bytes.len() => Ok(()),
-        _ => Err((BLOCK as u64, "checksum mismatch in the snapshot data".into())),
-    }
 }

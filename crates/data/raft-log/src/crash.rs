@@ -2,11 +2,11 @@
 //! random points. Each crash image is opened and compared with what had been reported durable.
 
 use crate::block::Identity;
-use crate::log::{Append, Done, Log, Ticket};
+use crate::log::{Append, Done, Log, SnapshotPurpose, Ticket};
 use crate::record::{Base, HardState, LogEntry};
 use crate::recover::{OpenOptions, Recovered, format, open};
 use crate::rules::LogRules;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, SnapshotInfo};
 use crate::{LogConfig, SEGMENT_MIN};
 use bytes::Bytes;
 use host::disk::{DiskOp, Tag};
@@ -28,6 +28,10 @@ pub struct Report {
     pub appends: u64,
     /// Local snapshots that became durable and the new base of the log.
     pub bases: u64,
+    /// Snapshots from a peer that were written in pieces and installed.
+    pub installs: u64,
+    /// Snapshots that were discarded before they took effect.
+    pub discarded: u64,
     /// Segments and snapshots removed by compaction.
     pub removed: u64,
     /// The number of times a history continued on a recovered image.
@@ -72,6 +76,15 @@ impl State {
     }
 }
 
+/// A snapshot that is being written in pieces.
+struct Writing {
+    info: SnapshotInfo,
+    /// The data that the log has not been given yet.
+    rest: Bytes,
+    /// The snapshot comes from a peer and is durable.
+    is_staged: bool,
+}
+
 struct History {
     rules: LogRules,
     rng: Rng,
@@ -83,7 +96,10 @@ struct History {
     /// The number of appends reported durable.
     durable: usize,
     /// The bases that recovery may find, with their snapshots.
-    bases: Vec<(Base, Snapshot)>,
+    bases: Vec<(Base, SnapshotInfo)>,
+    writing: Option<Writing>,
+    installs: u64,
+    discarded: u64,
     durable_base: u64,
     appends: u64,
     removed: u64,
@@ -119,6 +135,9 @@ impl History {
             states: Vec::new(),
             durable: 0,
             bases: Vec::new(),
+            writing: None,
+            installs: 0,
+            discarded: 0,
             durable_base: 0,
             appends: 0,
             removed: 0,
@@ -129,6 +148,7 @@ impl History {
     }
     fn begin(&mut self, rec: Recovered) {
         self.in_flight.clear();
+        self.writing = None;
         self.durable_base = rec.base.index;
         self.states = vec![State { hard: rec.hard, first: rec.base.first, entries: rec.entries }];
         self.bases = vec![(rec.base, rec.snapshot)];
@@ -143,8 +163,11 @@ impl History {
                 Done::SnapshotSaved(_, base) => {
                     self.durable_base = self.durable_base.max(base.index);
                     self.bases_done += 1;
+                    self.writing.take_if(|w| w.info.index == base.index);
                 }
-                Done::SnapshotAbandoned(..) | Done::Checked(..) | Done::Stopped(_) => {}
+                Done::SnapshotStaged(_) => self.writing.iter_mut().for_each(|w| w.is_staged = true),
+                Done::SnapshotAbandoned(Ticket(index), _) => drop(self.writing.take_if(|w| w.info.index == index)),
+                Done::SnapshotRead(..) | Done::Checked(..) | Done::Stopped(_) => {}
             }
         }
     }
@@ -153,26 +176,26 @@ impl History {
         let mut s = self.states.last().expect("there is always at least one state").clone();
         let mut a = Append::default();
         let kind = self.rng.below(20);
+        if let Some(Writing { info, .. }) = self.writing.take_if(|w| w.is_staged) {
+            let (index, term) = (info.index, info.term);
+            if index <= s.hard.commit {
+                // The log has caught up by itself.
+                self.log.discard_snapshot();
+                self.discarded += 1;
+            } else {
+                let hard = HardState { commit: index, term: s.hard.term.max(term), ..s.hard };
+                s = State { hard, first: index + 1, entries: Vec::new() };
+                self.bases.push((Base { index, term, first: index + 1, prev_term: term }, info));
+                a.restart = true;
+                self.installs += 1;
+            }
+        }
         if kind < 4 {
             if kind < 2 {
                 s.hard.term += self.rng.below(3);
                 s.hard.vote = self.rng.below(4);
             }
             s.hard.commit += self.rng.below(s.last() + 1 - s.hard.commit);
-        } else if kind == 4 && self.rng.one_in(3) {
-            // Install a snapshot from a peer that is ahead of this log.
-            let index = s.last() + 1 + self.rng.below(10);
-            s.hard.term += 1;
-            let snapshot = Snapshot {
-                index,
-                term: s.hard.term,
-                meta: blob(&mut self.rng, 100),
-                data: blob(&mut self.rng, 20_000),
-            };
-            s = State { hard: HardState { commit: index, ..s.hard }, first: index + 1, entries: Vec::new() };
-            let base = Base { index, term: snapshot.term, first: index + 1, prev_term: snapshot.term };
-            self.bases.push((base, snapshot.clone()));
-            a.restart = Some(snapshot);
         }
         if kind >= 3 {
             let mut at = s.last() + 1;
@@ -201,7 +224,7 @@ impl History {
         let note = may_note
             && s.entries.len() == self.states.last().expect("there is always at least one state").entries.len();
         self.states.push(s);
-        if note && a.restart.is_none() && a.entries.is_empty() && (HardState { commit: old.commit, ..hard }) == old {
+        if note && !a.restart && a.entries.is_empty() && (HardState { commit: old.commit, ..hard }) == old {
             self.log.update_commit(hard);
             return;
         }
@@ -220,9 +243,35 @@ impl History {
             return; // The snapshot would precede the start of the log.
         }
         let Some(prev_term) = s.term(first - 1) else { return };
-        let snapshot = Snapshot { index, term, meta: Bytes::new(), data: blob(&mut self.rng, 30_000) };
-        self.bases.push((Base { index, term, first, prev_term }, snapshot.clone()));
-        self.log.save_snapshot(Ticket(u64::MAX), snapshot, first, prev_term).expect("the snapshot is within bounds");
+        let info = self.begin_snapshot(index, term, SnapshotPurpose::Compact { first, prev_term });
+        self.bases.push((Base { index, term, first, prev_term }, info));
+    }
+    /// Starts to receive a snapshot from a peer that is ahead of this log.
+    fn receive_snapshot(&mut self) {
+        let s = self.states.last().expect("there is always at least one state");
+        let (index, term) = (s.last() + 1 + self.rng.below(30), s.hard.term + 1);
+        self.begin_snapshot(index, term, SnapshotPurpose::Install);
+    }
+    /// Starts a snapshot of random content. Its ticket is its index.
+    fn begin_snapshot(&mut self, index: u64, term: u64, purpose: SnapshotPurpose) -> SnapshotInfo {
+        let snapshot = Snapshot { index, term, meta: blob(&mut self.rng, 100), data: blob(&mut self.rng, 30_000) };
+        let info = snapshot.info();
+        self.log.begin_snapshot(Ticket(index), info.clone(), purpose).expect("the snapshot is within bounds");
+        self.writing = Some(Writing { info: info.clone(), rest: snapshot.data, is_staged: false });
+        self.poll();
+        info
+    }
+    /// Passes the next piece of the snapshot to the log, or occasionally discards the snapshot.
+    fn continue_snapshot(&mut self) {
+        let Some(w) = &mut self.writing else { return };
+        if self.rng.one_in(60) {
+            self.log.discard_snapshot();
+            self.discarded += 1;
+            self.writing = None;
+        } else {
+            let len = w.rest.len().min(self.rng.below(9000) as usize);
+            self.log.write_snapshot(&w.rest.split_to(len));
+        }
     }
     /// Returns the disk as it could be found after a crash at this point.
     fn image(&mut self, power: bool) -> MemoryDisk {
@@ -320,8 +369,9 @@ impl History {
     fn step(&mut self) -> bool {
         match self.rng.below(10) {
             0..=2 if self.states.len() < 80 + self.durable => self.append(true),
-            3 if self.rng.one_in(4) => self.save_snapshot(),
-            _ => {}
+            3 if self.writing.is_none() && self.rng.one_in(2) => self.save_snapshot(),
+            4 if self.writing.is_none() && self.rng.one_in(8) => self.receive_snapshot(),
+            _ => self.continue_snapshot(),
         }
         self.poll();
         if self.in_flight.is_empty() {
@@ -367,6 +417,8 @@ fn run_history(rules: LogRules, seed: u64, images: u64, report: &mut Report) -> 
     }
     report.appends += h.appends;
     report.bases += h.bases_done;
+    report.installs += h.installs;
+    report.discarded += h.discarded;
     report.removed += h.removed + h.log.stats().removed;
     Ok(())
 }

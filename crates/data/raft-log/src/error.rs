@@ -22,9 +22,9 @@ impl fmt::Display for Corruption {
             f,
             "`{}` is corrupt at byte {}: {}; entries from index {} on cannot be trusted. Nothing was \
              changed. This metadata server will not start, because it may have lost a vote or acknowledged \
-             entries. If the other metadata servers form a majority, they continue without it: leave it \
-             stopped and keep its directory. Otherwise, restore the directory from a backup taken after this \
-             server last stopped, or create a new cluster with `pstorage make-mds -I` in an empty directory",
+             entries. If the other metadata servers form a majority, rebuild this one from them with `pstorage \
+             metadata rebuild -r DIR`. Otherwise, run `pstorage metadata recover` on an intact server, or `pstorage \
+             metadata restore` with a file from a `backups` directory",
             self.file, self.offset, self.what, self.from_index
         )
     }

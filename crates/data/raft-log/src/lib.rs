@@ -26,11 +26,11 @@ mod survey;
 
 pub use block::{Identity, SEGMENT_MAX, SEGMENT_MIN, SNAPSHOT_META_MAX};
 pub use error::{Corruption, LogError};
-pub use log::{Append, Done, Log, LogStats, Ticket};
+pub use log::{Append, Done, Log, LogStats, SnapshotPurpose, Ticket};
 pub use record::{Base, ENTRY_MAX, HardState, LogEntry};
 pub use recover::{OpenOptions, Recovered, TornBatch, format, open};
 pub use rules::LogRules;
-pub use snapshot::{SNAPSHOT_MAX, Snapshot};
+pub use snapshot::{SNAPSHOT_DATA_OFFSET, Snapshot, SnapshotInfo, read_snapshot};
 pub use survey::{BatchLocation, survey};
 
 /// The default segment size in bytes.

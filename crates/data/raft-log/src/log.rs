@@ -1,6 +1,10 @@
 //! The open log. Appends are grouped into batches, of which one at a time is written and flushed. Segment
 //! preallocation, snapshot files, superblock updates and file removal run concurrently with them.
 
+mod snapshots;
+
+pub use snapshots::SnapshotPurpose;
+
 use crate::block::{BLOCK, Identity, SUPER, SegmentHead, SuperBlock, segment_name};
 use crate::check::Check;
 use crate::error::{Corruption, LogError};
@@ -9,8 +13,8 @@ use crate::record::{
 };
 use crate::rules::LogRules;
 use crate::sector;
-use crate::snapshot::Snapshot;
 use crate::snapshot_writer::{SnapshotFile, Snapshots};
+use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Tag};
 use std::collections::{BTreeMap, VecDeque};
@@ -22,8 +26,8 @@ pub struct Ticket(pub u64);
 /// Changes that become durable atomically.
 #[derive(Clone, Default, Debug)]
 pub struct Append {
-    /// A snapshot from a peer that replaces the whole log. Any entries follow it.
-    pub restart: Option<Snapshot>,
+    /// The staged snapshot from a peer replaces the whole log. Any entries follow it.
+    pub restart: bool,
     /// Consecutive entries of at most [`ENTRY_MAX`] bytes each. They may overwrite a suffix of the log.
     pub entries: Vec<LogEntry>,
     /// The new hard state, if it changed.
@@ -35,10 +39,14 @@ pub struct Append {
 pub enum Done {
     /// This append and all earlier ones are durable.
     Persisted(Ticket),
-    /// A snapshot passed to [`Log::save_snapshot`] is durable, and the log now starts at this base.
+    /// A local snapshot is durable, and the log now starts at this base.
     SnapshotSaved(Ticket, Base),
-    /// A snapshot passed to [`Log::save_snapshot`] was abandoned for the given reason. The log is unchanged.
+    /// A snapshot from a peer is durable. The log is unchanged until an append installs it.
+    SnapshotStaged(Ticket),
+    /// A snapshot was abandoned for the given reason. The log is unchanged.
     SnapshotAbandoned(Ticket, String),
+    /// [`Log::read_snapshot`] has finished. It has no data if the read failed.
+    SnapshotRead(Ticket, Option<Bytes>),
     /// [`Log::check`] has finished and found this corruption.
     Checked(Ticket, Vec<Corruption>),
     /// [`Log::stop`] has finished. The log must not be used any more.
@@ -77,15 +85,13 @@ enum Item {
     Append {
         ticket: Ticket,
         append: Append,
-        job: Option<u64>,
+        /// The index and term of the snapshot from which the log restarts.
+        restart: Option<(u64, u64)>,
     },
     /// A hard state update that does not justify a flush of its own.
     CommitUpdate(HardState),
     /// A base record for a local snapshot whose file is durable.
-    Base {
-        ticket: Ticket,
-        base: Base,
-    },
+    Base { ticket: Ticket, base: Base },
 }
 impl Item {
     fn bytes(&self) -> usize {
@@ -120,13 +126,15 @@ pub(crate) enum OpKind {
     SnapCreate,
     SnapPiece,
     SnapFlush,
+    /// A read of this many bytes of snapshot data.
+    SnapRead(Ticket, usize),
     Remove,
     Super,
     SuperFlush,
     Check,
 }
 
-/// An open log. Its inputs are [`Self::append`], [`Self::save_snapshot`], [`Self::stop`], [`Self::complete`] and
+/// An open log. Its inputs are [`Self::append`], [`Self::begin_snapshot`], [`Self::stop`], [`Self::complete`] and
 /// [`Self::retry`]; [`Self::poll`] returns its effects.
 pub struct Log {
     rules: LogRules,
@@ -226,16 +234,13 @@ impl Log {
 
     /// Queues an append, which completes with [`Done::Persisted`].
     ///
-    /// Panics on caller bugs: an entry larger than [`ENTRY_MAX`], a snapshot that is out of bounds, or an append after
+    /// Panics on caller bugs: an entry larger than [`ENTRY_MAX`], a restart without a staged snapshot, or an append after
     /// [`Self::stop`].
     pub fn append(&mut self, ticket: Ticket, append: Append) {
         assert!(self.stop.is_none(), "append after stop");
         assert!(append.entries.iter().all(|e| e.data.len() <= ENTRY_MAX), "an entry is larger than {ENTRY_MAX} bytes");
-        let job = append.restart.as_ref().map(|s| {
-            s.check().expect("the caller has checked the snapshot's bounds");
-            self.snapshots.queue_from_peer(s.clone())
-        });
-        self.queue.push_back(Item::Append { ticket, append, job });
+        let restart = append.restart.then(|| self.snapshots.install().expect("a restart needs a staged snapshot"));
+        self.queue.push_back(Item::Append { ticket, append, restart });
     }
 
     /// Queues a hard state in which only `commit` has changed. It becomes durable with the next batch. Losing it is
@@ -248,45 +253,16 @@ impl Log {
         }
     }
 
-    /// Stores a local snapshot and compacts the log so that it starts at entry `first`, while appends continue. `first`
-    /// must be at most the snapshot's index + 1 and not before the current start of the log. `prev_term` is the term of
-    /// entry `first` − 1. Completes with [`Done::SnapshotSaved`] or [`Done::SnapshotAbandoned`].
-    ///
-    /// Fails if the snapshot or `first` is out of bounds.
-    pub fn save_snapshot(
-        &mut self,
-        ticket: Ticket,
-        snapshot: Snapshot,
-        first: u64,
-        prev_term: u64,
-    ) -> Result<(), LogError> {
-        snapshot.check()?;
-        if first == 0 || first > snapshot.index + 1 || (first < self.base.first && snapshot.index > self.base.index) {
-            return Err(LogError::Config(format!(
-                "a snapshot at index {} cannot retain entries from index {first}",
-                snapshot.index
-            )));
-        }
-        let base = Base { index: snapshot.index, term: snapshot.term, first, prev_term };
-        if snapshot.index <= self.snapshots.newest().max(self.base.index) || self.stop.is_some() {
-            let why = format!("the snapshot at index {} is not newer than the log's latest snapshot", snapshot.index);
-            self.done.push(Done::SnapshotAbandoned(ticket, why));
-            return Ok(());
-        }
-        self.snapshots.queue_local(snapshot, ticket, base);
-        Ok(())
-    }
-
-    /// Shuts down cleanly: makes everything queued durable, then sets the clean flag in the superblock.
+    /// Shuts down cleanly: makes everything queued durable, then sets the clean flag in the superblock. An unfinished
+    /// snapshot is discarded.
     pub fn stop(&mut self, ticket: Ticket) {
+        self.discard_snapshot();
         self.stop.get_or_insert(ticket);
     }
 
     /// Retries file creation after the disk was full. Call it periodically.
     pub fn retry(&mut self) {
-        if self.full.take().is_some() {
-            self.snapshots.retry();
-        }
+        self.full = None;
     }
 
     /// Returns the error that is blocking appends if the disk has no space for the next segment or a peer's snapshot.
@@ -303,7 +279,7 @@ impl Log {
     }
     /// Returns true if nothing is queued or in flight.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.in_flight.is_none() && self.snapshots.is_idle() && self.tags.is_empty()
+        self.queue.is_empty() && self.in_flight.is_none() && self.snapshots.backlog().is_none() && self.tags.is_empty()
     }
 
     pub(crate) fn submit(&mut self, what: OpKind, op: DiskOp, ops: &mut Vec<(Tag, DiskOp)>) {
@@ -316,7 +292,7 @@ impl Log {
     /// Appends the disk operations to start to `ops`, and completed requests to `done`.
     pub fn poll(&mut self, ops: &mut Vec<(Tag, DiskOp)>, done: &mut Vec<Done>) {
         if self.failed.is_none() && !self.stopped {
-            self.start_snapshot(ops);
+            self.step_snapshot(ops);
             self.start_batch(ops);
             self.preallocate_segment(ops);
             self.remove_one(ops);
@@ -326,15 +302,6 @@ impl Log {
         done.append(&mut self.done);
     }
 
-    fn start_snapshot(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
-        match self.snapshots.next(self.id) {
-            // With the rule disabled by a test, the file is used without being flushed.
-            Some((OpKind::SnapFlush, _)) if !self.rules.snapshot_before_base => self.snapshot_done(),
-            Some((what, op)) => self.submit(what, op, ops),
-            None => {}
-        }
-    }
-
     fn start_batch(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
         let notes = self.queue.iter().all(|i| matches!(i, Item::CommitUpdate(_)));
         if self.in_flight.is_some() || notes && self.stop.is_none() {
@@ -342,11 +309,6 @@ impl Log {
         }
         let (mut n, mut bytes) = (0, 0);
         for item in &self.queue {
-            if let Item::Append { job: Some(j), .. } = item
-                && !self.snapshots.is_written(*j)
-            {
-                break;
-            }
             bytes += item.bytes();
             if n > 0 && bytes > MAX_BATCH_BYTES {
                 bytes -= item.bytes();
@@ -380,12 +342,11 @@ impl Log {
         let (mut max_index, next_index) = (0, self.next_index);
         for item in self.queue.drain(..n) {
             match item {
-                Item::Append { ticket, append, job } => {
-                    if let Some(s) = &append.restart {
-                        self.base = Base { index: s.index, term: s.term, first: s.index + 1, prev_term: s.term };
-                        self.next_index = s.index + 1;
+                Item::Append { ticket, append, restart } => {
+                    if let Some((index, term)) = restart {
+                        self.base = Base { index, term, first: index + 1, prev_term: term };
+                        self.next_index = index + 1;
                         records.push(Record::Base { base: self.base, restart: true });
-                        self.snapshots.mark_installed(job);
                     }
                     // Write the hard state first, so that an entry never precedes its term in the log.
                     if let Some(h) = append.hard {
@@ -490,11 +451,6 @@ impl Log {
         self.submit(OpKind::Super, op, ops);
     }
 
-    /// Handles the first pending snapshot becoming durable.
-    fn snapshot_done(&mut self) {
-        let base_record = self.snapshots.finish_job().map(|(ticket, base)| Item::Base { ticket, base });
-        self.queue.extend(base_record);
-    }
     fn batch_done(&mut self) {
         let flight = self.in_flight.take().expect("a batch is in flight until its flush completes");
         // Record the durable sequence number in the superblock once per segment.
@@ -526,14 +482,17 @@ impl Log {
         if self.failed.is_some() {
             return;
         }
-        if what == OpKind::Check {
-            return self.check_read(result);
-        }
-        if let DiskDone::Failed(e) = result {
-            self.handle_disk_error(what, e);
-            return;
-        }
         match (what, result) {
+            (OpKind::Check, result) => self.check_read(result),
+            (OpKind::SnapCreate | OpKind::SnapPiece | OpKind::SnapFlush, result) => {
+                self.complete_snapshot_op(what, result)
+            }
+            (OpKind::SnapRead(ticket, len), DiskDone::Data(data)) => {
+                self.done.push(Done::SnapshotRead(ticket, Some(data.slice(..len))))
+            }
+            // The file may have been removed meanwhile. Otherwise the next scrub reports the error.
+            (OpKind::SnapRead(ticket, _), _) => self.done.push(Done::SnapshotRead(ticket, None)),
+            (_, DiskDone::Failed(e)) => self.handle_disk_error(what, e),
             (OpKind::Batch, _) if !self.rules.report_after_flush => self.batch_done(),
             (OpKind::Batch, _) => self.submit(OpKind::BatchFlush, DiskOp::Flush { file: self.file }, ops),
             (OpKind::BatchFlush, _) => self.batch_done(),
@@ -543,9 +502,6 @@ impl Log {
                     self.need = None;
                 }
             }
-            (OpKind::SnapCreate, DiskDone::Created(file)) => self.snapshots.advance(Some(file)),
-            (OpKind::SnapPiece, _) => self.snapshots.advance(None),
-            (OpKind::SnapFlush, _) => self.snapshot_done(),
             (OpKind::Remove, _) => {
                 self.trash_busy = false;
                 self.stats.removed += 1;
@@ -558,8 +514,7 @@ impl Log {
                     self.done.push(Done::Stopped(ticket));
                 }
             }
-            (OpKind::Check, _) => {} // Handled above.
-            (OpKind::SegmentCreate | OpKind::SnapCreate, other) => {
+            (OpKind::SegmentCreate, other) => {
                 let detail = format!("unexpected result {other:?} while creating a Raft log file");
                 self.failed = Some(LogError::Disk(DiskError { kind: DiskErrorKind::Io, detail }));
             }
@@ -572,15 +527,6 @@ impl Log {
                 self.next_segment = NextSegment::None;
                 self.full = Some(e);
             }
-            (OpKind::SnapCreate, DiskErrorKind::Full) => match self.snapshots.handle_disk_full() {
-                Some(ticket) => {
-                    self.done.push(Done::SnapshotAbandoned(
-                        ticket,
-                        format!("{e}; free up space on the disk of this metadata server"),
-                    ));
-                }
-                None => self.full = Some(e),
-            },
             // The file is already gone, which is the desired outcome.
             (OpKind::Remove, DiskErrorKind::Missing) => self.trash_busy = false,
             _ => {

@@ -11,7 +11,8 @@ use crate::record::{BadBatch, Base, BatchHead, HardState, LogEntry, Record, deco
 use crate::replay::Replay;
 use crate::rules::LogRules;
 use crate::sector::{SECTOR, has_blank_sector};
-use crate::snapshot::{self, Snapshot};
+use crate::snapshot::{self, Snapshot, SnapshotInfo};
+use crate::snapshot_writer::SnapshotFile;
 use bytes::Bytes;
 use host::buffer::{AlignedBuf, is_all_zeros};
 use host::disk::{Directory, FileId};
@@ -46,8 +47,8 @@ pub struct Recovered {
     pub hard: HardState,
     /// The start of the log.
     pub base: Base,
-    /// The snapshot at `base.index`.
-    pub snapshot: Snapshot,
+    /// The snapshot at `base.index`, which has been verified. [`crate::read_snapshot`] reads its data.
+    pub snapshot: SnapshotInfo,
     /// Consecutive entries, starting at `base.first`.
     pub entries: Vec<LogEntry>,
     /// Set if the last batch was torn and has been discarded.
@@ -68,7 +69,7 @@ pub fn format(
     snapshot: &Snapshot,
 ) -> Result<(), LogError> {
     check_segment_bytes(config.segment_bytes)?;
-    snapshot.check()?;
+    snapshot.info().check()?;
     if hard.term < snapshot.term || hard.commit > snapshot.index {
         return Err(LogError::Config(format!(
             "hard state {hard:?} is inconsistent with a snapshot at index {}",
@@ -339,7 +340,7 @@ pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Log, Reco
     let (hard, base, entries) = replay
         .finish()
         .map_err(|what| LogError::Corrupt(Corruption { file: oldest, offset: 0, from_index: 0, what }))?;
-    let snapshot = snapshot::read(dir, id, base.index, base.term)?;
+    let snapshot = snapshot::verify(dir, id, base.index, base.term)?;
 
     // The directory is modified from here on. A killed process may have left its last batch unflushed, so flush it
     // before the caller relies on it.
@@ -353,7 +354,7 @@ pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Log, Reco
     for s in &segs[active + 1..] {
         dir.remove(&segment_name(s.number))?;
     }
-    for (name, _) in files.iter().filter(|(n, _)| n.starts_with("snap-") && *n != snapshot.name()) {
+    for (name, _) in files.iter().filter(|(n, _)| n.starts_with("snap-") && *n != snapshot.file_name()) {
         dir.remove(name)?;
     }
     let clean = sup.clean;
@@ -375,7 +376,7 @@ pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Log, Reco
             max_index: *m,
         })
         .collect();
-    let snapshot_file = (snapshot.index, snapshot.term, dir.open(&snapshot.name())?, snapshot.file_bytes());
+    let snapshot_file = SnapshotFile { info: snapshot.clone(), file: dir.open(&snapshot.file_name())? };
     let log = Log::from_recovery(
         sup,
         super_file,

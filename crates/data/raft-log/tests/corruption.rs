@@ -43,7 +43,7 @@ fn written() -> (MemoryDisk, Log) {
     let (mut log, _) = try_open(&disk).unwrap();
     for i in 2..10 {
         let hard = Some(HardState { term: 1, vote: 2, commit: i - 1 });
-        log.append(Ticket(i), Append { restart: None, entries: vec![entry(i)], hard });
+        log.append(Ticket(i), Append { restart: false, entries: vec![entry(i)], hard });
         assert!(run_until_idle(&disk, &mut log).contains(&Done::Persisted(Ticket(i))));
     }
     (disk, log)
@@ -64,7 +64,7 @@ fn expect_corruption(disk: &MemoryDisk) -> Corruption {
     match try_open(disk).map(|(_, r)| r) {
         Err(LogError::Corrupt(d)) => {
             assert_eq!(before, contents(disk), "a failed open changes nothing");
-            assert!(d.to_string().contains("make-mds") && d.to_string().contains(&d.file));
+            assert!(d.to_string().contains("metadata rebuild") && d.to_string().contains(&d.file));
             d
         }
         other => panic!("expected corruption, got {other:?}"),
@@ -133,7 +133,7 @@ fn corruption_at_the_start_of_the_last_segment_is_detected() {
     let segments = log.stats().segments;
     let mut i = 10;
     while log.stats().segments == segments {
-        log.append(Ticket(i), Append { restart: None, entries: vec![entry(i)], hard: None });
+        log.append(Ticket(i), Append { restart: false, entries: vec![entry(i)], hard: None });
         run_until_idle(&disk, &mut log);
         i += 1;
     }
@@ -272,7 +272,7 @@ fn a_full_disk_blocks_appends_until_space_is_freed() {
     disk.set_capacity(Some(1));
     let mut done = Vec::new();
     for i in 2..10 {
-        log.append(Ticket(i), Append { restart: None, entries: vec![entry(i)], hard: None });
+        log.append(Ticket(i), Append { restart: false, entries: vec![entry(i)], hard: None });
         done.extend(run_until_idle(&disk, &mut log));
     }
     assert!(log.disk_full_error().is_some() && log.failure().is_none());
@@ -290,7 +290,7 @@ fn a_failed_write_or_flush_is_final() {
     for broken in ["write", "flush"] {
         let disk = fresh();
         let (mut log, _) = try_open(&disk).unwrap();
-        log.append(Ticket(1), Append { restart: None, entries: vec![entry(2)], hard: None });
+        log.append(Ticket(1), Append { restart: false, entries: vec![entry(2)], hard: None });
         let (mut ops, mut done): (Vec<(Tag, DiskOp)>, _) = (Vec::new(), Vec::new());
         for _ in 0..10 {
             log.poll(&mut ops, &mut done);
@@ -313,9 +313,9 @@ fn an_entry_larger_than_a_segment_gets_one_of_its_own() {
     let data = Bytes::from(vec![9u8; 300_000]);
     log.append(
         Ticket(1),
-        Append { restart: None, entries: vec![LogEntry { data: data.clone(), ..entry(2) }], hard: None },
+        Append { restart: false, entries: vec![LogEntry { data: data.clone(), ..entry(2) }], hard: None },
     );
-    log.append(Ticket(2), Append { restart: None, entries: vec![entry(3)], hard: None });
+    log.append(Ticket(2), Append { restart: false, entries: vec![entry(3)], hard: None });
     assert_eq!(run_until_idle(&disk, &mut log).len(), 2);
     disk.power_cut(|| false);
     let (_, rec) = try_open(&disk).unwrap();
@@ -360,11 +360,11 @@ fn an_open_log_detects_corruption_and_compacts_it_away() {
             assert_eq!(log.has_corrupt_segments(), name.starts_with("log-"));
             // A snapshot of the whole log removes the corrupt files, including the segment that was active.
             let hard = HardState { term: 1, vote: 2, commit: 10 };
-            log.append(Ticket(10), Append { restart: None, entries: vec![entry(10)], hard: Some(hard) });
+            log.append(Ticket(10), Append { restart: false, entries: vec![entry(10)], hard: Some(hard) });
             run_until_idle(&disk, &mut log);
             let data = Bytes::from(vec![9u8; 3000]);
             let s = Snapshot { index: 10, term: 1, meta: Bytes::from_static(b"m"), data };
-            log.save_snapshot(Ticket(11), s, 11, 1).unwrap();
+            log.save_snapshot(Ticket(11), &s, 11, 1).unwrap();
             run_until_idle(&disk, &mut log);
             assert!(!log.has_corrupt_segments(), "{name} {at}");
             assert_eq!(scrub(&disk, &mut log), [], "{name} {at}");

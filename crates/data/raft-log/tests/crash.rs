@@ -10,6 +10,7 @@ fn durable_appends_survive_crashes() {
     // Check that the exploration covers the interesting cases.
     assert!(r.images == 3000 && r.torn > 100 && r.more_than_acknowledged > 100, "{r:?}");
     assert!(r.bases > 10 && r.removed > 10 && r.continued > 50, "{r:?}");
+    assert!(r.installs > 10 && r.discarded > 5, "{r:?}");
 }
 
 #[test]

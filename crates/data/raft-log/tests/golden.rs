@@ -25,11 +25,11 @@ fn make() -> Vec<(String, Bytes)> {
     format(&mut disk.clone(), &LogConfig { id: ID, segment_bytes: 32 << 10 }, hard, &snapshot).unwrap();
     let (mut log, _) = open(&mut disk.clone(), &OpenOptions::default()).unwrap();
     let first = vec![entry(5, 2, 0, b"five"), entry(6, 2, 0, b"six, overridden")];
-    log.append(Ticket(1), Append { restart: None, entries: first, hard: None });
+    log.append(Ticket(1), Append { restart: false, entries: first, hard: None });
     let second = vec![entry(6, 3, 1, b"six"), entry(7, 3, 0, b"")];
     let hard = Some(HardState { term: 3, vote: 3, commit: 5 });
     run_until_idle(&disk, &mut log);
-    log.append(Ticket(2), Append { restart: None, entries: second, hard });
+    log.append(Ticket(2), Append { restart: false, entries: second, hard });
     run_until_idle(&disk, &mut log);
     log.stop(Ticket(3));
     run_until_idle(&disk, &mut log);
@@ -76,7 +76,9 @@ fn version_1_is_read() {
             .unwrap();
     assert_eq!(rec.hard, HardState { term: 3, vote: 3, commit: 5 });
     assert_eq!(rec.base, Base { index: 4, term: 2, first: 5, prev_term: 2 });
-    assert_eq!((&rec.snapshot.meta[..], &rec.snapshot.data[..]), (&b"who"[..], &b"the state"[..]));
+    let mut data = Vec::new();
+    raft_log::read_snapshot(&mut disk.clone(), &rec.snapshot, |piece| data.extend_from_slice(piece)).unwrap();
+    assert_eq!((&rec.snapshot.meta[..], &data[..]), (&b"who"[..], &b"the state"[..]));
     assert_eq!(rec.entries, [entry(5, 2, 0, b"five"), entry(6, 3, 1, b"six"), entry(7, 3, 0, b"")]);
     assert!(rec.clean && rec.torn.is_none());
 }

@@ -11,6 +11,7 @@ mod config;
 mod digests;
 mod disk_report;
 mod linger;
+mod listing;
 mod mds_link;
 mod merge;
 mod pull;

@@ -145,6 +145,10 @@ impl ChunkServer {
         if is_tracked(self.cfg.incarnation) {
             fx.send.push((NodeId::Mds(to), Msg::CsToMds(self.lineage())));
         }
+        fx.send.push((
+            NodeId::Mds(to),
+            wire::admin::AdminMsg::Horizon(crate::listing::horizon(&self.store, self.mds_link.term)).into(),
+        ));
         let msg = CsToMds::Register {
             cs: self.cfg.cs,
             incarnation: self.cfg.incarnation,
@@ -312,10 +316,12 @@ impl ChunkServer {
                 }
             }
             MdsToCs::NotLeader { leader, mds } => {
-                // The sender's list may be stale, so servers are only added, never removed.
+                // The sender's list may be stale, so servers are only added, never removed. It does know where its
+                // leader is, which matters after the servers were renumbered.
                 for (m, addr) in mds {
-                    if !self.mds_link.mds.contains(&m) {
-                        self.mds_link.mds.push(m);
+                    let is_new = !self.mds_link.mds.contains(&m);
+                    self.mds_link.mds.extend(is_new.then_some(m));
+                    if is_new || leader == Some(m) {
                         fx.address.push((NodeId::Mds(m), addr));
                     }
                 }

@@ -20,6 +20,7 @@ use replica::read_leases::ReadLeases;
 use replica::state::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{BLOCK, ChunkId, CsId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId};
+use wire::admin::AdminMsg;
 use wire::events::Kind;
 use wire::load::Load;
 use wire::server::Space;
@@ -646,6 +647,12 @@ impl Node for ChunkServer {
                 Msg::Integrity(m) => self.on_scrub_message(now, from, m, fx),
                 Msg::Repair(m) => self.on_repair_reply(now, from, m),
                 Msg::MdsToCs(m) if matches!(from, NodeId::Mds(_)) => self.on_mds_message(now, from, m, fx),
+                Msg::Admin(m) => {
+                    if let (NodeId::Mds(_), AdminMsg::ListReplicas { survey, after }) = (from, *m) {
+                        let replicas = crate::listing::page(&self.store, after);
+                        fx.send.push((from, AdminMsg::Replicas { survey, after, replicas }.into()));
+                    }
+                }
                 _ => {}
             },
             Input::Reset(node) => {

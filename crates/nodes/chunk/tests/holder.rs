@@ -256,8 +256,7 @@ fn registration_follows_one_redirection_per_attempt() {
             n.input(now, Input::Disk(tag, done), &mut fx);
             n.settle(now, &mut fx);
         }
-        let to: Vec<NodeId> = fx.send.iter().map(|s| s.0).collect();
-        to
+        fx.send.iter().filter(|s| matches!(s.1, Msg::CsToMds(_))).map(|s| s.0).collect::<Vec<NodeId>>()
     };
     let mds = |n| NodeId::Mds(MdsId(n));
     assert_eq!(turn(&mut n, ms(0), Input::Time), [mds(1), mds(2), mds(3)]);

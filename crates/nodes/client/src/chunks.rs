@@ -31,6 +31,10 @@ impl Client {
                 continue;
             }
             f.absent.remove(&g.index);
+            if g.view.members.is_empty() {
+                f.lost.insert(g.index);
+                continue;
+            }
             let view = view_for_lease(&l, g.view);
             self.chunks.insert(g.chunk, (ino, g.index));
             let c = Chunk {
@@ -239,6 +243,7 @@ impl Client {
                 self.query_positions(ino, index, fx);
                 Ready::Wait
             }
+            None if f.lost.contains(&index) => Ready::Lost,
             None if !allocate && f.absent.get(&index).is_some_and(|asked| *asked >= since) => Ready::Hole,
             None => {
                 self.request_map(ino, index, allocate, fx);
@@ -304,6 +309,8 @@ pub(crate) enum Ready {
     Yes,
     /// The chunk does not exist and reads as zeros.
     Hole,
+    /// The chunk has no usable replica, and is not waited for.
+    Lost,
     /// The missing information has been requested.
     Wait,
 }

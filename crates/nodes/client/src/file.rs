@@ -209,6 +209,8 @@ pub(crate) struct File {
     pub busy: BTreeSet<u32>,
     /// Indices without a chunk, and when the leader was queried. The result is valid only for reads begun before then.
     pub absent: BTreeMap<u32, Nanos>,
+    /// The indexes of the chunks that have no usable replica, as reported under the current lease.
+    pub lost: BTreeSet<u32>,
     /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
     pub confirmed_at: Nanos,
     pub mapping: Option<Mapping>,
@@ -307,6 +309,7 @@ impl File {
             chunks: BTreeMap::new(),
             busy: BTreeSet::new(),
             absent: BTreeMap::new(),
+            lost: BTreeSet::new(),
             confirmed_at: Nanos::ZERO,
             mapping: None,
             full_until: Nanos::ZERO,

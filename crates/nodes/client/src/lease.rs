@@ -239,6 +239,7 @@ impl Client {
         f.zero = None;
         f.zeroed = false;
         f.absent.clear();
+        f.lost.clear();
         f.busy.clear();
         for c in f.chunks.values() {
             self.chunks.remove(&c.id);

@@ -256,7 +256,7 @@ pub enum ClientError {
     SessionLost,
     /// The requested bytes are corrupt on every replica.
     #[error(
-        "this part of the file is corrupt on every replica; restore it from a backup (`pstorage status` lists the chunk)"
+        "this part of the file is corrupt or missing on every replica; restore it from a backup, or see `pstorage status`"
     )]
     DataLost,
 }

@@ -266,6 +266,7 @@ impl Client {
         }
         match self.chunk_ready_since(ino, index, false, begun, fx) {
             Ready::Wait => {}
+            Ready::Lost => self.read_lost(id),
             Ready::Hole => {
                 let nothing =
                     if extents { ReadReply::Extents(vec![]) } else { ReadReply::Data(vec![0; length as usize].into()) };

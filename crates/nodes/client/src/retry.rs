@@ -49,6 +49,7 @@ impl Client {
             match self.chunk_ready_since(ino, index, false, since, fx) {
                 Ready::Hole if truncated => return self.unknown_after_truncate(),
                 Ready::Hole => continue,
+                Ready::Lost => return self.unknown_after_truncate(),
                 Ready::Wait => return Lookup::Pending,
                 Ready::Yes => {}
             }

@@ -398,11 +398,13 @@ impl Client {
         std::mem::take(&mut self.link.mds_changed).then(|| self.link.known.clone())
     }
 
-    /// Adds the metadata servers listed by a non-leader. Its list may be stale, so none are removed.
-    fn add_metadata_servers(&mut self, mds: Vec<(MdsId, String)>, fx: &mut Effects) {
+    /// Adds the metadata servers listed by a non-leader. Its list may be stale, so none are removed, and only the
+    /// address of its `leader` replaces a known one.
+    fn add_metadata_servers(&mut self, mds: Vec<(MdsId, String)>, leader: Option<MdsId>, fx: &mut Effects) {
         for (m, addr) in mds {
-            if !self.link.mds.contains(&m) {
-                self.link.mds.push(m);
+            let is_new = !self.link.mds.contains(&m);
+            self.link.mds.extend(is_new.then_some(m));
+            if is_new || leader == Some(m) {
                 fx.address.push((NodeId::Mds(m), addr));
             }
         }
@@ -464,7 +466,7 @@ impl Client {
                 }
             }
             FromMds::NotLeader { leader: hint, mds } => {
-                self.add_metadata_servers(mds, fx);
+                self.add_metadata_servers(mds, hint, fx);
                 if leader {
                     self.link.attached = false;
                     self.link.attach_tries = 0;

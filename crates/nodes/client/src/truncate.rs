@@ -35,6 +35,7 @@ impl Client {
         }
         if let Some(f) = self.files.get_mut(&ino) {
             f.absent.retain(|i, _| u64::from(*i) < first_gone);
+            f.lost.retain(|i| u64::from(*i) < first_gone);
         }
         self.dirty.insert(ino);
     }

@@ -63,6 +63,10 @@ impl Client {
             let advanced = match self.chunk_ready_since(ino, index, stores, since, fx) {
                 Ready::Yes => self.issue_front(ino, fx),
                 Ready::Hole => self.skip_front(ino),
+                Ready::Lost => {
+                    self.fail_pieces(ino, index, ClientError::DataLost);
+                    true
+                }
                 Ready::Wait => false,
             };
             if !advanced {

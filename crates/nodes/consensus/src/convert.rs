@@ -8,7 +8,7 @@ use types::MdsId;
 use wire::raft::{RaftConf, RaftConfChange, RaftEntry, RaftMessage, RaftSnapshot, SNAPSHOT_MAX};
 
 /// Upper bound on terms, which must fit into lease epochs. Only a faulty peer sends a larger one.
-const TERM_LIMIT: u64 = 1 << 24;
+pub(crate) const TERM_LIMIT: u64 = 1 << 24;
 /// Upper bound on indexes. Only a faulty peer sends a larger one, which could overflow when incremented.
 const INDEX_LIMIT: u64 = 1 << 62;
 

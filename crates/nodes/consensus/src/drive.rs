@@ -1,21 +1,25 @@
 //! The driver of the Raft library. It turns `Ready` states into messages, log appends and entries to apply, with
 //! several `Ready` states in flight at once.
 
+mod snapshots;
+
+pub use snapshots::Retain;
+
 use crate::convert;
-use crate::effects::{
-    Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role, SnapshotError, StateSnapshot,
-};
+use crate::effects::{Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role};
 use crate::group::Membership;
-use crate::open::{OpenOptions, to_file};
+use crate::open::OpenOptions;
 use crate::ram::{RamLog, RamSnapshot};
+use crate::receiver::Receiver;
+use crate::sender::Sender;
 use bytes::Bytes;
 use host::disk::{DiskDone, Tag};
 use raft::eraftpb::{self as pb, MessageType};
-use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
+use raft::{RawNode, SnapshotStatus, StateRole};
 use raft_log::{Append, Done, ENTRY_MAX, HardState, Log, LogStats, Ticket};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use types::MdsId;
-use wire::raft::{RaftConf, RaftMessage, SNAPSHOT_MAX};
+use wire::raft::{RaftConf, RaftMessage};
 
 /// Maximum size of the entries in one append message, unless a single entry is larger.
 const MESSAGE_BYTES: u64 = 1 << 20;
@@ -27,8 +31,6 @@ const MAX_INFLIGHT_APPENDS: usize = 32;
 const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 /// Maximum size of the committed entries delivered in one `Ready`, in bytes.
 const APPLY_BYTES: u64 = 8 << 20;
-/// The number of election timeouts after which an unacknowledged snapshot is considered lost.
-const SNAPSHOT_TIMEOUT_ELECTIONS: u32 = 4;
 
 /// A `Ready` state whose messages are held until its log append is durable.
 struct PendingReady {
@@ -36,7 +38,8 @@ struct PendingReady {
     /// `None` if nothing has to become durable. The entry then only preserves the order.
     ticket: Option<Ticket>,
     messages: Vec<pb::Message>,
-    install: Option<StateSnapshot>,
+    /// The index and term of the snapshot that it installs.
+    install: Option<(u64, u64)>,
 }
 
 /// One member of the Raft group.
@@ -45,12 +48,13 @@ pub struct Consensus {
     seed: u64,
     election: u32,
     keep_entries: u64,
+    piece_bytes: u32,
     pub(crate) node: RawNode<RamLog>,
     log: Log,
     waiting: VecDeque<PendingReady>,
     ticket: u64,
     persisted: Ticket,
-    /// The number of snapshots from peers that are being written to disk.
+    /// The number of snapshots from peers that the log is switching to.
     installing: usize,
     /// The local snapshot that is being written to disk.
     saving: Option<(Ticket, RamSnapshot)>,
@@ -61,8 +65,8 @@ pub struct Consensus {
     delivered: (u64, u64),
     role: Role,
     reads: u64,
-    /// For each member, the ticks spent waiting for it to acknowledge a snapshot.
-    snapshot_ticks: BTreeMap<u64, u32>,
+    receiver: Option<Receiver>,
+    sender: Sender,
     stopping: bool,
     fatal: Option<ConsensusError>,
     out: Out,
@@ -96,6 +100,7 @@ impl Consensus {
             seed: o.seed,
             election: o.election_ticks,
             keep_entries: o.keep_entries,
+            piece_bytes: o.piece_bytes,
             node,
             log,
             waiting: VecDeque::new(),
@@ -107,7 +112,8 @@ impl Consensus {
             delivered,
             role,
             reads: 0,
-            snapshot_ticks: BTreeMap::new(),
+            receiver: None,
+            sender: Sender::default(),
             stopping: false,
             fatal: None,
             out: Out::default(),
@@ -155,33 +161,15 @@ impl Consensus {
             return;
         }
         self.node.tick();
-        self.expire_snapshots();
+        self.tick_transfers();
         self.pin_election_timeout();
     }
 
-    /// Reports unacknowledged snapshots as failed. Otherwise, a lost snapshot would stall replication to its receiver
-    /// forever.
-    fn expire_snapshots(&mut self) {
-        let conf = convert::conf(&self.node.raft.prs().conf().to_conf_state());
-        let all = conf.voters.iter().chain(&conf.learners).chain(&conf.voters_outgoing);
-        let timeout = SNAPSHOT_TIMEOUT_ELECTIONS * self.election;
-        let mut late = Vec::new();
-        for id in all.copied() {
-            let waits = self.node.raft.state == StateRole::Leader
-                && self.node.raft.prs().get(id).is_some_and(|p| p.state == ProgressState::Snapshot);
-            if !waits {
-                self.snapshot_ticks.remove(&id);
-                continue;
-            }
-            let ticks = self.snapshot_ticks.entry(id).or_default();
-            *ticks += 1;
-            if *ticks >= timeout {
-                *ticks = 0;
-                late.push(id);
-            }
-        }
-        for id in late {
-            self.node.report_snapshot(id, SnapshotStatus::Failure);
+    /// Moves to `term` if that is higher than the current one. A leader steps down.
+    pub fn raise_term(&mut self, term: u64) {
+        if !self.is_halted() && term > self.node.raft.term && term < convert::TERM_LIMIT {
+            self.node.raft.become_follower(term, 0);
+            self.pin_election_timeout();
         }
     }
 
@@ -203,14 +191,20 @@ impl Consensus {
         if self.is_halted() {
             return Ok(());
         }
-        let refuse = |what: &str| Err(MessageError { from, what: what.into() });
-        if message.from != convert::id(from) || message.to != convert::id(self.me) || from == self.me {
-            return refuse("the sender or receiver does not match the connection");
+        match self.validate(from, message)? {
+            m if m.msg_type == MessageType::MsgSnapshot => self.handle_whole_snapshot(from, m),
+            m => self.step_library(from, m),
         }
-        let m = match convert::from_wire(message) {
-            Ok(m) => m,
-            Err(what) => return refuse(what),
-        };
+    }
+    fn validate(&self, from: MdsId, message: RaftMessage) -> Result<pb::Message, MessageError> {
+        let error = |what: &str| MessageError { from, what: what.into() };
+        if message.from != convert::id(from) || message.to != convert::id(self.me) || from == self.me {
+            return Err(error("the sender or receiver does not match the connection"));
+        }
+        convert::from_wire(message).map_err(error)
+    }
+    fn step_library(&mut self, from: MdsId, m: pb::Message) -> Result<(), MessageError> {
+        let refuse = |what: &str| Err(MessageError { from, what: what.into() });
         let (term, last) = (self.node.raft.term, self.node.raft.raft_log.last_index());
         match m.msg_type {
             // The commit index in a heartbeat never exceeds what this member has acknowledged.
@@ -297,55 +291,20 @@ impl Consensus {
         }
     }
 
-    /// Stores a snapshot of the state at `index` and compacts the log, retaining the configured number of earlier
-    /// entries. The result appears in [`Out::snapshot`].
-    pub fn snapshot(&mut self, index: u64, data: Bytes) -> Result<(), SnapshotError> {
-        self.snapshot_from(index, data, self.keep_entries)
-    }
-    /// Like [`Self::snapshot`], but retains no earlier entries, so that all older log files can be removed.
-    pub fn purge(&mut self, index: u64, data: Bytes) -> Result<(), SnapshotError> {
-        self.snapshot_from(index, data, 0)
+    fn next_ticket(&mut self) -> Ticket {
+        self.ticket += 1;
+        Ticket(self.ticket)
     }
     /// Starts scrubbing the log files. The result appears in [`Out::checked`].
     pub fn check_log(&mut self) {
         if !self.is_halted() && !self.stopping {
-            self.ticket += 1;
-            self.log.check(Ticket(self.ticket));
+            let ticket = self.next_ticket();
+            self.log.check(ticket);
         }
     }
-    /// Returns true if the log has a corrupt segment, which only [`Self::purge`] removes.
+    /// Returns true if the log has a corrupt segment, which only a snapshot with [`Retain::Nothing`] removes.
     pub fn is_log_corrupt(&self) -> bool {
         self.log.has_corrupt_segments()
-    }
-    fn snapshot_from(&mut self, index: u64, data: Bytes, margin: u64) -> Result<(), SnapshotError> {
-        let ram = self.node.raft.raft_log.store();
-        if self.saving.is_some() || self.installing > 0 || self.is_halted() {
-            return Err(SnapshotError::Busy);
-        }
-        if index > self.delivered.0 {
-            return Err(SnapshotError::Ahead { applied: self.delivered.0 });
-        }
-        if data.len() > SNAPSHOT_MAX {
-            return Err(SnapshotError::Size { max: SNAPSHOT_MAX });
-        }
-        let first = (index + 1).saturating_sub(margin).max(ram.first);
-        let old = SnapshotError::Old { current: ram.snapshot.index };
-        if index <= ram.snapshot.index {
-            return Err(old);
-        }
-        let (Some(term), Some(prev_term)) = (ram.term_of(index), ram.term_of(first - 1)) else { return Err(old) };
-        let conf = self.configurations.iter().rev().find(|(from, _)| *from <= index).map(|(_, c)| c.clone());
-        let snapshot = RamSnapshot {
-            index,
-            term,
-            conf: conf.expect("the oldest configuration takes effect at or before the snapshot"),
-            data,
-        };
-        self.ticket += 1;
-        let ticket = Ticket(self.ticket);
-        self.log.save_snapshot(ticket, to_file(&snapshot, false), first, prev_term).expect("bounds were checked above");
-        self.saving = Some((ticket, snapshot));
-        Ok(())
     }
 
     /// Shuts down cleanly: makes everything accepted durable, then sets [`Out::stopped`]. A leader should transfer
@@ -354,8 +313,8 @@ impl Consensus {
         if !self.is_halted() {
             self.pump();
             self.stopping = true;
-            self.ticket += 1;
-            self.log.stop(Ticket(self.ticket));
+            let ticket = self.next_ticket();
+            self.log.stop(ticket);
         }
     }
 
@@ -373,6 +332,7 @@ impl Consensus {
             out.role = Some(role);
         }
         out.messages.append(&mut self.out.messages);
+        out.transfers.append(&mut self.out.transfers);
         out.disk.append(&mut self.out.disk);
         out.apply.append(&mut self.out.apply);
         out.reads.append(&mut self.out.reads);
@@ -406,8 +366,7 @@ impl Consensus {
     pub fn applied(&self) -> u64 {
         self.delivered.0
     }
-    /// Returns the total size of the entries in memory. A snapshot is due once this exceeds the size of the state
-    /// itself.
+    /// Returns the total size of the entries in memory.
     pub fn log_bytes(&self) -> u64 {
         self.node.raft.raft_log.store().bytes
     }
@@ -423,6 +382,7 @@ impl Consensus {
     fn pump(&mut self) {
         let mut done = Vec::new();
         loop {
+            self.step_receiver();
             self.log.poll(&mut self.out.disk, &mut done);
             if let Some(e) = self.log.failure() {
                 let e = ConsensusError::Log(e.clone());
@@ -431,10 +391,11 @@ impl Consensus {
             if self.fatal.is_some() {
                 return;
             }
+            let mut moved = !done.is_empty();
             for d in done.drain(..) {
                 self.log_done(d);
             }
-            let mut moved = self.release();
+            moved |= self.release();
             if !self.stopping && self.node.has_ready() {
                 self.take_ready();
                 moved = true;
@@ -449,24 +410,10 @@ impl Consensus {
     fn log_done(&mut self, d: Done) {
         match d {
             Done::Persisted(t) => self.persisted = self.persisted.max(t),
-            Done::SnapshotSaved(t, base) => {
-                if let Some((_, snapshot)) = self.saving.take_if(|(k, _)| *k == t) {
-                    let index = snapshot.index;
-                    let ram = self.node.mut_store();
-                    // A newer snapshot from a peer may have replaced the log in memory during the write.
-                    if index > ram.snapshot.index {
-                        ram.compact(snapshot, base.first, base.prev_term);
-                        let at = self.configurations.iter().rposition(|(from, _)| *from <= index).unwrap_or(0);
-                        self.configurations.drain(..at);
-                    }
-                    self.out.snapshot = Some(Ok(index));
-                }
-            }
-            Done::SnapshotAbandoned(t, why) => {
-                if self.saving.take_if(|(k, _)| *k == t).is_some() {
-                    self.out.snapshot = Some(Err(why));
-                }
-            }
+            Done::SnapshotSaved(t, base) => self.on_snapshot_saved(t, base),
+            Done::SnapshotStaged(t) => self.on_snapshot_staged(t),
+            Done::SnapshotAbandoned(t, why) => self.on_snapshot_abandoned(t, why),
+            Done::SnapshotRead(t, data) => self.on_snapshot_read(t, data),
             Done::Checked(_, found) => self.out.checked = Some(found),
             Done::Stopped(_) => self.out.stopped = true,
         }
@@ -478,11 +425,11 @@ impl Consensus {
         while self.waiting.front().is_some_and(|w| w.ticket.is_none_or(|t| t <= self.persisted)) {
             let Some(w) = self.waiting.pop_front() else { break };
             self.node.on_persist_ready(w.number);
-            if let Some(s) = w.install {
+            if let Some((index, term)) = w.install {
                 self.installing -= 1;
-                self.delivered = (s.index, s.term);
-                self.node.advance_apply_to(s.index);
-                self.out.apply.push(Apply::Snapshot(s));
+                self.delivered = (index, term);
+                self.node.advance_apply_to(index);
+                self.out.apply.push(Apply::InstallSnapshot { index });
             }
             self.send(w.messages);
             moved = true;
@@ -493,7 +440,11 @@ impl Consensus {
     fn send(&mut self, messages: Vec<pb::Message>) {
         for m in messages {
             let to = convert::mds(m.to);
-            self.out.messages.extend(convert::to_wire(m).map(|w| (to, w)));
+            match convert::to_wire(m) {
+                Some(w) if w.snapshot.is_some() => self.offer_snapshot(to, w),
+                Some(w) => self.out.messages.push((to, w)),
+                None => {}
+            }
         }
     }
 
@@ -514,9 +465,10 @@ impl Consensus {
             let s = rd.snapshot();
             let meta = s.get_metadata();
             let conf = convert::conf(meta.get_conf_state());
-            let snapshot = RamSnapshot { index: meta.index, term: meta.term, conf: conf.clone(), data: s.data.clone() };
-            append.restart = Some(to_file(&snapshot, false));
-            install = Some(StateSnapshot { index: snapshot.index, term: snapshot.term, data: snapshot.data.clone() });
+            // The library is given a snapshot only after its file has been staged.
+            let snapshot = RamSnapshot { index: meta.index, term: meta.term, conf: conf.clone() };
+            append.restart = true;
+            install = Some((snapshot.index, snapshot.term));
             self.out.group = Some((snapshot.index, Membership::of(&conf)));
             self.configurations = vec![(snapshot.index, conf)];
             self.node.mut_store().restart(snapshot);
@@ -530,9 +482,8 @@ impl Consensus {
         self.node.advance_append_async(rd);
         let mut ticket = None;
         if must {
-            self.ticket += 1;
-            ticket = Some(Ticket(self.ticket));
-            self.log.append(Ticket(self.ticket), append);
+            let next = *ticket.insert(self.next_ticket());
+            self.log.append(next, append);
         } else if let Some(hard) = append.hard {
             // A change of only the commit index is safe to lose, so it is written with the next batch and nothing waits
             // for it.

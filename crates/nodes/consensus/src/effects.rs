@@ -5,8 +5,9 @@ use bytes::Bytes;
 use host::disk::{DiskOp, Tag};
 use raft_log::{Corruption, LogError};
 use std::fmt;
-use types::MdsId;
+use types::{MdsId, NodeId};
 use wire::raft::RaftMessage;
+use wire::snapshot::SnapshotMsg;
 
 /// A committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,24 +20,22 @@ pub struct Entry {
     pub data: Bytes,
 }
 
-/// The state of the state machine at one log index.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StateSnapshot {
-    /// The last index that the snapshot includes.
-    pub index: u64,
-    /// The term of that entry.
-    pub term: u64,
-    /// The bytes passed to [`crate::Consensus::snapshot`] on this member or a peer.
-    pub data: Bytes,
-}
-
 /// An update for the state machine. Updates must be applied in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Apply {
     /// Apply this committed entry.
     Entry(Entry),
-    /// Replace the state with this snapshot.
-    Snapshot(StateSnapshot),
+    /// A peer's snapshot is arriving. The current state stays in use until it is installed.
+    BeginSnapshot,
+    /// The next piece of its data.
+    SnapshotPiece(Bytes),
+    /// The snapshot will not be installed.
+    AbandonSnapshot,
+    /// Replace the state with the snapshot, which is complete, verified and durable.
+    InstallSnapshot {
+        /// The last index that the snapshot includes.
+        index: u64,
+    },
 }
 
 /// This member's view of the leadership.
@@ -57,6 +56,8 @@ pub struct Role {
 pub struct Out {
     /// Messages to send. They may be lost, duplicated or reordered.
     pub messages: Vec<(MdsId, RaftMessage)>,
+    /// Messages of snapshot transfers, to which the same applies.
+    pub transfers: Vec<(NodeId, SnapshotMsg)>,
     /// Disk operations to start. Pass their results to [`crate::Consensus::complete`].
     pub disk: Vec<(Tag, DiskOp)>,
     /// Updates for the state machine.
@@ -70,8 +71,8 @@ pub struct Out {
     pub group: Option<(u64, Membership)>,
     /// A member needs a newer snapshot than the current one, whose configuration does not include it yet.
     pub snapshot_wanted: bool,
-    /// The result of [`crate::Consensus::snapshot`]: its index, or the reason why it was abandoned.
-    pub snapshot: Option<Result<u64, String>>,
+    /// The result of [`crate::Consensus::begin_snapshot`]: its index, or the reason why it was abandoned.
+    pub snapshot: Option<Result<u64, SnapshotError>>,
     /// The member has failed permanently. The process should report the error and exit.
     pub fatal: Option<ConsensusError>,
     /// The corruption found by a log scrub that has just finished.
@@ -134,8 +135,8 @@ pub struct MessageError {
     pub what: String,
 }
 
-/// The reason why a snapshot was rejected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+/// The reason why a snapshot was rejected or abandoned.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// Another snapshot is being written.
     #[error("another snapshot is being written; wait for it to finish")]
@@ -152,12 +153,12 @@ pub enum SnapshotError {
         /// The last delivered index.
         applied: u64,
     },
-    /// The snapshot is too large to be sent to a peer in one message.
-    #[error("a snapshot larger than {max} bytes cannot be sent to a peer")]
-    Size {
-        /// The maximum size in bytes.
-        max: usize,
-    },
+    /// A snapshot from a peer takes its place.
+    #[error("a snapshot from a peer superseded it")]
+    Superseded,
+    /// The file could not be written.
+    #[error("{0}")]
+    Failed(String),
 }
 
 /// An error that prevents a member from starting or continuing.
@@ -180,8 +181,8 @@ pub enum ConsensusError {
     /// This member has lost entries that it had acknowledged to the leader.
     #[error(
         "this metadata server acknowledged index {acknowledged}, but its log ends at {last}: its disk lost \
-         flushed data, or its directory was restored from an old backup. Recreate it from its peers with \
-         `pstorage make-mds` in a new directory"
+         flushed data, or its directory was restored from an old copy. Rebuild it from its peers with \
+         `pstorage metadata rebuild -r DIR`"
     )]
     LostEntries {
         /// An index that this member had acknowledged.

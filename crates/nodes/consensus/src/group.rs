@@ -71,6 +71,10 @@ impl Consensus {
         }
         self.node.raft.prs().get(convert::id(id)).map(|p| p.matched)
     }
+    /// Returns the highest index that is known to be committed.
+    pub fn commit_index(&self) -> u64 {
+        self.node.raft.raft_log.committed
+    }
     /// Returns the last index of the local log.
     pub fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()

@@ -14,12 +14,12 @@ mod effects;
 mod group;
 mod open;
 mod ram;
+mod receiver;
+mod sender;
 
 pub use convert::is_vote_request;
-pub use drive::Consensus;
-pub use effects::{
-    Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role, SnapshotError, StateSnapshot,
-};
+pub use drive::{Consensus, Retain};
+pub use effects::{Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role, SnapshotError};
 pub use group::{MemberChange, Membership};
-pub use open::{Config, OpenOptions, Recovered, format, open};
-pub use raft_log::{Corruption, Identity};
+pub use open::{Config, Contents, OpenOptions, Recovered, format, format_with_state, open, read_contents};
+pub use raft_log::{Corruption, Identity, LogError, SNAPSHOT_DATA_OFFSET, SnapshotInfo, read_snapshot};

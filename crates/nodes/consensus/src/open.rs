@@ -2,14 +2,15 @@
 
 use crate::convert;
 use crate::drive::Consensus;
-use crate::effects::{ConsensusError, StateSnapshot};
+use crate::effects::{ConsensusError, Entry};
 use crate::ram::{RamLog, RamSnapshot};
 use bytes::Bytes;
 use host::disk::Directory;
-use raft_log::{HardState, Identity, LogConfig, Snapshot, TornBatch};
+use raft_log::{HardState, Identity, LogConfig, Snapshot, SnapshotInfo, TornBatch};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, MdsId};
 use wire::raft::RaftConf;
+use wire::snapshot::PIECE_MAX;
 
 /// The index and term of the initial snapshot, which is the same on every member.
 const INITIAL_SNAPSHOT: (u64, u64) = (1, 1);
@@ -46,10 +47,20 @@ pub struct OpenOptions {
     /// The number of entries retained before a snapshot, so that a member that was briefly offline can catch up without
     /// a snapshot.
     pub keep_entries: u64,
+    /// The size of the pieces in which snapshots are written and fetched: a multiple of 4096, at most [`PIECE_MAX`].
+    pub piece_bytes: u32,
 }
 impl Default for OpenOptions {
     fn default() -> OpenOptions {
-        OpenOptions { cluster: None, owner: None, seed: 0, election_ticks: 10, heartbeat_ticks: 2, keep_entries: 4096 }
+        OpenOptions {
+            cluster: None,
+            owner: None,
+            seed: 0,
+            election_ticks: 10,
+            heartbeat_ticks: 2,
+            keep_entries: 4096,
+            piece_bytes: 512 << 10,
+        }
     }
 }
 
@@ -58,8 +69,9 @@ impl Default for OpenOptions {
 pub struct Recovered {
     /// The owner of the directory.
     pub id: Identity,
-    /// The state to load before the first [`crate::Apply`], or `None` for the empty state of a new Raft group.
-    pub snapshot: Option<StateSnapshot>,
+    /// The state to load with [`crate::read_snapshot`] before the first [`crate::Apply`], or `None` for the empty state
+    /// of a new Raft group.
+    pub snapshot: Option<SnapshotInfo>,
     /// The index of the first entry that will be delivered.
     pub next: u64,
     /// The voters as of the snapshot.
@@ -79,19 +91,18 @@ struct Meta {
     conf: RaftConf,
 }
 
-/// Converts a snapshot to its on-disk form.
-pub(crate) fn to_file(k: &RamSnapshot, initial: bool) -> Snapshot {
-    let meta = postcard::to_extend(&Meta { version: 1, initial, conf: k.conf.clone() }, Vec::new());
-    let meta: Bytes = meta.expect("serializing into a growable vector cannot fail").into();
-    Snapshot { index: k.index, term: k.term, meta, data: k.data.clone() }
+/// Encodes the metadata of a snapshot file.
+pub(crate) fn encode_meta(conf: &RaftConf, initial: bool) -> Bytes {
+    let meta = postcard::to_extend(&Meta { version: 1, initial, conf: conf.clone() }, Vec::new());
+    meta.expect("serializing into a growable vector cannot fail").into()
 }
-fn from_file(s: &Snapshot) -> Result<(RamSnapshot, bool), &'static str> {
+fn from_file(s: &SnapshotInfo) -> Result<(RamSnapshot, bool), &'static str> {
     let (m, rest) = postcard::take_from_bytes::<Meta>(&s.meta).map_err(|_| "the snapshot metadata is malformed")?;
     if m.version != 1 || !rest.is_empty() {
         return Err("the snapshot metadata has an unknown version");
     }
     convert::check_conf(&m.conf)?;
-    Ok((RamSnapshot { index: s.index, term: s.term, conf: m.conf, data: s.data.clone() }, m.initial))
+    Ok((RamSnapshot { index: s.index, term: s.term, conf: m.conf }, m.initial))
 }
 
 /// Formats the directory of a new member. All members start from the same snapshot, which has index 1, an empty state
@@ -100,6 +111,29 @@ fn from_file(s: &Snapshot) -> Result<(RamSnapshot, bool), &'static str> {
 ///
 /// Fails if the list of voters is invalid, the directory is not empty or disk I/O fails.
 pub fn format(dir: &mut dyn Directory, config: &Config) -> Result<(), ConsensusError> {
+    format_at(dir, config, INITIAL_SNAPSHOT, None)
+}
+
+/// Like [`format()`], for a group that starts from the existing `state`, at the given log index and term.
+pub fn format_with_state(
+    dir: &mut dyn Directory,
+    config: &Config,
+    index: u64,
+    term: u64,
+    state: Bytes,
+) -> Result<(), ConsensusError> {
+    if term >= convert::TERM_LIMIT {
+        return Err(ConsensusError::Config(format!("term {term} is out of range")));
+    }
+    format_at(dir, config, (index, term), Some(state))
+}
+
+fn format_at(
+    dir: &mut dyn Directory,
+    config: &Config,
+    (index, term): (u64, u64),
+    state: Option<Bytes>,
+) -> Result<(), ConsensusError> {
     let mut voters: Vec<u64> = config.voters.iter().map(|v| convert::id(*v)).collect();
     voters.sort_unstable();
     let conf = RaftConf { voters, ..RaftConf::default() };
@@ -109,12 +143,11 @@ pub fn format(dir: &mut dyn Directory, config: &Config) -> Result<(), ConsensusE
             "a metadata cluster has at most {VOTERS_MAX} voters, and server id 0 is not allowed"
         )));
     }
-    let (index, term) = INITIAL_SNAPSHOT;
     let hard = HardState { term, vote: 0, commit: index };
     let log =
         LogConfig { id: Identity { cluster: config.cluster, owner: config.me }, segment_bytes: config.segment_bytes };
-    let initial = RamSnapshot { index, term, conf, data: Bytes::new() };
-    raft_log::format(dir, &log, hard, &to_file(&initial, true))?;
+    let meta = encode_meta(&conf, state.is_none());
+    raft_log::format(dir, &log, hard, &Snapshot { index, term, meta, data: state.unwrap_or_default() })?;
     Ok(())
 }
 
@@ -128,6 +161,9 @@ pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Consensus
              above 0",
             options.election_ticks, options.heartbeat_ticks
         )));
+    }
+    if !(4096..=PIECE_MAX).contains(&options.piece_bytes) || !options.piece_bytes.is_multiple_of(4096) {
+        return Err(ConsensusError::Config(format!("invalid snapshot piece size {}", options.piece_bytes)));
     }
     let log_options =
         raft_log::OpenOptions { cluster: options.cluster, owner: options.owner, ..raft_log::OpenOptions::default() };
@@ -149,14 +185,43 @@ pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Consensus
         rec.entries.iter().map(|e| convert::from_log(e).map_err(content(e.index))).collect();
     ram.append(&entries?);
     let consensus = Consensus::start(rec.id.owner, ram, log, options)?;
-    let state = StateSnapshot { index: snapshot.index, term: snapshot.term, data: snapshot.data };
     let recovered = Recovered {
         id: rec.id,
-        snapshot: (!initial).then_some(state),
+        snapshot: (!initial).then_some(rec.snapshot),
         next: snapshot.index + 1,
         voters: snapshot.conf.voters.iter().map(|v| convert::mds(*v)).collect(),
         torn: rec.torn,
         clean: rec.clean,
     };
     Ok((consensus, recovered))
+}
+
+/// The whole content of a member's directory, for recovery from a lost quorum.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Contents {
+    /// The state from which the entries start, or `None` for the empty state.
+    pub snapshot: Option<SnapshotInfo>,
+    /// All later entries. The last ones may not have been committed.
+    pub entries: Vec<Entry>,
+    /// The highest term that the member has seen.
+    pub term: u64,
+}
+
+/// Reads a member's log without starting the member.
+pub fn read_contents(dir: &mut dyn Directory, id: Identity) -> Result<Contents, ConsensusError> {
+    let options = raft_log::OpenOptions { cluster: Some(id.cluster), owner: Some(id.owner), ..Default::default() };
+    let (_, rec) = raft_log::open(dir, &options)?;
+    let start = rec.snapshot.index;
+    let content = |index| move |what| ConsensusError::Content { index, what };
+    let (_, initial) = from_file(&rec.snapshot).map_err(content(start))?;
+    let mut entries = Vec::new();
+    for e in rec.entries.iter().filter(|e| e.index > start) {
+        let is_command = convert::change_of(&convert::from_log(e).map_err(content(e.index))?).is_none();
+        entries.push(Entry {
+            index: e.index,
+            term: e.term,
+            data: if is_command { e.data.clone() } else { Bytes::new() },
+        });
+    }
+    Ok(Contents { snapshot: (!initial).then_some(rec.snapshot), entries, term: rec.hard.term })
 }

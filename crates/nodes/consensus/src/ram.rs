@@ -1,4 +1,4 @@
-//! The in-memory log that the Raft library reads: the newest snapshot and the entries since the last compaction.
+//! The in-memory log that the Raft library reads: the position of the newest snapshot and the entries since the last compaction.
 
 use crate::convert;
 use bytes::Bytes;
@@ -8,13 +8,12 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use wire::raft::RaftConf;
 
-/// A snapshot of the state machine, with the membership at its index.
+/// The position of a snapshot, with the membership at its index. The data is only on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RamSnapshot {
     pub index: u64,
     pub term: u64,
     pub conf: RaftConf,
-    pub data: Bytes,
 }
 
 /// The library's storage. It never waits for the disk: everything in it has been passed to the on-disk log, but may not
@@ -69,6 +68,15 @@ impl RamLog {
         }
         self.prev_term = prev_term;
         self.snapshot = s;
+    }
+    /// Returns the first entry to retain before a snapshot at `index`: at most `count` entries and `bytes` bytes back.
+    pub fn first_retained(&self, index: u64, count: u64, bytes: u64) -> u64 {
+        let covered = self.entries.iter().take((index + 1).saturating_sub(self.first) as usize);
+        let totals = covered.rev().take(count as usize).scan(0, |total, e| {
+            *total += e.data.len() as u64;
+            Some(*total)
+        });
+        index + 1 - totals.take_while(|total| *total <= bytes).count() as u64
     }
     /// Returns the term of an entry in memory, or of the entry just before them.
     pub fn term_of(&self, index: u64) -> Option<u64> {
@@ -132,6 +140,6 @@ impl Storage for RamLog {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let s = &self.snapshot;
-        Ok(convert::snapshot(s.index, s.term, &s.conf, s.data.clone()))
+        Ok(convert::snapshot(s.index, s.term, &s.conf, Bytes::new()))
     }
 }

@@ -1,13 +1,15 @@
 //! Deterministic simulation of whole Raft groups, with lost, duplicated and reordered messages, power cuts, restarts
 //! and slow disks.
 
-use bytes::Bytes;
-use consensus::{Apply, Config, Consensus, MemberChange, Membership, OpenOptions, Out, Refused, Role, format, open};
+use consensus::{
+    Apply, Config, Consensus, MemberChange, Membership, OpenOptions, Out, Refused, Retain, Role, format, open,
+};
 use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
 use std::collections::BTreeMap;
-use types::{ClusterId, MdsId};
-use wire::raft::RaftMessage;
+use types::{ClusterId, MdsId, NodeId};
+use wire::Msg;
+use wire::snapshot::SnapshotMsg;
 
 const CLUSTER: ClusterId = ClusterId(77);
 
@@ -35,6 +37,18 @@ struct Node {
     index: u64,
     hash: u64,
     snapshot_at: u64,
+    /// The data of the snapshot that is being received.
+    incoming: Vec<u8>,
+}
+
+/// Returns the snapshot of a state: several pieces that all depend on the hash.
+fn snapshot_data(hash: u64) -> Vec<u8> {
+    (0..2500).flat_map(|i| (hash ^ i).to_le_bytes()).collect()
+}
+fn load(data: &[u8]) -> u64 {
+    let hash = u64::from_le_bytes(data[..8].try_into().unwrap());
+    assert!(data == snapshot_data(hash), "the snapshot was garbled");
+    hash
 }
 
 #[derive(Clone, Copy)]
@@ -53,7 +67,7 @@ struct Cluster {
     rng: Rng,
     nodes: Vec<Node>,
     /// Messages in flight, as (delivery time, sender, receiver, message).
-    net: Vec<(u64, MdsId, MdsId, RaftMessage)>,
+    net: Vec<(u64, MdsId, MdsId, Msg)>,
     now: u64,
     /// Every entry applied by any member: index → (term, hash after the entry).
     committed: BTreeMap<u64, (u64, u64)>,
@@ -64,6 +78,10 @@ struct Cluster {
     reads_done: u64,
     crashes: u64,
     installs: u64,
+    /// The number of snapshot pieces sent.
+    pieces: u64,
+    /// This member takes snapshots only as a whole, like one of the first release.
+    whole_only: Option<MdsId>,
     trace: u64,
     cut_off: Option<usize>,
     /// Every membership that any member has reported, by the index at which it took effect.
@@ -83,7 +101,15 @@ impl Cluster {
             let disk = MemoryDisk::new();
             let config = Config { cluster: CLUSTER, me: *me, voters: voters.clone(), segment_bytes: 64 << 10 };
             format(&mut disk.clone(), &config).unwrap();
-            nodes.push(Node { disk, core: None, in_flight: Vec::new(), index: 1, hash: 0, snapshot_at: 1 });
+            nodes.push(Node {
+                disk,
+                core: None,
+                in_flight: Vec::new(),
+                index: 1,
+                hash: 0,
+                snapshot_at: 1,
+                incoming: Vec::new(),
+            });
         }
         let mut w = Cluster {
             rng: Rng(seed),
@@ -97,6 +123,8 @@ impl Cluster {
             reads_done: 0,
             crashes: 0,
             installs: 0,
+            pieces: 0,
+            whole_only: None,
             trace: 0,
             cut_off: None,
             groups: BTreeMap::new(),
@@ -115,13 +143,16 @@ impl Cluster {
             election_ticks: 10,
             heartbeat_ticks: 2,
             keep_entries: 8,
+            piece_bytes: 4096,
         };
         let (core, rec) = open(&mut self.nodes[i].disk.clone(), &options).expect("a member starts after any crash");
         let n = &mut self.nodes[i];
         (n.index, n.hash) = (1, 0);
         if let Some(s) = &rec.snapshot {
             n.index = s.index;
-            n.hash = u64::from_le_bytes(s.data[..8].try_into().unwrap());
+            let mut data = Vec::new();
+            consensus::read_snapshot(&mut n.disk, s, |piece| data.extend_from_slice(piece)).unwrap();
+            n.hash = load(&data);
         }
         assert_eq!(rec.next, n.index + 1);
         n.snapshot_at = n.index;
@@ -160,12 +191,12 @@ impl Cluster {
                     let said = *self.committed.entry(e.index).or_insert((e.term, node.hash));
                     assert_eq!(said, (e.term, node.hash), "index {} differs at member {}", e.index, i + 1);
                 }
-                Apply::Snapshot(s) => {
-                    assert!(s.index > node.index, "a snapshot never moves the state backwards");
-                    node.index = s.index;
-                    node.hash = u64::from_le_bytes(s.data[..8].try_into().unwrap());
-                    assert_eq!(self.committed.get(&s.index), Some(&(s.term, node.hash)), "installed state differs");
-                    node.snapshot_at = s.index;
+                Apply::BeginSnapshot | Apply::AbandonSnapshot => node.incoming.clear(),
+                Apply::SnapshotPiece(piece) => node.incoming.extend_from_slice(&piece),
+                Apply::InstallSnapshot { index } => {
+                    assert!(index > node.index, "a snapshot never moves the state backwards");
+                    (node.index, node.snapshot_at, node.hash) = (index, index, load(&node.incoming));
+                    assert_eq!(self.committed.get(&index).map(|c| c.1), Some(node.hash), "installed state differs");
                     self.installs += 1;
                 }
             }
@@ -200,10 +231,15 @@ impl Cluster {
         if wanted {
             self.snapshot(i);
         }
-        for (to, m) in out.messages {
-            // Check that every message survives an encoding round trip.
-            let m2: RaftMessage = postcard::from_bytes(&postcard::to_allocvec(&m).unwrap()).unwrap();
-            assert_eq!(m, m2);
+        let transfers = out.transfers.into_iter().map(|(to, m)| {
+            let NodeId::Mds(to) = to else { panic!("a transfer to {to}") };
+            self.pieces += u64::from(matches!(m, SnapshotMsg::Piece(_)));
+            (to, Msg::Snapshot(m))
+        });
+        let all: Vec<_> =
+            out.messages.into_iter().map(|(to, m)| (to, Msg::Raft(Box::new(m)))).chain(transfers).collect();
+        for (to, m) in all {
+            assert_eq!(Msg::decode_frame(&m.encode()).as_ref(), Ok(&m), "a message survives its encoding");
             let from = MdsId(i as u32 + 1);
             if faults.lose > 0 && self.rng.below(100) < faults.lose {
                 continue;
@@ -232,7 +268,13 @@ impl Cluster {
             let apart = self.cut_off.is_some_and(|x| x == from.0 as usize - 1 || x == to.0 as usize - 1);
             let i = to.0 as usize - 1;
             if let Some(core) = self.nodes[i].core.as_mut().filter(|_| !apart) {
-                core.step(from, m).expect("members send nothing malformed");
+                core.set_peer_takes_pieces(from, self.whole_only != Some(from));
+                let stepped = match m {
+                    Msg::Raft(m) => core.step(from, *m),
+                    Msg::Snapshot(m) => core.step_transfer(from, m),
+                    other => panic!("{other:?}"),
+                };
+                stepped.expect("members send nothing malformed");
                 self.poll(i, faults);
             }
         }
@@ -297,7 +339,7 @@ impl Cluster {
             }
         } else if dice == 14 && faults.crashes && self.rng.below(20) == 0 {
             let _ = core.transfer(MdsId(1 + self.rng.below(3) as u32));
-        } else if dice == 15 && faults.snapshots && n.index > n.snapshot_at + 40 {
+        } else if dice == 15 && faults.snapshots && n.index > n.snapshot_at + 40 && !core.is_snapshot_in_use() {
             self.snapshot(i);
         } else if dice == 16 && faults.changes && core.role().ready && self.rng.below(4) == 0 {
             // Choose a random membership with up to five voters.
@@ -330,9 +372,9 @@ impl Cluster {
     fn snapshot(&mut self, i: usize) {
         let n = &mut self.nodes[i];
         let Some(core) = n.core.as_mut() else { return };
-        let mut state = n.hash.to_le_bytes().to_vec();
-        state.resize(5000, 1);
-        if core.snapshot(n.index, Bytes::from(state)).is_ok() {
+        let data = snapshot_data(n.hash);
+        if core.begin_snapshot(n.index, data.len() as u64, Retain::Recent).is_ok() {
+            core.write_snapshot(&data);
             n.snapshot_at = n.index;
         }
     }
@@ -404,7 +446,16 @@ fn one_voter_elects_itself_and_commits() {
 
 #[test]
 fn a_member_that_was_offline_catches_up_from_a_snapshot() {
-    let mut w = Cluster::new(2, 3);
+    catch_up(None);
+}
+
+#[test]
+fn a_member_of_the_first_release_gets_the_snapshot_as_a_whole() {
+    catch_up(Some(MdsId(3)));
+}
+
+fn catch_up(whole_only: Option<MdsId>) {
+    let mut w = Cluster { whole_only, ..Cluster::new(2, 3) };
     w.run(300, NO_FAULTS);
     w.crash(2);
     w.run(1500, NO_FAULTS);
@@ -413,6 +464,7 @@ fn a_member_that_was_offline_catches_up_from_a_snapshot() {
     assert!(w.nodes[2].index + 50 < behind);
     w.run(800, NO_FAULTS);
     assert!(w.installs >= 1 && w.nodes[2].index > behind);
+    assert_eq!(w.pieces > 0, whole_only.is_none());
     // After a restart, it starts from the installed snapshot.
     w.crash(2);
     w.start(2);
@@ -472,7 +524,7 @@ fn a_clean_shutdown_keeps_everything_and_is_recorded() {
 #[test]
 fn membership_changes_survive_heavy_faults() {
     let (mut changes, mut applied, mut joined) = (0, 0, 0);
-    for seed in 100..112 {
+    for seed in 100..115 {
         let mut w = Cluster::with_spares(seed, 3, 3);
         w.run(8000, Faults { changes: true, ..HEAVY_FAULTS });
         w.settle();

@@ -1,7 +1,8 @@
 //! Tests that input from a faulty peer, a wrong directory or an invalid call yields an error and never a panic.
 
-use bytes::Bytes;
-use consensus::{Apply, Config, Consensus, ConsensusError, OpenOptions, Out, Refused, SnapshotError, format, open};
+use consensus::{
+    Apply, Config, Consensus, ConsensusError, OpenOptions, Out, Refused, Retain, SnapshotError, format, open,
+};
 use host::memory::MemoryDisk;
 use types::{ClusterId, MdsId};
 use wire::raft::{RaftConf, RaftConfChange, RaftEntry, RaftMessage, RaftSnapshot};
@@ -30,6 +31,9 @@ fn run_until_idle(disk: &MemoryDisk, core: &mut Consensus) -> Out {
             core.complete(tag, disk.run(op));
         }
     }
+}
+fn snapshot(core: &mut Consensus, index: u64) -> Result<(), SnapshotError> {
+    core.begin_snapshot(index, 1, Retain::Recent).map(|()| core.write_snapshot(b"s"))
 }
 fn leader() -> (MemoryDisk, Consensus) {
     let (disk, mut core) = member(&[1]);
@@ -160,7 +164,7 @@ fn a_commit_index_beyond_the_log_stops_the_member() {
     core.step(MdsId(2), m).unwrap();
     let out = run_until_idle(&disk, &mut core);
     assert_eq!(out.fatal, Some(ConsensusError::LostEntries { acknowledged: 50, last: 1 }));
-    assert!(out.fatal.unwrap().to_string().contains("make-mds"));
+    assert!(out.fatal.unwrap().to_string().contains("metadata rebuild"));
     core.tick();
     assert!(matches!(core.propose(vec![1]), Err(Refused::NotLeader(_))));
 }
@@ -189,7 +193,7 @@ fn membership_changes_use_our_encoding_in_the_log_and_on_the_wire() {
     // The log stores the change as received, and the next snapshot includes the learner.
     let (_, rec) = raft_log::open(&mut disk.fork(), &raft_log::OpenOptions::default()).unwrap();
     assert_eq!((rec.entries[0].kind, &rec.entries[0].data[..]), (1, &data[..]));
-    core.snapshot(3, Bytes::from_static(b"s")).unwrap();
+    snapshot(&mut core, 3).unwrap();
     let out = run_until_idle(&disk, &mut core);
     assert_eq!(out.snapshot, Some(Ok(3)));
     let (_, rec) = raft_log::open(&mut disk.fork(), &raft_log::OpenOptions::default()).unwrap();
@@ -211,12 +215,10 @@ fn invalid_calls_return_errors() {
     assert!(core.propose(b"a".to_vec()).is_ok());
     run_until_idle(&disk, &mut core);
     let at = core.applied();
-    assert_eq!(core.snapshot(at + 1, Bytes::new()), Err(SnapshotError::Ahead { applied: at }));
-    assert_eq!(core.snapshot(1, Bytes::new()), Err(SnapshotError::Old { current: 1 }));
-    let large = Bytes::from(vec![0; wire::raft::SNAPSHOT_MAX + 1]);
-    assert!(matches!(core.snapshot(at, large), Err(SnapshotError::Size { .. })));
-    assert!(core.snapshot(at, Bytes::from_static(b"s")).is_ok());
-    assert_eq!(core.snapshot(at, Bytes::new()), Err(SnapshotError::Busy));
+    assert_eq!(snapshot(&mut core, at + 1), Err(SnapshotError::Ahead { applied: at }));
+    assert_eq!(snapshot(&mut core, 1), Err(SnapshotError::Old { current: 1 }));
+    assert!(snapshot(&mut core, at).is_ok());
+    assert_eq!(snapshot(&mut core, at), Err(SnapshotError::Busy));
     assert_eq!(run_until_idle(&disk, &mut core).snapshot, Some(Ok(at)));
     assert!(core.read_index(7).is_ok());
     assert_eq!(run_until_idle(&disk, &mut core).reads, [(7, at)]);

@@ -8,7 +8,6 @@ use meta_state::Command;
 use std::collections::BTreeMap;
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
-use wire::events::Kind;
 use wire::integrity::IntegrityMsg;
 
 /// A digest is recorded at every log index that is a multiple of this.
@@ -124,10 +123,7 @@ impl MetaServer {
                     if m == me {
                         return self.exit_diverged(index, fx);
                     }
-                    self.report_divergence(format!(
-                        "CRITICAL: state of metadata server {m} differs from the majority at log index \
-                         {index}; that server will exit"
-                    ));
+                    self.record_event(meta_state::messages::mds_diverged(m, index));
                     // Remove the digest so that the divergence is reported only once.
                     if let Some(s) = self.digests.by_index.get_mut(&index) {
                         s.remove(&m);
@@ -137,17 +133,10 @@ impl MetaServer {
             }
             Verdict::NoMajority if self.digests.reported_index < index => {
                 self.digests.reported_index = index;
-                self.report_divergence(format!(
-                    "CRITICAL: metadata server states differ at log index {index} and no majority agrees; \
-                     stop the cluster and compare the servers' directories"
-                ));
+                self.record_event(meta_state::messages::states_diverged(index));
             }
             Verdict::NoMajority => {}
         }
-    }
-    fn report_divergence(&mut self, text: String) {
-        self.log.push(text.clone());
-        self.event(Kind::MdsDiffer, "", text);
     }
     /// Periodically proposes an entry that triggers a digest, if anything was committed since the last one.
     pub(crate) fn request_digests(&mut self) {

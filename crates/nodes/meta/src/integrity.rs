@@ -5,10 +5,9 @@ use crate::MetaServer;
 use crate::propose::OnApply;
 use crate::server::identity::Identity;
 use host::node::Effects;
-use meta_state::Command;
+use meta_state::{Command, messages};
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Incarnation, NodeId};
-use wire::events::Kind;
 use wire::integrity::{IntegrityMsg, ScrubStats};
 use wire::{FromMds, Msg};
 
@@ -42,7 +41,7 @@ impl MetaServer {
     }
     pub(crate) fn on_scrub_requested(&mut self, client: Incarnation, id: u64, fx: &mut Effects) {
         let run = self.scrub_run();
-        self.event(Kind::Scrub, "", format!("manual scrub {run} of all data started"));
+        self.propose_event(messages::scrub_started(run));
         fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::ScrubStarted { id, run })));
     }
 
@@ -93,12 +92,7 @@ impl MetaServer {
         }
         if finished {
             let i = integrity;
-            let text = format!(
-                "chunk server {cs}: scrub {} finished; since the server started, {} corrupt blocks were \
-                 found, {} repaired and {} unrecoverable",
-                i.run, i.found, i.mended, i.lost
-            );
-            self.event(Kind::Scrub, cs, text);
+            self.propose_event(messages::scrub_finished(cs, i.run, i.found, i.mended, i.lost).about(cs));
         }
     }
     /// Records that a chunk server's event was committed.

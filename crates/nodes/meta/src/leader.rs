@@ -362,6 +362,12 @@ pub(crate) struct Leader {
     pub throttle: crate::throttle::Throttle,
     pub jobs: crate::jobs::Jobs,
     pub failures: crate::failures::Failures,
+    /// The highest feature level that this leader has proposed.
+    pub proposed_level: u8,
+    /// True until a restore has been reconciled with the chunk servers.
+    pub is_restoring: bool,
+    pub salvage: crate::salvage::Salvage,
+    pub pressure: crate::capacity::Pressure,
 }
 
 impl Leader {
@@ -404,6 +410,10 @@ impl Leader {
             throttle: Default::default(),
             jobs: Default::default(),
             failures: Default::default(),
+            proposed_level: 0,
+            is_restoring: false,
+            salvage: Default::default(),
+            pressure: Default::default(),
         }
     }
     /// Returns a new epoch that is higher than all earlier ones.

@@ -208,7 +208,7 @@ impl MetaServer {
             if l.fences.values().any(|f| !f.committed) {
                 break;
             }
-            if self.prepare_grant(ino, Some(w.want)) {
+            if crate::salvage::is_held(self) || self.prepare_grant(ino, Some(w.want)) {
                 break;
             }
             match serve_revoked_writer(self, ino, w.session) {
@@ -308,6 +308,7 @@ impl MetaServer {
         let pending_takeover = |c: ChunkId| l.is_taking_over(c) || file.is_some_and(|f| f.suspects.contains(&c));
         let uncertain = |c: ChunkId| {
             !l.lasts.contains_key(&c)
+                && !self.state.lost_chunks().contains(&c)
                 && (listed(c) || pending_takeover(c) || self.state.chunk(c).is_some_and(|r| open(&r.view)))
         };
         l.fences.is_empty() || !self.state.all_chunks(ino).any(|(_, c, _)| uncertain(c))
@@ -367,7 +368,7 @@ impl MetaServer {
         let incarnation = l.attached.get(&session)?.incarnation;
         let meta_state::InodeView { attr, layout, zero, .. } = self.state.inode(ino)?;
         let chunks = self.state.all_chunks(ino).take(GRANT_CHUNKS);
-        let chunks = chunks.filter_map(|(index, chunk, _)| self.chunk_grant(index, chunk)).collect();
+        let chunks = chunks.filter_map(|(index, chunk, _)| self.chunk_grant(session, index, chunk)).collect();
         let held = l.files.get(&ino).and_then(|f| f.holders.get(&session));
         let (exclusive_since, replaces) = held.map_or((epoch, LeaseEpoch::NONE), |h| (h.exclusive_since, h.replaces));
         let share = held.map_or(LeaseEpoch::NONE, |h| h.share);
@@ -387,10 +388,17 @@ impl MetaServer {
             share,
         })
     }
-    pub(crate) fn chunk_grant(&self, index: u32, chunk: ChunkId) -> Option<ChunkGrant> {
+    pub(crate) fn chunk_grant(&self, session: SessionId, index: u32, chunk: ChunkId) -> Option<ChunkGrant> {
         let l = self.leader.as_ref()?;
-        let rec = self.state.chunk(chunk)?;
-        Some(ChunkGrant { index, chunk, view: rec.view.clone(), last: l.lasts.get(&chunk).copied() })
+        let mut view = self.state.chunk(chunk)?.view;
+        // An empty view marks a lost chunk. An older client gets the real view, and waits for its servers.
+        let client = || l.attached.get(&session).and_then(|a| self.versions.of(types::NodeId::Client(a.incarnation)));
+        if self.state.lost_chunks().contains(&chunk)
+            && client().is_some_and(|f| f.contains(wire::hello::Features::ADMIN))
+        {
+            view.members.clear();
+        }
+        Some(ChunkGrant { index, chunk, view, last: l.lasts.get(&chunk).copied() })
     }
 
     /// Records the remaining work that the holder of a recalled lease reports. The leader keeps waiting as long as it

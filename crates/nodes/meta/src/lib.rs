@@ -2,19 +2,24 @@
 //! in memory: leases, fences, takeovers, joins and failure detection. A [`MetaServer`] is a [`host::node::Node`].
 //!
 //! - Log: [`propose`] submits commands and handles their outcomes, [`members`] changes the Raft membership,
-//!   [`divergence`] compares the servers' states, and [`log_scrub`] verifies the log on disk.
+//!   [`snapshots`] compacts the log, [`divergence`] compares the servers' states, and [`log_scrub`] verifies the log on
+//!   disk.
 //! - Clients: [`session`] attaches and fences sessions, [`lease`] grants and recalls leases, [`maps`] locates and
 //!   allocates chunks, and [`namespace`] prepares namespace operations.
 //! - Chunks: [`views`] changes views, [`witnesses`] evaluates complaints about members, [`recovery`] decides which
 //!   chunks gain or lose replicas, and [`joins`] and [`takeovers`] carry that out. [`placing`] chooses servers,
 //!   [`throttle`] limits the rate, [`jobs`] tracks progress, and [`suspects`] checks idle chunks.
 //! - Chunk servers: [`server`] handles registration and heartbeats, and [`integrity`] handles corruption reports.
-//! - Operators: [`status`] serves status queries, and [`monitor`] writes events.
+//! - Operators: [`status`] and [`admin`] serve queries, [`monitor`] writes events, [`upgrade`] raises the feature level,
+//!   [`capacity`] limits the size of the state, and [`salvage`] recovers from disasters.
 //!
 //! The modules share [`leader::Leader`], which exists only while this server is the leader.
 #![forbid(unsafe_code)]
 
+mod addresses;
+mod admin;
 mod attr_cache;
+mod capacity;
 mod census;
 mod disks;
 mod divergence;
@@ -40,18 +45,22 @@ mod propose;
 mod reclaim;
 mod recovery;
 mod revoke;
+mod salvage;
 mod server;
 mod session;
 mod share;
+mod snapshots;
 mod status;
 mod suspects;
 mod takeovers;
 mod throttle;
 mod trim;
+mod upgrade;
 mod views;
 mod witnesses;
 
-pub use propose::entry_payload;
+pub use propose::{apply_entry, entry_payload};
+pub use snapshots::{StateError, load_state};
 
 use consensus::Consensus;
 use host::disk::{DiskDone, Tag};
@@ -65,7 +74,9 @@ use propose::{OnApply, PendingRead};
 use replica::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, MdsId, Nanos, NodeId, SessionId};
+use wire::admin::BackupToken;
 use wire::health::HealthMsg;
+use wire::hello::Features;
 use wire::integrity::IntegrityMsg;
 use wire::load::ResourceUsage;
 use wire::{Msg, ToMds};
@@ -87,9 +98,37 @@ pub struct MetaConfig {
     pub init: Option<Command>,
 }
 
+/// What a metadata server knows about its host. The defaults suit tests.
+#[derive(Clone, Debug)]
+pub struct HostOptions {
+    /// The peer addresses in the configuration file, including this server's own.
+    pub addresses: Vec<(MdsId, String)>,
+    /// The host's memory in bytes.
+    pub host_memory: u64,
+    /// The server's directory, in which the backup token is stored.
+    pub directory: String,
+    /// The secret that authorizes a backup in a cluster without a password.
+    pub backup_token: Option<BackupToken>,
+    /// The size of the log below which no snapshot is taken, in bytes.
+    pub log_bytes_min: u64,
+}
+
+impl Default for HostOptions {
+    fn default() -> HostOptions {
+        HostOptions {
+            addresses: vec![],
+            host_memory: u64::MAX,
+            directory: String::new(),
+            backup_token: None,
+            log_bytes_min: snapshots::LOG_BYTES_MIN,
+        }
+    }
+}
+
 /// A metadata server.
 pub struct MetaServer {
     cfg: MetaConfig,
+    options: HostOptions,
     now: Nanos,
     consensus: Consensus,
     state: State,
@@ -115,9 +154,10 @@ pub struct MetaServer {
     started: Nanos,
     next_tick: Nanos,
     next_sweep: Nanos,
-    last_snapshot: u64,
-    /// True if a peer needs a newer snapshot than the current one.
-    snapshot_wanted: bool,
+    snapshots: snapshots::Snapshots,
+    versions: upgrade::Versions,
+    addresses: addresses::Addresses,
+    member_reports: admin::MemberReports,
     reports: integrity::Reports,
     digests: divergence::Digests,
     monitor: monitor::Monitor,
@@ -125,8 +165,8 @@ pub struct MetaServer {
     peers_last_seen: BTreeMap<MdsId, Nanos>,
     /// The latest resource metrics reported by each metadata server.
     vitals: BTreeMap<MdsId, ResourceUsage>,
-    /// The peer addresses last passed to the event loop.
-    published_addresses: BTreeMap<MdsId, String>,
+    /// The addresses of the metadata servers that clients were last told.
+    published_addresses: Vec<(MdsId, String)>,
     /// True if peer addresses may have changed since then.
     members_dirty: bool,
     next_members: Nanos,
@@ -143,10 +183,24 @@ pub struct MetaServer {
 impl MetaServer {
     /// Creates a server from an opened log and the state loaded from its snapshot.
     pub fn new(cfg: MetaConfig, consensus: Consensus, state: State, now: Nanos) -> MetaServer {
-        let last_snapshot = state.position().index;
+        MetaServer::with_options(cfg, HostOptions::default(), consensus, state, now)
+    }
+    /// Like [`Self::new`], with information about the host.
+    pub fn with_options(
+        cfg: MetaConfig,
+        options: HostOptions,
+        consensus: Consensus,
+        state: State,
+        now: Nanos,
+    ) -> MetaServer {
         let was_member = consensus.membership().contains(cfg.id);
         MetaServer {
+            snapshots: snapshots::Snapshots::new(options.log_bytes_min),
+            versions: upgrade::Versions::default(),
+            addresses: addresses::Addresses::new(cfg.id, &options.addresses),
+            member_reports: admin::MemberReports::default(),
             cfg,
+            options,
             now,
             consensus,
             state,
@@ -169,15 +223,13 @@ impl MetaServer {
             started: now,
             next_tick: now + TICK,
             next_sweep: now,
-            last_snapshot,
-            snapshot_wanted: false,
             reports: integrity::Reports::new(),
             digests: divergence::Digests::default(),
             monitor: monitor::Monitor::default(),
             log_scrub: log_scrub::LogScrub::new(now),
             peers_last_seen: BTreeMap::new(),
             vitals: BTreeMap::new(),
-            published_addresses: BTreeMap::new(),
+            published_addresses: Vec::new(),
             members_dirty: true,
             next_members: now,
             was_member,
@@ -191,6 +243,18 @@ impl MetaServer {
     /// Returns the replicated state.
     pub fn state(&self) -> &State {
         &self.state
+    }
+    /// Returns the durable snapshot if it includes log index `index`. Otherwise starts one, if that index has been
+    /// applied.
+    pub fn snapshot_including(&mut self, index: u64) -> Option<consensus::SnapshotInfo> {
+        if index <= self.applied() {
+            self.snapshots.request(index);
+        }
+        self.consensus.current_snapshot().filter(|s| s.index >= index && s.len > 0).cloned()
+    }
+    /// Sets the reason why the latest automatic backup failed, for `status`. An empty text means that it succeeded.
+    pub fn set_backup_error(&mut self, error: String) {
+        self.member_reports.backup_error = error;
     }
     /// Returns true if this server is the leader and has applied all entries of earlier terms.
     pub fn is_leader(&self) -> bool {
@@ -274,6 +338,12 @@ impl MetaServer {
                     fx.log.push(e.to_string());
                 }
             }
+            (NodeId::Mds(m), Msg::Snapshot(transfer)) if !self.state.has_member_left(m) => {
+                if let Err(e) = self.consensus.step_transfer(m, transfer) {
+                    fx.log.push(e.to_string());
+                }
+            }
+            (_, Msg::Admin(m)) => admin::handle(self, from, *m, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit })) => self.events(c, id, after, limit, fx),
             (NodeId::Client(_), Msg::Health(HealthMsg::Query)) => {
@@ -310,6 +380,7 @@ impl MetaServer {
 
     fn handle_reset(&mut self, node: NodeId) {
         let now = self.now;
+        self.versions.disconnected(node);
         match node {
             NodeId::Cs(cs) => {
                 if let Some(s) = self.servers.get_mut(&cs) {
@@ -345,6 +416,7 @@ impl MetaServer {
         }
         if ticks > 0 {
             self.step_log_scrub();
+            admin::tick(self, fx);
         }
         if self.leader.is_some() && self.now >= self.next_sweep {
             self.next_sweep = self.now + Nanos::from_millis(50);
@@ -357,10 +429,16 @@ impl MetaServer {
         self.sweep_shares();
         self.sweep_sessions(fx);
         self.sweep_servers(fx);
-        self.sweep_takeovers(fx);
-        self.sweep_joins(fx);
-        self.expire_complaints();
-        self.sweep_recovery(fx);
+        salvage::sweep(self, fx);
+        if salvage::is_held(self) {
+            self.sweep_admin_states();
+        } else {
+            self.sweep_takeovers(fx);
+            self.sweep_joins(fx);
+            self.expire_complaints();
+            self.sweep_recovery(fx);
+        }
+        capacity::sweep(self, fx);
         self.sweep_throttle();
         self.sweep_leases(fx);
         self.sweep_attr_caches(fx);
@@ -374,6 +452,12 @@ impl Node for MetaServer {
     fn id(&self) -> NodeId {
         NodeId::Mds(self.cfg.id)
     }
+    fn connected(&mut self, peer: NodeId, features: Features) {
+        self.versions.connected(peer, features);
+        if let NodeId::Mds(id) = peer {
+            self.consensus.set_peer_takes_pieces(id, features.contains(Features::SNAPSHOT_PIECES));
+        }
+    }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.now = self.now.max(now);
         match input {
@@ -386,6 +470,7 @@ impl Node for MetaServer {
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = self.now.max(now);
         self.handle_time(fx);
+        self.step_snapshot(fx);
         // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
             self.serve_dirty(fx);

@@ -96,8 +96,6 @@ pub const FULL_SCAN_BATCH: usize = 256;
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// If a holder's join makes no progress for this long, the leader recalls the lease to drive the join itself.
 pub const JOIN_IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
-/// Number of log entries between snapshots.
-pub const SNAPSHOT_EVERY: u64 = 20_000;
 /// Maximum number of rows and chunks removed by one `Reap` command.
 pub const REAP_STEPS: u32 = 256;
 /// Maximum number of orphan notifications sent to a session at once.

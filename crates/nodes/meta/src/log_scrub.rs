@@ -3,6 +3,7 @@
 
 use crate::MetaServer;
 use host::node::Effects;
+use meta_state::messages;
 use types::{Nanos, NodeId};
 use wire::Msg;
 use wire::events::{self, Kind};
@@ -42,11 +43,8 @@ impl MetaServer {
         }
         if self.log_scrub.corrupt && self.now >= self.log_scrub.purge {
             self.log_scrub.purge = self.now + PURGE_RETRY_INTERVAL;
-            let applied = self.state.position().index;
-            // This fails while another snapshot is in progress or if nothing new was applied, and is then retried.
-            if self.consensus.purge(applied, self.state.snapshot().into()).is_ok() {
-                self.last_snapshot = applied;
-            }
+            // If nothing was applied since the last snapshot, the purge waits for the next entry.
+            self.snapshots.request_purge(self.state.position().index);
             self.consensus.check_log();
         }
     }
@@ -57,27 +55,27 @@ impl MetaServer {
         self.log_scrub.corrupt = !found.is_empty();
         let me = self.cfg.id;
         if let Some(d) = found.first().filter(|_| new) {
-            self.report_event(
-                Kind::LogDamaged,
-                format!(
-                    "metadata server {me}: {} log files are corrupt, starting with `{}` at byte {} ({}); \
-                     replacing them with a new snapshot",
-                    found.len(),
-                    d.file,
-                    d.offset,
-                    d.what
-                ),
-                fx,
-            );
+            self.report_event(messages::log_corrupt(me, found.len(), &d.file, d.offset, &d.what), fx);
         } else if over {
-            self.report_event(Kind::LogRepaired, format!("metadata server {me}: log repaired"), fx);
+            self.report_event(messages::log_repaired(me), fx);
         }
     }
     /// Adds an event from the host process to the cluster's event log.
     pub fn notice(&mut self, kind: Kind, text: &str, fx: &mut Effects) {
-        self.report_event(kind, format!("metadata server {}: {text}", self.cfg.id), fx);
+        self.report_text(kind, format!("metadata server {}: {text}", self.cfg.id), fx);
     }
-    fn report_event(&mut self, kind: Kind, text: String, fx: &mut Effects) {
+    /// Logs an event about this server, and passes it to the leader for the cluster's event log.
+    pub(crate) fn report_event(&mut self, record: meta_state::EventRecord, fx: &mut Effects) {
+        let record = record.about(self.cfg.id);
+        self.log.push(record.text());
+        match self.leader_hint.filter(|l| *l != self.cfg.id) {
+            Some(leader) => {
+                fx.send.push((NodeId::Mds(leader), Msg::Integrity(IntegrityMsg::Event { text: record.line() })))
+            }
+            None => self.propose_event(record),
+        }
+    }
+    fn report_text(&mut self, kind: Kind, text: String, fx: &mut Effects) {
         let line = events::format_line(kind, self.cfg.id, &text);
         self.log.push(text);
         match self.leader_hint.filter(|l| *l != self.cfg.id) {

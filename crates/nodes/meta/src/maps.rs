@@ -41,7 +41,9 @@ impl MetaServer {
         if missing.is_empty() {
             return self.send_map(&a, fx);
         }
-        let Some(layout) = self.state.inode(a.ino).map(|i| i.layout) else { return };
+        let Some(layout) = self.state.inode(a.ino).map(|i| i.layout).filter(|_| !crate::salvage::is_held(self)) else {
+            return;
+        };
         let mut chunks = vec![];
         for i in missing {
             let (rule, seed) = (self.rule(&layout), a.ino.0.rotate_left(32) ^ u64::from(i));
@@ -115,7 +117,7 @@ impl MetaServer {
         (holder.epoch == a.epoch).then_some(holder.kind)
     }
     fn send_map(&self, a: &MapRequest, fx: &mut Effects) {
-        let chunk = |i| self.state.chunk_at(a.ino, i).and_then(|c| self.chunk_grant(i, c));
+        let chunk = |i| self.state.chunk_at(a.ino, i).and_then(|c| self.chunk_grant(a.session, i, c));
         self.send_map_result(a, Ok(a.range().filter_map(chunk).collect()), fx);
     }
     fn send_map_result(&self, a: &MapRequest, chunks: Result<Vec<ChunkGrant>, MetaError>, fx: &mut Effects) {

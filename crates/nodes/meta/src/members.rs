@@ -12,12 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
-use wire::events::Kind;
 use wire::integrity::IntegrityMsg;
 use wire::names::{MetaError, MetaOp};
 
 /// Maximum lag, in entries, of a learner that is promoted to voter. It catches up before a commit has to wait for it.
 const PROMOTION_LAG_MAX: u64 = 256;
+
+/// Maximum lag, in entries, of a server that counts as caught up. A busy follower lags by less.
+const CAUGHT_UP_LAG_MAX: u64 = 16_384;
 
 /// The inputs for choosing the next membership step.
 pub(crate) struct MembershipPlanner<'a> {
@@ -27,6 +29,8 @@ pub(crate) struct MembershipPlanner<'a> {
     pub requested: &'a BTreeMap<MdsId, bool>,
     /// Returns true if the server is reachable.
     pub alive: &'a dyn Fn(MdsId) -> bool,
+    /// Returns true if the server lacks so much of the log that a commit would have to wait for it.
+    pub behind: &'a dyn Fn(MdsId) -> bool,
     /// Returns true if the server has been unreachable for so long that a learner should replace it.
     pub lost: &'a dyn Fn(MdsId) -> bool,
     /// Returns true if the learner has nearly caught up with the leader.
@@ -73,9 +77,13 @@ impl MembershipPlanner<'_> {
         }
         voters
     }
-    /// Returns true if the reachable servers form a quorum of `voters`.
+    fn is_usable(&self, m: MdsId) -> bool {
+        (self.alive)(m) && !(self.behind)(m)
+    }
+    /// Returns true if the reachable servers that have caught up form a quorum of `voters`.
     fn has_quorum(&self, voters: &BTreeSet<MdsId>) -> bool {
-        Membership { voters: voters.iter().copied().collect(), ..Membership::default() }.has_quorum(self.alive)
+        Membership { voters: voters.iter().copied().collect(), ..Membership::default() }
+            .has_quorum(|m| self.is_usable(m))
     }
     /// Chooses the next step.
     pub fn step(&self) -> Step {
@@ -90,7 +98,7 @@ impl MembershipPlanner<'_> {
         let mut parts: Vec<MemberChange> = vec![];
         if g.voters.contains(&self.me) && !self.is_staying(self.me) {
             // A leader does not remove itself; its successor does.
-            let next = g.voters.iter().rfind(|m| self.is_staying(**m) && (self.alive)(**m));
+            let next = g.voters.iter().rfind(|m| self.is_staying(**m) && self.is_usable(**m));
             if let Some(next) = next {
                 return Step::HandOver(*next);
             }
@@ -112,8 +120,13 @@ impl MembershipPlanner<'_> {
         }
         if parts.is_empty() { Step::Idle } else { Step::Change(parts) }
     }
-    /// Returns true if the running servers would still form a quorum without `who`.
+    /// Returns true if the running servers would still form a quorum without `who`. A working voter also stays while a
+    /// server that may be meant to replace it is catching up.
     pub fn can_leave(&self, who: MdsId) -> bool {
+        let is_catching_up = |m: &MdsId| self.is_staying(*m) && (self.alive)(*m) && (self.behind)(*m);
+        if self.group.voters.contains(&who) && self.is_usable(who) && self.requested.keys().any(is_catching_up) {
+            return false;
+        }
         let mut named = self.requested.clone();
         named.insert(who, true);
         let without = MembershipPlanner { requested: &named, ..*self };
@@ -125,7 +138,7 @@ impl MembershipPlanner<'_> {
 /// Returns true if the command may change the set of metadata servers.
 pub(crate) fn changes_members(cmd: &Command) -> bool {
     match cmd {
-        Command::Init { .. } | Command::MdsLeft { .. } => true,
+        Command::Init { .. } | Command::MdsLeft { .. } | Command::SetMdsAddress { .. } => true,
         Command::Op { op, .. } => matches!(op, MetaOp::NewMds { .. } | MetaOp::RmMds { .. }),
         Command::Batch(list) => list.iter().any(changes_members),
         _ => false,
@@ -143,7 +156,8 @@ pub(crate) fn client_address(addr: &str) -> String {
 impl MetaServer {
     /// Returns all metadata servers with their client-facing addresses.
     pub(crate) fn peers(&self) -> Vec<(MdsId, String)> {
-        let named: Vec<(MdsId, String)> = self.state.members().map(|(m, r)| (m, client_address(&r.addr))).collect();
+        let address = |m, stored: &str| client_address(self.addresses.announced(m).unwrap_or(stored));
+        let named: Vec<(MdsId, String)> = self.state.members().map(|(m, r)| (m, address(m, &r.addr))).collect();
         if named.is_empty() { self.cfg.peers.clone() } else { named }
     }
     /// Returns the voters other than this server.
@@ -178,6 +192,10 @@ impl MetaServer {
             group: &group,
             requested: &named,
             alive: &|m| m == me || now.since(heard(m)) < MDS_TIMEOUT && heard(m) != Nanos::ZERO,
+            behind: &|m| {
+                let is_close = self.consensus.matched(m).is_some_and(|i| i > 0 && i + CAUGHT_UP_LAG_MAX >= last);
+                m != me && (!is_close || self.consensus.needs_snapshot(m))
+            },
             lost: &|m| m != me && now.since(heard(m).max(since)) >= MDS_SWAP_TIMEOUT,
             ready: &|m| {
                 now.since(heard(m)) < MDS_TIMEOUT
@@ -228,16 +246,16 @@ impl MetaServer {
             fx.fatal = Some(removed_message(me));
         }
         let list = |v: &[MdsId]| v.iter().map(|m| m.to_string()).collect::<Vec<_>>().join(", ");
-        let mut text = format!("voting metadata servers: {}", list(&group.voters));
-        if !group.learners.is_empty() {
-            text += &format!("; non-voting: {}", list(&group.learners));
-        }
+        let event = match group.learners.is_empty() {
+            true => meta_state::messages::voters_changed(list(&group.voters)),
+            false => meta_state::messages::members_changed(list(&group.voters), list(&group.learners)),
+        };
         if !group.outgoing.is_empty() {
             return; // Report only after the joint configuration has ended.
         }
-        self.log.push(text.clone());
+        self.log.push(event.text());
         if self.leader.is_some() {
-            self.event(Kind::MdsGroup, "", text);
+            self.propose_event(event);
         }
     }
     /// Publishes changed peer addresses to the event loop and to clients.
@@ -245,29 +263,15 @@ impl MetaServer {
         if !std::mem::take(&mut self.members_dirty) {
             return;
         }
-        let me = self.cfg.id;
-        let rows: BTreeMap<MdsId, String> = self.state.members().map(|(m, r)| (m, r.addr)).collect();
-        if rows == self.published_addresses {
-            return;
+        for (m, member) in self.state.members().filter(|(m, _)| *m != self.cfg.id) {
+            let silence = self.now.since(self.peers_last_seen.get(&m).copied().unwrap_or(self.started));
+            fx.address
+                .extend(self.addresses.next_dial(m, &member.addr, silence).map(|address| (NodeId::Mds(m), address)));
         }
-        for (m, addr) in &rows {
-            if *m != me && self.published_addresses.get(m) != Some(addr) {
-                fx.address.push((NodeId::Mds(*m), addr.clone()));
-            }
-        }
-        self.published_addresses = rows;
-        // Notify clients at once, because they may need the addresses to find the next leader.
-        let Some(l) = &self.leader else { return };
-        let (term, servers) = (l.term, self.addresses());
-        for session in l.attached.keys() {
-            let m = wire::FromMds::RenewOk {
-                term,
-                settled: l.settled(*session),
-                servers: servers.clone(),
-                settings: self.client_settings(),
-                stamp: 0,
-            };
-            self.send_session(*session, m, fx);
+        let peers = self.peers();
+        if std::mem::replace(&mut self.published_addresses, peers) != self.published_addresses {
+            // Notify clients at once, because they may need the addresses to find the next leader.
+            self.notify_clients(fx);
         }
     }
     /// Returns true if the sender was removed from the Raft group, so that its messages must be ignored. Also notifies
@@ -290,7 +294,7 @@ impl MetaServer {
 
 fn removed_message(me: MdsId) -> String {
     format!(
-        "metadata server {me} has left the group of metadata servers permanently. Its repository is no \
+        "metadata server {me} has left the group of metadata servers permanently. Its directory is no \
          longer needed; run `make-mds` to create a new server"
     )
 }
@@ -332,6 +336,7 @@ mod tests {
                 group: &group,
                 requested: &named,
                 alive: &|m| !self.silent.contains(&m.0),
+                behind: &|m| self.behind.contains(&m.0),
                 lost: &|m| self.lost.contains(&m.0),
                 ready: &|m| !self.silent.contains(&m.0) && !self.behind.contains(&m.0),
             })
@@ -396,6 +401,15 @@ mod tests {
         assert!(s.with(|k| k.can_leave(MdsId(2))), "two of three voters remain");
         let s = Fixture { silent: vec![3, 4], ..fixture(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, 4, 5]) };
         assert!(!s.with(|k| k.can_leave(MdsId(2))), "two of four voters are not a quorum");
+    }
+
+    #[test]
+    fn a_working_voter_stays_until_the_others_have_caught_up() {
+        let s = Fixture { behind: vec![4], ..fixture(&[1, 2, 3], &[4], &[1, 2, 3, 4]) };
+        assert!(!s.with(|k| k.can_leave(MdsId(2))), "its replacement is still empty");
+        assert!(s.with(|k| k.can_leave(MdsId(4))));
+        let s = Fixture { behind: vec![2], silent: vec![3], ..fixture(&[1, 2, 3], &[], &[1, 2, 3]) };
+        assert!(!s.with(|k| k.can_leave(MdsId(3))), "every commit would wait for server 2");
     }
 
     #[test]

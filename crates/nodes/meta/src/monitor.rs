@@ -6,7 +6,7 @@ use crate::event_history::{EventHistory, Topic};
 use crate::health;
 use crate::leader::Server;
 use crate::limits::MDS_TIMEOUT;
-use meta_state::AdminState;
+use meta_state::{AdminState, EventRecord, messages};
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Incarnation, Layout, MdsId, Nanos, Term};
 use wire::events::Kind;
@@ -101,16 +101,14 @@ impl Observations {
 struct EventBatch {
     wall: i64,
     history: EventHistory,
-    list: Vec<(Kind, String, String)>,
+    list: Vec<EventRecord>,
 }
 impl EventBatch {
     /// Adds an event. Returns false if its topic is rate-limited.
-    fn add(&mut self, kind: Kind, about: &str, text: impl FnOnce() -> String) -> bool {
-        let now = self.history.try_record(kind, about, self.wall);
-        if now {
-            self.list.push((kind, about.into(), text()));
-        }
-        now
+    fn add(&mut self, about: &str, event: EventRecord) -> bool {
+        let is_due = Kind::from_name(&event.kind).is_none_or(|kind| self.history.try_record(kind, about, self.wall));
+        self.list.extend(is_due.then(|| event.about(about)));
+        is_due
     }
     /// Formats the duration of a problem that was reported at `since`, including the [`REPORT_DELAY`] before that.
     fn duration_since(&self, since: i64) -> String {
@@ -137,8 +135,7 @@ impl MetaServer {
         }
         let mut batch = EventBatch { wall: self.wall_time(), history: std::mem::take(&mut w.history), list: vec![] };
         if !w.leader_announced {
-            w.leader_announced = batch
-                .add(Kind::Leader, "", || format!("metadata server {} became leader in term {}", self.cfg.id, term.0));
+            w.leader_announced = batch.add("", messages::leader_elected(self.cfg.id, term.0));
         }
         self.check_metadata_servers(&mut w, &mut batch);
         self.check_chunk_servers(&mut w.seen, &mut batch);
@@ -148,10 +145,7 @@ impl MetaServer {
         w.history = batch.history;
         self.monitor = w;
         let any = !batch.list.is_empty();
-        for (kind, about, text) in batch.list {
-            self.log.push(text.clone());
-            self.event(kind, about, text);
-        }
+        batch.list.into_iter().for_each(|event| self.record_event(event));
         any
     }
 
@@ -161,10 +155,7 @@ impl MetaServer {
         let group = self.consensus.membership();
         let heard = |m: MdsId| self.peers_last_seen.get(&m).copied().unwrap_or_default();
         let responds = |m: MdsId| m == me || now.since(heard(m)) < MDS_TIMEOUT && heard(m) > since;
-        let quorum = || {
-            let run = group.voters.iter().filter(|m| responds(**m)).count();
-            format!("{run} of {} voters are responding", group.voters.len())
-        };
+        let (responding, voters) = (group.voters.iter().filter(|m| responds(**m)).count(), group.voters.len());
         for (m, addr) in self.peers().into_iter().filter(|(m, _)| *m != me) {
             if self.state.member(m).is_some_and(|r| r.leaving) {
                 continue;
@@ -173,15 +164,11 @@ impl MetaServer {
             let known = *w.first_seen.entry(m).or_insert(now);
             match batch.history.open_problem(Topic::Mds, &about) {
                 None if now.since(heard(m).max(since).max(known)) >= REPORT_DELAY => {
-                    batch.add(Kind::MdsSilent, &about, || {
-                        format!("metadata server {m} ({addr}) is not responding; {}", quorum())
-                    });
+                    batch.add(&about, messages::mds_unreachable(m, &addr, responding, voters));
                 }
                 Some(open) if responds(m) => {
                     let after = batch.duration_since(open.since);
-                    batch.add(Kind::MdsBack, &about, || {
-                        format!("metadata server {m} ({addr}) is responding again after {after}; {}", quorum())
-                    });
+                    batch.add(&about, messages::mds_online(m, &addr, after, responding, voters));
                 }
                 _ => {}
             }
@@ -194,15 +181,10 @@ impl MetaServer {
                 lag > LAG_WARN_ENTRIES && responds(m) && now.since(*w.behind.entry(m).or_insert(now)) >= REPORT_DELAY;
             match batch.history.open_problem(Topic::Lag, &about) {
                 None if long => {
-                    batch.add(Kind::MdsBehind, &about, || {
-                        format!(
-                            "metadata server {m} ({addr}) is {lag} log entries behind; check for a slow disk \
-                             or network"
-                        )
-                    });
+                    batch.add(&about, messages::mds_behind(m, &addr, lag));
                 }
                 Some(_) if lag <= LAG_CLEAR_ENTRIES && responds(m) => {
-                    batch.add(Kind::MdsCaughtUp, &about, || format!("metadata server {m} ({addr}) has caught up"));
+                    batch.add(&about, messages::mds_caught_up(m, &addr));
                 }
                 _ => {}
             }
@@ -214,83 +196,52 @@ impl MetaServer {
         let offline = self.offline();
         let counted: Vec<(&CsId, &Server)> =
             self.servers.iter().filter(|(cs, _)| self.state.admin_state(**cs) != AdminState::Dropped).collect();
-        let run = || {
-            let run = counted.iter().filter(|(cs, _)| self.is_running(**cs)).count();
-            format!("{run} of {} chunk servers are running", counted.len())
-        };
+        let (running, servers) = (counted.iter().filter(|(cs, _)| self.is_running(**cs)).count(), counted.len());
         for (cs, s) in counted.iter().copied() {
             let about = cs.to_string();
-            let who = format!("chunk server {cs} ({}, host {})", s.addr, s.host);
+            let location = format!("{}, host {}", s.addr, s.host);
             match (s.is_slow(now), batch.history.open_problem(Topic::DiskSpeed, &about)) {
                 (true, None) => {
-                    batch.add(Kind::CsSlow, &about, || {
-                        format!(
-                            "{who} is slow: disk requests take {} ms, many times longer than on other \
-                             servers. It receives no new replicas, and writes avoid it; check the disk",
-                            s.load.recent / 1000
-                        )
-                    });
+                    batch.add(&about, messages::cs_slow(cs, &location, s.load.recent / 1000));
                 }
                 (false, Some(_)) => {
-                    batch.add(Kind::CsNoLongerSlow, &about, || format!("{who} is no longer slow"));
+                    batch.add(&about, messages::cs_speed_ok(cs, &location));
                 }
                 _ => {}
             }
             let open = batch.history.open_problem(Topic::Server, &about);
             if self.is_running(*cs) {
                 let starts = seen.starts.get(cs).filter(|l| l.count > 0);
-                let how = match starts {
-                    Some(l) if l.lost_memory => ", after its host lost power or crashed",
-                    _ => "",
-                };
-                let reported = match (open, starts) {
-                    (Some(open), _) => {
-                        let after = batch.duration_since(open.since);
-                        batch.add(Kind::CsBack, &about, || {
-                            format!("{who} is responding again after {after}{how}; {}", run())
-                        })
+                let has_crashed = starts.is_some_and(|l| l.lost_memory);
+                let event = match (open.map(|open| batch.duration_since(open.since)), starts.map(|l| l.count)) {
+                    (Some(after), _) if has_crashed => {
+                        Some(messages::cs_online_after_crash(cs, location, after, running, servers))
                     }
-                    (None, Some(Starts { count: 1, .. })) => {
-                        batch.add(Kind::CsStarted, &about, || format!("{who} has started{how}"))
-                    }
-                    (None, Some(l)) => batch.add(Kind::CsStarted, &about, || {
-                        format!("{who} has started {} times since the last report; see its log for the cause", l.count)
-                    }),
-                    (None, None) => false,
+                    (Some(after), _) => Some(messages::cs_online(cs, location, after, running, servers)),
+                    (None, Some(1)) if has_crashed => Some(messages::cs_started_after_crash(cs, location)),
+                    (None, Some(1)) => Some(messages::cs_started(cs, location)),
+                    (None, count) => count.map(|count| messages::cs_restarting(cs, location, count)),
                 };
+                let reported = event.is_some_and(|event| batch.add(&about, event));
                 if reported && let Some(l) = seen.starts.get_mut(cs) {
                     l.count = 0;
                 }
             } else if offline.contains(cs) && open.is_none_or(|o| o.kind != Kind::CsOffline) {
-                batch.add(Kind::CsOffline, &about, || {
-                    format!(
-                        "{who} has been offline for {}; its replicas are being rebuilt on other servers \
-                         where possible",
-                        seconds(now.since(s.last_seen))
-                    )
-                });
+                batch.add(&about, messages::cs_offline(cs, location, seconds(now.since(s.last_seen))));
             } else if open.is_none() && now.since(s.last_seen) >= REPORT_DELAY {
-                batch.add(Kind::CsSilent, &about, || {
-                    let waits = match self.blocked_chunks() {
-                        0 => String::new(),
-                        n => format!("; writes to {n} chunks are blocked"),
-                    };
-                    format!("{who} is not responding; {}{waits}", run())
-                });
+                let event = match self.blocked_chunks() {
+                    0 => messages::cs_unreachable(cs, location, running, servers),
+                    chunks => messages::cs_blocking(cs, location, running, servers, chunks),
+                };
+                batch.add(&about, event);
             }
         }
         match (self.recovery_suspension(&offline), batch.history.open_problem(Topic::Hosts, "")) {
             (Some((hosts, limit)), None) => {
-                batch.add(Kind::RecoverySuspended, "", || {
-                    format!(
-                        "recovery suspended: chunk servers on {hosts} hosts are offline, more than the limit \
-                         of {limit} (mds.wd.max_offline_cs_hosts), so their replicas are not rebuilt. Check \
-                         the network, or start some of the servers"
-                    )
-                });
+                batch.add("", messages::recovery_suspended(hosts, limit));
             }
             (None, Some(_)) => {
-                batch.add(Kind::RecoveryResumed, "", || "recovery resumed: enough hosts are back online".into());
+                batch.add("", messages::recovery_resumed());
             }
             _ => {}
         }
@@ -299,17 +250,11 @@ impl MetaServer {
     fn check_redundancy(&self, w: &mut Monitor, batch: &mut EventBatch) {
         let now = self.now;
         w.seen.dropped.retain(|cs, d| {
-            let text = || match (d.chunks, d.first, d.why) {
-                (1, c, why) => format!("chunk {c} dropped its replica on chunk server {cs}: {why}; {}", d.detail),
-                (n, c, why) => {
-                    format!(
-                        "{n} chunks dropped their replicas on chunk server {cs}: {why}; the first was chunk \
-                         {c}: {}",
-                        d.detail
-                    )
-                }
+            let event = match d.chunks {
+                1 => messages::replica_dropped(d.first, cs, d.why, &d.detail),
+                count => messages::replicas_dropped(count, d.first, cs, d.why, &d.detail),
             };
-            now.since(d.since) < DROP_SUMMARY_WINDOW || !batch.add(Kind::ReplicasDropped, &cs.to_string(), text)
+            now.since(d.since) < DROP_SUMMARY_WINDOW || !batch.add(&cs.to_string(), event)
         });
         let all = self.state.counts().chunks;
         let open = batch.history.open_problem(Topic::Redundancy, "");
@@ -321,7 +266,7 @@ impl MetaServer {
             let all_reachable = self.servers.keys().all(|cs| self.is_running(*cs) || self.state.replicas_on(*cs) == 0);
             if let Some(open) = open.filter(|_| all_reachable) {
                 let after = batch.duration_since(open.since);
-                batch.add(Kind::Repaired, "", || format!("all {all} chunks are fully replicated again after {after}"));
+                batch.add("", messages::repaired(all, after));
             }
             return;
         }
@@ -337,21 +282,14 @@ impl MetaServer {
         let stuck = first.map_or(job.is_some_and(|j| j.stuck == j.copies), has_no_place);
         let kind = if stuck { Kind::RepairStuck } else { Kind::Repair };
         if open.is_none_or(|o| o.kind != kind) {
-            batch.add(kind, "", || {
-                let rest = match stuck {
-                    true => {
-                        "no other chunk server can store the missing replicas. Start the offline servers or \
-                         add one"
-                    }
-                    false if self.is_paused(Job::Replicate) => {
-                        "repair is paused until `pstorage jobs resume replicate`"
-                    }
-                    false => "the missing replicas are being rebuilt",
-                };
-                let census = self.census(&self.offline());
-                let lack = all - census.healthy - census.standby;
-                format!("{lack} of {all} chunks are degraded; {rest}")
-            });
+            let census = self.census(&self.offline());
+            let degraded = all - census.healthy - census.standby;
+            let event = match stuck {
+                true => messages::repair_stuck(degraded, all),
+                false if self.is_paused(Job::Replicate) => messages::repair_paused(degraded, all),
+                false => messages::repair_running(degraded, all),
+            };
+            batch.add("", event);
         }
     }
 
@@ -363,14 +301,10 @@ impl MetaServer {
             let about = cs.to_string();
             match batch.history.open_problem(Topic::ServerSpace, &about) {
                 None if s.free() == 0 => {
-                    batch.add(Kind::CsFull, &about, || {
-                        format!("chunk server {cs} (host {}) is full and accepts no new replicas", s.host)
-                    });
+                    batch.add(&about, messages::cs_full(cs, &s.host));
                 }
                 Some(_) if s.free() > s.space.capacity / 20 => {
-                    batch.add(Kind::CsSpaceAvailable, &about, || {
-                        format!("chunk server {cs} (host {}) has free space again", s.host)
-                    });
+                    batch.add(&about, messages::cs_space_ok(cs, &s.host));
                 }
                 _ => {}
             }
@@ -380,17 +314,10 @@ impl MetaServer {
         let percent = (u128::from(used) * 100 / u128::from(of.max(1))) as u64;
         match batch.history.open_problem(Topic::Space, "") {
             None if percent >= USAGE_WARN_PERCENT => {
-                batch.add(Kind::SpaceLow, "", || {
-                    format!(
-                        "the cluster is {percent} % full: {} of {}. Add chunk servers or remove files; a \
-                         disk accepts no new replicas once it is 95 % full",
-                        format_bytes(used),
-                        format_bytes(of)
-                    )
-                });
+                batch.add("", messages::space_low(percent, format_bytes(used), format_bytes(of)));
             }
             Some(_) if percent < USAGE_CLEAR_PERCENT && known.len() == self.servers.len() => {
-                batch.add(Kind::SpaceBack, "", || format!("the cluster has free space again: {percent} % used"));
+                batch.add("", messages::space_ok(percent));
             }
             _ => {}
         }
@@ -400,13 +327,7 @@ impl MetaServer {
                 .newest(Kind::NoSpace, "")
                 .is_none_or(|t| !(0..NO_SPACE_REPEAT_INTERVAL).contains(&(batch.wall - t)))
         {
-            batch.add(Kind::NoSpace, "", || {
-                format!(
-                    "a file cannot grow: a new chunk needs {min} chunk servers with free space, but there \
-                     are {found} ({} missing). Start or add chunk servers, or remove files",
-                    usize::from(min).saturating_sub(found)
-                )
-            });
+            batch.add("", messages::no_space(min, found, usize::from(min).saturating_sub(found)));
         }
     }
 }
@@ -419,10 +340,10 @@ fn report_failing_tasks(m: &MetaServer, batch: &mut EventBatch) {
         let name = task.name();
         match (failing.iter().find(|f| f.task == task), batch.history.open_problem(Topic::Task, name)) {
             (Some(f), None) => {
-                batch.add(Kind::TaskFailing, name, || format!("{}. Check the logs of the chunk servers", f.detail));
+                batch.add(name, messages::task_failing(&f.detail));
             }
             (None, Some(open)) if settled || batch.wall - open.since < led => {
-                batch.add(Kind::TaskRecovered, name, || format!("{name} tasks are no longer failing"));
+                batch.add(name, messages::task_recovered(name));
             }
             _ => {}
         }

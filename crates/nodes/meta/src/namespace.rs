@@ -11,7 +11,7 @@ use marks::mark;
 use meta_state::{Command, Outcome, ROOT};
 use replica::rules::Rules;
 use std::collections::BTreeSet;
-use types::{Incarnation, InodeId, LeaseEpoch, OpId, SessionId, Term};
+use types::{Incarnation, InodeId, LeaseEpoch, NodeId, OpId, SessionId, Term};
 use wire::locks::LockResult;
 use wire::meta::AttrCacheGrant;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode};
@@ -190,7 +190,12 @@ impl MetaServer {
             return self.read(r);
         }
         let id = r.id();
+        if crate::salvage::is_held(self) && !r.op.is_for_operators() {
+            return; // The client repeats the request.
+        }
         let refused = self.check_member_removal(&r.op).or_else(|| self.check_release(&r.op));
+        let refused = refused.or_else(|| crate::upgrade::check_new_member(self, NodeId::Client(r.client), &r.op));
+        let refused = refused.or_else(|| crate::capacity::check(self, &r.op));
         if let Some(e) = refused.filter(|_| !self.state.has_cached_reply(id)) {
             let (client, op, want) = (r.client, r.op, r.want);
             return self.reply_to_op(client, id, &op, want, Err(e), fx);
@@ -407,6 +412,9 @@ impl MetaServer {
             MetaOp::SetLayout { .. } | MetaOp::SetTier { .. } | MetaOp::Configure { .. } | MetaOp::ReleaseCs { .. }
         ) {
             self.rescan_all_chunks();
+        }
+        if let (MetaOp::ReleaseCs { cs, force }, Outcome::Op { result: Ok(_), .. }) = (&op, &outcome) {
+            crate::salvage::lost::on_removal(self, *cs, *force);
         }
         if let Some(ino) = file {
             self.on_update_applied(ino);

@@ -5,16 +5,14 @@
 
 use crate::leader::Leader;
 use crate::leader_lease::LeaderLease;
-use crate::limits::SNAPSHOT_EVERY;
 use crate::maps::MapRequest;
 use crate::namespace::InFlightOp;
-use crate::{MetaServer, joins, lease, takeovers, views};
+use crate::{MetaServer, admin, joins, lease, salvage, takeovers, upgrade, views};
 use consensus::Apply;
 use host::node::Effects;
-use meta_state::{AdminState, Command, Outcome, State};
-use std::fmt::Display;
+use meta_state::{AdminState, Command, CommandError, EventRecord, Outcome, STRUCTURED_EVENTS_LEVEL, State};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, OpId, SessionId, Term};
-use wire::events::{self, Kind};
+use wire::hello::FEATURE_LEVEL;
 use wire::names::{MetaError, MetaOp, MetaOutcome, Remover};
 use wire::{FromMds, LeaseKind, Msg};
 
@@ -24,6 +22,18 @@ const TOKEN_LEN: usize = 16;
 /// token, as the empty entry of a new leader is.
 pub fn entry_payload(data: &[u8]) -> Option<&[u8]> {
     data.get(TOKEN_LEN..)
+}
+
+/// Returns the command of an entry. The empty entry of a new leader is an empty batch.
+fn decode_entry(data: &[u8]) -> Result<Command, CommandError> {
+    entry_payload(data).map_or(Ok(Command::Batch(vec![])), Command::decode)
+}
+
+/// Applies a log entry to a state, for tools that replay a log.
+pub fn apply_entry(state: &mut State, index: u64, data: &[u8]) -> Result<(), CommandError> {
+    state.apply(index, &decode_entry(data)?);
+    state.take_granted();
+    Ok(())
 }
 
 /// The continuation to run when a command proposed by this leader has been applied.
@@ -46,6 +56,9 @@ pub(crate) enum OnApply {
     ServerEvent { cs: CsId, incarnation: Incarnation, number: u64 },
     MinLeaseEpoch { ino: InodeId, session: SessionId, epoch: LeaseEpoch },
     ProxyEnd(Vec<PendingRead>),
+    Initialized,
+    Salvaged(Vec<ChunkId>),
+    LossAccepted(Vec<ChunkId>),
 }
 
 /// A client request. A read waits until all entries committed before it have been applied.
@@ -68,8 +81,13 @@ impl PendingRead {
 }
 
 impl MetaServer {
-    /// Proposes a command. Returns false if this server is no longer the leader.
+    /// Proposes a command. Returns false if this server is no longer the leader, or if the command needs a higher feature
+    /// level.
     pub(crate) fn propose(&mut self, cmd: &Command, then: OnApply) -> bool {
+        let (required, proposed) = (cmd.required_level(), self.leader.as_ref().map_or(0, |l| l.proposed_level));
+        if required > 0 && required > self.state.feature_level().max(proposed.into()) {
+            return false;
+        }
         let number = self.next_proposal;
         let mut data = Vec::with_capacity(TOKEN_LEN + 128);
         data.extend_from_slice(&self.cfg.nonce.to_le_bytes());
@@ -84,11 +102,23 @@ impl MetaServer {
         }
         true
     }
-    /// Proposes an entry for the cluster's event log. `about` identifies the affected server or host.
-    pub(crate) fn event(&mut self, kind: Kind, about: impl Display, text: impl Display) {
-        self.event_line(events::format_line(kind, about, text));
+    /// Logs an event, and proposes it for the cluster's event log.
+    pub(crate) fn record_event(&mut self, record: EventRecord) {
+        self.log.push(record.text());
+        self.propose_event(record);
     }
-    /// Proposes an already formatted [event line](events::format_line).
+    /// Proposes an event in the form that the cluster's feature level allows.
+    pub(crate) fn propose_event(&mut self, record: EventRecord) {
+        self.propose(&self.event_command(record), OnApply::Nothing);
+    }
+    /// Returns the command that stores an event.
+    pub(crate) fn event_command(&self, record: EventRecord) -> Command {
+        match self.state.feature_level() >= STRUCTURED_EVENTS_LEVEL {
+            true => Command::RecordEvent { time: self.wall_time(), record },
+            false => Command::Event { time: self.wall_time(), text: record.line() },
+        }
+    }
+    /// Proposes an already formatted [event line](wire::events::format_line).
     pub(crate) fn event_line(&mut self, text: String) {
         let time = self.wall_time();
         self.propose(&Command::Event { time, text }, OnApply::Nothing);
@@ -130,12 +160,13 @@ impl MetaServer {
             for (to, m) in out.messages.drain(..) {
                 fx.send.push((NodeId::Mds(to), Msg::Raft(Box::new(m))));
             }
+            fx.send.extend(out.transfers.drain(..).map(|(to, m)| (to, Msg::Snapshot(m))));
             fx.disk.append(&mut out.disk);
             if let Some(e) = out.fatal.take() {
                 fx.fatal = Some(format!("metadata server {}: {e}", self.cfg.id));
             }
             let (group, wanted) = (out.group.take(), std::mem::take(&mut out.snapshot_wanted));
-            let checked = out.checked.take();
+            let (checked, saved) = (out.checked.take(), out.snapshot.take());
             let apply = std::mem::take(&mut out.apply);
             self.stopped |= std::mem::take(&mut out.stopped);
             out.reads.iter().for_each(|(ctx, _)| self.leader_lease.confirmed(*ctx));
@@ -145,6 +176,11 @@ impl MetaServer {
             if let Some(found) = checked {
                 self.on_log_checked(&found, fx);
             }
+            if let Some(error) =
+                saved.and_then(|r| self.snapshots.finish(self.now, r, &mut self.state)).map(str::to_owned)
+            {
+                admin::report_snapshot_error(self, &error, fx);
+            }
             if let Some(r) = &role {
                 self.leader_hint = r.leader;
                 if !r.leading {
@@ -153,27 +189,20 @@ impl MetaServer {
             }
             for a in apply {
                 match a {
+                    _ if fx.fatal.is_some() => break,
                     Apply::Entry(e) => self.apply(e.index, &e.data, fx),
-                    Apply::Snapshot(s) => match State::load(&s.data) {
-                        Ok(mut state) => {
-                            state.set_lock_rules(self.state.lock_rules());
-                            self.state = state;
-                            self.last_snapshot = s.index;
-                            self.members_dirty = true;
-                        }
-                        Err(e) => {
-                            let (id, index) = (self.cfg.id, s.index);
-                            fx.fatal = Some(format!(
-                                "metadata server {id}: failed to load a peer's snapshot at log index {index}: {e}"
-                            ));
-                        }
-                    },
+                    Apply::BeginSnapshot => self.snapshots.begin_loading(),
+                    Apply::SnapshotPiece(piece) => self.snapshots.load_piece(&piece),
+                    Apply::AbandonSnapshot => self.snapshots.abandon_loading(),
+                    Apply::InstallSnapshot { index } => self.install_snapshot(index, fx),
                 }
             }
             if let Some((_, group)) = group {
                 self.on_group_changed(&group, fx);
             }
-            self.snapshot_wanted |= wanted;
+            if wanted {
+                self.snapshots.request(self.state.position().index);
+            }
             if let Some(r) = role
                 && r.ready
                 && self.leader.is_none()
@@ -185,13 +214,35 @@ impl MetaServer {
                 break;
             }
         }
-        let applied = self.state.position().index;
-        let wanted = std::mem::take(&mut self.snapshot_wanted) && applied > self.last_snapshot;
-        if wanted || applied >= self.last_snapshot + SNAPSHOT_EVERY {
-            self.last_snapshot = applied;
-            if let Err(e) = self.consensus.snapshot(applied, self.state.snapshot().into()) {
-                fx.log.push(format!("failed to write a metadata snapshot at log index {applied}: {e}"));
+    }
+    /// Advances the local snapshot by at most one piece.
+    pub(crate) fn step_snapshot(&mut self, fx: &mut Effects) {
+        if let Some(error) = self.snapshots.step(self.now, &mut self.state, &mut self.consensus).map(str::to_owned) {
+            admin::report_snapshot_error(self, &error, fx);
+        }
+    }
+    fn install_snapshot(&mut self, index: u64, fx: &mut Effects) {
+        match self.snapshots.finish_loading() {
+            Ok(mut state) => {
+                marks::mark!("snapshots.installed");
+                state.set_lock_rules(self.state.lock_rules());
+                self.state = state;
+                self.members_dirty = true;
+                self.log.push(format!("installed a peer's snapshot at log index {index}"));
+                self.check_feature_level(fx);
             }
+            Err(e) => {
+                let id = self.cfg.id;
+                fx.fatal =
+                    Some(format!("metadata server {id}: failed to load a peer's snapshot at log index {index}: {e}"));
+            }
+        }
+    }
+    /// Stops the server if the cluster is at a level whose commands it would misapply.
+    fn check_feature_level(&self, fx: &mut Effects) {
+        let level = self.state.feature_level();
+        if level > FEATURE_LEVEL.into() {
+            fx.fatal = Some(format!("metadata server {}: {}", self.cfg.id, meta_state::LoadError::Level(level)));
         }
     }
 
@@ -221,11 +272,14 @@ impl MetaServer {
                 l.fences.insert(session, crate::session::fence(epoch, true, self.now));
             }
         }
+        l.is_restoring = self.state.restore().is_some_and(|restore| !restore.is_finished);
+        l.salvage = crate::salvage::Salvage::new(&self.state);
         self.leader = Some(l);
         self.reset_proposed_events();
         if let (None, Some(found)) = (self.state.cluster(), self.cfg.init.clone()) {
-            self.propose(&found, OnApply::Nothing);
+            self.propose(&found, OnApply::Initialized);
         }
+        self.propose(&upgrade::skip_chunk_ids(self), OnApply::Nothing);
         self.next_sweep = self.now;
     }
     fn step_down(&mut self) {
@@ -242,6 +296,7 @@ impl MetaServer {
     }
 
     fn apply(&mut self, index: u64, data: &[u8], fx: &mut Effects) {
+        self.snapshots.count_entry(data.len());
         let Some(body) = entry_payload(data) else {
             self.state.apply(index, &Command::Batch(vec![])); // The empty entry of a new leader.
             return;
@@ -261,6 +316,9 @@ impl MetaServer {
         };
         let outcome = self.state.apply(index, &cmd);
         self.members_dirty |= crate::members::changes_members(&cmd);
+        if matches!(cmd, Command::FeatureLevel { .. } | Command::Batch(_)) {
+            self.check_feature_level(fx);
+        }
         for t in self.state.take_granted() {
             // This does nothing on followers, which have no attached sessions.
             self.send_session(t.session, FromMds::Locked { number: t.number }, fx);
@@ -315,6 +373,9 @@ impl MetaServer {
             OnApply::Ends { ends, notify } => self.on_ends_applied(&ends, notify, fx),
             OnApply::Scrub { client, id } => self.on_scrub_requested(client, id, fx),
             OnApply::ServerEvent { cs, incarnation, number } => self.on_server_event_logged(cs, incarnation, number),
+            OnApply::Initialized => _ = self.propose(&upgrade::skip_chunk_ids(self), OnApply::Nothing),
+            OnApply::Salvaged(chunks) => salvage::lost::on_changed(self, &chunks),
+            OnApply::LossAccepted(chunks) => salvage::on_loss_accepted(self, &chunks),
             OnApply::Reaped => self.on_reaped(),
             OnApply::MinLeaseEpoch { ino, session, epoch } => self.on_min_lease_epoch_applied(ino, session, epoch),
             OnApply::ProxyEnd(reads) => reads.into_iter().for_each(|r| self.reply_to_query(&r, fx)),

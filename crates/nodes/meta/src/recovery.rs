@@ -291,7 +291,7 @@ impl MetaServer {
         t: &mut Plan,
         to: impl FnOnce(&ChunkRecord) -> Option<CsId>,
     ) {
-        if l.changing.contains(&c) || l.is_taking_over(c) || t.contains(c) {
+        if l.changing.contains(&c) || l.is_taking_over(c) || t.contains(c) || self.state.lost_chunks().contains(&c) {
             return;
         }
         let Some(rec) = self.state.chunk(c) else { return };
@@ -394,7 +394,7 @@ impl MetaServer {
     }
 
     /// Updates the set of leaving servers, and drops released servers that have no replicas left.
-    fn sweep_admin_states(&mut self) {
+    pub(crate) fn sweep_admin_states(&mut self) {
         let state = &self.state;
         self.servers.retain(|cs, _| state.admin_state(*cs) != AdminState::Dropped);
         for (cs, s) in &mut self.servers {

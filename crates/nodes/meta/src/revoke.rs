@@ -8,7 +8,6 @@ use crate::propose::PendingRead;
 use host::node::Effects;
 use std::collections::BTreeMap;
 use types::{InodeId, SessionId};
-use wire::events::Kind;
 use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
@@ -34,9 +33,9 @@ impl MetaServer {
             return;
         }
         let (whom, by) = (self.session_description(session), self.session_description(request.session));
-        let text = format!("session of client {session} ({whom}) was ended and its locks released by `revoke` on {by}");
+        let event = meta_state::messages::session_revoked(session, whom, by).about(session);
         self.block(session, fx);
-        self.event(Kind::Revoked, session, text);
+        self.propose_event(event);
     }
 
     /// Evaluates `op` if it is one of the queries that `revoke` uses.

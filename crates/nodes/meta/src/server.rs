@@ -8,12 +8,11 @@ use crate::disks;
 use crate::leader::Server;
 use crate::limits::{DELETES_MAX, PROBE_TIMEOUT, SLOW_DURATION, SLOW_FACTOR, SLOW_TTL, SLOW_US};
 use crate::propose::OnApply;
-use crate::takeovers;
+use crate::{salvage, takeovers};
 use host::node::Effects;
 use marks::mark;
 use meta_state::{AdminState, Command, Outcome, RegisterResult};
 use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId};
-use wire::events::Kind;
 use wire::load::Load;
 use wire::server::Space;
 use wire::{CsToMds, FromMds, MdsToCs, Msg};
@@ -59,6 +58,9 @@ impl MetaServer {
         }
         match m {
             CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site, space, proxy } if cs == from => {
+                if salvage::is_awaiting_adoption(self, cs) {
+                    return;
+                }
                 if self.state.admin_state(cs) == AdminState::Dropped {
                     return fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Dropped { cs })));
                 }
@@ -227,17 +229,7 @@ impl MetaServer {
         };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
         // Send the server's current address to all clients.
-        let Some(l) = &self.leader else { return };
-        for (session, _) in l.attached.iter() {
-            let m = FromMds::RenewOk {
-                term,
-                settled: l.settled(*session),
-                servers: servers.clone(),
-                settings: self.client_settings(),
-                stamp: 0,
-            };
-            self.send_session(*session, m, fx);
-        }
+        self.notify_clients(fx);
         if lost_memory {
             self.log.push(format!(
                 "chunk server {cs} restarted after a host crash or power loss; checking all its replicas"
@@ -262,34 +254,36 @@ impl MetaServer {
 
     /// Deletes the replicas in a server's inventory that are no longer needed.
     fn reconcile(&mut self, cs: CsId, copies: &[(ChunkId, ReplicaId)], fx: &mut Effects) {
-        let (known, newer): (Vec<&(ChunkId, ReplicaId)>, Vec<_>) =
-            copies.iter().partition(|c| self.state.may_have_allocated(c.0, c.1));
-        if !newer.is_empty() {
-            mark!("delete.unknown-here");
-            let text = format!(
-                "chunk server {cs} has {} replicas that are newer than the metadata; they are not deleted. \
-                 If a metadata server was restored from an old backup, stop the clients and start the \
-                 metadata servers with the newest state",
-                newer.len()
-            );
-            self.event(Kind::MdsDiffer, cs.to_string(), text);
-        }
-        for (chunk, copy) in known {
+        let mut unwanted = Vec::new();
+        for (chunk, copy) in copies {
+            if !self.state.may_have_allocated(*chunk, *copy) {
+                mark!("delete.unknown-here");
+                salvage::check_replica(self, cs, *chunk, *copy);
+                continue;
+            }
+            if self.state.lost_chunks().contains(chunk) {
+                salvage::lost::check_returned(self, cs, *chunk, *copy);
+                continue;
+            }
             let busy = self.leader.as_ref().is_some_and(|l| l.is_taking_over(*chunk) || l.changing.contains(chunk));
             let wanted = self.state.chunk(*chunk).is_some_and(|r| {
                 let v = &r.view;
                 let counted = v.members.iter().chain(&v.joiner).any(|m| m.cs == cs && m.copy == *copy);
                 // An uncommitted replacement that overwrote a member may hold the only remaining data. A former member
                 // is a useful resync base while the chunk is degraded.
-                counted || v.on(cs).is_some_and(|m| *copy > m.copy) || r.is_degraded() && v.on(cs).is_none()
+                let is_useful = v.on(cs).is_some_and(|m| *copy > m.copy) || r.is_degraded() && v.on(cs).is_none();
+                counted || is_useful || r.is_from_earlier_era(*copy)
             });
             if !wanted && !busy {
-                self.delete(cs, *chunk, *copy, fx);
+                unwanted.push((*chunk, *copy));
             }
         }
+        unwanted.into_iter().for_each(|(chunk, copy)| self.delete(cs, chunk, copy, fx));
     }
     fn delete(&self, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
-        let Some(l) = &self.leader else { return };
+        // An obsolete replica of a lost chunk may be the best one left.
+        let is_kept = salvage::is_held(self) || self.state.lost_chunks().contains(&chunk);
+        let Some(l) = self.leader.as_ref().filter(|_| !is_kept) else { return };
         let m = MdsToCs::Delete { chunk, replica, term: l.term, trash: self.state.chunk(chunk).is_none() };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
     }

@@ -213,6 +213,9 @@ impl MetaServer {
         let servers = self.addresses();
         let m = FromMds::AttachOk { session, term, settled, revoked, servers, stamp };
         fx.send.push((NodeId::Client(c), Msg::FromMds(m)));
+        if l.pressure.is_inline_full {
+            self.notify_client(session, fx);
+        }
     }
     /// Revokes the leases that the client did not declare. Their grants were lost or are still in flight, or the client
     /// lost its state. They need a full revocation because a grant may still arrive.
@@ -234,7 +237,22 @@ impl MetaServer {
         self.peers().into_iter().map(|(m, a)| (NodeId::Mds(m), a)).chain(cs).collect()
     }
     pub(crate) fn client_settings(&self) -> Vec<(String, String)> {
-        self.state.settings().filter(|(name, _)| name.starts_with("client.")).collect()
+        let is_full = self.leader.as_ref().is_some_and(|l| l.pressure.is_inline_full);
+        let hint = is_full.then(|| (wire::settings::INLINE_IS_FULL.into(), "1".into()));
+        self.state.settings().filter(|(name, _)| name.starts_with("client.")).chain(hint).collect()
+    }
+    /// Sends the current addresses and settings to all clients.
+    pub(crate) fn notify_clients(&self, fx: &mut Effects) {
+        self.leader.iter().flat_map(|l| l.attached.keys()).for_each(|session| self.notify_client(*session, fx));
+    }
+    fn notify_client(&self, session: SessionId, fx: &mut Effects) {
+        let Some(l) = &self.leader else { return };
+        let (servers, settings) = (self.addresses(), self.client_settings());
+        self.send_session(
+            session,
+            FromMds::RenewOk { term: l.term, settled: l.settled(session), servers, settings, stamp: 0 },
+            fx,
+        );
     }
 
     fn renew(&mut self, session: SessionId, ends: Vec<FileEnd>, stamp: u64, fx: &mut Effects) {
@@ -502,7 +520,11 @@ impl MetaServer {
         let mut settle = vec![];
         let state = &self.state;
         let (lasts, ending) = (&l.lasts, &l.pending_updates);
-        let open = |c: &ChunkId| state.chunk(*c).is_some_and(|r| !lasts.contains_key(c) || ending.contains_key(&r.ino));
+        let open = |c: &ChunkId| {
+            state.chunk(*c).is_some_and(|r| {
+                !(lasts.contains_key(c) || state.lost_chunks().contains(c)) || ending.contains_key(&r.ino)
+            })
+        };
         for (session, f) in &mut l.fences {
             if !f.committed {
                 continue;

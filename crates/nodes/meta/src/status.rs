@@ -78,7 +78,9 @@ impl MetaServer {
         // An inventory can be out of date, so an entry counts only while the server's heartbeats confirm unclean replicas.
         let is_confirmed =
             |(cs, _): &&(CsId, types::ChunkId)| self.servers.get(cs).is_some_and(|s| s.space.unclean > 0);
-        let unclean = self.leader.iter().flat_map(|l| &l.unusable).filter(is_confirmed).copied().collect();
+        let members = |c: &types::ChunkId| self.state.chunk(*c).map(|r| r.view.members).unwrap_or_default();
+        let lost = self.state.lost_chunks().iter().flat_map(|c| members(c).into_iter().map(|m| (m.cs, *c)));
+        let unclean = self.leader.iter().flat_map(|l| &l.unusable).filter(is_confirmed).copied().chain(lost).collect();
         Census::take(&self.state, &unreachable, offline, &unclean)
     }
 

@@ -14,7 +14,8 @@ impl MetaServer {
     /// Schedules a takeover of a chunk that may have untrustworthy replicas or the tail of a dead session. It starts
     /// once the file has no lease holders.
     pub(crate) fn mark_suspect(&mut self, chunk: ChunkId) {
-        let Some(ino) = self.state.chunk(chunk).map(|r| r.ino) else { return };
+        let record = self.state.chunk(chunk).filter(|_| !self.state.lost_chunks().contains(&chunk));
+        let Some(ino) = record.map(|r| r.ino) else { return };
         let Some(l) = &mut self.leader else { return };
         // Recall the leases, because an idle holder would never notice the problem.
         l.file(ino).suspects.insert(chunk);

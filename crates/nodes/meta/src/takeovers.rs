@@ -5,12 +5,12 @@ use crate::leader::{DelayedTakeover, Running, ServersFor};
 use crate::limits::{SEALS_MAX, TAKEOVERS_MAX, TICK};
 use crate::placing::Placing;
 use crate::propose::OnApply;
+use crate::salvage;
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, EndSource, Outcome, ViewChange, ViewResult};
 use replica::takeover::{Action, Retry, Takeover};
 use types::{ChunkId, CsId, LeaseEpoch, Nanos, NodeId, ReplicaId, SessionId};
-use wire::events::{self, Kind};
 use wire::meta::FileEnd;
 use wire::{Msg, ReplicaReport};
 
@@ -31,11 +31,7 @@ impl MetaServer {
                         let named = self.cfg.rules.losses_name_takeovers;
                         let epoch = if named { epoch } else { LeaseEpoch(written.0 + 1) };
                         let loss = Command::Loss { chunk, epoch, written, last, time };
-                        let text = format!(
-                            "chunk {chunk} of inode {ino}: all its servers lost their memory in a crash or \
-                             power loss; unflushed writes after record {last} are lost"
-                        );
-                        let event = Command::Event { time, text: events::format_line(Kind::Lost, "", text) };
+                        let event = self.event_command(meta_state::messages::writes_lost(chunk, ino, last));
                         let change = ViewChange::Reset { survivors: add };
                         let change = Command::ChangeView { chunk, ver, change };
                         self.propose(&Command::Batch(vec![change, loss, event]), then);
@@ -169,13 +165,17 @@ impl MetaServer {
         let Some(r) = l.takeovers.get_mut(&chunk) else { return };
         let s = ServersFor { placing, rule, seed: r.takeover.epoch().0, holders_gone };
         let actions = r.takeover.step(now, &s);
+        if r.takeover.has_no_replica() && !actions.is_empty() {
+            salvage::lost::set(self, chunk, true);
+        }
         self.run_takeover_actions(chunk, actions, fx);
     }
 }
 
 /// Queues a takeover of a chunk that has no lease holders.
 pub(crate) fn start_takeover(m: &mut MetaServer, chunk: ChunkId) {
-    let Some(l) = &mut m.leader else { return };
+    let is_pointless = salvage::is_held(m) || m.state.lost_chunks().contains(&chunk);
+    let Some(l) = m.leader.as_mut().filter(|_| !is_pointless) else { return };
     if !l.is_taking_over(chunk) {
         l.lasts.remove(&chunk);
         l.takeover_queue.push_back(chunk);

@@ -4,7 +4,7 @@ use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
 use meta::{MetaConfig, MetaServer};
-use meta_state::{Command, State};
+use meta_state::Command;
 use replica::rules::Rules;
 use std::collections::{BTreeMap, VecDeque};
 use types::{ClusterId, Incarnation, Layout, MdsId, Nanos, NodeId, SessionId};
@@ -36,7 +36,7 @@ fn start(me: MdsId, disk: &mut MemoryDisk, init: Option<Command>, now: Nanos) ->
     let seed = u64::from(me.0);
     let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed, ..consensus::OpenOptions::default() };
     let (log, recovered) = consensus::open(disk, &options).unwrap();
-    let state = recovered.snapshot.map_or_else(State::new, |s| State::load(&s.data).unwrap());
+    let state = meta::load_state(disk, recovered.snapshot.as_ref()).unwrap();
     let cfg = MetaConfig { id: me, peers: vec![], wall_base: 0, nonce: now.0 + seed, rules: Rules::ALL, init };
     let server = MetaServer::new(cfg, log, state, now);
     Member { disk: disk.clone(), server, ops: VecDeque::new(), fatal: None, addresses: BTreeMap::new() }

@@ -200,7 +200,7 @@ fn corrupt_log_is_repaired_and_reopens() {
         let state = m.server.state().digest();
         let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed: 1, ..consensus::OpenOptions::default() };
         let (_, found) = consensus::open(&mut m.disk, &options).unwrap();
-        let loaded = found.snapshot.map_or_else(State::new, |s| State::load(&s.data).unwrap());
+        let loaded = meta::load_state(&mut m.disk, found.snapshot.as_ref()).unwrap();
         assert!(loaded.digest() == state || loaded.position().index < m.server.state().position().index);
     }
 }

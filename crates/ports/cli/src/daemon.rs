@@ -1,5 +1,6 @@
 //! `mdsd` and `csd`: run a metadata server or a chunk server.
 
+mod backups;
 mod file_watch;
 mod options;
 mod space;
@@ -26,7 +27,7 @@ use host::node::{Effects, Node};
 use host::real::{Options, RealDisk};
 use host::shm::{SHM_DIR, ShmRing};
 use meta::{MetaConfig, MetaServer};
-use meta_state::{Command, MemoryKv, State};
+use meta_state::Command;
 use net::{HangupFlag, Loop, LoopConfig, stop_on_signals};
 use options::HostOptions;
 use replica::rules::Rules;
@@ -141,6 +142,17 @@ fn apply_process_options(a: &Daemon) -> Result<bool> {
     Ok(false)
 }
 
+/// Returns the memory that this process may use, in bytes: that of the host, or its control group's limit.
+fn available_memory() -> u64 {
+    let host = rustix::system::sysinfo();
+    let group = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let group = Path::new(group.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default());
+    let limit = |dir: &Path| {
+        std::fs::read_to_string(Path::new("/sys/fs/cgroup").join(dir).join("memory.max")).ok()?.trim().parse().ok()
+    };
+    group.ancestors().filter_map(limit).fold(host.totalram.saturating_mul(host.mem_unit.into()), u64::min)
+}
+
 pub fn mdsd(a: &Daemon) -> Result<()> {
     if apply_process_options(a)? {
         return Ok(());
@@ -159,12 +171,8 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let options = consensus::OpenOptions { cluster: Some(cluster), owner, seed, ..consensus::OpenOptions::default() };
     let (log_core, recovered) = consensus::open(&mut disk.directory(), &options)
         .with_context(|| format!("failed to open metadata server {} in `{}`", desc.id, dir.display()))?;
-    let state = match &recovered.snapshot {
-        Some(s) => {
-            State::load(&s.data).map_err(|e| anyhow!("failed to load the snapshot in `{}`: {e}", dir.display()))?
-        }
-        None => State::open(MemoryKv::default()).map_err(|e| anyhow!("{e:?}"))?,
-    };
+    let state = meta::load_state(&mut disk.directory(), recovered.snapshot.as_ref())
+        .with_context(|| format!("failed to load the snapshot in `{}`", dir.display()))?;
     let mut peers = vec![];
     for (id, text) in &desc.peers {
         peers.push((MdsId(*id), repo::address(&path, text)?));
@@ -193,7 +201,15 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
         rules: Rules::ALL,
         init: found,
     };
-    let node = MetaServer::new(cfg, log_core, state, host::clock::now());
+    let host_options = meta::HostOptions {
+        addresses: peers.iter().map(|(m, a)| (*m, a.to_string())).collect(),
+        host_memory: available_memory(),
+        directory: std::path::absolute(dir)?.display().to_string(),
+        backup_token: if secured { None } else { backups::token(dir) },
+        ..meta::HostOptions::default()
+    };
+    let node = MetaServer::with_options(cfg, host_options, log_core, state, host::clock::now());
+    let mut backups = backups::Backups::new(dir);
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Mds(me), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![own, client_address(own)];
@@ -224,10 +240,11 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
             if let Some(reason) = file_watch.take_failure() {
                 let fatal = Some(format!(
                     "metadata server {me}: {reason}. Remount its disk and restart it; if the files are lost, \
-                     remove the server with `rm-mds` and add a new one with `make-mds`"
+                     run `pstorage metadata rebuild`, or replace the server with `rm-mds` and `make-mds`"
                 ));
                 return event_loop.apply(Effects { fatal, ..Effects::default() });
             }
+            backups.poll(event_loop.node_mut());
             let (applied, disk, mut fx) = (event_loop.node().applied(), event_loop.disk_load(), Effects::default());
             event_loop.node_mut().set_vitals(sampler.sample(now, applied, disk), &mut fx);
             event_loop.apply(fx);

@@ -233,6 +233,10 @@ impl Link {
     pub fn key(&self) -> Option<&Key> {
         self.inner.as_ref().and_then(Loop::key)
     }
+    /// Whether the contents of small files should go to chunks instead of their inodes.
+    pub fn is_inline_budget_used_up(&self) -> bool {
+        self.inner.iter().flat_map(|l| l.node().settings()).any(|(name, _)| name == wire::settings::INLINE_IS_FULL)
+    }
     /// Whether a password change is in progress, during which old keys are still valid.
     pub fn is_changing_password(&self) -> bool {
         self.inner.as_ref().and_then(Loop::keeper).is_some_and(TrustManager::changing)

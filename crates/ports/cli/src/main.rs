@@ -7,6 +7,7 @@
 #[macro_use]
 mod output;
 
+mod admin;
 mod attributes;
 mod auth;
 mod bench;
@@ -34,6 +35,7 @@ mod logging;
 mod maintenance;
 mod make;
 mod man_pages;
+mod metadata;
 mod monitor;
 mod mount;
 mod notify;
@@ -56,6 +58,7 @@ mod table;
 mod trash;
 mod trust_setup;
 mod units;
+mod upgrade;
 mod vitals;
 mod web;
 
@@ -114,6 +117,8 @@ enum Command {
     Maintenance(maintenance::Maintenance),
     Jobs(jobs::Jobs),
     Trash(trash::Trash),
+    Upgrade(upgrade::Upgrade),
+    Metadata(metadata::Metadata),
     GetAttr(attributes::GetAttr),
     SetAttr(attributes::SetAttr),
     /// Run a metadata server.
@@ -194,6 +199,8 @@ fn main() -> ExitCode {
         Command::Maintenance(a) => maintenance::maintenance(&at, &a),
         Command::Jobs(a) => jobs::jobs(&at, &a),
         Command::Trash(a) => trash::trash(&a),
+        Command::Upgrade(a) => upgrade::upgrade(&at, &a),
+        Command::Metadata(a) => return exit_code(metadata::metadata(&at, &a), helper),
         Command::GetAttr(a) => attributes::get_attr(&at, &a),
         Command::SetAttr(a) => attributes::set_attr(&at, &a),
         Command::Mdsd(a) => daemon::mdsd(&a),

@@ -259,50 +259,16 @@ fn check_exposure(
 }
 
 /// Size of a Raft log segment, in bytes.
-const LOG_SEGMENT: u64 = 64 << 20;
+pub const LOG_SEGMENT: u64 = 64 << 20;
 
 /// Adds a metadata server to a running cluster.
 fn join(at: &ClusterSpec, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
     let dir = a.repository.as_path();
     repo::create_repository_dir(dir)?;
     let made = || -> Result<MdsId> {
-        let mut link = Link::open(at, Duration::from_secs(10))?;
-        let secured = link.key().is_some();
-        check_exposure(name, secured, a.no_password, address, &link.group)?;
-        let nonce = host::random::nonzero_u64()?;
-        let (id, cluster, born, group) = match link.meta(MetaOp::NewMds { nonce, addr: address.to_string() })? {
-            Ok(MetaOutcome::Mds { id, cluster, born, group }) => (id, cluster, born, group),
-            Ok(other) => bail!("unexpected reply from the cluster: expected a server id, got {other:?}"),
-            Err(MetaError::Exists) => bail!(
-                "a metadata server of cluster `{name}` already uses address {address}; choose another \
-                 address, or remove that server with `pstorage -c {name} rm-mds ID` (`pstorage -c {name} \
-                 status` shows its id)"
-            ),
-            Err(e) => bail!("failed to add a metadata server: {e}"),
-        };
-        link.close()?;
-        let mut peers = vec![];
-        for (m, a) in &group {
-            peers.push((m.0, a.parse().with_context(|| format!("invalid address `{a}` for metadata server {m}"))?));
-        }
-        let new = NewMds {
-            name,
-            cluster,
-            id: id.0,
-            peers: &peers,
-            initial_voters: &born,
-            layout: Layout::default(),
-            segment_bytes: LOG_SEGMENT,
-            announce: !a.no_announce,
-            secured,
-        };
-        format_mds(dir, &new).with_context(|| {
-            format!(
-                "metadata server {id} was registered, but its repository could not be created; remove it \
-                 with `rm-mds {id}`"
-            )
-        })?;
-        Ok(id)
+        let link = Link::open(at, Duration::from_secs(10))?;
+        check_exposure(name, link.key().is_some(), a.no_password, address, &link.group)?;
+        add_member(link, name, dir, address, !a.no_announce)
     };
     let id = match made() {
         Ok(id) => id,
@@ -317,6 +283,45 @@ fn join(at: &ClusterSpec, name: &str, address: SocketAddr, a: &MakeMds) -> Resul
     println!("It joins as a non-voting member and becomes a voter once the number of voters would be odd.");
     service::register_new_server(Kind::Mds, name, id.0, dir);
     Ok(())
+}
+
+/// Registers a new metadata server with the cluster, and formats its repository `dir`, whose store must be empty.
+pub fn add_member(mut link: Link, name: &str, dir: &Path, address: SocketAddr, announce: bool) -> Result<MdsId> {
+    let secured = link.key().is_some();
+    let nonce = host::random::nonzero_u64()?;
+    let (id, cluster, born, group) = match link.meta(MetaOp::NewMds { nonce, addr: address.to_string() })? {
+        Ok(MetaOutcome::Mds { id, cluster, born, group }) => (id, cluster, born, group),
+        Ok(other) => bail!("unexpected reply from the cluster: expected a server id, got {other:?}"),
+        Err(MetaError::Exists) => bail!(
+            "a metadata server of cluster `{name}` already uses address {address}; choose another \
+                 address, or remove that server with `pstorage -c {name} rm-mds ID` (`pstorage -c {name} \
+                 status` shows its id)"
+        ),
+        Err(e) => bail!("failed to add a metadata server: {e}"),
+    };
+    link.close()?;
+    let mut peers = vec![];
+    for (m, a) in &group {
+        peers.push((m.0, a.parse().with_context(|| format!("invalid address `{a}` for metadata server {m}"))?));
+    }
+    let new = NewMds {
+        name,
+        cluster,
+        id: id.0,
+        peers: &peers,
+        initial_voters: &born,
+        layout: Layout::default(),
+        segment_bytes: LOG_SEGMENT,
+        announce,
+        secured,
+    };
+    format_mds(dir, &new).with_context(|| {
+        format!(
+            "metadata server {id} was registered, but its repository could not be created; remove it \
+                 with `rm-mds {id}`"
+        )
+    })?;
+    Ok(id)
 }
 
 /// Remove a metadata server from the cluster.
@@ -336,6 +341,14 @@ pub fn rm_mds(at: &ClusterSpec, a: &RmMds) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let mds_id = MdsId(a.id);
+    remove_member(&mut link, name, mds_id, !a.no_wait)?;
+    link.close()?;
+    println!("Metadata server {mds_id} {} removed from cluster `{name}`.", if a.no_wait { "is being" } else { "was" });
+    Ok(())
+}
+
+/// Removes a metadata server, and waits until it has left if `wait` is set.
+pub fn remove_member(link: &mut Link, name: &str, mds_id: MdsId, wait: bool) -> Result<()> {
     match link.meta(MetaOp::RmMds { mds: mds_id })? {
         Ok(_) => {}
         Err(MetaError::NoMds) => {
@@ -345,6 +358,12 @@ pub fn rm_mds(at: &ClusterSpec, a: &RmMds) -> Result<()> {
             let r = link.status()?;
             let dead: Vec<String> =
                 r.mds.iter().filter(|m| !m.alive && m.id != mds_id).map(|m| format!("{} ({})", m.id, m.addr)).collect();
+            if dead.is_empty() && r.mds.iter().any(|m| m.id != mds_id && !m.leaving) {
+                bail!(
+                    "cannot remove metadata server {mds_id} yet: the cluster would depend on a server that has not \
+                     caught up. Try again once `pstorage -c {name} status` shows no lag"
+                );
+            }
             if dead.is_empty() {
                 bail!(
                     "cannot remove metadata server {mds_id}: the cluster would have no voting member left. \
@@ -360,7 +379,7 @@ pub fn rm_mds(at: &ClusterSpec, a: &RmMds) -> Result<()> {
         Err(e) => bail!("cannot remove metadata server {mds_id}: {e}"),
     }
     let started = std::time::Instant::now();
-    while !a.no_wait && link.status()?.mds.iter().any(|m| m.id == mds_id) {
+    while wait && link.status()?.mds.iter().any(|m| m.id == mds_id) {
         if started.elapsed() > Duration::from_secs(30) {
             bail!(
                 "timed out waiting for metadata server {mds_id} to leave; the removal continues in the \
@@ -369,8 +388,6 @@ pub fn rm_mds(at: &ClusterSpec, a: &RmMds) -> Result<()> {
         }
         link.sleep(Duration::from_millis(50))?;
     }
-    link.close()?;
-    println!("Metadata server {mds_id} {} removed from cluster `{name}`.", if a.no_wait { "is being" } else { "was" });
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
 use types::{ClusterId, MdsId};
+use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
@@ -26,16 +27,18 @@ const TIMEOUT: Duration = Duration::from_millis(2500);
 pub struct Snapshot {
     pub report: Box<ClusterReport>,
     pub health: Health,
+    /// `None` without a leader, or if the leader runs the first release.
+    pub metadata: Option<MetadataStatus>,
 }
 
 /// A connection to one metadata server.
-struct Connection {
+pub struct Connection {
     line: BlockingConnection,
     features: Features,
 }
 
 impl Connection {
-    fn open(name: &str, lower: SocketAddr, cluster: Option<ClusterId>) -> Result<Connection> {
+    pub fn open(name: &str, lower: SocketAddr, cluster: Option<ClusterId>) -> Result<Connection> {
         let (line, hello) = probe::handshake(name, lower, ProbeIdentity::with_key(keys::client_id(name)?), TIMEOUT)?;
         let Some(line) = line else { return Err(keys::missing_key_error(name)) };
         ensure!(
@@ -51,16 +54,36 @@ impl Connection {
             _ => None,
         })?;
         if !report.current || !self.features.contains(Features::HEALTH) {
-            return Ok(Snapshot { report, health: Health::default() });
+            return Ok(Snapshot { report, ..Snapshot::default() });
         }
         let health = self.call(Msg::Health(HealthMsg::Query), |reply| match reply {
             Msg::Health(HealthMsg::Reply(health)) => Some(*health),
             _ => None,
         })?;
-        Ok(Snapshot { report, health })
+        let metadata = match self.serves_admin_requests().then(|| self.request(Request::Status)).transpose()? {
+            Some(Reply::Status(status)) => Some(*status),
+            _ => None,
+        };
+        Ok(Snapshot { report, health, metadata })
     }
 
-    fn call<T>(&mut self, query: Msg, parse: impl Fn(Msg) -> Option<T>) -> Result<T> {
+    pub fn serves_admin_requests(&self) -> bool {
+        self.features.contains(Features::ADMIN)
+    }
+
+    /// Sends an administrative request and waits for its reply.
+    pub fn request(&mut self, request: Request) -> Result<Reply> {
+        self.call(AdminMsg::Request(request).into(), |reply| match reply {
+            Msg::Admin(m) => match *m {
+                AdminMsg::Reply(reply) => Some(reply),
+                _ => None,
+            },
+            _ => None,
+        })
+    }
+
+    /// Sends a message and waits for one that `parse` accepts.
+    pub fn call<T>(&mut self, query: Msg, parse: impl Fn(Msg) -> Option<T>) -> Result<T> {
         self.line.send(&query)?;
         // Messages about keys may arrive before the reply.
         for _ in 0..8 {
@@ -127,6 +150,16 @@ impl Monitor {
             self.addresses = members;
         }
         Ok(snapshot)
+    }
+
+    /// Returns the connection to the leader, if the last poll found one.
+    pub fn leader(&mut self) -> Option<&mut Connection> {
+        self.leader.as_mut()
+    }
+
+    /// Makes the next poll look for the leader again.
+    pub fn forget_leader(&mut self) {
+        self.leader = None;
     }
 
     /// Like [`Self::poll`], but also fills in the allocatable space if the leader runs a release without health

@@ -118,11 +118,27 @@ pub fn create_repository_dir(dir: &Path) -> Result<()> {
         };
         bail!("directory `{}` is not empty ({} …): {what}", dir.display(), found.join(", "));
     }
-    let store = store_dir(dir);
-    create_dirs(&store)?;
-    // The store holds every user's data and, in a cluster with a password, the certificate authority.
-    std::fs::set_permissions(&store, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-        .with_context(|| format!("failed to restrict the permissions of `{}`", store.display()))
+    create_private_dir(&store_dir(dir))
+}
+/// Creates a directory that only its owner can enter. A store holds every user's data and, in a cluster with a password,
+/// the certificate authority.
+pub fn create_private_dir(dir: &Path) -> Result<()> {
+    create_dirs(dir)?;
+    std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .with_context(|| format!("failed to restrict the permissions of `{}`", dir.display()))
+}
+/// Gives `dir` and its files the owner of `reference`, so that a server that does not run as root can use them.
+pub fn give_to_owner_of(reference: &Path, dir: &Path) -> Result<()> {
+    use std::os::unix::fs::MetadataExt;
+    let owner = std::fs::metadata(reference)?;
+    for path in std::fs::read_dir(dir)?.map(|entry| entry.map(|e| e.path())).chain([Ok(dir.into())]) {
+        let path = path?;
+        if std::fs::symlink_metadata(&path)?.uid() != owner.uid() {
+            std::os::unix::fs::lchown(&path, Some(owner.uid()), Some(owner.gid()))
+                .with_context(|| format!("failed to change the owner of `{}`", path.display()))?;
+        }
+    }
+    Ok(())
 }
 /// The remedy for a directory that cannot be created or read.
 const DIR_HINT: &str = "specify a new or empty directory that this user can write to";
@@ -178,7 +194,7 @@ pub fn read<T: DeserializeOwned>(dir: &Path, name: &str, command: &str) -> Resul
 /// Returns the error message, with remedies, for a corrupt configuration file.
 pub fn corrupt_message(path: &Path) -> String {
     format!(
-        "`{}` is corrupt; fix it, restore it from a backup, or create a new repository in another directory \
+        "`{}` is corrupt; fix it, restore it from a backup, or create a new server in another directory \
          and let the cluster rebuild its data",
         path.display()
     )

@@ -93,16 +93,22 @@ pub fn scrub(at: &ClusterSpec, a: &Scrub) -> Result<ExitCode> {
             report = follow(&mut link, run, std::io::stderr().is_terminal() && !a.json)?;
         }
     }
+    let metadata = crate::monitor::Monitor::of(at, &link.group).poll()?.metadata;
     link.close()?;
-    let all = sum(&report);
-    let healthy = all.lost == 0 && all.pending == 0;
+    let (all, unreadable) = (sum(&report), metadata.map(|status| status.unreadable).unwrap_or_default());
+    let healthy = all.lost == 0 && all.pending == 0 && unreadable.is_empty();
     let finished = is_complete(&report, run);
     if a.json {
         let cs: Vec<_> = report.cs.iter().map(|c| json!({ "id": c.id.0, "integrity": c.integrity })).collect();
-        let v = json!({ "run": run, "complete": finished, "healthy": healthy, "totals": all, "cs": cs });
+        let unreadable: Vec<_> = unreadable.iter().map(crate::metadata::file_json).collect();
+        let v = json!({ "run": run, "complete": finished, "healthy": healthy, "totals": all, "cs": cs, "unreadable": unreadable });
         println!("{}", compat::json("scrub", v));
     } else {
         print(run, finished, &all);
+        if !unreadable.is_empty() {
+            println!("Files with a chunk that has no usable replica (`pstorage metadata lost` lists all):");
+            unreadable.iter().for_each(|file| println!("  {}", crate::metadata::describe(file)));
+        }
     }
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }

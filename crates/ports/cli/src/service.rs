@@ -213,7 +213,7 @@ fn unregister(which: Option<&str>) -> Result<ExitCode> {
 }
 
 /// Registers a server on this host and returns the command that starts it.
-fn register_server(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
+pub fn register_server(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
     let repository = dir.canonicalize().with_context(|| format!("`{}`", dir.display()))?;
     let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
     registry::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::external_dirs(dir) })?;

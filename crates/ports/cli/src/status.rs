@@ -1,5 +1,6 @@
 //! `status`: reports whether data is safe and available, and what the operator should do next.
 
+mod metadata;
 mod quorum;
 mod verdict;
 
@@ -67,22 +68,23 @@ fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
 
 pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
     let name = at.name()?;
-    let (Snapshot { report: r, health }, sealed) = fetch_report(at).inspect_err(|e| match e.downcast_ref() {
+    let (snapshot, sealed) = fetch_report(at).inspect_err(|e| match e.downcast_ref() {
         Some(outage) => print_outage(name, outage, a.json),
         None if find::is_down(e) => {
             print_outage(name, &NoQuorum::all_down(name, find::unreachable_addresses(e)), a.json)
         }
         None => {}
     })?;
-    let v = evaluate(name, &r, &health);
+    let v = evaluate(name, &snapshot);
     if a.json {
         let mut out = v.to_json();
         out["quorum"] = json!(true);
         out["security"] = json!(if sealed { "encrypted" } else { "none" });
-        out["report"] = json!(r);
+        out["report"] = json!(snapshot.report);
+        out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
         println!("{}", compat::json("status", out));
     } else {
-        print(name, &r, &v, sealed);
+        print(name, &snapshot, &v, sealed);
     }
     Ok(if v.healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
@@ -124,7 +126,8 @@ fn protection(r: &ClusterReport, sealed: bool) -> &'static str {
     }
 }
 
-fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
+fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
+    let (r, status) = (&snapshot.report, snapshot.metadata.as_ref());
     println!(
         "cluster {name} ({}), replicas {}:{}, durability {}",
         r.id,
@@ -135,13 +138,14 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
     print_verdict(v);
     println!("  chunks:    {}", chunk_states(r));
     r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::jobs::line(j)));
+    status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
     println!("  protected: {}", protection(r, sealed));
     println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {
         let more = format!("pstorage -c {name} locks");
         println!("  {} locks held, {} waiting; see `{more}`", r.locks_held, r.locks_waited);
     }
-    println!("\n  MDS  address                state");
+    println!("\n  MDS  address                state            lag");
     for m in &r.mds {
         let state = match (m.alive, m.leader, m.leaving, m.voter) {
             (_, _, true, _) => "leaving",
@@ -151,7 +155,8 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
             (false, _, _, true) => "not responding",
             (false, _, _, false) => "not responding (non-voter)",
         };
-        println!("  {:<4} {:<22} {state}", m.id.0, m.addr);
+        let member = status.and_then(|s| s.members.iter().find(|member| member.id == m.id));
+        println!("  {:<4} {:<22} {state:<16} {}", m.id.0, m.addr, member.map_or("unknown".into(), metadata::lag));
     }
     println!("\n  CS    address                state            used        capacity    replicas  tier  location");
     for c in &r.cs {

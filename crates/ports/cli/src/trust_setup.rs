@@ -100,13 +100,10 @@ fn read_secrets(repository: &Path) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
 }
 /// Returns the command that creates the cluster, including its initial secrets if it has any.
 pub fn init_command(init: Command, repository: &Path) -> Result<Command> {
-    Ok(match read_secrets(repository)? {
-        Some((authority, password)) => {
-            let trust = Command::InitTrust { authority: Secret(authority), password: Secret(password) };
-            Command::Batch(vec![init, trust])
-        }
-        None => init,
-    })
+    let trust =
+        read_secrets(repository)?.map(|(a, p)| Command::InitTrust { authority: Secret(a), password: Secret(p) });
+    let level = Command::FeatureLevel { level: wire::hello::FEATURE_LEVEL.into() };
+    Ok(Command::Batch([init].into_iter().chain(trust).chain([level]).collect()))
 }
 
 /// Loads the key of a host that runs a metadata server.

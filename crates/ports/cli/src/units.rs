@@ -41,6 +41,11 @@ pub fn time(ns: i64) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60)
 }
 
+/// Formats seconds since the Unix epoch for a file name, such as `20260131T235959Z`.
+pub fn compact_utc(seconds: u64) -> String {
+    time((seconds as i64).saturating_mul(1_000_000_000)).replace(['-', ':'], "").replace(' ', "T") + "Z"
+}
+
 /// Parses a point in time to nanoseconds since the Unix epoch. It accepts an age (`30m`), a time within the last 24
 /// hours (`08:00`), or a date with an optional time, all in UTC.
 pub fn parse_time(text: &str) -> Result<i64, String> {

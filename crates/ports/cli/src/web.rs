@@ -110,7 +110,7 @@ mod tests {
         let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
         let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
         let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
-        cached.report = Ok(Snapshot { report: Box::new(r), health });
+        cached.report = Ok(Snapshot { report: Box::new(r), health, metadata: None });
         let page = route("/?x", &cached).2;
         assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
         let metrics = route("/metrics", &cached).2;

@@ -116,7 +116,7 @@ fn every_command_shows_an_example() {
 #[test]
 fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step() {
     /// Commands that need no cluster.
-    const LOCAL: [&str; 7] = ["dev", "discover", "list-services", "service", "mdsd", "csd", "hwflush-check"];
+    const LOCAL: [&str; 8] = ["dev", "discover", "ha", "list-services", "service", "mdsd", "csd", "hwflush-check"];
     let host = TestHost::new("wrong");
     std::fs::write(host.dir.join("file"), "x").unwrap();
     for command in all_commands(&host) {
@@ -124,6 +124,8 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
         host.assert_output(&[&args[..], &["--nonsense"]].concat(), 2, &["--nonsense", "--help"]);
         let needed: &[&str] = match args[..] {
             [first, ..] if LOCAL.contains(&first) => continue,
+            ["metadata", "verify" | "rebuild" | "recover" | "restore"] => continue,
+            ["metadata", "backup" | "accept-loss"] => &["/a"],
             ["make-mds" | "make-cs"] => &["-a", &host.address, "-r", "new"],
             ["rm-mds" | "rm-cs"] => &["1025"],
             ["get-attr" | "revoke"] => &["-p", "/"],
@@ -203,6 +205,8 @@ fn exit_codes_are_those_of_the_manual() {
     provoke(&["-c", "nowhere", "status"], 1, &["`nowhere` not found", "-b ADDR"]);
     provoke(&["make-cs"], 2, &["--repository", "--help"]);
     provoke(&["service", "csd", "start"], 6, &["no chunk server is configured on this host", "make-cs"]);
+    std::fs::write(host.dir.join("invalid.xml"), "<cib><configuration><nonsense/></configuration></cib>").unwrap();
+    provoke(&["ha", "verify", "-x", "invalid.xml"], 78, &["nonsense"]);
     host.create_cluster("codes");
     provoke(&["service", "mdsd", "status"], 3, &["is not running"]);
     // A cluster that responds but has no chunk servers.

@@ -64,6 +64,8 @@ pub struct ClusterConfig {
     pub relays: bool,
     /// Chunk servers have a read cache.
     pub caches: bool,
+    /// If set, the cluster starts at feature level 1, and is raised to the newest from this log index on.
+    pub upgrade_at: Option<u64>,
     /// Sizes of chunks, records and journals.
     pub sizes: Sizes,
 }
@@ -84,6 +86,7 @@ impl Default for ClusterConfig {
             membership_changes: false,
             relays: false,
             caches: false,
+            upgrade_at: None,
             sizes: Sizes::SMALL,
         }
     }
@@ -162,10 +165,10 @@ impl System for Cluster {
             let host = world.add_host();
             if let Some(id) = mds.get(i as usize).copied() {
                 let (roster, state, over) = (shared_roster.clone(), state.clone(), self.ended_sessions.clone());
-                let switches = self.config.switches;
+                let config = self.config;
                 let maker = move |ctx| {
                     let all = &roster.borrow().mds;
-                    servers::start_metadata_server(ctx, all[i as usize], all, &state, switches, over.clone())
+                    servers::start_metadata_server(ctx, all[i as usize], all, &state, &config, over.clone())
                 };
                 let slot = world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 4096, Box::new(maker));
                 let roster = shared_roster.clone();

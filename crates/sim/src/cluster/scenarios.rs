@@ -5,6 +5,7 @@ mod compare;
 mod content;
 mod corruption;
 mod digests;
+mod disasters;
 mod drains;
 mod fences;
 mod fixture;
@@ -50,6 +51,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(drains::all());
     all.extend(digests::all());
     all.extend(restored::all());
+    all.extend(disasters::all());
     all.extend(maintenance::all());
     all.extend(unresponsive::all());
     all.extend(layouts::all());
@@ -317,6 +319,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("joins_end_before_grants", "join-ends-between-two-writers"),
     ("others_verify_first", "old-replica-removed-last"),
     ("fences_seen_before_growth", "fenced-before-session-expiry"),
+    ("old_metadata_is_held", "metadata-from-an-old-copy"),
     ("suspicions_end", "flush-and-a-dead-member"),
     ("losses_name_takeovers", "two-losses-that-end-alike"),
     ("queued_writes_wait", "write-queued-during-inline-write"),
@@ -336,7 +339,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("pages_dropped_first", "slow-page-invalidation"),
     ("latecomers_wait", "continuous-writer-yields"),
     ("latecomers_wait", "stat-during-continuous-writes"),
-    ("granted_then_recalled", "stat-during-continuous-writes"),
+    ("granted_then_recalled", "three-take-turns"),
     ("reads_are_compared", "corrupt-block-read"),
     ("repairs_are_verified", "repair-after-overwrite"),
     ("locks_conflict", "locks-side-by-side"),
@@ -384,10 +387,12 @@ mod tests {
     #[test]
     fn each_rule_has_a_scenario_that_fails_without_it() {
         let all = all();
-        for (mutant, name) in MUTANT_SCENARIOS {
+        let passes = |(mutant, name): &&(&str, &str)| {
             let script = all.iter().find(|s| s.0 == *name).unwrap_or_else(|| panic!("unknown scenario {name}")).2;
-            assert!(script(Some(mutant)).is_err(), "{name} passes without the rule {mutant}");
-        }
+            script(Some(mutant)).is_ok()
+        };
+        let undetected: Vec<_> = MUTANT_SCENARIOS.iter().filter(passes).collect();
+        assert!(undetected.is_empty(), "these scenarios pass without their rules: {undetected:?}");
         for rule in Switches::names() {
             assert!(MUTANT_SCENARIOS.iter().any(|f| f.0 == rule), "no scenario is listed for the rule {rule}");
         }

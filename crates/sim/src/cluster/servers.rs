@@ -1,6 +1,6 @@
 //! Metadata servers and chunk servers as actors, and the initial state of the metadata cluster.
 
-use super::{ClusterConfig, EndedSessions, METADATA_SERVERS, SUCCESSORS, Sizes, Switches};
+use super::{ClusterConfig, EndedSessions, METADATA_SERVERS, SUCCESSORS, Sizes};
 use crate::actor::{Actor, StartContext};
 use chunk::{ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
@@ -14,12 +14,18 @@ use replica::rules::Rules;
 use std::any::Any;
 use std::cell::Cell;
 use types::{ClusterId, CsId, Incarnation, Layout, MdsId, Nanos, NodeId, OpId, SessionId};
+use wire::Msg;
+use wire::admin::{AdminMsg, Request};
+use wire::hello::{FEATURE_LEVEL, Features};
 use wire::names::MetaOp;
 
 /// Id of the first chunk server of a cluster.
 pub const FIRST_CS: u32 = 1025;
-const CLUSTER: ClusterId = ClusterId(0x5157_0001);
+pub(super) const CLUSTER: ClusterId = ClusterId(0x5157_0001);
 const LOG_SEGMENT: u64 = 1 << 20;
+/// The sender of the requests to raise the feature level.
+const OPERATOR: NodeId = NodeId::Client(Incarnation(u64::MAX));
+const FINALIZE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
 
 /// Returns the encoded initial state of every metadata server: an initialized cluster with ids for `servers` chunk
 /// servers.
@@ -49,14 +55,27 @@ pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfi
     all.push(Command::SetSetting { key: "mds.wd.offline_tout".into(), value: "8000".into() });
     let restart = if cluster_config.waits_for_restarts { "5000" } else { "0" };
     all.push(Command::SetSetting { key: "mds.wd.restart_tout".into(), value: restart.into() });
+    if cluster_config.upgrade_at.is_none() {
+        all.push(Command::FeatureLevel { level: FEATURE_LEVEL.into() });
+    }
     let mut state = open();
     // Apply everything as one command, because the Raft logs start delivering entries at index 2.
     state.apply(1, &Command::Batch(all));
     state.snapshot()
 }
 
-/// A metadata server, the set to which it reports ended sessions, and the number of ended sessions at its last report.
-pub struct MetaActor(pub MetaServer, EndedSessions, usize);
+/// A metadata server, the set to which it reports ended sessions, the number of ended sessions at its last report, and
+/// the operator who upgrades the cluster.
+pub struct MetaActor(pub MetaServer, EndedSessions, usize, Upgrade);
+
+/// The simulated upgrade.
+struct Upgrade {
+    /// The log index from which the operator tries to raise the feature level.
+    at: u64,
+    next_try: Nanos,
+    /// Snapshots are sent as a whole, as to servers of the first release.
+    sends_whole_snapshots: bool,
+}
 
 /// Starts a metadata server, formatting its disk if it is empty.
 pub fn start_metadata_server(
@@ -64,7 +83,7 @@ pub fn start_metadata_server(
     id: MdsId,
     all: &[MdsId],
     initial: &[u8],
-    switches: Switches,
+    cluster_config: &ClusterConfig,
     over: EndedSessions,
 ) -> Result<Box<dyn Actor>, String> {
     let mut disk = ctx.disk;
@@ -73,11 +92,20 @@ pub fn start_metadata_server(
         let config = consensus::Config { cluster: CLUSTER, me: id, voters, segment_bytes: LOG_SEGMENT };
         consensus::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
-    let options =
-        consensus::OpenOptions { cluster: Some(CLUSTER), seed: ctx.seed, ..consensus::OpenOptions::default() };
+    // Small limits make every run compact its logs and transfer snapshots.
+    let (switches, (keep_entries, piece_bytes, log_bytes_min)) = (cluster_config.switches, (32, 4096, 16 << 10));
+    let options = consensus::OpenOptions {
+        cluster: Some(CLUSTER),
+        seed: ctx.seed,
+        keep_entries,
+        piece_bytes,
+        ..Default::default()
+    };
     let (log, recovered) = consensus::open(&mut disk, &options).map_err(|e| e.to_string())?;
-    let bytes = recovered.snapshot.as_ref().map_or(initial, |s| &s.data);
-    let mut state = State::load(bytes).map_err(|e| e.to_string())?;
+    let mut state = match &recovered.snapshot {
+        Some(snapshot) => meta::load_state(&mut disk, Some(snapshot)).map_err(|e| e.to_string())?,
+        None => State::load(initial).map_err(|e| e.to_string())?,
+    };
     state.set_lock_rules(switches.locks);
     let cfg = MetaConfig {
         id,
@@ -87,7 +115,11 @@ pub fn start_metadata_server(
         rules: switches.rules,
         init: None,
     };
-    Ok(Box::new(MetaActor(MetaServer::new(cfg, log, state, ctx.now), over, 0)))
+    let server =
+        MetaServer::with_options(cfg, meta::HostOptions { log_bytes_min, ..Default::default() }, log, state, ctx.now);
+    let at = cluster_config.upgrade_at.unwrap_or(0);
+    let upgrade = Upgrade { at, next_try: ctx.now, sends_whole_snapshots: at % 2 == 1 };
+    Ok(Box::new(MetaActor(server, over, 0, upgrade)))
 }
 
 /// A pace that runs a deep scrub and a light scrub every few seconds.
@@ -161,9 +193,28 @@ fn is_empty(disk: &mut MemoryDisk) -> Result<bool, String> {
     Ok(disk.list().map_err(|e| e.to_string())?.is_empty())
 }
 
+impl MetaActor {
+    fn is_upgraded(&self) -> bool {
+        self.0.state().feature_level() >= FEATURE_LEVEL.into()
+    }
+    /// Requests the newest feature level, as `upgrade finalize` does, until the leader has committed it.
+    fn upgrade(&mut self, now: Nanos) {
+        if self.0.is_leader() && now >= self.3.next_try && self.0.applied() >= self.3.at && !self.is_upgraded() {
+            self.3.next_try = now + FINALIZE_RETRY_INTERVAL;
+            let request: Msg = AdminMsg::Request(Request::Finalize { level: FEATURE_LEVEL }).into();
+            self.0.input(now, Input::Message(OPERATOR, request), &mut Effects::default());
+        }
+    }
+}
+
 impl Node for MetaActor {
-    fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
-        self.0.connected(peer, features);
+    fn connected(&mut self, peer: NodeId, features: Features) {
+        let hidden = if self.3.sends_whole_snapshots && !self.is_upgraded() {
+            Features::SNAPSHOT_PIECES
+        } else {
+            Features::NONE
+        };
+        self.0.connected(peer, Features(features.0 & !hidden.0));
     }
     fn id(&self) -> NodeId {
         self.0.id()
@@ -172,6 +223,7 @@ impl Node for MetaActor {
         self.0.input(now, input, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        self.upgrade(now);
         self.0.settle(now, fx);
         let blocked = self.0.state().blocked();
         if self.2 != blocked.size_hint().0 {

@@ -10,5 +10,7 @@ pub mod first_use;
 pub mod hwflush_check;
 pub mod manual_examples;
 pub mod mds_membership;
+pub mod metadata_scale;
 pub mod security;
 pub mod ssd;
+pub mod upgrade;

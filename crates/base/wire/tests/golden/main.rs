@@ -77,6 +77,8 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(13, Msg::Share);
     check_postcard(14, Msg::Trust);
     check_postcard(16, Msg::Health);
+    check_postcard(17, Msg::Snapshot);
+    check_postcard(18, Msg::Admin);
 }
 
 #[test]

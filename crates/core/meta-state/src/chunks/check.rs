@@ -57,6 +57,9 @@ impl Chunks {
                 ));
             }
         }
+        if let Some(chunk) = self.lost().iter().find(|chunk| get(kv, **chunk).is_none()) {
+            return Err(format!("chunk {chunk} is marked as lost but does not exist"));
+        }
         if table::scan::<MapRow, K>(kv, &[MAP]).count() as u64 != count {
             return Err("a chunk map entry has no matching chunk record".into());
         }
@@ -66,7 +69,9 @@ impl Chunks {
             let (chunk, copy) = (ChunkId(r.u64().unwrap_or_default()), ReplicaId(r.u32().unwrap_or_default()));
             if let Some(c) = get(kv, chunk) {
                 let newer = c.view.on(cs).is_some();
-                if copy.0 >= c.next_replica_id || newer || c.replicas().any(|m| m.copy == copy) {
+                // Metadata that was restored twice may have issued an id twice.
+                let is_reused = c.replicas().any(|m| m.copy == copy) && !c.is_from_earlier_era(copy);
+                if copy.0 >= c.next_replica_id || newer || is_reused {
                     return Err(format!(
                         "tombstone for replica {copy} of chunk {chunk} on {cs} conflicts with {:?}",
                         c.view

@@ -1,10 +1,12 @@
 //! In-memory indexes over the chunk tables, so that queries do not scan all chunks.
 
 use super::admin_state::{AdminState, open_admin_states, put_admin_state};
+use super::gaps::open_gaps;
 use super::record::{
     ChunkRecord, MapRow, Tombstone, chunk_key, file_chunks, get, map_prefix, open_losses, remove_losses,
     tombstone_prefix,
 };
+use super::salvage::{lost_key, open_lost};
 use super::servers::open_servers;
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, MAP, RowError, TOMBSTONE};
@@ -24,6 +26,8 @@ pub struct Chunks {
     surplus: BTreeSet<ChunkId>,
     /// Servers whose state is not `Serving`.
     admin_states: BTreeMap<CsId, AdminState>,
+    /// Chunks that are marked as lost.
+    pub(super) lost: BTreeSet<ChunkId>,
     total: u64,
     single: u64,
 }
@@ -50,6 +54,8 @@ impl Chunks {
         })?;
         open_losses(kv)?;
         open_servers(kv)?;
+        open_gaps(kv)?;
+        x.lost = open_lost(kv)?;
         x.admin_states = open_admin_states(kv)?;
         Ok(x)
     }
@@ -119,16 +125,18 @@ impl Chunks {
     /// log index `index`. Returns the number of chunks removed.
     pub fn free_some<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, count: usize, index: u64) -> usize {
         let chunks: Vec<(u32, ChunkId)> = file_chunks(kv, ino, first).take(count).collect();
-        for (place, chunk) in &chunks {
-            kv.delete(&map_prefix(ino).u32(*place));
-            remove_losses(kv, ino, *chunk);
-            self.free(kv, *chunk, index);
-        }
+        chunks.iter().for_each(|(_, chunk)| self.free(kv, *chunk, index));
         chunks.len()
     }
 
-    fn free<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, index: u64) {
+    /// Removes a chunk from its file, and adds tombstones for its replicas at log index `index`.
+    pub fn free<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, index: u64) {
         let Some(c) = get(kv, chunk) else { return };
+        kv.delete(&map_prefix(c.ino).u32(c.index));
+        remove_losses(kv, c.ino, chunk);
+        if self.lost.remove(&chunk) {
+            kv.delete(&lost_key(c.ino, chunk));
+        }
         self.update_indexes(chunk, Some(&c), None);
         kv.delete(&chunk_key(chunk));
         for m in c.replicas() {
@@ -191,6 +199,14 @@ impl Chunks {
     /// Like [`Self::surplus`], but resumes after `after`.
     pub fn surplus_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
         self.surplus.range((Bound::Excluded(after), Bound::Unbounded)).copied()
+    }
+    /// Returns the chunks that are marked as lost.
+    pub fn lost(&self) -> &BTreeSet<ChunkId> {
+        &self.lost
+    }
+    /// Returns the number of entries in the indexes.
+    pub fn index_entries(&self) -> u64 {
+        (self.by_server.len() + self.degraded.len()) as u64
     }
     /// Number of chunks.
     pub fn total(&self) -> u64 {

@@ -3,8 +3,10 @@
 mod admin_state;
 mod alloc;
 mod check;
+mod gaps;
 mod index;
 mod record;
+mod salvage;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -12,9 +14,11 @@ mod views;
 
 pub use admin_state::{AdminState, admin_state_since, serving};
 pub use alloc::{MINT_MAX, check_placement};
+pub use gaps::skip_ids;
 pub use index::Chunks;
 pub use record::{
-    ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, last_index, losses, mapped, may_have_allocated,
-    record_loss, remove_all_tombstones, remove_tombstone, tombstones,
+    ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, last_index, losses, mapped, mapped_after,
+    may_have_allocated, record_loss, remove_all_tombstones, remove_tombstone, tombstones,
 };
-pub use servers::{Registration, Server, new_server, register, server, servers};
+pub use salvage::files_with_lost_chunks;
+pub use servers::{FIRST_CS, Registration, Server, adopt, new_server, register, server, servers};

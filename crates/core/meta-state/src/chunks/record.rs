@@ -109,7 +109,7 @@ pub fn get<K: Kv>(kv: &K, chunk: ChunkId) -> Option<ChunkRecord> {
 /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
 pub fn may_have_allocated<K: Kv>(kv: &K, chunk: ChunkId, copy: ReplicaId) -> bool {
     chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1)
-        && get(kv, chunk).is_none_or(|c| copy.0 < c.next_replica_id)
+        && get(kv, chunk).map_or_else(|| !super::gaps::is_skipped(kv, chunk), |c| copy.0 < c.next_replica_id)
 }
 
 /// Returns all chunks with an id above `after`, in id order.
@@ -131,6 +131,13 @@ pub fn file_chunks<K: Kv>(kv: &K, ino: InodeId, first: u32) -> impl Iterator<Ite
         r.u64()?;
         Some((r.u32()?, table::decode::<MapRow>(&k, &v).ok()?.chunk))
     })
+}
+
+/// Returns the chunks of the files after inode `after`, in order of their files.
+pub fn mapped_after<K: Kv>(kv: &K, after: InodeId) -> impl Iterator<Item = (InodeId, ChunkId)> {
+    let from = map_prefix(InodeId(after.0.saturating_add(1)));
+    kv.range(&from, prefix_end(&from[..1]).as_deref())
+        .filter_map(|(k, v)| Some((InodeId(KeyReader::new(&k).u64()?), table::decode::<MapRow>(&k, &v).ok()?.chunk)))
 }
 
 /// Returns the index of a file's last chunk.

@@ -97,6 +97,20 @@ pub fn new_server<K: Kv>(kv: &mut K, nonce: u64) -> Option<CsId> {
     Some(cs)
 }
 
+/// Adds the record of a server whose id was allocated by metadata that has since been lost. Returns false if the id is
+/// in use or could not have been allocated.
+pub fn adopt<K: Kv>(kv: &mut K, cs: CsId, incarnation: Incarnation) -> bool {
+    let nonce = !u64::from(cs.0);
+    let by_nonce = KeyBuf::table(NONCE).u64(nonce);
+    let is_skipped = (FIRST_CS.into()..table::counter(kv, system::NEXT_CS, 0)).contains(&u64::from(cs.0));
+    if !is_skipped || server(kv, cs).is_some() || kv.get(&by_nonce).is_some() {
+        return false;
+    }
+    table::put(kv, &by_nonce, &NonceRow { cs });
+    table::put(kv, &key(cs), &Server { nonce, incarnation, ..Server::default() });
+    true
+}
+
 /// Registers an incarnation of a server and returns its absent mark. Returns `None` if the server is unknown or
 /// dropped.
 pub fn register<K: Kv>(kv: &mut K, cs: CsId, r: &Registration<'_>) -> Option<ChunkId> {

@@ -27,7 +27,7 @@ impl Namespace {
         mapped_end: u64,
     ) -> Result<Applied, MetaError> {
         let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
-        let before = inode.size;
+        let (before, footprint) = (inode.size, inode.footprint());
         if let Some(size) = set.size {
             match inode.kind {
                 FileKind::File => {}
@@ -66,7 +66,7 @@ impl Namespace {
         inode.atime = stamp(set.atime, inode.atime);
         inode.mtime = stamp(set.mtime, inode.mtime);
         inode.ctime = time;
-        self.rewrite(kv, ino, before, &inode);
+        self.rewrite(kv, ino, footprint, &inode);
         Ok(Applied::of(inode.outcome(ino)))
     }
 }

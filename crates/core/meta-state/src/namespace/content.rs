@@ -80,10 +80,11 @@ impl Namespace {
             true => None,
             false => pending,
         };
+        let footprint = inode.footprint();
         inode.resize(cut.size);
         inode.mtime = time;
         inode.ctime = time;
-        self.rewrite(kv, ino, before, &inode);
+        self.rewrite(kv, ino, footprint, &inode);
         let first = cut.size.div_ceil(1 << inode.layout.chunk_log2);
         let first = (cut.size < end).then_some(u32::try_from(first).unwrap_or(u32::MAX));
         Ok(Applied { truncated: first.map(|f| (ino, f)), ..Applied::of(inode.outcome(ino)) })
@@ -106,7 +107,7 @@ impl Namespace {
         if stored.end > 0 {
             return Err(MetaError::Invalid);
         }
-        let before = inode.size;
+        let before = inode.footprint();
         inode.size = body.len() as u64;
         inode.inline_data = Some(Blob(body.to_vec()));
         inode.mtime = mtime.map_or(time, |m| m.max(inode.mtime));
@@ -140,7 +141,7 @@ impl Namespace {
         let mut inode = before.clone();
         let unzeroed = inode.apply_end(end, source);
         if inode != before {
-            self.rewrite(kv, end.ino, before.size, &inode);
+            self.rewrite(kv, end.ino, before.footprint(), &inode);
         }
         Ok(EndResult { size: inode.size, unzeroed })
     }
@@ -155,16 +156,33 @@ impl Namespace {
         let mut inode = file(kv, ino)?;
         if epoch > inode.min_lease_epoch {
             inode.min_lease_epoch = epoch;
-            self.rewrite(kv, ino, inode.size, &inode);
+            self.rewrite(kv, ino, inode.footprint(), &inode);
         }
         Ok(())
+    }
+
+    /// Raises a file's truncation generation. Returns true if it was lower.
+    pub fn raise_truncate_gen<K: Kv>(&mut self, kv: &mut K, ino: InodeId, truncate_gen: u32) -> bool {
+        let Some(inode) = super::get(kv, ino).filter(|i| i.truncate_gen < truncate_gen) else { return false };
+        self.rewrite(kv, ino, inode.footprint(), &Inode { truncate_gen, ..inode });
+        true
+    }
+
+    /// Forgets a file's pending zero range, because the chunk that contains it is gone.
+    pub fn drop_zero_range<K: Kv>(&mut self, kv: &mut K, ino: InodeId, chunk_index: u32) {
+        let in_chunk =
+            |i: &Inode| i.zero.is_some_and(|(start, _)| start >> i.layout.chunk_log2 == u64::from(chunk_index));
+        if let Some(inode) = super::get(kv, ino).filter(in_chunk) {
+            self.rewrite(kv, ino, inode.footprint(), &Inode { zero: None, ..inode });
+        }
     }
 
     /// Removes the inline data of a regular file. Fails if there is no such file.
     pub fn drop_inline_data<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Result<(), MetaError> {
         let mut inode = file(kv, ino)?;
+        let before = inode.footprint();
         if inode.inline_data.take().is_some() {
-            self.rewrite(kv, ino, inode.size, &inode);
+            self.rewrite(kv, ino, before, &inode);
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ impl Namespace {
         }
         inode.parent = parent;
         self.clear_orphan(kv, ino);
-        self.rewrite(kv, ino, inode.size, &inode);
+        self.rewrite(kv, ino, inode.footprint(), &inode);
         set_entry(kv, parent, name, Dirent { ino, kind: inode.kind });
         self.touch(kv, parent, 1, 0, time);
         Ok(Applied::of(inode.outcome(ino)))
@@ -85,7 +85,7 @@ impl Namespace {
     pub(super) fn drop_link<K: Kv>(&mut self, kv: &mut K, ino: InodeId, mut inode: Inode, time: i64) -> Applied {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.size, &inode);
+        self.rewrite(kv, ino, inode.footprint(), &inode);
         let unlinked = (inode.nlink == 0).then_some(ino);
         Applied { unlinked, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
     }
@@ -99,6 +99,6 @@ impl Namespace {
         }
         d.mtime = time;
         d.ctime = time;
-        self.rewrite(kv, ino, d.size, &d);
+        self.rewrite(kv, ino, d.footprint(), &d);
     }
 }

@@ -215,7 +215,7 @@ impl Namespace {
         }
         inode.layout = layout;
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.size, &inode);
+        self.rewrite(kv, ino, inode.footprint(), &inode);
         Ok(())
     }
 
@@ -225,7 +225,7 @@ impl Namespace {
             return Err(MetaError::Invalid);
         }
         inode.layout.tier = tier;
-        self.rewrite(kv, ino, inode.size, &inode);
+        self.rewrite(kv, ino, inode.footprint(), &inode);
         Ok(())
     }
 
@@ -340,7 +340,7 @@ impl Namespace {
         parent_dir.nlink += u32::from(is_dir);
         parent_dir.mtime = time;
         parent_dir.ctime = time;
-        self.rewrite(kv, parent, 0, &parent_dir);
+        self.rewrite(kv, parent, parent_dir.footprint(), &parent_dir);
         Ok((ino, inode.outcome(ino)))
     }
     /// Returns the parent directory as new inodes see it when they inherit its group and layout.

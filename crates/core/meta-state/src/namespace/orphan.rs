@@ -86,7 +86,7 @@ impl Namespace {
     /// Makes the inode unreachable. Its chunks are then removed incrementally.
     pub fn begin_removal<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         let Some(inode) = get(kv, ino) else { return };
-        self.rewrite(kv, ino, inode.size, &Inode { flags: inode.flags | DYING, ..inode });
+        self.rewrite(kv, ino, inode.footprint(), &Inode { flags: inode.flags | DYING, ..inode });
         table::put(kv, &orphan_prefix(SessionId::NONE).u64(ino.0), &Orphan {});
     }
 

@@ -87,9 +87,18 @@ impl Inode {
             zero: self.zero,
         }
     }
-    fn bytes(&self) -> u128 {
-        if self.kind == FileKind::File { self.size.into() } else { 0 }
+    /// Returns what the inode contributes to the totals that change with its content.
+    pub(super) fn footprint(&self) -> Footprint {
+        let inline = self.inline_data.as_ref().map_or(0, |data| data.0.len() as u64);
+        if self.kind == FileKind::File { Footprint { size: self.size, inline } } else { Footprint::default() }
     }
+}
+
+/// The size of a regular file and of its inline data, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Footprint {
+    size: u64,
+    inline: u64,
 }
 
 /// The target of a directory entry.
@@ -111,6 +120,8 @@ pub struct Totals {
     pub files: u64,
     /// Total size of all regular files, including holes.
     pub bytes: u128,
+    /// Total size of the inline data of regular files.
+    pub inline: u64,
 }
 
 impl Totals {
@@ -118,13 +129,17 @@ impl Totals {
         self.inodes += 1;
         self.dirs += u64::from(inode.kind == FileKind::Dir);
         self.files += u64::from(inode.kind == FileKind::File);
-        self.bytes += inode.bytes();
+        self.resize(Footprint::default(), inode.footprint());
     }
     fn sub(&mut self, inode: &Inode) {
         self.inodes -= 1;
         self.dirs -= u64::from(inode.kind == FileKind::Dir);
         self.files -= u64::from(inode.kind == FileKind::File);
-        self.bytes -= inode.bytes();
+        self.resize(inode.footprint(), Footprint::default());
+    }
+    fn resize(&mut self, before: Footprint, after: Footprint) {
+        self.bytes = self.bytes + u128::from(after.size) - u128::from(before.size);
+        self.inline = self.inline + after.inline - before.inline;
     }
 }
 
@@ -207,11 +222,9 @@ impl Namespace {
         table::put(kv, &inode_key(ino), inode);
     }
 
-    /// Updates an inode whose previous size was `size`.
-    pub(super) fn rewrite<K: Kv>(&mut self, kv: &mut K, ino: InodeId, size: u64, inode: &Inode) {
-        if inode.kind == FileKind::File {
-            self.totals.bytes = self.totals.bytes + u128::from(inode.size) - u128::from(size);
-        }
+    /// Updates an inode whose previous footprint was `before`.
+    pub(super) fn rewrite<K: Kv>(&mut self, kv: &mut K, ino: InodeId, before: Footprint, inode: &Inode) {
+        self.totals.resize(before, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
 

@@ -124,7 +124,7 @@ impl Namespace {
         if !self.rules.exchange
             && let Some(left) = live(kv, other)
         {
-            self.rewrite(kv, other, left.size, &Inode { parent: above, ..left });
+            self.rewrite(kv, other, left.footprint(), &Inode { parent: above, ..left });
         }
         Ok(nothing_removed())
     }
@@ -134,7 +134,7 @@ impl Namespace {
         set_entry(kv, to.0, to.1, Dirent { ino, kind: inode.kind });
         inode.parent = to.0;
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.size, &inode);
+        self.rewrite(kv, ino, inode.footprint(), &inode);
     }
 
     /// Returns true if directory `ino` is `top` or one of its descendants.

@@ -121,6 +121,6 @@ impl Namespace {
     fn update_ctime<K: Kv>(&mut self, kv: &mut K, ino: InodeId, time: i64) {
         let Some(mut inode) = live(kv, ino) else { return };
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.size, &inode);
+        self.rewrite(kv, ino, inode.footprint(), &inode);
     }
 }

@@ -4,7 +4,6 @@ use super::identity::{Admission, Claim, Incumbent};
 use crate::MetaServer;
 use host::node::Effects;
 use types::{ChunkId, CsId, Incarnation, NodeId};
-use wire::events::Kind;
 use wire::{CsToMds, MdsToCs, Msg};
 
 /// Filters every message from a chunk server. Returns false if the message was consumed and must not count as a sign
@@ -52,12 +51,9 @@ fn admit(m: &mut MetaServer, cs: CsId, incarnation: Incarnation, (addr, host): (
         }
         Admission::Duplicate { first } => {
             if first {
-                let text = format!(
-                    "a second chunk server with id {cs} at {addr} (host {host}) was refused: that id is in use at {} (host \
-                     {}). Was a directory or a virtual machine cloned? Remove the clone's directory and run `make-cs` there",
-                    record.addr, record.host
+                m.propose_event(
+                    meta_state::messages::cs_duplicate(cs, addr, host, &record.addr, &record.host).about(cs),
                 );
-                m.event(Kind::CsDuplicate, cs, text);
             }
             MdsToCs::Duplicate { incarnation, addr: record.addr, host: record.host }
         }

@@ -12,6 +12,8 @@ use types::InodeId;
 pub enum Source {
     Local(File),
     Cluster(InodeId),
+    /// The whole content of a small file.
+    Memory(Bytes),
 }
 
 /// Returns the (offset, end) ranges that hold data between `from` and `len`, skipping holes.

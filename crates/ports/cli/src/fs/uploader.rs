@@ -180,8 +180,15 @@ impl Uploader<'_> {
     }
 
     /// Starts a file, first waiting until the concurrency limits allow it.
-    pub fn begin(&mut self, w: NewFile) -> Result<()> {
+    pub fn begin(&mut self, mut w: NewFile) -> Result<()> {
         self.wait_for_capacity()?;
+        if let Content::Inline(data) = &mut w.content
+            && !data.is_empty()
+            && self.link.is_inline_budget_used_up()
+        {
+            let size = data.len() as u64;
+            w.content = Content::Data { source: Source::Memory(std::mem::take(data).into()), size, record: None };
+        }
         let mut job = Self::new_job(w);
         if job.record().is_some() {
             job.temp_name = Some(self.new_temp_name(&job)?);
@@ -397,6 +404,7 @@ impl Uploader<'_> {
                     self.submit_meta(id, Request::ProgressRecord(0), op);
                 }
             }
+            Source::Memory(_) => job.extents = Some([(0, *size)].into()),
             Source::Cluster(from) => {
                 let op = ClientOp::Extents { ino: *from, offset: 0, length: *size };
                 self.submit(id, Request::Holes, op);
@@ -445,6 +453,7 @@ impl Uploader<'_> {
                     let data = source::read_piece(f, at, n as usize)?;
                     self.write(id, job, at, data);
                 }
+                Source::Memory(data) => self.write(id, job, at, data.slice(at as usize..(at + n) as usize)),
                 Source::Cluster(from) => {
                     let op = ClientOp::Read { ino: *from, offset: at, length: n as u32 };
                     self.submit(id, Request::Read(at), op);

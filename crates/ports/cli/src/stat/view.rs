@@ -28,8 +28,8 @@ impl Default for LowSpaceThreshold {
 }
 
 /// Returns the cluster's health as one word, followed by the reason if it is not healthy.
-fn health(name: &str, Snapshot { report: r, health }: &Snapshot) -> String {
-    let verdict = evaluate(name, r, health);
+fn health(name: &str, snapshot: &Snapshot) -> String {
+    let (r, verdict) = (&snapshot.report, evaluate(name, snapshot));
     match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
         _ if verdict.healthy => "healthy".into(),
         (1.., ..) => format!("failure: writes to {} chunks are blocked", r.blocked),
@@ -253,7 +253,11 @@ mod tests {
         let mut r = ClusterReport { current: true, norm: 3, min: 2, cs: vec![cs; 3], ..ClusterReport::default() };
         let lines = |r: &ClusterReport, allocatable_free, allocatable_total| {
             let health = wire::health::Health { allocatable_free, allocatable_total, ..Default::default() };
-            summary("x", &Snapshot { report: Box::new(r.clone()), health }, LowSpaceThreshold::default())
+            summary(
+                "x",
+                &Snapshot { report: Box::new(r.clone()), health, metadata: None },
+                LowSpaceThreshold::default(),
+            )
         };
         let first = |r: &ClusterReport| lines(r, 0, 0)[0].clone();
         assert_eq!(first(&r), "Cluster 'x': healthy");

@@ -89,6 +89,13 @@ impl NoQuorum {
         } else if self.members.is_empty() {
             steps.push("[no-quorum] run `service pstorage-mdsd start` on the hosts of the metadata servers".into());
         }
+        if up > 0 && up < needed {
+            steps.push(
+                "[lost-quorum] only if those servers are lost for good: stop a surviving server and run `pstorage metadata \
+                 recover -r DIR` on it"
+                    .into(),
+            );
+        }
         steps
     }
 }

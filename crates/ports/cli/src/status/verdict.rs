@@ -1,6 +1,7 @@
 //! Evaluates a leader's report: whether data is safe and available, and what the operator should do next.
 
 use crate::compat::WARNING_CODES;
+use crate::monitor::Snapshot;
 use serde_json::{Value, json};
 use wire::health::{Health, Task};
 use wire::jobs::Job;
@@ -16,6 +17,12 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    /// Adds a limit on availability.
+    pub fn limit(&mut self, limit: &str) {
+        self.available =
+            if self.available == "yes" { format!("partly: {limit}") } else { format!("{}; {limit}", self.available) };
+        self.healthy = false;
+    }
     /// Returns the keys of `status --json` that are present with or without a quorum.
     pub fn to_json(&self) -> Value {
         let warnings = || self.next.iter().filter_map(|line| line.strip_prefix('[')?.split_once("] "));
@@ -38,7 +45,15 @@ fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
     Some(((taken * 100).checked_div(all)?, run().filter(|c| c.free > 0).count()))
 }
 
-pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
+pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
+    let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health);
+    if let Some(status) = &snapshot.metadata {
+        super::metadata::evaluate(name, &snapshot.report, status, &mut verdict);
+    }
+    verdict
+}
+
+fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(|c| format!("{} ({})", c.id, c.addr)).collect();
     let dead_mds: Vec<String> =
         r.mds.iter().filter(|m| !m.alive && !m.leaving).map(|m| format!("{} ({})", m.id, m.addr)).collect();
@@ -251,7 +266,7 @@ mod tests {
     use wire::status::{CleanupReport, CsReport, MdsReport};
 
     fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
-        super::evaluate(name, r, &Health::default())
+        evaluate_servers(name, r, &Health::default())
     }
     fn cs(id: u32, alive: bool) -> CsReport {
         let state = if alive { CsState::Active } else { CsState::Inactive };
@@ -305,9 +320,9 @@ mod tests {
     fn the_health_report_limits_availability() {
         let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), cs(1026, true)], ..ClusterReport::default() };
         let takeover = wire::health::Failing { task: Task::Takeover, detail: "chunk 7".into() };
-        let v = super::evaluate("x", &r, &Health { failing: vec![takeover], ..Health::default() });
+        let v = evaluate_servers("x", &r, &Health { failing: vec![takeover], ..Health::default() });
         assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
-        let v = super::evaluate("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
+        let v = evaluate_servers("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
         assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
     }
 

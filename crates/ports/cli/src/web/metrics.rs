@@ -7,6 +7,45 @@ use crate::stat::view;
 use crate::status::evaluate;
 use wire::status::CsState;
 
+fn add_metadata(m: &mut Metrics, s: &wire::admin::MetadataStatus) {
+    m.single_gauge("feature_level", "The cluster's feature level.", s.level.into());
+    m.single_gauge(
+        "metadata_memory_bytes",
+        "Estimated memory of the metadata on each metadata server.",
+        s.usage.memory as f64,
+    );
+    m.single_gauge(
+        "metadata_memory_limit_bytes",
+        "Metadata memory at which creating files fails.",
+        s.usage.memory_limit as f64,
+    );
+    m.single_gauge(
+        "metadata_inline_bytes",
+        "Contents of small files that are stored with the metadata.",
+        s.usage.inline as f64,
+    );
+    m.single_gauge("metadata_log_bytes", "Size of the entries in the leader's Raft log.", s.usage.log as f64);
+    m.single_gauge("metadata_snapshot_bytes", "Size of the leader's latest snapshot.", s.usage.snapshot as f64);
+    m.single_gauge("lost_chunks", "Chunks that have no usable replica.", s.lost_chunks as f64);
+    let each = |value: fn(&wire::admin::MemberStatus) -> Option<u64>| {
+        s.members
+            .iter()
+            .filter_map(|member| Some((format!(",mds=\"{}\"", member.id.0), value(member)? as f64)))
+            .collect::<Vec<_>>()
+    };
+    m.gauge("mds_lag_entries", "Committed log entries that the metadata server lacks.", each(|member| member.lag));
+    m.gauge(
+        "mds_snapshot_failing",
+        "1 if the server's latest snapshot failed.",
+        each(|member| Some((!member.report.snapshot_error.is_empty()).into())),
+    );
+    m.gauge(
+        "mds_backup_failing",
+        "1 if the server's latest automatic backup failed.",
+        each(|member| Some((!member.report.backup_error.is_empty()).into())),
+    );
+}
+
 /// Renders the metrics, omitting unknown values. Without a leader, only the metadata server metrics are known.
 pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     let mut m = Metrics::new(cluster, "");
@@ -14,9 +53,9 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     let current = snapshot.filter(|s| s.report.current);
     m.single_gauge("up", "1 if at least one metadata server responds.", yes(snapshot.is_some()));
     m.single_gauge("leader", "1 if the metadata cluster has a leader.", yes(current.is_some()));
-    let healthy = current.is_some_and(|s| evaluate(cluster, &s.report, &s.health).healthy);
+    let healthy = current.is_some_and(|s| evaluate(cluster, s).healthy);
     m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(healthy));
-    let Some(Snapshot { report: r, health }) = snapshot else { return m.text() };
+    let Some(Snapshot { report: r, health, metadata }) = snapshot else { return m.text() };
     let mds = |f: fn(&wire::status::MdsReport) -> f64| {
         r.mds.iter().map(move |m| (format!(",mds=\"{}\"", m.id.0), f(m))).collect::<Vec<_>>()
     };
@@ -30,6 +69,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
         "Kinds of tasks (takeovers, background jobs) that keep failing.",
         health.failing.len() as f64,
     );
+    metadata.iter().for_each(|status| add_metadata(&mut m, status));
     m.single_gauge("allocatable_free_bytes", "Free space available for file data.", health.allocatable_free as f64);
     m.single_gauge("allocatable_total_bytes", "Total space available for file data.", health.allocatable_total as f64);
     m.single_gauge("files", "Number of files, directories and symlinks.", r.inodes as f64);

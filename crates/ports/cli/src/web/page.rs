@@ -23,7 +23,7 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         let _ = write!(out, "<div>{}</div>", markup(line));
     }
     if r.current {
-        for warning in crate::status::evaluate(name, r, &snapshot.health).next {
+        for warning in crate::status::evaluate(name, snapshot).next {
             let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
         }
     }

@@ -381,7 +381,8 @@ fn late_write_of_a_live_session(mutant: Option<&str>) -> Result<(), String> {
 fn leader_dies_after_fence(mutant: Option<&str>) -> Result<(), String> {
     leader_dies(mutant, |m| matches!(m, Msg::CsToMds(CsToMds::Fenced { .. })))
 }
-/// A dead leader's merge may have reached some members. The next leader's merge must leave them all identical.
+/// The leader dies during a takeover, when its `Converge` request may have reached only some replicas. The next leader
+/// must make all replicas identical.
 fn leader_dies_in_merge(mutant: Option<&str>) -> Result<(), String> {
     leader_dies(mutant, |m| matches!(m, Msg::MdsToCs(MdsToCs::Converge { .. })))
 }

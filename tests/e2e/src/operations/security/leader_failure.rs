@@ -62,7 +62,7 @@ fn run_round(fx: &mut Fixture, round: u64) -> Result<f64> {
     fx.start(leader, "mds")?;
     fx.wait_for_servers(informed, 3, 0)?;
     // Let this change complete before the next round starts another.
-    let ended = "the change of the password has ended";
+    let ended = "the password change is complete";
     wait_until("the password change to complete", TIMEOUT, || {
         fx.events(informed).is_ok_and(|all| all.iter().filter(|e| e.contains(ended)).count() as u64 > round)
     })?;

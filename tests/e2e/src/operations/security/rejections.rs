@@ -208,7 +208,7 @@ fn test_old_keys(fx: &mut Fixture) -> Result<usize> {
     fx.expect_rejection(MEMBER, &["fs", "ls", "/"], &["was revoked", HINT])?;
     fx.wait_for_event_texts(
         1,
-        &["192.168.0.3: refused: the peer does not trust the authority", "host host2 was shut out"],
+        &["192.168.0.3: refused: the peer does not trust the authority", "the key of host host2 was revoked"],
     )?;
     Ok(3)
 }

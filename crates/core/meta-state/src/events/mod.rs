@@ -1,9 +1,17 @@
-//! The bounded event log for operators.
+//! The bounded event log for operators. From feature level 2, an event is stored as a message name with fields, and is
+//! worded when it is read.
+
+pub mod messages;
+mod record;
+
+pub use record::EventRecord;
 
 use crate::kv::Kv;
 use crate::table::{self, EVENT, KeyBuf, KeyReader, Row, RowError, system};
 use serde::{Deserialize, Serialize};
 
+/// The feature level from which events are stored with their fields.
+pub const STRUCTURED_EVENTS_LEVEL: u16 = 2;
 /// Maximum number of stored events. Older events are removed.
 pub const EVENTS_MAX: u64 = 1024;
 /// Maximum length of an event's text, in bytes.
@@ -16,27 +24,52 @@ pub struct Event {
     pub seq: u64,
     /// Nanoseconds since 1970.
     pub time: i64,
-    /// Description of the event.
+    /// The event as a [line](wire::events::format_line), in the wording of this release.
     pub text: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct EventRow {
+struct TextRow {
     time: i64,
     text: String,
 }
-impl Row for EventRow {}
+impl Row for TextRow {}
+
+#[derive(Serialize, Deserialize)]
+struct EventRow {
+    time: i64,
+    record: EventRecord,
+}
+impl Row for EventRow {
+    const VERSION: u8 = 2;
+    fn upgrade(key: &[u8], value: &[u8]) -> Result<EventRow, RowError> {
+        let TextRow { time, text } = table::decode(key, value)?;
+        Ok(EventRow { time, record: EventRecord::from_line(&text) })
+    }
+}
 
 fn key(seq: u64) -> KeyBuf {
     KeyBuf::table(EVENT).u64(seq)
 }
 
-/// Appends an event and removes the oldest one if there are more than [`EVENTS_MAX`]. The text is truncated to
-/// [`EVENT_TEXT_MAX`] bytes at a character boundary.
+/// Appends an event in the form of the cluster's feature level.
+pub fn record<K: Kv>(kv: &mut K, time: i64, record: EventRecord) {
+    if table::counter(kv, system::FEATURES, 0) >= STRUCTURED_EVENTS_LEVEL.into() {
+        push(kv, &EventRow { time, record: record.truncated(EVENT_TEXT_MAX) });
+    } else {
+        append(kv, time, &record.first_release_line());
+    }
+}
+
+/// Appends an event as a line of text, which is truncated to [`EVENT_TEXT_MAX`] bytes at a character boundary.
 pub fn append<K: Kv>(kv: &mut K, time: i64, text: &str) {
+    push(kv, &TextRow { time, text: text[..text.floor_char_boundary(EVENT_TEXT_MAX)].to_owned() });
+}
+
+/// Appends a row and removes the oldest one if there are more than [`EVENTS_MAX`].
+fn push<K: Kv>(kv: &mut K, row: &impl Row) {
     let seq = table::counter(kv, system::NEXT_EVENT, 1);
-    let text = text[..text.floor_char_boundary(EVENT_TEXT_MAX)].to_owned();
-    table::put(kv, &key(seq), &EventRow { time, text });
+    table::put(kv, &key(seq), row);
     table::set_counter(kv, system::NEXT_EVENT, seq.saturating_add(1));
     if let Some(old) = seq.checked_sub(EVENTS_MAX) {
         kv.delete(&key(old));
@@ -48,7 +81,11 @@ pub fn newest<K: Kv>(kv: &K, count: usize) -> Vec<Event> {
     let mut list: Vec<Event> = table::scan::<EventRow, K>(kv, &[EVENT])
         .rev()
         .take(count)
-        .map(|(k, row)| Event { seq: KeyReader::new(&k).u64().unwrap_or_default(), time: row.time, text: row.text })
+        .map(|(k, row)| Event {
+            seq: KeyReader::new(&k).u64().unwrap_or_default(),
+            time: row.time,
+            text: row.record.line(),
+        })
         .collect();
     list.reverse();
     list

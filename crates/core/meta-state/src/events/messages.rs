@@ -1,0 +1,200 @@
+//! The messages of the event log. A message's name and field names are stored, so they never change. Its wording may.
+
+use super::EventRecord;
+use std::fmt::Display;
+use wire::events::Kind;
+
+/// The definition of a message.
+pub(super) struct Message {
+    pub name: &'static str,
+    pub kind: Kind,
+    #[cfg_attr(not(test), expect(dead_code))]
+    pub fields: &'static [&'static str],
+    /// The wording, in which `{name}` stands for a field.
+    pub text: &'static str,
+    /// The line that the state machine stores at feature level 1. It is replicated state and must not change.
+    pub first_release: Option<&'static str>,
+}
+
+impl Message {
+    pub fn record(&self, fields: Vec<(String, String)>) -> EventRecord {
+        EventRecord { kind: self.kind.name().into(), subject: String::new(), message: self.name.into(), fields }
+    }
+}
+
+/// Defines a function that builds each event, and the table from which stored events are worded.
+macro_rules! messages {
+    ($($name:ident($($field:ident),*): $kind:ident, $text:literal $(, was $old:literal)?;)+) => {
+        pub(super) const ALL: &[Message] = &[$(messages!(@define $name($($field),*): $kind, $text $(, $old)?),)+];
+        $(
+            #[doc = concat!("`` ", $text, " ``")]
+            pub fn $name($($field: impl Display),*) -> EventRecord {
+                let message = messages!(@define $name($($field),*): $kind, $text);
+                message.record(vec![$((stringify!($field).into(), $field.to_string())),*])
+            }
+        )+
+    };
+    (@define $name:ident($($field:ident),*): $kind:ident, $text:literal $(, $old:literal)?) => {
+        Message {
+            name: stringify!($name),
+            kind: Kind::$kind,
+            fields: &[$(stringify!($field)),*],
+            text: $text,
+            first_release: messages!(@option $($old)?),
+        }
+    };
+    (@option) => { None };
+    (@option $old:literal) => { Some($old) };
+}
+
+messages! {
+    // Written by the state machine. Of two lines that both match, the more specific one comes first.
+    command_skipped(index): Skipped, "an operator skipped the command at log index {index}",
+        was "the command at log index {index} was skipped by an operator";
+    mds_joining(mds, address): MdsGroup, "metadata server {mds} at {address} is being added to the cluster",
+        was "metadata server {mds} at {address} is to join the group";
+    mds_leaving(mds): MdsGroup, "metadata server {mds} is being removed from the cluster",
+        was "metadata server {mds} is to leave the group";
+    mds_left(mds): MdsGroup, "metadata server {mds} has been removed from the cluster",
+        was "metadata server {mds} has left the group";
+    cs_draining(cs): CsRelease, "chunk server {cs} is being drained: its replicas are re-replicated on other servers",
+        was "chunk server {cs} is being released: its copies are made anew on others";
+    cs_removed(cs): CsRelease, "chunk server {cs} has no replicas left and was removed",
+        was "chunk server {cs} holds nothing any more and was dropped";
+    cs_in_service(cs): CsRelease, "chunk server {cs} is back in service",
+        was "chunk server {cs} stays";
+    cs_in_maintenance(cs): CsRelease, "chunk server {cs} is in maintenance: its chunks are not re-replicated while it is down",
+        was "cs-release {cs}\tchunk server {cs} is in maintenance: it is waited for when it is away";
+    password_changed(): Password, "the password was changed; connected hosts are getting new keys",
+        was "the password was changed: hosts that are connected get new keys";
+    password_change_finished(): Password, "the password change is complete; older keys are no longer valid",
+        was "the change of the password has ended: older keys are worth nothing";
+    host_revoked(host): HostRevoked, "the key of host {host} was revoked",
+        was "host {host} was shut out";
+    setting_reset(name): Setting, "setting {name} was reset to its default",
+        was "the setting {name} is now as usual";
+    setting_changed(name, value): Setting, "setting {name} was changed to {value}",
+        was "the setting {name} is now {value}";
+    size_ignored(inode, reported, size): EndIgnored,
+        "inode {inode}: ignored the reported size {reported}, because the range after {size} has not been zeroed yet",
+        was "inode {inode}: an end at {reported} was reported before the file was zeroed past {size}; it does not count";
+    mds_moved(mds, address): MdsGroup, "metadata server {mds} now listens on {address}";
+    cs_adopted(cs): Restore, "chunk server {cs} is newer than the restored metadata and was added again";
+    restore_started(mds): Restore,
+        "the metadata was restored on metadata server {mds}; files are unavailable until all chunk servers have listed their replicas";
+    restore_finished(files, chunks): Restore,
+        "the restore has finished: {files} files may be stale or incomplete, and {chunks} chunks are lost; see `pstorage metadata report`";
+
+    // Metadata servers.
+    leader_elected(mds, term): Leader, "metadata server {mds} became leader in term {term}";
+    voters_changed(voters): MdsGroup, "voting metadata servers: {voters}";
+    members_changed(voters, learners): MdsGroup, "voting metadata servers: {voters}; non-voting: {learners}";
+    mds_unreachable(mds, address, responding, voters): MdsSilent,
+        "metadata server {mds} ({address}) is not responding; {responding} of {voters} voters are responding";
+    mds_online(mds, address, after, responding, voters): MdsBack,
+        "metadata server {mds} ({address}) is responding again after {after}; {responding} of {voters} voters are responding";
+    mds_behind(mds, address, lag): MdsBehind,
+        "metadata server {mds} ({address}) is {lag} log entries behind; check for a slow disk or network";
+    mds_caught_up(mds, address): MdsCaughtUp, "metadata server {mds} ({address}) has caught up";
+    mds_diverged(mds, index): MdsDiffer,
+        "CRITICAL: state of metadata server {mds} differs from the majority at log index {index}; that server will exit";
+    states_diverged(index): MdsDiffer,
+        "CRITICAL: metadata server states differ at log index {index} and no majority agrees; stop the cluster and compare \
+         the servers' directories";
+    log_corrupt(mds, count, file, offset, cause): LogDamaged,
+        "metadata server {mds}: {count} log files are corrupt, starting with `{file}` at byte {offset} ({cause}); replacing \
+         them with a new snapshot";
+    log_repaired(mds): LogRepaired, "metadata server {mds}: log repaired";
+
+    // Chunk servers. `location` is the server's address and host.
+    cs_started(cs, location): CsStarted, "chunk server {cs} ({location}) has started";
+    cs_started_after_crash(cs, location): CsStarted,
+        "chunk server {cs} ({location}) has started, after its host lost power or crashed";
+    cs_restarting(cs, location, count): CsStarted,
+        "chunk server {cs} ({location}) has started {count} times since the last report; see its log for the cause";
+    cs_online(cs, location, after, running, servers): CsBack,
+        "chunk server {cs} ({location}) is responding again after {after}; {running} of {servers} chunk servers are running";
+    cs_online_after_crash(cs, location, after, running, servers): CsBack,
+        "chunk server {cs} ({location}) is responding again after {after}, after its host lost power or crashed; {running} of \
+         {servers} chunk servers are running";
+    cs_unreachable(cs, location, running, servers): CsSilent,
+        "chunk server {cs} ({location}) is not responding; {running} of {servers} chunk servers are running";
+    cs_blocking(cs, location, running, servers, chunks): CsSilent,
+        "chunk server {cs} ({location}) is not responding; {running} of {servers} chunk servers are running; writes to \
+         {chunks} chunks are blocked";
+    cs_offline(cs, location, duration): CsOffline,
+        "chunk server {cs} ({location}) has been offline for {duration}; its replicas are being rebuilt on other servers \
+         where possible";
+    cs_slow(cs, location, ms): CsSlow,
+        "chunk server {cs} ({location}) is slow: disk requests take {ms} ms, many times longer than on other servers. It \
+         receives no new replicas, and writes avoid it; check the disk";
+    cs_speed_ok(cs, location): CsNoLongerSlow, "chunk server {cs} ({location}) is no longer slow";
+    cs_full(cs, host): CsFull, "chunk server {cs} (host {host}) is full and accepts no new replicas";
+    cs_space_ok(cs, host): CsSpaceAvailable, "chunk server {cs} (host {host}) has free space again";
+    cs_duplicate(cs, address, host, first_address, first_host): CsDuplicate,
+        "a second chunk server with id {cs} at {address} (host {host}) was refused: that id is in use at {first_address} (host \
+         {first_host}). Was a directory or a virtual machine cloned? Remove the clone's directory and run `make-cs` there";
+
+    // Redundancy, space and background work.
+    replica_dropped(chunk, cs, cause, detail): ReplicasDropped,
+        "chunk {chunk} dropped its replica on chunk server {cs}: {cause}; {detail}";
+    replicas_dropped(count, chunk, cs, cause, detail): ReplicasDropped,
+        "{count} chunks dropped their replicas on chunk server {cs}: {cause}; the first was chunk {chunk}: {detail}";
+    repair_running(degraded, chunks): Repair, "{degraded} of {chunks} chunks are degraded; the missing replicas are being rebuilt";
+    repair_paused(degraded, chunks): Repair,
+        "{degraded} of {chunks} chunks are degraded; repair is paused until `pstorage jobs resume replicate`";
+    repair_stuck(degraded, chunks): RepairStuck,
+        "{degraded} of {chunks} chunks are degraded; no other chunk server can store the missing replicas. Start the offline \
+         servers or add one";
+    repaired(chunks, after): Repaired, "all {chunks} chunks are fully replicated again after {after}";
+    recovery_suspended(hosts, limit): RecoverySuspended,
+        "recovery suspended: chunk servers on {hosts} hosts are offline, more than the limit of {limit} \
+         (mds.wd.max_offline_cs_hosts), so their replicas are not rebuilt. Check the network, or start some of the servers";
+    recovery_resumed(): RecoveryResumed, "recovery resumed: enough hosts are back online";
+    writes_lost(chunk, inode, last): Lost,
+        "chunk {chunk} of inode {inode}: all its servers lost their memory in a crash or power loss; unflushed writes after \
+         record {last} are lost";
+    space_low(percent, used, capacity): SpaceLow,
+        "the cluster is {percent} % full: {used} of {capacity}. Add chunk servers or remove files; a disk accepts no new \
+         replicas once it is 95 % full";
+    space_ok(percent): SpaceBack, "the cluster has free space again: {percent} % used";
+    no_space(needed, found, missing): NoSpace,
+        "a file cannot grow: a new chunk needs {needed} chunk servers with free space, but there are {found} ({missing} \
+         missing). Start or add chunk servers, or remove files";
+    task_failing(detail): TaskFailing, "{detail}. Check the logs of the chunk servers";
+    task_recovered(task): TaskRecovered, "{task} tasks are no longer failing";
+    scrub_started(run): Scrub, "manual scrub {run} of all data started";
+    scrub_finished(cs, run, found, repaired, lost): Scrub,
+        "chunk server {cs}: scrub {run} finished; since the server started, {found} corrupt blocks were found, {repaired} \
+         repaired and {lost} unrecoverable";
+    session_revoked(session, client, operator): Revoked,
+        "session of client {session} ({client}) was ended and its locks released by `revoke` on {operator}";
+
+    // Upgrades, metadata size and lost chunks.
+    level_raised(level): Upgrade, "the cluster was raised to feature level {level}; older releases can no longer serve it";
+    snapshot_failed(mds, error): SnapshotFailed, "metadata server {mds} failed to write a snapshot, so its log keeps growing: {error}";
+    memory_low(percent): MetadataFull,
+        "the metadata uses {percent} % of mds.memory.limit; at the limit, creating files fails. Delete files or raise the limit";
+    metadata_behind(cs): MdsDiffer,
+        "chunk server {cs} has seen newer metadata than this cluster has, so files are unavailable; see `pstorage status`";
+    chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";
+    loss_accepted(replaced, zeroed): Lost,
+        "an operator accepted the loss of data: {replaced} chunks use an older replica, and {zeroed} read as zeros";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::record::split_template;
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn every_template_uses_exactly_its_fields() {
+        for message in ALL {
+            for template in [message.text].into_iter().chain(message.first_release) {
+                let used: BTreeSet<&str> = split_template(template).1.map(|(name, _)| name).collect();
+                assert_eq!(used, message.fields.iter().copied().collect(), "{}", message.name);
+            }
+        }
+    }
+}

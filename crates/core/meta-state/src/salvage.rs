@@ -1,0 +1,182 @@
+//! Disaster recovery across the modules: turning old metadata into the start of a new history, and the steps that
+//! reconcile it with the chunk servers. See `docs/internals/protocols/restore.md`.
+
+use crate::chunks::{self, FIRST_CS};
+use crate::command::SalvageStep;
+use crate::events::{self, messages};
+use crate::kv::Kv;
+use crate::restores::{self, Restore};
+use crate::router::State;
+use crate::table::{self, COUNTER_END, system};
+use crate::{members, namespace, settings};
+use types::{ChunkId, CsId, Incarnation, InodeId, MdsId, SessionId, Term};
+use wire::admin::FileProblem;
+
+/// The feature level that a restore needs, and raises the cluster to.
+const RESTORE_LEVEL: u16 = 2;
+/// 2026-01-01, in milliseconds since 1970.
+const CLOCK_ORIGIN_MS: i64 = 1_767_225_600_000;
+/// The number of ids that the clock advances by per millisecond. No cluster allocates that many.
+const IDS_PER_MS: u64 = 1024;
+/// The number of ids that a restore skips in any case, for a host whose clock is wrong. It is only seconds of the clock,
+/// because the clock must decide whenever it is right.
+const SKIPPED_IDS_MIN: u64 = 1 << 22;
+/// The prefix of the internal settings that name the chunk servers which have seen newer metadata.
+pub const AHEAD_KEY_PREFIX: &str = "ahead.";
+/// The same for server ids, which advance by one per minute.
+const SKIPPED_SERVER_IDS_MIN: u64 = 1000;
+
+/// Returns an id that is higher than all ids allocated before `time`, if those followed the clock too or were counted
+/// from 1. `time` is in nanoseconds since 1970.
+pub fn clock_id(time: i64) -> u64 {
+    let elapsed = u64::try_from(time / 1_000_000 - CLOCK_ORIGIN_MS).unwrap_or(0);
+    elapsed.saturating_mul(IDS_PER_MS).min(COUNTER_END / 2)
+}
+
+/// The parameters of a restore.
+#[derive(Clone, Copy, Debug)]
+pub struct RestoreRequest<'a> {
+    /// The only metadata server of the restored cluster.
+    pub mds: MdsId,
+    /// Its peer address.
+    pub addr: &'a str,
+    /// The Raft term of the last command in the restored metadata.
+    pub term: Term,
+    /// The current time, in nanoseconds since 1970.
+    pub time: i64,
+}
+
+impl<K: Kv> State<K> {
+    /// Makes this state the start of a new history with one metadata server. Ends all sessions, and skips the ids that
+    /// the lost history may have used. It runs offline, and not as a command.
+    pub fn begin_restore(&mut self, request: &RestoreRequest<'_>) {
+        let RestoreRequest { mds, addr, term, time } = *request;
+        let skip = |kv: &K, counter, first| (table::counter(kv, counter, first) + SKIPPED_IDS_MIN).max(clock_id(time));
+        let mut restore = Restore {
+            as_of: self.position().time,
+            term,
+            first_lost_session: SessionId(table::counter(&self.kv, system::NEXT_SESSION, 1)),
+            first_new_chunk: ChunkId(skip(&self.kv, system::NEXT_CHUNK, 1)),
+            is_finished: false,
+        };
+        // An unfinished restore has not changed any file, so its starting point still holds.
+        if let Some(unfinished) = self.restore().filter(|r| !r.is_finished) {
+            restore = Restore { first_new_chunk: restore.first_new_chunk, ..unfinished };
+        }
+        for (session, _) in self.sessions().collect::<Vec<_>>() {
+            self.locks.end_session(&mut self.kv, session);
+        }
+        self.locks.take_granted();
+        for cs in self.servers_ahead().collect::<Vec<_>>() {
+            _ = settings::set(&mut self.kv, &format!("{AHEAD_KEY_PREFIX}{}", cs.0), "");
+        }
+        let (kv, minutes) = (&mut self.kv, clock_id(time) / IDS_PER_MS / 60_000);
+        settings::raise_level(kv, RESTORE_LEVEL);
+        let (next_session, next_inode) = (skip(kv, system::NEXT_SESSION, 1), skip(kv, system::NEXT_INODE, 2));
+        self.sessions.end_all(kv, SessionId(next_session));
+        table::set_counter(kv, system::NEXT_INODE, next_inode);
+        chunks::skip_ids(kv, restore.first_new_chunk);
+        self.chunks.begin_era(kv);
+        members::replace_all(kv, mds, addr);
+        for (counter, first) in [(system::NEXT_CS, FIRST_CS), (system::NEXT_MDS, 1)] {
+            let next = table::counter(kv, counter, first.into()) + SKIPPED_SERVER_IDS_MIN;
+            table::set_counter(kv, counter, next.max(minutes));
+        }
+        restores::put(kv, &restore);
+        events::record(kv, time, messages::restore_started(mds));
+    }
+
+    /// Applies a step at log index `index`. Returns false if it had no effect.
+    pub(crate) fn apply_salvage(&mut self, step: &SalvageStep, index: u64, time: i64) -> bool {
+        let kv = &mut self.kv;
+        match *step {
+            SalvageStep::Adopt { cs } => {
+                let Some(restore) = restores::latest(kv) else { return false };
+                // The replicas of a server that missed the survey belong to another history. An incarnation that it
+                // never had makes the leader treat its store as restored, so that no resync builds on them.
+                let incarnation = if restore.is_finished { Incarnation(u64::MAX) } else { Incarnation::NONE };
+                let is_new = chunks::adopt(kv, cs, incarnation);
+                if is_new {
+                    events::record(kv, time, messages::cs_adopted(cs));
+                }
+                is_new
+            }
+            SalvageStep::RebuildView { chunk, ref view } => {
+                let file = chunks::get(kv, chunk).and_then(|c| namespace::get(kv, c.ino));
+                file.is_some_and(|file| self.chunks.rebuild_view(kv, chunk, view, file.layout.min, index))
+            }
+            SalvageStep::SetLost { chunk, is_lost } => self.chunks.set_lost(kv, chunk, is_lost).is_some(),
+            SalvageStep::Unmap { chunk } => {
+                let Some(record) = chunks::get(kv, chunk) else { return false };
+                self.namespace.drop_zero_range(kv, record.ino, record.index);
+                self.chunks.free(kv, chunk, index);
+                true
+            }
+            SalvageStep::Report { ino, problem } => {
+                // Accepting a loss is the only change that makes an entry less severe.
+                let replaces = |old| problem > old || problem == FileProblem::Salvaged;
+                let is_due = namespace::live(kv, ino).is_some() && restores::problem(kv, ino).is_none_or(replaces);
+                if is_due {
+                    restores::report(kv, ino, problem);
+                }
+                is_due
+            }
+            SalvageStep::RaiseTruncateGen { ino, truncate_gen } => {
+                self.namespace.raise_truncate_gen(kv, ino, truncate_gen)
+            }
+            SalvageStep::FinishRestore { last_chunk, last_inode } => {
+                let Some(restore) = restores::latest(kv).filter(|r| !r.is_finished) else { return false };
+                chunks::skip_ids(kv, ChunkId(last_chunk.0.saturating_add(SKIPPED_IDS_MIN)));
+                let next_inode = last_inode.0.min(COUNTER_END / 2) + SKIPPED_IDS_MIN;
+                table::set_counter(kv, system::NEXT_INODE, next_inode.max(table::counter(kv, system::NEXT_INODE, 2)));
+                let first_new_chunk = ChunkId(table::counter(kv, system::NEXT_CHUNK, 1));
+                restores::put(kv, &Restore { is_finished: true, first_new_chunk, ..restore });
+                let event = messages::restore_finished(restores::reported_count(kv), self.chunks.lost().len());
+                events::record(kv, time, event);
+                true
+            }
+        }
+    }
+
+    /// Returns the latest restore, if there was one.
+    pub fn restore(&self) -> Option<Restore> {
+        restores::latest(&self.kv)
+    }
+    /// Returns the files after inode `after` that may be stale or incomplete.
+    pub fn reported_files(&self, after: InodeId) -> impl Iterator<Item = (InodeId, FileProblem)> {
+        restores::reported(&self.kv, after)
+    }
+    /// Returns the number of those files.
+    pub fn reported_file_count(&self) -> u64 {
+        restores::reported_count(&self.kv)
+    }
+    /// Returns the chunk servers that have proved this metadata to be out of date.
+    pub fn servers_ahead(&self) -> impl Iterator<Item = CsId> {
+        self.settings().filter_map(|(key, _)| key.strip_prefix(AHEAD_KEY_PREFIX)?.parse().ok().map(CsId))
+    }
+    /// Returns the chunks of the files after inode `after`, in order of their files.
+    pub fn chunks_by_file(&self, after: InodeId) -> impl Iterator<Item = (InodeId, ChunkId)> {
+        chunks::mapped_after(&self.kv, after)
+    }
+    /// Returns the chunks that have no usable replica.
+    pub fn lost_chunks(&self) -> &std::collections::BTreeSet<ChunkId> {
+        self.chunks.lost()
+    }
+    /// Returns the files after inode `after` that have such a chunk.
+    pub fn files_with_lost_chunks(&self, after: InodeId) -> impl Iterator<Item = InodeId> {
+        chunks::files_with_lost_chunks(&self.kv, after)
+    }
+    /// Returns a path of an inode, examining at most `budget` directory entries, which are deducted from it.
+    pub fn path_of(&self, ino: InodeId, budget: &mut usize) -> Option<Vec<u8>> {
+        namespace::path_of(&self.kv, ino, budget)
+    }
+    /// Returns true if this unknown chunk server has an id that a restore has skipped.
+    pub fn may_adopt(&self, cs: CsId) -> bool {
+        let is_skipped = (FIRST_CS.into()..table::counter(&self.kv, system::NEXT_CS, 0)).contains(&u64::from(cs.0));
+        is_skipped && self.server(cs).is_none() && self.restore().is_some()
+    }
+    /// Returns true if a session with this id has been opened.
+    pub fn has_issued(&self, session: SessionId) -> bool {
+        session.0 < table::counter(&self.kv, system::NEXT_SESSION, 1)
+    }
+}

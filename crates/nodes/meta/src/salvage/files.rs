@@ -1,0 +1,65 @@
+//! Lists affected files with their paths, in bounded time.
+
+use crate::MetaServer;
+use std::collections::BTreeMap;
+use types::{ChunkId, CsId, InodeId};
+use wire::admin::{AffectedFile, FilePage, FileProblem};
+
+/// The number of directory entries that one reply may examine to find paths.
+const PATH_BUDGET: usize = 500_000;
+/// The number of chunks that one reply examines, apart from the rest of its last file.
+const SCAN_BUDGET: usize = 20_000;
+
+/// Returns the next files of the report.
+pub(crate) fn reported(m: &MetaServer, after: InodeId, count: usize) -> FilePage {
+    let files = with_paths(m, m.state.reported_files(after).take(count));
+    FilePage { next: files.last().map(|file| file.ino), files }
+}
+
+fn is_offline(m: &MetaServer, chunk: ChunkId) -> bool {
+    m.state.chunk(chunk).is_some_and(|r| r.view.members.iter().all(|x| !m.is_running(x.cs)))
+}
+
+fn down(m: &MetaServer) -> impl Iterator<Item = CsId> {
+    m.servers.keys().copied().filter(|cs| !m.is_running(*cs) && m.state.replicas_on(*cs) > 0)
+}
+
+/// Returns the next files that have a lost chunk, or a chunk without a reachable replica.
+pub(crate) fn unreadable(m: &MetaServer, after: InodeId, count: usize) -> FilePage {
+    let (mut files, mut scanned_to, mut previous) = (BTreeMap::new(), None, after);
+    let any_down = down(m).next().is_some();
+    for (examined, (ino, chunk)) in m.state.chunks_by_file(after).take_while(|_| any_down).enumerate() {
+        if examined >= SCAN_BUDGET && ino != previous {
+            scanned_to = Some(previous);
+            break;
+        }
+        previous = ino;
+        files.extend(is_offline(m, chunk).then_some((ino, FileProblem::Offline)));
+    }
+    let lost = m.state.files_with_lost_chunks(after).take_while(|ino| scanned_to.is_none_or(|last| *ino <= last));
+    files.extend(lost.take(count).map(|ino| (ino, FileProblem::Lost)));
+    let files = with_paths(m, files.into_iter().take(count));
+    FilePage { next: files.last().map(|file| file.ino).or(scanned_to), files }
+}
+
+/// Returns a few of the files that [`unreadable`] lists.
+pub(crate) fn unreadable_examples(m: &MetaServer, count: usize) -> Vec<AffectedFile> {
+    let on_down = down(m).flat_map(|cs| m.state.chunks_on(cs, ChunkId::NONE)).take(SCAN_BUDGET);
+    let offline = on_down.filter(|c| is_offline(m, *c)).filter_map(|c| m.state.chunk(c));
+    let mut files: BTreeMap<InodeId, FileProblem> = offline.map(|r| (r.ino, FileProblem::Offline)).collect();
+    files.extend(m.state.files_with_lost_chunks(InodeId::NONE).take(count).map(|ino| (ino, FileProblem::Lost)));
+    with_paths(m, files.into_iter().take(count))
+}
+
+/// Adds the paths. The page ends early when the budget runs out, unless that happens for its first file.
+fn with_paths(m: &MetaServer, files: impl Iterator<Item = (InodeId, FileProblem)>) -> Vec<AffectedFile> {
+    let (mut budget, mut page) = (PATH_BUDGET, Vec::new());
+    for (ino, problem) in files {
+        let path = m.state.path_of(ino, &mut budget);
+        if path.is_none() && budget == 0 && !page.is_empty() {
+            break;
+        }
+        page.push(AffectedFile { ino, path, problem });
+    }
+    page
+}

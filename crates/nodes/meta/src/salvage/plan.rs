@@ -1,0 +1,74 @@
+//! Turns the result of a survey into the commands for one chunk. Performs no I/O.
+
+use super::survey::{Found, Survey, choose_view, newest};
+use meta_state::{ChunkRecord, Command, EndSource, RebuiltView, Restore, SalvageStep, State};
+use std::collections::BTreeSet;
+use types::{ChunkId, SessionId};
+use wire::admin::{FileProblem, ReplicaSummary};
+use wire::meta::FileEnd;
+use wire::names::Attr;
+
+/// Returns the commands that make a restored chunk record match the replicas that were found.
+pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey: &Survey, time: i64) -> Vec<Command> {
+    let found = survey.replicas_of(chunk);
+    let step = |step| Command::Salvage { step, time };
+    let report = |ino, problem| step(SalvageStep::Report { ino, problem });
+    let Some(record) = state.chunk(chunk) else {
+        // The chunk was added to its file later, unless it is left over from a deletion or from an earlier restore.
+        let is_later = |r: &&ReplicaSummary| {
+            !state.may_have_allocated(chunk, r.replica)
+                && state.inode(r.file).is_some_and(|i| is_modified(restore, &i.attr, r))
+        };
+        return newest(found).filter(is_later).map(|r| report(r.file, FileProblem::Modified)).into_iter().collect();
+    };
+    let Some(inode) = state.inode(record.ino) else { return vec![] };
+    let start = u64::from(record.index) << inode.layout.chunk_log2;
+    let Some((view, best)) = choose_view(found).filter(|view| !is_outdated(&record, view)).zip(newest(found)) else {
+        if found.is_empty() && (start >= inode.attr.size || inode.inline) {
+            return vec![step(SalvageStep::Unmap { chunk })]; // It was allocated but never written.
+        }
+        return vec![step(SalvageStep::SetLost { chunk, is_lost: true }), report(record.ino, FileProblem::Lost)];
+    };
+    let mut commands = Vec::new();
+    let ids = |members: &[types::Member]| members.iter().copied().collect::<BTreeSet<_>>();
+    let is_same = ids(&view.members) == ids(&record.view.members) && view.highest_ver < record.view.ver;
+    let unlisted = record.view.members.iter().filter(|m| !survey.has_listed(m.cs)).count();
+    if unlisted >= record.min.into() && view.members.iter().all(|m| record.view.has(*m)) {
+        commands.push(report(record.ino, FileProblem::Unconfirmed));
+    }
+    if !is_same || !view.obsolete.is_empty() || state.lost_chunks().contains(&chunk) {
+        commands.push(step(SalvageStep::RebuildView { chunk, view }));
+    }
+    if is_modified(restore, &inode.attr, best) {
+        // Anything beyond this chunk may be in chunks that the metadata does not know.
+        let size = best.file_end.min(start + (1 << inode.layout.chunk_log2));
+        let (epoch, mtime, truncate_gen) = (best.written, best.mtime, best.truncate_gen);
+        let end = FileEnd { ino: record.ino, epoch, size, mtime, truncate_gen, zeroed: false };
+        commands.push(report(record.ino, FileProblem::Modified));
+        let is_truncated = truncate_gen > inode.attr.truncate_gen;
+        commands.extend(is_truncated.then(|| step(SalvageStep::RaiseTruncateGen { ino: record.ino, truncate_gen })));
+        commands.push(Command::SetEnds { ends: vec![end], source: EndSource::Fence, time });
+    }
+    commands
+}
+
+/// Returns true if all chosen replicas had already been dropped in the restored metadata.
+fn is_outdated(record: &ChunkRecord, view: &RebuiltView) -> bool {
+    let newest_member = record.view.members.iter().map(|m| m.copy).max();
+    view.members.iter().all(|m| !record.view.has(*m) && Some(m.copy) < newest_member)
+}
+
+/// Returns true if the replica's newest record was written after the restored metadata was saved.
+fn is_modified(restore: &Restore, attr: &Attr, r: &ReplicaSummary) -> bool {
+    (r.session >= restore.first_lost_session && r.session != SessionId::GROUP)
+        || r.mtime > attr.mtime.max(attr.ctime)
+        || (r.truncate_gen, r.file_end) > (attr.truncate_gen, attr.size)
+}
+
+/// Returns the step that accepts the loss of a chunk, if there is one.
+pub(super) fn accept(chunk: ChunkId, found: &[Found], allow_zeros: bool) -> Option<SalvageStep> {
+    match choose_view(found) {
+        Some(view) => Some(SalvageStep::RebuildView { chunk, view }),
+        None => allow_zeros.then_some(SalvageStep::Unmap { chunk }),
+    }
+}

@@ -1,0 +1,82 @@
+//! Sends administrative requests to a metadata server.
+
+use crate::cluster::ClusterSpec;
+use crate::monitor::{Connection, Monitor};
+use crate::status::NoQuorum;
+use anyhow::{Result, bail};
+use std::time::{Duration, Instant};
+use wire::admin::{MetadataStatus, Reply, Request};
+
+/// How long a request is retried while there is no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which a pending request is repeated.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The metadata leader, whichever server that is.
+pub struct Leader {
+    name: String,
+    monitor: Monitor,
+}
+
+impl Leader {
+    pub fn open(at: &ClusterSpec) -> Result<Leader> {
+        Ok(Leader { name: at.name()?.into(), monitor: Monitor::open(at, LEADER_TIMEOUT)? })
+    }
+    /// Sends a request, and follows the leadership until there is a reply. A refusal is an error.
+    pub fn request(&mut self, request: &Request) -> Result<Reply> {
+        let started = Instant::now();
+        loop {
+            let report = if self.monitor.leader().is_none() { Some(self.monitor.poll()?.report) } else { None };
+            if self.monitor.leader().is_some_and(|c| !c.serves_admin_requests()) {
+                bail!(
+                    "the metadata leader of cluster `{}` runs release 0.1, which does not have this command; upgrade \
+                     the metadata servers first",
+                    self.name
+                );
+            }
+            let error = match self.monitor.leader().map(|c: &mut Connection| c.request(request.clone())) {
+                Some(Ok(Reply::Refused(why))) => bail!("{why}"),
+                Some(Ok(Reply::NotLeader)) | None => None,
+                Some(Ok(reply)) => return Ok(reply),
+                Some(Err(e)) => Some(e),
+            };
+            self.monitor.forget_leader();
+            match (error, report) {
+                _ if started.elapsed() < LEADER_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
+                (Some(e), _) => return Err(e),
+                (None, Some(report)) => return Err(NoQuorum::from_report(&self.name, &report).into()),
+                (None, None) => {}
+            }
+        }
+    }
+    /// Sends a request whose reply is the status.
+    pub fn status(&mut self, request: &Request) -> Result<MetadataStatus> {
+        match self.request(request)? {
+            Reply::Status(status) => Ok(*status),
+            _ => bail!("unexpected reply from the cluster: expected the metadata status"),
+        }
+    }
+}
+
+/// Fails if this host's key does not allow administration.
+pub fn require_server_key(name: &str) -> Result<()> {
+    if crate::keys::find(name)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
+        bail!(
+            "permission denied: this host has a client-only key; run the command on another host, or get a server key \
+             with `auth-node`"
+        );
+    }
+    Ok(())
+}
+
+/// Asks for confirmation if standard input is a terminal and `yes` is not set. Fails unless the answer is yes.
+pub fn confirm(question: &str, yes: bool) -> Result<()> {
+    if yes || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        return Ok(());
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    anyhow::ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "cancelled; nothing was changed");
+    Ok(())
+}
