@@ -104,7 +104,7 @@ impl Run {
         match self {
             Sim(_) => "sim",
             EndToEnd(_) => "e2e",
-            Cargo(_) | IgnoredTests | Advisories | HaCheck(_) => "other",
+            Cargo(_) | Advisories | HaCheck(_) => "other",
             Cargo(_) | Advisories => "other",
         }
     }
