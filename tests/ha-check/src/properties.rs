@@ -211,6 +211,31 @@ fn hard_constraints_always_hold() {
     play(Control::Full, PlacementRules::Native, hard_constraints_hold);
 }
 
+/// No anonymous instance starts on a node that a healthy instance of the same clone is made to leave.
+fn instances_are_not_swapped(Transition { plan, .. }: &Transition) -> Result<(), String> {
+    let anonymous = || plan.resources.iter().filter(|resource| !resource.instance.unique && !resource.orphan);
+    let is_at = |location: &Option<ha_policy::Location>, node: &str| location.as_ref().is_some_and(|l| l.node == node);
+    for healthy in anonymous().filter(|resource| !resource.failed) {
+        let [ha_policy::Location { node, .. }] = &healthy.current[..] else { continue };
+        let is_replaced = anonymous().any(|other| {
+            other.instance.resource == healthy.instance.resource
+                && is_at(&other.target, node)
+                && other.current.iter().all(|location| location.node != *node)
+        });
+        require(is_at(&healthy.target, node) || !is_replaced, || {
+            format!("{} is replaced on {node}", healthy.instance)
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_healthy_anonymous_instance_is_never_replaced_by_another() {
+    play(Control::Full, PlacementRules::Native, |_, run| {
+        run.transitions.iter().try_for_each(instances_are_not_swapped)
+    });
+}
+
 #[test]
 fn planning_again_after_a_plan_settles() {
     play(Control::Partial, PlacementRules::Native, |_, run| {

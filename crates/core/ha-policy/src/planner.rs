@@ -42,7 +42,12 @@ pub fn explain(
     });
     let mut named = named.peekable();
     named.peek()?;
-    let explained: Vec<_> = named.flat_map(|(id, _)| cluster.tree.primitives(id)).collect();
+    let mut explained: Vec<_> = named.flat_map(|(id, _)| cluster.tree.primitives(id)).collect();
+    // An instance beyond `clone-max` that is not active only holds the history of a node.
+    explained.retain(|&id| {
+        let is_surplus = cluster.tree[id].orphan && cluster.tree[id].number.is_some();
+        !is_surplus || !cluster.status[id].active.is_empty()
+    });
     let constraints = Constraints::new(&cluster, &mut Vec::new());
     Some(placement::place(&cluster, &constraints, &explained).explanations)
 }

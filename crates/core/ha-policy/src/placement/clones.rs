@@ -9,6 +9,7 @@ use crate::ids::{NodeId, ResourceId};
 use crate::model::Score;
 use crate::plan::Source;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// Places the instances of a clone whose primaries have been placed.
 pub fn place(board: &mut Board, clone: ResourceId, options: &CloneOptions) {
@@ -66,13 +67,15 @@ struct Distributor<'d, 'b, 'a> {
     placed: u32,
     /// Bans the nodes that have all the instances that they may have.
     full: Table,
+    /// Under the native rules, the healthy anonymous instances that may stay but prefer another node, by their node.
+    residents: BTreeMap<NodeId, ResourceId>,
 }
 
 impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
     fn new(board: &'d mut Board<'b, 'a>, clone: ResourceId, options: &'d CloneOptions) -> Self {
         let nodes = board.count(board.table(clone), |_| true) as u32;
         let full = Table::uniform((options.node_max == 0).then_some(Weight::BANNED));
-        Distributor { board, clone, options, nodes, placed: 0, full }
+        Distributor { board, clone, options, nodes, placed: 0, full, residents: BTreeMap::new() }
     }
 
     fn count_on(&self, node: NodeId) -> u32 {
@@ -85,6 +88,7 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
         // Pacemaker's rules move instances to even out their numbers.
         let even_share = self.options.max.checked_div(self.nodes).unwrap_or(0).max(1);
         let share = if cluster.options.is_native() { self.options.node_max } else { even_share };
+        let mut drawn_away = Vec::new();
         for &instance in instances {
             let Some(home) = cluster.current_node(instance) else { continue };
             let has_failed = cluster.status[instance].failed;
@@ -94,14 +98,25 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
                 && self.count_on(home) < share
             {
                 self.try_place(instance, Some(home));
+                let may_stay = !self.board.is_placed(instance) && self.board.table(instance).allows(home);
+                if may_stay && cluster.options.is_native() && !cluster.tree[instance].unique {
+                    self.residents.insert(home, instance);
+                    drawn_away.push(instance);
+                }
             }
         }
-        for &instance in instances {
-            if self.board.is_placed(instance) {
-                continue;
-            } else if self.placed < self.options.max {
-                self.try_place(instance, None);
-            } else {
+        // Anonymous instances are interchangeable, so a better node goes to one that has to start anyway, and
+        // otherwise to the one with the weakest claim to stay.
+        let others = instances.iter().filter(|instance| !drawn_away.contains(instance));
+        for &instance in others.chain(drawn_away.iter().rev()) {
+            if let Some(home) = cluster.current_node(instance).filter(|_| drawn_away.contains(&instance)) {
+                self.offer_to_resident(home);
+            }
+            while !self.board.is_placed(instance) && self.placed < self.options.max {
+                let Some(occupied) = self.try_place(instance, None) else { break };
+                self.offer_to_resident(occupied);
+            }
+            if !self.board.is_placed(instance) && self.placed >= self.options.max {
                 self.board.edit_subtree(instance, |sheet| sheet.ban_everywhere(&Source::CloneLimit));
                 for id in cluster.tree.subtree(instance) {
                     self.board.assign(id, None);
@@ -110,12 +125,20 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
         }
     }
 
-    /// With `only`, the instance gets that node or remains unplaced.
-    fn try_place(&mut self, instance: ResourceId, only: Option<NodeId>) {
+    /// Gives an instance its last chance to stay, now that the nodes that it prefers may be full.
+    fn offer_to_resident(&mut self, node: NodeId) {
+        if let Some(resident) = self.residents.remove(&node).filter(|_| self.placed < self.options.max) {
+            self.try_place(resident, Some(node));
+        }
+    }
+
+    /// If the instance chooses a node other than `only`, or one that has a resident, it remains unplaced and that
+    /// node is returned.
+    fn try_place(&mut self, instance: ResourceId, only: Option<NodeId>) -> Option<NodeId> {
         let tree = &self.board.cluster.tree;
         self.inherit_ties(instance);
         if only.is_some_and(|node| !self.board.table(instance).allows(node)) {
-            return;
+            return None;
         }
         let closed = self.board.table(self.clone).zip(&Table::default(), |weight, _| match weight {
             Some(weight) if weight.is_allowed() => None,
@@ -129,22 +152,25 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
             sheet.replace(sheet.table.plus(&self.full), || Source::CloneLimit);
         });
 
-        let saved = only.map(|_| Vec::from_iter(tree.subtree(instance).map(|id| (id, self.board.entries[id].clone()))));
+        let is_tentative = only.is_some() || !self.residents.is_empty();
+        let saved =
+            is_tentative.then(|| Vec::from_iter(tree.subtree(instance).map(|id| (id, self.board.entries[id].clone()))));
         place_resource(self.board, instance, only);
         let first = tree.primitives(instance).next();
-        let Some(node) = first.and_then(|first| self.board.entries[first].node) else { return };
-        if only.is_some_and(|only| only != node) {
+        let node = first.and_then(|first| self.board.entries[first].node)?;
+        if only.map_or(self.residents.contains_key(&node), |only| only != node) {
             for (id, entry) in saved.into_iter().flatten() {
                 self.board.release(id);
                 self.board.entries[id] = Entry { progress: Progress::Waiting, ..entry };
             }
-            return;
+            return Some(node);
         }
         self.placed += 1;
         self.board.instances.entry((self.clone, node)).or_default().push(instance);
         if self.count_on(node) >= self.options.node_max {
             self.full.set(node, Weight::BANNED);
         }
+        None
     }
 
     /// If every node gets an instance anyway, colocations that merely attract make no difference.

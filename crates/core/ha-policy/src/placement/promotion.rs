@@ -4,14 +4,14 @@ use super::board::Board;
 use super::clones::seniority;
 use super::colocation;
 use super::influence::{Influence, has_influence};
-use super::table::{Sheet, Weight};
+use super::table::{Sheet, Table, Weight};
 use crate::cluster::Cluster;
 use crate::cluster::tree::CloneOptions;
 use crate::ids::{NodeId, ResourceId};
 use crate::model::{NoQuorumPolicy, Role, Score};
 use crate::plan::Source;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Draws the instances to the nodes on which the agent has set a positive promotion score.
 pub fn prefer_promotable_nodes(board: &mut Board, clone: ResourceId) {
@@ -77,8 +77,9 @@ pub fn choose_roles(board: &mut Board, clone: ResourceId, options: &CloneOptions
     };
     let mut ranked: Vec<(ResourceId, Weight)> =
         instances.iter().map(|&instance| (instance, rank_of(instance))).collect();
+    let unsuitable = unsuitable_instances(board, clone, &ranked);
     ranked.sort_by_cached_key(|&(instance, rank)| {
-        (Reverse((rank, cluster.status[instance].role)), seniority(board, instance))
+        (unsuitable.contains(&instance), Reverse((rank, cluster.status[instance].role)), seniority(board, instance))
     });
 
     let managed = cluster.status[clone].managed;
@@ -106,6 +107,40 @@ pub fn choose_roles(board: &mut Board, clone: ResourceId, options: &CloneOptions
             }
         }
     }
+}
+
+/// The instances beside which a mandatory dependent of the promoted role cannot run, although it can beside another.
+///
+/// They are promoted last. Under the native rules a lower score would not do, because staying in place outranks it.
+fn unsuitable_instances(board: &Board, clone: ResourceId, ranked: &[(ResourceId, Weight)]) -> BTreeSet<ResourceId> {
+    let cluster = board.cluster;
+    if !cluster.options.is_native() {
+        return BTreeSet::new();
+    }
+    let candidate = |&(instance, rank): &(ResourceId, Weight)| {
+        let node = board.location(instance).filter(|&node| rank.is_allowed() && may_promote(board, instance, node))?;
+        Some((instance, node))
+    };
+    let candidates = Vec::from_iter(ranked.iter().filter_map(candidate));
+    // No finite score outweighs this, so only a ban takes a node away.
+    let open = Weight { score: Score::ZERO, kept: i32::MAX / 2 };
+    let table = Table::with(None, candidates.iter().map(|&(_, node)| (node, open)));
+    let mut sheet = Sheet { table, terms: Vec::new() };
+    let mut ties = Vec::from_iter(board.entries[clone].ties.dependents.iter().map(|&tie| board.colocation(tie)));
+    ties.retain(|tie| {
+        tie.score == Score::INFINITY && tie.primary_role == Some(Role::Promoted) && has_influence(board, tie, clone)
+    });
+    // If the dependents have no node in common, the first has its way.
+    ties.sort_by_key(|tie| {
+        (Reverse(cluster.tree[tie.dependent].meta.priority), cluster.status[tie.dependent].active.is_empty())
+    });
+    for tie in ties {
+        Influence::OF_DEPENDENTS.apply_except(board, &mut sheet, tie.dependent, tie, Some(clone));
+    }
+    let is_unsuitable = |&(instance, node): &(ResourceId, NodeId)| {
+        !sheet.table.allows(node) && board.role(instance) != Some(Role::Promoted)
+    };
+    candidates.into_iter().filter(is_unsuitable).map(|(instance, _)| instance).collect()
 }
 
 fn may_promote(board: &Board, instance: ResourceId, node: NodeId) -> bool {

@@ -94,3 +94,72 @@ fn without_quorum_the_demote_policy_keeps_the_instances_running() {
     cluster.set("no-quorum-policy=demote").settle().0.set_quorum(false);
     assert_eq!([cluster.place("db"), cluster.place("ip")], ["n1:U n2:U", ""]);
 }
+
+/// Two instances on three nodes. `n1` is promoted and runs the group `g`.
+fn mirror(rules: PlacementRules) -> Fixture {
+    let mut cluster = Fixture::new(rules, 3);
+    cluster.clone_of("disk", "promotable=true clone-max=2").prefer("disk-clone", "n3", -MUST).group("g", &["fs", "ip"]);
+    cluster.attributes("n1", "master-disk=100").attributes("n2", "master-disk=100");
+    cluster.colocate_with_role("g", "disk-clone", Some(Role::Promoted), MUST);
+    cluster.order_after("disk-clone", OrderAction::Promote, "g");
+    assert_eq!([cluster.place("disk"), cluster.place("ip")], ["n1:P n2:U", "n1:S"]);
+    cluster
+}
+
+#[test]
+fn the_ban_of_a_mandatory_dependent_moves_the_promoted_role() {
+    let bans: [fn(&mut Fixture) -> &mut Fixture; 4] = [
+        |cluster| cluster.prefer("g", "n1", -MUST),
+        |cluster| cluster.prefer("ip", "n1", -MUST),
+        |cluster| cluster.prefer("g", "n1", -MUST).prefer("g", "n2", -5),
+        |cluster| cluster.fail("fs_start_0@n1=1"),
+    ];
+    for (index, ban) in bans.into_iter().enumerate() {
+        let mut cluster = mirror(PlacementRules::Native);
+        ban(&mut cluster);
+        assert_eq!([cluster.place("disk"), cluster.place("ip")], ["n1:U n2:P", "n2:S"], "ban {index}");
+    }
+}
+
+#[test]
+fn the_promoted_role_stays_if_its_dependent_can_run_beside_no_promotable_instance() {
+    let mut cluster = mirror(PlacementRules::Native);
+    cluster.prefer("g", "n1", -MUST).prefer("g", "n2", -MUST);
+    assert_eq!([cluster.place("disk"), cluster.place("fs")], ["n1:P n2:U", ""]);
+    let mut cluster = mirror(PlacementRules::Native);
+    cluster.prefer("g", "n1", -MUST).attributes("n2", "master-disk=-1");
+    assert_eq!([cluster.place("disk"), cluster.place("fs")], ["n1:P n2:U", ""]);
+}
+
+#[test]
+fn the_recovery_of_an_anonymous_instance_leaves_the_healthy_one_alone() {
+    for code in [1, 7, 9] {
+        let mut cluster = mirror(PlacementRules::Native);
+        let ops = cluster.fail(&format!("disk_monitor_10000@n1={code}")).ops();
+        assert!(ops.contains(&"start disk n1".into()) && !ops.contains(&"stop disk n2".into()), "{ops:?}");
+        assert_eq!(explain(&cluster, "disk:1")[0].winner.as_deref(), Some("n2"));
+        assert!(cluster.place("disk").contains(":P") && !cluster.place("ip").is_empty());
+    }
+}
+
+#[test]
+fn a_node_that_must_have_an_instance_gets_a_new_one() {
+    let mut cluster = Fixture::new(PlacementRules::Native, 3);
+    cluster.clone_of("c", "").prefer("c-clone", "n3", MUST);
+    assert_eq!(cluster.attributes("n2", "standby=on").attributes("n3", "standby=on").place("c"), "n1:S");
+    let mut ops = cluster.attributes("n2", "standby=off").attributes("n3", "standby=off").ops();
+    ops.retain(|op| op.contains(" c "));
+    assert_eq!(ops, ["start c n2", "start c n3"]);
+}
+
+fn explain(cluster: &Fixture, resource: &str) -> Vec<ha_policy::Explanation> {
+    let Cluster { configuration, state } = &cluster.0.cluster;
+    ha_policy::explain(configuration, state, NOW, cluster.0.rules, resource).unwrap()
+}
+
+#[test]
+fn the_history_of_a_node_without_an_instance_is_not_explained_as_an_instance() {
+    let mut cluster = mirror(PlacementRules::Native);
+    cluster.fail("disk_stop_0@n3=0");
+    assert_eq!(explain(&cluster, "disk-clone").len(), 2);
+}
