@@ -7,6 +7,7 @@ use crate::limits::{MAX_ATTRIBUTES, MAX_DEPTH, MAX_ELEMENTS};
 use ha_policy::model::value::parse_bool;
 use ha_policy::model::{Keyword, Millis, Score, Timestamp};
 use quick_xml::XmlVersion;
+use quick_xml::errors::SyntaxError;
 use quick_xml::events::Event;
 use quick_xml::events::attributes::{AttrError, Attributes};
 use std::borrow::Cow;
@@ -122,8 +123,14 @@ impl<'a> Parser<'a> {
         loop {
             let offset = self.reader.buffer_position() as usize;
             let event = self.reader.read_event().map_err(|error| {
+                let offset = self.reader.error_position() as usize;
+                // Every other syntax error is markup that is still open at the end of the input.
+                if matches!(&error, quick_xml::Error::Syntax(kind) if *kind != SyntaxError::InvalidBangMarkup) {
+                    let remedy = "check whether the file was cut off, or close the quote, tag or comment";
+                    return Problem::new(offset, "the document ends early, inside the markup that starts here", remedy);
+                }
                 let cause = format!("the XML is not well-formed: {}", excerpt(&error.to_string()));
-                Problem::new(self.reader.error_position() as usize, cause, "correct the markup")
+                Problem::new(offset, cause, "correct the markup")
             })?;
             match event {
                 Event::Start(ref start) | Event::Empty(ref start) => {

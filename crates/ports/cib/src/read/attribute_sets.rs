@@ -177,7 +177,14 @@ fn interpret(context: &mut Context, raw: Vec<RawSet>, scope: Scope) -> Result<Ve
 
 /// Agents and tools keep their own data among the options, so an unknown name is not an error.
 fn note_misspelling(context: &mut Context, pair: &Pair, scope: Scope) {
-    if let Some(name) = closest(pair.name, scope.options().iter().map(|known| known.name)) {
+    if let Some(known) = Scope::Resource.find(pair.name).filter(|_| scope == Scope::Cluster) {
+        let cause = format!("`{}` is an option of resources and has no effect as a cluster property", known.name);
+        let remedy = match known.name {
+            "maintenance" => "did you mean `maintenance-mode`?",
+            _ => "move it to <rsc_defaults>",
+        };
+        context.findings.add(Severity::Note, pair.element.problem(cause, remedy));
+    } else if let Some(name) = closest(pair.name, scope.options().iter().map(|known| known.name)) {
         let cause = format!("the option `{}` is unknown and has no effect", excerpt(pair.name));
         context.findings.add(Severity::Note, pair.element.problem(cause, format!("did you mean `{name}`?")));
     }

@@ -159,6 +159,11 @@ fn read_fencing_levels(context: &mut Context, section: &Element, all: &Configura
         } else {
             let name = element.require("target")?;
             let node = all.nodes.iter().find(|node| node.name.eq_ignore_ascii_case(name));
+            // A file without nodes gets them when they join.
+            if node.is_none() && !all.nodes.is_empty() {
+                let cause = format!("there is no node `{}`", excerpt(name));
+                context.findings.add(Severity::Note, element.problem(cause, "name a node from <nodes>"));
+            }
             FencingTarget::Node(node.map_or(name, |node| &node.name).to_string())
         };
         let index = element.parse("index", |text| text.trim().parse().ok().filter(|index| *index > 0), "use 1 to 9")?;

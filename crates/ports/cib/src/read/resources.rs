@@ -2,7 +2,7 @@
 
 use super::attribute_sets::{extract, read_meta_and_parameters, read_utilization};
 use super::context::{Context, Schema, children, referable_id};
-use crate::diagnostic::{Result, Severity, excerpt};
+use crate::diagnostic::{Result, Severity, closest, excerpt};
 use crate::options::Scope;
 use crate::xml::Element;
 use ha_policy::model::{
@@ -26,6 +26,9 @@ const INLINE_OPTIONS: [&str; 12] = [
     "globally-unique",
     "interleave",
 ];
+
+const STANDARD_OPERATIONS: [&str; 9] =
+    ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from", "notify", "reload"];
 
 pub struct Resources {
     pub templates: Vec<Primitive>,
@@ -206,11 +209,19 @@ fn read_operation<'t>(context: &mut Context<'t>, element: &'t Element<'t>) -> Re
         context.findings.add(Severity::Note, element.problem(cause, "remove `on-fail`"));
     }
     let (meta, parameters) = read_meta_and_parameters(context, element, Scope::Operation, &["requires", "prereq"])?;
+    let task = Task::from_name(element.require("name")?);
+    // An agent may have operations of its own, so only a name that resembles a standard one is suspect.
+    if let Task::Other(name) = &task
+        && let Some(standard) = closest(name, STANDARD_OPERATIONS)
+    {
+        let cause = format!("`{}` is not a standard operation", excerpt(name));
+        context.findings.add(Severity::Note, element.problem(cause, format!("did you mean `{standard}`?")));
+    }
     let start_delay = context.tolerate(element.duration("start-delay"));
     Ok(Operation {
         id: element.id(),
         description: element.string("description"),
-        task: Task::from_name(element.require("name")?),
+        task,
         interval: context.tolerate(element.duration("interval")).unwrap_or_default(),
         timeout: context.tolerate(element.duration("timeout")),
         role: element.keyword("role")?,

@@ -100,3 +100,30 @@ fn limits_hold() {
     assert_addition_refused("<nodes>", &nodes, "more than 1024 nodes");
     assert_refused(&edited(CONSTRAINTS, r#"max" value="3""#, r#"max" value="99999999999""#), None, "lower clone-max");
 }
+
+#[test]
+fn a_document_that_is_cut_off_inside_a_tag_is_said_to_end_early() {
+    for rest in ["rsc=\"db\"", "db-home\""] {
+        assert_refused(&EXAMPLE[..EXAMPLE.find(rest).unwrap()], Some(line_of(EXAMPLE, rest)), "ends early");
+    }
+}
+
+#[test]
+fn settings_without_an_effect_get_a_note() {
+    let properties = r#"<cluster_property_set id="cib-bootstrap-options">"#;
+    let level =
+        "<fencing-topology><fencing-level id='x' target='node9' index='1' devices='power-strip'/></fencing-topology>";
+    for (anchor, addition, words) in [
+        (properties, "<nvpair id='x' name='resource-stickiness' value='1'/>", "move it to <rsc_defaults>"),
+        (properties, "<nvpair id='x' name='maintenance' value='true'/>", "did you mean `maintenance-mode`?"),
+        ("<operations>", "<op id='x' name='moniter' interval='5s'/>", "did you mean `monitor`?"),
+        ("</constraints>", level, "there is no node `node9`"),
+    ] {
+        let document = edited(EXAMPLE, anchor, &format!("{anchor}{addition}"));
+        let findings = cib::read(document.as_bytes()).unwrap().findings;
+        let is_noted =
+            matches!(&findings[..], [note] if note.severity == Severity::Note && note.to_string().contains(words));
+        assert!(is_noted, "{findings:?}");
+    }
+    crate::read(edited(EXAMPLE, "<operations>", "<operations><op id='x' name='status' interval='5s'/>"));
+}
