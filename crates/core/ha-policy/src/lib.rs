@@ -14,4 +14,4 @@ pub mod scenario;
 mod schedule;
 
 pub use plan::*;
-pub use planner::{explain, plan};
+pub use planner::{explain, plan, unfenceable_nodes};

@@ -51,3 +51,15 @@ pub fn explain(
     let constraints = Constraints::new(&cluster, &mut Vec::new());
     Some(placement::place(&cluster, &constraints, &explained).explanations)
 }
+
+/// The nodes that could not be fenced if they were lost. Empty if fencing is disabled or has no device at all.
+pub fn unfenceable_nodes(config: &Configuration, state: &State, now: Timestamp) -> Vec<String> {
+    let (config, clock) = (config.expanded(), Clock::new(now));
+    let cluster = Cluster::new(&config, state, &clock, None);
+    if !cluster.options.fencing || !cluster.has_fence_device() {
+        return Vec::new();
+    }
+    let devices = schedule::Devices::new(&cluster);
+    let nodes = cluster.nodes.all.ids().filter(|&node| !devices.can_fence(node));
+    nodes.map(|node| cluster.nodes[node].name.to_string()).collect()
+}

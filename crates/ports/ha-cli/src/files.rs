@@ -38,6 +38,9 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
 /// Replaces a file in one step, so that it may also be the input. A new file is private, because the parameters of
 /// fence devices include passwords.
 pub fn save(path: &Path, cluster: &Cluster) -> Result<()> {
+    if path == Path::new("-") {
+        return Err(anyhow!("cannot save to standard output, which carries the report; name a file"));
+    }
     replace(path, cib::write(cluster).as_bytes())
         .map_err(|error| anyhow!("cannot save {}: {error}; choose a file in a writable directory", path.display()))
 }

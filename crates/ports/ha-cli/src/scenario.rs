@@ -7,7 +7,7 @@ use cib::Severity;
 use cib::limits::MAX_ID_BYTES;
 use clap::builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser};
 use ha_policy::Warning;
-use ha_policy::model::{Cluster, Keyword, PlacementRules, Role, Timestamp, first_value};
+use ha_policy::model::{Cluster, Keyword, PlacementRules, Role, Task, Timestamp, first_value};
 use ha_policy::scenario::{OperationResult, Simulation};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -30,6 +30,9 @@ pub struct Scenario {
     /// Bring nodes online, and add those that the file does not list.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', value_parser = parse_node, help_heading = EVENTS)]
     node_up: Vec<String>,
+    /// Set a transient attribute of an online node, such as a promotion score (node1:master-db=100) or pingd.
+    #[arg(long, value_name = "NODE:NAME=VALUE", value_parser = parse_attribute, help_heading = EVENTS)]
+    node_attr: Vec<NodeAttribute>,
     /// Take nodes away that have shut down cleanly.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', value_parser = parse_node, help_heading = EVENTS)]
     node_down: Vec<String>,
@@ -59,6 +62,36 @@ pub struct Scenario {
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     #[arg(help_heading = EVENTS)]
     quorum: Option<bool>,
+}
+
+#[derive(Clone)]
+struct NodeAttribute {
+    node: String,
+    name: String,
+    value: String,
+}
+
+fn parse_attribute(text: &str) -> Result<NodeAttribute, String> {
+    const FORM: &str = "expected NODE:NAME=VALUE without control characters, such as node1:master-db=100";
+    let (node, pair) = text.split_once(':').ok_or(FORM)?;
+    let (name, value) = pair.split_once('=').ok_or(FORM)?;
+    if name.is_empty() || pair.contains(char::is_control) {
+        return Err(FORM.into());
+    }
+    Ok(NodeAttribute { node: parse_node(node)?, name: name.into(), value: value.into() })
+}
+
+/// A failure of any operation counts, so a misspelt name would pass for the one that was meant.
+fn note_unknown_operation(console: &mut dyn Console, cluster: &Cluster, result: &OperationResult) {
+    let Task::Other(name) = &result.task else { return };
+    let configuration = cluster.configuration.expanded();
+    let primitives = configuration.primitives().filter(|primitive| primitive.id == result.primitive());
+    if primitives.flat_map(|primitive| &primitive.operations).all(|operation| operation.task != result.task) {
+        console.warn(&format!(
+            "note: --op-inject {result} is recorded, but `{name}` is neither a standard operation nor one of the \
+             resource's; check its spelling"
+        ));
+    }
 }
 
 fn rules_parser() -> impl TypedValueParser<Value = PlacementRules> {
@@ -136,6 +169,9 @@ impl Scenario {
                 console.warn(&format!("note: the file does not list node `{}`, so it is added", node.name));
             }
         }
+        for NodeAttribute { node, name, value } in &self.node_attr {
+            simulation.set_node_attribute(node, name, value).context("--node-attr")?;
+        }
         self.node_down.iter().try_for_each(|node| simulation.node_down(node)).context("--node-down")?;
         self.node_fail.iter().try_for_each(|node| simulation.node_fail(node)).context("--node-fail")?;
         self.standby.iter().try_for_each(|node| simulation.set_standby(node, true)).context("--standby")?;
@@ -144,6 +180,7 @@ impl Scenario {
         self.start.iter().try_for_each(|id| simulation.set_target_role(id, Role::Started)).context("--start")?;
         cib::limits::check_probes(&simulation.cluster).map_err(|(cause, remedy)| anyhow!("{cause}; {remedy}"))?;
         self.op_inject.iter().try_for_each(|result| simulation.inject(result)).context("--op-inject")?;
+        self.op_inject.iter().for_each(|result| note_unknown_operation(console, &simulation.cluster, result));
         self.op_fail.iter().try_for_each(|result| simulation.fail_operation(result)).context("--op-fail")?;
         self.quorum.into_iter().for_each(|has_quorum| simulation.set_quorum(has_quorum));
         if !simulation.cluster.state.nodes.iter().any(|node| node.is_online()) {

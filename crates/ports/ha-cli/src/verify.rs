@@ -67,7 +67,7 @@ pub struct Verify {
     /// Print the result as JSON.
     #[arg(long, conflicts_with = "output_as")]
     json: bool,
-    /// Also summarise a valid configuration.
+    /// Also summarise a valid configuration, and print its notes.
     #[arg(long, short = 'V', action = ArgAction::Count)]
     verbose: u8,
     /// Print nothing but a failure to read or save.
@@ -147,7 +147,7 @@ impl Verify {
         } else if self.output_as == Format::Xml {
             print_xml(console, code, &source, &issues);
         } else if !self.quiet {
-            issues.iter().for_each(|issue| console.warn(&issue.text(&source)));
+            issues.iter().filter(|_| confirms || code != 0).for_each(|issue| console.warn(&issue.text(&source)));
             if code != 0 {
                 let unsaved = if self.save.is_some() && errors > 0 { "; nothing was saved" } else { "" };
                 let (errors, warnings) = (count(errors, "error"), count(warnings, "warning"));
@@ -192,7 +192,12 @@ fn planning_issues(cluster: &Cluster) -> Vec<Issue> {
         let (cause, remedy) = text.rsplit_once("; ").unwrap_or((&text, "correct the configuration"));
         Some(Issue { severity, line: None, cause: cause.to_string(), remedy: remedy.to_string() })
     };
-    ha_policy::plan(&configuration, &state, now, None).warnings.into_iter().filter_map(issue).collect()
+    let mut warnings = ha_policy::plan(&configuration, &state, now, None).warnings;
+    let unfenceable = ha_policy::unfenceable_nodes(&configuration, &state, now);
+    warnings.extend(unfenceable.into_iter().map(|node| Warning::NoDeviceForNode { node }));
+    warnings.sort();
+    warnings.dedup();
+    warnings.into_iter().filter_map(issue).collect()
 }
 
 fn to_json(code: u8, issues: &[Issue]) -> Value {

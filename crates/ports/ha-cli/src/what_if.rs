@@ -101,16 +101,18 @@ fn try_all(baseline: &Baseline, failures: &[Vec<&str>], console: &mut dyn Consol
 /// How many of the failures of `size` nodes all services survive, and how many were tried.
 fn tally(results: &[Survival], size: usize) -> (usize, usize) {
     let tried = results.iter().filter(|result| result.failed.len() == size);
-    (tried.clone().filter(|result| result.lost.is_empty()).count(), tried.count())
+    (tried.clone().filter(|result| result.survives()).count(), tried.count())
 }
 
 fn to_json(baseline: &Baseline, results: &[Survival]) -> Value {
     let failure = |result: &Survival| {
         json!({
             "nodes": result.failed,
-            "survives": result.lost.is_empty(),
+            "survives": result.survives(),
             "quorum": result.has_quorum,
             "lost": result.lost,
+            "unfenced": result.unfenced,
+            "unmanaged": lost_unmanaged(baseline, result),
             "moved": result.moved.iter().map(|(id, nodes)| (id.clone(), json!(nodes))).collect::<Map<_, _>>(),
             "warnings": warnings_json(first_of_each_kind(&result.warnings)),
         })
@@ -139,6 +141,11 @@ fn shorten(items: impl ExactSizeIterator<Item = String>) -> String {
     items.take(MAX_LISTED).chain(more).collect::<Vec<_>>().join(", ")
 }
 
+fn lost_unmanaged(baseline: &Baseline, result: &Survival) -> Vec<String> {
+    let unmanaged = baseline.services.iter().filter(|service| !service.is_managed).map(|service| &service.id);
+    unmanaged.filter(|id| result.lost.contains(id)).cloned().collect()
+}
+
 fn cause(result: &Survival) -> Option<&'static str> {
     let cause = |warning: &Warning| match warning {
         Warning::UnfencedNode { .. } => Some("fencing is disabled"),
@@ -154,8 +161,16 @@ fn print(console: &mut dyn Console, baseline: &Baseline, results: &[Survival]) {
     let mut rows = vec![["FAILED NODES", "RESULT", "DETAILS"].map(String::from)];
     for result in results {
         let (verdict, details) = if !result.lost.is_empty() {
-            let cause = cause(result).map(|cause| format!(" ({cause})")).unwrap_or_default();
-            ("LOST", shorten(result.lost.iter().cloned()) + &cause)
+            let unmanaged = lost_unmanaged(baseline, result);
+            let unmanaged = (!unmanaged.is_empty()).then(|| format!("not managed: {}", shorten(unmanaged.into_iter())));
+            let causes = Vec::from_iter(cause(result).map(String::from).into_iter().chain(unmanaged));
+            let causes = if causes.is_empty() { String::new() } else { format!(" ({})", causes.join("; ")) };
+            ("LOST", shorten(result.lost.iter().cloned()) + &causes)
+        } else if !result.unfenced.is_empty() {
+            (
+                "BLOCKED",
+                format!("no device can fence {}, and any recovery waits for that", result.unfenced.join(" or ")),
+            )
         } else if result.moved.is_empty() {
             ("survives", "nothing moves".to_string())
         } else {
@@ -167,12 +182,16 @@ fn print(console: &mut dyn Console, baseline: &Baseline, results: &[Survival]) {
     console.print(&format!("{services} on {nodes}:"));
     columns::print(console, &rows);
     console.print("");
+    let subject = if baseline.stopped.is_empty() { "All services" } else { "The running services" };
     for (size, kind) in [(1, "single"), (2, "double")] {
         if let (survived, tried @ 1..) = tally(results, size) {
-            console.print(&format!("All services survive {survived} of {}.", count(tried, &format!("{kind} failure"))));
+            console.print(&format!("{subject} survive {survived} of {}.", count(tried, &format!("{kind} failure"))));
         }
     }
     if !baseline.stopped.is_empty() {
-        console.print(&format!("Stopped even without a failure: {}.", shorten(baseline.stopped.iter().cloned())));
+        let stopped = shorten(baseline.stopped.iter().cloned());
+        console.print(&format!("Not tested, because stopped even without a failure: {stopped}."));
+        console
+            .print("If a service needs an attribute that an agent sets, such as a promotion score, use --node-attr.");
     }
 }

@@ -151,7 +151,7 @@ impl<'a> Cluster<'a> {
         self.clock.now
     }
 
-    fn has_fence_device(&self) -> bool {
+    pub fn has_fence_device(&self) -> bool {
         self.options.has_watchdog || self.tree.all.values().any(Resource::is_fence_device)
     }
 

@@ -18,6 +18,8 @@ pub enum EventError {
     NotPrimitive(String),
     #[error("node `{0}` is not online, so it runs no operations; name another node")]
     NodeOffline(String),
+    #[error("node `{0}` is not online, so it has no transient attributes; bring it up first")]
+    AttributeOfOfflineNode(String),
     #[error("`{0}` names a recurring operation that the resource does not have; {1}")]
     UnknownOperation(OperationResult, String),
 }
@@ -61,6 +63,16 @@ impl Simulation {
             set_value(&mut node.attributes, "standby", if standby { "on" } else { "off" });
         }
         self.cluster.state.node_mut(&name).and_then(|node| node.attributes.remove("standby"));
+        Ok(())
+    }
+
+    /// Sets a transient attribute, as an agent does for a promotion score. It lasts until the node leaves.
+    pub fn set_node_attribute(&mut self, node: &str, name: &str, value: &str) -> Result<(), EventError> {
+        let node = self.node_name(node)?;
+        let Some(state) = self.cluster.state.node_mut(&node).filter(|state| state.is_online()) else {
+            return Err(EventError::AttributeOfOfflineNode(node));
+        };
+        state.attributes.insert(name.to_string(), value.to_string());
         Ok(())
     }
 

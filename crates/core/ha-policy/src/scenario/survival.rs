@@ -2,7 +2,7 @@
 
 use super::{EventError, MAX_TRANSITIONS, Simulation};
 use crate::model::{AgentClass, Role};
-use crate::{Location, Plan, ResourcePlan, Warning};
+use crate::{Blocked, Location, Plan, ResourcePlan, Task, Warning};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A top-level resource that is not a fence device.
@@ -13,6 +13,8 @@ pub struct Service {
     pub nodes: BTreeSet<String>,
     /// The nodes on which it is promoted.
     pub promoted: BTreeSet<String>,
+    /// Whether the cluster may start and stop all its primitives.
+    pub is_managed: bool,
     /// The primitives with at least one healthy instance.
     active: BTreeSet<String>,
 }
@@ -37,8 +39,17 @@ pub struct Survival {
     pub lost: Vec<String>,
     /// The surviving services that run or are promoted on new nodes, with those nodes.
     pub moved: Vec<(String, Vec<String>)>,
+    /// The nodes that no device can fence. Everything that waits for their fencing is blocked.
+    pub unfenced: Vec<String>,
     /// The warnings that the failure adds.
     pub warnings: Vec<Warning>,
+}
+
+impl Survival {
+    /// Whether the cluster recovers completely.
+    pub fn survives(&self) -> bool {
+        self.lost.is_empty() && self.unfenced.is_empty()
+    }
 }
 
 impl Baseline {
@@ -60,8 +71,15 @@ impl Baseline {
         failed.iter().try_for_each(|node| simulation.node_fail(node))?;
         let mut transitions = 0;
         loop {
-            let plan = simulation.plan();
-            let survival = self.compare(&simulation, &plan, failed);
+            let mut plan = simulation.plan();
+            let unfenced = block_impossible_fencing(&mut plan);
+            if !unfenced.is_empty() {
+                // The plan expects its fencing to succeed, so only carrying out the rest shows what runs.
+                simulation.execute(plan);
+                let survival = self.compare(&simulation, &simulation.plan(), |resource| &resource.current, failed);
+                return Ok(Survival { unfenced, ..survival });
+            }
+            let survival = self.compare(&simulation, &plan, |resource| &resource.expected, failed);
             transitions += 1;
             // A second transition is only worth its time if the first leaves something to recover.
             if survival.lost.is_empty() || !plan.has_work() || transitions == MAX_TRANSITIONS {
@@ -71,8 +89,8 @@ impl Baseline {
         }
     }
 
-    fn compare(&self, simulation: &Simulation, plan: &Plan, failed: &[&str]) -> Survival {
-        let after = services(plan, |resource| &resource.expected, &online_nodes(simulation));
+    fn compare(&self, simulation: &Simulation, plan: &Plan, locations: Locations, failed: &[&str]) -> Survival {
+        let after = services(plan, locations, &online_nodes(simulation));
         let after: BTreeMap<&str, &Service> = after.iter().map(|service| (service.id.as_str(), service)).collect();
         let (mut lost, mut moved) = (Vec::new(), Vec::new());
         for before in &self.services {
@@ -94,25 +112,44 @@ impl Baseline {
             has_quorum: simulation.cluster.state.has_quorum,
             lost,
             moved,
+            unfenced: Vec::new(),
             warnings: plan.warnings.iter().filter(|warning| !self.warnings.contains(warning)).cloned().collect(),
         }
     }
+}
+
+/// Selects where a resource is active now, or where it will be.
+type Locations = fn(&ResourcePlan) -> &Vec<Location>;
+
+/// Returns the nodes whose fencing has no device.
+fn block_impossible_fencing(plan: &mut Plan) -> Vec<String> {
+    let mut nodes = Vec::new();
+    for action in &mut plan.actions {
+        if let Task::Fence { node, .. } = &action.task
+            && plan.warnings.contains(&Warning::NoDeviceForNode { node: node.clone() })
+        {
+            nodes.push(node.clone());
+            action.blocked = Some(Blocked::NodeOffline);
+        }
+    }
+    nodes
 }
 
 fn online_nodes(simulation: &Simulation) -> BTreeSet<String> {
     simulation.cluster.state.nodes.iter().filter(|node| node.is_online()).map(|node| node.name.clone()).collect()
 }
 
-fn services(plan: &Plan, locations: fn(&ResourcePlan) -> &Vec<Location>, online: &BTreeSet<String>) -> Vec<Service> {
+fn services(plan: &Plan, locations: Locations, online: &BTreeSet<String>) -> Vec<Service> {
     let mut services: Vec<Service> = Vec::new();
     for resource in plan.resources.iter().filter(|r| !r.orphan && r.agent.class != AgentClass::Stonith) {
         let id = resource.parent.as_ref().unwrap_or(&resource.instance.resource);
         if services.last().is_none_or(|service| service.id != *id) {
             let (nodes, promoted, active) = Default::default();
-            services.push(Service { id: id.clone(), nodes, promoted, active });
+            services.push(Service { id: id.clone(), nodes, promoted, is_managed: true, active });
         }
         let is_stuck = resource.failed && !resource.managed;
         let Some(service) = services.last_mut().filter(|_| !is_stuck) else { continue };
+        service.is_managed &= resource.managed;
         for location in locations(resource).iter().filter(|location| online.contains(&location.node)) {
             service.active.insert(resource.instance.resource.clone());
             service.nodes.insert(location.node.clone());

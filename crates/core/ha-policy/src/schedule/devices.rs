@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::ids::{IdVec, NodeId, ResourceId};
 use crate::model::{FencingTarget, Millis, Role};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Devices<'d, 'a> {
     cluster: &'d Cluster<'a>,
@@ -49,6 +49,15 @@ impl<'d, 'a> Devices<'d, 'a> {
             Some((_, levels)) => levels.into_values().collect(),
             None => self.covering(node).map(|device| vec![self.cluster.tree[device].name.to_string()]).collect(),
         }
+    }
+
+    /// Whether a watchdog fences the node, or all devices of some level exist, are enabled and cover the node.
+    pub fn can_fence(&self, node: NodeId) -> bool {
+        if self.cluster.options.has_watchdog {
+            return true;
+        }
+        let usable = BTreeSet::from_iter(self.covering(node).map(|device| self.cluster.tree[device].name));
+        self.levels(node).iter().any(|level| level.iter().all(|device| usable.contains(device.as_str())))
     }
 
     pub fn unfencers(&self, node: NodeId) -> Vec<String> {

@@ -15,6 +15,8 @@ mod propagate;
 mod sort;
 mod upkeep;
 
+pub use devices::Devices;
+
 use crate::cluster::Cluster;
 use crate::constraints::Constraints;
 use crate::ids::{IdVec, NodeId, ResourceId};

@@ -81,9 +81,8 @@ pub fn actions(context: &Context, graph: &Graph, sorted: Vec<Sorted>, warnings: 
         if blocked == Some(Blocked::Cycle) && !std::mem::replace(&mut has_cycle, true) {
             warnings.push(Warning::OrderCycle { action: task.to_string() });
         }
-        if let Task::Fence { node, levels, .. } = &task
-            && levels.is_empty()
-            && !context.cluster.options.has_watchdog
+        if let Task::Fence { node, .. } = &task
+            && step.node.is_some_and(|host| !writer.devices.can_fence(host))
         {
             warnings.push(Warning::NoDeviceForNode { node: node.clone() });
         }

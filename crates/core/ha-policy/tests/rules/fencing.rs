@@ -3,6 +3,7 @@
 use crate::fixture::*;
 use ha_policy::model::PlacementRules::{Native, Pacemaker};
 use ha_policy::model::*;
+use ha_policy::scenario::Baseline;
 use ha_policy::{Blocked, Task as Step};
 
 fn with_lost_node(rules: PlacementRules, properties: &str) -> Fixture {
@@ -88,4 +89,30 @@ fn a_node_shuts_down_after_its_resources() {
     let mut cluster = Fixture::new(Native, 2);
     cluster.add("a", "").settle().attributes("n1", "shutdown=1");
     assert_sequence(&cluster.plan(), &["stop a on n1", "shut down n1"]);
+}
+
+#[test]
+fn nothing_is_recovered_from_a_node_that_no_device_can_fence() {
+    let faults: [fn(&mut Fixture); 3] = [
+        |cluster| cluster.0.set_target_role("power-clone", Role::Stopped).unwrap(),
+        |cluster| cluster.edit("power").parameters = options("pcmk_host_list=n3"),
+        |cluster| {
+            for node in ["n1", "n2"] {
+                let (target, devices) = (FencingTarget::Node(node.into()), vec!["power".into(), "absent".into()]);
+                cluster.config().fencing_levels.push(FencingLevel { id: String::new(), target, index: 1, devices });
+            }
+        },
+    ];
+    for fault in faults {
+        let mut cluster = Fixture::new(Native, 3);
+        cluster.add("a", "").prefer("a", "n2", 5);
+        assert!(Baseline::new(cluster.0.clone()).lose(&["n2"]).unwrap().survives());
+        fault(&mut cluster);
+        let baseline = Baseline::new(cluster.0.clone());
+        let (busy, idle) = (baseline.lose(&["n2"]).unwrap(), baseline.lose(&["n1"]).unwrap());
+        assert_eq!([busy.lost, busy.unfenced], [["a"], ["n2"]]);
+        assert!(idle.lost.is_empty() && !idle.survives());
+        let Cluster { configuration, state } = &cluster.0.cluster;
+        assert_eq!(ha_policy::unfenceable_nodes(configuration, state, NOW)[..2], ["n1", "n2"]);
+    }
 }

@@ -59,12 +59,16 @@ fn mistaken_events_are_refused_with_a_remedy() {
         ("--op-fail db-disk_monitor_1000@node1=1", "use monitor_15000"),
         ("--node-fail node1 --op-fail db-disk_stop_0@node1=1", "is not online"),
         ("--save /nonexistent/x.xml", "cannot save"),
+        ("--save -", "cannot save to standard output"),
+        ("--node-attr node9:pingd=1", "--node-attr: there is no node `node9`"),
     ] {
         let output = ha(&file, &format!("simulate {events}"));
         assert_eq!((output.code, &*output.stdout), (1, ""), "{events}");
         assert_contains(&output.stderr, words);
     }
     assert_contains(&ha(&file, "simulate --op-fail db-disk_stop_0@node1=1").stderr, "had no effect");
+    assert_contains(&ha(&file, "simulate --op-inject db-disk_monitr@node1=7").stderr, "`monitr` is neither");
+    assert_contains(&ha(EXAMPLE, "simulate --node-attr node1:pingd=1").stderr, "is not online");
     assert_contains(&ha(&file, "explain nothing").stderr, "use one of db, web, mail");
 }
 
@@ -122,4 +126,38 @@ fn what_if_tries_all_failures_and_names_what_is_lost() {
 fn what_if_gives_up_when_its_output_is_closed() {
     let output = Output { is_closed: true, ..Output::default() }.run(EXAMPLE, "what-if");
     assert_eq!((output.code, output.progress.len()), (0, 1));
+}
+
+#[test]
+fn a_node_that_no_device_can_fence_is_noted_and_its_loss_is_not_survived() {
+    let file = edited_example("unfenceable", "node1:1;node2:2;node3:3;node4:4;node5:5", "node2:2;node3:3;node4:4");
+    assert_contains(&ha(&file, "verify").stderr, "no enabled fence device covers node node1");
+    let text = ha(&file, "what-if --failures 1").stdout;
+    for words in ["db (a failed node cannot be fenced)", "BLOCKED   no device can fence node5", "survive 3 of 5"] {
+        assert_contains(&text, words);
+    }
+}
+
+#[test]
+fn what_if_names_the_services_that_wait_for_a_node_attribute() {
+    let additions = "<clone id='mirror'><meta_attributes id='m'><nvpair id='p' name='promotable' value='true'/>\
+        </meta_attributes><primitive id='replica' class='ocf' provider='test' type='Mirror'/></clone></resources>\
+        <constraints><rsc_colocation id='c' rsc='db' with-rsc='mirror' with-rsc-role='Promoted' score='INFINITY'/>";
+    let file = edited_example("attribute", "</resources>\n\n    <constraints>", additions);
+    let text = ha(&file, "what-if --failures 1").stdout;
+    assert!(!text.contains("All services"), "{text}");
+    assert_contains(&text, "stopped even without a failure: db.");
+    let scores = "--node-attr node1:master-replica=10 --node-attr node2:master-replica=5";
+    let text = ha(&file, &format!("what-if --failures 1 {scores}")).stdout;
+    assert_contains(&text, "db to node2");
+    assert_contains(&text, "All services survive 5 of 5");
+}
+
+#[test]
+fn what_if_says_that_a_lost_service_is_not_managed() {
+    let file = running("unmanaged");
+    let meta =
+        r#"<group id="db"><meta_attributes id="m"><nvpair id="u" name="is-managed" value="false"/></meta_attributes>"#;
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(r#"<group id="db">"#, meta)).unwrap();
+    assert_contains(&ha(&file, "what-if --failures 1").stdout, "db (not managed: db)");
 }

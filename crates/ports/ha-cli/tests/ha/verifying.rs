@@ -15,6 +15,9 @@ fn crm_verify_is_silent_for_a_valid_file() {
     assert_eq!((output.code, &*output.stdout, &*output.stderr), (0, "", ""));
     assert_contains(&crm_verify(&["-VV", "--xml-file", EXAMPLE]).stdout, "is valid: 5 nodes, 13 primitives");
     assert_contains(&ha(EXAMPLE, "verify").stdout, "is valid");
+    let noted = edited_example("noted", "\"migration-threshold", "\"migration-treshold");
+    assert_eq!(crm_verify(&["-x", &noted]).stderr, "");
+    assert_contains(&crm_verify(&["-V", "-x", &noted]).stderr, "did you mean");
 }
 
 #[test]
