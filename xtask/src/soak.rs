@@ -105,7 +105,6 @@ impl Run {
             Sim(_) => "sim",
             EndToEnd(_) => "e2e",
             Cargo(_) | Advisories | HaCheck(_) => "other",
-            Cargo(_) | Advisories => "other",
         }
     }
 

@@ -4,7 +4,7 @@
 use crate::hello::Release;
 use crate::snapshot::PieceRequest;
 use serde::{Deserialize, Serialize};
-use types::{ChunkId, CsId, InodeId, LeaseEpoch, MdsId, NodeId, ReplicaId, Seq, SessionId, ViewVer};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, MdsId, NodeId, ReplicaId, Seq, SessionId, Term, ViewVer};
 
 /// The maximum number of replicas in one [`AdminMsg::Replicas`].
 pub const REPLICAS_PER_PAGE: usize = 4096;
@@ -218,9 +218,10 @@ pub struct AffectedFile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Horizon {
     pub chunk: ChunkId,
-    /// At least the start of the highest term that the server has seen.
     pub epoch: LeaseEpoch,
     pub session: SessionId,
+    /// The running server ignores leaders of a lower term. This is not stored, and proves nothing about the metadata.
+    pub term: Term,
 }
 
 /// The state of a complete replica, from which the leader can rebuild a chunk's view.

@@ -12,7 +12,8 @@ pub(crate) fn horizon(store: &ChunkStore, term: Term) -> Horizon {
     let fences = || server.blocked.iter().chain(&server.fenced);
     let mut horizon = Horizon {
         chunk: ChunkId::NONE,
-        epoch: fences().map(|(_, epoch)| *epoch).fold(LeaseEpoch::new(term, 0), Ord::max),
+        epoch: fences().map(|(_, epoch)| *epoch).max().unwrap_or(LeaseEpoch::NONE),
+        term,
         session: SessionId(server.low_water.0.saturating_sub(1)),
     };
     let mut note_session = |session: SessionId| {

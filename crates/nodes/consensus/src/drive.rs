@@ -35,6 +35,8 @@ const APPLY_BYTES: u64 = 8 << 20;
 /// A `Ready` state whose messages are held until its log append is durable.
 struct PendingReady {
     number: u64,
+    /// The term that is durable once it is.
+    term: u64,
     /// `None` if nothing has to become durable. The entry then only preserves the order.
     ticket: Option<Ticket>,
     messages: Vec<pb::Message>,
@@ -52,6 +54,8 @@ pub struct Consensus {
     pub(crate) node: RawNode<RamLog>,
     log: Log,
     waiting: VecDeque<PendingReady>,
+    /// The highest term that is known to be on disk.
+    durable_term: u64,
     ticket: u64,
     persisted: Ticket,
     /// The number of snapshots from peers that the log is switching to.
@@ -104,6 +108,7 @@ impl Consensus {
             node,
             log,
             waiting: VecDeque::new(),
+            durable_term: 0,
             ticket: 0,
             persisted: Ticket(0),
             installing: 0,
@@ -425,6 +430,7 @@ impl Consensus {
         while self.waiting.front().is_some_and(|w| w.ticket.is_none_or(|t| t <= self.persisted)) {
             let Some(w) = self.waiting.pop_front() else { break };
             self.node.on_persist_ready(w.number);
+            self.durable_term = w.term;
             if let Some((index, term)) = w.install {
                 self.installing -= 1;
                 self.delivered = (index, term);
@@ -478,8 +484,14 @@ impl Consensus {
         self.node.mut_store().append(rd.entries());
         append.hard = rd.hs().map(|h| HardState { term: h.term, vote: h.vote, commit: h.commit });
         let must = rd.must_sync();
-        let messages = rd.take_persisted_messages();
+        // A heartbeat response depends only on the term. If it waited for earlier entries too, a slow flush, such as
+        // one behind the deletion of a large snapshot, would make the leader step down.
+        let is_independent =
+            |m: &pb::Message| m.msg_type == MessageType::MsgHeartbeatResponse && m.term <= self.durable_term;
+        let (independent, messages): (Vec<_>, Vec<_>) =
+            rd.take_persisted_messages().into_iter().partition(is_independent);
         self.node.advance_append_async(rd);
+        self.send(independent);
         let mut ticket = None;
         if must {
             let next = *ticket.insert(self.next_ticket());
@@ -489,7 +501,7 @@ impl Consensus {
             // for it.
             self.log.update_commit(hard);
         }
-        self.waiting.push_back(PendingReady { number, ticket, messages, install });
+        self.waiting.push_back(PendingReady { number, term: self.node.raft.term, ticket, messages, install });
         self.deliver(committed);
     }
 

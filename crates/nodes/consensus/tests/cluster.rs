@@ -84,6 +84,8 @@ struct Cluster {
     whole_only: Option<MdsId>,
     trace: u64,
     cut_off: Option<usize>,
+    /// No disk operation completes.
+    are_disks_stalled: bool,
     /// Every membership that any member has reported, by the index at which it took effect.
     groups: BTreeMap<u64, Membership>,
     changes: u64,
@@ -127,6 +129,7 @@ impl Cluster {
             whole_only: None,
             trace: 0,
             cut_off: None,
+            are_disks_stalled: false,
             groups: BTreeMap::new(),
             changes: 0,
         };
@@ -281,7 +284,7 @@ impl Cluster {
         for i in 0..self.nodes.len() {
             // Disks are slow and complete operations in any order.
             for _ in 0..self.rng.below(3) {
-                if self.nodes[i].in_flight.is_empty() || self.nodes[i].core.is_none() {
+                if self.are_disks_stalled || self.nodes[i].in_flight.is_empty() || self.nodes[i].core.is_none() {
                     continue;
                 }
                 let k = self.rng.below(self.nodes[i].in_flight.len() as u64) as usize;
@@ -582,4 +585,16 @@ fn a_change_to_no_voters_or_too_many_is_rejected() {
     assert!(matches!(core.change_membership(&crowd), Err(Refused::Voters { requested: 8, .. })));
     let other = (leader + 1) % 3;
     assert!(matches!(w.nodes[other].core.as_mut().unwrap().change_membership(&all[..1]), Err(Refused::NotLeader(_))));
+}
+
+#[test]
+fn stalled_disks_cause_no_election() {
+    let mut w = Cluster::new(7, 3);
+    w.settle();
+    let terms = w.leaders.len();
+    w.are_disks_stalled = true;
+    w.run(400, NO_FAULTS);
+    w.are_disks_stalled = false;
+    w.settle();
+    assert_eq!(w.leaders.len(), terms);
 }

@@ -86,11 +86,14 @@ pub(crate) fn is_held(m: &MetaServer) -> bool {
 pub(crate) fn check_horizon(m: &mut MetaServer, cs: CsId, horizon: Horizon) {
     let Some(l) = &mut m.leader else { return };
     let is_epoch_ahead = horizon.epoch > l.newest();
-    if l.is_restoring {
+    if l.is_restoring && m.state.restore().is_some_and(|restore| horizon.chunk >= restore.first_new_chunk) {
+        // Another history has run since this restore was prepared, for example that of a second survivor.
+        set_ahead(m, cs);
+    } else if l.is_restoring {
         l.salvage.last_chunk = l.salvage.last_chunk.max(horizon.chunk);
-        if is_epoch_ahead {
+        if is_epoch_ahead || horizon.term > l.term {
             mark!("salvage.term-raised");
-            m.consensus.raise_term(horizon.epoch.term().0 + 1);
+            m.consensus.raise_term(horizon.epoch.term().max(horizon.term).0 + 1);
         }
     } else if is_epoch_ahead || !m.state.has_issued(horizon.session) {
         set_ahead(m, cs);
@@ -166,7 +169,7 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
     let Some(l) = &mut m.leader else { return };
     l.is_restoring = restore.is_some();
     let (reconciling, accepting) = (l.salvage.reconciling.take(), l.salvage.accepting.take());
-    let reconciling = restore.map(|restore| {
+    let reconciling = restore.filter(|_| servers_ahead(m).next().is_none()).map(|restore| {
         let id = m.leader.as_mut().map_or(0, |l| if reconciling.is_none() { l.mint().0 } else { 0 });
         let new = || Reconciling { survey: Survey::new(id, None, now), cursor: None, is_proposed: false };
         step_restore(m, &restore, reconciling.unwrap_or_else(new), fx)

@@ -68,6 +68,27 @@ fn one_survivor_recovers_a_lost_quorum() -> Result<()> {
 }
 
 #[test]
+fn a_second_recovered_survivor_does_not_take_over() -> Result<()> {
+    let mut c = cluster("survivors")?;
+    c.create(3, 1, "1:1")?;
+    c.kill("mds1 mds2 mds3")?;
+    ["mds2", "mds2", "mds3"].into_iter().try_for_each(|dir| c.ok(&format!("metadata recover -r {dir}")).map(drop))?;
+    let is_kept = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with("store.before-recovery");
+    ensure!(fs::read_dir(c.path("mds2"))?.flatten().filter(is_kept).count() == 2);
+    let switch = |c: &mut ManualCluster, from: &str, to: &str| {
+        [from, "cs1"].into_iter().try_for_each(|name| c.stop(name))?;
+        [to, "cs1"].into_iter().try_for_each(|name| c.start(name))
+    };
+    c.start("mds3")?;
+    wait_restored(&c)?;
+    c.put("/file", &pattern(1, MIB))?;
+    switch(&mut c, "mds3", "mds2")?;
+    c.wait_status("the detection", |s| warning(s, "metadata-behind").is_some())?;
+    switch(&mut c, "mds2", "mds3")?;
+    c.verify("/file", &pattern(1, MIB))
+}
+
+#[test]
 fn a_backup_is_restored_after_later_writes_deletes_and_moves() -> Result<()> {
     let mut c = cluster("restore")?;
     c.create(1, 2, "2:1")?;

@@ -171,7 +171,7 @@ messages! {
         "session of client {session} ({client}) was ended and its locks released by `revoke` on {operator}";
 
     // Upgrades, metadata size and lost chunks.
-    level_raised(level): Upgrade, "the cluster was raised to feature level {level}; older releases can no longer serve it";
+    level_raised(level): Upgrade, "the cluster was raised to feature level {level}; older releases can no longer run a metadata server";
     snapshot_failed(mds, error): SnapshotFailed, "metadata server {mds} failed to write a snapshot, so its log keeps growing: {error}";
     memory_low(percent): MetadataFull,
         "the metadata uses {percent} % of mds.memory.limit; at the limit, creating files fails. Delete files or raise the limit";

@@ -61,7 +61,7 @@ pub fn backup(at: &ClusterSpec, a: &Backup) -> Result<()> {
     let name = at.name()?;
     admin::require_server_key(name)?;
     ensure!(
-        std::fs::metadata(&a.file).map_or(true, |existing| existing.is_file()),
+        a.file != Path::new("-") && std::fs::metadata(&a.file).map_or(true, |existing| existing.is_file()),
         "`{}` is not a regular file; give the name of the file to write",
         a.file.display()
     );

@@ -5,7 +5,7 @@ use crate::cluster::ClusterSpec;
 use crate::exit::UNHEALTHY;
 use crate::link::Link;
 use crate::{escape, units};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub struct List {
 A chunk is lost once all its servers have been removed with `rm-cs` while they are down, or if a restore finds no replica of
 it. A remaining replica may lack recent writes. The step cannot be undone, even if the lost servers return.")]
 pub struct AcceptLoss {
-    /// Files in the cluster.
+    /// Paths inside the cluster, as `metadata lost` prints them.
     #[arg(value_name = "PATH", required_unless_present = "all", conflicts_with = "all")]
     paths: Vec<String>,
     /// Take all files that have lost chunks.
@@ -150,9 +150,9 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
     }
     if let Some(first) = left.first() {
         bail!(
-            "{} files, such as {}, have chunks without any replica; add --zeros to fill them with zeros",
-            left.len(),
-            describe(first)
+            "{} has chunks without any replica (files in all: {}); add --zeros to fill them with zeros",
+            describe(first),
+            left.len()
         );
     }
     Ok(())
@@ -165,7 +165,8 @@ fn select(at: &ClusterSpec, a: &AcceptLoss, unreadable: Vec<AffectedFile>) -> Re
     }
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let mut find = |path: &String| {
-        let ino = crate::fs::path::resolve(&mut link, path)?.0.ino;
+        let ino =
+            crate::fs::path::resolve(&mut link, path).context("give a path inside the cluster, not on a mount")?.0.ino;
         match unreadable.iter().find(|file| file.ino == ino) {
             Some(file) if file.problem == FileProblem::Lost => Ok(file.clone()),
             Some(_) => bail!(

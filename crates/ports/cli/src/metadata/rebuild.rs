@@ -5,7 +5,7 @@ use crate::cluster::{ClusterSpec, client_address};
 use crate::link::Link;
 use crate::registry::Kind;
 use crate::repo::{self, MdsRepo};
-use crate::{keys, make, service};
+use crate::{make, service};
 use anyhow::{Context, Result, ensure};
 use host::lock::DirectoryLock;
 use serde_json::json;
@@ -47,10 +47,8 @@ pub fn rebuild(at: &ClusterSpec, a: &Rebuild) -> Result<()> {
     for member in link.status()?.mds.iter().filter(is_old) {
         make::remove_member(&mut link, name, member.id, true)?;
     }
-    let (store, kept) = (repo::store_dir(dir), dir.join(format!("store.damaged-{}", keys::unix_time())));
-    if store.exists() {
-        std::fs::rename(&store, &kept).with_context(|| format!("failed to move `{}` aside", store.display()))?;
-    }
+    let store = repo::store_dir(dir);
+    let kept = store.exists().then(|| super::set_aside(&store, "store.damaged")).transpose()?;
     repo::create_private_dir(&store)?;
     drop(lock);
     let id = make::add_member(link, name, dir, address, old.announce)?;
@@ -64,7 +62,7 @@ pub fn rebuild(at: &ClusterSpec, a: &Rebuild) -> Result<()> {
         return Ok(());
     }
     println!("Metadata server {id} replaces {} at {address}. It fetches the metadata from its peers.", old.id);
-    if kept.exists() {
+    if let Some(kept) = kept {
         println!("The damaged store is kept in {}.", kept.display());
     }
     service::register_new_server(Kind::Mds, name, id.0, dir);

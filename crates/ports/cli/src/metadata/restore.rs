@@ -85,17 +85,20 @@ pub fn recover(at: &ClusterSpec, a: &Recover) -> Result<()> {
     let desc = MdsRepo { announce: old.announce, ..prepare(at, &source, own, &a.options)? };
 
     // The old store is replaced in one step, and kept.
-    let (store, kept) = (repo::store_dir(dir), dir.join(format!("store.before-recovery-{}", keys::unix_time())));
-    let as_of = source.state.position().time;
+    let (store, new, as_of) = (repo::store_dir(dir), dir.join("store.new"), source.state.position().time);
     let replace = || -> Result<()> {
-        repo::create_private_dir(&kept)?;
-        format(&kept, source, &desc)?;
-        repo::give_to_owner_of(&store, &kept)?;
-        Ok(rustix::fs::renameat_with(CWD, &kept, CWD, &store, RenameFlags::EXCHANGE)?)
+        if new.exists() {
+            fs::remove_dir_all(&new)?; // Left by an interrupted run.
+        }
+        repo::create_private_dir(&new)?;
+        format(&new, source, &desc)?;
+        repo::give_to_owner_of(&store, &new)?;
+        Ok(rustix::fs::renameat_with(CWD, &new, CWD, &store, RenameFlags::EXCHANGE)?)
     };
     replace()
-        .inspect_err(|_| drop(fs::remove_dir_all(&kept)))
+        .inspect_err(|_| drop(fs::remove_dir_all(&new)))
         .context("failed to write the new store; nothing was changed")?;
+    let kept = super::set_aside(&new, "store.before-recovery")?;
     repo::write(dir, "mds.json", &desc)?;
     if !a.options.json {
         println!("The previous store is kept in {}.", kept.display());
@@ -108,6 +111,11 @@ pub fn restore(at: &ClusterSpec, a: &Restore) -> Result<()> {
     let backup_file::Contents { origin, info, state } = backup_file::read(&a.file)?;
     let source = Source { state, origin, term: info.term, highest_term: info.term };
     let (desc, as_of) = (prepare(at, &source, None, &a.options)?, source.state.position().time);
+    ensure!(
+        !repo::store_dir(dir).exists() || ["mds.json", "cs.json"].iter().any(|file| dir.join(file).exists()),
+        "`{}` has a store but no configuration; if an interrupted restore has left it, delete the directory and try again",
+        dir.display()
+    );
     repo::create_repository_dir(dir)?;
     let store = repo::store_dir(dir);
     let create = || format(&store, source, &desc).and_then(|()| repo::write(dir, "mds.json", &desc));

@@ -25,8 +25,8 @@ pub fn evaluate(name: &str, r: &ClusterReport, s: &MetadataStatus, v: &mut Verdi
     let (held, step) = if !s.servers_ahead.is_empty() {
         let step = format!(
             "[metadata-behind] chunk servers {} have seen newer metadata, so a metadata directory was probably restored \
-             from a copy. If newer metadata servers exist, start those instead. Otherwise stop all metadata servers and \
-             run `pstorage metadata recover -r DIR` on one",
+             from a copy. If newer metadata servers exist, start those instead and restart the chunk servers. Otherwise \
+             stop all metadata servers, check the clock, and run `pstorage metadata recover -r DIR` on one",
             format_ids(&s.servers_ahead)
         );
         ("the metadata is older than the data", step)
@@ -34,8 +34,8 @@ pub fn evaluate(name: &str, r: &ClusterReport, s: &MetadataStatus, v: &mut Verdi
         let step = match restore.awaited[..] {
             [] => "[restoring] no action needed: the restored metadata is being compared with the chunk servers".into(),
             _ => format!(
-                "[restoring] waiting for chunk servers {} to list their replicas: start them with this release, or give \
-                 them up with `pstorage -c {name} rm-cs --force ID`",
+                "[restoring] waiting for chunk servers {} to list their replicas: start or restart them with this \
+                 release. Only if they are gone for good, give them up with `pstorage -c {name} rm-cs --force ID`",
                 format_ids(&restore.awaited)
             ),
         };
