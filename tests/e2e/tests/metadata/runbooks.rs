@@ -72,12 +72,16 @@ fn a_second_recovered_survivor_does_not_take_over() -> Result<()> {
     let mut c = cluster("survivors")?;
     c.create(3, 1, "1:1")?;
     c.kill("mds1 mds2 mds3")?;
-    ["mds2", "mds2", "mds3"].into_iter().try_for_each(|dir| c.ok(&format!("metadata recover -r {dir}")).map(drop))?;
+    ["mds1", "mds1", "mds2", "mds3"]
+        .into_iter()
+        .try_for_each(|dir| c.ok(&format!("metadata recover -r {dir}")).map(drop))?;
     let is_kept = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with("store.before-recovery");
-    ensure!(fs::read_dir(c.path("mds2"))?.flatten().filter(is_kept).count() == 2);
+    ensure!(fs::read_dir(c.path("mds1"))?.flatten().filter(is_kept).count() == 2);
     let switch = |c: &mut ManualCluster, from: &str, to: &str| {
         [from, "cs1"].into_iter().try_for_each(|name| c.stop(name))?;
-        [to, "cs1"].into_iter().try_for_each(|name| c.start(name))
+        c.start(to)?;
+        c.wait_status("a leader", |s| s["report"]["current"] == true)?;
+        c.start("cs1")
     };
     c.start("mds3")?;
     wait_restored(&c)?;
