@@ -14,6 +14,8 @@ mod sequence;
 mod table;
 mod utilization;
 
+pub use colocation::is_same_place;
+
 use crate::cluster::Cluster;
 use crate::cluster::tree::Kind;
 use crate::constraints::Constraints;

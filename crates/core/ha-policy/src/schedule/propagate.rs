@@ -4,9 +4,12 @@
 
 use super::Context;
 use super::graph::{Adjacency, Edge, Graph, Link, Need, Obstacle, Step, Verb, completion};
+use crate::cluster::tree::Kind;
+use crate::constraints::colocation::Colocation;
 use crate::ids::{IdVec, NodeId, ResourceId, StepId};
 use crate::model::OrderAction::{self, Promote, Start, Stop};
 use crate::model::{Role, Score};
+use crate::placement::is_same_place;
 use crate::plan::{Blocked, Reason};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -62,6 +65,7 @@ fn spread<'a>(context: &Context<'_, 'a>, graph: &mut Graph<'a>, seamless: &BTree
         propagator.queued[step] = false;
         propagator.inform_parent(step);
         propagator.hold_back_dependents(step);
+        propagator.hold_back_local_dependents(step);
         outgoing.of(step).iter().for_each(|&edge| propagator.apply(edge));
         incoming.of(step).iter().filter(|edge| edge.link != Link::AnyOf).for_each(|&edge| propagator.apply(edge));
     }
@@ -139,7 +143,7 @@ impl Propagator<'_, '_, '_> {
         }
     }
 
-    /// A resource must not start beside a primary that does not.
+    /// If no part of a top-level primary can start, its dependents cannot start anywhere.
     fn hold_back_dependents(&mut self, id: StepId) {
         let (context, step) = (self.context, &self.graph.steps[id]);
         let (Verb::Do(action @ (Start | Promote)), Some(resource), Some(_)) = (step.verb, step.resource, step.node)
@@ -166,6 +170,60 @@ impl Propagator<'_, '_, '_> {
                 }
             }
         }
+    }
+
+    /// Under the native rules, one blocked member or instance holds back the dependents that were placed beside it.
+    fn hold_back_local_dependents(&mut self, id: StepId) {
+        let (context, step) = (self.context, &self.graph.steps[id]);
+        let (Verb::Do(action @ (Start | Promote)), Some(resource), Some(node)) = (step.verb, step.resource, step.node)
+        else {
+            return;
+        };
+        let (cluster, colocations) = (context.cluster, &context.constraints.colocations);
+        // An unmanaged resource stays active even if its start is blocked.
+        if !cluster.options.is_native() || !step.is_blocked() || !cluster.status[resource].managed {
+            return;
+        }
+        // Placement ignores a mandatory colocation with a group whose members need not share a node.
+        let is_spread = |id: ResourceId| matches!(cluster.tree[id].kind, Kind::Group { colocated: false, .. });
+        let primaries = cluster.tree.lineage(resource).filter(|&primary| !is_spread(primary));
+        for tie in primaries.flat_map(|primary| &colocations.ties[primary].dependents).map(|&tie| &colocations.all[tie])
+        {
+            if tie.score != Score::INFINITY
+                || (action == Promote) != (tie.primary_role == Some(Role::Promoted))
+                || self.has_usable_primary(tie, action, node)
+            {
+                continue;
+            }
+            let held = if tie.dependent_role == Some(Role::Promoted) { Promote } else { Start };
+            for dependent in cluster.tree.primitives(tie.dependent) {
+                if cluster.status[dependent].managed
+                    && self.is_placed_at(dependent, tie.dependent_role, tie.attribute, node)
+                    && let Some(step) = self.graph.first(dependent, held)
+                {
+                    self.block(step, Obstacle::WaitsFor(id));
+                }
+            }
+        }
+    }
+
+    /// Whether the whole primary, or a whole instance of it, can still satisfy the colocation on `node`.
+    fn has_usable_primary(&self, tie: &Colocation, action: OrderAction, node: NodeId) -> bool {
+        let (cluster, graph) = (self.context.cluster, &*self.graph);
+        let primary = &cluster.tree[tie.primary];
+        let candidates = if primary.is_clone() { &primary.children[..] } else { std::slice::from_ref(&tie.primary) };
+        let is_usable = |id: ResourceId| {
+            let can_run = || graph.first(id, action).is_some_and(|step| !graph.steps[step].is_blocked());
+            self.is_placed_at(id, tie.primary_role, tie.attribute, node) && (!cluster.status[id].managed || can_run())
+        };
+        candidates.iter().any(|&candidate| cluster.tree.primitives(candidate).all(is_usable))
+    }
+
+    /// Whether a primitive is to have `role` on `node`, or on a node with the same value of `attribute`.
+    fn is_placed_at(&self, id: ResourceId, role: Option<Role>, attribute: Option<&str>, node: NodeId) -> bool {
+        let target = self.context.targets[id];
+        role.is_none_or(|role| role == target.role)
+            && target.node.is_some_and(|own| is_same_place(self.context.cluster, attribute, own, node))
     }
 
     fn steps_below(&self, resource: ResourceId, action: OrderAction) -> Vec<StepId> {

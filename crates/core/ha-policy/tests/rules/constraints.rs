@@ -1,7 +1,7 @@
 //! Locations, colocations, orders and capacities.
 
 use crate::fixture::*;
-use ha_policy::model::PlacementRules::Pacemaker;
+use ha_policy::model::PlacementRules::{Native, Pacemaker};
 use ha_policy::model::*;
 use ha_policy::{Blocked, Decision, Source};
 
@@ -132,6 +132,34 @@ fn only_a_mandatory_symmetrical_order_stops_an_active_dependent() {
         (order.kind, order.symmetrical) = (kind, Some(symmetrical));
         cluster.settle().0.set_target_role("a", Role::Stopped).unwrap();
         assert_eq!(cluster.place("b"), expected);
+    }
+}
+
+#[test]
+fn a_blocked_group_member_holds_back_what_is_colocated_with_it() {
+    for (rules, expected) in [(Native, ""), (Pacemaker, "n1:S")] {
+        for primary in ["b", "g"] {
+            let mut cluster = Fixture::new(rules, 1);
+            cluster.add("base", "").group("g", &["a", "b"]).add("app", "").add("other", "").order("base", "b");
+            cluster.colocate("app", primary, MUST).colocate("other", "a", MUST);
+            assert_eq!(cluster.place("app"), "n1:S");
+            cluster.0.set_target_role("base", Role::Stopped).unwrap();
+            assert_eq!(["a", "b", "app", "other"].map(|id| cluster.place(id)), ["n1:S", "", expected, "n1:S"]);
+            assert_eq!(cluster.add("late", "").colocate("late", primary, MUST).place("late"), expected);
+        }
+    }
+}
+
+#[test]
+fn a_blocked_instance_holds_back_only_the_dependents_on_its_node() {
+    for (rules, expected) in [(Native, ""), (Pacemaker, "n2:S")] {
+        let mut cluster = Fixture::new(rules, 2);
+        cluster.clone_of("base", "").prefer("base-clone", "n2", -MUST);
+        cluster.clone_of("fs", "interleave=true").order("base-clone", "fs-clone");
+        for (app, banned) in [("a", "n2"), ("b", "n1")] {
+            cluster.add(app, "").prefer(app, banned, -MUST).colocate(app, "fs-clone", MUST);
+        }
+        assert_eq!(["fs", "a", "b"].map(|id| cluster.place(id)), ["n1:S", "n1:S", expected]);
     }
 }
 
