@@ -32,7 +32,8 @@ pub struct ManualCluster {
 }
 
 impl ManualCluster {
-    /// Prepares an empty cluster in the new directory `dir`, which is removed when the cluster is dropped.
+    /// Prepares an empty cluster in the new directory `dir`, which is removed when the cluster is dropped, unless
+    /// `PSTORAGE_KEEP` is set.
     pub fn new(dir: &Path, program: &Path) -> Result<ManualCluster> {
         let (block, config) = (free_block(&[2510, 2511])?, dir.join("etc/clusters").join(NAME));
         fs::create_dir_all(&config)?;

@@ -319,7 +319,7 @@ pub(crate) struct Leader {
     pub lasts: BTreeMap<ChunkId, Seq>,
     pub fences: BTreeMap<SessionId, SessionFence>,
     pub takeovers: BTreeMap<ChunkId, Running>,
-    pub takeover_queue: VecDeque<ChunkId>,
+    pub takeover_queue: crate::chunk_queue::ChunkQueue,
     pub delayed_takeovers: BTreeMap<ChunkId, DelayedTakeover>,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
@@ -385,7 +385,7 @@ impl Leader {
             lasts: BTreeMap::new(),
             fences: BTreeMap::new(),
             takeovers: BTreeMap::new(),
-            takeover_queue: VecDeque::new(),
+            takeover_queue: Default::default(),
             delayed_takeovers: BTreeMap::new(),
             seals: BTreeMap::new(),
             joins: BTreeMap::new(),

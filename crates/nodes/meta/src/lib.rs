@@ -21,6 +21,7 @@ mod admin;
 mod attr_cache;
 mod capacity;
 mod census;
+mod chunk_queue;
 mod disks;
 mod divergence;
 mod event_history;

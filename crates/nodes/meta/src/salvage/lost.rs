@@ -90,7 +90,7 @@ pub(crate) fn on_changed(m: &mut MetaServer, chunks: &[ChunkId]) {
         l.salvage.lost.has_news |= m.state.lost_chunks().contains(chunk);
         l.takeovers.remove(chunk);
         l.delayed_takeovers.remove(chunk);
-        l.takeover_queue.retain(|queued| queued != chunk);
+        l.takeover_queue.remove(chunk);
         l.unwanted.retain(|(unwanted, _)| unwanted != chunk);
         l.lasts.remove(chunk);
         if let Some(ino) = m.state.chunk(*chunk).map(|r| r.ino) {
