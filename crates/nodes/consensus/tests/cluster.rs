@@ -527,7 +527,7 @@ fn a_clean_shutdown_keeps_everything_and_is_recorded() {
 #[test]
 fn membership_changes_survive_heavy_faults() {
     let (mut changes, mut applied, mut joined) = (0, 0, 0);
-    for seed in 100..115 {
+    for seed in 100..119 {
         let mut w = Cluster::with_spares(seed, 3, 3);
         w.run(8000, Faults { changes: true, ..HEAVY_FAULTS });
         w.settle();
