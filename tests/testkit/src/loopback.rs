@@ -1,8 +1,10 @@
 //! Allocates unused loopback addresses: a block of six for the hosts of one test, or a single port.
 
 use crate::rng::Rng;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, getsockname, setsockopt, socket, sockopt};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener};
+use std::os::fd::AsRawFd;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The number of addresses in a block: a /29 without its first and last address.
@@ -34,7 +36,7 @@ pub fn free_block(ports: &[u16]) -> io::Result<AddressBlock> {
         let net = [127, 1 + rng.below(254) as u8, rng.below(256) as u8, (rng.below(32) * 8) as u8];
         let addresses = std::array::from_fn(|i| Ipv4Addr::new(net[0], net[1], net[2], net[3] + 1 + i as u8));
         let Ok(claim) = TcpListener::bind((addresses[0], CLAIM_PORT)) else { continue };
-        let free = |a: &Ipv4Addr| ports.iter().all(|p| TcpListener::bind((*a, *p)).is_ok());
+        let free = |a: &Ipv4Addr| ports.iter().all(|p| bind_without_listening(SocketAddrV4::new(*a, *p)).is_ok());
         if addresses.iter().all(free) {
             return Ok(AddressBlock { addresses, _claim: claim });
         }
@@ -47,7 +49,16 @@ pub fn free_block(ports: &[u16]) -> io::Result<AddressBlock> {
 
 /// Returns a port that is currently free on `address`. It is not reserved, so bind it promptly.
 pub fn free_port(address: Ipv4Addr) -> io::Result<SocketAddr> {
-    TcpListener::bind((address, 0))?.local_addr()
+    bind_without_listening(SocketAddrV4::new(address, 0))
+}
+
+/// A process that another thread forks at this moment keeps a copy of the socket until it executes its program. If the
+/// socket were listening, that copy would make the caller's own bind fail.
+fn bind_without_listening(address: SocketAddrV4) -> io::Result<SocketAddr> {
+    let probe = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    setsockopt(&probe, sockopt::ReuseAddr, &true)?;
+    bind(probe.as_raw_fd(), &SockaddrIn::from(address))?;
+    Ok(SocketAddrV4::from(getsockname::<SockaddrIn>(probe.as_raw_fd())?).into())
 }
 
 #[cfg(test)]
@@ -56,9 +67,9 @@ mod tests {
 
     #[test]
     fn blocks_are_disjoint_and_usable() {
-        let blocks: Vec<AddressBlock> = (0..8).map(|_| free_block(&[2510, 2511]).unwrap()).collect();
+        let blocks: Vec<AddressBlock> = (0..8).map(|_| free_block(&[2598, 2599]).unwrap()).collect();
         let mut all: Vec<Ipv4Addr> = blocks.iter().flat_map(|b| *b.addresses()).collect();
-        let _bound: Vec<TcpListener> = all.iter().map(|a| TcpListener::bind((*a, 2510)).unwrap()).collect();
+        let _bound: Vec<TcpListener> = all.iter().map(|a| TcpListener::bind((*a, 2598)).unwrap()).collect();
         all.sort();
         all.dedup();
         assert_eq!(all.len(), 8 * BLOCK_SIZE);
