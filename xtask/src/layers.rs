@@ -35,9 +35,9 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "testkit"),
 ];
 /// The `base` crates that `core` may use. None of them accesses a disk, the network or a clock.
-const CORE_INTERNAL_DEPENDENCIES: [&str; 4] = ["types", "checksum", "marks", "wire"];
+const CORE_INTERNAL_DEPENDENCIES: [&str; 5] = ["types", "checksum", "marks", "wire", "block"];
 /// The external crates that `core` may use. Their results depend only on their input.
-const CORE_EXTERNAL_DEPENDENCIES: [&str; 3] = ["postcard", "serde", "thiserror"];
+const CORE_EXTERNAL_DEPENDENCIES: [&str; 4] = ["bytes", "postcard", "serde", "thiserror"];
 /// Crate and module names that are too vague to keep unrelated code out.
 pub const VAGUE_NAMES: [&str; 5] = ["util", "utils", "common", "misc", "helpers"];
 

@@ -1,0 +1,162 @@
+//! Nonblocking TCP and Unix stream sockets.
+
+use rustix::io::Errno;
+use rustix::net::{self, SendAncillaryBuffer, SendFlags, SocketFlags, sockopt};
+use std::fs;
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A peer whose host has gone is noticed after `KEEP_IDLE + KEEP_COUNT * KEEP_INTERVAL`.
+const KEEP_IDLE: Duration = Duration::from_secs(30);
+const KEEP_INTERVAL: Duration = Duration::from_secs(10);
+const KEEP_COUNT: u32 = 6;
+
+/// A listening socket. Dropping it removes a Unix socket's file.
+#[derive(Debug)]
+pub struct Listener {
+    fd: OwnedFd,
+    place: Place,
+}
+
+#[derive(Debug)]
+enum Place {
+    Tcp(SocketAddr),
+    Unix { path: PathBuf, inode: u64 },
+}
+
+impl Listener {
+    pub fn tcp(address: SocketAddr) -> io::Result<Listener> {
+        let listener = TcpListener::bind(address).map_err(|e| explain(e, &address.to_string()))?;
+        listener.set_nonblocking(true)?;
+        Ok(Listener { place: Place::Tcp(listener.local_addr()?), fd: listener.into() })
+    }
+
+    /// Listens at `path`. A socket that a dead process has left there is replaced, and any other file is kept.
+    pub fn unix(path: &Path) -> io::Result<Listener> {
+        let failed = |e| explain(e, &format!("`{}`", path.display()));
+        match fs::symlink_metadata(path) {
+            Ok(file) if !file.file_type().is_socket() => {
+                return Err(failed(io::Error::other("the file exists and is not a socket; choose another path")));
+            }
+            Ok(_) if UnixStream::connect(path).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused) => {
+                fs::remove_file(path).map_err(failed)?;
+            }
+            _ => {}
+        }
+        let listener = UnixListener::bind(path).map_err(failed)?;
+        listener.set_nonblocking(true)?;
+        let place = Place::Unix { path: path.to_owned(), inode: fs::symlink_metadata(path)?.ino() };
+        Ok(Listener { fd: listener.into(), place })
+    }
+
+    /// The address of a TCP listener, with the actual port.
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self.place {
+            Place::Tcp(address) => Some(address),
+            Place::Unix { .. } => None,
+        }
+    }
+
+    /// Returns the next pending connection. After an error such as too many open files the listener stays readable, so the
+    /// caller should stop watching it for a while.
+    pub fn accept(&self) -> io::Result<Option<Stream>> {
+        let (fd, peer) = match net::acceptfrom_with(&self.fd, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
+            Ok(accepted) => accepted,
+            Err(Errno::AGAIN | Errno::INTR | Errno::CONNABORTED) => return Ok(None),
+            Err(e) => return Err(e.into()),
+        };
+        let peer = peer.and_then(|address| address.try_into().ok());
+        if peer.is_some() {
+            sockopt::set_tcp_nodelay(&fd, true)?;
+            sockopt::set_socket_keepalive(&fd, true)?;
+            sockopt::set_tcp_keepidle(&fd, KEEP_IDLE)?;
+            sockopt::set_tcp_keepintvl(&fd, KEEP_INTERVAL)?;
+            sockopt::set_tcp_keepcnt(&fd, KEEP_COUNT)?;
+        }
+        Ok(Some(Stream { fd, peer }))
+    }
+}
+
+fn explain(error: io::Error, place: &str) -> io::Error {
+    let hint = match error.kind() {
+        ErrorKind::AddrInUse => "; another process is listening there: stop it or choose another address",
+        ErrorKind::AddrNotAvailable => "; no interface of this host has that address",
+        ErrorKind::NotFound => "; create its directory first",
+        ErrorKind::InvalidInput => "; the path of a socket may have at most 107 bytes",
+        _ => "",
+    };
+    io::Error::new(error.kind(), format!("cannot listen on {place}: {error}{hint}"))
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // A successor may already have put its own socket there.
+        if let Place::Unix { path, inode } = &self.place
+            && fs::symlink_metadata(path).is_ok_and(|file| file.ino() == *inode)
+        {
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+/// A connection. Writing to one that the peer has closed raises no SIGPIPE.
+#[derive(Debug)]
+pub struct Stream {
+    fd: OwnedFd,
+    peer: Option<SocketAddr>,
+}
+
+impl Stream {
+    /// Adopts one end of a socket pair.
+    pub fn from_unix(stream: UnixStream) -> io::Result<Stream> {
+        stream.set_nonblocking(true)?;
+        Ok(Stream { fd: stream.into(), peer: None })
+    }
+
+    /// The remote address of a TCP connection.
+    pub fn peer(&self) -> Option<SocketAddr> {
+        self.peer
+    }
+
+    /// The local address of a TCP connection.
+    pub fn local(&self) -> Option<SocketAddr> {
+        net::getsockname(&self.fd).ok()?.try_into().ok()
+    }
+}
+
+impl AsFd for Stream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::io::read(&self.fd, buffer)?)
+    }
+}
+
+impl Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(net::send(&self.fd, bytes, SendFlags::NOSIGNAL)?)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        Ok(net::sendmsg(&self.fd, slices, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
