@@ -9,12 +9,14 @@ mod log_limit;
 mod poller;
 mod send_queue;
 mod socket;
+mod space_retry;
 
 pub use files::LocalFiles;
 pub use log_limit::ConnectionLog;
 pub use poller::{Interest, Poller, Ready};
 pub use send_queue::SendQueue;
 pub use socket::{Listener, Stream};
+pub use space_retry::SpaceRetry;
 
 use block::{Backend, Event};
 use std::io;
