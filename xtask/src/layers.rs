@@ -31,6 +31,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("pstorage", "mount"),
     ("pstorage", "ha-cli"),
     ("ha-cli", "cib"),
+    ("nbd", "gateway"),
     ("e2e", "testkit"),
     ("bench", "testkit"),
 ];

@@ -1,0 +1,312 @@
+//! The fixed newstyle handshake: answers options until the client has chosen an export.
+
+use crate::Config;
+use crate::channel::{Channel, Ending};
+use crate::export::Export;
+use crate::option::{ClientOption, RawOption};
+use crate::output::{Output, printable};
+use crate::protocol::*;
+use block::{Backend, Error, Handle, Info, TRANSFER_MAX};
+use bytes::Bytes;
+use std::sync::Arc;
+
+const BLOCK_MIN: u32 = 1;
+const BLOCK_PREFERRED: u32 = 4096;
+/// No further option is read while this many bytes of replies are unsent.
+const UNSENT_MAX: usize = 16 << 10;
+
+pub struct Handshake {
+    config: Arc<Config>,
+    state: State,
+    no_zeroes: bool,
+    encrypted: bool,
+    structured_replies: bool,
+    /// The device for which the client has selected `base:allocation`.
+    block_status_for: Option<String>,
+}
+
+enum State {
+    ClientFlags,
+    Options,
+    /// `NBD_OPT_STARTTLS` has been accepted, and the socket has not switched to TLS yet.
+    StartingTls,
+    Listing,
+    Opening {
+        name: String,
+        purpose: Purpose,
+    },
+}
+
+/// Why a device is opened.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Attach,
+    ExportName,
+    /// `NBD_OPT_INFO` or `NBD_OPT_GO`.
+    Info {
+        code: u32,
+        wants_name: bool,
+    },
+}
+
+impl Handshake {
+    /// Greets a client.
+    pub fn new(config: Arc<Config>, output: &mut Output) -> Handshake {
+        let flags = hello::FIXED_NEWSTYLE | hello::NO_ZEROES;
+        output.message(&[&INIT_MAGIC.to_be_bytes(), &OPTION_MAGIC.to_be_bytes(), &flags.to_be_bytes()], Bytes::new());
+        Handshake::in_state(config, State::ClientFlags)
+    }
+
+    /// Opens a device without exchanging any message.
+    pub fn skip(config: Arc<Config>, channel: &Channel, backend: &mut dyn Backend, name: &str) -> Handshake {
+        backend.open(channel.tag(0), name, config.access());
+        Handshake::in_state(config, State::Opening { name: name.to_owned(), purpose: Purpose::Attach })
+    }
+
+    fn in_state(config: Arc<Config>, state: State) -> Handshake {
+        Handshake {
+            config,
+            state,
+            no_zeroes: false,
+            encrypted: false,
+            structured_replies: false,
+            block_status_for: None,
+        }
+    }
+
+    /// Input is also read while the backend is busy, in order to notice a client that gives up.
+    pub fn wants_input(&self) -> bool {
+        !matches!(self.state, State::StartingTls | State::Opening { purpose: Purpose::Attach, .. })
+    }
+
+    pub fn is_waiting_for_backend(&self) -> bool {
+        matches!(self.state, State::Listing | State::Opening { .. })
+    }
+
+    /// Returns true once after `NBD_OPT_STARTTLS` has been accepted. All later input must come through TLS.
+    pub fn start_tls(&mut self) -> bool {
+        let starting = matches!(self.state, State::StartingTls);
+        if starting {
+            // No other option is accepted before TLS, so there is no negotiated state to reset.
+            (self.state, self.encrypted) = (State::Options, true);
+        }
+        starting
+    }
+
+    /// Handles the complete messages that have been received.
+    pub fn advance(&mut self, channel: &mut Channel, backend: &mut dyn Backend) -> Result<(), Ending> {
+        if let (State::ClientFlags, Some(flags)) = (&self.state, Fields(channel.input.bytes()).u32()) {
+            channel.input.consume(4);
+            self.on_client_flags(flags).map_err(Ending::Rejected)?;
+        }
+        while matches!(self.state, State::Options) && channel.output.held() < UNSENT_MAX {
+            let Some(raw) = RawOption::split(channel.input.bytes()).map_err(Ending::Rejected)? else { break };
+            let (code, size, option) = (raw.code, raw.size(), raw.decode());
+            channel.input.consume(size);
+            self.on_option(channel, backend, code, option)?;
+        }
+        Ok(())
+    }
+
+    fn on_client_flags(&mut self, flags: u32) -> Result<(), String> {
+        if flags >> 24 == 0x16 {
+            return Err("the client started TLS without NBD_OPT_STARTTLS; use an NBD client with an nbds:// URI".into());
+        }
+        if flags & !u32::from(hello::FIXED_NEWSTYLE | hello::NO_ZEROES) != 0 {
+            return Err(format!("unknown client flags {flags:#010x}; the peer is probably not an NBD client"));
+        }
+        if flags & u32::from(hello::FIXED_NEWSTYLE) == 0 && self.config.tls.is_some() {
+            return Err("TLS is required, and the client lacks the fixed newstyle handshake that TLS needs".into());
+        }
+        self.no_zeroes = flags & u32::from(hello::NO_ZEROES) != 0;
+        self.state = State::Options;
+        Ok(())
+    }
+
+    fn on_option(
+        &mut self,
+        channel: &mut Channel,
+        backend: &mut dyn Backend,
+        code: u32,
+        option: Result<ClientOption, &str>,
+    ) -> Result<(), Ending> {
+        if self.config.tls.is_some() && !self.encrypted && !matches!(code, opt::STARTTLS | opt::ABORT) {
+            let text = "this server requires TLS; use an nbds:// URI, or tls-creds in QEMU";
+            return refuse(channel, code, rep::ERR_TLS_REQD, text);
+        }
+        if code == opt::SET_META_CONTEXT {
+            // The previous selection also ends if this option fails.
+            self.block_status_for = None;
+        }
+        match option {
+            Err(text) => return refuse(channel, code, rep::ERR_INVALID, text),
+            // Clients probe for extensions, so this is not worth a log line.
+            Ok(ClientOption::Unsupported) => channel.output.option_error(code, rep::ERR_UNSUP, "unsupported option"),
+            Ok(ClientOption::Abort) => {
+                channel.output.option_reply(code, rep::ACK, &[]);
+                return Err(Ending::Disconnected);
+            }
+            Ok(ClientOption::StartTls) => return self.on_start_tls(channel),
+            Ok(ClientOption::List) => {
+                backend.list(channel.tag(0));
+                self.state = State::Listing;
+            }
+            Ok(ClientOption::StructuredReply) => {
+                self.structured_replies = true;
+                channel.output.option_reply(code, rep::ACK, &[]);
+            }
+            Ok(ClientOption::MetaContext { name, matches }) => {
+                return self.on_meta_context(channel, code, &name, matches);
+            }
+            Ok(ClientOption::ExportName(name)) => return self.open(channel, backend, &name, Purpose::ExportName),
+            Ok(ClientOption::Info { name, wants_name }) => {
+                return self.open(channel, backend, &name, Purpose::Info { code, wants_name });
+            }
+        }
+        Ok(())
+    }
+
+    fn on_start_tls(&mut self, channel: &mut Channel) -> Result<(), Ending> {
+        if self.config.tls.is_none() {
+            return refuse(channel, opt::STARTTLS, rep::ERR_POLICY, "this server has no TLS certificates configured");
+        }
+        if self.encrypted {
+            return refuse(channel, opt::STARTTLS, rep::ERR_INVALID, "TLS is already in use");
+        }
+        // These bytes would otherwise be handled as if they had come through TLS.
+        if !channel.input.bytes().is_empty() {
+            return Err(Ending::Rejected("plaintext follows NBD_OPT_STARTTLS".into()));
+        }
+        channel.output.option_reply(opt::STARTTLS, rep::ACK, &[]);
+        self.state = State::StartingTls;
+        Ok(())
+    }
+
+    /// All devices have the same context, so a wrong name is only reported when the client opens the export.
+    fn on_meta_context(&mut self, channel: &mut Channel, code: u32, name: &str, matches: bool) -> Result<(), Ending> {
+        let selects = code == opt::SET_META_CONTEXT;
+        if selects && !self.structured_replies {
+            return refuse(channel, code, rep::ERR_INVALID, "metadata contexts need structured replies");
+        }
+        if matches {
+            let id = if selects { ALLOCATION_CONTEXT_ID } else { 0 };
+            channel.output.option_reply(code, rep::META_CONTEXT, &[&id.to_be_bytes(), ALLOCATION_CONTEXT]);
+            if selects {
+                self.block_status_for = self.config.resolve(name).map(str::to_owned);
+            }
+        }
+        channel.output.option_reply(code, rep::ACK, &[]);
+        Ok(())
+    }
+
+    fn open(
+        &mut self,
+        channel: &mut Channel,
+        backend: &mut dyn Backend,
+        name: &str,
+        purpose: Purpose,
+    ) -> Result<(), Ending> {
+        let Some(device) = self.config.resolve(name) else {
+            let reason = match name {
+                "" => "this server has no default export; add the volume's name to the URI",
+                _ => "this server does not export it; `nbdinfo --list` shows the exports",
+            };
+            return cannot_open(channel, name, purpose, reason);
+        };
+        backend.open(channel.tag(0), device, self.config.access());
+        self.state = State::Opening { name: device.to_owned(), purpose };
+        Ok(())
+    }
+
+    pub fn on_listed(&mut self, channel: &mut Channel, result: Result<Vec<String>, Error>) -> Result<(), Ending> {
+        self.state = State::Options;
+        let names = match result {
+            Ok(names) => names,
+            Err(e) => return refuse(channel, opt::LIST, rep::ERR_UNKNOWN, &format!("cannot list the exports: {e}")),
+        };
+        for name in names.iter().filter(|name| self.config.is_exported(name) && name.len() <= STRING_MAX) {
+            channel.output.option_reply(opt::LIST, rep::SERVER, &[&(name.len() as u32).to_be_bytes(), name.as_bytes()]);
+        }
+        channel.output.option_reply(opt::LIST, rep::ACK, &[]);
+        Ok(())
+    }
+
+    /// Returns the export if the transmission phase begins.
+    pub fn on_opened(
+        &mut self,
+        channel: &mut Channel,
+        backend: &mut dyn Backend,
+        result: Result<(Handle, Info), Error>,
+    ) -> Result<Option<Export>, Ending> {
+        let State::Opening { name, purpose } = std::mem::replace(&mut self.state, State::Options) else {
+            return Ok(None);
+        };
+        let (handle, info) = match result {
+            Ok(opened) => opened,
+            Err(e) => return cannot_open(channel, &name, purpose, &e.to_string()).map(|()| None),
+        };
+        let block_status = self.block_status_for.as_ref() == Some(&name);
+        let export = Export { name, handle, info, structured_replies: self.structured_replies, block_status };
+        match purpose {
+            Purpose::Attach => {}
+            Purpose::ExportName => {
+                let padding: &[u8] = if self.no_zeroes { &[] } else { &[0; 124] };
+                channel
+                    .output
+                    .message(&[&info.size.to_be_bytes(), &export.flags().to_be_bytes(), padding], Bytes::new());
+            }
+            Purpose::Info { code, wants_name } => {
+                describe(&mut channel.output, code, &export, wants_name);
+                if code == opt::INFO {
+                    backend.close(handle);
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(export))
+    }
+
+    /// Fails the option that waits for the backend, because the server shuts down.
+    pub fn announce_shutdown(&self, output: &mut Output) {
+        let code = match self.state {
+            State::Listing => opt::LIST,
+            State::Opening { purpose: Purpose::Info { code, .. }, .. } => code,
+            _ => return,
+        };
+        output.option_error(code, rep::ERR_SHUTDOWN, "the server is shutting down");
+    }
+
+    /// Records the backend's answer to a client that has gone.
+    pub fn drop_answer(&mut self) {
+        self.state = State::Options;
+    }
+}
+
+fn describe(output: &mut Output, code: u32, export: &Export, with_name: bool) {
+    let (size, flags) = (export.info.size.to_be_bytes(), export.flags().to_be_bytes());
+    output.option_reply(code, rep::INFO, &[&info::EXPORT.to_be_bytes(), &size, &flags]);
+    if with_name {
+        output.option_reply(code, rep::INFO, &[&info::NAME.to_be_bytes(), export.name.as_bytes()]);
+    }
+    let sizes = [BLOCK_MIN, BLOCK_PREFERRED, TRANSFER_MAX].map(u32::to_be_bytes);
+    output.option_reply(code, rep::INFO, &[&info::BLOCK_SIZE.to_be_bytes(), sizes.as_flattened()]);
+    output.option_reply(code, rep::ACK, &[]);
+}
+
+fn cannot_open(channel: &mut Channel, name: &str, purpose: Purpose, reason: &str) -> Result<(), Ending> {
+    let text = format!("cannot open export `{}`: {reason}", &name[..name.floor_char_boundary(256)]);
+    match purpose {
+        Purpose::Attach | Purpose::ExportName => Err(Ending::Failed(printable(&text))),
+        Purpose::Info { code, .. } => refuse(channel, code, rep::ERR_UNKNOWN, &text),
+    }
+}
+
+/// Fails an option. `NBD_OPT_EXPORT_NAME` has no error reply, so its failure ends the session.
+fn refuse(channel: &mut Channel, code: u32, kind: u32, text: &str) -> Result<(), Ending> {
+    if code == opt::EXPORT_NAME {
+        return Err(Ending::Rejected(printable(text)));
+    }
+    channel.output.option_error(code, kind, text);
+    channel.warn(text);
+    Ok(())
+}
