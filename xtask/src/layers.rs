@@ -8,8 +8,8 @@ use std::process::Command;
 /// Directories under `crates`, lowest layer first.
 const LAYERS: [&str; 6] = ["base", "core", "data", "nodes", "ports", "sim"];
 /// Directories of the test and tool packages, which form the top layer. No product crate may depend on them.
-const TOOL_DIRS: [&str; 7] =
-    ["tests/testkit", "tests/e2e", "tests/ha-check", "bench", "bench/instructions", "fuzz", "xtask"];
+const TOOL_DIRS: [&str; 8] =
+    ["tests/testkit", "tests/e2e", "tests/ha-check", "tests/guest", "bench", "bench/instructions", "fuzz", "xtask"];
 /// Allowed dependencies within one layer, as (dependent, dependency).
 const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("wire", "types"),

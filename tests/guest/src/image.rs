@@ -1,0 +1,82 @@
+//! Builds the guest's kernel, initramfs and root file system from the files of Debian packages.
+
+use anyhow::{Context, Result, ensure};
+use std::ffi::OsStr;
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Names a directory for the downloaded and prepared files, instead of the target directory.
+const CACHE_VARIABLE: &str = "PSTORAGE_GUEST_CACHE";
+
+const ADD_PROGRAM: &str = include_str!("scripts/add_program.sh");
+const PREPARE: &str = include_str!("scripts/prepare.sh");
+const MAKE_DISK: &str = include_str!("scripts/make_disk.sh");
+const INIT: &str = include_str!("scripts/init.sh");
+
+/// The files that a guest boots from.
+#[derive(Debug, Clone)]
+pub struct Image {
+    /// The files that all images share.
+    pub(crate) cache: PathBuf,
+    /// Holds the disk, and the sockets and logs of the machines.
+    pub(crate) dir: PathBuf,
+}
+
+impl Image {
+    /// Builds an image in `dir`, whose path must be short enough for Unix sockets. The guest gets stripped copies of
+    /// `programs` in `/usr/local/bin`, with their libraries.
+    pub fn build(dir: &Path, programs: &[&Path]) -> Result<Image> {
+        fs::create_dir_all(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
+        let image = Image { cache: prepare_cache()?, dir: dir.canonicalize()? };
+        let programs = programs.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
+        let mut arguments = vec![image.cache.as_os_str(), INIT.as_ref()];
+        arguments.extend(programs.iter().map(|program| program.as_os_str()));
+        run_script(&image.dir, MAKE_DISK, &arguments).context("failed to build the guest's disk")?;
+        Ok(image)
+    }
+
+    /// A sparse raw image of 1 GiB with the root file system, and no partition table.
+    pub fn disk(&self) -> PathBuf {
+        self.dir.join("root.raw")
+    }
+}
+
+/// Returns the cache directory, after filling it if it is new. Nothing is installed, because a kernel package would
+/// change how this machine boots.
+fn prepare_cache() -> Result<PathBuf> {
+    let parent = match std::env::var_os(CACHE_VARIABLE) {
+        Some(dir) => std::path::absolute(dir)?,
+        None => target_dir()?.join("tools"),
+    };
+    let mut hasher = DefaultHasher::new();
+    (ADD_PROGRAM, PREPARE).hash(&mut hasher);
+    let done = parent.join(format!("guest-{:016x}", hasher.finish()));
+    fs::create_dir_all(&parent).with_context(|| format!("failed to create `{}`", parent.display()))?;
+    let lock = fs::File::create(parent.join("guest.lock"))?;
+    lock.lock()?;
+    if !done.is_dir() {
+        let partial = done.with_extension("partial");
+        let _ = fs::remove_dir_all(&partial);
+        fs::create_dir(&partial)?;
+        run_script(&partial, PREPARE, &[]).context("failed to prepare the guest's files")?;
+        fs::rename(&partial, &done)?;
+    }
+    Ok(done)
+}
+
+fn target_dir() -> Result<PathBuf> {
+    let program = std::env::current_exe()?;
+    let target = program.ancestors().find(|dir| dir.join("CACHEDIR.TAG").is_file());
+    target
+        .map(Path::to_owned)
+        .with_context(|| format!("not running from a cargo target directory; set {CACHE_VARIABLE}"))
+}
+
+fn run_script(dir: &Path, script: &str, arguments: &[&OsStr]) -> Result<()> {
+    let script = format!("PATH=$PATH:/usr/sbin:/sbin\n{ADD_PROGRAM}\n{script}");
+    let output = Command::new("sh").args(["-ec", &script, "sh"]).args(arguments).current_dir(dir).output()?;
+    ensure!(output.status.success(), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
