@@ -25,6 +25,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("net", "trust"),
     ("chunk-store", "journal"),
     ("meta", "consensus"),
+    ("iscsi", "gateway"),
     // A mount joins the FUSE protocol to the client, and the command-line tool starts it.
     ("mount", "fuse"),
     ("pstorage", "fuse"),

@@ -18,6 +18,7 @@ const TESTS: &[Requirement] = &[
     ("nft", "nftables", "network partitions between test hosts"),
     ("/sbin/setcap", "libcap2-bin", "file capability tests"),
     ("/sbin/mkfs.btrfs", "btrfs-progs", "testing a chunk server on btrfs"),
+    ("iscsi-test-cu", "libiscsi-bin", "iSCSI conformance tests"),
     ("perl", "perl-base", "scripts on test hosts"),
 ];
 const END_TO_END: &[Requirement] = &[

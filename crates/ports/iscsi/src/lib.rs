@@ -1,0 +1,41 @@
+//! An iSCSI target (RFC 7143) that serves the devices of a [`block::Backend`].
+//!
+//! [`Server`] owns the sockets of one [`config::Target`]. The protocol is in [`Engine`], which has no sockets and reads no
+//! clock, and the SCSI commands are in the `scsi` crate. `docs/internals/iscsi.md` describes the design.
+#![forbid(unsafe_code)]
+
+pub mod config;
+mod connection;
+mod engine;
+mod login;
+mod luns;
+mod pdu;
+mod policy;
+mod sender;
+mod server;
+mod session;
+mod text;
+
+pub use engine::{ConnectionId, Engine, SessionInfo};
+pub use policy::Endpoints;
+pub use server::Server;
+
+use std::net::SocketAddr;
+
+pub const DEFAULT_PORT: u16 = 3260;
+
+/// What a [`Server`] serves, and where.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub target: config::Target,
+    pub portals: Vec<SocketAddr>,
+    /// Allows portals beyond loopback for a target that has neither CHAP accounts nor an ACL.
+    pub insecure: bool,
+    pub max_connections: usize,
+}
+
+impl Config {
+    pub fn new(target: config::Target, portals: Vec<SocketAddr>) -> Config {
+        Config { target, portals, insecure: false, max_connections: 256 }
+    }
+}

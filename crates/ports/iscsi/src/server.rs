@@ -1,0 +1,196 @@
+//! Connects an [`Engine`] to TCP sockets.
+
+use crate::{Config, ConnectionId, Endpoints, Engine, SessionInfo, config};
+use block::{Backend, Event};
+use gateway::{ConnectionCounts, ConnectionLog, Interest, Listener, Poller, Ready, Stream};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+/// The token of a listener is this plus its index. That of a connection is its id.
+const LISTENER_TOKENS: u64 = 1 << 63;
+/// Accepting only a few connections at a time lets a login proceed during a flood of them.
+const ACCEPTS_PER_POLL: usize = 8;
+/// How long to stop accepting after an error such as too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
+
+struct Socket {
+    stream: Stream,
+    interest: Interest,
+}
+
+/// Serves one target on one or more portals.
+pub struct Server {
+    engine: Engine,
+    poller: Poller,
+    portals: Vec<SocketAddr>,
+    /// In the order of `portals`. Empty after the shutdown has begun.
+    listeners: Vec<Listener>,
+    accept_paused_until: Option<Instant>,
+    sockets: BTreeMap<ConnectionId, Socket>,
+    ready: Vec<Ready>,
+    log: ConnectionLog,
+}
+
+impl Server {
+    /// Listens on the portals. The first [`gateway::Server::poll`] opens the volumes.
+    pub fn new(mut config: Config) -> io::Result<Server> {
+        let invalid = |reason: String| io::Error::new(ErrorKind::InvalidInput, reason);
+        if config.portals.is_empty() {
+            return Err(invalid("the target has no portal; give an address to listen on".into()));
+        }
+        for portal in &config.portals {
+            config.target.check_portal(*portal, config.insecure).map_err(|e| invalid(e.to_string()))?;
+        }
+        let poller = Poller::new()?;
+        let mut listeners = Vec::new();
+        for (token, portal) in (LISTENER_TOKENS..).zip(&mut config.portals) {
+            let listener = Listener::tcp(*portal)?;
+            *portal = listener.address().unwrap_or(*portal);
+            poller.add(&listener, token, Interest::READ)?;
+            listeners.push(listener);
+        }
+        Ok(Server {
+            portals: config.portals.clone(),
+            engine: Engine::new(config, Instant::now()),
+            poller,
+            listeners,
+            accept_paused_until: None,
+            sockets: BTreeMap::new(),
+            ready: Vec::new(),
+            log: ConnectionLog::default(),
+        })
+    }
+
+    /// The addresses that the server listens on, with the actual ports.
+    pub fn portals(&self) -> Vec<SocketAddr> {
+        self.portals.clone()
+    }
+
+    pub fn sessions(&self) -> Vec<SessionInfo> {
+        self.engine.sessions()
+    }
+
+    /// Applies a changed configuration, and ends the sessions that it no longer allows. If the target has lost its last
+    /// protection, the portals that need one refuse all logins until it has one again.
+    pub fn reconfigure(&mut self, backend: &mut dyn Backend, target: config::Target) {
+        self.engine.reconfigure(target);
+        self.send();
+        self.engine.submit(backend);
+    }
+
+    fn accept(&mut self, index: usize, now: Instant) -> io::Result<()> {
+        for _ in 0..ACCEPTS_PER_POLL {
+            let stream = match self.listeners.get(index).map_or(Ok(None), Listener::accept) {
+                Ok(Some(stream)) => stream,
+                Ok(None) => break,
+                Err(e) => {
+                    self.log.warn(format_args!("cannot accept a connection on {}: {e}", self.portals[index]));
+                    self.accept_paused_until = Some(now + ACCEPT_PAUSE);
+                    return self.watch_listeners(false);
+                }
+            };
+            let (Some(local), Some(peer)) = (stream.local(), stream.peer()) else { continue };
+            let Some(id) = self.engine.accept(Endpoints { portal: self.portals[index], local, peer }, now) else {
+                continue;
+            };
+            match self.poller.add(&stream, id.0, Interest::READ) {
+                Ok(()) => _ = self.sockets.insert(id, Socket { stream, interest: Interest::READ }),
+                Err(e) => self.engine.disconnect(id, &e.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    fn watch_listeners(&self, read: bool) -> io::Result<()> {
+        let mut listeners = (LISTENER_TOKENS..).zip(&self.listeners);
+        listeners.try_for_each(|(token, listener)| self.poller.modify(listener, token, Interest { read, write: false }))
+    }
+
+    fn send(&mut self) {
+        while let Some(id) = self.engine.next_changed() {
+            self.send_to(id);
+        }
+    }
+
+    fn send_to(&mut self, id: ConnectionId) {
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        match self.engine.send(id, &mut socket.stream) {
+            Some(interest) if interest == socket.interest => {}
+            Some(interest) => match self.poller.modify(&socket.stream, id.0, interest) {
+                Ok(()) => socket.interest = interest,
+                Err(e) => self.engine.disconnect(id, &e.to_string()),
+            },
+            None => {
+                // A child process that is being started shares the descriptor, which would keep it in the set.
+                let _ = self.poller.remove(&socket.stream);
+                self.sockets.remove(&id);
+            }
+        }
+    }
+
+    fn serve(&mut self, ready: Ready, now: Instant) {
+        let id = ConnectionId(ready.token);
+        if ready.writable {
+            self.send_to(id);
+        }
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        if ready.readable {
+            self.engine.receive(id, &mut socket.stream, now);
+        } else if ready.broken {
+            self.engine.disconnect(id, "the connection is broken");
+        }
+    }
+}
+
+impl AsFd for Server {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.poller.as_fd()
+    }
+}
+
+impl gateway::Server for Server {
+    fn on_event(&mut self, _: &mut dyn Backend, event: Event) {
+        self.engine.on_event(event);
+    }
+
+    fn poll(&mut self, backend: &mut dyn Backend, now: Instant) -> io::Result<()> {
+        self.send();
+        if self.accept_paused_until.take_if(|until| *until <= now).is_some() {
+            self.watch_listeners(true)?;
+        }
+        let mut ready = std::mem::take(&mut self.ready);
+        self.poller.wait(Duration::ZERO, &mut ready)?;
+        for ready in ready.drain(..) {
+            match ready.token.checked_sub(LISTENER_TOKENS) {
+                Some(index) => self.accept(index as usize, now)?,
+                None => self.serve(ready, now),
+            }
+        }
+        self.ready = ready;
+        // The timers come after the input, which may be what they are waiting for.
+        self.engine.run_timers(now);
+        self.send();
+        self.engine.submit(backend);
+        Ok(())
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.engine.deadline())
+    }
+
+    fn shut_down(&mut self, _: &mut dyn Backend) {
+        self.listeners.clear();
+        self.engine.shut_down(Instant::now());
+    }
+
+    fn is_finished(&self) -> bool {
+        self.engine.is_finished()
+    }
+
+    fn connections(&self) -> ConnectionCounts {
+        self.engine.counts()
+    }
+}
