@@ -33,6 +33,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("pstorage", "ha-cli"),
     ("ha-cli", "cib"),
     ("nbd", "gateway"),
+    ("vhost-user", "gateway"),
     ("e2e", "testkit"),
     ("bench", "testkit"),
 ];

@@ -77,6 +77,13 @@ impl SpaceRetry {
         self.refused > 0
     }
 
+    /// Stops retrying a request. Returns whether the backend is working on it, so that it still completes.
+    pub fn forget(&mut self, tag: Tag) -> bool {
+        let Some(unfinished) = self.unfinished.remove(&tag) else { return false };
+        self.refused -= usize::from(unfinished.refused);
+        self.held.extract_if(.., |held| *held == tag).count() == 0
+    }
+
     /// Forgets all unfinished requests and returns their tags. Those that the backend is working on still complete.
     pub fn abandon(&mut self) -> Vec<Tag> {
         std::mem::take(self).unfinished.into_keys().collect()

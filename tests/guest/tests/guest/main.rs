@@ -1,5 +1,7 @@
 //! Checks the guest's drivers, tools, network and migration in one boot.
 
+mod vhost_user;
+
 use anyhow::Result;
 use guest::{HOST_ADDRESS, Image, Machine, Options, Output, TIMEOUT};
 use std::io::Write;

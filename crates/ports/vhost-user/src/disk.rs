@@ -1,0 +1,112 @@
+//! The open device, and the calls to it that have not been answered. It outlives a front end, so that reconnecting does
+//! not lift the limits.
+
+use block::{Backend, Error, Event, Handle, Info, Reply, Request, Tag};
+use gateway::SpaceRetry;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+/// Once the unanswered calls hold this much data or are this many, further requests stay in the guest's queues.
+const BYTES_MAX: u64 = 64 << 20;
+const CALLS_MAX: usize = 1024;
+
+/// Identifies a request of the guest.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub queue: usize,
+    pub head: u16,
+}
+
+struct Call {
+    /// `None` if the result is no longer wanted.
+    origin: Option<Origin>,
+    bytes: u64,
+}
+
+pub(crate) struct Disk {
+    pub handle: Handle,
+    pub info: Info,
+    retry: SpaceRetry,
+    calls: BTreeMap<Tag, Call>,
+    bytes: u64,
+    last_tag: Tag,
+}
+
+impl Disk {
+    pub fn new(handle: Handle, info: Info) -> Disk {
+        Disk { handle, info, retry: SpaceRetry::default(), calls: BTreeMap::new(), bytes: 0, last_tag: 0 }
+    }
+
+    pub fn has_capacity(&self) -> bool {
+        self.bytes < BYTES_MAX && self.calls.len() < CALLS_MAX
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    pub fn is_waiting_for_space(&self) -> bool {
+        self.retry.is_waiting()
+    }
+
+    /// Starts a request. Later calls get higher tags.
+    pub fn submit(&mut self, backend: &mut dyn Backend, origin: Origin, request: Request) -> Tag {
+        let bytes = match &request {
+            Request::Read { length, .. } => u64::from(*length),
+            Request::Write { data, .. } => data.len() as u64,
+            _ => 0,
+        };
+        let tag = self.register(Call { origin: Some(origin), bytes });
+        self.retry.submit(backend, tag, self.handle, request);
+        tag
+    }
+
+    fn register(&mut self, call: Call) -> Tag {
+        self.last_tag += 1;
+        self.bytes += call.bytes;
+        self.calls.insert(self.last_tag, call);
+        self.last_tag
+    }
+
+    fn remove(&mut self, tag: Tag) -> Option<Origin> {
+        let call = self.calls.remove(&tag)?;
+        self.bytes -= call.bytes;
+        call.origin
+    }
+
+    /// Drops the result of a call. It is not retried, because it could then overwrite what a restarted guest has written.
+    pub fn abandon(&mut self, tag: Tag) {
+        if self.calls.get_mut(&tag).and_then(|call| call.origin.take()).is_some() && !self.retry.forget(tag) {
+            self.remove(tag);
+        }
+    }
+
+    /// Abandons all calls and flushes, after the front end has left.
+    pub fn release(&mut self, backend: &mut dyn Backend) {
+        for tag in self.calls.keys().copied().collect::<Vec<_>>() {
+            self.abandon(tag);
+        }
+        if self.has_capacity() {
+            let tag = self.register(Call { origin: None, bytes: 0 });
+            backend.submit(tag, self.handle, Request::Flush);
+        }
+    }
+
+    /// Returns the result that the event holds for the guest.
+    pub fn on_event(&mut self, event: Event) -> Option<(Origin, Result<Reply, Error>)> {
+        match self.retry.on_event(event)? {
+            Event::Completed { tag, result } => return Some((self.remove(tag)?, result)),
+            Event::Resized { handle, size } if handle == self.handle => self.info.size = size,
+            _ => {}
+        }
+        None
+    }
+
+    pub fn poll(&mut self, backend: &mut dyn Backend, now: Instant) {
+        self.retry.poll(backend, now);
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.retry.deadline()
+    }
+}

@@ -1,0 +1,197 @@
+//! Opens the device, and serves one front end after another.
+
+use crate::disk::Disk;
+use crate::ring::Context;
+use crate::session::Session;
+use crate::{Config, Ending};
+use block::{Access, Backend, Event, Info};
+use gateway::{ConnectionCounts, ConnectionLog, Interest, Listener, Poller, Ready, Server};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const LISTENER_TOKEN: u64 = u64::MAX;
+/// How long the listener rests after an error such as too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
+
+enum Device {
+    Unopened,
+    Opening,
+    Open(Disk),
+    Failed(block::Error),
+    Closed,
+}
+
+/// A vhost-user-blk server. It keeps its device open until it shuts down, and [`Server::poll`] fails if the device cannot
+/// be opened.
+///
+/// The first front end makes the process install a handler for SIGBUS, which only acts on the front end's memory.
+pub struct VhostUserServer {
+    config: Config,
+    poller: Arc<Poller>,
+    ready: Vec<Ready>,
+    /// `None` after [`Server::shut_down`].
+    listener: Option<Listener>,
+    /// When the listener joins the poller.
+    listen_at: Option<Instant>,
+    device: Device,
+    session: Option<Session>,
+    counts: ConnectionCounts,
+    log: ConnectionLog,
+}
+
+impl VhostUserServer {
+    /// Creates a server on a listener from [`Listener::unix`]. Front ends wait until the device is open.
+    pub fn new(config: Config, listener: Listener) -> io::Result<VhostUserServer> {
+        if listener.address().is_some() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "vhost-user needs a Unix socket"));
+        }
+        Ok(VhostUserServer {
+            config,
+            poller: Arc::new(Poller::new()?),
+            ready: Vec::new(),
+            listener: Some(listener),
+            listen_at: None,
+            device: Device::Unopened,
+            session: None,
+            counts: ConnectionCounts::default(),
+            log: ConnectionLog::default(),
+        })
+    }
+
+    /// The device's properties, while it is open.
+    pub fn info(&self) -> Option<Info> {
+        if let Device::Open(disk) = &self.device { Some(disk.info) } else { None }
+    }
+
+    /// Whether a request is held because the storage is full.
+    pub fn is_waiting_for_space(&self) -> bool {
+        matches!(&self.device, Device::Open(disk) if disk.is_waiting_for_space())
+    }
+
+    fn run_session(&mut self, backend: &mut dyn Backend, now: Instant) {
+        let Device::Open(disk) = &mut self.device else { return };
+        if let Some(session) = &mut self.session
+            && let Err(ending) = session.poll(&mut Context { backend, disk, log: &mut self.log, now }, &self.ready)
+        {
+            match ending {
+                Ending::Disconnected => self.log.info(format_args!("the front end has disconnected")),
+                _ => self.log.warn(format_args!("closed the front end's connection: {ending}")),
+            }
+            self.counts.rejected += u64::from(matches!(ending, Ending::Rejected(_)));
+            self.session = None;
+            disk.release(backend);
+        }
+        disk.poll(backend, now);
+        // The front end turns to the next server once it is disconnected. No write of this one may take effect after that.
+        if self.listener.is_none() && disk.is_idle() {
+            backend.close(disk.handle);
+            (self.session, self.device) = (None, Device::Closed);
+        }
+    }
+
+    fn accept(&mut self, listener: &Listener) -> io::Result<()> {
+        let Some(stream) = listener.accept()? else { return Ok(()) };
+        self.counts.accepted += 1;
+        if self.session.is_some() {
+            self.counts.rejected += 1;
+            self.log.warn(format_args!("refused a second front end: each virtual machine needs its own server"));
+        } else {
+            self.session = Some(Session::new(stream, &self.poller)?);
+            self.log.info(format_args!("a front end has connected"));
+        }
+        Ok(())
+    }
+
+    fn run_listener(&mut self, listener: &Listener, now: Instant) -> io::Result<()> {
+        if self.listen_at.take_if(|at| *at <= now).is_some() {
+            self.poller.add(listener, LISTENER_TOKEN, Interest::READ)?;
+        }
+        if self.ready.iter().any(|ready| ready.token == LISTENER_TOKEN)
+            && let Err(e) = self.accept(listener)
+        {
+            self.log.warn(format_args!("cannot accept a front end: {e}"));
+            self.poller.remove(listener)?;
+            self.listen_at = Some(now + ACCEPT_PAUSE);
+        }
+        Ok(())
+    }
+}
+
+impl AsFd for VhostUserServer {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.poller.as_fd()
+    }
+}
+
+impl Server for VhostUserServer {
+    fn on_event(&mut self, _: &mut dyn Backend, event: Event) {
+        match (&mut self.device, event) {
+            (Device::Opening, Event::Opened { result: Ok((handle, info)), .. }) => {
+                self.device = Device::Open(Disk::new(handle, info));
+                self.listen_at = self.listener.as_ref().map(|_| Instant::now());
+            }
+            (Device::Opening, Event::Opened { result: Err(e), .. }) => self.device = Device::Failed(e),
+            (Device::Open(disk), event) => {
+                if let Some((origin, result)) = disk.on_event(event)
+                    && let Some(session) = &mut self.session
+                {
+                    session.complete(&mut self.log, origin, result);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn poll(&mut self, backend: &mut dyn Backend, now: Instant) -> io::Result<()> {
+        match &self.device {
+            Device::Unopened => {
+                let access = if self.config.read_only { Access::ReadOnly } else { Access::ReadWrite };
+                backend.open(0, &self.config.name, access);
+                self.device = Device::Opening;
+            }
+            Device::Failed(e) => {
+                let error = io::Error::other(format!("cannot open `{}`: {e}", self.config.name.escape_debug()));
+                self.device = Device::Closed;
+                return Err(error);
+            }
+            _ => {}
+        }
+        self.ready.clear();
+        self.poller.wait(Duration::ZERO, &mut self.ready)?;
+        // The session goes first, so that a front end can take the place of one that has just left.
+        self.run_session(backend, now);
+        let Some(listener) = self.listener.take() else { return Ok(()) };
+        let result = self.run_listener(&listener, now);
+        self.listener = Some(listener);
+        result
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        match &self.device {
+            Device::Unopened => Some(Instant::now()),
+            Device::Open(disk) => {
+                let session = self.session.as_ref().and_then(|session| session.deadline(disk));
+                [session, disk.deadline(), self.listen_at].into_iter().flatten().min()
+            }
+            _ => None,
+        }
+    }
+
+    fn shut_down(&mut self, _: &mut dyn Backend) {
+        (self.listener, self.listen_at) = (None, None);
+        self.session.iter_mut().for_each(Session::shut_down);
+        if matches!(self.device, Device::Unopened) {
+            self.device = Device::Closed;
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        matches!(self.device, Device::Closed)
+    }
+
+    fn connections(&self) -> ConnectionCounts {
+        ConnectionCounts { open: self.session.is_some().into(), ..self.counts }
+    }
+}

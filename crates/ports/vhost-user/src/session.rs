@@ -1,0 +1,313 @@
+//! The connection of one front end: handles its messages and runs its queues.
+
+use crate::blk::{CacheMode, Features};
+use crate::channel::{Channel, Message};
+use crate::config_space::ConfigSpace;
+use crate::disk::{Disk, Origin};
+use crate::inflight::Inflight;
+use crate::memory::{Memory, REGIONS_MAX, Region};
+use crate::notifier::{Kick, Notifier};
+use crate::queues::Queues;
+use crate::ring::{Context, Ring, Shared};
+use crate::{Ending, QUEUES_MAX, reject};
+use block::Reply;
+use gateway::{ConnectionLog, Interest, Poller, Ready, Stream};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use vhost::vhost_user::message::{
+    FrontendReq, VhostUserInflight, VhostUserMemory, VhostUserMemoryRegion, VhostUserProtocolFeatures as Protocol,
+    VhostUserU64, VhostUserVringAddr, VhostUserVringState,
+};
+use virtio_bindings::virtio_blk::VIRTIO_BLK_F_CONFIG_WCE;
+use virtio_bindings::virtio_config::{VIRTIO_F_ACCESS_PLATFORM, VIRTIO_F_RING_PACKED};
+use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
+use vm_memory::ByteValued;
+
+/// The poller's token for the connection. That of a queue is its index.
+const CHANNEL_TOKEN: u64 = QUEUES_MAX as u64;
+const MESSAGES_PER_TURN: usize = 64;
+/// How long after its start a request can delay the stop of its queue. QEMU is frozen while it waits for the reply.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+/// After this long without a message, the front end is taken to have finished a sequence of changes.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
+
+const VHOST_F_LOG_ALL: u32 = 26;
+const VHOST_USER_F_PROTOCOL_FEATURES: u32 = 30;
+const PROTOCOL_FEATURES: Protocol = Protocol::MQ
+    .union(Protocol::REPLY_ACK)
+    .union(Protocol::BACKEND_REQ)
+    .union(Protocol::CONFIG)
+    .union(Protocol::INFLIGHT_SHMFD)
+    .union(Protocol::RESET_DEVICE)
+    .union(Protocol::CONFIGURE_MEM_SLOTS);
+/// Set beside a queue's index if the message carries no file descriptor.
+const NO_FD: u64 = 1 << 8;
+
+/// The answer to a message.
+enum Answer {
+    /// Sent only on request.
+    Status {
+        is_ok: bool,
+    },
+    Payload(Vec<u8>),
+    WithFd(Vec<u8>, OwnedFd),
+    /// Sent once the queue has stopped.
+    Deferred,
+}
+
+fn number(value: u64) -> Answer {
+    Answer::Payload(value.to_ne_bytes().into())
+}
+
+pub(crate) struct Session {
+    channel: Channel,
+    poller: Arc<Poller>,
+    features: Features,
+    protocol: Protocol,
+    shared: Shared,
+    queues: Queues,
+    config: ConfigSpace,
+    /// The queue whose GET_VRING_BASE is unanswered. No message is read meanwhile.
+    stopping: Option<usize>,
+    settles_at: Option<Instant>,
+    is_shutting_down: bool,
+}
+
+impl Session {
+    pub fn new(stream: Stream, poller: &Arc<Poller>) -> io::Result<Session> {
+        poller.add(&stream, CHANNEL_TOKEN, Interest::READ)?;
+        Ok(Session {
+            channel: Channel::new(stream),
+            poller: poller.clone(),
+            features: Features::default(),
+            protocol: Protocol::empty(),
+            shared: Shared::default(),
+            queues: Queues::default(),
+            config: ConfigSpace::new(),
+            stopping: None,
+            settles_at: None,
+            is_shutting_down: false,
+        })
+    }
+
+    pub fn complete(&mut self, log: &mut ConnectionLog, origin: Origin, result: Result<Reply, block::Error>) {
+        if let Some(ring) = self.queues.rings.get_mut(origin.queue) {
+            ring.complete(log, &self.shared, origin.head, result);
+        }
+    }
+
+    /// Starts no further request. The connection stays open for the results of the started ones.
+    pub fn shut_down(&mut self) {
+        self.is_shutting_down = true;
+    }
+
+    pub fn poll(&mut self, cx: &mut Context<'_>, ready: &[Ready]) -> Result<(), Ending> {
+        for ready in ready {
+            if ready.token == CHANNEL_TOKEN {
+                if ready.broken && self.stopping.is_some() {
+                    return Err(Ending::Disconnected);
+                }
+                self.receive(cx)?;
+            } else if let Some(ring) = self.queues.rings.get(ready.token as usize) {
+                ring.clear_kick()?;
+                self.queues.schedule(ready.token as usize);
+            }
+        }
+        let fua = self.config.mode().needs_fua(self.features);
+        let is_enabled = |ring: &Ring| {
+            // Without protocol features, there is no message that enables a queue.
+            !self.is_shutting_down && (ring.is_enabled || !self.features.has(VHOST_USER_F_PROTOCOL_FEATURES))
+        };
+        self.queues.run(cx, &self.shared, fua, is_enabled);
+        self.queues.rings.iter_mut().for_each(|ring| ring.notify(&self.shared));
+        if self.shared.is_lost() {
+            return reject("shared memory was truncated, or its file system or pool of huge pages is full");
+        }
+        if self.is_shutting_down && cx.disk.is_waiting_for_space() {
+            // The next server finds these requests in the inflight region.
+            self.queues.rings.iter_mut().for_each(|ring| ring.stop(cx.disk));
+        }
+        self.finish_stop(cx)?;
+        if self.settles_at.take_if(|at| *at <= cx.now).is_some() {
+            self.shared.memory.release_removed()?;
+        }
+        // QEMU 7.2 crashes on an announcement while the device is stopped.
+        if self.settles_at.is_none() && self.stopping.is_none() && self.queues.rings.iter().any(Ring::is_running) {
+            self.config.announce(cx.disk.info.size)?;
+        }
+        Ok(())
+    }
+
+    pub fn deadline(&self, disk: &Disk) -> Option<Instant> {
+        let requests = (self.queues.has_requests() && disk.has_capacity()).then(Instant::now);
+        let stop = self.stopping.and_then(|index| self.queues.rings[index].busy_since()).map(|at| at + STOP_GRACE);
+        [requests, stop, self.settles_at].into_iter().flatten().min()
+    }
+
+    /// Answers GET_VRING_BASE once the queue's requests have completed, or will not complete soon.
+    fn finish_stop(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+        let Some(index) = self.stopping else { return Ok(()) };
+        let ring = &mut self.queues.rings[index];
+        if ring.busy_since().is_some_and(|at| cx.now < at + STOP_GRACE) {
+            return Ok(());
+        }
+        ring.stop(cx.disk);
+        (self.stopping, self.settles_at) = (None, Some(cx.now + SETTLE_TIME));
+        self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest::READ)?;
+        let state = VhostUserVringState::new(index as u32, ring.setup.base.into());
+        self.channel.reply(FrontendReq::GET_VRING_BASE, state.as_slice(), None)
+    }
+
+    fn receive(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+        for _ in 0..MESSAGES_PER_TURN {
+            if self.stopping.is_some() {
+                break;
+            }
+            let Some(mut message) = self.channel.receive()? else { break };
+            let request = message.request;
+            tracing::debug!("received {request:?}");
+            self.settles_at = Some(cx.now + SETTLE_TIME);
+            let answer = self.handle(cx, &mut message).map_err(|ending| match ending {
+                Ending::Rejected(reason) => Ending::Rejected(format!("{request:?}: {reason}")),
+                other => other,
+            });
+            match answer? {
+                Answer::Status { is_ok } if message.needs_reply && self.protocol.contains(Protocol::REPLY_ACK) => {
+                    self.channel.reply(request, &u64::from(!is_ok).to_ne_bytes(), None)?;
+                }
+                Answer::Status { .. } | Answer::Deferred => {}
+                Answer::Payload(payload) => self.channel.reply(request, &payload, None)?,
+                Answer::WithFd(payload, fd) => self.channel.reply(request, &payload, Some(fd.as_fd()))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, cx: &mut Context<'_>, message: &mut Message) -> Result<Answer, Ending> {
+        use FrontendReq::*;
+        match message.request {
+            // The specification has deprecated RESET_OWNER, and allows ignoring it.
+            SET_OWNER | RESET_OWNER => {}
+            GET_FEATURES => {
+                return Ok(number(Features::offered(&cx.disk.info).0 | 1 << VHOST_USER_F_PROTOCOL_FEATURES));
+            }
+            SET_FEATURES => self.set_features(Features(message.field::<VhostUserU64>(0)?.value))?,
+            GET_PROTOCOL_FEATURES => return Ok(number(PROTOCOL_FEATURES.bits())),
+            SET_PROTOCOL_FEATURES => {
+                self.protocol = Protocol::from_bits_retain(message.field::<VhostUserU64>(0)?.value);
+                if !PROTOCOL_FEATURES.contains(self.protocol) {
+                    return reject("a protocol feature was not offered");
+                }
+            }
+            GET_QUEUE_NUM => return Ok(number(QUEUES_MAX.into())),
+            GET_MAX_MEM_SLOTS => return Ok(number(REGIONS_MAX as u64)),
+            SET_MEM_TABLE => self.shared.memory = read_memory_table(message)?,
+            // Eight bytes of padding precede the region.
+            ADD_MEM_REG => self.shared.memory.add(Region::map(&message.field(8)?, message.take_fd()?)?)?,
+            REM_MEM_REG => self.shared.memory.remove(&message.field(8)?)?,
+            SET_VRING_NUM | SET_VRING_BASE | SET_VRING_ENABLE | GET_VRING_BASE => return self.set_queue_state(message),
+            SET_VRING_ADDR => {
+                let addresses: VhostUserVringAddr = message.field(0)?;
+                self.queues.get(addresses.index)?.setup.addresses = addresses;
+            }
+            SET_VRING_KICK | SET_VRING_CALL | SET_VRING_ERR => self.set_notifier(cx.log, message)?,
+            GET_CONFIG => return self.config.read(message, &cx.disk.info).map(Answer::Payload),
+            SET_CONFIG => {
+                return Ok(Answer::Status { is_ok: self.config.write(message, self.shared.inflight.as_ref())? });
+            }
+            SET_BACKEND_REQ_FD => self.config.back_channel = Some(message.take_fd()?),
+            GET_INFLIGHT_FD => {
+                let (fd, size) = Inflight::allocate(&message.field(0)?)?;
+                // The size and the offset replace the first two fields, and the dimensions stay.
+                return Ok(Answer::WithFd([&size.to_ne_bytes(), &[0; 8], &message.payload[16..]].concat(), fd));
+            }
+            SET_INFLIGHT_FD => {
+                if !self.queues.rings.iter().all(Ring::is_stopped) {
+                    return reject("a queue is running");
+                }
+                let layout: VhostUserInflight = message.field(0)?;
+                let inflight = Inflight::map(&layout, message.take_fd()?, cx.disk.info.id)?;
+                self.config.attach(self.shared.inflight.insert(inflight));
+            }
+            // QEMU does not send the memory regions and the cache mode again after a reset, so they stay.
+            RESET_DEVICE => {
+                self.queues.rings.iter_mut().for_each(|ring| ring.reset(cx.disk));
+                self.shared.inflight.iter().for_each(Inflight::clear);
+            }
+            _ => return reject("the request is not supported"),
+        }
+        Ok(Answer::Status { is_ok: true })
+    }
+
+    fn set_features(&mut self, features: Features) -> Result<(), Ending> {
+        // Other bits that were not offered are harmless: QEMU passes on those that it implements itself.
+        if [VIRTIO_F_RING_PACKED, VIRTIO_F_ACCESS_PLATFORM, VHOST_F_LOG_ALL].into_iter().any(|bit| features.has(bit)) {
+            return reject("packed queues, an IOMMU and dirty page logging are not supported");
+        }
+        self.features = features;
+        self.queues.schedule_all();
+        Ok(())
+    }
+
+    fn set_queue_state(&mut self, message: &Message) -> Result<Answer, Ending> {
+        let VhostUserVringState { index, num } = message.field(0)?;
+        let ring = self.queues.get(index)?;
+        match message.request {
+            FrontendReq::SET_VRING_NUM => ring.setup.size = num,
+            FrontendReq::SET_VRING_BASE => ring.setup.base = num as u16,
+            FrontendReq::SET_VRING_ENABLE => {
+                ring.is_enabled = num != 0;
+                self.queues.schedule(index as usize);
+            }
+            _ => {
+                ring.drain();
+                self.stopping = Some(index as usize);
+                self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest { read: false, write: false })?;
+                return Ok(Answer::Deferred);
+            }
+        }
+        Ok(Answer::Status { is_ok: true })
+    }
+
+    fn set_notifier(&mut self, log: &mut ConnectionLog, message: &mut Message) -> Result<(), Ending> {
+        let value = message.field::<VhostUserU64>(0)?.value;
+        let notifier = if value & NO_FD == 0 { Some(Notifier::new(message.take_fd()?)?) } else { None };
+        let index = value as u8;
+        let ring = self.queues.get(index.into())?;
+        match (message.request, notifier) {
+            (FrontendReq::SET_VRING_CALL, call) => ring.set_call(call),
+            (FrontendReq::SET_VRING_ERR, error) => ring.error = error,
+            (_, None) => return reject("polling a queue is not supported; pass an eventfd"),
+            // The queue starts without waiting for a kick, because the previous server may have consumed it.
+            (_, Some(kick)) => {
+                let kick = Kick::new(kick, &self.poller, index.into())?;
+                ring.start(kick, &self.shared, self.features.has(VIRTIO_RING_F_EVENT_IDX))?;
+                self.queues.schedule(index.into());
+                self.config.on_start();
+                if index == 0 && self.config.mode() == CacheMode::Unknown && self.features.has(VIRTIO_BLK_F_CONFIG_WCE)
+                {
+                    log.warn(format_args!(
+                        "the guest's cache mode is unknown after a reconnection, so every write is flushed; switch \
+                         the disk's cache mode in the guest, or restart the virtual machine"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read_memory_table(message: &mut Message) -> Result<Memory, Ending> {
+    let table: VhostUserMemory = message.field(0)?;
+    if message.fds.len() != table.num_regions as usize {
+        return reject("each memory region needs one file descriptor");
+    }
+    let mut memory = Memory::default();
+    for (index, fd) in std::mem::take(&mut message.fds).into_iter().enumerate() {
+        let offset = size_of::<VhostUserMemory>() + index * size_of::<VhostUserMemoryRegion>();
+        memory.add(Region::map(&message.field(offset)?, fd)?)?;
+    }
+    Ok(memory)
+}
