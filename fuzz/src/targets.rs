@@ -5,6 +5,7 @@ mod configuration;
 mod discovery;
 mod files;
 mod messages;
+mod nbd;
 mod requests;
 mod trust;
 
@@ -29,6 +30,7 @@ pub fn all() -> Vec<Target> {
     all.extend(discovery::all());
     all.extend(trust::all());
     all.extend(configuration::all());
+    all.extend(nbd::all());
     all
 }
 

@@ -20,6 +20,10 @@ const TESTS: &[Requirement] = &[
     ("/sbin/mkfs.btrfs", "btrfs-progs", "testing a chunk server on btrfs"),
     ("iscsi-test-cu", "libiscsi-bin", "iSCSI conformance tests"),
     ("perl", "perl-base", "scripts on test hosts"),
+    ("nbdcopy", "libnbd-bin", "NBD tests"),
+    ("qemu-io", "qemu-utils", "NBD tests"),
+    ("openssl", "openssl", "certificates for NBD tests"),
+    ("certtool", "gnutls-bin", "certificates for NBD tests"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),

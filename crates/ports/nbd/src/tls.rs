@@ -2,6 +2,7 @@
 
 use crate::pem::{self, TlsError};
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -74,7 +75,10 @@ impl Tls {
 fn load_identity(directory: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     let (cert_path, key_path) = (directory.join(SERVER_CERT), directory.join(SERVER_KEY));
     let chain = pem::certificates(&cert_path)?;
-    let key = provider.key_provider.load_private_key(pem::private_key(&key_path)?).map_err(|_| {
+    let key = pem::private_key(&key_path)?;
+    let repaired = repair_ec_key(key.secret_der());
+    let load = |key| provider.key_provider.load_private_key(key).ok();
+    let key = load(key).or_else(|| load(repaired?)).ok_or_else(|| {
         let problem = "the key is corrupt or of an unsupported type; \
                        use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
         TlsError::new(&key_path, problem)
@@ -90,6 +94,24 @@ fn load_identity(directory: &Path, provider: &CryptoProvider) -> Result<Certifie
         )),
         Err(e) => Err(TlsError::new(&cert_path, format!("{e}{}", hint(&e)))),
     }
+}
+
+/// certtool encodes the secret of an elliptic curve key like an integer, so half of its keys have a leading zero byte and
+/// a few are too short. RFC 5915 and ring require the size of the curve. Returns the key with that size, in SEC 1 format.
+fn repair_ec_key(der: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    const SEQUENCE: u8 = 0x30;
+    // Version 1, and the tag of the secret. The byte before them is the length of the sequence that they start.
+    const START: [u8; 4] = [0x02, 0x01, 0x01, 0x04];
+    let at = der.windows(START.len()).position(|bytes| bytes == START)?;
+    let content = der[at..].get(START.len()..usize::from(*der[..at].last()?))?;
+    let (&length, content) = content.split_first()?;
+    let (secret, rest) = content.split_at_checked(length.into())?;
+    let secret = secret.strip_prefix(&[0]).unwrap_or(secret);
+    let size = if secret.len() <= 32 { 32 } else { 48 };
+    let body = [&START[..], &[size as u8], &vec![0; usize::checked_sub(size, secret.len())?], secret, rest].concat();
+    let length = u8::try_from(body.len()).ok()?;
+    let header: &[u8] = if length < 0x80 { &[SEQUENCE, length] } else { &[SEQUENCE, 0x81, length] };
+    Some(PrivateKeyDer::Sec1([header, &body].concat().into()))
 }
 
 fn load_verifier(directory: &Path, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
