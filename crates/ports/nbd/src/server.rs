@@ -52,7 +52,9 @@ pub struct NbdServer {
     ended: Vec<(ConnectionId, Ending)>,
     accepted: u64,
     rejected: u64,
-    log: ConnectionLog,
+    info_log: ConnectionLog,
+    /// Has its own rate limit, so that many clients connecting at once do not hide a warning.
+    warning_log: ConnectionLog,
     is_shutting_down: bool,
 }
 
@@ -77,7 +79,8 @@ impl NbdServer {
             ended: Vec::new(),
             accepted: 0,
             rejected: 0,
-            log: ConnectionLog::default(),
+            info_log: ConnectionLog::default(),
+            warning_log: ConnectionLog::default(),
             is_shutting_down: false,
         })
     }
@@ -129,7 +132,7 @@ impl NbdServer {
                     (self.accepted, self.rejected) = (self.accepted + 1, self.rejected + 1);
                     let (limit, peer) = (self.config.max_connections, stream.peer());
                     let label = peer.map_or_else(|| "(local)".into(), |peer| peer.to_string());
-                    self.log
+                    self.warning_log
                         .warn(format_args!("NBD client {label}: refused, the limit of {limit} connections is reached"));
                     continue;
                 }
@@ -178,8 +181,8 @@ impl NbdServer {
         };
         for note in connection.session.take_notes() {
             match note {
-                Note::Info(text) => self.log.info(format_args!("NBD client {label}: {text}")),
-                Note::Warning(text) => self.log.warn(format_args!("NBD client {label}: {text}")),
+                Note::Info(text) => self.info_log.info(format_args!("NBD client {label}: {text}")),
+                Note::Warning(text) => self.warning_log.warn(format_args!("NBD client {label}: {text}")),
             }
         }
         self.held -= std::mem::replace(held, connection.session.held());
@@ -242,7 +245,7 @@ impl Server for NbdServer {
         if has_new_clients && let Err(e) = self.accept(backend) {
             let is_file_limit = e.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error());
             let hint = if is_file_limit { "; raise the limit with `ulimit -n` or `LimitNOFILE=`" } else { "" };
-            self.log.warn(format_args!("cannot accept an NBD client: {e}{hint}"));
+            self.warning_log.warn(format_args!("cannot accept an NBD client: {e}{hint}"));
             self.pause_accepting(Some(now + ACCEPT_PAUSE))?;
         }
         Ok(())
