@@ -34,6 +34,9 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("ha-cli", "cib"),
     ("nbd", "gateway"),
     ("vhost-user", "gateway"),
+    ("blockdev", "fuse"),
+    ("blockdev", "gateway"),
+    ("blockdev", "nbd"),
     ("e2e", "testkit"),
     ("bench", "testkit"),
 ];

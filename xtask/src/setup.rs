@@ -19,6 +19,7 @@ const TESTS: &[Requirement] = &[
     ("/sbin/setcap", "libcap2-bin", "file capability tests"),
     ("/sbin/mkfs.btrfs", "btrfs-progs", "testing a chunk server on btrfs"),
     ("iscsi-test-cu", "libiscsi-bin", "iSCSI conformance tests"),
+    ("/sbin/mkfs.ext4", "e2fsprogs", "file systems on mapped devices"),
     ("perl", "perl-base", "scripts on test hosts"),
     ("nbdcopy", "libnbd-bin", "NBD tests"),
     ("qemu-io", "qemu-utils", "NBD tests"),

@@ -88,7 +88,7 @@ const TESTS: &[(&str, Run)] = &[
     ("upgrade", EndToEnd("upgrade")),
     // A release build checks 1,500 random topologies instead of 60.
     ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
-    ("guest", Cargo("test --package guest -- --ignored")),
+    ("guest", Cargo("test --package blockdev --package guest -- --ignored")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
     ("counts", Cargo("xtask counts")),

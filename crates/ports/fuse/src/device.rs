@@ -37,7 +37,7 @@ pub(crate) enum ReadResult {
 
 impl Device {
     /// Wraps the descriptor of a mount, which must be non-blocking.
-    pub(crate) fn new(fd: OwnedFd) -> Device {
+    pub fn new(fd: OwnedFd) -> Device {
         Device(Arc::new(Shared { fd, setxattr_ext: AtomicBool::new(false) }))
     }
     /// Returns a weak handle that does not keep the descriptor open.

@@ -1,5 +1,6 @@
 //! Checks the guest's drivers, tools, network and migration in one boot.
 
+mod block_devices;
 mod vhost_user;
 
 use anyhow::Result;

@@ -1,0 +1,28 @@
+# A loop device disappears with its daemon, or with its last user after that.
+truncate -s 8M disk
+start vol disk
+crash
+await is_gone
+prints '"device":null,"driver":"loop","size":null,"read_only":false,"pid":null,"state":"lost"' tool list
+tool unmap vol
+expect_no_trace
+
+start vol disk
+exec 3<"$device"
+crash
+prints "\"device\":\"$device\"" tool list
+prints '"state":"lost"' tool list
+refuses 'Input/output error' dd if="$device" of=/dev/null bs=4k count=1 iflag=direct
+refuses 'cannot be reattached' tool map vol disk
+exec 3<&-
+await is_gone
+
+# After SIGTERM, the daemon serves a device that is in use until it is closed.
+start vol disk
+exec 3<"$device"
+kill "$daemon"
+await grep -q 'cannot be paused' daemon.log
+dd if="$device" of=/dev/null bs=4k count=1 iflag=direct status=none
+exec 3<&-
+reap
+expect_no_trace

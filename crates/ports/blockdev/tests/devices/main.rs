@@ -1,0 +1,59 @@
+//! Tests with loop devices, which every test machine offers. The `guest` crate runs the same scripts with ublk and NBD.
+
+mod faults;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// A directory that is removed on drop.
+struct WorkDir(PathBuf);
+
+impl WorkDir {
+    /// Returns `None` if this machine cannot create loop devices.
+    fn new(name: &str) -> Option<WorkDir> {
+        if !["/dev/loop-control", "/dev/fuse"].iter().all(|path| Path::new(path).exists())
+            || !rustix::process::geteuid().is_root()
+        {
+            eprintln!("skipped: needs root, /dev/loop-control and /dev/fuse");
+            return None;
+        }
+        let path = std::env::temp_dir().join(format!("blockdev-{name}-{}", std::process::id()));
+        std::fs::create_dir(&path).unwrap();
+        Some(WorkDir(path))
+    }
+}
+
+impl Drop for WorkDir {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Runs a script in its own mount namespace, so that its mounts end with it and other namespaces do not copy them.
+fn run_script(name: &str, script: &str) {
+    let Some(dir) = WorkDir::new(name) else { return };
+    let program = std::env::current_exe().unwrap().with_file_name("../examples/map_file");
+    assert!(program.exists(), "cargo builds the examples with the tests");
+    let output = Command::new("unshare")
+        .args(["--mount", "sh", "-c", &format!("{}\n{script}", include_str!("prelude.sh"))])
+        .envs([("MAP", program.as_os_str()), ("DIR", dir.0.as_os_str()), ("DRIVER", "loop".as_ref())])
+        .env("LC_ALL", "C")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stderr, output.stdout].concat()));
+}
+
+#[test]
+fn a_device_carries_ext4() {
+    run_script("ext4", include_str!("file_system.sh"));
+}
+
+#[test]
+fn a_device_serves_raw_requests_until_it_is_unmapped_by_force() {
+    run_script("raw", include_str!("raw.sh"));
+}
+
+#[test]
+fn a_loop_device_ends_with_its_daemon_and_its_users() {
+    run_script("crash", include_str!("loop_crash.sh"));
+}
