@@ -89,7 +89,7 @@ impl Login {
         match self.check_header(request, &first).and_then(|()| self.advance(pdu, policy, endpoints)) {
             Ok((flags, text)) if self.stage == FULL_FEATURE => {
                 sender.send_status(response(flags).with_bytes(14, &self.tsih.to_be_bytes()), text);
-                let (connection_id, parameters) = (first.bytes(20), self.negotiation.result());
+                let (connection_id, parameters) = (first.bytes(20), self.negotiation.parameters);
                 Ok(self.identity.take().map(|identity| Established { identity, isid, connection_id, parameters }))
             }
             Ok((flags, text)) => {

@@ -186,15 +186,15 @@ impl Decoder {
     pub fn next(&mut self) -> Result<Option<Pdu<'_>>, DecodeError> {
         let bytes = &self.buffer[self.start..self.end];
         let Some(header) = bytes.first_chunk().copied().map(Header) else { return Ok(None) };
+        let length = header.data_length();
+        if length > self.data_max {
+            return Err(DecodeError::TooLong { length, limit: self.data_max });
+        }
         let headers_end = HEADER_SIZE + 4 * usize::from(header.0[4]);
         let data_start = headers_end + if self.digests.header { 4 } else { 0 };
         let Some(digest) = bytes.get(headers_end..data_start) else { return Ok(None) };
         if !digest.is_empty() && digest != crc32c(&bytes[..headers_end]).to_le_bytes() {
             return Err(DecodeError::HeaderDigest);
-        }
-        let length = header.data_length();
-        if length > self.data_max {
-            return Err(DecodeError::TooLong { length, limit: self.data_max });
         }
         let padded_end = data_start + length.next_multiple_of(4) as usize;
         let end = padded_end + if self.digests.data && length > 0 { 4 } else { 0 };

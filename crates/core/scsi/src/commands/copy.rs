@@ -21,7 +21,7 @@ const BLOCK_TO_BLOCK: u8 = 0x02;
 const SEGMENT_SIZE: usize = 28;
 const DESCRIPTORS_MAX: usize = COPY_DEVICES * DEVICE_SIZE + COPY_SEGMENTS * SEGMENT_SIZE;
 const SEGMENT_BYTES_MAX: u32 = u16::MAX as u32 * BLOCK;
-/// One for each list identifier.
+/// The target has no limit of its own, so it reports the largest that RECEIVE COPY RESULTS can express.
 const CONCURRENT_COPIES: u8 = u8::MAX;
 
 pub(crate) fn extended_copy(cx: &mut Context<'_>) -> Outcome {
@@ -39,7 +39,7 @@ pub(crate) fn extended_copy(cx: &mut Context<'_>) -> Outcome {
     // LIST ID USAGE.
     let list_id = match header[1] >> 3 & 3 {
         0 | 2 => Some(header[0]),
-        3 if header[0] == 0 => None,
+        3 => None,
         _ => return Err(Sense::invalid_parameter(1).into()),
     };
     let copies = &cx.nexus_state()?.copies;

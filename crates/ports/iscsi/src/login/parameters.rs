@@ -39,7 +39,7 @@ impl Default for Parameters {
 
 #[derive(Debug, Default)]
 pub(super) struct Negotiation {
-    parameters: Parameters,
+    pub parameters: Parameters,
     /// The known keys that the initiator has sent, with their values.
     seen: BTreeMap<String, String>,
 }
@@ -60,13 +60,6 @@ impl<T: ToString> From<Option<T>> for Answer {
 }
 
 impl Negotiation {
-    pub fn result(&self) -> Parameters {
-        Parameters {
-            first_burst_max: self.parameters.first_burst_max.min(self.parameters.burst_max),
-            ..self.parameters
-        }
-    }
-
     /// Answers all keys other than those of authentication.
     pub fn answer(&mut self, pairs: &Pairs, text: &mut Exchange) -> Result<(), Refusal> {
         let mut pairs: Vec<_> =

@@ -1,0 +1,7 @@
+//! Drives a target whose disks are in memory. libiscsi's conformance tests, which the `iscsi` crate runs, cover the
+//! commands one at a time. These tests cover what needs two LUNs, two nexuses, or control over storage.
+
+mod commands;
+mod fixture;
+mod state;
+mod tasks;
