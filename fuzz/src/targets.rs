@@ -1,9 +1,11 @@
 //! The fuzz targets, and helpers for patching inputs.
 
+mod cdb;
 mod commands;
 mod configuration;
 mod discovery;
 mod files;
+mod iscsi;
 mod messages;
 mod nbd;
 mod requests;
@@ -27,6 +29,8 @@ pub fn all() -> Vec<Target> {
     all.extend(files::all());
     all.extend(commands::all());
     all.extend(requests::all());
+    all.extend(cdb::all());
+    all.extend(iscsi::all());
     all.extend(discovery::all());
     all.extend(trust::all());
     all.extend(configuration::all());

@@ -89,6 +89,7 @@ const TESTS: &[(&str, Run)] = &[
     // A release build checks 1,500 random topologies instead of 60.
     ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
     ("guest", Cargo("test --package blockdev --package guest -- --ignored")),
+    ("iscsi-files", Cargo("test --package iscsi --test iscsi -- --ignored --nocapture")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
     ("counts", Cargo("xtask counts")),

@@ -62,7 +62,7 @@ fn discovery_and_mutual_chap_work() {
 }
 
 #[test]
-#[ignore = "takes half a minute; the end-to-end tests run the same suites on a cluster volume"]
+#[ignore = "takes half a minute; run `cargo xtask soak iscsi-files`"]
 fn all_conformance_suites_pass() {
     serve(open_target(), |portal| {
         let summary = iscsi_suite::run_all(&format!("iscsi://{portal}/{IQN}/0")).unwrap_or_else(|e| panic!("{e}"));
