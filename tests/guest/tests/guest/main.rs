@@ -1,6 +1,7 @@
 //! Checks the guest's drivers, tools, network and migration in one boot.
 
 mod block_devices;
+mod open_iscsi;
 mod vhost_user;
 
 use anyhow::Result;
