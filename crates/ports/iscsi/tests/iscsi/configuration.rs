@@ -66,7 +66,10 @@ fn a_portal_beyond_loopback_needs_protection() {
     }
     // The port is taken, so nothing would listen beyond loopback even without the check.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let error = Server::new(Config::new(open_target(), vec![([0, 0, 0, 0], taken.local_addr().unwrap().port()).into()])).err().unwrap();
+    let error =
+        Server::new(Config::new(open_target(), vec![([0, 0, 0, 0], taken.local_addr().unwrap().port()).into()]))
+            .err()
+            .unwrap();
     assert!(error.to_string().contains("--insecure"), "{error}");
 }
 
