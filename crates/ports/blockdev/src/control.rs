@@ -89,7 +89,8 @@ impl Controller {
 
     fn resize(&mut self, size: u64) -> Result<Option<u64>, Error> {
         match &mut self.current {
-            Some((device, control)) if device.size() != Some(size) => {
+            // A ublk device that another program has stopped has no size, and resizing it crashes some kernels.
+            Some((device, control)) if device.size().is_some_and(|current| current != size) => {
                 control.resize(size).during(format_args!("resize {}", device.path().display())).map(|()| Some(size))
             }
             _ => Ok(None),

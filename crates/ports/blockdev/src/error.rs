@@ -45,14 +45,14 @@ pub enum Error {
     Busy { device: PathBuf, usage: String },
     #[error(
         "the daemon (process {pid}) has not finished within {} s, and goes on trying; check that the cluster is \
-         available, or use --force",
-        .limit.as_secs()
+         available, or {}",
+        .limit.as_secs(), if *.forced { "kill the process and unmap again" } else { "use --force" }
     )]
-    Timeout { pid: u32, limit: Duration },
+    Timeout { pid: u32, limit: Duration, forced: bool },
     /// The daemon's own message.
     #[error("the daemon reports: {0}")]
     Daemon(String),
-    #[error("the kernel has disconnected {}; unmap it and map the volume again", .0.display())]
+    #[error("the kernel has disconnected {}; map the volume again to resume it or to get a new device", .0.display())]
     Disconnected(PathBuf),
     #[error("cannot flush volume {}, so its latest writes may be lost: {cause}", quoted(.volume))]
     Flush { volume: String, cause: block::Error },

@@ -16,7 +16,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The commands and attributes of `linux/nbd-netlink.h`.
 const CONNECT: u8 = 1;
@@ -50,7 +50,8 @@ const SOCKET_BUFFER: usize = 2 << 20;
 struct Nbd {
     family: Family,
     device: Device,
-    is_new: bool,
+    /// When this daemon took over from another.
+    reattached: Option<Instant>,
 }
 
 fn open_family() -> io::Result<Family> {
@@ -98,7 +99,7 @@ pub(crate) fn create(token: u64, shape: Shape) -> Result<Prepared, Error> {
     }
     usable.during(format_args!("use {}", device.path().display()))?;
     device.set_check_interval(CHECK_INTERVAL);
-    Ok(Prepared { device, control: Box::new(Nbd { family, device, is_new: true }), transport })
+    Ok(Prepared { device, control: Box::new(Nbd { family, device, reattached: None }), transport })
 }
 
 pub(crate) fn exists(device: &Device) -> bool {
@@ -109,7 +110,7 @@ pub(crate) fn reattach(device: Device) -> io::Result<Prepared> {
     let family = open_family()?;
     let transport = retry(RECONNECT_LIMIT, || reconnect(&family, &device).transpose())
         .unwrap_or_else(|| Err(io::Error::other("it is still connected to another process")))?;
-    Ok(Prepared { device, control: Box::new(Nbd { family, device, is_new: false }), transport })
+    Ok(Prepared { device, control: Box::new(Nbd { family, device, reattached: Some(Instant::now()) }), transport })
 }
 
 /// Returns `None` if the kernel still considers the previous socket alive. It then reports success, but drops the new one.
@@ -139,10 +140,18 @@ impl Nbd {
 
 impl Control for Nbd {
     fn start(&mut self) -> io::Result<()> {
-        if self.is_new { self.scan_partitions() } else { Ok(()) }
+        if self.reattached.is_none() { self.scan_partitions() } else { Ok(()) }
     }
 
+    /// The kernel drains the queue under the lock that a reconnection needs, so the daemon must not die meanwhile. To keep
+    /// that time short, this first lets the requests of the previous daemon be repeated.
     fn resize(&mut self, size: u64) -> io::Result<()> {
+        if let Some(reattached) = self.reattached {
+            // The kernel rounds its timer up.
+            let remaining = (CHECK_INTERVAL + Duration::from_secs(2)).saturating_sub(reattached.elapsed());
+            let is_idle = |counts: String| counts.split_whitespace().all(|count| count == "0");
+            retry(remaining, || self.device.attribute("inflight").is_some_and(is_idle).then_some(()));
+        }
         self.family.call(RECONFIGURE, &identity(&self.device).u64(SIZE_BYTES, size))?;
         self.scan_partitions()
     }

@@ -1,7 +1,7 @@
 //! A device of a [`block::Backend`] as a local block device, by ublk, the kernel's NBD driver or a loop device.
 //!
 //! [`map`] returns a [`Mapper`], which a daemon runs in a [`gateway::Gateway`]. Any process can then [`list`] the mappings
-//! or [`unmap`] one. They find each other through the records in a runtime directory.
+//! or [`unmap()`] one. They find each other through the records in a runtime directory.
 #![deny(unsafe_code)]
 
 mod control;

@@ -59,7 +59,7 @@ enum Stop {
 /// [`Server::shut_down`] removes the device only if it is not in use. Otherwise a ublk or NBD device pauses until the volume
 /// is mapped again, and a loop device is served until its last user has closed it.
 ///
-/// One thread must make all calls. Drop the mapper only when the storage is idle, because [`crate::unmap`] waits for that,
+/// One thread must make all calls. Drop the mapper only when the storage is idle, because [`crate::unmap()`] waits for that,
 /// and then exit: the kernel releases a paused ublk device only when the process is gone.
 pub struct Mapper {
     config: Config,
@@ -339,9 +339,9 @@ impl Mapper {
                 self.start_job(Job::Release(Io::Stalled));
             }
             (Phase::Attached, _) if self.stop.is_some() => self.start_job(Job::Release(Io::Served)),
+            (Phase::Attached, _) if self.size == Some(self.volume_size()) => {}
             // NBD and loop devices drain their queue to resize, and hold kernel locks meanwhile.
-            (Phase::Attached, _) if self.requests.as_ref().is_some_and(|r| r.retry.is_waiting()) => {}
-            (Phase::Attached, _) if self.size != Some(self.volume_size()) => {
+            (Phase::Attached, _) if !self.requests.as_ref().is_some_and(Requests::is_stalled) => {
                 self.size = Some(self.volume_size());
                 self.start_job(Job::Resize(self.volume_size()));
             }

@@ -2,6 +2,10 @@
 
 use block::{Access, Backend, Error, Event, Handle, Info, Request, Tag};
 use gateway::{ConnectionLog, SpaceRetry};
+use std::time::Duration;
+
+/// A request that takes longer suggests that the storage is unavailable.
+const STALL: Duration = Duration::from_secs(1);
 
 /// The unfinished requests of a transport.
 pub(crate) struct Requests {
@@ -29,6 +33,11 @@ impl Requests {
             _ => {}
         }
         Some(event)
+    }
+
+    /// Whether some request may not finish soon.
+    pub fn is_stalled(&self) -> bool {
+        self.retry.is_waiting() || self.retry.oldest().is_some_and(|oldest| oldest.elapsed() >= STALL)
     }
 
     /// Fails all unfinished and future requests, so that nothing in the kernel waits for the storage any longer.

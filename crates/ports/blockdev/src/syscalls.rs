@@ -1,6 +1,7 @@
 //! System calls that `rustix` lacks.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 /// The same on every architecture that this program supports.
@@ -27,13 +28,19 @@ pub(crate) fn has_unwritten_pages(file: &OwnedFd) -> bool {
 }
 
 /// Gives the calling thread a descriptor table of its own, which holds only a copy of `keep`, and `/dev/null` as the
-/// standard streams.
+/// standard streams. Also blocks the thread's signals, because their handlers use the process's descriptors.
 ///
 /// # Safety
 ///
 /// `keep` must be open. Afterwards, the thread must not use or close a descriptor that was opened before or by another
 /// thread, and must not hand one of its own to another thread.
 pub(crate) unsafe fn isolate_descriptors(keep: RawFd) -> io::Result<OwnedFd> {
+    let mut signals = MaybeUninit::uninit();
+    // SAFETY: The first call initialises the set that the second reads.
+    unsafe {
+        libc::sigfillset(signals.as_mut_ptr());
+        libc::pthread_sigmask(libc::SIG_BLOCK, signals.as_ptr(), std::ptr::null_mut());
+    }
     // SAFETY: The first call unshares the table, so both close only this thread's copies, which the caller will not use.
     // The remaining copy has no other owner.
     let kept = unsafe {

@@ -51,7 +51,7 @@ pub fn unmap(runtime_dir: &Path, target: &Target, force: bool, limit: Duration) 
     if alive {
         entry.send(if force { Command::ForceUnmap } else { Command::Unmap })?;
         let end = retry(limit, || check_daemon(&mut entry, refusals, force).transpose());
-        if end.ok_or(Error::Timeout { pid: entry.record.pid, limit })?? == DaemonEnd::RecordRemoved {
+        if end.ok_or(Error::Timeout { pid: entry.record.pid, limit, forced: force })?? == DaemonEnd::RecordRemoved {
             return Ok(mapping);
         }
     }

@@ -24,13 +24,15 @@ pub struct SpaceRetry {
 struct Unfinished {
     handle: Handle,
     request: Request,
+    submitted: Instant,
     refused: bool,
 }
 
 impl SpaceRetry {
     /// Replaces [`Backend::submit`].
     pub fn submit(&mut self, backend: &mut dyn Backend, tag: Tag, handle: Handle, request: Request) {
-        self.unfinished.insert(tag, Unfinished { handle, request: request.clone(), refused: false });
+        self.unfinished
+            .insert(tag, Unfinished { handle, request: request.clone(), submitted: Instant::now(), refused: false });
         backend.submit(tag, handle, request);
     }
 
@@ -84,6 +86,11 @@ impl SpaceRetry {
         self.held.extract_if(.., |held| *held == tag).count() == 0
     }
 
+    /// When the oldest unfinished request was first submitted.
+    pub fn oldest(&self) -> Option<Instant> {
+        self.unfinished.values().map(|unfinished| unfinished.submitted).min()
+    }
+
     /// Forgets all unfinished requests and returns their tags. Those that the backend is working on still complete.
     pub fn abandon(&mut self) -> Vec<Tag> {
         std::mem::take(self).unfinished.into_keys().collect()
@@ -129,6 +136,7 @@ mod tests {
         }
         assert_eq!(backend.0, [1, 2, 1, 1]);
         assert!(retry.is_waiting());
+        assert_eq!(retry.oldest(), Some(retry.unfinished[&1].submitted));
         assert_eq!(retry.on_event(done(1)), Some(done(1)));
         assert!(!retry.is_waiting());
         assert_eq!(retry.on_event(full(2)), None);

@@ -28,6 +28,7 @@ for driver in ublk nbd loop; do
 done
 refuses 'cannot create a block device (ublk: ' tool map vol disk
 rmmod ublk_drv nbd loop
+modprobe loop
 "#;
 
 #[test]

@@ -38,6 +38,7 @@ pub(crate) struct Export {
     end: Option<QueueError>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "it is returned once and never stored")]
 enum Action {
     Reply(Reply<'static>),
     Submit(Request),

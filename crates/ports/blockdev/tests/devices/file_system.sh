@@ -25,15 +25,15 @@ fstrim mnt
 [ "$(allocated_kib disk)" -le $((full - 8000)) ] || fail "trimming left $(allocated_kib disk) of $full KiB"
 
 truncate -s 48M disk
-if [ "$DRIVER" = ublk ] && [ "$(uname -r | awk -F. '{ print $1 * 100 + $2 }')" -lt 616 ]; then
-    await grep -q 'cannot resize a device' daemon.log
-else
+if can_grow; then
     await has_size 50331648
+else
+    await grep -q 'cannot resize a device' daemon.log
 fi
 
 refuses "$device is mounted on \`$DIR/mnt\`" tool unmap vol
 umount mnt
-if has_size 50331648; then
+if can_grow; then
     dd if=data of="$device" bs=1M count=1 seek=47 oflag=direct status=none
     dd if="$device" bs=1M count=1 skip=47 iflag=direct status=none | cmp -n 1048576 - data
 fi

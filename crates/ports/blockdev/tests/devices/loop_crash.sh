@@ -1,6 +1,8 @@
 # A loop device disappears with its daemon, or with its last user after that.
 truncate -s 8M disk
 start vol disk
+# The dying daemon's close of the device tries to write these pages back, which must not wait for the daemon itself.
+dd if=/dev/zero of="$device" bs=1M count=1 status=none
 crash
 await is_gone
 prints '"device":null,"driver":"loop","size":null,"read_only":false,"pid":null,"state":"lost"' tool list
@@ -26,3 +28,10 @@ dd if="$device" of=/dev/null bs=4k count=1 iflag=direct status=none
 exec 3<&-
 reap
 expect_no_trace
+
+# Unmapping writes back what is only in the page cache.
+start vol disk
+echo cached | dd of="$device" status=none
+tool unmap vol
+reap
+prints cached head -c 6 disk

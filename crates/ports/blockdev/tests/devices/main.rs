@@ -57,3 +57,8 @@ fn a_device_serves_raw_requests_until_it_is_unmapped_by_force() {
 fn a_loop_device_ends_with_its_daemon_and_its_users() {
     run_script("crash", include_str!("loop_crash.sh"));
 }
+
+#[test]
+fn only_root_manages_devices() {
+    run_script("user", include_str!("not_root.sh"));
+}

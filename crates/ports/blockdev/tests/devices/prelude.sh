@@ -73,6 +73,9 @@ crash() {
     daemon=
 }
 
+can_grow() {
+    [ "$DRIVER" != ublk ] || [ "$(uname -r | awk -F. '{ print $1 * 100 + $2 }')" -ge 616 ]
+}
 has_size() {
     [ "$(blockdev --getsize64 "$device")" = "$1" ]
 }

@@ -16,9 +16,16 @@ cmp result data 2097152 2097152
 
 # Some kernels are built without support for partition tables.
 if [ "$DRIVER" != loop ] || [ -e "${device}p1" ]; then
+    await test -e "${device}p1"
     exec 3<"${device}p1"
     refuses 'is open in process' tool unmap vol
 fi
+exec 3<&-
+top=$(losetup --find --show "$device")
+result=$(tool unmap vol 2>&1 || true)
+losetup --detach "$top"
+prints "is in use by $top" echo "$result"
+
 exec 3<"$device"
 tool unmap vol --force
 reap

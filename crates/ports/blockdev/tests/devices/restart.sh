@@ -44,7 +44,7 @@ crash
 truncate -s 80M disk
 restart renamed disk
 await_progress
-if [ "$DRIVER" = nbd ]; then
+if can_grow; then
     await has_size 83886080
     truncate -s 96M disk
     await has_size 100663296
