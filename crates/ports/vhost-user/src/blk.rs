@@ -4,6 +4,7 @@ use crate::QUEUES_MAX;
 use crate::chain::{Buffers, Chain, Malformed};
 use block::{Access, Info, Request, TRANSFER_MAX};
 use std::mem::offset_of;
+use std::ops::ControlFlow;
 use virtio_bindings::virtio_blk::*;
 use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
 use virtio_bindings::virtio_ring::{VIRTIO_RING_F_EVENT_IDX, VIRTIO_RING_F_INDIRECT_DESC};
@@ -18,8 +19,8 @@ pub(crate) const WRITEBACK_OFFSET: usize = offset_of!(virtio_blk_config, wce);
 const SEGMENTS_MAX: u32 = 126;
 const SEGMENT_SIZE_MAX: u32 = 256 << 10;
 const _: () = assert!(SEGMENTS_MAX * SEGMENT_SIZE_MAX <= TRANSFER_MAX);
-/// The most sectors in a discard or write-zeroes request, which is 1 GiB.
-const RANGE_SECTORS_MAX: u32 = 1 << 21;
+/// The most sectors in a request, which is 1 GiB.
+const SECTORS_MAX: u32 = 1 << 21;
 /// The size of a request's header, and of the range that follows it in a discard or write-zeroes request.
 const HEADER_SIZE: usize = 16;
 
@@ -87,10 +88,10 @@ pub(crate) fn config_space(info: &Info, is_writeback: bool) -> [u8; CONFIG_SIZE]
         min_io_size = physical_sectors as u16;
         wce = u8::from(is_writeback);
         num_queues = QUEUES_MAX;
-        max_discard_sectors = RANGE_SECTORS_MAX;
+        max_discard_sectors = SECTORS_MAX;
         max_discard_seg = 1u32;
         discard_sector_alignment = physical_sectors;
-        max_write_zeroes_sectors = RANGE_SECTORS_MAX;
+        max_write_zeroes_sectors = SECTORS_MAX;
         max_write_zeroes_seg = 1u32;
         write_zeroes_may_unmap = 1u8;
     }
@@ -121,35 +122,61 @@ pub(crate) enum Action {
 }
 
 /// Where the result of a request goes.
+///
+/// A read or write of more than [`TRANSFER_MAX`] bytes runs in pieces, one after another. Only a driver that ignores the
+/// segment limits sends one.
 pub(crate) struct Response {
     data: Buffers,
     status: GuestAddress,
+    /// The bytes that earlier pieces have transferred.
+    done: u32,
+    /// The value of `done` for the next piece, if there is one.
+    next: Option<u32>,
 }
 
 impl Response {
     /// Splits a chain into the driver's input and the place for the result.
-    pub fn split(memory: &GuestMemoryMmap, chain: Chain) -> Result<(Buffers, Response), Malformed> {
+    pub fn split(memory: &GuestMemoryMmap, chain: Chain, done: u32) -> Result<(Buffers, Response), Malformed> {
         let Chain { readable, writable: mut data } = chain;
         let status = data.pop_byte().filter(|status| memory.check_range(*status, 1, Permissions::Write));
-        Ok((readable, Response { data, status: status.ok_or("a request has no status byte in guest memory")? }))
+        let status = status.ok_or("a request has no status byte in guest memory")?;
+        Ok((readable, Response { data, status, done, next: None }))
     }
 
-    /// Writes the result, and returns the number of written bytes.
-    pub fn write(&self, memory: &GuestMemoryMmap, result: Result<&[u8], &Failure>) -> u32 {
+    /// Checks a whole transfer, and returns the offset and the length of its current piece.
+    fn next_piece(&mut self, sector: u64, length: u64, info: &Info) -> Result<(u64, u32), Failure> {
+        if !(self.done.into()..=u64::from(SECTORS_MAX) * SECTOR).contains(&length) || !length.is_multiple_of(SECTOR) {
+            return Err(Failure::Invalid("a read or write must transfer whole sectors, and at most 1 GiB"));
+        }
+        let offset = byte_offset(sector)?;
+        if offset.saturating_add(length) > info.size {
+            return Err(Failure::Backend(block::Error::OutOfRange));
+        }
+        let remaining = length as u32 - self.done;
+        self.next = (remaining > TRANSFER_MAX).then_some(self.done + TRANSFER_MAX);
+        Ok((offset + u64::from(self.done), remaining.min(TRANSFER_MAX)))
+    }
+
+    /// Writes the result of a piece. Returns the number of written bytes if the request has ended, and otherwise the
+    /// progress for its next piece.
+    pub fn write(&self, memory: &GuestMemoryMmap, result: Result<&[u8], &Failure>) -> ControlFlow<u32, u32> {
         let (status, length) = match result {
-            Ok(data) if self.data.write(memory, data).is_some() => (VIRTIO_BLK_S_OK, data.len() as u32),
+            Ok(data) if self.data.write(memory, self.done as usize, data).is_some() => match self.next {
+                Some(done) => return ControlFlow::Continue(done),
+                None => (VIRTIO_BLK_S_OK, if data.is_empty() { 0 } else { self.done + data.len() as u32 }),
+            },
             Err(Failure::Unsupported) => (VIRTIO_BLK_S_UNSUPP, 0),
             _ => (VIRTIO_BLK_S_IOERR, 0),
         };
-        length + u32::from(memory.write_obj(status as u8, self.status).is_ok())
+        ControlFlow::Break(length + u32::from(memory.write_obj(status as u8, self.status).is_ok()))
     }
 }
 
-/// Decodes a request, and copies the data of a write.
+/// Decodes a request. The data of a write is copied last, so that an invalid request costs little.
 pub(crate) fn decode(
     memory: &GuestMemoryMmap,
     input: &Buffers,
-    response: &Response,
+    response: &mut Response,
     info: &Info,
     fua: bool,
 ) -> Result<Action, Failure> {
@@ -160,14 +187,19 @@ pub(crate) fn decode(
     let (input_length, output_length) = (input.len() - HEADER_SIZE as u64, response.data.len());
     let request = match kind {
         VIRTIO_BLK_T_IN if input_length == 0 => {
-            let length = transfer_length(output_length)?;
+            let (offset, length) = response.next_piece(sector, output_length, info)?;
             response.data.is_in(memory).then_some(()).ok_or(OUTSIDE_MEMORY)?;
-            Request::Read { offset: byte_offset(sector)?, length }
+            Request::Read { offset, length }
         }
         VIRTIO_BLK_T_OUT if output_length == 0 => {
-            let mut data = vec![0; transfer_length(input_length)? as usize];
-            input.read(memory, HEADER_SIZE, &mut data).ok_or(OUTSIDE_MEMORY)?;
-            Request::Write { offset: byte_offset(sector)?, data: data.into(), fua }
+            let (offset, length) = response.next_piece(sector, input_length, info)?;
+            input.is_in(memory).then_some(()).ok_or(OUTSIDE_MEMORY)?;
+            if info.access == Access::ReadOnly {
+                return Err(Failure::Backend(block::Error::ReadOnly));
+            }
+            let mut data = vec![0; length as usize];
+            input.read(memory, HEADER_SIZE + response.done as usize, &mut data).ok_or(OUTSIDE_MEMORY)?;
+            Request::Write { offset, data: data.into(), fua }
         }
         VIRTIO_BLK_T_IN | VIRTIO_BLK_T_OUT => return Err(Failure::Invalid("a data buffer has the wrong direction")),
         VIRTIO_BLK_T_FLUSH => Request::Flush,
@@ -199,7 +231,7 @@ fn decode_range(memory: &GuestMemoryMmap, input: &Buffers, kind: u32, fua: bool)
         (VIRTIO_BLK_T_WRITE_ZEROES, 0) => false,
         _ => return Err(Failure::Unsupported),
     };
-    if sectors > RANGE_SECTORS_MAX {
+    if sectors > SECTORS_MAX {
         return Err(Failure::Invalid("a discard or write-zeroes request may cover at most 1 GiB"));
     }
     let (offset, length) = (byte_offset(sector)?, u64::from(sectors) * SECTOR);
@@ -212,11 +244,4 @@ fn decode_range(memory: &GuestMemoryMmap, input: &Buffers, kind: u32, fua: bool)
 
 fn byte_offset(sector: u64) -> Result<u64, Failure> {
     sector.checked_mul(SECTOR).ok_or(Failure::Backend(block::Error::OutOfRange))
-}
-
-fn transfer_length(length: u64) -> Result<u32, Failure> {
-    if length > TRANSFER_MAX.into() || !length.is_multiple_of(SECTOR) {
-        return Err(Failure::Invalid("a read or write must transfer whole sectors, and at most 32 MiB"));
-    }
-    Ok(length as u32)
 }

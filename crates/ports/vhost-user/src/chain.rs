@@ -51,12 +51,14 @@ impl Buffers {
         out.is_empty().then_some(())
     }
 
-    /// Writes `data` at the start. Returns `None` if the buffers are too short or outside guest memory.
-    pub fn write(&self, memory: &GuestMemoryMmap, mut data: &[u8]) -> Option<()> {
+    /// Writes `data` at `offset`. Returns `None` if the buffers are too short or outside guest memory.
+    pub fn write(&self, memory: &GuestMemoryMmap, mut offset: usize, mut data: &[u8]) -> Option<()> {
         for &(start, length) in &self.parts {
-            let part = data.split_off(..data.len().min(length))?;
+            let skipped = offset.min(length);
+            offset -= skipped;
+            let part = data.split_off(..data.len().min(length - skipped))?;
             if !part.is_empty() {
-                memory.write_slice(part, start).ok()?;
+                memory.write_slice(part, start.unchecked_add(skipped as u64)).ok()?;
             }
         }
         data.is_empty().then_some(())

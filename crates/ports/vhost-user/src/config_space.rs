@@ -94,7 +94,7 @@ impl ConfigSpace {
 /// Returns the offset and the data of an access.
 fn parse(message: &Message) -> Result<(usize, &[u8]), Ending> {
     let access: VhostUserConfig = message.field(0)?;
-    // Some front ends that use the `vhost` crate add 256, the offset of the space in a virtio-mmio device.
+    // Older versions of Cloud Hypervisor add 256, the offset of the space in a virtio-mmio device.
     let (offset, data) = (access.offset as usize % CONFIG_SIZE, &message.payload[DATA..]);
     if data.len() != access.size as usize || offset + data.len() > CONFIG_SIZE {
         return reject("the access has the wrong size or is beyond the configuration space");

@@ -92,10 +92,10 @@ impl Disk {
         }
     }
 
-    /// Returns the result that the event holds for the guest.
-    pub fn on_event(&mut self, event: Event) -> Option<(Origin, Result<Reply, Error>)> {
+    /// Returns the result of a call that has ended, and the request that waits for it, if any.
+    pub fn on_event(&mut self, event: Event) -> Option<(Option<Origin>, Result<Reply, Error>)> {
         match self.retry.on_event(event)? {
-            Event::Completed { tag, result } => return Some((self.remove(tag)?, result)),
+            Event::Completed { tag, result } => return Some((self.remove(tag), result)),
             Event::Resized { handle, size } if handle == self.handle => self.info.size = size,
             _ => {}
         }

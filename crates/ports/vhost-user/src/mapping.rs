@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use vm_memory::{FileOffset, MmapRegion};
 
+const HUGETLBFS_MAGIC: u32 = 0x9584_58f6;
+
 /// A mapping that the signal handler knows. It is free while `start` is 0, and complete once `length` is not 0.
 struct Slot {
     start: AtomicUsize,
@@ -35,6 +37,12 @@ impl Mapping {
         // A device, such as persistent memory, has no length.
         if metadata.is_file() && offset.checked_add(length).is_none_or(|end| end > metadata.len()) {
             return reject("the shared memory reaches beyond the end of its file");
+        }
+        // Part of a huge page could be neither unmapped nor replaced.
+        if rustix::fs::fstatfs(&file)
+            .is_ok_and(|fs| fs.f_type as u32 == HUGETLBFS_MAGIC && !length.is_multiple_of(fs.f_bsize as u64))
+        {
+            return reject("the shared memory ends within a huge page");
         }
         let region = MmapRegion::from_file(FileOffset::new(file, offset), length.try_into().unwrap_or(usize::MAX))
             .or_else(|e| reject(format!("cannot map {length} bytes of shared memory: {e}")))?;

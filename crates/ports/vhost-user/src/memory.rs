@@ -118,3 +118,33 @@ impl Memory {
         self.regions.iter().chain(&self.removed).any(|region| region.mapping.is_lost())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{MemfdFlags, memfd_create};
+    use std::os::unix::fs::FileExt;
+    use vm_memory::Bytes;
+
+    #[test]
+    fn a_removed_region_stays_until_it_is_released_or_replaced() {
+        let [first, second] = [1, 2].map(|byte| {
+            let file = File::from(memfd_create("guest", MemfdFlags::CLOEXEC).unwrap());
+            file.write_all_at(&[byte; 2 << 16], 0).unwrap();
+            file
+        });
+        let layout = |units: u64| VhostUserMemoryRegion::new(0, units << 16, 0, 0);
+        let region = |file: &File, units| Region::map(&layout(units), file.try_clone().unwrap().into()).unwrap();
+        let content = |memory: &Memory| [0, 1 << 16].map(|at| memory.view().read_obj::<u8>(GuestAddress(at)).ok());
+        let mut memory = Memory::default();
+        memory.add(region(&first, 2)).unwrap();
+        memory.remove(&layout(2)).unwrap();
+        memory.add(region(&first, 1)).unwrap();
+        assert_eq!(content(&memory), [Some(1), Some(1)]);
+        memory.release_removed().unwrap();
+        assert_eq!(content(&memory), [Some(1), None]);
+        memory.remove(&layout(1)).unwrap();
+        memory.add(region(&second, 1)).unwrap();
+        assert_eq!(content(&memory), [Some(2), None]);
+    }
+}

@@ -10,6 +10,7 @@ use crate::{Ending, QUEUE_SIZE_MAX, reject};
 use block::{Backend, Reply, Tag};
 use gateway::ConnectionLog;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use vhost::vhost_user::message::VhostUserVringAddr;
@@ -70,8 +71,8 @@ pub(crate) struct Ring {
     queue: Queue,
     /// The requests that the backend is working on, by head descriptor.
     started: BTreeMap<u16, (Tag, Response)>,
-    /// Requests that have left the available ring and must be started again, oldest first.
-    suspended: VecDeque<u16>,
+    /// Requests that have left the available ring and must be started again, with the bytes that they have transferred.
+    suspended: VecDeque<(u16, u32)>,
     /// Orders the requests in the inflight region.
     counter: u64,
     last_started_at: Option<Instant>,
@@ -89,6 +90,10 @@ impl Ring {
 
     pub fn is_running(&self) -> bool {
         self.state == State::Running
+    }
+
+    pub fn suspended_count(&self) -> usize {
+        self.suspended.len()
     }
 
     /// When the latest request was started, unless all have completed.
@@ -145,18 +150,18 @@ impl Ring {
         let unanswered = usize::from(available.wrapping_sub(used));
         if let Some(unfinished) = record.and_then(|record| record.recover(used)).filter(|u| u.len() <= unanswered) {
             self.counter = unfinished.last().map_or(0, |(counter, _)| counter.wrapping_add(1));
-            self.suspended = unfinished.into_iter().map(|(_, head)| head).collect();
+            self.suspended = unfinished.into_iter().map(|(_, head)| (head, 0)).collect();
             // The front end cannot know this position after a crash. Each request before it is used or unfinished.
             return self.queue.set_next_avail(used.wrapping_add(self.suspended.len() as u16));
         }
         // The positions are equal if the driver has reset the queue since it stopped.
         let is_resumed = usize::from(self.setup.base.wrapping_sub(used)) == self.suspended.len();
-        if !is_resumed || self.suspended.iter().any(|head| *head >= self.queue.size()) {
+        if !is_resumed || self.suspended.iter().any(|(head, _)| *head >= self.queue.size()) {
             self.suspended.clear();
         }
         self.counter = self.suspended.len() as u64;
         if let Some(record) = record {
-            record.initialize(used, self.suspended.iter().copied());
+            record.initialize(used, self.suspended.iter().map(|(head, _)| *head));
         }
     }
 
@@ -179,7 +184,7 @@ impl Ring {
         started.sort_unstable();
         for (tag, head) in started.into_iter().rev() {
             disk.abandon(tag);
-            self.suspended.push_front(head);
+            self.suspended.push_front((head, 0));
         }
         if !self.is_stopped() {
             self.setup.base = self.queue.next_avail();
@@ -208,10 +213,10 @@ impl Ring {
 
     fn try_start_request(&mut self, cx: &mut Context<'_>, shared: &Shared, fua: bool) -> Result<bool, Malformed> {
         let memory = shared.memory.view();
-        let head = match self.suspended.front() {
-            Some(head) => *head,
+        let (head, done) = match self.suspended.front() {
+            Some(suspended) => *suspended,
             None => match self.peek(shared)? {
-                Some(head) => head,
+                Some(head) => (head, 0),
                 None => return self.queue.enable_notification(memory).map_err(|_| OUTSIDE_MEMORY),
             },
         };
@@ -219,8 +224,8 @@ impl Ring {
             return Err("a descriptor was reused before its request completed");
         }
         let chain = Chain::read(memory, GuestAddress(self.queue.desc_table()), self.queue.size(), head)?;
-        let (input, response) = Response::split(memory, chain)?;
-        let action = blk::decode(memory, &input, &response, &cx.disk.info, fua);
+        let (input, mut response) = Response::split(memory, chain, done)?;
+        let action = blk::decode(memory, &input, &mut response, &cx.disk.info, fua);
         if shared.is_lost() {
             return Ok(false);
         }
@@ -246,8 +251,11 @@ impl Ring {
     /// Returns the next head in the available ring, without taking it.
     fn peek(&mut self, shared: &Shared) -> Result<Option<u16>, Malformed> {
         let memory = shared.memory.view();
+        if self.queue.avail_idx(memory, Ordering::Acquire).is_ok_and(|index| index.0 == self.queue.next_avail()) {
+            return Ok(None);
+        }
         let mut heads = self.queue.iter(memory).map_err(|_| "the available ring or its index is invalid")?;
-        let Some(chain) = heads.next() else { return Ok(None) };
+        let chain = heads.next().ok_or(OUTSIDE_MEMORY)?;
         heads.go_to_previous_position();
         self.queue.disable_notification(memory).map_err(|_| OUTSIDE_MEMORY)?;
         Ok(Some(chain.head_index()))
@@ -282,7 +290,10 @@ impl Ring {
             Ok(_) | Err(Failure::Unsupported) => {}
         }
         let (memory, record) = (shared.memory.view(), self.record(shared));
-        let length = response.write(memory, result);
+        let length = match response.write(memory, result) {
+            ControlFlow::Break(length) => length,
+            ControlFlow::Continue(done) => return self.suspended.push_back((head, done)),
+        };
         if let Some(record) = record {
             record.before_used(head);
         }

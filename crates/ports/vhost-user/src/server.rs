@@ -133,13 +133,13 @@ impl Server for VhostUserServer {
                 self.listen_at = self.listener.as_ref().map(|_| Instant::now());
             }
             (Device::Opening, Event::Opened { result: Err(e), .. }) => self.device = Device::Failed(e),
-            (Device::Open(disk), event) => {
-                if let Some((origin, result)) = disk.on_event(event)
-                    && let Some(session) = &mut self.session
-                {
-                    session.complete(&mut self.log, origin, result);
+            (Device::Open(disk), event) => match (disk.on_event(event), &mut self.session) {
+                (Some((Some(origin), result)), Some(session)) => session.complete(&mut self.log, origin, result),
+                (Some((_, Err(e))), _) => {
+                    self.log.warn(format_args!("a request has failed after its queue stopped: {e}"))
                 }
-            }
+                _ => {}
+            },
             _ => {}
         }
     }

@@ -95,6 +95,9 @@ impl Session {
     pub fn complete(&mut self, log: &mut ConnectionLog, origin: Origin, result: Result<Reply, block::Error>) {
         if let Some(ring) = self.queues.rings.get_mut(origin.queue) {
             ring.complete(log, &self.shared, origin.head, result);
+            if ring.suspended_count() > 0 {
+                self.queues.schedule(origin.queue);
+            }
         }
     }
 
@@ -133,9 +136,11 @@ impl Session {
         if self.settles_at.take_if(|at| *at <= cx.now).is_some() {
             self.shared.memory.release_removed()?;
         }
-        // QEMU 7.2 crashes on an announcement while the device is stopped.
+        // No message may be sent while all queues are stopped.
         if self.settles_at.is_none() && self.stopping.is_none() && self.queues.rings.iter().any(Ring::is_running) {
-            self.config.announce(cx.disk.info.size)?;
+            if let Err(e) = self.config.announce(cx.disk.info.size) {
+                cx.log.warn(format_args!("cannot tell the front end about the disk's size: {e}"));
+            }
         }
         Ok(())
     }
@@ -168,7 +173,10 @@ impl Session {
             let Some(mut message) = self.channel.receive()? else { break };
             let request = message.request;
             tracing::debug!("received {request:?}");
-            self.settles_at = Some(cx.now + SETTLE_TIME);
+            // QEMU sends this one whenever the guest masks an interrupt, which may never stop.
+            if request != FrontendReq::SET_VRING_CALL {
+                self.settles_at = Some(cx.now + SETTLE_TIME);
+            }
             let answer = self.handle(cx, &mut message).map_err(|ending| match ending {
                 Ending::Rejected(reason) => Ending::Rejected(format!("{request:?}: {reason}")),
                 other => other,
@@ -284,6 +292,9 @@ impl Session {
             (_, Some(kick)) => {
                 let kick = Kick::new(kick, &self.poller, index.into())?;
                 ring.start(kick, &self.shared, self.features.has(VIRTIO_RING_F_EVENT_IDX))?;
+                if let count @ 1.. = ring.suspended_count() {
+                    log.info(format_args!("resuming the unfinished requests of queue {index}: {count}"));
+                }
                 self.queues.schedule(index.into());
                 self.config.on_start();
                 if index == 0 && self.config.mode() == CacheMode::Unknown && self.features.has(VIRTIO_BLK_F_CONFIG_WCE)

@@ -75,7 +75,10 @@ fn a_guest_runs_on_a_vhost_user_disk() -> Result<()> {
         std::thread::sleep(Duration::from_millis(20));
     }
     let chardev = format!("socket,id=disk,path={},reconnect=1", socket.display());
-    let qemu_arguments = ["-chardev", &chardev, "-device", "vhost-user-blk-pci,chardev=disk"].map(String::from).into();
+    let qemu_arguments =
+        ["-chardev", &chardev, "-device", "vhost-user-blk-pci,chardev=disk", "-m", "slots=1,maxmem=1G"]
+            .map(String::from)
+            .into();
     let options = Options { cpus: 2, shared_memory: true, attach_root: false, qemu_arguments, ..Options::default() };
     let mut machine = Machine::start(&image, &options)?;
 
@@ -97,6 +100,9 @@ fn a_guest_runs_on_a_vhost_user_disk() -> Result<()> {
         drop(server);
         server = start()?;
     }
+    wait_for_writes(&mut machine)?;
+    machine.qmp("object-add", r#"{"qom-type": "memory-backend-memfd", "id": "more", "size": 134217728}"#)?;
+    machine.qmp("device_add", r#"{"driver": "pc-dimm", "memdev": "more"}"#)?;
     wait_for_writes(&mut machine)?;
     server.signal("TERM")?;
     assert!(server.0.wait()?.success());
