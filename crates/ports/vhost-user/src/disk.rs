@@ -21,6 +21,7 @@ struct Call {
     /// `None` if the result is no longer wanted.
     origin: Option<Origin>,
     bytes: u64,
+    modifies: bool,
 }
 
 pub(crate) struct Disk {
@@ -56,7 +57,7 @@ impl Disk {
             Request::Write { data, .. } => data.len() as u64,
             _ => 0,
         };
-        let tag = self.register(Call { origin: Some(origin), bytes });
+        let tag = self.register(Call { origin: Some(origin), bytes, modifies: request.modifies() });
         self.retry.submit(backend, tag, self.handle, request);
         tag
     }
@@ -81,13 +82,18 @@ impl Disk {
         }
     }
 
-    /// Abandons all calls and flushes, after the front end has left.
-    pub fn release(&mut self, backend: &mut dyn Backend) {
+    /// Abandons all calls. Returns whether the backend is still working on a modification.
+    pub fn abandon_all(&mut self) -> bool {
         for tag in self.calls.keys().copied().collect::<Vec<_>>() {
             self.abandon(tag);
         }
+        self.calls.values().any(|call| call.modifies)
+    }
+
+    /// Flushes without waiting for the result.
+    pub fn flush(&mut self, backend: &mut dyn Backend) {
         if self.has_capacity() {
-            let tag = self.register(Call { origin: None, bytes: 0 });
+            let tag = self.register(Call { origin: None, bytes: 0, modifies: false });
             backend.submit(tag, self.handle, Request::Flush);
         }
     }

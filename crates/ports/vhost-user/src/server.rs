@@ -11,19 +11,22 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The tags of requests start at 1.
+const OPEN_TAG: block::Tag = 0;
 const LISTENER_TOKEN: u64 = u64::MAX;
 /// How long the listener rests after an error such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
 enum Device {
     Unopened,
-    Opening,
+    /// Holds the calls of the previous handle if the device is being opened again.
+    Opening(Option<Disk>),
     Open(Disk),
     Failed(block::Error),
     Closed,
 }
 
-/// A vhost-user-blk server. It keeps its device open until it shuts down, and [`Server::poll`] fails if the device cannot
+/// A vhost-user-blk server. It keeps its device open between front ends, and [`Server::poll`] fails if the device cannot
 /// be opened.
 ///
 /// The first front end makes the process install a handler for SIGBUS, which only acts on the front end's memory.
@@ -81,7 +84,10 @@ impl VhostUserServer {
             }
             self.counts.rejected += u64::from(matches!(ending, Ending::Rejected(_)));
             self.session = None;
-            disk.release(backend);
+            if disk.abandon_all() {
+                return self.reopen(backend);
+            }
+            disk.flush(backend);
         }
         disk.poll(backend, now);
         // The front end turns to the next server once it is disconnected. No write of this one may take effect after that.
@@ -89,6 +95,27 @@ impl VhostUserServer {
             backend.close(disk.handle);
             (self.session, self.device) = (None, Device::Closed);
         }
+    }
+
+    /// Closes the handle, so that the backend drops its waiting writes. They could otherwise overwrite what the guest
+    /// writes after a restart on another host.
+    fn reopen(&mut self, backend: &mut dyn Backend) {
+        let Device::Open(disk) = std::mem::replace(&mut self.device, Device::Closed) else { return };
+        backend.close(disk.handle);
+        if let Some(listener) = &self.listener {
+            // The listener is not in the poller while it rests.
+            if self.listen_at.take().is_none() {
+                let _ = self.poller.remove(listener);
+            }
+            self.ready.clear();
+            self.open(backend, Some(disk));
+        }
+    }
+
+    fn open(&mut self, backend: &mut dyn Backend, previous: Option<Disk>) {
+        let access = if self.config.read_only { Access::ReadOnly } else { Access::ReadWrite };
+        backend.open(OPEN_TAG, &self.config.name, access);
+        self.device = Device::Opening(previous);
     }
 
     fn accept(&mut self, listener: &Listener) -> io::Result<()> {
@@ -128,11 +155,14 @@ impl AsFd for VhostUserServer {
 impl Server for VhostUserServer {
     fn on_event(&mut self, _: &mut dyn Backend, event: Event) {
         match (&mut self.device, event) {
-            (Device::Opening, Event::Opened { result: Ok((handle, info)), .. }) => {
-                self.device = Device::Open(Disk::new(handle, info));
+            (Device::Opening(previous), Event::Opened { result: Ok((handle, info)), .. }) => {
+                let mut disk = previous.take().unwrap_or_else(|| Disk::new(handle, info));
+                (disk.handle, disk.info) = (handle, info);
+                self.device = Device::Open(disk);
                 self.listen_at = self.listener.as_ref().map(|_| Instant::now());
             }
-            (Device::Opening, Event::Opened { result: Err(e), .. }) => self.device = Device::Failed(e),
+            (Device::Opening(_), Event::Opened { result: Err(e), .. }) => self.device = Device::Failed(e),
+            (Device::Opening(Some(disk)), event) => _ = disk.on_event(event),
             (Device::Open(disk), event) => match (disk.on_event(event), &mut self.session) {
                 (Some((Some(origin), result)), Some(session)) => session.complete(&mut self.log, origin, result),
                 (Some((_, Err(e))), _) => {
@@ -146,11 +176,7 @@ impl Server for VhostUserServer {
 
     fn poll(&mut self, backend: &mut dyn Backend, now: Instant) -> io::Result<()> {
         match &self.device {
-            Device::Unopened => {
-                let access = if self.config.read_only { Access::ReadOnly } else { Access::ReadWrite };
-                backend.open(0, &self.config.name, access);
-                self.device = Device::Opening;
-            }
+            Device::Unopened => self.open(backend, None),
             Device::Failed(e) => {
                 let error = io::Error::other(format!("cannot open `{}`: {e}", self.config.name.escape_debug()));
                 self.device = Device::Closed;

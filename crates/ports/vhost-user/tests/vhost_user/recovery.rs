@@ -171,3 +171,18 @@ fn a_reset_or_a_disconnection_drops_the_requests() {
         assert_eq!(server.content(512, 512), [0; 512]);
     }
 }
+
+#[test]
+fn the_handle_with_the_writes_of_a_departed_front_end_is_closed() {
+    let server = Server::new();
+    let mut driver = Driver::new(&server);
+    server.control().hold = 0..1;
+    driver.write(0, 0, &[1; 512]);
+    wait_until(|| submitted_sectors(&server) == [0]);
+    drop(driver);
+    let mut driver = Driver::new(&server);
+    assert_eq!(server.control().closed_handles, 1);
+    server.control().hold = 0..0;
+    assert_eq!(driver.write_sector(0, 2), OK);
+    assert_eq!(server.content(0, 512), [2; 512]);
+}

@@ -33,6 +33,7 @@ pub struct Control {
     pub error: Option<Error>,
     /// The kind, the range and the FUA flag of each submitted request.
     pub submitted: Vec<(&'static str, Range<u64>, bool)>,
+    pub closed_handles: usize,
     pub counts: ConnectionCounts,
     pub is_waiting_for_space: bool,
     pub end: Option<End>,
@@ -73,6 +74,7 @@ impl Backend for Faulty {
         }
     }
     fn close(&mut self, handle: Handle) {
+        self.control.lock().unwrap().closed_handles += 1;
         self.files.close(handle);
     }
     fn take_events(&mut self, events: &mut Vec<Event>) {
