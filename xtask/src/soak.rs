@@ -136,7 +136,7 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     report.check("setup", || {
         let needs = |matches: fn(&Run) -> bool| tests.iter().any(|(_, run)| matches(run));
         let mut problems = Vec::new();
-        if needs(|run| matches!(run, EndToEnd(_))) {
+        if needs(|run| matches!(run, EndToEnd(_))) || tests.iter().any(|(name, _)| *name == "guest") {
             problems.extend(setup::for_end_to_end());
         }
         if needs(|run| matches!(run, Advisories)) {

@@ -15,8 +15,10 @@ pub const QEMU: &str = "qemu-system-x86_64";
 /// The address at which the guest reaches [`Options::host_ports`].
 pub const HOST_ADDRESS: &str = "10.0.2.100";
 
+/// The emulator does not notice when a vhost-user server overwrites code that it has translated. With `init_on_alloc`, the
+/// guest itself writes to each page before reusing it, which drops those translations.
 const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests nokaslr \
-                                init_on_alloc=0 nosoftlockup rcupdate.rcu_cpu_stall_suppress=1";
+                                init_on_alloc=1 nosoftlockup rcupdate.rcu_cpu_stall_suppress=1";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The virtual hardware of a guest.
@@ -105,7 +107,7 @@ impl Machine {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        let _source = std::mem::replace(self, destination);
+        std::mem::replace(self, destination).quit()?;
         self.run_ok("true", TIMEOUT).map(drop)
     }
 
@@ -136,9 +138,20 @@ impl Machine {
     /// Kills the guest's processes, leaves its root file system clean, and waits for QEMU to exit.
     pub fn power_off(mut self) -> Result<()> {
         self.shell.send("sync; kill -9 -1 || true; mount -o remount,ro / || true; poweroff -f")?;
+        self.wait_for_exit()
+    }
+
+    /// Ends QEMU without telling the guest. Unlike dropping, this also reaches a QEMU that another program has started.
+    pub fn quit(mut self) -> Result<()> {
+        // QEMU may exit before it replies.
+        let _ = self.monitor.execute("quit", "{}");
+        self.wait_for_exit()
+    }
+
+    fn wait_for_exit(&mut self) -> Result<()> {
         let started = Instant::now();
         while self.process.child.try_wait()?.is_none() {
-            ensure!(started.elapsed() < TIMEOUT, "the guest did not power off: {}", self.log());
+            ensure!(started.elapsed() < TIMEOUT, "QEMU did not exit: {}", self.log());
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
