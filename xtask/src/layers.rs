@@ -38,6 +38,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("blockdev", "gateway"),
     ("blockdev", "nbd"),
     ("e2e", "testkit"),
+    ("e2e", "guest"),
     ("bench", "testkit"),
 ];
 /// The `base` crates that `core` may use. None of them accesses a disk, the network or a clock.

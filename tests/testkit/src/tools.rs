@@ -86,22 +86,6 @@ pub fn debian_rootfs() -> Result<PathBuf> {
     Ok(done)
 }
 
-/// Returns a directory with Debian's kernel for virtual machines, which is unpacked once into the target directory. It
-/// is not installed, because that would change how this machine boots.
-pub fn guest_kernel() -> Result<PathBuf> {
-    let directory = target_dir()?.join("tools");
-    let (done, partial) = (directory.join("kernel"), directory.join(format!("kernel-{}", std::process::id())));
-    if !done.is_dir() {
-        std::fs::create_dir_all(&partial).with_context(|| format!("failed to create `{}`", partial.display()))?;
-        let script = "apt-get download $(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: //p')
-                      dpkg-deb -x linux-image-*.deb .; rm ./*.deb";
-        run_in(&partial, "sh", ["-ec", script])
-            .context("failed to download the Debian kernel; try `apt-get update`")?;
-        std::fs::rename(&partial, &done).context("failed to rename the unpacked kernel")?;
-    }
-    Ok(done)
-}
-
 /// Returns the path of an example binary of a workspace package, in the current build profile. Under cargo it is
 /// rebuilt first.
 pub fn example(package: &str, name: &str) -> Result<PathBuf> {

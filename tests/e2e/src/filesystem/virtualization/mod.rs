@@ -6,7 +6,6 @@
 
 mod block_device;
 mod container;
-mod qmp;
 mod vm;
 
 use anyhow::{Context, Result};
