@@ -39,6 +39,7 @@ const LINKS: &[(&str, &str)] = &[
     ("usr/bin/pstorage-mount", "pstorage"),
     ("usr/bin/pstorage-eventlog", "pstorage"),
     ("usr/bin/pstorage-stat", "pstorage"),
+    ("usr/bin/pstorage-iscsi", "pstorage"),
     ("usr/bin/pstorage-hwflush-check", "pstorage"),
     ("usr/sbin/mount.fuse.pstorage", "../bin/pstorage"),
     ("lib/systemd/system-generators/pstorage-generator", "/usr/bin/pstorage"),

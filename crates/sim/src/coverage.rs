@@ -31,6 +31,7 @@ kinds! {
     Msg::Raft(_) => "Raft",
     Msg::Health(_) => "Health",
     Msg::Admin(_) => "Admin",
+    Msg::Volume(_) => "Volume",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
     Msg::Snapshot(SnapshotMsg::Fetch(_)) => "SnapshotFetch",
     Msg::Snapshot(SnapshotMsg::Piece(_)) => "SnapshotPiece",

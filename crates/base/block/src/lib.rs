@@ -87,7 +87,8 @@ pub trait Backend {
     fn open(&mut self, tag: Tag, name: &str, access: Access);
     /// Starts a request. The backend validates it, so the caller need not know the current size.
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request);
-    /// Closes a handle. Its unfinished requests still complete. After the last handle, the device is flushed.
+    /// Closes a handle. Its unfinished requests are still answered, but those that have not started may fail: their sender
+    /// may be writing through another gateway by now. After the last handle, the device is flushed.
     fn close(&mut self, handle: Handle);
     /// Moves the pending events to the end of `events`.
     fn take_events(&mut self, events: &mut Vec<Event>);

@@ -175,6 +175,12 @@ kinds! {
     MetadataFull = "metadata-full", Mds, Warn;
     /// The metadata was restored from a backup or recovered from one server.
     Restore = "restore", Mds, Warn;
+    /// A volume was created, resized, renamed, overwritten or deleted.
+    Volume = "volume", Clnt, Info;
+    /// An iSCSI target was created, changed or deleted.
+    Target = "iscsi-target", Clnt, Info;
+    /// A gateway that serves volumes started or stopped.
+    Gateway = "gateway", Clnt, Info;
     /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }

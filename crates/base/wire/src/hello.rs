@@ -70,6 +70,8 @@ impl Features {
     pub const SNAPSHOT_PIECES: Features = Features(1 << 9);
     /// The messages of [`crate::admin`]. A client also treats a chunk whose view is empty as lost.
     pub const ADMIN: Features = Features(1 << 10);
+    /// The messages of [`crate::volume`].
+    pub const VOLUMES: Features = Features(1 << 11);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -78,6 +80,7 @@ impl Features {
         .union(Features::STICKY_CHECK)
         .union(Features::SNAPSHOT_PIECES)
         .union(Features::ADMIN)
+        .union(Features::VOLUMES)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -23,6 +23,7 @@ pub mod share;
 pub mod snapshot;
 pub mod status;
 pub mod trust;
+pub mod volume;
 mod write_header;
 
 pub use data::{

@@ -12,6 +12,7 @@ use crate::server::{CsToMds, MdsToCs};
 use crate::share::ShareMsg;
 use crate::snapshot::{Piece, SnapshotMsg};
 use crate::trust::TrustMsg;
+use crate::volume::VolumeMsg;
 use crate::{DecodeError, WRITE_HEADER_LEN, WriteHeader, WriteKind};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -55,6 +56,8 @@ pub enum Msg {
     Snapshot(SnapshotMsg),
     /// Upgrades, backups and recovery.
     Admin(Box<AdminMsg>),
+    /// Listings and events of volumes.
+    Volume(Box<VolumeMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -85,8 +88,15 @@ mod opcode {
     pub const HEALTH: u16 = 16;
     pub const SNAPSHOT: u16 = 17;
     pub const ADMIN: u16 = 18;
+    pub const VOLUME: u16 = 19;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 7] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT];
+}
+
+impl From<VolumeMsg> for Msg {
+    fn from(m: VolumeMsg) -> Msg {
+        Msg::Volume(Box::new(m))
+    }
 }
 
 impl From<AdminMsg> for Msg {
@@ -118,6 +128,7 @@ impl Msg {
             Msg::Snapshot(m @ SnapshotMsg::Piece(piece)) => encode_postcard(opcode::SNAPSHOT, m, piece.payload.clone()),
             Msg::Snapshot(m) => encode_postcard(opcode::SNAPSHOT, m, Bytes::new()),
             Msg::Admin(m) => encode_postcard(opcode::ADMIN, m, Bytes::new()),
+            Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
         }
     }
 
@@ -163,6 +174,7 @@ impl Msg {
                 _ => return Err(DecodeError::Field("payload")),
             }),
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
+            opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
         })
     }
@@ -187,6 +199,7 @@ impl Msg {
             Msg::Health(_) => Features::HEALTH,
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
+            Msg::Volume(_) => Features::VOLUMES,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             _ => Features::NONE,

@@ -163,6 +163,10 @@ impl<K: Kv> State<K> {
     pub fn all_chunks(&self, ino: InodeId) -> impl Iterator<Item = (u32, ChunkId, ChunkRecord)> {
         self.file_chunks(ino, 0, usize::MAX)
     }
+    /// Returns the replica sets in use, each with its number of chunks.
+    pub fn replica_sets(&self) -> impl Iterator<Item = (&crate::ReplicaSet, u64)> {
+        self.chunks.replica_sets()
+    }
     /// Returns the chunks with a member or a joining replica on a server, in id order starting at `from`.
     pub fn chunks_on(&self, cs: CsId, from: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.chunks.on_server(cs, from)

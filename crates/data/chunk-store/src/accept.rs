@@ -498,6 +498,16 @@ impl ChunkStore {
         }
     }
 
+    /// Returns the total length of [`Self::allocated`].
+    pub fn allocated_bytes(&self, chunk: ChunkId) -> u64 {
+        let Some(c) = self.replicas.get(&chunk) else { return 0 };
+        let mut blocks: u64 = c.units.values().map(|unit| u64::from(unit.len())).sum();
+        for (block, overlay) in &c.overlay {
+            blocks += u64::from(!matches!(overlay.held, OverlayContent::Zero));
+            blocks -= u64::from(c.allocated_mask(block / BLOCKS_PER_UNIT) >> (block % BLOCKS_PER_UNIT) & 1);
+        }
+        blocks * u64::from(BLOCK)
+    }
     /// Returns the ranges of `chunk` that hold data as (offset, length) in bytes, ascending, with adjacent ranges
     /// coalesced.
     pub fn allocated(&self, chunk: ChunkId) -> Vec<(u32, u32)> {

@@ -24,6 +24,7 @@ use wire::admin::AdminMsg;
 use wire::events::Kind;
 use wire::load::Load;
 use wire::server::Space;
+use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg};
 use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaReply};
 
 /// Retry interval for writes that are waiting for space, in case no disk completion triggers a retry.
@@ -647,6 +648,12 @@ impl Node for ChunkServer {
                 Msg::Integrity(m) => self.on_scrub_message(now, from, m, fx),
                 Msg::Repair(m) => self.on_repair_reply(now, from, m),
                 Msg::MdsToCs(m) if matches!(from, NodeId::Mds(_)) => self.on_mds_message(now, from, m, fx),
+                Msg::Volume(m) => {
+                    if let VolumeMsg::QueryUsage(chunks) = *m {
+                        let usage = chunks.iter().take(USAGE_CHUNKS_MAX).map(|c| self.store.allocated_bytes(*c));
+                        fx.send.push((from, VolumeMsg::Usage(usage.collect()).into()));
+                    }
+                }
                 Msg::Admin(m) => {
                     if let (NodeId::Mds(_), AdminMsg::ListReplicas { survey, after }) = (from, *m) {
                         let replicas = crate::listing::page(&self.store, after);

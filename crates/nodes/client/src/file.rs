@@ -242,6 +242,8 @@ pub(crate) struct File {
     pub recalled: bool,
     /// When the return of the lease began. Requests submitted later wait for the next lease.
     pub draining_since: Option<Nanos>,
+    /// The ticket of the flush that precedes the return of the lease.
+    pub return_flush: Option<u64>,
     /// When the application's last read or write completed.
     pub served: Nanos,
     /// The next request followed immediately, so the application is streaming.
@@ -328,6 +330,7 @@ impl File {
             continued: false,
             recalled: false,
             draining_since: None,
+            return_flush: None,
             served: Nanos::ZERO,
             streaming: false,
             closing: false,

@@ -1,6 +1,7 @@
 //! Flushes. Every write acknowledged before a flush becomes durable on all members, or its loss is reported to the
 //! application exactly once.
 
+use crate::file::File;
 use crate::{Client, ClientAnswer, ClientError};
 use host::node::Effects;
 use replica::sequencer::SeqOut;
@@ -98,6 +99,25 @@ impl Client {
     pub fn flush_every(&mut self, interval: Nanos) {
         self.periodic_flush = Some(Periodic { interval, due: self.now + interval });
     }
+    /// Flushes a file before returning its write lease. If this process then dies, the next holder's flush has nothing of
+    /// this one's left to cover.
+    pub fn flush_before_returning_leases(&mut self) {
+        self.flushes_before_return = true;
+    }
+    /// Returns true once the write lease may be returned.
+    pub(crate) fn ensure_flushed_for_return(&mut self, ino: InodeId) -> bool {
+        let needs_flush = |f: &&File| self.flushes_before_return && f.has_write_lease() && !f.unflushed.is_empty();
+        match self.files.get(&ino).filter(needs_flush).map(|f| f.return_flush) {
+            None => true,
+            Some(Some(ticket)) => self.flushes.iter().all(|flush| flush.ticket != ticket),
+            Some(None) => {
+                let ticket = self.internal_ticket();
+                self.file(ino).return_flush = Some(ticket);
+                self.start_stage_flush(ticket, ino);
+                false
+            }
+        }
+    }
     pub(crate) fn start_flush(&mut self, ticket: u64, ino: Option<InodeId>) {
         self.begin_flush(ticket, Kind::Durable, ino);
     }
@@ -173,7 +193,7 @@ impl Client {
             if f.unflushed.is_empty() && !f.is_dirty() && f.failed.is_none() {
                 self.unsynced.remove(ino);
             }
-            if f.closing {
+            if f.closing || f.return_flush.is_some() {
                 self.dirty.insert(*ino);
             }
         }

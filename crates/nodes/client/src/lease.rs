@@ -139,7 +139,7 @@ impl Client {
             }
             return self.pump_pieces(ino, fx);
         }
-        if self.files.get(&ino).is_some_and(File::is_settled) {
+        if self.files.get(&ino).is_some_and(File::is_settled) && self.ensure_flushed_for_return(ino) {
             self.return_lease(ino, fx);
         }
     }
@@ -235,6 +235,7 @@ impl Client {
         f.returning = None;
         f.recalled = false;
         f.draining_since = None;
+        f.return_flush = None;
         f.mapping = None;
         f.zero = None;
         f.zeroed = false;

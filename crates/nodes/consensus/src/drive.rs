@@ -330,6 +330,7 @@ impl Consensus {
 
     /// Appends all effects of the inputs since the last poll to `out`.
     pub fn poll(&mut self, out: &mut Out) {
+        self.node.mut_store().free_retired();
         self.pump();
         let role = self.current_role();
         if role != self.role {

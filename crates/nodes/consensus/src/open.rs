@@ -171,6 +171,7 @@ pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Consensus
     let content = |index| move |what| ConsensusError::Content { index, what };
     let (snapshot, initial) = from_file(&rec.snapshot).map_err(content(rec.snapshot.index))?;
     let mut ram = RamLog {
+        retired: Vec::new(),
         hard: Default::default(),
         conf: convert::conf_state(&snapshot.conf),
         first: rec.base.first,

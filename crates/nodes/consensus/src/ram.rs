@@ -8,6 +8,8 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use wire::raft::RaftConf;
 
+const FREED_AT_ONCE: usize = 512;
+
 /// The position of a snapshot, with the membership at its index. The data is only on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RamSnapshot {
@@ -30,6 +32,8 @@ pub(crate) struct RamLog {
     /// The total size of the entries' data in bytes.
     pub bytes: u64,
     pub snapshot: RamSnapshot,
+    /// Entries that have left the log but are not freed yet.
+    pub retired: Vec<VecDeque<pb::Entry>>,
     /// Set when a member needs a newer snapshot. It is a `Cell` because the library requests snapshots through a shared
     /// reference.
     pub snapshot_wanted: Cell<bool>,
@@ -53,21 +57,28 @@ impl RamLog {
     }
     /// Replaces the whole log with a snapshot from a peer.
     pub fn restart(&mut self, s: RamSnapshot) {
-        self.entries.clear();
+        self.retired.push(std::mem::take(&mut self.entries));
         self.bytes = 0;
         (self.first, self.prev_term) = (s.index + 1, s.term);
         self.snapshot = s;
     }
     /// Installs a local snapshot and drops the entries before `first`.
     pub fn compact(&mut self, s: RamSnapshot, first: u64, prev_term: u64) {
-        while self.first < first
-            && let Some(old) = self.entries.pop_front()
-        {
-            self.bytes -= old.data.len() as u64;
-            self.first += 1;
-        }
+        let count = (first.saturating_sub(self.first) as usize).min(self.entries.len());
+        let kept = self.entries.split_off(count);
+        self.retired.push(std::mem::replace(&mut self.entries, kept));
+        self.bytes = self.entries.iter().map(|e| e.data.len() as u64).sum();
+        self.first += count as u64;
         self.prev_term = prev_term;
         self.snapshot = s;
+    }
+    /// Frees a few retired entries. A large state is compacted by a million entries at a time, and freeing them at once
+    /// would stall the leader for long enough to cause an election.
+    pub fn free_retired(&mut self) {
+        if let Some(entries) = self.retired.last_mut() {
+            entries.truncate(entries.len().saturating_sub(FREED_AT_ONCE));
+        }
+        self.retired.pop_if(|entries| entries.is_empty());
     }
     /// Returns the first entry to retain before a snapshot at `index`: at most `count` entries and `bytes` bytes back.
     pub fn first_retained(&self, index: u64, count: u64, bytes: u64) -> u64 {

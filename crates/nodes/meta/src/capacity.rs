@@ -6,6 +6,7 @@ use meta_state::messages;
 use wire::admin::MetadataUsage;
 use wire::names::{MetaError, MetaOp};
 use wire::settings::{INLINE_BUDGET, MEMORY_LIMIT};
+use wire::volume::OPENER_XATTR;
 
 /// The share of the memory limit at which an event is logged, in percent.
 const WARNING_PERCENT: u64 = 80;
@@ -39,6 +40,8 @@ fn memory_limit(m: &MetaServer) -> u64 {
 pub(crate) fn check(m: &MetaServer, op: &MetaOp) -> Option<MetaError> {
     let is_memory_full = || m.state.memory_bytes() >= memory_limit(m);
     match op {
+        // A volume cannot be opened for writing without it.
+        MetaOp::Setxattr { name, value, .. } if name == OPENER_XATTR.as_bytes() && value.len() <= 64 => None,
         MetaOp::Create { .. }
         | MetaOp::Mkdir { .. }
         | MetaOp::Mknod { .. }

@@ -1,8 +1,8 @@
-//! Counts chunks by state. The replicated state counts the members of each view; a member whose server is down is still in the
-//! view until a write drops it, so these counts are corrected for the servers that cannot be reached.
+//! Counts chunks by state. A member whose server is down stays in the view until a write drops it, so the state of a chunk
+//! also depends on which servers can be reached.
 
-use meta_state::{ChunkRecord, State};
-use std::collections::BTreeSet;
+use meta_state::{ReplicaSet, State};
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId};
 
 /// The state of a chunk, by its reachable replicas.
@@ -20,8 +20,8 @@ enum ChunkState {
 
 impl ChunkState {
     /// `awaited` replicas are unreachable, but their servers are not declared offline yet.
-    fn of(chunk: &ChunkRecord, reachable: usize, awaited: usize) -> ChunkState {
-        let (norm, min) = (usize::from(chunk.norm), usize::from(chunk.min));
+    fn of(set: &ReplicaSet, reachable: usize, awaited: usize) -> ChunkState {
+        let (norm, min) = (usize::from(set.norm), usize::from(set.min));
         match reachable {
             0 => ChunkState::Offline,
             n if n < min => ChunkState::Blocked,
@@ -47,38 +47,40 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// Takes time in proportion to the replicas on the `unreachable` servers, of which `offline` are no longer waited for.
-    /// The `unclean` replicas may lack acknowledged writes, so they count as unreachable until they are verified.
+    /// While servers are down, takes time in proportion to the number of replica sets. Of the `unreachable` servers, the
+    /// `offline` ones are no longer waited for. The `unclean` replicas may lack acknowledged writes, so they count as
+    /// unreachable until they are verified.
     pub fn take(
         state: &State,
         unreachable: &BTreeSet<CsId>,
         offline: &BTreeSet<CsId>,
         unclean: &BTreeSet<(CsId, ChunkId)>,
     ) -> Census {
-        let (counts, urgent) = (state.counts(), state.urgent() as u64);
-        let (healthy, degraded, single) = (counts.healthy, counts.degraded - urgent, counts.single);
-        let mut census = Census { healthy, degraded, urgent, single, ..Census::default() };
-        let on_unreachable = unreachable.iter().flat_map(|cs| state.chunks_on(*cs, ChunkId::NONE).map(|c| (*cs, c)));
-        for (cs, id) in on_unreachable.chain(unclean.iter().copied().filter(|(cs, _)| !unreachable.contains(cs))) {
-            let Some(chunk) = state.chunk(id) else { continue };
-            let is_down = |cs: &CsId| unreachable.contains(cs) || unclean.contains(&(*cs, id));
-            let down = || chunk.view.members.iter().map(|m| m.cs).filter(is_down);
-            // A chunk with several such replicas is counted with the first of them.
-            if down().min() != Some(cs) {
-                continue;
-            }
-            let members = chunk.view.members.len();
-            let (reachable, awaited) = (members - down().count(), down().filter(|cs| !offline.contains(cs)).count());
-            let counted = match chunk.is_degraded() {
-                false => ChunkState::Healthy,
-                true if chunk.spare() == 0 => ChunkState::Urgent,
-                true => ChunkState::Degraded,
-            };
-            *census.count(counted) -= 1;
-            *census.count(ChunkState::of(&chunk, reachable, awaited)) += 1;
-            census.single = census.single + u64::from(reachable == 1) - u64::from(members == 1);
+        if unreachable.is_empty() && unclean.is_empty() {
+            let (counts, urgent) = (state.counts(), state.urgent() as u64);
+            let (healthy, degraded, single) = (counts.healthy, counts.degraded - urgent, counts.single);
+            return Census { healthy, degraded, urgent, single, ..Census::default() };
+        }
+        let mut census = Census::default();
+        let mut counted_apart: BTreeMap<ReplicaSet, u64> = BTreeMap::new();
+        for id in unclean.iter().map(|(_, id)| *id).collect::<BTreeSet<_>>() {
+            let Some(set) = state.chunk(id).map(|chunk| ReplicaSet::of(&chunk)) else { continue };
+            census.add(&set, 1, |cs| unreachable.contains(cs) || unclean.contains(&(*cs, id)), offline);
+            *counted_apart.entry(set).or_default() += 1;
+        }
+        for (set, chunks) in state.replica_sets() {
+            let chunks = chunks - counted_apart.get(set).unwrap_or(&0);
+            census.add(set, chunks, |cs| unreachable.contains(cs), offline);
         }
         census
+    }
+
+    fn add(&mut self, set: &ReplicaSet, chunks: u64, is_down: impl Fn(&CsId) -> bool, offline: &BTreeSet<CsId>) {
+        let down = || set.servers.iter().filter(|cs| is_down(cs));
+        let (reachable, awaited) =
+            (set.servers.len() - down().count(), down().filter(|cs| !offline.contains(cs)).count());
+        *self.count(ChunkState::of(set, reachable, awaited)) += chunks;
+        self.single += if reachable == 1 { chunks } else { 0 };
     }
 
     fn count(&mut self, state: ChunkState) -> &mut u64 {

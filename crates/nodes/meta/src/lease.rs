@@ -18,6 +18,10 @@ use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
 
+/// While a file has more takeovers than this running, its chunks are not scanned again. A scan after each takeover would take
+/// quadratic time for a large file.
+const TAKEOVERS_WITHOUT_SCAN: usize = 8;
+
 /// Chooses servers for the first chunk of a file that is about to be created.
 pub(crate) fn place_first_chunk(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
     match op {
@@ -46,7 +50,8 @@ pub(crate) fn recall_for_stat(m: &mut MetaServer, r: &PendingRead) -> bool {
     let Some(l) = &mut m.leader else { return false };
     // Also wait while the size left by a former writer is still being recovered.
     let writer = l.files.get(&ino).and_then(|f| f.writer());
-    let waits = writer.map_or(!known, |(s, _)| s != r.session);
+    // Looking at a volume must not interrupt its guest, although the modification time may then be a few seconds old.
+    let waits = writer.map_or(!known, |(s, _)| s != r.session && !crate::volumes::is_gateway_of(&m.state, ino, s));
     if waits {
         let f = l.file(ino);
         // Queue client retries only once.
@@ -320,6 +325,9 @@ impl MetaServer {
         let Some(l) = &mut self.leader else { return true };
         let Some(f) = l.files.get_mut(&ino) else { return false };
         let suspects = std::mem::take(&mut f.suspects);
+        if suspects.is_empty() && l.takeovers.values().filter(|t| t.ino == ino).count() > TAKEOVERS_WITHOUT_SCAN {
+            return true;
+        }
         let fenced: bool = l.fences.values().any(|x| x.committed);
         let mut take: Vec<ChunkId> = suspects.into_iter().collect();
         let mut cancel = vec![];

@@ -58,6 +58,7 @@ mod throttle;
 mod trim;
 mod upgrade;
 mod views;
+mod volumes;
 mod witnesses;
 
 pub use propose::{apply_entry, entry_payload};
@@ -159,6 +160,7 @@ pub struct MetaServer {
     versions: upgrade::Versions,
     addresses: addresses::Addresses,
     member_reports: admin::MemberReports,
+    volume_events: volumes::EventBudget,
     reports: integrity::Reports,
     digests: divergence::Digests,
     monitor: monitor::Monitor,
@@ -200,6 +202,7 @@ impl MetaServer {
             versions: upgrade::Versions::default(),
             addresses: addresses::Addresses::new(cfg.id, &options.addresses),
             member_reports: admin::MemberReports::default(),
+            volume_events: volumes::EventBudget::default(),
             cfg,
             options,
             now,
@@ -344,6 +347,7 @@ impl MetaServer {
                     fx.log.push(e.to_string());
                 }
             }
+            (NodeId::Client(c), Msg::Volume(m)) => volumes::handle(self, c, *m, fx),
             (_, Msg::Admin(m)) => admin::handle(self, from, *m, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit })) => self.events(c, id, after, limit, fx),

@@ -58,9 +58,11 @@ impl MetaServer {
         }
         let min = usize::from(layout.min);
         let enough = chunks.iter().all(|(_, v)| v.len() >= min);
-        // A server that is restarting or slow is no lack of space, until it is declared offline.
+        // A server that is restarting or slow is no lack of space, until it is declared offline. A volume waits for
+        // offline servers too, because its guest would take the error for a full disk.
         if !enough && kind == LeaseKind::Write {
-            let awaited = placing.awaited_servers(self.rule(&layout), &self.offline());
+            let is_volume = crate::volumes::attached_sessions(&self.state, a.ino).next().is_some();
+            let awaited = placing.awaited_servers(self.rule(&layout), &self.offline(), is_volume);
             if chunks.iter().all(|(_, v)| v.len() + awaited >= min) {
                 return;
             }

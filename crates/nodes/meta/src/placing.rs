@@ -104,11 +104,16 @@ impl Placing<'_> {
         self.servers.values().any(|s| !s.registered && !s.is_dead(self.now))
     }
     /// Counts the servers that take no replicas under `rule` now but are expected to again without an operator's help.
-    pub fn awaited_servers(&self, rule: Rule, offline: &BTreeSet<CsId>) -> usize {
+    /// The `offline` ones count only if the caller `waits_for_offline`.
+    pub fn awaited_servers(&self, rule: Rule, offline: &BTreeSet<CsId>, waits_for_offline: bool) -> usize {
         let awaited = self.servers.iter().filter(|(cs, s)| {
             // The capacity and tier of a server that has not reported to this leader are unknown.
             let may_fit = (s.free() > 0 || s.space.capacity == 0) && (s.site.is_none() || rule.allows(s.tier()));
-            may_fit && !self.is_responsive(s) && self.is_in_use(**cs, s) && !offline.contains(cs)
+            let may_return = match offline.contains(cs) {
+                true => waits_for_offline && s.last_error.is_empty() && s.admin_state.is_in_service(),
+                false => self.is_in_use(**cs, s),
+            };
+            may_fit && !self.is_responsive(s) && may_return
         });
         awaited.count()
     }

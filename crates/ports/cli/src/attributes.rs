@@ -18,7 +18,7 @@ use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::status::CsReport;
 
 /// Failure domain names, indexed by the value stored in a layout.
-const DOMAINS: [&str; 5] = ["disk", "host", "rack", "row", "room"];
+pub const DOMAINS: [&str; 5] = ["disk", "host", "rack", "row", "room"];
 /// Maximum number of changes in flight.
 const MAX_IN_FLIGHT: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -77,22 +77,13 @@ pub struct SetAttr {
 
 /// Parses a size such as `64M` and returns its base-2 logarithm, or `None` if it is not a power of two.
 fn parse_size_log2(text: &str) -> Option<u8> {
-    let at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(at);
-    let shift = match unit.trim_end_matches("iB").trim_end_matches('B').to_ascii_uppercase().as_str() {
-        "" => 0,
-        "K" => 10,
-        "M" => 20,
-        "G" => 30,
-        _ => return None,
-    };
-    let n = number.parse::<u64>().ok()?.checked_mul(1 << shift)?;
+    let n = units::parse_bytes(text).ok()?;
     n.is_power_of_two().then(|| n.trailing_zeros() as u8)
 }
 
 /// The attribute changes requested on the command line.
 #[derive(Clone, Copy)]
-struct Change {
+pub struct Change {
     layout: LayoutChange,
     tier: Option<u8>,
 }
@@ -100,13 +91,13 @@ struct Change {
 impl Change {
     /// Returns the operations that apply the change. The tier is set first, so that any replicas the new layout adds
     /// are created on the right tier.
-    fn ops(self, ino: InodeId) -> impl Iterator<Item = MetaOp> {
+    pub fn ops(self, ino: InodeId) -> impl Iterator<Item = MetaOp> {
         let layout = (self.layout != LayoutChange::default()).then_some(MetaOp::SetLayout { ino, change: self.layout });
         self.tier.map(|tier| MetaOp::SetTier { ino, tier }).into_iter().chain(layout)
     }
 }
 
-fn parse(changes: &[String]) -> Result<Change> {
+pub fn parse(changes: &[String]) -> Result<Change> {
     let (mut c, mut tier) = (LayoutChange::default(), None);
     for text in changes {
         let (name, value) = text
@@ -156,11 +147,11 @@ pub fn open(at: &ClusterSpec, in_cluster: bool, target: &str) -> Result<(Link, I
     if let Some(other) = at.name.as_deref().filter(|n| *n != name) {
         bail!("`{target}` is in cluster `{name}`, not `{other}`; omit -c");
     }
-    let at = ClusterSpec { name: Some(name.into()), bootstrap: at.bootstrap.clone(), methods: at.methods.clone() };
+    let at = ClusterSpec { name: Some(name.into()), ..at.clone() };
     Ok((Link::open(&at, CONNECT_TIMEOUT)?, InodeId(meta.ino())))
 }
 
-fn get_layout(link: &mut Link, ino: InodeId) -> Result<(FileKind, Layout)> {
+pub fn get_layout(link: &mut Link, ino: InodeId) -> Result<(FileKind, Layout)> {
     match link.meta(MetaOp::Getattr { ino })?? {
         MetaOutcome::Attr { attr, layout, .. } => Ok((attr.kind, layout)),
         other => bail!("unexpected reply from the cluster: expected attributes, got {other:?}"),
@@ -227,7 +218,7 @@ pub fn set_attr(at: &ClusterSpec, a: &SetAttr) -> Result<()> {
 }
 
 /// Returns a warning for each part of the new layout that the running chunk servers cannot satisfy.
-fn layout_warnings(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
+pub fn layout_warnings(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
     let (norm, min, mut warnings) = (usize::from(l.norm), usize::from(l.min), vec![]);
     let alive = || servers.iter().filter(|c| c.alive);
     let running = alive().count();

@@ -2,10 +2,10 @@
 
 use crate::cluster::{ClusterSpec, client_address, parse_bootstrap};
 use crate::link::Link;
-use crate::make::host_name;
 use crate::probe::ProbeIdentity;
 use crate::{find, keys, known};
 use anyhow::{Context, Result, anyhow, bail};
+use connect::host_name;
 use net::{BlockingConnection, ConnectionError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{BufRead, IsTerminal, Read, Write};
@@ -82,7 +82,7 @@ pub fn read_password(stdin: bool, what: &str, new: bool) -> Result<Vec<u8>> {
     trust::password::validate(&password)?;
     Ok(password)
 }
-fn read_stdin_line() -> Result<Vec<u8>> {
+pub fn read_stdin_line() -> Result<Vec<u8>> {
     let mut bytes = vec![];
     // Read one byte beyond the limit, plus CR LF, so that an overlong password is rejected instead of truncated.
     std::io::stdin()
@@ -95,7 +95,7 @@ fn read_stdin_line() -> Result<Vec<u8>> {
     }
     Ok(bytes)
 }
-fn prompt_without_echo(what: &str) -> Result<Vec<u8>> {
+pub fn prompt_without_echo(what: &str) -> Result<Vec<u8>> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         bail!(

@@ -128,7 +128,7 @@ pub fn dev(a: Dev) -> Result<()> {
         all.push(start(&exe, NodeId::Mds(MdsId(*id)), args, dir.join(format!("mds{id}.log")))?);
     }
     let stop = stop_flag()?;
-    let at = ClusterSpec { name: Some(a.name.clone()), bootstrap: list, methods: vec![] };
+    let at = ClusterSpec { bootstrap: list, methods: vec![], ..ClusterSpec::named(&a.name) };
     let mut known: Vec<CsId> = vec![];
     for i in 1..=config.cs {
         let repo = dir.join(format!("cs{i}"));

@@ -4,6 +4,7 @@
 
 use crate::{escape, link, notify, units};
 use anyhow::Result;
+use connect::link::COMMAND_CONNECTION;
 use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::Write as _;
@@ -20,8 +21,6 @@ use tracing_subscriber::registry::LookupSpan;
 pub const DEFAULT_LEVEL: u8 = 2;
 /// The highest log level, which adds every network message.
 pub const MAX_LEVEL: u8 = 4;
-/// The target of a command's own connection to the cluster. It is logged only if `PSTORAGE_LOG` is set.
-pub const COMMAND_CONNECTION: &str = "command-connection";
 
 static LEVEL: AtomicU8 = AtomicU8::new(DEFAULT_LEVEL);
 static SINK: Mutex<Sink> = Mutex::new(Sink::Stderr);
@@ -75,6 +74,7 @@ fn number_of(level: Level) -> u8 {
 }
 
 struct Logger {
+    /// Set by `PSTORAGE_LOG`.
     logs_command_connection: bool,
 }
 

@@ -7,13 +7,12 @@
 #[macro_use]
 mod output;
 
-mod admin;
 mod attributes;
 mod auth;
 mod bench;
-mod cluster;
 mod compat;
 mod config;
+mod confirm;
 mod daemon;
 mod defaults;
 mod dev;
@@ -22,25 +21,22 @@ mod disk_id;
 mod escape;
 mod events;
 mod exit;
-mod find;
 mod fs;
 mod ha;
 mod hwflush;
+mod iscsi;
 mod jobs;
-mod keys;
-mod known;
-mod link;
 mod locks;
 mod logging;
 mod maintenance;
 mod make;
 mod man_pages;
+mod map;
 mod metadata;
-mod monitor;
 mod mount;
+mod nbd;
 mod notify;
 mod observe;
-mod probe;
 mod prometheus;
 mod registry;
 mod release;
@@ -49,6 +45,7 @@ mod report;
 mod revoke;
 mod scrub;
 mod scrub_path;
+mod serve;
 mod service;
 mod site;
 mod ssd;
@@ -59,10 +56,13 @@ mod trash;
 mod trust_setup;
 mod units;
 mod upgrade;
+mod vhost_user;
 mod vitals;
+mod volume;
 mod web;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use connect::{cluster, find, keys, known, leader, link, monitor, probe};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -87,6 +87,8 @@ const EXAMPLES: &str = "Examples:
   pstorage dev                                   start a development cluster on this host
   pstorage -c dev fs put -r /usr/share /share    upload a directory
   pstorage -c dev mount /mnt                     mount the cluster
+  pstorage -c dev volume create vm1 --size 10G   create a disk for a virtual machine
+  pstorage -c dev nbd --socket /tmp/nbd.sock     serve all volumes to QEMU
   pstorage discover                              list the clusters on this network
   pstorage -c dev status                         check whether data is safe and available
   pstorage -c dev top                            watch the load of servers and clients
@@ -151,6 +153,13 @@ enum Command {
     Scrub(scrub::Scrub),
     /// Mount the cluster as a file system.
     Mount(mount::MountArgs),
+    Volume(volume::Volume),
+    Nbd(nbd::Nbd),
+    VhostUser(vhost_user::VhostUser),
+    Iscsi(iscsi::Iscsi),
+    Map(map::Map),
+    Unmap(map::Unmap),
+    Showmapped(map::Showmapped),
     /// Benchmark the cluster through the client library and compare it with the raw disk.
     Bench(bench::Bench),
     Ha(ha_cli::Ha),
@@ -187,7 +196,12 @@ fn main() -> ExitCode {
         host::open_files::raise_limit();
     }
     let methods = if args.find_by.is_empty() { defaults::discovery_methods() } else { args.find_by };
-    let at = cluster::ClusterSpec { name: args.cluster, bootstrap: args.bootstrap, methods };
+    let at = cluster::ClusterSpec {
+        name: args.cluster,
+        bootstrap: args.bootstrap,
+        methods,
+        default_name: defaults::cluster,
+    };
     let result = match args.command {
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
@@ -223,6 +237,13 @@ fn main() -> ExitCode {
         Command::Locks(a) => locks::locks(&at, &a),
         Command::Scrub(a) => return exit_code(scrub::scrub(&at, &a), helper),
         Command::Mount(a) => mount::mount(at, &a),
+        Command::Volume(a) => volume::volume(&at, &a),
+        Command::Nbd(a) => nbd::nbd(&at, &a),
+        Command::Iscsi(a) => iscsi::iscsi(&at, &a),
+        Command::VhostUser(a) => vhost_user::vhost_user(&at, &a),
+        Command::Map(a) => map::map(&at, &a),
+        Command::Unmap(a) => map::unmap(&at, &a),
+        Command::Showmapped(a) => map::showmapped(&a),
         Command::Bench(a) => bench::bench(&at, &a),
         Command::Ha(a) => return exit_code(ha::ha(&a), helper),
         Command::Pages(a) => man_pages::pages(Args::command(), &a),
@@ -247,6 +268,7 @@ fn command_for_program_name(name: &str) -> Option<&'static str> {
         "mdsd" => Some("mdsd"),
         "csd" => Some("csd"),
         "pstorage-eventlog" => Some("get-event"),
+        "pstorage-iscsi" => Some("iscsi"),
         "pstorage-stat" => Some("stat"),
         "pstorage-hwflush-check" => Some("hwflush-check"),
         "pstorage-generator" => Some("generate-units"),

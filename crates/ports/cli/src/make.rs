@@ -535,10 +535,6 @@ pub fn own_address(to: SocketAddr) -> Result<std::net::IpAddr> {
     s.connect(to)?;
     Ok(s.local_addr()?.ip())
 }
-pub fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use std::fmt::Write;
 /// The HTTP content type of the format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page of metrics. Label values are validated cluster names, numbers and constants, so none needs escaping.
+/// A page of metrics. Label values are validated cluster and volume names, numbers and constants, so none needs escaping.
 pub struct Metrics {
     text: String,
     labels: String,
@@ -42,6 +42,10 @@ impl Metrics {
     /// Adds a counter that runs from process start. `_total` is appended to its name.
     pub fn counter(&mut self, name: &str, help: &str, value: f64) {
         self.family("counter", &format!("{name}_total"), help, [(String::new(), value)]);
+    }
+    /// Like [`Self::counter`], with one sample per label set.
+    pub fn counters(&mut self, name: &str, help: &str, values: impl IntoIterator<Item = (String, f64)>) {
+        self.family("counter", &format!("{name}_total"), help, values);
     }
     /// Returns the rendered page.
     pub fn text(self) -> String {

@@ -2,9 +2,9 @@
 //! and a `store` subdirectory.
 
 use anyhow::{Context, Result, bail};
+pub use connect::json_file::write;
 use host::lock::{DirectoryLock, LockError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use types::Layout;
 
@@ -146,23 +146,6 @@ const DIR_HINT: &str = "specify a new or empty directory that this user can writ
 /// Creates a directory and any missing parents.
 pub fn create_dirs(dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create directory `{}`; {DIR_HINT}", dir.display()))
-}
-
-/// Writes a JSON file durably, replacing any existing file atomically.
-pub fn write<T: Serialize>(dir: &Path, name: &str, what: &T) -> Result<()> {
-    let path = dir.join(name);
-    // The temporary name includes the process id, because several commands may write the file concurrently.
-    let tmp = dir.join(format!("{name}.{}", std::process::id()));
-    let text = serde_json::to_string_pretty(what)?;
-    let save = || -> std::io::Result<()> {
-        let mut f = std::fs::File::create(&tmp)?;
-        f.write_all(text.as_bytes())?;
-        f.write_all(b"\n")?;
-        f.sync_all()?;
-        std::fs::rename(&tmp, &path)?;
-        std::fs::File::open(dir)?.sync_all()
-    };
-    save().with_context(|| format!("failed to write `{}`", path.display()))
 }
 
 /// Reads a versioned JSON file. Errors name the file and the remedy; `command` is the command that creates it.

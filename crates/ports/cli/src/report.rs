@@ -44,7 +44,7 @@ const HOST_COMMANDS: &[(&str, &[&str])] = &[
 
 pub fn make_report(at: &ClusterSpec, a: &MakeReport) -> Result<()> {
     let name = at.name()?;
-    let title = format!("pstorage-{name}-{}", crate::make::host_name());
+    let title = format!("pstorage-{name}-{}", connect::host_name());
     let out = a.output.clone().unwrap_or_else(|| format!("{title}.tar.gz").into());
     let out = std::path::absolute(&out)?;
     let near = out.parent().context("the output path has no parent directory")?;

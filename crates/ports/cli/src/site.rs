@@ -20,7 +20,7 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
         site.location = parse_location(&text).with_context(wrong)?;
     }
     // An explicitly configured host name applies wherever the server runs.
-    let own = crate::make::host_name();
+    let own = connect::host_name();
     if !desc.host.is_empty() && desc.host != own {
         return Ok((desc.host.clone(), site));
     }

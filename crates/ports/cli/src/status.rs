@@ -1,10 +1,8 @@
 //! `status`: reports whether data is safe and available, and what the operator should do next.
 
 mod metadata;
-mod quorum;
 mod verdict;
 
-pub use quorum::NoQuorum;
 pub use verdict::evaluate;
 
 use crate::cluster::ClusterSpec;
@@ -15,13 +13,18 @@ use crate::link::Link;
 use crate::monitor::{Monitor, Snapshot};
 use crate::stat::view;
 use crate::units;
+use crate::volume::show::Totals;
 use anyhow::Result;
+use connect::quorum::NoQuorum;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 use verdict::Verdict;
 use wire::status::ClusterReport;
+
+/// `pstorage stat` lists all of them among the clients.
+const GATEWAYS_SHOWN: usize = 8;
 
 /// Show whether data is safe and available, and what to do next.
 #[derive(clap::Args)]
@@ -58,7 +61,7 @@ fn chunk_states(r: &ClusterReport) -> String {
 fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
     // Opening a session takes a commit, which proves that the leader has a working quorum.
     let link = Link::open(at, Duration::from_secs(5))?;
-    let (snapshot, sealed) = (Monitor::of(at, &link.group).poll()?, link.key().is_some());
+    let (snapshot, sealed) = (Monitor::of(at, &link.group).poll_with_space()?, link.key().is_some());
     link.close()?;
     if !snapshot.report.current {
         return Err(NoQuorum::from_report(at.name()?, &snapshot.report).into());
@@ -82,6 +85,7 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
         out["security"] = json!(if sealed { "encrypted" } else { "none" });
         out["report"] = json!(snapshot.report);
         out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
+        out["volumes"] = json!(Totals::of(&snapshot));
         println!("{}", compat::json("status", out));
     } else {
         print(name, &snapshot, &v, sealed);
@@ -139,6 +143,10 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     println!("  chunks:    {}", chunk_states(r));
     r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::jobs::line(j)));
     status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
+    if let Some(totals) = Totals::of(snapshot) {
+        totals.line().iter().for_each(|line| println!("  volumes:   {line}"));
+        totals.gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
+    }
     println!("  protected: {}", protection(r, sealed));
     println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {

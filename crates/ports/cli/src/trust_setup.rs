@@ -2,9 +2,9 @@
 //! connection layer in step with the replicated trust state.
 
 use crate::keys;
-use crate::make::host_name;
 use crate::repo::MdsRepo;
 use anyhow::{Context, Result, anyhow};
+use connect::host_name;
 use meta::MetaServer;
 use meta_state::{Command, State};
 use net::Loop;

@@ -14,6 +14,25 @@ pub fn bytes(n: u64) -> String {
     if i == 0 { format!("{n} B") } else { format!("{x:.1} {}", UNITS[i]) }
 }
 
+/// Parses a size such as `512`, `10G`, `10 GiB` or `1.5tb`. Every suffix is a power of 1024, as with `qemu-img`.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
+    let parse = || {
+        let text = text.trim().to_ascii_lowercase();
+        let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+        let shift = match unit.trim_start().as_bytes() {
+            [] | [b'b'] => 0,
+            [prefix] | [prefix, b'b' | b'i'] | [prefix, b'i', b'b'] => {
+                10 + 10 * b"kmgtpe".iter().position(|p| p == prefix)?
+            }
+            _ => return None,
+        };
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits: u128 = format!("{whole}{fraction}").parse::<u64>().ok()?.into();
+        u64::try_from((digits << shift).div_ceil(10u128.checked_pow(fraction.len() as u32)?)).ok()
+    };
+    parse().ok_or_else(|| "expected a size such as `500M`, `10G` or `1.5T`".into())
+}
+
 /// Formats a duration, such as `40 s`, `12 min` or `3 h 5 min`.
 pub fn duration(d: std::time::Duration) -> String {
     let s = d.as_secs();
@@ -101,6 +120,16 @@ mod tests {
         assert_eq!(super::bytes(1536 << 20), "1.5 GiB");
         assert_eq!(super::time(0), "1970-01-01 00:00:00");
         assert_eq!(super::time(951_827_696_000_000_000), "2000-02-29 12:34:56");
+    }
+
+    #[test]
+    fn sizes_are_parsed() {
+        for text in ["1536M", "1.5g", " 1.5 GiB", "1.50GB", "1.5Gi", "1610612736", "1610612736B"] {
+            assert_eq!(super::parse_bytes(text), Ok(1536 << 20), "{text}");
+        }
+        for wrong in ["", "G", "-1G", "1,5G", "1.2.3", "10X", "10GG", "16E", "ä"] {
+            assert!(super::parse_bytes(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

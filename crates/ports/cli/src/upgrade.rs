@@ -1,7 +1,7 @@
 //! `upgrade`: shows the versions in a cluster, and raises its feature level.
 
-use crate::admin::{self, Leader};
 use crate::cluster::ClusterSpec;
+use crate::leader::{self, Leader};
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -67,7 +67,7 @@ pub fn upgrade(at: &ClusterSpec, a: &Upgrade) -> Result<()> {
 
 /// Returns the level before the step, and the status after it.
 fn finalize(name: &str, leader: &mut Leader, yes: bool) -> Result<(u8, MetadataStatus)> {
-    admin::require_server_key(name)?;
+    leader::require_server_key(name)?;
     let (mut started, mut request) = (Instant::now(), Request::Status);
     let mut status = leader.status(&request)?;
     let before = status.level;
@@ -81,10 +81,10 @@ fn finalize(name: &str, leader: &mut Leader, yes: bool) -> Result<(u8, MetadataS
             let question = format!(
                 "Raise cluster `{name}` to feature level {FEATURE_LEVEL}? It cannot be rolled back afterwards."
             );
-            admin::confirm(&question, yes)?;
+            crate::confirm::confirm(&question, yes)?;
             (started, request) = (Instant::now(), Request::Finalize { level: FEATURE_LEVEL });
         } else {
-            std::thread::sleep(admin::POLL_INTERVAL);
+            std::thread::sleep(leader::POLL_INTERVAL);
         }
         status = leader.status(&request)?;
     }

@@ -20,9 +20,9 @@ use tiny_http::{Header, Method, Request, Response, Server, StatusCode};
   curl -s localhost:2520/metrics
 
 `/` is a status page that reloads itself, `/metrics` serves Prometheus metrics, and `/status.json` is the `report` object of
-`status --json`. The server is read-only and unauthenticated: any client that can reach it sees host names, mount points and
-events, but no file names. It runs until interrupted, even while the cluster is down, which the metrics `pstorage_answers` and
-`pstorage_leader` then show.")]
+`status --json`. The server is read-only and unauthenticated: any client that can reach it sees host names, mount points,
+volume names and events, but no file names. It runs until interrupted, even while the cluster is down, which the metrics
+`pstorage_answers` and `pstorage_leader` then show.")]
 pub struct Web {
     /// Listen address.
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:2520")]
@@ -110,7 +110,7 @@ mod tests {
         let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
         let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
         let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
-        cached.report = Ok(Snapshot { report: Box::new(r), health, metadata: None });
+        cached.report = Ok(Snapshot { report: Box::new(r), health, ..Snapshot::default() });
         let page = route("/?x", &cached).2;
         assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
         let metrics = route("/metrics", &cached).2;

@@ -116,7 +116,8 @@ fn every_command_shows_an_example() {
 #[test]
 fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step() {
     /// Commands that need no cluster.
-    const LOCAL: [&str; 8] = ["dev", "discover", "ha", "list-services", "service", "mdsd", "csd", "hwflush-check"];
+    const LOCAL: [&str; 9] =
+        ["showmapped", "dev", "discover", "ha", "list-services", "service", "mdsd", "csd", "hwflush-check"];
     let host = TestHost::new("wrong");
     std::fs::write(host.dir.join("file"), "x").unwrap();
     for command in all_commands(&host) {
@@ -131,6 +132,14 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["get-attr" | "revoke"] => &["-p", "/"],
             ["set-attr"] => &["-p", "/", "replicas=3"],
             ["set-config"] => &["cs.log.level=3"],
+            ["volume", "create" | "resize"] => &["a", "--size", "1G"],
+            ["volume", "rename" | "import" | "export"] => &["a", "file"],
+            ["volume", "info" | "set" | "delete"] | ["map"] => &["a"],
+            ["nbd"] => &["--socket", "socket"],
+            ["vhost-user"] => &["a", "--socket", "socket"],
+            ["iscsi", "create"] => &["-n", "a"],
+            ["iscsi", "serve"] => &["-t", "a", "--portal", &host.address],
+            ["iscsi", "account-add"] => &["-t", "a", "-u", "a"],
             ["mount"] => &["."],
             ["fs", "put"] => &["file", "/b"],
             ["fs", "get" | "cp" | "mv"] => &["/a", "/b"],

@@ -17,6 +17,8 @@ pub struct Session {
     phase: Phase,
     /// Once this is set, no further request starts, and those in the backend are still answered.
     ending: Option<Ending>,
+    /// The session has ended, and the device is closed once the requests in flight have completed.
+    closes_when_idle: bool,
 }
 
 enum Phase {
@@ -29,14 +31,14 @@ impl Session {
     pub fn new(id: ConnectionId, config: Arc<Config>) -> Session {
         let mut channel = Channel::new(id);
         let phase = Phase::Handshake(Handshake::new(config, &mut channel.output));
-        Session { channel, phase, ending: None }
+        Session { channel, phase, ending: None, closes_when_idle: false }
     }
 
     /// Starts in the transmission phase on the device `name`, with simple replies.
     pub fn attached(id: ConnectionId, config: Arc<Config>, backend: &mut dyn Backend, name: &str) -> Session {
         let channel = Channel::new(id);
         let phase = Phase::Handshake(Handshake::skip(config, &channel, backend, name));
-        Session { channel, phase, ending: None }
+        Session { channel, phase, ending: None, closes_when_idle: false }
     }
 
     pub fn wants_input(&self) -> bool {
@@ -74,7 +76,11 @@ impl Session {
         let channel = &mut self.channel;
         let result = match (&mut self.phase, event) {
             (Phase::Transmission(transmission), Event::Completed { tag, result }) => {
-                return transmission.on_completed(channel, split_tag(tag).1, result);
+                transmission.on_completed(channel, split_tag(tag).1, result);
+                if transmission.in_flight() == 0 && std::mem::take(&mut self.closes_when_idle) {
+                    backend.close(transmission.export.handle);
+                }
+                return;
             }
             (Phase::Transmission(Transmission { export, .. }), Event::Resized { handle, size }) => {
                 if handle == export.handle {
@@ -137,8 +143,13 @@ impl Session {
         }
         self.channel.input.clear();
         match (&self.phase, &ending) {
-            (Phase::Transmission(Transmission { export, .. }), _) => {
-                backend.close(export.handle);
+            (Phase::Transmission(transmission @ Transmission { export, .. }), _) => {
+                // Closing lets the backend drop requests, which is right only for a client that has gone without a word.
+                self.closes_when_idle =
+                    matches!(ending, Ending::Disconnected | Ending::Shutdown) && transmission.in_flight() > 0;
+                if !self.closes_when_idle {
+                    backend.close(export.handle);
+                }
                 let text = format!("closed `{}`: {ending}", export.name);
                 match ending {
                     Ending::Rejected(_) | Ending::Failed(_) => self.channel.warn(&text),

@@ -3,6 +3,7 @@
 
 mod application;
 mod corruption;
+mod gateway;
 mod locking;
 mod pages;
 pub mod scenarios;
@@ -56,6 +57,8 @@ pub struct ClusterConfig {
     pub caches_attrs: bool,
     /// Every second client has a simulated kernel page cache.
     pub pages: bool,
+    /// The clients are gateways, and the files are volumes. Only scenarios support this.
+    pub gateways: bool,
     /// Wait for an offline server to restart before re-replicating its chunks elsewhere.
     pub waits_for_restarts: bool,
     /// Metadata servers are replaced, the last chunk server is in tier 1, and files move between tiers.
@@ -82,6 +85,7 @@ impl Default for ClusterConfig {
             corruption: false,
             caches_attrs: true,
             pages: false,
+            gateways: false,
             waits_for_restarts: false,
             membership_changes: false,
             relays: false,
@@ -216,7 +220,11 @@ impl System for Cluster {
             let (host, roster) = (world.add_host(), shared_roster.clone());
             let (relays, sizes) = (self.config.relays, self.config.sizes);
             let caching = (self.config.caches_attrs, self.config.pages && i % 2 == 1);
-            let maker = move |ctx| application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes);
+            let is_gateway = self.config.gateways;
+            let maker = move |ctx| match is_gateway {
+                true => Ok(gateway::open(ctx, roster.borrow().mds.clone(), rules, sizes)),
+                false => application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes),
+            };
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }

@@ -25,6 +25,7 @@ mod share;
 mod sizes;
 mod takeover;
 mod unresponsive;
+mod volumes;
 
 use self::fixture::{expect_value, setup};
 use crate::actor::AppResult;
@@ -60,6 +61,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(relay::all());
     all.extend(reclaim::all());
     all.extend(sizes::all());
+    all.extend(volumes::all());
     all.extend([
         ("write-read", "one client writes and the other reads, so the lease moves between them", write_read as Script),
         (

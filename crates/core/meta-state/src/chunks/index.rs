@@ -10,16 +10,36 @@ use super::salvage::{lost_key, open_lost};
 use super::servers::open_servers;
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, MAP, RowError, TOMBSTONE};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use types::{ChunkId, CsId, InodeId, Member};
 use wire::names::MetaError;
+
+/// What chunks share that are affected alike when servers fail.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ReplicaSet {
+    /// The servers of the members, sorted.
+    pub servers: Vec<CsId>,
+    pub norm: u8,
+    pub min: u8,
+}
+
+impl ReplicaSet {
+    pub fn of(chunk: &ChunkRecord) -> ReplicaSet {
+        let mut servers: Vec<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();
+        servers.sort_unstable();
+        ReplicaSet { servers, norm: chunk.norm, min: chunk.min }
+    }
+}
 
 /// Indexes over chunks, built from the tables when the state is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Chunks {
     by_server: BTreeSet<(CsId, ChunkId)>,
     replica_counts: BTreeMap<CsId, u64>,
+    /// The number of chunks per replica set.
+    replica_sets: BTreeMap<ReplicaSet, u64>,
     /// Degraded chunks, keyed by the number of members above `min`.
     degraded: BTreeSet<(usize, ChunkId)>,
     joining: BTreeSet<ChunkId>,
@@ -72,6 +92,12 @@ impl Chunks {
                     }
                 }
             }
+            if let Entry::Occupied(mut count) = self.replica_sets.entry(ReplicaSet::of(c)) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
             self.degraded.remove(&(c.spare(), chunk));
             self.joining.remove(&chunk);
             self.surplus.remove(&chunk);
@@ -84,6 +110,7 @@ impl Chunks {
                     *self.replica_counts.entry(m.cs).or_default() += 1;
                 }
             }
+            *self.replica_sets.entry(ReplicaSet::of(c)).or_default() += 1;
             if c.is_degraded() {
                 self.degraded.insert((c.spare(), chunk));
             }
@@ -176,6 +203,10 @@ impl Chunks {
     pub fn replicas_on(&self, cs: CsId) -> u64 {
         self.replica_counts.get(&cs).copied().unwrap_or(0)
     }
+    /// Returns the replica sets in use, each with its number of chunks.
+    pub fn replica_sets(&self) -> impl Iterator<Item = (&ReplicaSet, u64)> {
+        self.replica_sets.iter().map(|(set, count)| (set, *count))
+    }
     /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {
         self.degraded.iter().map(|(_, c)| *c)
@@ -206,7 +237,8 @@ impl Chunks {
     }
     /// Returns the number of entries in the indexes.
     pub fn index_entries(&self) -> u64 {
-        (self.by_server.len() + self.degraded.len()) as u64
+        // A replica set takes about three times the memory of the other entries.
+        (self.by_server.len() + self.degraded.len() + 3 * self.replica_sets.len()) as u64
     }
     /// Number of chunks.
     pub fn total(&self) -> u64 {

@@ -15,7 +15,7 @@ mod views;
 pub use admin_state::{AdminState, admin_state_since, serving};
 pub use alloc::{MINT_MAX, check_placement};
 pub use gaps::skip_ids;
-pub use index::Chunks;
+pub use index::{Chunks, ReplicaSet};
 pub use record::{
     ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, last_index, losses, mapped, mapped_after,
     may_have_allocated, record_loss, remove_all_tombstones, remove_tombstone, tombstones,

@@ -180,6 +180,18 @@ messages! {
     chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";
     loss_accepted(replaced, zeroed): Lost,
         "an operator accepted the loss of data: {replaced} chunks use an older replica, and {zeroed} read as zeros";
+
+    // Volumes. `client` is the host and purpose of the process that reported the event.
+    volume_created(volume, size, client): Volume, "volume {volume} of {size} bytes was created from {client}";
+    volume_resized(volume, size, client): Volume, "volume {volume} was resized to {size} bytes from {client}";
+    volume_renamed(volume, new_name, client): Volume, "volume {volume} was renamed to {new_name} from {client}";
+    volume_overwritten(volume, client): Volume, "volume {volume} was overwritten by an import from {client}";
+    volume_deleted(volume, client): Volume, "volume {volume} was deleted from {client}";
+    target_created(target, client): Target, "iSCSI target {target} was created from {client}";
+    target_changed(target, command, client): Target, "iSCSI target {target} was changed with `{command}` from {client}";
+    target_deleted(target, client): Target, "iSCSI target {target} was deleted from {client}";
+    gateway_started(client): Gateway, "gateway {client} has started";
+    gateway_stopped(client): Gateway, "gateway {client} has stopped";
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! `metadata backup` and `metadata verify`.
 
 use super::backup_file::{self, Writer};
-use crate::admin::{self, POLL_INTERVAL};
 use crate::cluster::{ClusterSpec, peer_address};
+use crate::leader::{self, POLL_INTERVAL};
 use crate::monitor::{Connection, Monitor};
 use crate::units;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -59,7 +59,7 @@ pub fn read_token(dir: &Path) -> Result<BackupToken> {
 
 pub fn backup(at: &ClusterSpec, a: &Backup) -> Result<()> {
     let name = at.name()?;
-    admin::require_server_key(name)?;
+    leader::require_server_key(name)?;
     ensure!(
         a.file != Path::new("-") && std::fs::metadata(&a.file).map_or(true, |existing| existing.is_file()),
         "`{}` is not a regular file; give the name of the file to write",

@@ -1,8 +1,8 @@
 //! `metadata report`, `metadata lost` and `metadata accept-loss`: the files that a disaster has affected.
 
-use crate::admin::{self, Leader, POLL_INTERVAL};
 use crate::cluster::ClusterSpec;
 use crate::exit::UNHEALTHY;
+use crate::leader::{self, Leader, POLL_INTERVAL};
 use crate::link::Link;
 use crate::{escape, units};
 use anyhow::{Context, Result, bail, ensure};
@@ -96,7 +96,7 @@ fn print_files(files: &[AffectedFile]) {
 }
 
 pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
-    admin::require_server_key(at.name()?)?;
+    leader::require_server_key(at.name()?)?;
     let mut leader = Leader::open(at)?;
     let restore = leader.status(&Request::Status)?.restore;
     ensure!(
@@ -119,7 +119,7 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
 }
 
 pub fn lost(at: &ClusterSpec, a: &List) -> Result<ExitCode> {
-    admin::require_server_key(at.name()?)?;
+    leader::require_server_key(at.name()?)?;
     let files = list(&mut Leader::open(at)?, |after| Request::UnreadableFiles { after })?;
     match (a.json, files.is_empty()) {
         (true, _) => println!("{}", json!({ "files": files.iter().map(file_json).collect::<Value>() })),
@@ -130,12 +130,12 @@ pub fn lost(at: &ClusterSpec, a: &List) -> Result<ExitCode> {
 }
 
 pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
-    admin::require_server_key(at.name()?)?;
+    leader::require_server_key(at.name()?)?;
     let mut leader = Leader::open(at)?;
     // An empty request checks the feature level and the state of the cluster.
     accept(&mut leader, &[], a.zeros)?;
     let files = select(at, a, list(&mut leader, |after| Request::UnreadableFiles { after })?)?;
-    admin::confirm(&format!("Accept the loss of data in {} files?", files.len()), a.yes || files.is_empty())?;
+    crate::confirm::confirm(&format!("Accept the loss of data in {} files?", files.len()), a.yes || files.is_empty())?;
     let mut left = Vec::new();
     for batch in files.chunks(FILES_PER_REQUEST) {
         let still_lost = accept(&mut leader, batch, a.zeros)?;
@@ -178,11 +178,18 @@ fn select(at: &ClusterSpec, a: &AcceptLoss, unreadable: Vec<AffectedFile>) -> Re
     a.paths.iter().map(&mut find).collect()
 }
 
+const ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+
 /// Returns the files that still have lost chunks afterwards.
 fn accept(leader: &mut Leader, files: &[AffectedFile], allow_zeros: bool) -> Result<Vec<InodeId>> {
     let request = Request::AcceptLoss { files: files.iter().map(|file| file.ino).collect(), allow_zeros };
+    let started = std::time::Instant::now();
     loop {
         match leader.request(&request)? {
+            Reply::Pending if started.elapsed() > ACCEPT_TIMEOUT => bail!(
+                "timed out waiting for the chunk servers to list their replicas; see `pstorage status`, then run the \
+                 command again"
+            ),
             Reply::Pending => std::thread::sleep(POLL_INTERVAL),
             Reply::Files(left) => return Ok(left.iter().map(|file| file.ino).collect()),
             _ => bail!("unexpected reply from the cluster: expected a list of files"),

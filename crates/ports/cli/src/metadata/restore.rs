@@ -6,7 +6,7 @@ use crate::make::LOG_SEGMENT;
 use crate::probe::{self, ProbeIdentity};
 use crate::registry::Kind;
 use crate::repo::{self, MdsRepo, REPO_VERSION};
-use crate::{admin, keys, known, service, units};
+use crate::{keys, known, service, units};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use consensus::Identity;
 use host::lock::DirectoryLock;
@@ -159,7 +159,7 @@ fn prepare(at: &ClusterSpec, source: &Source, configured: Option<&str>, options:
          directories are lost, and all other metadata servers are removed. Continue only if they are lost for good.",
         units::time(state.position().time)
     );
-    admin::confirm("Continue?", options.yes)?;
+    crate::confirm::confirm("Continue?", options.yes)?;
     Ok(MdsRepo {
         version: REPO_VERSION,
         cluster: name,

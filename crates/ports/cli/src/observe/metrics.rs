@@ -1,8 +1,11 @@
-//! The metrics of one process. The number of series is fixed: no label names a file, a chunk or a peer.
+//! The metrics of one process. The number of series is fixed: no label names a file, a chunk or a peer. Only a
+//! gateway has series per open volume.
 
 use crate::prometheus::Metrics;
 use chunk::ChunkServer;
 use client::Client;
+use connect::ClusterStorage;
+use gateway::ConnectionCounts;
 use host::node::Node;
 use meta::MetaServer;
 use net::Loop;
@@ -31,7 +34,32 @@ pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> 
         // A client's id changes at every start, so it is not used as a label.
         NodeId::Client(_) => ",role=\"mount\"".into(),
     };
-    let (mut m, s, l) = (Metrics::new(cluster, &labels), event_loop.stats(), N::load(event_loop));
+    of_process(event_loop, cluster, &labels, level).text()
+}
+
+/// Renders the metrics of a gateway.
+pub fn gateway_page(storage: &mut ClusterStorage, connections: ConnectionCounts, cluster: &str, level: u8) -> String {
+    let mut m = of_process(storage.link().event_loop(), cluster, ",role=\"gateway\"", level);
+    m.single_gauge("gateway_connections", "Open connections from guests and initiators.", connections.open as f64);
+    m.counter("gateway_accepted_connections", "Connections accepted.", connections.accepted as f64);
+    let help = "Connections closed because of a malformed request or a failed authentication.";
+    m.counter("gateway_rejected_connections", help, connections.rejected as f64);
+    let volumes: Vec<_> = storage.volumes().counters().filter(|(name, _)| volume::check_name(name).is_ok()).collect();
+    let each = |label: &str, value: fn(&volume::Counters) -> u64| -> Vec<(String, f64)> {
+        volumes.iter().map(|(name, counters)| (format!(",volume=\"{name}\"{label}"), value(counters) as f64)).collect()
+    };
+    let (read, write, flush) = (",op=\"read\"", ",op=\"write\"", ",op=\"flush\"");
+    let requests = [each(read, |c| c.reads), each(write, |c| c.writes), each(flush, |c| c.flushes)].concat();
+    m.counters("gateway_requests", "Requests completed since the volume was opened.", requests);
+    let bytes = [each(read, |c| c.read_bytes), each(write, |c| c.written_bytes)].concat();
+    m.counters("gateway_bytes", "Bytes transferred since the volume was opened.", bytes);
+    m.counters("gateway_errors", "Requests that failed since the volume was opened.", each("", |c| c.errors));
+    m.gauge("gateway_requests_in_flight", "Requests that are running or waiting.", each("", |c| c.in_flight));
+    m.text()
+}
+
+fn of_process<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, labels: &str, level: u8) -> Metrics {
+    let (mut m, s, l) = (Metrics::new(cluster, labels), event_loop.stats(), N::load(event_loop));
     m.counter("process_cpu_seconds", "CPU time used, in seconds.", host::clock::process_cpu().0 as f64 / 1e9);
     m.single_gauge("process_memory_bytes", "Resident memory.", crate::vitals::memory() as f64);
     m.single_gauge("process_log_level", "Current log level.", level.into());
@@ -61,7 +89,7 @@ pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> 
     m.single_gauge("process_io_latency_seconds", "Average I/O request latency.", l.average() as f64 / 1e6);
     m.single_gauge("process_io_max_latency_seconds", "Maximum I/O request latency.", l.slowest as f64 / 1e6);
     event_loop.node().metrics(&mut m);
-    m.text()
+    m
 }
 
 impl Observed for MetaServer {

@@ -7,7 +7,9 @@ pub use endpoint::Ports;
 pub use metrics::Observed;
 
 use crate::{logging, units};
+use connect::ClusterStorage;
 use endpoint::Endpoint;
+use gateway::{Gateway, Server};
 use net::Loop;
 use types::Nanos;
 
@@ -47,11 +49,23 @@ impl Observer {
 
     /// Must be called after each event loop iteration.
     pub fn tick<N: Observed>(&mut self, event_loop: &mut Loop<N>) {
-        let level = logging::level();
         if let Some(endpoint) = &self.endpoint {
-            endpoint.respond(|| metrics::page(event_loop, &self.cluster, level));
+            endpoint.respond(|| metrics::page(event_loop, &self.cluster, logging::level()));
         }
-        let now = host::clock::now();
+        self.follow_log_level(event_loop);
+    }
+
+    /// Like [`Self::tick`], for a process that serves volumes.
+    pub fn tick_gateway(&mut self, gateway: &mut Gateway<impl Server, ClusterStorage>) {
+        let Gateway { server, storage, .. } = gateway;
+        if let Some(endpoint) = &self.endpoint {
+            endpoint.respond(|| metrics::gateway_page(storage, server.connections(), &self.cluster, logging::level()));
+        }
+        self.follow_log_level(storage.link().event_loop());
+    }
+
+    fn follow_log_level<N: Observed>(&mut self, event_loop: &mut Loop<N>) {
+        let (now, level) = (host::clock::now(), logging::level());
         if now < self.next_settings_check {
             return;
         }

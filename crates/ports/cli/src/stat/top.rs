@@ -25,8 +25,9 @@ use std::time::{Duration, Instant};
   pstorage -c mycl top
   pstorage -c mycl top -T 5000 -S iolat=inv   refresh every 5 seconds, slowest chunk servers first
 
-Keys: a all tables, m metadata servers, c chunk servers, t clients, e events, s sort by the next column, r reverse the order,
-/ filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in pstorage-stat(1).")]
+Keys: a all tables, m metadata servers, c chunk servers, t clients and gateways, v volumes, e events, s sort by the next column,
+r reverse the order, / filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in
+pstorage-stat(1).")]
 pub struct Top {
     #[command(flatten)]
     display: DisplayArgs,
@@ -42,6 +43,7 @@ enum Pane {
     Mds,
     Cs,
     Clients,
+    Volumes,
     Events,
     Help,
 }
@@ -49,9 +51,10 @@ enum Pane {
 const HELP: &str = "a  all tables            s  sort by the next column
 m  metadata servers      r  reverse the sort order
 c  chunk servers         /  filter rows; Enter confirms, Esc clears
-t  clients               V  toggle the verbose summary
-e  events                up, down, page up, page down: scroll
-h  this help             q  quit";
+t  clients and gateways  V  toggle the verbose summary
+v  volumes               up, down, page up, page down: scroll
+e  events                q  quit
+h  this help";
 
 /// Number of samples kept for the read and write graphs.
 const HISTORY: usize = 300;
@@ -121,6 +124,7 @@ impl Screen {
             KeyCode::Char('m') => Some(Pane::Mds),
             KeyCode::Char('c') => Some(Pane::Cs),
             KeyCode::Char('t') => Some(Pane::Clients),
+            KeyCode::Char('v') => Some(Pane::Volumes),
             KeyCode::Char('e') => Some(Pane::Events),
             KeyCode::Char('h' | '?') => Some(Pane::Help),
             _ => None,
@@ -167,7 +171,7 @@ impl Screen {
     }
     /// Returns the lines of the lower pane. The flag is set for table headers.
     fn body(&self) -> Vec<(bool, String)> {
-        let Some(Snapshot { report: r, .. }) = &self.snapshot else { return vec![] };
+        let Some(Snapshot { report: r, volumes, .. }) = &self.snapshot else { return vec![] };
         let plain = |lines: Vec<String>| lines.into_iter().map(|l| (false, l)).collect::<Vec<_>>();
         let shown = |t: &Table| {
             let mut t = t.clone();
@@ -179,6 +183,7 @@ impl Screen {
             Pane::Mds => shown(&mds),
             Pane::Cs => shown(&cs),
             Pane::Clients => shown(&clients),
+            Pane::Volumes => shown(&crate::volume::show::table(volumes.as_deref().unwrap_or_default())),
             Pane::All => [shown(&mds), shown(&cs), shown(&clients)].join(&(false, String::new())),
             Pane::Help => plain(HELP.lines().map(str::to_owned).collect()),
             Pane::Events => {
@@ -196,7 +201,7 @@ impl Screen {
             (Some(why), ..) => escape::text(why).into_owned(),
             (_, true, _) => format!("filter: {}_", self.filter),
             (_, false, false) => format!("filter: `{}` (/ to change)   h help   q quit", self.filter),
-            _ => "a all  m mds  c cs  t clients  e events  s sort  r reverse  / filter  h help  q".into(),
+            _ => "a all  m mds  c cs  t clients  v volumes  e events  s sort  / filter  h help  q".into(),
         }
     }
     fn draw(&mut self, f: &mut Frame<'_>) {

@@ -1,9 +1,11 @@
 //! The summary lines and tables shared by `stat`, `top` and `web`.
 
 use crate::monitor::Snapshot;
-use crate::status::{NoQuorum, evaluate};
+use crate::status::evaluate;
 use crate::table::{Cell, Table};
 use crate::units;
+use crate::volume::show::Totals;
+use connect::quorum::NoQuorum;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -66,7 +68,7 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
     });
     let rare = rare.concat();
     let moved = |bytes: u64, ops: u64| format!("{}/s ({:.0} ops/s)", b(r.load.rate(bytes) as u64), r.load.rate(ops));
-    vec![
+    let mut lines = vec![
         format!("Cluster '{name}': {}", health(name, snapshot)),
         format!(
             "Space: [{}] allocatable {} of {}, free {} of {}",
@@ -97,7 +99,9 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
             moved(r.load.write_bytes, r.load.writes),
             r.load.rate(r.load.flushes)
         ),
-    ]
+    ];
+    lines.extend(Totals::of(snapshot).and_then(|totals| totals.line()).map(|line| format!("Volumes: {line}")));
+    lines
 }
 /// Returns the additional summary lines of the verbose view.
 pub fn verbose_summary(r: &ClusterReport) -> Vec<String> {
@@ -255,7 +259,7 @@ mod tests {
             let health = wire::health::Health { allocatable_free, allocatable_total, ..Default::default() };
             summary(
                 "x",
-                &Snapshot { report: Box::new(r.clone()), health, metadata: None },
+                &Snapshot { report: Box::new(r.clone()), health, ..Snapshot::default() },
                 LowSpaceThreshold::default(),
             )
         };

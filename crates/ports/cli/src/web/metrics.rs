@@ -5,6 +5,7 @@ use crate::monitor::Snapshot;
 use crate::prometheus::Metrics;
 use crate::stat::view;
 use crate::status::evaluate;
+use crate::volume::show::Totals;
 use wire::status::CsState;
 
 fn add_metadata(m: &mut Metrics, s: &wire::admin::MetadataStatus) {
@@ -55,7 +56,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     m.single_gauge("leader", "1 if the metadata cluster has a leader.", yes(current.is_some()));
     let healthy = current.is_some_and(|s| evaluate(cluster, s).healthy);
     m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(healthy));
-    let Some(Snapshot { report: r, health, metadata }) = snapshot else { return m.text() };
+    let Some(Snapshot { report: r, health, metadata, .. }) = snapshot else { return m.text() };
     let mds = |f: fn(&wire::status::MdsReport) -> f64| {
         r.mds.iter().map(move |m| (format!(",mds=\"{}\"", m.id.0), f(m))).collect::<Vec<_>>()
     };
@@ -70,6 +71,12 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
         health.failing.len() as f64,
     );
     metadata.iter().for_each(|status| add_metadata(&mut m, status));
+    if let Some(totals) = current.and_then(Totals::of) {
+        m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
+        m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);
+        m.single_gauge("volumes_provisioned_bytes", "Sum of the sizes of all volumes.", totals.provisioned as f64);
+        m.single_gauge("gateways", "Gateways that have a session.", totals.gateways.len() as f64);
+    }
     m.single_gauge("allocatable_free_bytes", "Free space available for file data.", health.allocatable_free as f64);
     m.single_gauge("allocatable_total_bytes", "Total space available for file data.", health.allocatable_total as f64);
     m.single_gauge("files", "Number of files, directories and symlinks.", r.inodes as f64);

@@ -35,6 +35,10 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         let _ = write!(out, "<h2>{title}</h2>");
         table(&mut out, &t);
     }
+    if let Some(volumes) = snapshot.volumes.as_ref().filter(|volumes| !volumes.is_empty()) {
+        out.push_str("<h2>Volumes</h2>");
+        table(&mut out, &crate::volume::show::table(volumes));
+    }
     out.push_str("<h2>Events</h2><table>");
     for e in r.events.iter().rev() {
         let _ = write!(

@@ -1,10 +1,10 @@
 //! A blocking client for commands. The calling thread drives the event loop, so no other thread is involved.
 
 use crate::cluster::ClusterSpec;
-use crate::make::host_name;
+use crate::host_name;
 use crate::monitor::Monitor;
 use crate::probe::{ClusterInfo, ProbeIdentity};
-use crate::status::NoQuorum;
+use crate::quorum::NoQuorum;
 use crate::{find, keys, known};
 use anyhow::{Context, Result, bail};
 use client::{Client, ClientAnswer, ClientConfig, ClientError, ClientOp};
@@ -14,13 +14,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use trust::{Key, Role, TrustManager};
-use types::{ClusterId, Incarnation, MdsId, NodeId};
+use types::{ClusterId, Incarnation, MdsId, NodeId, SessionId};
 use wire::LeaseKind;
 use wire::hello::Hello;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::status::{ClusterReport, EventReport};
+use wire::volume::{VolumeEvent, VolumeMsg};
 
 pub use host::clock::wall_base;
+
+/// The `tracing` target of the lines about a link's connections.
+pub const COMMAND_CONNECTION: &str = "command-connection";
 
 /// The result of a client operation.
 pub type OpResult = Result<ClientAnswer, ClientError>;
@@ -31,9 +35,13 @@ pub struct Link {
     inner: Option<Loop<Client>>,
     next: u64,
     done: BTreeMap<u64, OpResult>,
+    /// Results for a [`crate::ClusterStorage`], which has its own tickets.
+    pub(crate) volume_results: Vec<(u64, OpResult)>,
     outstanding: usize,
     timeout: Duration,
     stop: Option<SignalFlag>,
+    /// The session in which the caller has taken a lock. Blocking calls fail once it has ended.
+    locked_in: Option<SessionId>,
     /// Set during cleanup, when operations must run even though a signal has been received.
     closing: bool,
     /// Whether the session has been closed.
@@ -64,6 +72,11 @@ impl Link {
     /// Like [`Self::open`], for a mount on `point`.
     pub fn open_mount(at: &ClusterSpec, timeout: Duration, options: MountOptions, point: &Path) -> Result<Link> {
         Self::open_as(at, timeout, options, &format!("{} {}", host_name(), point.display()))
+    }
+    /// Like [`Self::open`], for a process that serves volumes. `purpose` follows the host name in listings.
+    pub fn open_gateway(at: &ClusterSpec, timeout: Duration, purpose: &str) -> Result<Link> {
+        let options = MountOptions { shared_writes: true, ..MountOptions::default() };
+        Self::open_as(at, timeout, options, &format!("{} {purpose}", host_name()))
     }
     fn open_as(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
         let started = Instant::now();
@@ -107,7 +120,7 @@ impl Link {
         let mut config = LoopConfig::new(hello);
         config.trust = trust;
         config.addresses = group.mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-        config.log = Box::new(|line| tracing::info!(target: crate::logging::COMMAND_CONNECTION, "{line}"));
+        config.log = Box::new(|line| tracing::info!(target: COMMAND_CONNECTION, "{line}"));
         let inner = Loop::new(node, config).map_err(|e| anyhow::anyhow!("{e}"))?;
         let cluster = group.cluster;
         known::remember(name, cluster, &group.mds);
@@ -115,9 +128,11 @@ impl Link {
             inner: Some(inner),
             next: 1,
             done: BTreeMap::new(),
+            volume_results: Vec::new(),
             outstanding: 0,
             timeout,
             stop: None,
+            locked_in: None,
             closing: false,
             closed: false,
             cluster,
@@ -158,13 +173,23 @@ impl Link {
         if self.should_stop() {
             bail!("interrupted");
         }
-        let inner = self.event_loop();
-        inner.turn(Some(limit)).map_err(|e| anyhow::anyhow!("{e}"))?;
-        for (t, a) in inner.node_mut().finished() {
-            self.outstanding -= 1;
-            self.done.insert(t, a);
-        }
+        self.event_loop().turn(Some(limit)).map_err(|e| anyhow::anyhow!("{e}"))?;
+        self.collect_results();
         Ok(())
+    }
+    pub(crate) fn collect_results(&mut self) {
+        for (t, a) in self.event_loop().node_mut().finished() {
+            if t >= volume::FIRST_TICKET {
+                self.volume_results.push((t, a));
+            } else {
+                self.outstanding -= 1;
+                self.done.insert(t, a);
+            }
+        }
+    }
+    /// Takes the result of one operation, if it has completed.
+    pub fn take_result(&mut self, ticket: u64) -> Option<OpResult> {
+        self.done.remove(&ticket)
     }
     /// Takes the results of completed operations.
     pub fn take_completed(&mut self) -> Vec<(u64, OpResult)> {
@@ -205,8 +230,8 @@ impl Link {
             self.poll(Duration::from_millis(200))?;
             if !notified && started.elapsed() > self.timeout {
                 notified = true;
-                eprintln!(
-                    "pstorage: waiting for the cluster (too few servers are responding); the command will \
+                tracing::warn!(
+                    "waiting for the cluster (too few servers are responding); the command will \
                      continue automatically, or press Ctrl-C to abort"
                 );
             }
@@ -226,8 +251,20 @@ impl Link {
     }
     /// Runs one operation to completion.
     pub fn run(&mut self, op: ClientOp) -> Result<OpResult> {
+        self.check_session()?;
         let t = self.submit(op);
-        self.wait(t)
+        let result = self.wait(t)?;
+        self.check_session().map(|()| result)
+    }
+    /// Makes [`Self::run`] fail once the current session has ended, because the caller relies on its locks.
+    pub fn depend_on_session(&mut self) {
+        self.locked_in = self.locked_in.or(Some(self.event_loop().node().session()));
+    }
+    fn check_session(&mut self) -> Result<()> {
+        if self.locked_in.is_some_and(|session| session != self.event_loop().node().session()) {
+            bail!("the session with the cluster has ended, so this command cannot continue safely; run it again");
+        }
+        Ok(())
     }
     /// Returns this host's key, or `None` in a cluster without a password.
     pub fn key(&self) -> Option<&Key> {
@@ -280,11 +317,17 @@ impl Link {
     pub fn into_loop(mut self) -> Loop<Client> {
         self.inner.take().expect("only into_loop takes the event loop, and it consumes the link")
     }
-    fn event_loop(&mut self) -> &mut Loop<Client> {
+    pub fn event_loop(&mut self) -> &mut Loop<Client> {
         self.inner.as_mut().expect("only into_loop takes the event loop, and it consumes the link")
     }
     fn is_attached(&self) -> bool {
         self.inner.as_ref().is_some_and(|l| l.node().attached())
+    }
+    /// Sends an event to the cluster's log. It is lost if there is no leader, or if the leader's release has no volumes.
+    pub fn report(&mut self, event: VolumeEvent) {
+        let servers = self.group.mds.iter().map(|(id, _)| NodeId::Mds(*id));
+        let send = servers.map(|server| (server, VolumeMsg::Report(event.clone()).into())).collect();
+        self.event_loop().apply(Effects { send, ..Effects::default() });
     }
     /// Fetches the cluster's status report.
     pub fn status(&mut self) -> Result<Box<ClusterReport>> {

@@ -64,8 +64,8 @@ impl KeyStore for KeyFile {
         let (name, key, saved) = (self.name.clone(), key.clone(), self.saved.clone());
         std::thread::spawn(move || match write_newer(&name, &key) {
             Ok(()) => drop(saved.fetch_max(key.facts.number, Ordering::Relaxed)),
-            Err(e) => eprintln!(
-                "pstorage: failed to save this host's new key: {e:#}; run `pstorage -c {name} auth-node` \
+            Err(e) => tracing::warn!(
+                "failed to save this host's new key: {e:#}; run `pstorage -c {name} auth-node` \
                  before the next start"
             ),
         });

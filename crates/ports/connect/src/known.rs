@@ -2,7 +2,7 @@
 //! which distinguishes clusters with the same name, and the last known metadata server addresses.
 
 use crate::cluster::{config_dirs, peer_address};
-use crate::repo;
+use crate::json_file;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -42,8 +42,8 @@ fn read_file(path: &PathBuf) -> Option<File> {
     match serde_json::from_slice::<File>(&text) {
         Ok(f) if f.version == VERSION => Some(f),
         _ => {
-            eprintln!(
-                "pstorage: ignoring `{}` because it is corrupt or has an unsupported version; remove it",
+            tracing::warn!(
+                "ignoring `{}` because it is corrupt or has an unsupported version; remove it",
                 path.display()
             );
             None
@@ -55,7 +55,7 @@ fn read_file(path: &PathBuf) -> Option<File> {
 pub fn read(name: &str) -> Option<KnownCluster> {
     paths(name).into_iter().find_map(|path| {
         let f = read_file(&path)?;
-        let id = repo::cluster_id(&path, &f.cluster_id).ok()?;
+        let id = ClusterId(u128::from_str_radix(&f.cluster_id, 16).ok().filter(|id| *id != 0)?);
         Some(KnownCluster { id, mds: f.mds.into_iter().map(|m| m.1).collect(), path })
     })
 }
@@ -83,7 +83,7 @@ pub fn replace(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
     }
     if let Err(e) = write(&path, &new) {
         // The current command does not depend on the cache.
-        eprintln!("pstorage: failed to cache the addresses of cluster `{name}`: {e:#}");
+        tracing::warn!("failed to cache the addresses of cluster `{name}`: {e:#}");
     }
 }
 
@@ -98,5 +98,5 @@ pub fn forget(name: &str) {
 fn write(path: &Path, new: &File) -> Result<()> {
     let dir = path.parent().unwrap_or(path);
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create directory `{}`", dir.display()))?;
-    repo::write(dir, FILE, new)
+    json_file::write(dir, FILE, new)
 }

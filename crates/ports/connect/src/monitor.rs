@@ -10,12 +10,13 @@ use net::BlockingConnection;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
-use types::{ClusterId, MdsId};
+use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::health::{Health, HealthMsg};
-use wire::hello::Features;
+use wire::hello::{Features, Hello, Security};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::status::ClusterReport;
+use wire::volume::{VolumeMsg, VolumeSummary};
 use wire::{FromMds, Msg, ToMds};
 
 /// A server that does not reply within this time counts as down. A poll takes at most three times as long, which is
@@ -29,6 +30,8 @@ pub struct Snapshot {
     pub health: Health,
     /// `None` without a leader, or if the leader runs the first release.
     pub metadata: Option<MetadataStatus>,
+    /// Filled in by [`Monitor::poll_with_space`]. `None` without a leader, or if its release has no volumes.
+    pub volumes: Option<Vec<VolumeSummary>>,
 }
 
 /// A connection to one metadata server.
@@ -64,11 +67,58 @@ impl Connection {
             Some(Reply::Status(status)) => Some(*status),
             _ => None,
         };
-        Ok(Snapshot { report, health, metadata })
+        Ok(Snapshot { report, health, metadata, volumes: None })
+    }
+
+    pub fn release(&self) -> wire::hello::Release {
+        self.features.release()
     }
 
     pub fn serves_admin_requests(&self) -> bool {
         self.features.contains(Features::ADMIN)
+    }
+
+    pub fn serves_volumes(&self) -> bool {
+        self.features.contains(Features::VOLUMES)
+    }
+
+    /// Sends a query about volumes and waits for its reply.
+    pub fn query_volumes(&mut self, query: VolumeMsg) -> Result<VolumeMsg> {
+        self.call(query.into(), |reply| if let Msg::Volume(reply) = reply { Some(*reply) } else { None })
+    }
+
+    /// Lists all volumes. Fails if the server is no longer the leader.
+    pub fn volumes(&mut self) -> Result<Vec<VolumeSummary>> {
+        let (mut all, mut position) = (Vec::new(), Some(Vec::new()));
+        while let Some(after) = position {
+            let VolumeMsg::Volumes { volumes, next } = self.query_volumes(VolumeMsg::List { after })? else {
+                bail!("the metadata leader has changed; try again");
+            };
+            all.extend(volumes);
+            position = next;
+        }
+        Ok(all)
+    }
+
+    /// Connects to a chunk server.
+    pub fn open_chunk_server(name: &str, address: SocketAddr, cluster: ClusterId, id: CsId) -> Result<Connection> {
+        let (trust, me) = (keys::keeper(name)?, keys::client_id(name)?);
+        let mut line = BlockingConnection::open(address, TIMEOUT, trust.as_ref())?;
+        let mut hello = Hello::new(cluster, name, NodeId::Client(me), me);
+        if trust.is_some() {
+            hello.security = Security::Sealed;
+        }
+        line.send(&Msg::Hello(Box::new(hello.clone())))?;
+        for _ in 0..8 {
+            if let Msg::Hello(peer) = line.receive()? {
+                ensure!(
+                    peer.node == NodeId::Cs(id) && peer.check_compatible(&hello).is_ok(),
+                    "another server answered"
+                );
+                return Ok(Connection { line, features: peer.features() });
+            }
+        }
+        bail!("unexpected reply to the handshake")
     }
 
     /// Sends an administrative request and waits for its reply.
@@ -152,6 +202,11 @@ impl Monitor {
         Ok(snapshot)
     }
 
+    /// The cluster's id, if it is known.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
+    }
+
     /// Returns the connection to the leader, if the last poll found one.
     pub fn leader(&mut self) -> Option<&mut Connection> {
         self.leader.as_mut()
@@ -162,10 +217,15 @@ impl Monitor {
         self.leader = None;
     }
 
-    /// Like [`Self::poll`], but also fills in the allocatable space if the leader runs a release without health
-    /// reports.
+    /// Like [`Self::poll`], but also lists the volumes, and fills in the allocatable space if the leader runs a release
+    /// without health reports.
     pub fn poll_with_space(&mut self) -> Result<Snapshot> {
         let mut snapshot = self.poll()?;
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_volumes()) {
+            snapshot.volumes = leader.volumes().ok();
+            // A reply that arrives after its timeout would be taken for the answer to the next query.
+            self.leader.take_if(|_| snapshot.volumes.is_none());
+        }
         if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
             && let Ok(mut link) = Link::open_for_queries(&self.at, Duration::ZERO)
             && let Ok(Some(Ok(MetaOutcome::Statfs { total, free, .. }))) =

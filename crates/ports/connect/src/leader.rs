@@ -2,7 +2,7 @@
 
 use crate::cluster::ClusterSpec;
 use crate::monitor::{Connection, Monitor};
-use crate::status::NoQuorum;
+use crate::quorum::NoQuorum;
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 use wire::admin::{MetadataStatus, Reply, Request};
@@ -24,20 +24,32 @@ impl Leader {
     }
     /// Sends a request, and follows the leadership until there is a reply. A refusal is an error.
     pub fn request(&mut self, request: &Request) -> Result<Reply> {
+        let ask = |c: &mut Connection| Ok(Some(c.request(request.clone())?).filter(|reply| *reply != Reply::NotLeader));
+        match self.call(Connection::serves_admin_requests, ask)? {
+            Reply::Refused(why) => bail!("{why}"),
+            reply => Ok(reply),
+        }
+    }
+    /// Runs `ask` on the leader's connection until it has a result. `None` means that the server no longer leads.
+    pub fn call<T>(
+        &mut self,
+        is_supported: fn(&Connection) -> bool,
+        mut ask: impl FnMut(&mut Connection) -> Result<Option<T>>,
+    ) -> Result<T> {
         let started = Instant::now();
         loop {
             let report = if self.monitor.leader().is_none() { Some(self.monitor.poll()?.report) } else { None };
-            if self.monitor.leader().is_some_and(|c| !c.serves_admin_requests()) {
+            if let Some(leader) = self.monitor.leader().filter(|c| !is_supported(c)) {
                 bail!(
-                    "the metadata leader of cluster `{}` runs release 0.1, which does not have this command; upgrade \
+                    "the metadata leader of cluster `{}` runs release {}, which does not have this command; upgrade \
                      the metadata servers first",
-                    self.name
+                    self.name,
+                    leader.release()
                 );
             }
-            let error = match self.monitor.leader().map(|c: &mut Connection| c.request(request.clone())) {
-                Some(Ok(Reply::Refused(why))) => bail!("{why}"),
-                Some(Ok(Reply::NotLeader)) | None => None,
-                Some(Ok(reply)) => return Ok(reply),
+            let error = match self.monitor.leader().map(&mut ask) {
+                Some(Ok(Some(reply))) => return Ok(reply),
+                Some(Ok(None)) | None => None,
                 Some(Err(e)) => Some(e),
             };
             self.monitor.forget_leader();
@@ -48,6 +60,9 @@ impl Leader {
                 (None, None) => {}
             }
         }
+    }
+    pub fn monitor(&mut self) -> &mut Monitor {
+        &mut self.monitor
     }
     /// Sends a request whose reply is the status.
     pub fn status(&mut self, request: &Request) -> Result<MetadataStatus> {
@@ -66,17 +81,5 @@ pub fn require_server_key(name: &str) -> Result<()> {
              with `auth-node`"
         );
     }
-    Ok(())
-}
-
-/// Asks for confirmation if standard input is a terminal and `yes` is not set. Fails unless the answer is yes.
-pub fn confirm(question: &str, yes: bool) -> Result<()> {
-    if yes || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        return Ok(());
-    }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    anyhow::ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "cancelled; nothing was changed");
     Ok(())
 }

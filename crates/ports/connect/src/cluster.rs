@@ -1,6 +1,5 @@
 //! Parsing of cluster names and of metadata server addresses, as given with `-b` or in `clusters/NAME/bs.list`.
 
-use crate::defaults;
 use crate::find::DiscoveryMethod;
 use anyhow::{Context, Result, bail};
 pub use discovery::MDS_PORT;
@@ -20,6 +19,8 @@ pub struct ClusterSpec {
     pub bootstrap: Vec<String>,
     /// The discovery methods from `--find-by`, or all of them by default.
     pub methods: Vec<DiscoveryMethod>,
+    /// Returns the name to use if `name` is `None`.
+    pub default_name: fn() -> Result<&'static str>,
 }
 
 /// Checks that a cluster name is safe to use as a file name, a DNS label and a shell word.
@@ -31,11 +32,17 @@ pub fn check_name(name: &str) -> Result<()> {
 }
 
 impl ClusterSpec {
+    /// Describes the cluster with this name, which is found by all discovery methods.
+    pub fn named(name: &str) -> ClusterSpec {
+        let default_name = || bail!("no cluster specified");
+        ClusterSpec { name: Some(name.into()), bootstrap: vec![], methods: DiscoveryMethod::ALL.into(), default_name }
+    }
+
     /// Returns the validated cluster name. Without `-c`, this is the host's default cluster.
     pub fn name(&self) -> Result<&str> {
         let n = match &self.name {
             Some(n) => n,
-            None => defaults::cluster()?,
+            None => (self.default_name)()?,
         };
         check_name(n)?;
         Ok(n)
@@ -80,12 +87,12 @@ pub fn bootstrap_list(name: &str) -> Vec<SocketAddr> {
             Ok(text) => {
                 let list = discovery::list::parse(&text);
                 for bad in &list.invalid {
-                    eprintln!("pstorage: `{}`, {bad}", path.display());
+                    tracing::warn!("`{}`, {bad}", path.display());
                 }
                 out.extend(list.addresses);
             }
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-            Err(e) => eprintln!("pstorage: ignoring `{}`: {e}; make it readable by this user", path.display()),
+            Err(e) => tracing::warn!("ignoring `{}`: {e}; make it readable by this user", path.display()),
         }
     }
     out

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 use types::ClusterId;
 
 /// A method of resolving a cluster name to metadata server addresses.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum DiscoveryMethod {
     /// The bootstrap list `clusters/NAME/bs.list`.
     List,
@@ -42,12 +43,12 @@ const TRANSFER_KEY: &str = "/etc/pstorage/transfer.key";
 /// Reads this host's resolver configuration and zone transfer key.
 pub fn dns_config() -> Conf {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let mut c = Conf::parse(&text, &crate::make::host_name());
+    let mut c = Conf::parse(&text, &crate::host_name());
     if let Ok(text) = std::fs::read_to_string(TRANSFER_KEY) {
         c.key = conf::parse_key(&text);
         if c.key.is_none() {
-            eprintln!(
-                "pstorage: ignoring `{TRANSFER_KEY}` because it contains no valid key; generate one with \
+            tracing::warn!(
+                "ignoring `{TRANSFER_KEY}` because it contains no valid key; generate one with \
                  `tsig-keygen`"
             );
         }

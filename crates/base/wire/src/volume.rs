@@ -1,0 +1,74 @@
+//! Volumes: how they are stored as files, and the messages that list them. See `docs/internals/formats/volumes.md`.
+//!
+//! The messages need no session, and belong to [`Features::VOLUMES`](crate::hello::Features::VOLUMES).
+
+use serde::{Deserialize, Serialize};
+use types::{ChunkId, CsId, InodeId, Layout};
+
+/// The directory below the root that holds one file per volume.
+pub const DIRECTORY: &str = ".volumes";
+/// Every gateway that has a volume open holds a shared lock on this byte, which is beyond the largest file.
+pub const ATTACHED_BYTE: u64 = 1 << 62;
+/// The extended attribute with a volume's rate limits.
+pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
+/// The extended attribute that changes whenever a volume is opened for writing.
+pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
+/// The most chunks in one [`VolumeMsg::QueryUsage`].
+pub const USAGE_CHUNKS_MAX: usize = 512;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum VolumeMsg {
+    /// Client → leader: lists the volumes whose names sort after this one.
+    List { after: Vec<u8> },
+    /// The reply. `next` is the name after which the listing continues, unless it has ended.
+    Volumes { volumes: Vec<VolumeSummary>, next: Option<Vec<u8>> },
+    /// Client → leader: lists a file's chunks from this index on.
+    ListChunks { ino: InodeId, first: u32 },
+    /// The reply: each chunk with the servers of its members. `next` is the index at which the listing continues.
+    Chunks { chunks: Vec<(ChunkId, Vec<CsId>)>, next: Option<u32> },
+    /// The reply of a metadata server that is not the leader.
+    NotLeader,
+    /// Client → chunk server.
+    QueryUsage(Vec<ChunkId>),
+    /// The reply: the bytes of data in each replica.
+    Usage(Vec<u64>),
+    /// Client → leader: logs an event. There is no reply.
+    Report(VolumeEvent),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeSummary {
+    pub name: Vec<u8>,
+    pub ino: InodeId,
+    pub size: u64,
+    pub layout: Layout,
+    /// Nanoseconds since 1970.
+    pub created: i64,
+    /// The value of [`LIMITS_XATTR`], or empty.
+    pub limits: Vec<u8>,
+    pub users: Vec<VolumeUser>,
+}
+
+/// A client that has a volume open.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VolumeUser {
+    /// Its host and purpose. Empty if it has not contacted this leader.
+    pub description: String,
+    /// False if it has lost its connection or is silent. Its session then expires unless it returns.
+    pub is_responding: bool,
+}
+
+/// Something that a command or a gateway has done.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum VolumeEvent {
+    Created { volume: String, size: u64 },
+    Resized { volume: String, size: u64 },
+    Renamed { volume: String, new_name: String },
+    Overwritten { volume: String },
+    Deleted { volume: String },
+    TargetCreated { target: String },
+    TargetChanged { target: String, command: String },
+    TargetDeleted { target: String },
+    GatewayStarted,
+    GatewayStopped,
+}

@@ -1,0 +1,260 @@
+//! Marks a volume as open in the cluster, and keeps its size and limits current.
+//!
+//! The mark is a shared file lock, so it ends with the session. A gateway that has lost its session takes the lock again,
+//! and then checks whether another client has opened the volume for writing in the meantime.
+
+use crate::Limits;
+use crate::outbox::{Outbox, Purpose};
+use block::Error;
+use client::{ClientAnswer, ClientError, ClientOp, LockAction, LockCall};
+use types::{Incarnation, InodeId, Nanos};
+use wire::locks::{LockFamily, LockKind, LockResult, TO_END};
+use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
+use wire::volume::{ATTACHED_BYTE, LIMITS_XATTR, OPENER_XATTR};
+
+const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
+/// Long enough for a command that holds an exclusive lock briefly, and for the leader to end the session of a dead holder.
+const LOCK_TIMEOUT: Nanos = Nanos::from_secs(3);
+
+/// The operations of one refresh, in order. `Lock` is needed only in a new session, and `Announce` only for a new writer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Step {
+    Lock,
+    Attributes,
+    Limits,
+    Opener,
+    Announce,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum State {
+    Attaching,
+    Attached,
+    Failed(Error),
+}
+
+#[derive(Debug)]
+pub(crate) struct Attachment {
+    ino: InodeId,
+    /// The owner key of the lock. `None` for a file that the caller has locked itself.
+    key: Option<u64>,
+    state: State,
+    size: u64,
+    limits: Limits,
+    /// Starts the values of the opener attribute that this client writes.
+    signature: String,
+    /// The last value seen of the opener attribute.
+    opener: Option<Vec<u8>>,
+    was_overtaken: bool,
+    /// The change time at which the extended attributes were last read.
+    ctime: Option<i64>,
+    round: u64,
+    /// The ticket of the lock request, while it waits.
+    lock_wait: Option<u64>,
+    /// When the lock wait is cancelled or the next refresh starts. `None` during a refresh.
+    due: Option<Nanos>,
+    /// Refreshes are numbered from 1.
+    started: u64,
+    finished: u64,
+    wanted: u64,
+    /// The refresh that must change the opener attribute.
+    announce_in: u64,
+}
+
+impl Attachment {
+    pub fn new(ino: InodeId, me: Incarnation, out: &mut Outbox) -> Attachment {
+        Attachment {
+            key: Some(out.unique()),
+            state: State::Attaching,
+            signature: format!("{:016x}-", me.0),
+            round: out.unique(),
+            due: Some(Nanos::ZERO),
+            ..Attachment::locked_by_caller(ino, 0)
+        }
+    }
+
+    /// Returns an attachment that takes no lock and is never refreshed.
+    pub fn locked_by_caller(ino: InodeId, size: u64) -> Attachment {
+        Attachment {
+            ino,
+            key: None,
+            state: State::Attached,
+            size,
+            limits: Limits::default(),
+            signature: String::new(),
+            opener: None,
+            was_overtaken: false,
+            ctime: None,
+            round: 0,
+            lock_wait: None,
+            due: None,
+            started: 0,
+            finished: 0,
+            wanted: 0,
+            announce_in: 0,
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+    pub fn key(&self) -> Option<u64> {
+        self.key
+    }
+    pub fn deadline(&self) -> Nanos {
+        self.due.unwrap_or(Nanos::NEVER)
+    }
+
+    /// Asks for a refresh that starts after this call, and returns its number for [`Self::has_refreshed`].
+    pub fn request_refresh(&mut self, is_new_writer: bool) -> u64 {
+        if self.key.is_none() {
+            return 0;
+        }
+        self.wanted = self.started + 1;
+        if is_new_writer {
+            self.announce_in = self.wanted;
+        }
+        if self.state == State::Attached {
+            self.due = self.due.map(|_| Nanos::ZERO);
+        }
+        self.wanted
+    }
+
+    pub fn has_refreshed(&self, number: u64) -> bool {
+        self.finished >= number
+    }
+
+    /// Returns true once if another client opened the volume for writing while this one had no session.
+    pub fn take_overtaken(&mut self) -> bool {
+        std::mem::take(&mut self.was_overtaken)
+    }
+
+    pub fn on_session_lost(&mut self, out: &mut Outbox) {
+        match (&self.state, self.key) {
+            (State::Failed(_), _) => {}
+            (_, None) => self.fail(Error::Io(ClientError::SessionLost.to_string())),
+            (_, Some(_)) => {
+                (self.state, self.round, self.due) = (State::Attaching, out.unique(), Some(Nanos::ZERO));
+                (self.ctime, self.lock_wait) = (None, None);
+            }
+        }
+    }
+
+    pub fn tick(&mut self, now: Nanos, out: &mut Outbox) {
+        if self.due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        if let Some(ticket) = self.lock_wait {
+            out.call(ClientOp::Unwait { ticket }, Purpose::Unneeded);
+        } else if self.state == State::Attaching {
+            self.send(Step::Lock, out);
+            self.due = Some(now + LOCK_TIMEOUT);
+        } else {
+            self.send(Step::Attributes, out);
+        }
+    }
+
+    fn send(&mut self, step: Step, out: &mut Outbox) {
+        let (ino, purpose) = (self.ino, Purpose::Attachment { ino: self.ino, round: self.round, step });
+        let op = match step {
+            Step::Lock => {
+                let wish = LockAction::Set { kind: LockKind::Read, wait: true };
+                let call = lock_call(ino, self.key.unwrap_or(0), (ATTACHED_BYTE, ATTACHED_BYTE + 1), wish);
+                self.lock_wait = Some(out.next_ticket());
+                return out.call(call, purpose);
+            }
+            Step::Attributes => {
+                self.started += 1;
+                MetaOp::Getattr { ino }
+            }
+            Step::Limits => MetaOp::Getxattr { ino, name: LIMITS_XATTR.into() },
+            Step::Opener => MetaOp::Getxattr { ino, name: OPENER_XATTR.into() },
+            Step::Announce => {
+                let value = format!("{}{}", self.signature, out.unique()).into_bytes();
+                MetaOp::Setxattr { ino, name: OPENER_XATTR.into(), value, mode: XattrMode::Either }
+            }
+        };
+        out.call_meta(op, purpose);
+    }
+
+    pub fn on_result(
+        &mut self,
+        now: Nanos,
+        (round, step): (u64, Step),
+        result: Result<ClientAnswer, ClientError>,
+        out: &mut Outbox,
+    ) {
+        if round != self.round {
+            return;
+        }
+        let outcome = match result {
+            Ok(ClientAnswer::Meta(outcome)) => outcome,
+            Ok(_) => MetaOutcome::Done,
+            Err(e) if is_session_end(e) => return self.on_session_lost(out),
+            Err(ClientError::Meta(MetaError::NoAttr)) => MetaOutcome::Body(Vec::new()),
+            Err(ClientError::Meta(MetaError::NotFound)) => return self.fail(Error::NotFound),
+            Err(e) => return self.fail(Error::Io(e.to_string())),
+        };
+        match (step, outcome) {
+            (Step::Lock, MetaOutcome::Lock(LockResult::Held)) => {
+                (self.lock_wait, self.due) = (None, None);
+                self.send(Step::Attributes, out);
+            }
+            (Step::Lock, _) => self.fail(Error::Io(
+                "the volume is locked by an import or another program; `pstorage locks` shows which".into(),
+            )),
+            (Step::Attributes, MetaOutcome::Attr { attr, .. }) => {
+                self.size = attr.size;
+                match self.ctime.replace(attr.ctime) {
+                    None if attr.nlink == 0 => self.fail(Error::NotFound),
+                    Some(ctime) if ctime == attr.ctime => self.announce_or_finish(now, out),
+                    _ => self.send(Step::Limits, out),
+                }
+            }
+            (Step::Limits, MetaOutcome::Body(value)) => {
+                self.limits = Limits::decode(&value);
+                self.send(Step::Opener, out);
+            }
+            (Step::Opener, MetaOutcome::Body(value)) => {
+                let is_foreign = !value.starts_with(self.signature.as_bytes());
+                let has_changed = self.opener.as_ref().is_some_and(|last| *last != value);
+                self.was_overtaken |= self.state == State::Attaching && is_foreign && has_changed;
+                self.opener = Some(value);
+                self.announce_or_finish(now, out);
+            }
+            _ => self.finish_refresh(now),
+        }
+    }
+
+    fn announce_or_finish(&mut self, now: Nanos, out: &mut Outbox) {
+        if self.announce_in > self.finished { self.send(Step::Announce, out) } else { self.finish_refresh(now) }
+    }
+
+    fn finish_refresh(&mut self, now: Nanos) {
+        (self.state, self.finished) = (State::Attached, self.started);
+        self.due = Some(if self.wanted > self.finished { now } else { now + REFRESH_INTERVAL });
+    }
+
+    fn fail(&mut self, error: Error) {
+        (self.state, self.due) = (State::Failed(error), None);
+    }
+}
+
+/// Returns the operation that releases an attachment's lock.
+pub(crate) fn unlock(ino: InodeId, key: u64) -> ClientOp {
+    lock_call(ino, key, (0, TO_END), LockAction::Clear)
+}
+
+fn lock_call(ino: InodeId, key: u64, (start, end): (u64, u64), wish: LockAction) -> ClientOp {
+    ClientOp::Lock(LockCall { ino, family: LockFamily::Bytes, key, pid: 0, start, end, wish })
+}
+
+pub(crate) fn is_session_end(error: ClientError) -> bool {
+    matches!(error, ClientError::SessionLost | ClientError::Meta(MetaError::SessionGone))
+}

@@ -1,0 +1,74 @@
+//! The open handles of one volume.
+
+use block::{Access, Error, Handle};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+struct OpenHandle {
+    access: Access,
+    /// Writes were lost, and this handle's next flush must say so.
+    has_unreported_loss: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Handles {
+    open: BTreeMap<Handle, OpenHandle>,
+    /// These stay fenced after they are closed, because they may have unfinished requests.
+    fenced: BTreeSet<Handle>,
+    /// Writes were lost, and no open handle has been told. The next writer to open the volume is.
+    pub has_unseen_loss: bool,
+}
+
+impl Handles {
+    pub fn insert(&mut self, handle: Handle, access: Access) {
+        let has_unreported_loss = self.has_unseen_loss && access == Access::ReadWrite;
+        self.open.insert(handle, OpenHandle { access, has_unreported_loss });
+    }
+    pub fn remove(&mut self, handle: Handle) {
+        self.open.remove(&handle);
+    }
+    pub fn is_open(&self, handle: Handle) -> bool {
+        self.open.contains_key(&handle)
+    }
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+    pub fn all(&self) -> impl Iterator<Item = Handle> {
+        self.open.keys().copied()
+    }
+    pub fn access(&self, handle: Handle) -> Option<Access> {
+        self.open.get(&handle).map(|open| open.access)
+    }
+
+    /// Makes all further requests fail on the handles that are open for writing now, and on `others`.
+    pub fn fence_writers(&mut self, others: impl Iterator<Item = Handle>) {
+        let writers = self.open.iter().filter(|(_, open)| open.access == Access::ReadWrite).map(|(handle, _)| *handle);
+        self.fenced.extend(writers.chain(others.filter(|handle| !self.open.contains_key(handle))));
+    }
+
+    pub fn has_fenced(&self) -> bool {
+        self.fenced.iter().any(|handle| self.is_open(*handle))
+    }
+
+    pub fn check(&self, handle: Handle) -> Result<(), Error> {
+        match self.fenced.contains(&handle) {
+            true => Err(Error::Io(
+                "this gateway was cut off from the cluster, and the volume was opened for writing elsewhere in the \
+                 meantime; make sure that its user runs only once, then attach it again"
+                    .into(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    pub fn record_loss(&mut self) {
+        self.has_unseen_loss = true;
+        self.open.values_mut().for_each(|open| open.has_unreported_loss = open.access == Access::ReadWrite);
+    }
+    /// Returns whether the handle must report a loss now.
+    pub fn take_loss(&mut self, handle: Handle) -> bool {
+        let reports = self.open.get_mut(&handle).is_some_and(|open| std::mem::take(&mut open.has_unreported_loss));
+        self.has_unseen_loss &= !reports;
+        reports
+    }
+}

@@ -1,0 +1,319 @@
+//! Cluster volumes as block devices. A volume is a file in one directory; see `docs/internals/formats/volumes.md`.
+//!
+//! [`Volumes`] is a state machine between a protocol server and a [`client::Client`]. Its driver passes on the operations
+//! that it requests, and gives it the client's events and then the client's results. It hides every fault that waiting or
+//! repeating can overcome.
+#![forbid(unsafe_code)]
+
+mod attachment;
+mod directory;
+mod handles;
+mod limits;
+mod name;
+mod outbox;
+mod requests;
+
+pub use limits::Limits;
+pub use name::{InvalidName, check_name};
+pub use outbox::FIRST_TICKET;
+pub use requests::Counters;
+
+use attachment::{Attachment, State};
+use block::{Access, Backend, Error, Event, Handle, Info, Request, Tag};
+use client::{ClientAnswer, ClientError, ClientOp};
+use directory::{Goal, Query};
+use handles::Handles;
+use outbox::{Outbox, Purpose};
+use requests::Requests;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{BLOCK, ClusterId, Incarnation, InodeId, Nanos};
+use wire::names::MetaOp;
+
+/// The root directory of every cluster.
+pub const ROOT: InodeId = InodeId(1);
+
+/// Writes that no guest flushes are made durable after this time.
+const BACKGROUND_FLUSH_INTERVAL: Nanos = Nanos::from_secs(5);
+
+/// Sets up a client for serving volumes.
+pub fn configure(client: &mut client::Client) {
+    client.flush_every(BACKGROUND_FLUSH_INTERVAL);
+    client.flush_before_returning_leases();
+}
+
+/// An unanswered [`Backend::open`].
+#[derive(Clone, Copy, Debug)]
+struct Opening {
+    tag: Tag,
+    access: Access,
+}
+
+#[derive(Debug)]
+struct OpenVolume {
+    name: String,
+    /// As last announced to the handles.
+    info: Info,
+    attachment: Attachment,
+    /// Each with the refresh that it waits for.
+    openings: Vec<(Opening, u64)>,
+    handles: Handles,
+    requests: Requests,
+    /// Its entry in the timers.
+    deadline: Nanos,
+}
+
+/// The volumes of one cluster, as one client sees them.
+#[derive(Debug)]
+pub struct Volumes {
+    cluster: ClusterId,
+    me: Incarnation,
+    now: Nanos,
+    open: BTreeMap<InodeId, OpenVolume>,
+    handles: BTreeMap<Handle, InodeId>,
+    /// Files that [`Self::adopt`] has named, with their sizes. `None` once the session has ended.
+    adopted: BTreeMap<String, Option<(InodeId, u64)>>,
+    /// Closed volumes that have lost writes, which nothing has reported yet.
+    unseen_losses: BTreeSet<InodeId>,
+    /// Volumes that may be able to make progress.
+    changed: BTreeSet<InodeId>,
+    timers: BTreeSet<(Nanos, InodeId)>,
+    out: Outbox,
+}
+
+impl Volumes {
+    pub fn new(cluster: ClusterId, me: Incarnation) -> Volumes {
+        Volumes {
+            cluster,
+            me,
+            now: Nanos::ZERO,
+            open: BTreeMap::new(),
+            handles: BTreeMap::new(),
+            adopted: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            unseen_losses: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            out: Outbox::default(),
+        }
+    }
+
+    /// Makes `name` refer to a file that this client has to itself, because it is locked or has no name yet. Limits do not
+    /// apply to it, and its requests fail once the session has ended.
+    pub fn adopt(&mut self, name: &str, ino: InodeId, size: u64) {
+        self.adopted.insert(name.to_owned(), Some((ino, size)));
+    }
+
+    /// Runs the timers, and returns the operations to submit to the client with their tickets.
+    pub fn take_operations(&mut self, now: Nanos) -> impl Iterator<Item = (u64, ClientOp)> {
+        self.now = self.now.max(now);
+        self.changed.extend(self.timers.iter().take_while(|(due, _)| *due <= self.now).map(|(_, ino)| *ino));
+        while let Some(ino) = self.changed.pop_first() {
+            self.advance(ino);
+        }
+        self.out.operations.drain(..)
+    }
+
+    /// When [`Self::take_operations`] must be called at the latest.
+    pub fn deadline(&self) -> Nanos {
+        let has_work = !(self.changed.is_empty() && self.out.operations.is_empty());
+        if has_work { self.now } else { self.timers.first().map_or(Nanos::NEVER, |(due, _)| *due) }
+    }
+
+    pub fn has_events(&self) -> bool {
+        !self.out.events.is_empty()
+    }
+
+    pub fn take_log(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.out.log)
+    }
+
+    /// Returns the name and counters of each open volume.
+    pub fn counters(&self) -> impl Iterator<Item = (&str, Counters)> {
+        self.open.values().map(|volume| (volume.name.as_str(), volume.requests.counters()))
+    }
+
+    /// Returns a volume with a handle that fails all requests, because another client opened the volume for writing while
+    /// this one had no session.
+    pub fn fenced(&self) -> Option<&str> {
+        self.open.values().find(|volume| volume.handles.has_fenced()).map(|volume| volume.name.as_str())
+    }
+
+    pub fn on_client_event(&mut self, event: &client::Event) {
+        match *event {
+            client::Event::SessionLost => {
+                self.open.values_mut().for_each(|volume| volume.attachment.on_session_lost(&mut self.out));
+                self.adopted.values_mut().for_each(|file| *file = None);
+                self.changed.extend(self.open.keys());
+            }
+            client::Event::Nameless { ino }
+                if !self.open.contains_key(&ino)
+                    && self.adopted.values().flatten().all(|(adopted, _)| *adopted != ino) =>
+            {
+                self.out.call_meta(MetaOp::Forget { ino }, Purpose::Unneeded)
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles the result of an operation from [`Self::take_operations`].
+    pub fn on_finished(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
+        let out = &mut self.out;
+        match out.take_purpose(ticket) {
+            Some(Purpose::Request { ino, id }) => {
+                let Some(volume) = self.open.get_mut(&ino) else { return };
+                volume.requests.on_result(id, result, &mut volume.handles, out);
+                self.changed.insert(ino);
+            }
+            Some(Purpose::Attachment { ino, round, step }) => {
+                let Some(volume) = self.open.get_mut(&ino) else { return };
+                volume.attachment.on_result(self.now, (round, step), result, out);
+                self.changed.insert(ino);
+            }
+            Some(Purpose::Directory(query)) => {
+                if let Some((ino, name, opening)) = query.resume(result, out) {
+                    self.open_file(ino, None, name, opening);
+                }
+            }
+            Some(Purpose::FinalFlush { ino, key, name }) => {
+                match result {
+                    Err(e) if requests::is_transient(e) => {
+                        return out.call(ClientOp::Flush { ino: Some(ino) }, Purpose::FinalFlush { ino, key, name });
+                    }
+                    Err(e) => {
+                        out.log.push(format!("cannot flush volume `{name}`: {e}"));
+                        match self.open.get_mut(&ino) {
+                            _ if e != ClientError::WritesLost => {}
+                            Some(volume) => volume.handles.record_loss(),
+                            None => drop(self.unseen_losses.insert(ino)),
+                        }
+                    }
+                    Ok(_) => {}
+                }
+                if !self.open.contains_key(&ino) {
+                    out.call(ClientOp::Close { ino }, Purpose::Unneeded);
+                }
+                out.call(attachment::unlock(ino, key), Purpose::Unneeded);
+            }
+            Some(Purpose::Unneeded) | None => {}
+        }
+    }
+
+    fn open_file(&mut self, ino: InodeId, adopted_size: Option<u64>, name: String, opening: Opening) {
+        let volume = self.open.entry(ino).or_insert_with(|| {
+            let attachment = match adopted_size {
+                Some(size) => Attachment::locked_by_caller(ino, size),
+                None => Attachment::new(ino, self.me, &mut self.out),
+            };
+            let id = device_id(self.cluster, ino);
+            let info = Info { size: 0, access: Access::ReadWrite, physical_block: BLOCK, fast_zero: true, id };
+            let (handles, requests, deadline) = (Handles::default(), Requests::new(ino), Nanos::NEVER);
+            OpenVolume { name: String::new(), info, attachment, openings: Vec::new(), handles, requests, deadline }
+        });
+        volume.handles.has_unseen_loss |= self.unseen_losses.remove(&ino);
+        volume.name = name;
+        if matches!(volume.attachment.state(), State::Failed(_)) && adopted_size.is_none() {
+            // The cause may have gone. The old handles must not come back to life, because the content may have changed.
+            volume.handles.fence_writers(volume.requests.handles());
+            if let Some(key) = volume.attachment.key() {
+                self.out.call(attachment::unlock(ino, key), Purpose::Unneeded);
+            }
+            volume.attachment = Attachment::new(ino, self.me, &mut self.out);
+        }
+        volume.openings.push((opening, volume.attachment.request_refresh(opening.access == Access::ReadWrite)));
+        self.changed.insert(ino);
+    }
+
+    fn advance(&mut self, ino: InodeId) {
+        let (Some(volume), out) = (self.open.get_mut(&ino), &mut self.out) else { return };
+        let OpenVolume { info, attachment, openings, handles, requests, .. } = volume;
+        if attachment.take_overtaken() {
+            handles.fence_writers(requests.handles());
+        }
+        if *attachment.state() == State::Attached && info.size != attachment.size() {
+            info.size = attachment.size();
+            out.events.extend(handles.all().map(|handle| Event::Resized { handle, size: info.size }));
+        }
+        openings.retain(|&(Opening { tag, access }, refresh)| {
+            let result = match attachment.state() {
+                State::Attached if attachment.has_refreshed(refresh) => {
+                    let handle = Handle(out.unique());
+                    handles.insert(handle, access);
+                    self.handles.insert(handle, ino);
+                    Ok((handle, Info { access, ..*info }))
+                }
+                State::Failed(error) => Err(error.clone()),
+                _ => return true,
+            };
+            out.events.push(Event::Opened { tag, result });
+            false
+        });
+        requests.advance(self.now, info, attachment, handles, out);
+        if openings.is_empty() && handles.is_empty() && requests.is_empty() {
+            self.timers.remove(&(volume.deadline, ino));
+            self.unseen_losses.extend(handles.has_unseen_loss.then_some(ino));
+            let (key, name) = (attachment.key().unwrap_or_else(|| out.unique()), std::mem::take(&mut volume.name));
+            out.call(ClientOp::Flush { ino: Some(ino) }, Purpose::FinalFlush { ino, key, name });
+            self.open.remove(&ino);
+        } else {
+            attachment.tick(self.now, out);
+            let deadline = attachment.deadline().min(requests.deadline());
+            if deadline != volume.deadline {
+                self.timers.remove(&(std::mem::replace(&mut volume.deadline, deadline), ino));
+                self.timers.insert((deadline, ino));
+            }
+        }
+    }
+}
+
+/// Returns the identity of a volume. SCSI derives the serial number and the world wide name from it, so it never changes.
+pub fn device_id(cluster: ClusterId, ino: InodeId) -> [u8; 16] {
+    (cluster.0 ^ u128::from(ino.0)).to_be_bytes()
+}
+
+impl Backend for Volumes {
+    fn list(&mut self, tag: Tag) {
+        Query::start(Goal::List { tag, names: Vec::new() }, &mut self.out);
+    }
+
+    fn open(&mut self, tag: Tag, name: &str, access: Access) {
+        let (name, opening) = (name.to_owned(), Opening { tag, access });
+        match self.adopted.get(&name) {
+            Some(&Some((ino, size))) => self.open_file(ino, Some(size), name, opening),
+            Some(None) => {
+                let result = Err(Error::Io(ClientError::SessionLost.to_string()));
+                self.out.events.push(Event::Opened { tag, result });
+            }
+            None => Query::start(Goal::Open { name, opening }, &mut self.out),
+        }
+    }
+
+    fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
+        let error = match self.handles.get(&handle).and_then(|ino| Some((*ino, self.open.get_mut(ino)?))) {
+            None => Error::Invalid("the handle is closed"),
+            Some((_, volume)) if request.modifies() && volume.handles.access(handle) == Some(Access::ReadOnly) => {
+                Error::ReadOnly
+            }
+            Some((ino, volume)) => {
+                self.changed.insert(ino);
+                return volume.requests.push(tag, handle, request, &mut self.out);
+            }
+        };
+        self.out.events.push(Event::Completed { tag, result: Err(error) });
+    }
+
+    fn close(&mut self, handle: Handle) {
+        if let Some(ino) = self.handles.remove(&handle)
+            && let Some(volume) = self.open.get_mut(&ino)
+        {
+            volume.handles.remove(handle);
+            self.changed.insert(ino);
+        }
+    }
+
+    fn take_events(&mut self, events: &mut Vec<Event>) {
+        events.append(&mut self.out.events);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.open.is_empty() && self.out.is_empty()
+    }
+}

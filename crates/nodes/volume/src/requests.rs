@@ -1,0 +1,302 @@
+//! The unfinished requests of one volume. A request waits in arrival order for the throttle, then for earlier
+//! modifications of its bytes, and then runs as one or two client operations.
+
+use crate::attachment::{Attachment, State, is_session_end};
+use crate::handles::Handles;
+use crate::limits::Throttle;
+use crate::outbox::{Outbox, Purpose};
+use block::{Error, Event, Extent, Handle, Info, RangeOrder, Reply, Request, Tag};
+use client::{ClientAnswer, ClientError, ClientOp};
+use std::collections::{BTreeMap, VecDeque};
+use types::{InodeId, Nanos};
+use wire::names::MetaError;
+use wire::volume::ATTACHED_BYTE;
+
+/// The most bytes that one extent query covers, which bounds the size of its reply.
+const EXTENTS_RANGE_MAX: u64 = 1 << 30;
+
+/// What a volume's requests have done since it was opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Counters {
+    pub reads: u64,
+    pub read_bytes: u64,
+    /// Includes discards and zeroing.
+    pub writes: u64,
+    pub written_bytes: u64,
+    pub flushes: u64,
+    pub errors: u64,
+    pub in_flight: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Precedes the first flush. A guest that reconnects after a crash of its gateway expects the flush to cover what the old
+    /// process acknowledged, and taking the lease from that process makes those writes durable.
+    TakingLease,
+    First,
+    /// An earlier attempt ended with the lease, and may or may not have been applied.
+    Repeated,
+    /// A repeated compare-and-write has found this mismatch. Reads the range to see whether its first attempt is the cause.
+    Checking(u64),
+    /// Makes a FUA request durable.
+    Flushing,
+}
+
+#[derive(Debug)]
+struct Pending {
+    tag: Tag,
+    handle: Handle,
+    request: Request,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+pub(crate) struct Requests {
+    ino: InodeId,
+    pending: BTreeMap<u64, Pending>,
+    /// Not yet validated and admitted by the throttle.
+    arrived: VecDeque<u64>,
+    /// The refresh after which the first of `arrived` is known to be out of range.
+    size_check: Option<u64>,
+    throttle: Throttle,
+    throttled_until: Nanos,
+    order: RangeOrder,
+    /// Free to start once the volume is attached.
+    runnable: VecDeque<u64>,
+    has_had_lease: bool,
+    counters: Counters,
+    last_logged: Option<Error>,
+}
+
+impl Requests {
+    pub fn new(ino: InodeId) -> Requests {
+        Requests {
+            ino,
+            pending: BTreeMap::new(),
+            arrived: VecDeque::new(),
+            size_check: None,
+            throttle: Throttle::default(),
+            throttled_until: Nanos::NEVER,
+            order: RangeOrder::default(),
+            runnable: VecDeque::new(),
+            has_had_lease: false,
+            counters: Counters::default(),
+            last_logged: None,
+        }
+    }
+
+    pub fn counters(&self) -> Counters {
+        Counters { in_flight: self.pending.len() as u64, ..self.counters }
+    }
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+    pub fn deadline(&self) -> Nanos {
+        self.throttled_until
+    }
+
+    /// The handle of each unfinished request.
+    pub fn handles(&self) -> impl Iterator<Item = Handle> {
+        self.pending.values().map(|pending| pending.handle)
+    }
+
+    pub fn push(&mut self, tag: Tag, handle: Handle, request: Request, out: &mut Outbox) {
+        let id = out.unique();
+        let stage = if request == Request::Flush && !self.has_had_lease { Stage::TakingLease } else { Stage::First };
+        self.pending.insert(id, Pending { tag, handle, request, stage });
+        self.arrived.push_back(id);
+    }
+
+    /// Starts every request that can start. `info` describes the volume as a handle with write access sees it.
+    pub fn advance(
+        &mut self,
+        now: Nanos,
+        info: &Info,
+        attachment: &mut Attachment,
+        handles: &Handles,
+        out: &mut Outbox,
+    ) {
+        self.throttled_until = Nanos::NEVER;
+        match attachment.state() {
+            State::Attaching => return,
+            State::Attached => self.admit(now, info, attachment, handles, out),
+            State::Failed(_) => {
+                self.size_check = None;
+                self.runnable.extend(self.arrived.drain(..));
+            }
+        }
+        while let Some(id) = self.runnable.pop_front() {
+            let Some(pending) = self.pending.get(&id) else { continue };
+            let refusal = match attachment.state() {
+                State::Failed(Error::NotFound) => Some(deleted()),
+                State::Failed(error) => Some(error.clone()),
+                // The caller has gone, and may already have written newer data through another gateway.
+                _ if pending.request.modifies()
+                    && pending.stage != Stage::Flushing
+                    && !handles.is_open(pending.handle) =>
+                {
+                    Some(Error::Invalid("the handle is closed"))
+                }
+                _ => handles.check(pending.handle).err(),
+            };
+            match refusal {
+                Some(error) => self.complete(id, Err(error), out),
+                None => out.call(pending.operation(self.ino), Purpose::Request { ino: self.ino, id }),
+            }
+        }
+    }
+
+    fn admit(&mut self, now: Nanos, info: &Info, attachment: &mut Attachment, handles: &Handles, out: &mut Outbox) {
+        self.throttle.set_limits(attachment.limits());
+        while let Some((id, pending)) = self.arrived.front().and_then(|id| self.pending.get_key_value(id)) {
+            let (id, request) = (*id, &pending.request);
+            let validity = match handles.is_open(pending.handle) {
+                true => request.validate(info),
+                false => Err(Error::Invalid("the handle is closed")),
+            };
+            if validity == Err(Error::OutOfRange) {
+                // The caller may have learned of a resize first.
+                let refresh = *self.size_check.get_or_insert_with(|| attachment.request_refresh(false));
+                if !attachment.has_refreshed(refresh) {
+                    return;
+                }
+            }
+            if validity.is_ok()
+                && let Some(bytes) = transferred_bytes(request)
+                && let Err(later) = self.throttle.admit(now, bytes)
+            {
+                self.throttled_until = later;
+                return;
+            }
+            self.arrived.pop_front();
+            self.size_check = None;
+            match validity {
+                Ok(()) => self.runnable.extend(self.order.admit(id, request).then_some(id)),
+                Err(error) => self.complete(id, Err(error), out),
+            }
+        }
+    }
+
+    pub fn on_result(
+        &mut self,
+        id: u64,
+        result: Result<ClientAnswer, ClientError>,
+        handles: &mut Handles,
+        out: &mut Outbox,
+    ) {
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        let reply = match (result, pending.stage, &pending.request) {
+            (Err(error), stage, _) if is_transient(error) => {
+                pending.stage = if stage == Stage::First { Stage::Repeated } else { stage };
+                return self.runnable.push_back(id);
+            }
+            (Err(ClientError::WritesLost), ..) => {
+                handles.record_loss();
+                handles.take_loss(pending.handle);
+                Err(convert(ClientError::WritesLost))
+            }
+            (Err(error), ..) => Err(convert(error)),
+            (Ok(_), Stage::TakingLease, _) => {
+                (pending.stage, self.has_had_lease) = (Stage::First, true);
+                return self.runnable.push_back(id);
+            }
+            (Ok(ClientAnswer::Differs(at)), Stage::Repeated, _) => {
+                pending.stage = Stage::Checking(at);
+                return self.runnable.push_back(id);
+            }
+            (Ok(ClientAnswer::Differs(at)), ..) => Ok(Reply::Miscompare(at)),
+            (Ok(ClientAnswer::Data(found)), Stage::Checking(at), Request::CompareAndWrite { data, .. }) => {
+                Ok(if found == data { Reply::Done } else { Reply::Miscompare(at) })
+            }
+            (Ok(ClientAnswer::Data(data)), _, Request::Read { length, .. }) if data.len() == *length as usize => {
+                Ok(Reply::Data(data))
+            }
+            (Ok(ClientAnswer::Extents(extents)), ..) if !extents.is_empty() => Ok(Reply::Extents(
+                extents.iter().map(|e| Extent { offset: e.offset, length: e.length, allocated: e.data }).collect(),
+            )),
+            // The file was truncated through a mount.
+            (Ok(ClientAnswer::Data(_) | ClientAnswer::Extents(_)), ..) => Err(Error::OutOfRange),
+            (Ok(_), _, Request::Flush) if handles.take_loss(pending.handle) => Err(convert(ClientError::WritesLost)),
+            (Ok(_), ..) => Ok(Reply::Done),
+        };
+        if reply == Ok(Reply::Done) && pending.request.is_fua() && pending.stage != Stage::Flushing {
+            pending.stage = Stage::Flushing;
+            self.runnable.extend(self.order.finish(id));
+            return self.runnable.push_back(id);
+        }
+        self.complete(id, reply, out);
+    }
+
+    fn complete(&mut self, id: u64, result: Result<Reply, Error>, out: &mut Outbox) {
+        let Some(Pending { tag, request, .. }) = self.pending.remove(&id) else { return };
+        self.runnable.extend(self.order.finish(id));
+        let (counters, bytes) = (&mut self.counters, transferred_bytes(&request).unwrap_or(0));
+        match (&result, &request) {
+            (Err(error), _) => {
+                counters.errors += 1;
+                if matches!(error, Error::Io(_) | Error::NoSpace) && self.last_logged.as_ref() != Some(error) {
+                    out.log.push(format!("I/O to the volume with inode {} failed: {error}", self.ino));
+                    self.last_logged = Some(error.clone());
+                }
+            }
+            (_, Request::Read { .. }) => {
+                (counters.reads, counters.read_bytes) = (counters.reads + 1, counters.read_bytes + bytes)
+            }
+            (_, Request::Flush) => counters.flushes += 1,
+            (_, Request::Extents { .. }) => {}
+            _ => (counters.writes, counters.written_bytes) = (counters.writes + 1, counters.written_bytes + bytes),
+        }
+        out.events.push(Event::Completed { tag, result });
+    }
+}
+
+impl Pending {
+    fn operation(&self, ino: InodeId) -> ClientOp {
+        let zero = |offset, length, discard| ClientOp::Zero { ino, offset, length, discard, keep_size: true };
+        match (self.stage, self.request.clone()) {
+            // A read beyond the end needs a lease but no chunk.
+            (Stage::TakingLease, _) => ClientOp::Read { ino, offset: ATTACHED_BYTE, length: 1 },
+            (Stage::Flushing, _) | (_, Request::Flush) => ClientOp::Flush { ino: Some(ino) },
+            (Stage::Checking(_), Request::CompareAndWrite { offset, data, .. }) => {
+                ClientOp::Read { ino, offset, length: data.len() as u32 }
+            }
+            (_, Request::CompareAndWrite { offset, expected, data, .. }) => {
+                ClientOp::CompareWrite { ino, offset, expected, data }
+            }
+            (_, Request::Read { offset, length }) => ClientOp::Read { ino, offset, length },
+            (_, Request::Write { offset, data, .. }) => ClientOp::Write { ino, offset, data, buffered: false },
+            (_, Request::Discard { offset, length, .. }) => zero(offset, length, true),
+            (_, Request::WriteZeroes { offset, length, .. }) => zero(offset, length, false),
+            (_, Request::Extents { offset, length }) => {
+                ClientOp::Extents { ino, offset, length: length.min(EXTENTS_RANGE_MAX) }
+            }
+        }
+    }
+}
+
+/// Returns the bytes that count against the bandwidth limit, or `None` for a request that the limits ignore.
+fn transferred_bytes(request: &Request) -> Option<u64> {
+    match request {
+        Request::Read { length, .. } => Some(u64::from(*length)),
+        Request::Write { data, .. } | Request::CompareAndWrite { data, .. } => Some(data.len() as u64),
+        Request::Discard { .. } | Request::WriteZeroes { .. } => Some(0),
+        Request::Flush | Request::Extents { .. } => None,
+    }
+}
+
+/// Whether the operation failed only because the lease or the session ended, so that repeating it can succeed.
+pub(crate) fn is_transient(error: ClientError) -> bool {
+    is_session_end(error) || matches!(error, ClientError::LeaseLost | ClientError::Meta(MetaError::NotHeld))
+}
+
+fn convert(error: ClientError) -> Error {
+    match error {
+        ClientError::Meta(MetaError::NoSpace) => Error::NoSpace,
+        ClientError::Meta(MetaError::NotFound) => deleted(),
+        _ => Error::Io(error.to_string()),
+    }
+}
+
+fn deleted() -> Error {
+    Error::Io("the volume has been deleted".into())
+}

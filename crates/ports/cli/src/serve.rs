@@ -1,0 +1,118 @@
+//! Runs a gateway: a process that serves the cluster's volumes over one block protocol.
+
+use crate::cluster::ClusterSpec;
+use crate::link::Link;
+use crate::observe::{Observer, Ports};
+use crate::{daemon, known, logging, notify};
+use anyhow::{Context, Result, ensure};
+use connect::ClusterStorage;
+use gateway::{Gateway, Server};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::time::Duration;
+use wire::status::{ClientReport, ClusterReport};
+use wire::volume::VolumeEvent;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest time between checks for a signal.
+const TURN_LIMIT: Duration = Duration::from_millis(250);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The words with which the purpose of a gateway's session starts.
+const KINDS: [&str; 4] = ["nbd", "vhost-user", "iscsi", "map"];
+
+/// The options of every gateway.
+#[derive(clap::Args)]
+pub struct GatewayArgs {
+    /// Append log messages to FILE.
+    #[arg(long, value_name = "FILE")]
+    pub log: Option<PathBuf>,
+    /// Serve Prometheus metrics on the first free port of this range.
+    #[arg(long, value_name = "ADDR:PORT[-PORT]")]
+    metrics: Option<Ports>,
+    /// Stop when the parent process exits.
+    #[arg(long)]
+    exit_with_parent: bool,
+    /// Print the line that reports readiness as JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// What a gateway prints once it accepts connections.
+pub struct Ready {
+    pub text: String,
+    pub json: Value,
+}
+
+/// Returns the clients that are gateways.
+pub fn gateways(report: &ClusterReport) -> impl Iterator<Item = &ClientReport> {
+    report.clients.iter().filter(|client| client.about.split(' ').nth(1).is_some_and(|kind| KINDS.contains(&kind)))
+}
+
+impl GatewayArgs {
+    /// Opens the gateway's session. `purpose` is the command's name and what it serves.
+    pub fn connect(&self, at: &ClusterSpec, purpose: &str) -> Result<Link> {
+        daemon::stop_with_parent(self.exit_with_parent)?;
+        host::open_files::raise_limit();
+        host::allocator::spawn_trim_thread().context("failed to start a thread")?;
+        Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
+    }
+
+    /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and its error ends the gateway
+    /// at once.
+    pub fn serve<S: Server>(
+        &self,
+        at: &ClusterSpec,
+        server: S,
+        link: Link,
+        tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
+    ) -> Result<()> {
+        self.serve_with_shutdown_limit(at, server, link, SHUTDOWN_TIMEOUT, tick)
+    }
+
+    pub fn serve_with_shutdown_limit<S: Server>(
+        &self,
+        at: &ClusterSpec,
+        server: S,
+        mut link: Link,
+        limit: Duration,
+        mut tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
+    ) -> Result<()> {
+        let (name, cluster) = (at.name()?, link.cluster);
+        let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
+        match &self.log {
+            Some(path) => logging::log_to_file(Some(path))?,
+            None => logging::log_as_server("gateway".into()),
+        }
+        let event_loop = link.event_loop();
+        event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
+        let mut observer = Observer::new(event_loop, name, logging::DEFAULT_LEVEL, self.metrics.as_ref());
+        let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
+        let mut gateway = Gateway::new(server, ClusterStorage::new(link))?;
+        while !stop.is_set() && !gateway.server.is_finished() {
+            if let Some(Ready { text, json }) = tick(&mut gateway)? {
+                gateway.storage.link().report(VolumeEvent::GatewayStarted);
+                if !notify::is_in_background() {
+                    println!("{}", if self.json { json.to_string() } else { text.clone() });
+                }
+                notify::ready(&text);
+            }
+            gateway.turn(TURN_LIMIT)?;
+            observer.tick_gateway(&mut gateway);
+            watchdog.tick();
+            if let Some(all) = gateway.storage.link().event_loop().node_mut().new_metadata_servers() {
+                let mds: Vec<_> = all.iter().filter_map(|(id, address)| Some((*id, address.parse().ok()?))).collect();
+                known::remember(name, cluster, &mds);
+            }
+        }
+        notify::stopping();
+        ensure!(
+            gateway.shut_down(limit)?,
+            "stopped without flushing the volumes, because the cluster is not responding; acknowledged writes are on the \
+             chunk servers. See `pstorage status`"
+        );
+        tick(&mut gateway)?;
+        let mut link = gateway.storage.into_link();
+        link.report(VolumeEvent::GatewayStopped);
+        link.close()
+    }
+}

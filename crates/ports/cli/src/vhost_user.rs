@@ -1,0 +1,43 @@
+//! `vhost-user`: serves one volume to a virtual machine through shared memory.
+
+use crate::cluster::ClusterSpec;
+use crate::serve::{GatewayArgs, Ready};
+use anyhow::Result;
+use connect::volumes;
+use gateway::Listener;
+use serde_json::json;
+use std::path::PathBuf;
+use vhost_user::{Config, VhostUserServer};
+
+/// Serve a volume to one virtual machine as a vhost-user-blk device.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl vhost-user vm1 --socket /run/pstorage-vm1.sock &
+  qemu-system-x86_64 -m 1G -object memory-backend-memfd,id=mem,size=1G,share=on -machine memory-backend=mem \\
+    -chardev socket,id=disk,path=/run/pstorage-vm1.sock,reconnect=1 -device vhost-user-blk-pci,chardev=disk
+
+The gateway runs in the foreground until it receives SIGTERM or SIGINT. It can be restarted under a running guest, whose I/O
+pauses in the meantime. The guest's memory must be shared.")]
+pub struct VhostUser {
+    /// The volume.
+    name: String,
+    /// Listen on this Unix socket.
+    #[arg(long, value_name = "PATH")]
+    socket: PathBuf,
+    /// Refuse all writes.
+    #[arg(long)]
+    read_only: bool,
+    #[command(flatten)]
+    gateway: GatewayArgs,
+}
+
+pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
+    let mut link = a.gateway.connect(at, &format!("vhost-user {}", a.name))?;
+    volumes::get(&mut link, &a.name)?;
+    let config = Config { name: a.name.clone(), read_only: a.read_only };
+    let server = VhostUserServer::new(config, Listener::unix(&a.socket)?)?;
+    let socket = a.socket.display().to_string();
+    let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
+    let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
+    a.gateway.serve(at, server, link, |gateway| Ok(ready.take_if(|_| gateway.server.info().is_some())))
+}

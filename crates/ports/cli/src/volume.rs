@@ -1,0 +1,257 @@
+//! `volume`: creates, changes and deletes volumes.
+
+mod export;
+mod image;
+mod import;
+mod pipeline;
+pub mod settings;
+pub mod show;
+
+use crate::cluster::ClusterSpec;
+use crate::link::Link;
+use crate::units;
+use anyhow::{Result, bail, ensure};
+use client::{ClientAnswer, ClientOp};
+use connect::volumes::{self, VolumeFile};
+use serde_json::{Value, json};
+use settings::Settings;
+use std::time::Duration;
+use wire::volume::VolumeEvent;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const SECTOR: u64 = 512;
+/// The bytes that one query for allocated ranges covers.
+const SCAN_STEP: u64 = 16 << 30;
+
+/// Manage volumes: thin-provisioned, replicated disks for virtual machines and hosts.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume create vm1 --size 10G
+  pstorage -c mycl volume import debian debian-12-genericcloud-amd64.qcow2
+  pstorage -c mycl volume list
+
+Guests and hosts reach a volume through a gateway: `pstorage nbd`, `vhost-user`, `iscsi serve` or `map`. A volume is the file
+/.volumes/NAME in the cluster, and inherits the attributes of that directory.")]
+pub struct Volume {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Create an empty volume.
+    #[command(after_help = "Examples:
+  pstorage -c mycl volume create vm1 --size 10G
+  pstorage -c mycl volume create db --size 1.5T --replicas 3:2 --tier 1 --iops 5000
+
+A volume takes space only for the blocks that are written, so it may be larger than the cluster. K, M, G, T and P are powers of
+1024. The size is rounded up to a multiple of 512 bytes.")]
+    Create {
+        name: String,
+        /// The size, such as 10G.
+        #[arg(short, long, value_parser = parse_size)]
+        size: u64,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// List the volumes with their sizes, used space and users.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:
+  pstorage -c mycl volume list
+  pstorage -c mycl volume list --json | jq '.volumes[].name'
+
+USED is the data in one replica. It is marked with <= while some of a volume's chunk servers cannot be asked."
+    )]
+    List,
+    /// Show one volume in detail.
+    #[command(after_help = "Example:\n  pstorage -c mycl volume info vm1")]
+    Info {
+        name: String,
+    },
+    /// Change the size of a volume.
+    #[command(after_help = "Examples:
+  pstorage -c mycl volume resize vm1 --size 20G
+  pstorage -c mycl volume resize vm1 --size +5G
+  pstorage -c mycl volume resize vm1 --size 8G --shrink
+
+A volume can grow while it is attached. Its gateways see the new size within a second. It can shrink only while it is not
+attached.")]
+    Resize {
+        name: String,
+        /// The new size, or with + the amount to add.
+        #[arg(short, long, value_parser = parse_new_size)]
+        size: NewSize,
+        /// Allow data beyond the new size to be destroyed.
+        #[arg(long)]
+        shrink: bool,
+    },
+    /// Change the limits or the storage attributes of a volume.
+    #[command(after_help = "Examples:
+  pstorage -c mycl volume set vm1 --iops 2000 --bandwidth 200M
+  pstorage -c mycl volume set vm1 --iops 0                         remove the limit
+  pstorage -c mycl volume set vm1 --replicas 4:2
+
+Changes apply to an attached volume within a second. Each gateway enforces the limits by itself. Replicas are added and moved in
+the background; see `pstorage jobs`.")]
+    Set {
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Rename a volume.
+    #[command(after_help = "Example:
+  pstorage -c mycl volume rename vm1 web1
+
+Its current users are not disturbed, but need the new name when they next connect.")]
+    Rename {
+        name: String,
+        new_name: String,
+    },
+    /// Delete a volume and its data, unless it is attached.
+    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl volume delete vm1")]
+    Delete {
+        name: String,
+    },
+    Import(import::Import),
+    Export(export::Export),
+}
+
+#[derive(Clone, Copy)]
+enum NewSize {
+    Absolute(u64),
+    Increase(u64),
+}
+
+/// Parses the size of a volume, rounded up to whole sectors.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    match units::parse_bytes(text)? {
+        size @ 1..=volumes::SIZE_MAX => Ok(size.next_multiple_of(SECTOR)),
+        _ => Err("a volume must have between 1 byte and 1 PiB".into()),
+    }
+}
+
+fn parse_new_size(text: &str) -> Result<NewSize, String> {
+    match text.strip_prefix('+') {
+        Some(increase) => parse_size(increase).map(NewSize::Increase),
+        None => parse_size(text).map(NewSize::Absolute),
+    }
+}
+
+/// The result of a command, for people and for programs.
+pub struct Outcome {
+    pub text: String,
+    pub json: Value,
+}
+
+impl Outcome {
+    fn of(file: &VolumeFile, text: String) -> Outcome {
+        Outcome { text, json: json!({ "name": file.name, "size": file.size }) }
+    }
+
+    pub fn print(&self, as_json: bool) {
+        if as_json { println!("{}", self.json) } else { println!("{}", self.text) }
+    }
+}
+
+/// Runs `work` in a session of its own, whose end releases the locks that it has taken.
+pub fn with_link<T>(at: &ClusterSpec, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let result = work(&mut link)?;
+    link.close().map(|()| result)
+}
+
+pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
+    let outcome = match &a.command {
+        Command::List => return show::list(at, a.json),
+        Command::Info { name } => return show::info(at, name, a.json),
+        Command::Export(export) => return export::export(at, export, a.json),
+        Command::Import(import) => import::import(at, import)?,
+        Command::Create { name, size, settings } => with_link(at, |link| {
+            let file = create(link, name, *size, settings)?;
+            Ok(Outcome::of(&file, format!("Created volume `{name}` of {}.", units::bytes(file.size))))
+        })?,
+        Command::Resize { name, size, shrink } => with_link(at, |link| {
+            let mut file = volumes::get_for_change(link, name)?;
+            let size = match *size {
+                NewSize::Absolute(size) => size,
+                NewSize::Increase(increase) => (file.size + increase).next_multiple_of(SECTOR),
+            };
+            resize(link, &mut file, size, *shrink)?;
+            Ok(Outcome::of(&file, format!("Volume `{name}` has {}.", units::bytes(file.size))))
+        })?,
+        Command::Set { name, settings } => with_link(at, |link| {
+            ensure!(*settings != Settings::default(), "nothing to change; see `pstorage volume set --help`");
+            let file = volumes::get_for_change(link, name)?;
+            settings.apply(link, &file)?;
+            Ok(Outcome::of(&file, format!("Changed volume `{name}`.")))
+        })?,
+        Command::Rename { name, new_name } => with_link(at, |link| {
+            let file = volumes::get_for_change(link, name)?;
+            refuse_if_lun(link, name, "rename")?;
+            volumes::rename(link, &file, new_name)?;
+            let text = format!("Renamed volume `{name}` to `{new_name}`.");
+            Ok(Outcome::of(&VolumeFile { name: new_name.clone(), ..file }, text))
+        })?,
+        Command::Delete { name } => with_link(at, |link| {
+            let file = volumes::get_for_change(link, name)?;
+            refuse_if_lun(link, name, "delete")?;
+            volumes::delete(link, &file)?;
+            Ok(Outcome::of(&file, format!("Deleted volume `{name}`.")))
+        })?,
+    };
+    outcome.print(a.json);
+    Ok(())
+}
+
+pub fn create(link: &mut Link, name: &str, size: u64, settings: &Settings) -> Result<VolumeFile> {
+    let file = volumes::prepare(link, name, size)?;
+    settings.apply(link, &file)?;
+    volumes::publish(link, &file)?;
+    Ok(file)
+}
+
+/// Resizes a volume from [`volumes::get_for_change`].
+pub fn resize(link: &mut Link, file: &mut VolumeFile, size: u64, may_destroy: bool) -> Result<()> {
+    if size == file.size {
+        return Ok(());
+    }
+    if size < file.size {
+        volumes::lock_detached(link, file, "shrink")?;
+        ensure!(
+            may_destroy || !has_data_from(link, file, size)?,
+            "volume `{}` has {} and holds data beyond {}; shrink its partitions and file systems first, then add --shrink \
+             to destroy that data",
+            file.name,
+            units::bytes(file.size),
+            units::bytes(size)
+        );
+        volumes::fence_gateways(link, file)?;
+    }
+    volumes::set_size(link, file, size)?;
+    link.report(VolumeEvent::Resized { volume: file.name.clone(), size });
+    Ok(())
+}
+
+fn has_data_from(link: &mut Link, file: &VolumeFile, start: u64) -> Result<bool> {
+    for offset in (start..file.size).step_by(SCAN_STEP as usize) {
+        let answer = link.run(ClientOp::Extents { ino: file.ino, offset, length: SCAN_STEP })??;
+        if !matches!(answer, ClientAnswer::Extents(extents) if extents.iter().all(|extent| !extent.data)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn refuse_if_lun(link: &mut Link, name: &str, action: &str) -> Result<()> {
+    if let Some((target, lun)) = crate::iscsi::find_lun(link, name)? {
+        bail!(
+            "cannot {action} volume `{name}`: it is in use as LUN {lun} of iSCSI target `{target}`; remove it there first \
+             with `pstorage iscsi lun-delete -t {target} -l {lun}`"
+        );
+    }
+    Ok(())
+}

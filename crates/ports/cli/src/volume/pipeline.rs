@@ -1,0 +1,78 @@
+//! Keeps several requests to a volume in flight, and returns their replies in order.
+
+use anyhow::{Result, ensure};
+use block::{Reply, Request};
+use connect::{Completion, Volume};
+use net::SignalFlag;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The bytes in one read or write.
+pub const PIECE: u64 = 1 << 20;
+const DEPTH: usize = 32;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of polls after which a wait is reported.
+const POLLS_UNTIL_NOTICE: u32 = 150;
+
+pub struct Pipeline<'a> {
+    volume: &'a Volume,
+    stop: &'a SignalFlag,
+    in_flight: VecDeque<(u64, Completion)>,
+}
+
+impl<'a> Pipeline<'a> {
+    pub fn new(volume: &'a Volume, stop: &'a SignalFlag) -> Pipeline<'a> {
+        Pipeline { volume, stop, in_flight: VecDeque::new() }
+    }
+
+    /// Starts a request. If the pipeline is full, returns the offset and reply of the oldest.
+    pub fn push(&mut self, request: Request) -> Result<Option<(u64, Reply)>> {
+        self.in_flight.push_back((request.range().start, self.volume.start(request)));
+        if self.in_flight.len() > DEPTH { self.pop() } else { Ok(None) }
+    }
+
+    /// Waits for the oldest request, if there is one.
+    pub fn pop(&mut self) -> Result<Option<(u64, Reply)>> {
+        let Some((offset, completion)) = self.in_flight.pop_front() else { return Ok(None) };
+        Ok(Some((offset, self.wait(&completion)?)))
+    }
+
+    /// Runs one request beside those in flight.
+    pub fn run(&self, request: Request) -> Result<Reply> {
+        self.wait(&self.volume.start(request))
+    }
+
+    /// Fails after SIGINT or SIGTERM.
+    pub fn check_signal(&self) -> Result<()> {
+        ensure!(!self.stop.is_set(), "interrupted");
+        Ok(())
+    }
+
+    fn wait(&self, completion: &Completion) -> Result<Reply> {
+        let mut polls = 0;
+        loop {
+            self.check_signal()?;
+            if let Some(result) = completion.wait_for(POLL_INTERVAL) {
+                return Ok(result?);
+            }
+            polls += 1;
+            if polls == POLLS_UNTIL_NOTICE {
+                eprintln!("pstorage: waiting for the cluster; see `pstorage status`, or press Ctrl-C twice to abort");
+            }
+        }
+    }
+}
+
+/// Returns the ranges of `data` that consist of 4 KiB blocks with content, so that zeros can stay holes.
+pub fn nonzero_runs(data: &[u8]) -> Vec<std::ops::Range<usize>> {
+    const ZEROS: [u8; types::BLOCK as usize] = [0; _];
+    let mut runs: Vec<std::ops::Range<usize>> = Vec::new();
+    for (index, block) in data.chunks(ZEROS.len()).enumerate().filter(|(_, block)| **block != ZEROS[..block.len()]) {
+        let start = index * ZEROS.len();
+        match runs.last_mut() {
+            Some(run) if run.end == start => run.end += block.len(),
+            _ => runs.push(start..start + block.len()),
+        }
+    }
+    runs
+}

@@ -1,0 +1,94 @@
+//! Lists the volumes of a cluster and measures their data. It needs no session and no lease, so it never disturbs a guest.
+
+use crate::cluster::ClusterSpec;
+use crate::leader::Leader;
+use crate::monitor::Connection;
+use anyhow::{Context, Result};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use types::{ChunkId, ClusterId, CsId};
+use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg, VolumeSummary};
+
+/// The data in one replica of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Usage {
+    pub bytes: u64,
+    /// False if no server of some chunks has answered. They count as full, so `bytes` is an upper bound.
+    pub is_exact: bool,
+}
+
+pub struct Inventory {
+    name: String,
+    cluster: ClusterId,
+    leader: Leader,
+    /// The running chunk servers that have not been contacted yet.
+    addresses: BTreeMap<CsId, SocketAddr>,
+    servers: BTreeMap<CsId, Connection>,
+}
+
+impl Inventory {
+    pub fn open(at: &ClusterSpec) -> Result<Inventory> {
+        let mut leader = Leader::open(at)?;
+        leader.call(Connection::serves_volumes, |_| Ok(Some(())))?;
+        let running = leader.monitor().poll()?.report.cs.into_iter().filter(|server| server.alive);
+        let addresses = running.filter_map(|server| Some((server.id, server.addr.parse().ok()?))).collect();
+        let cluster = leader.monitor().cluster().context("the cluster's id is unknown")?;
+        Ok(Inventory { name: at.name()?.to_owned(), cluster, leader, addresses, servers: BTreeMap::new() })
+    }
+
+    pub fn volumes(&mut self) -> Result<Vec<VolumeSummary>> {
+        self.leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))
+    }
+
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    pub fn usage(&mut self, volume: &VolumeSummary) -> Result<Usage> {
+        let (mut usage, mut position) = (Usage { bytes: 0, is_exact: true }, Some(0));
+        while let Some(first) = position {
+            let (mut chunks, next) = self.leader.call(Connection::serves_volumes, |leader| {
+                Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: volume.ino, first })? {
+                    VolumeMsg::Chunks { chunks, next } => Some((chunks, next)),
+                    _ => None,
+                })
+            })?;
+            position = next;
+            // Each round asks one more member about the chunks that have no answer yet.
+            while !chunks.is_empty() {
+                let mut by_server: BTreeMap<Option<CsId>, Vec<_>> = BTreeMap::new();
+                for (chunk, mut members) in chunks.drain(..) {
+                    by_server.entry(members.pop()).or_default().push((chunk, members));
+                }
+                for (server, group) in by_server {
+                    let ids: Vec<ChunkId> = group.iter().map(|(chunk, _)| *chunk).collect();
+                    match server.map(|server| self.measure(server, &ids)) {
+                        Some(Some(bytes)) => usage.bytes += bytes,
+                        Some(None) => chunks.extend(group),
+                        None => {
+                            usage.bytes += ids.len() as u64 * volume.layout.chunk_bytes();
+                            usage.is_exact = false;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(Usage { bytes: usage.bytes.min(volume.size), ..usage })
+    }
+
+    /// Returns the data in a server's replicas of these chunks. A server that fails is not asked again.
+    fn measure(&mut self, id: CsId, chunks: &[ChunkId]) -> Option<u64> {
+        let mut server = match self.addresses.remove(&id) {
+            Some(address) => Connection::open_chunk_server(&self.name, address, self.cluster, id).ok()?,
+            None => self.servers.remove(&id)?,
+        };
+        let mut total = 0;
+        for batch in chunks.chunks(USAGE_CHUNKS_MAX) {
+            let reply = server.serves_volumes().then(|| server.query_volumes(VolumeMsg::QueryUsage(batch.into())));
+            let Some(Ok(VolumeMsg::Usage(bytes))) = reply else { return None };
+            total += bytes.iter().sum::<u64>();
+        }
+        self.servers.insert(id, server);
+        Some(total)
+    }
+}

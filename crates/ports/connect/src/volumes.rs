@@ -1,0 +1,282 @@
+//! Creates, changes and deletes volumes. Each step is a file operation; see `docs/internals/formats/volumes.md`.
+
+use crate::link::Link;
+use anyhow::{Context, Result, bail, ensure};
+use client::{ClientAnswer, ClientOp, LockAction, LockCall};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+use types::{InodeId, Layout};
+use volume::{Limits, ROOT};
+use wire::locks::{LockFamily, LockKind, LockResult, TO_END};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, XattrMode};
+use wire::volume::{ATTACHED_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, VolumeEvent};
+
+/// The largest volume, in bytes.
+pub const SIZE_MAX: u64 = 1 << 50;
+/// A command holds an exclusive lock on this range while it reads and then changes something.
+pub const CHANGE_LOCK: Range<u64> = ATTACHED_BYTE + 1..ATTACHED_BYTE + 2;
+/// A lock on this range excludes all users of a file.
+pub const WHOLE_FILE: Range<u64> = 0..TO_END;
+/// Long enough for a gateway to close a volume, and for the leader to end the session of one that has exited.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(2500);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The owner key of the locks that commands take. Gateways count theirs up from 1.
+const LOCK_KEY: u64 = 0;
+
+/// The file of a volume.
+#[derive(Clone, Debug)]
+pub struct VolumeFile {
+    pub name: String,
+    pub ino: InodeId,
+    pub size: u64,
+    pub layout: Layout,
+}
+
+fn new_inode(mode: u16) -> NewInode {
+    NewInode { mode, uid: 0, gid: 0, mtime: None, exact: true }
+}
+
+/// Returns a file or directory, or `None` if it does not exist.
+pub fn lookup(link: &mut Link, parent: InodeId, name: &str) -> Result<Option<(FileKind, VolumeFile)>> {
+    match link.meta(MetaOp::Lookup { parent, name: name.into() })? {
+        Ok(outcome) => file_of(name, outcome).map(Some),
+        Err(MetaError::NotFound | MetaError::BadName) => Ok(None),
+        Err(e) => Err(e.into()),
+    }
+}
+
+fn file_of(name: &str, outcome: MetaOutcome) -> Result<(FileKind, VolumeFile)> {
+    let MetaOutcome::Attr { attr, layout, .. } = outcome else {
+        bail!("unexpected reply from the cluster: {outcome:?}")
+    };
+    Ok((attr.kind, VolumeFile { name: name.to_owned(), ino: attr.ino, size: attr.size, layout }))
+}
+
+/// Returns a directory below the root, if it exists.
+pub fn directory(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
+    let found = lookup(link, ROOT, name)?;
+    let is_directory = found.as_ref().is_none_or(|(kind, _)| *kind == FileKind::Dir);
+    ensure!(is_directory, "`/{name}` in the cluster is not a directory; rename it with `pstorage fs mv`");
+    Ok(found.map(|(_, directory)| directory.ino))
+}
+
+/// Returns a directory below the root, which is created for root alone if it is missing.
+pub fn create_directory(link: &mut Link, name: &str) -> Result<InodeId> {
+    if let Some(ino) = directory(link, name)? {
+        return Ok(ino);
+    }
+    match link.meta(MetaOp::Mkdir { parent: ROOT, name: name.into(), new: new_inode(0o700) })? {
+        Ok(_) | Err(MetaError::Exists) => directory(link, name)?.with_context(|| format!("`/{name}` was removed")),
+        Err(e) => Err(creation_error(e)),
+    }
+}
+
+fn creation_error(error: MetaError) -> anyhow::Error {
+    match error {
+        MetaError::NoSpace => anyhow::anyhow!("the cluster has no space for more metadata; see `pstorage status`"),
+        other => other.into(),
+    }
+}
+
+/// Creates a file that has no name yet. It disappears with the session unless it is linked.
+pub fn create_unnamed(link: &mut Link, parent: InodeId, name: &str) -> Result<VolumeFile> {
+    let created = link.meta(MetaOp::Tmpfile { parent, new: new_inode(0o600), layout: None })?;
+    link.depend_on_session();
+    Ok(file_of(name, created.map_err(creation_error)?)?.1)
+}
+
+/// Returns the operation that takes an exclusive lock.
+pub fn lock_operation(ino: InodeId, range: Range<u64>, wait: bool) -> ClientOp {
+    let (wish, pid) = (LockAction::Set { kind: LockKind::Write, wait }, std::process::id());
+    ClientOp::Lock(LockCall {
+        ino,
+        family: LockFamily::Bytes,
+        key: LOCK_KEY,
+        pid,
+        start: range.start,
+        end: range.end,
+        wish,
+    })
+}
+
+/// Takes an exclusive lock, which lasts until the session ends. If that takes longer than `limit`, returns the holders.
+pub fn lock(link: &mut Link, ino: InodeId, range: Range<u64>, limit: Duration) -> Result<Result<(), Vec<String>>> {
+    let (ticket, deadline) = (link.submit(lock_operation(ino, range, true)), Instant::now() + limit);
+    let answer = loop {
+        link.poll(Duration::from_millis(50))?;
+        if let Some(answer) = link.take_result(ticket) {
+            break answer;
+        }
+        if Instant::now() >= deadline {
+            link.run(ClientOp::Unwait { ticket })??;
+            break link.wait(ticket)?;
+        }
+    };
+    match answer? {
+        ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held)) => {
+            link.depend_on_session();
+            Ok(Ok(()))
+        }
+        _ => lock_holders(link, ino).map(Err),
+    }
+}
+
+/// Returns the host and purpose of each other client that holds a lock on the file.
+pub fn lock_holders(link: &mut Link, ino: InodeId) -> Result<Vec<String>> {
+    let MetaOutcome::Lockers(holders) = link.meta(MetaOp::Lockers { inos: vec![ino] })?? else {
+        bail!("unexpected reply from the cluster: expected lock holders");
+    };
+    let me = link.event_loop().node().session();
+    let others = holders.into_iter().filter(|(session, ..)| *session != me);
+    Ok(others.map(|(session, about, _)| if about.is_empty() { format!("session {session}") } else { about }).collect())
+}
+
+pub fn find(link: &mut Link, name: &str) -> Result<Option<VolumeFile>> {
+    let Some(parent) = directory(link, DIRECTORY)? else { return Ok(None) };
+    Ok(lookup(link, parent, name)?.filter(|(kind, _)| *kind == FileKind::File).map(|(_, file)| file))
+}
+
+/// Like [`find`], but fails if there is no such volume.
+pub fn get(link: &mut Link, name: &str) -> Result<VolumeFile> {
+    find(link, name)?.ok_or_else(|| not_found(name))
+}
+
+pub fn not_found(name: &str) -> anyhow::Error {
+    anyhow::anyhow!("volume `{name}` does not exist; `pstorage volume list` shows the existing ones")
+}
+
+fn exists(name: &str) -> anyhow::Error {
+    anyhow::anyhow!("volume `{name}` already exists; choose another name, or delete it first")
+}
+
+fn check_size(size: u64) -> Result<()> {
+    ensure!(
+        (1..=SIZE_MAX).contains(&size),
+        "invalid size of {size} bytes: a volume must have between 1 byte and 1 PiB"
+    );
+    Ok(())
+}
+
+/// Prepares a new volume, which nothing else can see before [`publish`].
+pub fn prepare(link: &mut Link, name: &str, size: u64) -> Result<VolumeFile> {
+    volume::check_name(name)?;
+    check_size(size)?;
+    let parent = create_directory(link, DIRECTORY)?;
+    if lookup(link, parent, name)?.is_some() {
+        return Err(exists(name));
+    }
+    let file = create_unnamed(link, parent, name)?;
+    link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(size), ..SetAttr::default() } })??;
+    Ok(VolumeFile { size, ..file })
+}
+
+/// Gives a prepared volume its name.
+pub fn publish(link: &mut Link, file: &VolumeFile) -> Result<()> {
+    let parent = create_directory(link, DIRECTORY)?;
+    match link.meta(MetaOp::Link { ino: file.ino, parent, name: file.name.clone().into() })? {
+        Ok(_) => link.report(VolumeEvent::Created { volume: file.name.clone(), size: file.size }),
+        Err(MetaError::Exists) => return Err(exists(&file.name)),
+        Err(e) => return Err(creation_error(e)),
+    }
+    Ok(())
+}
+
+/// Returns a volume that no other command can change until this session ends.
+pub fn get_for_change(link: &mut Link, name: &str) -> Result<VolumeFile> {
+    loop {
+        let ino = get(link, name)?.ino;
+        if let Err(holders) = lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)? {
+            bail!(
+                "another command is changing volume `{name}` (it is open on {}); try again later",
+                holders.join(", ")
+            );
+        }
+        let file = get(link, name)?;
+        if file.ino == ino {
+            return Ok(file);
+        }
+    }
+}
+
+/// Keeps gateways out until this session ends. Fails if one has the volume open. `action` completes "cannot …".
+///
+/// A waiting lock request makes the leader end the session of a disconnected holder. That is right for a process on this
+/// host, which must have exited. A gateway elsewhere may only be cut off, so the request does not wait for it.
+pub fn lock_detached(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
+    let (deadline, this_host) = (Instant::now() + RELEASE_TIMEOUT, format!("{} ", crate::host_name()));
+    let holders = loop {
+        let attempt = link.run(lock_operation(file.ino, WHOLE_FILE, false))??;
+        if attempt == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held)) {
+            link.depend_on_session();
+            return Ok(());
+        }
+        let holders = lock_holders(link, file.ino)?;
+        if holders.iter().all(|holder| holder.starts_with(&this_host)) {
+            match lock(link, file.ino, WHOLE_FILE, RELEASE_TIMEOUT)? {
+                Ok(()) => return Ok(()),
+                Err(holders) => break holders,
+            }
+        } else if Instant::now() >= deadline {
+            break holders;
+        }
+        link.sleep(Duration::from_millis(200))?;
+    };
+    bail!(
+        "cannot {action} volume `{}`: it is attached, and in use by {}; stop its users first. A gateway that has died counts \
+         as attached for up to 35 s",
+        file.name,
+        holders.join(", ")
+    )
+}
+
+/// Makes a gateway that has lost its session, and does not know yet, fail instead of resuming on changed content.
+pub fn fence_gateways(link: &mut Link, file: &VolumeFile) -> Result<()> {
+    let value = format!("{:016x}", link.me.0).into_bytes();
+    link.meta(MetaOp::Setxattr { ino: file.ino, name: OPENER_XATTR.into(), value, mode: XattrMode::Either })??;
+    Ok(())
+}
+
+/// Changes the size. The caller must have the volume to itself in order to shrink it.
+pub fn set_size(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
+    check_size(size)?;
+    link.run(ClientOp::Truncate { ino: file.ino, size })??;
+    link.run(ClientOp::Close { ino: file.ino })??;
+    file.size = size;
+    Ok(())
+}
+
+pub fn limits(link: &mut Link, file: &VolumeFile) -> Result<Limits> {
+    match link.meta(MetaOp::Getxattr { ino: file.ino, name: LIMITS_XATTR.into() })? {
+        Ok(MetaOutcome::Body(value)) => Ok(Limits::decode(&value)),
+        Ok(_) | Err(MetaError::NoAttr) => Ok(Limits::default()),
+        Err(e) => Err(e.into()),
+    }
+}
+
+pub fn set_limits(link: &mut Link, file: &VolumeFile, limits: Limits) -> Result<()> {
+    let (name, value) = (LIMITS_XATTR.into(), limits.encode());
+    link.meta(MetaOp::Setxattr { ino: file.ino, name, value, mode: XattrMode::Either })?.map_err(creation_error)?;
+    Ok(())
+}
+
+/// Renames a volume from [`get_for_change`].
+pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> {
+    volume::check_name(new_name)?;
+    let (parent, mode) = (create_directory(link, DIRECTORY)?, RenameMode::NoReplace);
+    let (name, to_name) = (file.name.clone().into(), new_name.into());
+    match link.meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode, keep: false })? {
+        Ok(_) => link.report(VolumeEvent::Renamed { volume: file.name.clone(), new_name: new_name.into() }),
+        Err(MetaError::Exists) => return Err(exists(new_name)),
+        Err(e) => return Err(e.into()),
+    }
+    Ok(())
+}
+
+/// Deletes a volume from [`get_for_change`], unless it is attached.
+pub fn delete(link: &mut Link, file: &VolumeFile) -> Result<()> {
+    lock_detached(link, file, "delete")?;
+    let parent = create_directory(link, DIRECTORY)?;
+    link.meta(MetaOp::Unlink { parent, name: file.name.clone().into(), keep: false })??;
+    link.report(VolumeEvent::Deleted { volume: file.name.clone() });
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! The `volume` commands.
+
+use crate::{MIB, cluster, sh, start_gateway, used};
+use anyhow::Result;
+use serde_json::json;
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use testkit::manual_cluster::{TIMEOUT, pattern};
+use testkit::process::wait_until;
+
+#[test]
+fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
+    let mut c = cluster("volume-life", 1, 2, "2:1")?;
+    assert_eq!(c.json("volume list")?, json!({ "volumes": [] }));
+    c.ok("volume create a --size 1.5G --replicas 1:1 --iops 50")?;
+    c.refused("volume create a --size 1G", "already exists")?;
+    c.refused("volume create a/b --size 1G", "invalid volume name")?;
+    c.refused("volume create b --size 1G --tier 9", "tier")?;
+    c.refused("volume info b", "does not exist")?;
+    c.ok("volume set a --iops 0 --bandwidth 500M")?;
+    let info = c.json("volume info a")?;
+    let fields = ["size", "used", "replicas", "iops_limit", "bandwidth_limit"].map(|key| &info[key]);
+    assert_eq!(json!(fields), json!([1536 << 20, 0, 1, null, 500 << 20]));
+
+    start_gateway(&mut c, "nbd", "nbd --socket nbd.sock")?;
+    let io = |commands: &str| format!("qemu-io -f raw -d unmap 'nbd+unix:///a?socket=nbd.sock' {commands}");
+    sh(&c, &io("-c 'write -P 7 1G 3M' -c 'discard 1G 1M' -c 'read -P 0 1G 1M'"))?;
+    assert_eq!(used(&c, "a")?, Some(2 << 20));
+
+    c.spawn_command("guest", crate::shell(&c, &format!("exec {}", io("-c 'sleep 600000'"))))?;
+    wait_until("the attachment", TIMEOUT, || c.json("volume info a").is_ok_and(|info| info["attached"] == true))?;
+    assert!(c.ok("volume list")?.contains(" nbd "));
+    let totals = &c.json("status")?["volumes"];
+    assert_eq!((&totals["attached"], totals["gateways"].as_array().map(Vec::len)), (&json!(1), Some(1)));
+    c.refused("volume delete a", "it is attached")?;
+    c.refused("volume resize a --size 1G --shrink", "it is attached")?;
+    assert_eq!(c.json("volume resize a --size +512M")?["size"], 2u64 << 30);
+    sh(&c, &io("-c 'write -P 9 2047M 1M'"))?;
+
+    // A gateway that has died holds nothing back.
+    c.kill("nbd guest")?;
+    c.refused("volume resize a --size 1G", "--shrink")?;
+    c.ok("volume resize a --size 1G --shrink")?;
+    c.ok("volume resize a --size 2G")?;
+    c.ok("volume rename a b")?;
+    assert_eq!(used(&c, "b")?, Some(0));
+    c.ok("volume delete b")?;
+    let events = c.ok("get-event")?;
+    for text in ["volume a of 1610612736 bytes was created", "nbd.sock has started", "renamed to b", "b was deleted"] {
+        assert!(events.contains(text), "{text}: {events}");
+    }
+    Ok(())
+}
+
+#[test]
+fn images_survive_import_and_export_with_their_holes() -> Result<()> {
+    let c = cluster("volume-images", 1, 1, "1:1")?;
+    let image = File::create(c.path("disk.img"))?;
+    image.write_all_at(&pattern(1, 2 * MIB), 63 << 20)?;
+    image.write_all_at(&[0; MIB], 80 << 20)?;
+    image.write_all_at(&pattern(2, 4096), 90 << 20)?;
+    image.set_len(100 << 20)?;
+    let data = 2 * MIB as u64 + 4096;
+    sh(
+        &c,
+        "pstorage volume import raw disk.img; pstorage volume export raw raw.img; cmp disk.img raw.img
+        pstorage volume export raw out.qcow2; qemu-img compare -F qcow2 disk.img out.qcow2
+        pstorage volume import converted out.qcow2; pstorage volume export converted - | cmp - disk.img
+        cat disk.img | pstorage volume import piped -; pstorage volume export piped - | cmp - disk.img
+        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2; gzip -c out.qcow2 > out.gz",
+    )?;
+    assert_eq!([used(&c, "raw")?, used(&c, "converted")?, used(&c, "piped")?], [Some(data); 3]);
+    assert!(c.path("raw.img").metadata()?.blocks() * 512 < 2 * data);
+
+    c.refused("volume import x overlay.qcow2", "refers to other files")?;
+    c.refused("volume import x out.gz", "gzip -d")?;
+    c.refused("volume import raw missing.img", "missing.img")?;
+    c.refused("volume export raw missing/out.img", "No such file")?;
+    assert_eq!(used(&c, "raw")?, Some(data));
+    c.ok("volume import x overlay.qcow2 --format qcow2")?;
+
+    // A smaller image replaces all content, and leaves the size.
+    std::fs::write(c.path("small.img"), pattern(3, 5000))?;
+    sh(
+        &c,
+        "pstorage volume import x small.img; truncate -s 100M small.img; pstorage volume export x - | cmp - small.img",
+    )?;
+    Ok(())
+}
+
+#[test]
+fn a_mapped_volume_carries_a_file_system_and_grows() -> Result<()> {
+    let c = cluster("volume-map", 1, 1, "1:1")?;
+    c.ok("volume create data --size 64M")?;
+    let output = sh(
+        &c,
+        r#"trap 'umount mnt || true; pstorage unmap data --force || true' EXIT
+        dev=$(pstorage map data); test "$(pstorage map data)" = "$dev"
+        mkfs.ext4 -q "$dev"; mkdir mnt; mount "$dev" mnt; seq 100000 > mnt/file
+        pstorage unmap data && exit 1
+        pstorage volume resize data --size 128M
+        until test "$(blockdev --getsize64 "$dev")" = 134217728; do sleep 0.1; done
+        pstorage showmapped; umount mnt; pstorage unmap "$dev"; pstorage showmapped
+        pstorage volume export data data.img; e2fsck -fn data.img
+        debugfs -R 'cat file' data.img | tail -1"#,
+    )?;
+    for text in ["running", "No volumes are mapped", "100000"] {
+        assert!(output.contains(text), "{text}: {output}");
+    }
+    c.ok("volume delete data").map(drop)
+}

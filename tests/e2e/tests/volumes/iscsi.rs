@@ -1,0 +1,61 @@
+//! The `iscsi` commands, and the conformance of a gateway on a cluster.
+
+use crate::{cluster, sh, start_gateway};
+use anyhow::{Result, anyhow};
+use testkit::manual_cluster::TIMEOUT;
+use testkit::process::wait_until;
+
+const IQN: &str = "iqn.2014-06.com.pstorage:store";
+
+#[test]
+fn the_conformance_suite_passes() -> Result<()> {
+    let mut c = cluster("iscsi-suite", 1, 2, "2:1")?;
+    c.ok("iscsi create -n store")?;
+    c.ok("iscsi lun-add -t store -l 0 -s 256M")?;
+    let portal = c.address(1);
+    start_gateway(&mut c, "gateway", &format!("iscsi serve -t store --portal {portal}"))?;
+    println!("{}", testkit::iscsi_suite::run_all(&format!("iscsi://{portal}:3260/{IQN}/0")).map_err(|e| anyhow!(e))?);
+    c.stop("gateway")
+}
+
+#[test]
+fn a_target_changes_online_and_has_one_gateway() -> Result<()> {
+    const SECRET: &str = "twelve-letters";
+    let mut c = cluster("iscsi-admin", 1, 1, "1:1")?;
+    c.ok("volume create data --size 64M")?;
+    assert_eq!(c.json("iscsi create -n store")?["iqn"], IQN);
+    c.refused("iscsi create -n store", "already exists")?;
+    c.refused("iscsi lun-add -t store -l 0 --volume missing", "does not exist")?;
+    c.ok("iscsi lun-add -t store -l 0 --volume data")?;
+    c.refused("volume delete data", "LUN 0 of iSCSI target `store`")?;
+    c.refused("iscsi serve -t store --portal 192.0.2.1", "--insecure")?;
+    let serve = |n| format!("iscsi serve -t store --portal {}", c.address(n));
+    let (first, second, portal) = (serve(1), serve(2), c.address(2));
+    start_gateway(&mut c, "gateway", &first)?;
+    c.refused(&second, "already has a gateway")?;
+    c.refused("iscsi delete -t store", "stop that gateway first")?;
+    c.kill("gateway")?;
+    start_gateway(&mut c, "gateway", &second)?;
+
+    let size = |login: &str, lun: u8| {
+        sh(&c, &format!("iscsi-readcapacity16 -s iscsi://{login}{portal}/{IQN}/{lun}")).ok()?.trim().parse::<u64>().ok()
+    };
+    assert_eq!(size("", 0), Some(64 << 20));
+    c.ok("iscsi lun-grow -t store -l 0 -s 128M")?;
+    c.ok("iscsi lun-add -t store -l 1 -s 32M")?;
+    wait_until("the changes", TIMEOUT, || (size("", 0), size("", 1)) == (Some(128 << 20), Some(32 << 20)))?;
+    sh(&c, &format!("printf '{SECRET}\\r\\n' | pstorage iscsi account-add -t store -u host1"))?;
+    wait_until("CHAP to be required", TIMEOUT, || size("", 0).is_none())?;
+    let login = format!("host1%{SECRET}@");
+    assert_eq!(size(&login, 0), Some(128 << 20));
+    c.ok("iscsi acl-add -t store -i iqn.2026-01.org.example:other")?;
+    wait_until("the ACL to apply", TIMEOUT, || size(&login, 0).is_none())?;
+
+    let listings = sh(&c, "pstorage iscsi list; pstorage iscsi list --json; pstorage get-event; cat gateway.log")?;
+    assert!(listings.contains("host1") && !listings.contains(SECRET), "{listings}");
+    c.ok("iscsi lun-delete -t store -l 0")?;
+    wait_until("the volume to be released", TIMEOUT, || c.ok("volume delete data").is_ok())?;
+    c.stop("gateway")?;
+    c.ok(&format!("iscsi delete -t {IQN}"))?;
+    c.ok("volume delete store-lun1").map(drop)
+}
