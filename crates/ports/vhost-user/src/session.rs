@@ -137,10 +137,12 @@ impl Session {
             self.shared.memory.release_removed()?;
         }
         // No message may be sent while all queues are stopped.
-        if self.settles_at.is_none() && self.stopping.is_none() && self.queues.rings.iter().any(Ring::is_running) {
-            if let Err(e) = self.config.announce(cx.disk.info.size) {
-                cx.log.warn(format_args!("cannot tell the front end about the disk's size: {e}"));
-            }
+        if self.settles_at.is_none()
+            && self.stopping.is_none()
+            && self.queues.rings.iter().any(Ring::is_running)
+            && let Err(e) = self.config.announce(cx.disk.info.size)
+        {
+            cx.log.warn(format_args!("cannot tell the front end about the disk's size: {e}"));
         }
         Ok(())
     }
