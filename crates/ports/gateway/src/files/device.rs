@@ -8,11 +8,16 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 const ZERO_BUFFER: u64 = 1 << 20;
 const EXTENTS_MAX: usize = 1024;
 
-pub(super) struct Device(File);
+pub(super) struct Device {
+    file: File,
+    /// The first failure of a sync. The lock is held during each sync.
+    sync_failure: Mutex<Option<String>>,
+}
 
 impl Device {
     pub(super) fn open(path: &Path, access: Access) -> io::Result<(Device, Info)> {
@@ -23,14 +28,15 @@ impl Device {
             kind if kind.is_file() => (metadata.dev(), metadata.ino()),
             _ => return Err(io::Error::new(ErrorKind::InvalidInput, "not a regular file or a block device")),
         };
-        let device = Device(File::options().read(true).write(access == Access::ReadWrite).open(path)?);
+        let file = File::options().read(true).write(access == Access::ReadWrite).open(path)?;
+        let device = Device { file, sync_failure: Mutex::default() };
         let id = (u128::from(identity.0) << 64 | u128::from(identity.1)).to_be_bytes();
         let info = Info { size: device.size()?, access, physical_block: 4096, fast_zero: false, id };
         Ok((device, info))
     }
 
     pub(super) fn size(&self) -> io::Result<u64> {
-        Ok(seek(&self.0, SeekFrom::End(0))?)
+        Ok(seek(&self.file, SeekFrom::End(0))?)
     }
 
     pub(super) fn execute(&self, request: Request) -> Result<Reply, Error> {
@@ -45,36 +51,48 @@ impl Device {
         match request {
             Request::Read { .. } => return Ok(Reply::Data(self.read(range)?.into())),
             Request::Extents { .. } => return self.extents(range).map(Reply::Extents),
-            Request::Flush => self.0.sync_data()?,
-            Request::Write { offset, data, .. } => self.0.write_all_at(&data, offset)?,
+            Request::Flush => self.sync(File::sync_data)?,
+            Request::Write { offset, data, .. } => self.file.write_all_at(&data, offset)?,
             Request::Discard { .. } => self.zero(range, FallocateFlags::PUNCH_HOLE)?,
             Request::WriteZeroes { .. } => self.zero(range, FallocateFlags::ZERO_RANGE)?,
             Request::CompareAndWrite { offset, expected, data, .. } => {
                 if let Some(at) = self.read(range)?.iter().zip(&expected).position(|(a, b)| a != b) {
                     return Ok(Reply::Miscompare(at as u64));
                 }
-                self.0.write_all_at(&data, offset)?;
+                self.file.write_all_at(&data, offset)?;
             }
         }
         if fua {
-            self.0.sync_data()?;
+            self.sync(File::sync_data)?;
         }
         Ok(Reply::Done)
     }
 
+    /// The kernel reports a failed write-back to one caller only, and may then drop the data. A later sync would succeed
+    /// without it, so the failure is permanent, and is never reported as a lack of space, which callers retry.
+    fn sync(&self, sync: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        let mut failure = self.sync_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if failure.is_none() {
+            let explain =
+                |e| format!("a flush has failed, so writes may be lost: {e}; check the disk, then restart the server");
+            *failure = sync(&self.file).err().map(explain);
+        }
+        failure.clone().map_or(Ok(()), |text| Err(io::Error::other(text)))
+    }
+
     fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut data = vec![0; (range.end - range.start) as usize];
-        self.0.read_exact_at(&mut data, range.start)?;
+        self.file.read_exact_at(&mut data, range.start)?;
         Ok(data)
     }
 
     fn zero(&self, range: Range<u64>, mode: FallocateFlags) -> io::Result<()> {
-        match fallocate(&self.0, mode | FallocateFlags::KEEP_SIZE, range.start, range.end - range.start) {
+        match fallocate(&self.file, mode | FallocateFlags::KEEP_SIZE, range.start, range.end - range.start) {
             // A block device also rejects a range that is not aligned to its sectors.
             Err(Errno::OPNOTSUPP | Errno::INVAL) => {
                 let zeros = vec![0; ZERO_BUFFER.min(range.end - range.start) as usize];
                 range.clone().step_by(ZERO_BUFFER as usize).try_for_each(|offset| {
-                    self.0.write_all_at(&zeros[..ZERO_BUFFER.min(range.end - offset) as usize], offset)
+                    self.file.write_all_at(&zeros[..ZERO_BUFFER.min(range.end - offset) as usize], offset)
                 })
             }
             result => Ok(result?),
@@ -84,10 +102,10 @@ impl Device {
     fn extents(&self, range: Range<u64>) -> io::Result<Vec<Extent>> {
         let (mut offset, mut extents) = (range.start, Vec::new());
         while offset < range.end && extents.len() < EXTENTS_MAX {
-            let (end, allocated) = match seek(&self.0, SeekFrom::Data(offset)) {
+            let (end, allocated) = match seek(&self.file, SeekFrom::Data(offset)) {
                 Ok(data) if data > offset => (data, false),
                 // A concurrent discard can turn the data into a hole between the two calls.
-                Ok(_) => (seek(&self.0, SeekFrom::Hole(offset))?.max(offset + 1), true),
+                Ok(_) => (seek(&self.file, SeekFrom::Hole(offset))?.max(offset + 1), true),
                 Err(Errno::NXIO) => (range.end, false),
                 // Block devices have no holes.
                 Err(Errno::INVAL) => (range.end, true),
@@ -98,5 +116,23 @@ impl Device {
             offset = end;
         }
         Ok(extents)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flush_succeeds_after_one_has_failed() {
+        let path = std::env::temp_dir().join(format!("gateway-device-{}", std::process::id()));
+        std::fs::write(&path, [0]).unwrap();
+        let (device, _) = Device::open(&path, Access::ReadWrite).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(device.execute(Request::Flush), Ok(Reply::Done));
+        device.sync(|_| Err(Errno::NOSPC.into())).unwrap_err();
+        for request in [Request::Flush, Request::Write { offset: 0, data: vec![1].into(), fua: true }] {
+            assert!(matches!(device.execute(request), Err(Error::Io(text)) if text.contains("No space left")));
+        }
     }
 }
