@@ -105,8 +105,12 @@ pub(crate) fn reattach(device: Device) -> io::Result<Prepared> {
         return Err(io::Error::other("another version of this program has created it"));
     }
     let is_busy = |result: &io::Result<()>| result.as_ref().is_err_and(|e| e.kind() == ErrorKind::ResourceBusy);
-    retry(QUIESCE_LIMIT, || Some(commands.start_recovery(device.index)).filter(|result| !is_busy(result)))
-        .unwrap_or_else(|| Err(io::Error::other("its previous daemon has not exited")))?;
+    match retry(QUIESCE_LIMIT, || Some(commands.start_recovery(device.index)).filter(|result| !is_busy(result))) {
+        // An earlier daemon has started the recovery and got no further. Linux 6.12 refuses to start it twice.
+        Some(Err(e)) if e.raw_os_error() == Some(libc::EINVAL) && info.state == state::QUIESCED => {}
+        Some(result) => result?,
+        None => return Err(io::Error::other("its previous daemon has not exited")),
+    }
     let control = Ublk { commands, device, recovering: true, resizable: info.flags & feature::UPDATE_SIZE != 0 };
     Ok(Prepared { device, control: Box::new(control), transport: open_queue(&device)? })
 }

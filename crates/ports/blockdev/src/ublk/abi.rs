@@ -29,6 +29,8 @@ pub(super) mod feature {
 pub(super) mod state {
     /// Not started yet, or stopped.
     pub const DEAD: u16 = 0;
+    /// Waiting for a new daemon.
+    pub const QUIESCED: u16 = 2;
 }
 
 pub(super) mod attribute {

@@ -39,6 +39,8 @@ pub(crate) struct Queue {
     owners: [Owner; DEPTH as usize],
     handle: Handle,
     has_unsubmitted: bool,
+    /// The tags whose requests arrived before the first poll.
+    early: Vec<u16>,
 }
 
 impl Queue {
@@ -51,12 +53,18 @@ impl Queue {
         let _ = buffers.advise(memmap2::Advice::NoHugePage);
         let shared = Shared { ring: IoUring::new(DEPTH.into())?, device, descriptors, buffers: buffers.into() };
         let (shared, owners) = (ManuallyDrop::new(shared), [Owner::Retired; DEPTH as usize]);
-        let mut queue = Queue { shared, owners, handle, has_unsubmitted: false };
+        let mut queue = Queue { shared, owners, handle, has_unsubmitted: false, early: Vec::new() };
         (0..DEPTH).for_each(|tag| queue.send(abi::FETCH_REQ, tag, 0));
         queue.submit()?;
-        // The device sends no requests before it is started, so any completion is a refusal.
-        let refusal = queue.shared.ring.completion().next().map(|completion| -completion.result());
-        refusal.map_or(Ok(queue), |errno| Err(io::Error::from_raw_os_error(errno)))
+        // A refusal must be noticed now, because starting the device would wait for that tag for ever. During a recovery,
+        // newer kernels also send requests as soon as all tags are fetched.
+        for completion in queue.shared.ring.completion() {
+            match -completion.result() {
+                0 => queue.early.push(completion.user_data() as u16),
+                errno => return Err(io::Error::from_raw_os_error(errno)),
+            }
+        }
+        Ok(queue)
     }
 
     fn buffer(&self, tag: u16) -> *mut u8 {
@@ -130,6 +138,7 @@ impl Transport for Queue {
     }
 
     fn poll(&mut self, backend: &mut dyn Backend, _: Instant) -> io::Result<()> {
+        std::mem::take(&mut self.early).into_iter().for_each(|tag| self.receive(backend, tag));
         self.submit()?;
         loop {
             let Some(completion) = self.shared.ring.completion().next() else { return Ok(()) };
@@ -144,7 +153,7 @@ impl Transport for Queue {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.has_unsubmitted.then(Instant::now)
+        (self.has_unsubmitted || !self.early.is_empty()).then(Instant::now)
     }
 
     fn has_ended(&self) -> bool {
