@@ -85,6 +85,10 @@ pub trait Backend {
     fn list(&mut self, tag: Tag);
     /// Opens a device. It may be opened any number of times.
     fn open(&mut self, tag: Tag, name: &str, access: Access);
+    /// The access that opening a device for writing would give.
+    fn access(&self, _name: &str) -> Access {
+        Access::ReadWrite
+    }
     /// Starts a request. The backend validates it, so the caller need not know the current size.
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request);
     /// Closes a handle. Its unfinished requests are still answered, but those that have not started may fail: their sender

@@ -164,6 +164,10 @@ impl Backend for LocalFiles {
         self.events.push(Event::Opened { tag, result });
     }
 
+    fn access(&self, name: &str) -> Access {
+        self.exports.get(name).map_or(Access::ReadWrite, |export| export.info.access)
+    }
+
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
         let open = self.handles.get(&handle).ok_or(Error::Invalid("the handle is closed"));
         let name = open.and_then(|(name, access)| {

@@ -6,7 +6,7 @@ use crate::export::Export;
 use crate::option::{ClientOption, RawOption};
 use crate::output::{Output, printable};
 use crate::protocol::*;
-use block::{Backend, Error, Handle, Info, TRANSFER_MAX};
+use block::{Access, Backend, Error, Handle, Info, TRANSFER_MAX};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -47,6 +47,12 @@ enum Purpose {
         code: u32,
         wants_name: bool,
     },
+}
+
+impl Purpose {
+    fn is_query(self) -> bool {
+        matches!(self, Purpose::Info { code: opt::INFO, .. })
+    }
 }
 
 impl Handshake {
@@ -213,7 +219,9 @@ impl Handshake {
             };
             return cannot_open(channel, name, purpose, reason);
         };
-        backend.open(channel.tag(0), device, self.config.access());
+        // A new writer fences a gateway that is cut off from the cluster, which a mere listing must not do.
+        let access = if purpose.is_query() { Access::ReadOnly } else { self.config.access() };
+        backend.open(channel.tag(0), device, access);
         self.state = State::Opening { name: device.to_owned(), purpose };
         Ok(())
     }
@@ -241,10 +249,13 @@ impl Handshake {
         let State::Opening { name, purpose } = std::mem::replace(&mut self.state, State::Options) else {
             return Ok(None);
         };
-        let (handle, info) = match result {
+        let (handle, mut info) = match result {
             Ok(opened) => opened,
             Err(e) => return cannot_open(channel, &name, purpose, &e.to_string()).map(|()| None),
         };
+        if purpose.is_query() && !self.config.read_only {
+            info.access = backend.access(&name);
+        }
         let block_status = self.block_status_for.as_ref() == Some(&name);
         let export = Export { name, handle, info, structured_replies: self.structured_replies, block_status };
         match purpose {
@@ -257,7 +268,7 @@ impl Handshake {
             }
             Purpose::Info { code, wants_name } => {
                 describe(&mut channel.output, code, &export, wants_name);
-                if code == opt::INFO {
+                if purpose.is_query() {
                     backend.close(handle);
                     return Ok(None);
                 }

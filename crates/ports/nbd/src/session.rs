@@ -17,8 +17,6 @@ pub struct Session {
     phase: Phase,
     /// Once this is set, no further request starts, and those in the backend are still answered.
     ending: Option<Ending>,
-    /// The session has ended, and the device is closed once the requests in flight have completed.
-    closes_when_idle: bool,
 }
 
 enum Phase {
@@ -31,14 +29,14 @@ impl Session {
     pub fn new(id: ConnectionId, config: Arc<Config>) -> Session {
         let mut channel = Channel::new(id);
         let phase = Phase::Handshake(Handshake::new(config, &mut channel.output));
-        Session { channel, phase, ending: None, closes_when_idle: false }
+        Session { channel, phase, ending: None }
     }
 
     /// Starts in the transmission phase on the device `name`, with simple replies.
     pub fn attached(id: ConnectionId, config: Arc<Config>, backend: &mut dyn Backend, name: &str) -> Session {
         let channel = Channel::new(id);
         let phase = Phase::Handshake(Handshake::skip(config, &channel, backend, name));
-        Session { channel, phase, ending: None, closes_when_idle: false }
+        Session { channel, phase, ending: None }
     }
 
     pub fn wants_input(&self) -> bool {
@@ -77,8 +75,8 @@ impl Session {
         let result = match (&mut self.phase, event) {
             (Phase::Transmission(transmission), Event::Completed { tag, result }) => {
                 transmission.on_completed(channel, split_tag(tag).1, result);
-                if transmission.in_flight() == 0 && std::mem::take(&mut self.closes_when_idle) {
-                    backend.close(transmission.export.handle);
+                if transmission.in_flight() == 0 && self.ending.is_some() {
+                    transmission.close(backend);
                 }
                 return;
             }
@@ -142,15 +140,13 @@ impl Session {
             return;
         }
         self.channel.input.clear();
-        match (&self.phase, &ending) {
-            (Phase::Transmission(transmission @ Transmission { export, .. }), _) => {
-                // Closing lets the backend drop requests, which is right only for a client that has gone without a word.
-                self.closes_when_idle =
-                    matches!(ending, Ending::Disconnected | Ending::Shutdown) && transmission.in_flight() > 0;
-                if !self.closes_when_idle {
-                    backend.close(export.handle);
+        match (&mut self.phase, &ending) {
+            (Phase::Transmission(transmission), _) => {
+                // Closing lets the backend drop requests, so an orderly end postpones it until they have completed.
+                if !matches!(ending, Ending::Disconnected | Ending::Shutdown) || transmission.in_flight() == 0 {
+                    transmission.close(backend);
                 }
-                let text = format!("closed `{}`: {ending}", export.name);
+                let text = format!("closed `{}`: {ending}", transmission.export.name);
                 match ending {
                     Ending::Rejected(_) | Ending::Failed(_) => self.channel.warn(&text),
                     _ => self.channel.inform(&text),
@@ -167,6 +163,10 @@ impl Session {
     pub fn abort(&mut self, backend: &mut dyn Backend, ending: Ending) {
         self.end(backend, ending);
         self.channel.output.discard();
+        // The client repeats its unanswered requests on the next server. Only `NBD_CMD_DISC` asks this one to finish them.
+        if let (Phase::Transmission(transmission), Some(Ending::Shutdown)) = (&mut self.phase, &self.ending) {
+            transmission.close(backend);
+        }
     }
 
     pub fn ending(&self) -> Option<&Ending> {

@@ -24,11 +24,27 @@ pub struct Transmission {
     receiving: Option<Command>,
     /// Set while the next request waits for earlier ones to be answered.
     throttled: bool,
+    is_closed: bool,
 }
 
 impl Transmission {
     pub fn new(export: Export) -> Transmission {
-        Transmission { export, slots: Vec::new(), free_slots: Vec::new(), held: 0, receiving: None, throttled: false }
+        Transmission {
+            export,
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            held: 0,
+            receiving: None,
+            throttled: false,
+            is_closed: false,
+        }
+    }
+
+    /// Closes the device. Only the first call has an effect.
+    pub fn close(&mut self, backend: &mut dyn Backend) {
+        if !std::mem::replace(&mut self.is_closed, true) {
+            backend.close(self.export.handle);
+        }
     }
 
     pub fn wants_input(&self) -> bool {
@@ -102,7 +118,10 @@ impl Transmission {
                 let (what, name) = (command.name(), &self.export.name);
                 channel.warn(&format!("{what} at offset {} of `{name}` failed: {error}", command.offset));
             }
-            self.fail(&mut channel.output, &command, command.failure(&error));
+            // The closing may be the cause. A client repeats an unanswered request, but passes an error on to its guest.
+            if !self.is_closed {
+                self.fail(&mut channel.output, &command, command.failure(&error));
+            }
         }
     }
 

@@ -8,6 +8,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// How much ciphertext is buffered in each direction.
 const TLS_BUFFER: usize = 128 << 10;
+/// A client can send any number of records without data, such as key updates, so one read processes at most this many buffers.
+const TLS_READS_MAX: usize = 16;
 
 pub enum Transport {
     Plain(Stream),
@@ -73,7 +75,7 @@ impl Read for Transport {
             Transport::Plain(stream) => return stream.read(buffer),
             Transport::Tls(reader, tls) => (reader, tls),
         };
-        loop {
+        for _ in 0..TLS_READS_MAX {
             match tls.reader().read(buffer) {
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {}
                 // Every NBD message has a known length, so a missing close_notify hides no truncation.
@@ -83,6 +85,7 @@ impl Read for Transport {
             tls.read_tls(reader)?;
             tls.process_new_packets().map_err(|e| io::Error::new(ErrorKind::InvalidData, crate::tls::explain(&e)))?;
         }
+        Err(ErrorKind::Interrupted.into())
     }
 }
 

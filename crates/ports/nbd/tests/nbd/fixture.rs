@@ -52,6 +52,9 @@ pub struct Unreliable {
     failed: Vec<Event>,
     /// All requests so far.
     pub requests: Vec<Request>,
+    /// The access of each open so far, and the number of closes.
+    pub opens: Vec<Access>,
+    pub closes: usize,
 }
 
 impl Unreliable {
@@ -82,6 +85,7 @@ impl Backend for Unreliable {
 
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
         let name = name.to_owned();
+        self.opens.push(access);
         self.call(move |files| files.open(tag, &name, access));
     }
 
@@ -93,8 +97,10 @@ impl Backend for Unreliable {
         }
     }
 
+    /// Takes effect at once, so that the held requests fail.
     fn close(&mut self, handle: Handle) {
-        self.call(move |files| files.close(handle));
+        self.closes += 1;
+        self.files.close(handle);
     }
 
     fn take_events(&mut self, events: &mut Vec<Event>) {
@@ -170,7 +176,15 @@ impl Fixture {
         for name in ["disk", "other"] {
             files.add(name, &directory.0.join(name), Access::ReadWrite).unwrap();
         }
-        let storage = Unreliable { files, held: None, failure: None, failed: Vec::new(), requests: Vec::new() };
+        let storage = Unreliable {
+            files,
+            held: None,
+            failure: None,
+            failed: Vec::new(),
+            requests: Vec::new(),
+            opens: Vec::new(),
+            closes: 0,
+        };
         let tcp = Listener::tcp(([127, 0, 0, 1], 0).into()).unwrap();
         let address = tcp.address().unwrap();
         let server = NbdServer::new(config, vec![Listener::unix(&directory.0.join("sock")).unwrap(), tcp]).unwrap();

@@ -25,6 +25,7 @@ fn info_and_go_describe_the_export() {
     fixture.wait_until(|| block::Backend::is_idle(&*fixture.storage()));
     assert_eq!(client.outcome(OPT_STRUCTURED_REPLY, &[]), ACK);
     assert_eq!(client.option(OPT_GO, &export("disk")), description(0b1101_1110_1101));
+    assert_eq!(fixture.storage().opens, [block::Access::ReadOnly, block::Access::ReadWrite]);
     assert_eq!(client.call(READ, 0, 0, 3).data, [0; 3]);
 }
 

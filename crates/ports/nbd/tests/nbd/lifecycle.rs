@@ -51,6 +51,32 @@ fn a_client_that_vanishes_leaves_nothing_behind() {
 }
 
 #[test]
+fn requests_that_fail_because_the_device_was_closed_get_no_reply() {
+    let fixture = Fixture::new();
+    let mut client = Client::connect(&fixture).simple();
+    fixture.storage().hold();
+    client.send(&[request(TRIM, 0, 1, 0, 1), request(WRITE, 0, 2, 0, u32::MAX)].concat());
+    fixture.wait_until(|| fixture.storage().closes == 1);
+    fixture.storage().release();
+    client.assert_closed();
+}
+
+#[test]
+fn the_waiting_writes_of_a_client_that_leaves_during_a_shutdown_are_dropped() {
+    let fixture = Fixture::new();
+    let mut client = Client::connect(&fixture).simple();
+    fixture.storage().hold();
+    client.send(&[request(WRITE, 0, 1, 0, 1), vec![1]].concat());
+    fixture.wait_until(|| fixture.storage().held() == 1);
+    fixture.shut_down();
+    drop(client);
+    fixture.wait_until(|| fixture.server().connections().open == 0);
+    fixture.storage().release();
+    fixture.wait_until_idle();
+    assert_eq!((std::fs::read(fixture.path("disk")).unwrap()[0], fixture.storage().closes), (0, 1));
+}
+
+#[test]
 fn shutdown_answers_the_started_requests_and_no_others() {
     let fixture = Fixture::new();
     let mut busy = Client::connect_tcp(&fixture).simple();
