@@ -22,6 +22,8 @@ struct Call {
     origin: Option<Origin>,
     bytes: u64,
     modifies: bool,
+    /// Whether its result says if earlier writes are durable.
+    flushes: bool,
 }
 
 pub(crate) struct Disk {
@@ -31,11 +33,22 @@ pub(crate) struct Disk {
     calls: BTreeMap<Tag, Call>,
     bytes: u64,
     last_tag: Tag,
+    /// The failure of a flush that no request waited for. The backend reports lost writes only once, so the guest's next
+    /// flush must fail with it.
+    unreported: Option<Error>,
 }
 
 impl Disk {
     pub fn new(handle: Handle, info: Info) -> Disk {
-        Disk { handle, info, retry: SpaceRetry::default(), calls: BTreeMap::new(), bytes: 0, last_tag: 0 }
+        Disk {
+            handle,
+            info,
+            retry: SpaceRetry::default(),
+            calls: BTreeMap::new(),
+            bytes: 0,
+            last_tag: 0,
+            unreported: None,
+        }
     }
 
     pub fn has_capacity(&self) -> bool {
@@ -57,7 +70,8 @@ impl Disk {
             Request::Write { data, .. } => data.len() as u64,
             _ => 0,
         };
-        let tag = self.register(Call { origin: Some(origin), bytes, modifies: request.modifies() });
+        let flushes = request == Request::Flush || request.is_fua();
+        let tag = self.register(Call { origin: Some(origin), bytes, modifies: request.modifies(), flushes });
         self.retry.submit(backend, tag, self.handle, request);
         tag
     }
@@ -73,6 +87,17 @@ impl Disk {
         let call = self.calls.remove(&tag)?;
         self.bytes -= call.bytes;
         call.origin
+    }
+
+    fn complete(&mut self, tag: Tag, result: Result<Reply, Error>) -> (Option<Origin>, Result<Reply, Error>) {
+        let flushes = self.calls.get(&tag).is_some_and(|call| call.flushes);
+        let origin = self.remove(tag);
+        match (origin, &result) {
+            (None, Err(error @ Error::Io(_))) if flushes => self.unreported = Some(error.clone()),
+            (Some(_), Ok(_)) if flushes => return (origin, self.unreported.take().map_or(result, Err)),
+            _ => {}
+        }
+        (origin, result)
     }
 
     /// Drops the result of a call. It is not retried, because it could then overwrite what a restarted guest has written.
@@ -93,7 +118,7 @@ impl Disk {
     /// Flushes without waiting for the result.
     pub fn flush(&mut self, backend: &mut dyn Backend) {
         if self.has_capacity() {
-            let tag = self.register(Call { origin: None, bytes: 0, modifies: false });
+            let tag = self.register(Call { origin: None, bytes: 0, modifies: false, flushes: true });
             backend.submit(tag, self.handle, Request::Flush);
         }
     }
@@ -101,7 +126,7 @@ impl Disk {
     /// Returns the result of a call that has ended, and the request that waits for it, if any.
     pub fn on_event(&mut self, event: Event) -> Option<(Option<Origin>, Result<Reply, Error>)> {
         match self.retry.on_event(event)? {
-            Event::Completed { tag, result } => return Some((self.remove(tag), result)),
+            Event::Completed { tag, result } => return Some(self.complete(tag, result)),
             Event::Resized { handle, size } if handle == self.handle => self.info.size = size,
             _ => {}
         }

@@ -5,7 +5,7 @@ use crate::server::{End, Server};
 use crate::wait_until;
 use block::Error;
 use vhost::vhost_user::VhostUserFrontend;
-use virtio_bindings::virtio_blk::VIRTIO_BLK_T_IN;
+use virtio_bindings::virtio_blk::{VIRTIO_BLK_T_FLUSH, VIRTIO_BLK_T_IN};
 
 fn submitted_sectors(server: &Server) -> Vec<u64> {
     server.control().submitted.iter().map(|(_, range, _)| range.start / 512).collect()
@@ -185,4 +185,16 @@ fn the_handle_with_the_writes_of_a_departed_front_end_is_closed() {
     server.control().hold = 0..0;
     assert_eq!(driver.write_sector(0, 2), OK);
     assert_eq!(server.content(0, 512), [2; 512]);
+}
+
+#[test]
+fn a_failed_flush_that_no_request_waited_for_fails_the_next_one() {
+    let server = Server::new();
+    let driver = Driver::new(&server);
+    server.control().flush_error = Some(Error::Io("writes were lost".into()));
+    drop(driver);
+    wait_until(|| server.control().flush_error.is_none());
+    let mut driver = Driver::new(&server);
+    assert_eq!(driver.write_sector(0, 1), OK);
+    assert_eq!([(); 2].map(|()| driver.run(&header(VIRTIO_BLK_T_FLUSH, 0), 0).0), [IOERR, OK]);
 }

@@ -31,6 +31,8 @@ pub struct Control {
     pub hold: Range<u64>,
     /// Modifications fail with this error.
     pub error: Option<Error>,
+    /// The next flush fails with this error.
+    pub flush_error: Option<Error>,
     /// The kind, the range and the FUA flag of each submitted request.
     pub submitted: Vec<(&'static str, Range<u64>, bool)>,
     pub closed_handles: usize,
@@ -68,7 +70,8 @@ impl Backend for Faulty {
         if request != Request::Flush {
             self.offsets.insert(tag, request.range().start);
         }
-        match control.error.clone().filter(|_| request.modifies()) {
+        let flush_error = control.flush_error.take_if(|_| request == Request::Flush);
+        match flush_error.or(control.error.clone().filter(|_| request.modifies())) {
             Some(error) => self.events.push(Event::Completed { tag, result: Err(error) }),
             None => self.files.submit(tag, handle, request),
         }
