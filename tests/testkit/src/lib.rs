@@ -8,6 +8,7 @@
 
 pub mod arguments;
 pub mod background_reader;
+pub mod block_client;
 pub mod block_writer;
 pub mod cli;
 pub mod content;

@@ -5,7 +5,7 @@ use crate::loopback::{AddressBlock, free_block};
 use crate::process::{Process, wait_until};
 use crate::product::{self, CommandOutput};
 use anyhow::{Context, Result, bail, ensure};
-use nix::mount::{MntFlags, umount2};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,6 +29,7 @@ pub struct ManualCluster {
     block: AddressBlock,
     running: BTreeMap<String, Process>,
     mounts: Vec<PathBuf>,
+    keeps_files: bool,
 }
 
 impl ManualCluster {
@@ -38,7 +39,16 @@ impl ManualCluster {
         let (block, config) = (free_block(&[2510, 2511])?, dir.join("etc/clusters").join(NAME));
         fs::create_dir_all(&config)?;
         fs::write(config.join("bs.list"), block.addresses().map(|address| format!("{address}:2510\n")).concat())?;
-        Ok(ManualCluster { dir: dir.into(), program: program.into(), block, running: BTreeMap::new(), mounts: vec![] })
+        let (dir, program, keeps_files) = (dir.into(), program.into(), std::env::var_os("PSTORAGE_KEEP").is_some());
+        Ok(ManualCluster { dir, program, block, running: BTreeMap::new(), mounts: vec![], keeps_files })
+    }
+    /// Leaves the directory in place when the cluster is dropped.
+    pub fn keep_files(&mut self) {
+        self.keeps_files = true;
+    }
+    /// Returns the selected binary.
+    pub fn program(&self) -> &Path {
+        &self.program
     }
     /// Selects the binary for later commands and processes.
     pub fn use_program(&mut self, program: &Path) {
@@ -58,6 +68,21 @@ impl ManualCluster {
         command.args(["-c", NAME]).args(args.split(' ')).current_dir(&self.dir).stdin(Stdio::null());
         command.env("PSTORAGE_CONFIG", self.path("etc")).env("PSTORAGE_FIND_BY", "list");
         command
+    }
+    /// Builds a shell command that runs in the cluster's directory, with `pstorage` as a function.
+    pub fn shell(&self, script: &str) -> Command {
+        let mut shell = Command::new("sh");
+        let script = format!("pstorage() {{ \"$0\" -c {NAME} \"$@\"; }}; {script}");
+        shell.args(["-ec", &script]).arg(&self.program).current_dir(&self.dir);
+        shell.envs(self.command("").get_envs().filter_map(|(name, value)| Some((name, value?))));
+        shell
+    }
+    /// Runs a script that must succeed, and returns its standard output.
+    pub fn sh(&self, script: &str) -> Result<String> {
+        let CommandOutput { status, stdout, stderr, .. } =
+            product::run(self.shell(script), script, &self.dir, TIMEOUT)?;
+        ensure!(status.success(), "`{script}` failed with {status}: {stdout}{stderr}");
+        Ok(stdout)
     }
     /// Runs a command, whatever its exit status.
     pub fn run(&self, args: &str) -> Result<CommandOutput> {
@@ -117,6 +142,14 @@ impl ManualCluster {
         ))?;
         self.start(&format!("cs{n}"))
     }
+    /// Puts a file system of `mib` MiB under the chunk server `name`, which must not exist yet.
+    pub fn limit_disk(&mut self, name: &str, mib: u64) -> Result<()> {
+        let point = self.path(name);
+        fs::create_dir(&point)?;
+        mount(Some("tmpfs"), &point, Some("tmpfs"), MsFlags::empty(), Some(format!("size={mib}m").as_str()))?;
+        self.mounts.push(point);
+        Ok(())
+    }
     /// Creates a cluster with this many servers, and waits until it is healthy.
     pub fn create(&mut self, metadata_servers: usize, chunk_servers: usize, replicas: &str) -> Result<()> {
         self.add_mds(1, &format!("-I --replicas {replicas}"))?;
@@ -139,6 +172,10 @@ impl ManualCluster {
     pub fn start(&mut self, name: &str) -> Result<()> {
         // Releases word their first line differently.
         Ok(self.spawn(name)?.wait_for(" listen", 0, TIMEOUT)?)
+    }
+    /// Starts a gateway under `name`, and waits until it is ready.
+    pub fn start_gateway(&mut self, name: &str, args: &str) -> Result<()> {
+        Ok(self.spawn_command(name, self.command(args))?.wait_for("Serving", 0, TIMEOUT)?)
     }
     /// Returns a running process.
     pub fn process(&mut self, name: &str) -> Result<&mut Process> {
@@ -213,7 +250,7 @@ impl Drop for ManualCluster {
                 .filter(|ring| ring.file_name().to_string_lossy().starts_with(&id))
                 .for_each(|ring| _ = fs::remove_file(ring.path()));
         }
-        if std::env::var_os("PSTORAGE_KEEP").is_none() {
+        if !self.keeps_files {
             let _ = fs::remove_dir_all(&self.dir);
         }
     }

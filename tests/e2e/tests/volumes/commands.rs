@@ -1,6 +1,6 @@
 //! The `volume` commands.
 
-use crate::{MIB, cluster, sh, start_gateway, used};
+use crate::{MIB, cluster, used};
 use anyhow::Result;
 use serde_json::json;
 use std::fs::File;
@@ -22,12 +22,12 @@ fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
     let fields = ["size", "used", "replicas", "iops_limit", "bandwidth_limit"].map(|key| &info[key]);
     assert_eq!(json!(fields), json!([1536 << 20, 0, 1, null, 500 << 20]));
 
-    start_gateway(&mut c, "nbd", "nbd --socket nbd.sock")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     let io = |commands: &str| format!("qemu-io -f raw -d unmap 'nbd+unix:///a?socket=nbd.sock' {commands}");
-    sh(&c, &io("-c 'write -P 7 1G 3M' -c 'discard 1G 1M' -c 'read -P 0 1G 1M'"))?;
+    c.sh(&io("-c 'write -P 7 1G 3M' -c 'discard 1G 1M' -c 'read -P 0 1G 1M'"))?;
     assert_eq!(used(&c, "a")?, Some(2 << 20));
 
-    c.spawn_command("guest", crate::shell(&c, &format!("exec {}", io("-c 'sleep 600000'"))))?;
+    c.spawn_command("guest", c.shell(&format!("exec {}", io("-c 'sleep 600000'"))))?;
     wait_until("the attachment", TIMEOUT, || c.json("volume info a").is_ok_and(|info| info["attached"] == true))?;
     assert!(c.ok("volume list")?.contains(" nbd "));
     let totals = &c.json("status")?["volumes"];
@@ -35,7 +35,7 @@ fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
     c.refused("volume delete a", "it is attached")?;
     c.refused("volume resize a --size 1G --shrink", "it is attached")?;
     assert_eq!(c.json("volume resize a --size +512M")?["size"], 2u64 << 30);
-    sh(&c, &io("-c 'write -P 9 2047M 1M'"))?;
+    c.sh(&io("-c 'write -P 9 2047M 1M'"))?;
 
     // A gateway that has died holds nothing back.
     c.kill("nbd guest")?;
@@ -61,14 +61,11 @@ fn images_survive_import_and_export_with_their_holes() -> Result<()> {
     image.write_all_at(&pattern(2, 4096), 90 << 20)?;
     image.set_len(100 << 20)?;
     let data = 2 * MIB as u64 + 4096;
-    sh(
-        &c,
-        "pstorage volume import raw disk.img; pstorage volume export raw raw.img; cmp disk.img raw.img
+    c.sh("pstorage volume import raw disk.img; pstorage volume export raw raw.img; cmp disk.img raw.img
         pstorage volume export raw out.qcow2; qemu-img compare -F qcow2 disk.img out.qcow2
         pstorage volume import converted out.qcow2; pstorage volume export converted - | cmp - disk.img
         cat disk.img | pstorage volume import piped -; pstorage volume export piped - | cmp - disk.img
-        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2; gzip -c out.qcow2 > out.gz",
-    )?;
+        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2; gzip -c out.qcow2 > out.gz")?;
     assert_eq!([used(&c, "raw")?, used(&c, "converted")?, used(&c, "piped")?], [Some(data); 3]);
     assert!(c.path("raw.img").metadata()?.blocks() * 512 < 2 * data);
 
@@ -81,8 +78,7 @@ fn images_survive_import_and_export_with_their_holes() -> Result<()> {
 
     // A smaller image replaces all content, and leaves the size.
     std::fs::write(c.path("small.img"), pattern(3, 5000))?;
-    sh(
-        &c,
+    c.sh(
         "pstorage volume import x small.img; truncate -s 100M small.img; pstorage volume export x - | cmp - small.img",
     )?;
     Ok(())
@@ -92,9 +88,7 @@ fn images_survive_import_and_export_with_their_holes() -> Result<()> {
 fn a_mapped_volume_carries_a_file_system_and_grows() -> Result<()> {
     let c = cluster("volume-map", 1, 1, "1:1")?;
     c.ok("volume create data --size 64M")?;
-    let output = sh(
-        &c,
-        r#"trap 'umount mnt || true; pstorage unmap data --force || true' EXIT
+    let output = c.sh(r#"trap 'umount mnt || true; pstorage unmap data --force || true' EXIT
         dev=$(pstorage map data); test "$(pstorage map data)" = "$dev"
         mkfs.ext4 -q "$dev"; mkdir mnt; mount "$dev" mnt; seq 100000 > mnt/file
         pstorage unmap data && exit 1
@@ -102,8 +96,7 @@ fn a_mapped_volume_carries_a_file_system_and_grows() -> Result<()> {
         until test "$(blockdev --getsize64 "$dev")" = 134217728; do sleep 0.1; done
         pstorage showmapped; umount mnt; pstorage unmap "$dev"; pstorage showmapped
         pstorage volume export data data.img; e2fsck -fn data.img
-        debugfs -R 'cat file' data.img | tail -1"#,
-    )?;
+        debugfs -R 'cat file' data.img | tail -1"#)?;
     for text in ["running", "No volumes are mapped", "100000"] {
         assert!(output.contains(text), "{text}: {output}");
     }

@@ -1,6 +1,6 @@
 //! The `iscsi` commands, and the conformance of a gateway on a cluster.
 
-use crate::{cluster, sh, start_gateway};
+use crate::cluster;
 use anyhow::{Result, anyhow};
 use testkit::manual_cluster::TIMEOUT;
 use testkit::process::wait_until;
@@ -13,7 +13,7 @@ fn the_conformance_suite_passes() -> Result<()> {
     c.ok("iscsi create -n store")?;
     c.ok("iscsi lun-add -t store -l 0 -s 256M")?;
     let portal = c.address(1);
-    start_gateway(&mut c, "gateway", &format!("iscsi serve -t store --portal {portal}"))?;
+    c.start_gateway("gateway", &format!("iscsi serve -t store --portal {portal}"))?;
     println!("{}", testkit::iscsi_suite::run_all(&format!("iscsi://{portal}:3260/{IQN}/0")).map_err(|e| anyhow!(e))?);
     c.stop("gateway")
 }
@@ -31,27 +31,27 @@ fn a_target_changes_online_and_has_one_gateway() -> Result<()> {
     c.refused("iscsi serve -t store --portal 192.0.2.1", "--insecure")?;
     let serve = |n| format!("iscsi serve -t store --portal {}", c.address(n));
     let (first, second, portal) = (serve(1), serve(2), c.address(2));
-    start_gateway(&mut c, "gateway", &first)?;
+    c.start_gateway("gateway", &first)?;
     c.refused(&second, "already has a gateway")?;
     c.refused("iscsi delete -t store", "stop that gateway first")?;
     c.kill("gateway")?;
-    start_gateway(&mut c, "gateway", &second)?;
+    c.start_gateway("gateway", &second)?;
 
     let size = |login: &str, lun: u8| {
-        sh(&c, &format!("iscsi-readcapacity16 -s iscsi://{login}{portal}/{IQN}/{lun}")).ok()?.trim().parse::<u64>().ok()
+        c.sh(&format!("iscsi-readcapacity16 -s iscsi://{login}{portal}/{IQN}/{lun}")).ok()?.trim().parse::<u64>().ok()
     };
     assert_eq!(size("", 0), Some(64 << 20));
     c.ok("iscsi lun-grow -t store -l 0 -s 128M")?;
     c.ok("iscsi lun-add -t store -l 1 -s 32M")?;
     wait_until("the changes", TIMEOUT, || (size("", 0), size("", 1)) == (Some(128 << 20), Some(32 << 20)))?;
-    sh(&c, &format!("printf '{SECRET}\\r\\n' | pstorage iscsi account-add -t store -u host1"))?;
+    c.sh(&format!("printf '{SECRET}\\r\\n' | pstorage iscsi account-add -t store -u host1"))?;
     wait_until("CHAP to be required", TIMEOUT, || size("", 0).is_none())?;
     let login = format!("host1%{SECRET}@");
     assert_eq!(size(&login, 0), Some(128 << 20));
     c.ok("iscsi acl-add -t store -i iqn.2026-01.org.example:other")?;
     wait_until("the ACL to apply", TIMEOUT, || size(&login, 0).is_none())?;
 
-    let listings = sh(&c, "pstorage iscsi list; pstorage iscsi list --json; pstorage get-event; cat gateway.log")?;
+    let listings = c.sh("pstorage iscsi list; pstorage iscsi list --json; pstorage get-event; cat gateway.log")?;
     assert!(listings.contains("host1") && !listings.contains(SECRET), "{listings}");
     c.ok("iscsi lun-delete -t store -l 0")?;
     wait_until("the volume to be released", TIMEOUT, || c.ok("volume delete data").is_ok())?;

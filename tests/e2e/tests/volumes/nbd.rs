@@ -1,10 +1,8 @@
 //! NBD clients while servers fail, and on a full cluster.
 
-use crate::{MIB, cluster, empty_cluster, sh, shell, start_gateway, used};
+use crate::{MIB, cluster, empty_cluster, used};
 use anyhow::{Result, ensure};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
-use std::path::PathBuf;
 use std::time::Duration;
 use testkit::manual_cluster::{TIMEOUT, pattern};
 use testkit::process::wait_until;
@@ -16,8 +14,8 @@ fn clients_see_no_error_while_servers_die_and_the_gateway_stalls() -> Result<()>
     let mut c = cluster("volume-faults", 3, 3, "3:2")?;
     std::fs::write(c.path("source.img"), [pattern(1, 8 * MIB), vec![0; 56 * MIB], pattern(2, 8 * MIB)].concat())?;
     c.ok("volume create disk --size 72M")?;
-    start_gateway(&mut c, "nbd", "nbd --socket nbd.sock")?;
-    let info = sh(&c, &format!("nbdinfo {URI}"))?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    let info = c.sh(&format!("nbdinfo {URI}"))?;
     for feature in ["can_fua", "can_trim", "can_fast_zero", "can_multi_conn"] {
         assert!(info.contains(&format!("{feature}: true")), "{info}");
     }
@@ -25,7 +23,7 @@ fn clients_see_no_error_while_servers_die_and_the_gateway_stalls() -> Result<()>
     let fio = "fio --name=v --ioengine=nbd --rw=randwrite --bsrange=512-64k --iodepth=16 --offset=60M --size=8M \
                --verify=crc32c --verify_fatal=1 --verify_state_save=0 --fsync=32";
     let script = format!("while ! test -e stop; do {fio} --uri={URI} > fio.log; echo round; done");
-    c.spawn_command("load", shell(&c, &script))?;
+    c.spawn_command("load", c.shell(&script))?;
     let next_round = |c: &mut testkit::manual_cluster::ManualCluster| -> Result<()> {
         let load = c.process("load")?;
         let rounds = load.output()?.matches("round").count();
@@ -47,35 +45,24 @@ fn clients_see_no_error_while_servers_die_and_the_gateway_stalls() -> Result<()>
     std::fs::write(c.path("stop"), "")?;
     ensure!(c.process("load")?.wait(TIMEOUT)?.success(), "{}", std::fs::read_to_string(c.path("fio.log"))?);
 
-    sh(&c, &format!("qemu-img convert -n -O raw source.img {URI}; qemu-img compare source.img {URI}"))?;
-    let map = sh(&c, &format!("qemu-img map -f raw --output=json {URI}"))?;
+    c.sh(&format!("qemu-img convert -n -O raw source.img {URI}; qemu-img compare source.img {URI}"))?;
+    let map = c.sh(&format!("qemu-img map -f raw --output=json {URI}"))?;
     let extents: Vec<serde_json::Value> = serde_json::from_str(&map)?;
     let data: u64 = extents.iter().filter(|e| e["data"] == true).filter_map(|e| e["length"].as_u64()).sum();
     assert_eq!((data, used(&c, "disk")?), (16 << 20, Some(16 << 20)), "{map}");
-    sh(&c, &format!("nbdcopy {URI} copy.img; cmp source.img copy.img"))?;
+    c.sh(&format!("nbdcopy {URI} copy.img; cmp source.img copy.img"))?;
     c.refused("nbd --listen 192.0.2.1", "--insecure")?;
     c.stop("nbd")
-}
-
-/// A small file system that is unmounted when dropped.
-struct SmallDisk(PathBuf);
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = umount2(&self.0, MntFlags::MNT_DETACH);
-    }
 }
 
 #[test]
 fn a_full_cluster_reports_no_space_until_a_discard_frees_some() -> Result<()> {
     let mut c = empty_cluster("volume-full")?;
-    let disk = SmallDisk(c.path("cs1"));
-    std::fs::create_dir(&disk.0)?;
-    mount(Some("tmpfs"), &disk.0, Some("tmpfs"), MsFlags::empty(), Some("size=256m"))?;
+    c.limit_disk("cs1", 256)?;
     c.create(1, 1, "1:1")?;
     c.ok("volume create disk --size 1G")?;
-    start_gateway(&mut c, "nbd", "nbd --socket nbd.sock")?;
-    let io = |commands: &str| sh(&c, &format!("qemu-io -f raw -d unmap {URI} {commands} 2>&1"));
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    let io = |commands: &str| c.sh(&format!("qemu-io -f raw -d unmap {URI} {commands} 2>&1"));
     io("-c 'write -P 5 0 1M'")?;
     let error = io("-c 'write -P 6 1M 300M'").unwrap_err().to_string();
     assert!(error.contains("No space left on device"), "{error}");

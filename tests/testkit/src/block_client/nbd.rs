@@ -1,0 +1,63 @@
+//! An NBD client for Unix sockets, with simple replies.
+
+use super::{BlockClient, Channel, Request, TIMEOUT, number};
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+const FIXED_NEWSTYLE_WITHOUT_ZEROES: u32 = 3;
+const OPT_EXPORT_NAME: u32 = 1;
+const REQUEST_MAGIC: u32 = 0x2560_9513;
+const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
+const CMD_READ: u16 = 0;
+const CMD_WRITE: u16 = 1;
+const CMD_FLUSH: u16 = 3;
+const CMD_FLAG_FUA: u16 = 1;
+
+/// A connection to one export.
+pub struct NbdClient {
+    channel: Channel<UnixStream>,
+    /// The length of the data in each outstanding reply.
+    in_flight: BTreeMap<u16, u32>,
+}
+
+impl NbdClient {
+    /// Connects and opens `export`.
+    pub fn connect(socket: &Path, export: &str) -> Result<NbdClient> {
+        let socket =
+            UnixStream::connect(socket).with_context(|| format!("failed to connect to `{}`", socket.display()))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        let mut channel = Channel::new(socket);
+        ensure!(channel.receive(18)?.starts_with(b"NBDMAGICIHAVEOPT"), "the server does not speak newstyle NBD");
+        channel.queue(&[&FIXED_NEWSTYLE_WITHOUT_ZEROES.to_be_bytes(), b"IHAVEOPT", &OPT_EXPORT_NAME.to_be_bytes()]);
+        channel.queue(&[&(export.len() as u32).to_be_bytes(), export.as_bytes()]);
+        // The size and the transmission flags.
+        channel.receive(10).with_context(|| format!("failed to open the export `{export}`"))?;
+        Ok(NbdClient { channel, in_flight: BTreeMap::new() })
+    }
+}
+
+impl BlockClient for NbdClient {
+    fn submit(&mut self, tag: u16, request: Request<'_>) {
+        let (command, flags, offset, length, data) = match request {
+            Request::Read { offset, length } => (CMD_READ, 0, offset, length, &[][..]),
+            Request::Write { offset, data, fua } => {
+                (CMD_WRITE, if fua { CMD_FLAG_FUA } else { 0 }, offset, data.len() as u32, data)
+            }
+            Request::Flush => (CMD_FLUSH, 0, 0, 0, &[][..]),
+        };
+        self.channel.queue(&[&REQUEST_MAGIC.to_be_bytes(), &flags.to_be_bytes(), &command.to_be_bytes()]);
+        self.channel.queue(&[&u64::from(tag).to_be_bytes(), &offset.to_be_bytes(), &length.to_be_bytes(), data]);
+        self.in_flight.insert(tag, if command == CMD_READ { length } else { 0 });
+    }
+
+    fn receive(&mut self) -> Result<(u16, Vec<u8>)> {
+        let reply = self.channel.receive(16)?;
+        let (magic, error, tag) = (number(&reply[..4]), number(&reply[4..8]), number(&reply[14..]) as u16);
+        let length = self.in_flight.remove(&tag).filter(|_| magic == SIMPLE_REPLY_MAGIC);
+        let length = length.with_context(|| format!("unexpected NBD reply {reply:02x?}"))?;
+        ensure!(error == 0, "an NBD request failed with error {error}");
+        Ok((tag, self.channel.receive(length as usize)?))
+    }
+}
