@@ -46,6 +46,8 @@ enum Command {
     // Worker processes, which are started by re-executing this binary.
     #[command(name = "library-load", hide = true)]
     LibraryLoad(compare::library::LoadArguments),
+    #[command(name = "protocol-load", hide = true)]
+    ProtocolLoad(compare::protocols::LoadArguments),
     #[command(name = "memory-transport", hide = true)]
     MemoryTransport { server_or_mountpoint: PathBuf },
     #[command(flatten)]
@@ -66,6 +68,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Throughput(flags) => run_test(name, flags, throughput::run),
         Command::Compare(flags) => compare::run(flags).context("compare").map(|()| ExitCode::SUCCESS),
         Command::LibraryLoad(arguments) => compare::library::load(arguments),
+        Command::ProtocolLoad(arguments) => compare::protocols::load(arguments),
         Command::MemoryTransport { server_or_mountpoint } => compare::transport::serve(&server_or_mountpoint),
         Command::Tool(tool) => tool.run(),
     }

@@ -25,9 +25,7 @@ pub fn run(sandbox: &Sandbox, repository: &str, ino: u64, b: &BlockLoad, e: &Run
         .map(|n| n.to_string());
     let words: Vec<&str> =
         [&tool, "library-load", repository].into_iter().chain(numbers.iter().map(String::as_str)).collect();
-    let (count, per_s, p50_us, p99_us, max_us) =
-        serde_json::from_str(&sandbox.run_ok(&words)?).context("failed to parse the output of `library-load`")?;
-    Ok(LoadResult { count, per_s, p50_us, p99_us, max_us })
+    LoadResult::parse(&sandbox.run_ok(&words)?)
 }
 
 /// The command line of [`load`].
@@ -57,7 +55,7 @@ pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
         }
         ClientOp::Write { ino: InodeId(ino), offset, data: data.clone(), buffered: false }
     };
-    // An untimed first operation takes the lease over from the mount that filled the file.
+    // An untimed first operation takes the lease.
     client.run(next(), TIMEOUT)??;
     let (started, mut in_flight, mut times) = (Instant::now(), BTreeMap::new(), Vec::new());
     while started.elapsed().as_secs() < seconds || !in_flight.is_empty() {
@@ -73,6 +71,6 @@ pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
     }
     let d = LoadResult::from_latencies(times, started.elapsed());
     client.close()?;
-    println!("{}", serde_json::json!([d.count, d.per_s, d.p50_us, d.p99_us, d.max_us]));
+    d.print();
     Ok(ExitCode::SUCCESS)
 }

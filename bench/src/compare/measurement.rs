@@ -6,7 +6,7 @@ use super::options::Options;
 use super::profile::Recording;
 use super::systems::{ReplicaState, System};
 use super::workloads::{Load, Workload};
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use std::fmt;
@@ -42,6 +42,16 @@ impl LoadResult {
             |part: f64| times.get((times.len().saturating_sub(1) as f64 * part) as usize).copied().unwrap_or(f64::NAN);
         let per_s = times.len() as f64 / elapsed.as_secs_f64();
         LoadResult { count: times.len() as u64, per_s, p50_us: at(0.5), p99_us: at(0.99), max_us: at(1.0) }
+    }
+    /// Prints the result of a load that runs in its own process.
+    pub fn print(&self) {
+        println!("{}", json!([self.count, self.per_s, self.p50_us, self.p99_us, self.max_us]));
+    }
+    /// Parses the output of [`Self::print`].
+    pub fn parse(output: &str) -> Result<LoadResult> {
+        let (count, per_s, p50_us, p99_us, max_us) =
+            serde_json::from_str(output).with_context(|| format!("unexpected output from the load: {output}"))?;
+        Ok(LoadResult { count, per_s, p50_us, p99_us, max_us })
     }
 }
 

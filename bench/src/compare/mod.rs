@@ -1,9 +1,9 @@
 //! Compares pstorage with other storage systems on one machine. The systems run the same workloads in interleaved
 //! rounds, so background noise affects all of them equally.
 //!
-//! `workloads` defines what is compared, and `blocks`, `library` and `metadata_load` generate the load. `systems`
-//! starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`, `chart`
-//! and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
+//! `workloads` defines what is compared, and `blocks`, `library`, `protocols` and `metadata_load` generate the load.
+//! `systems` starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`,
+//! `chart` and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
 //! reference system `memory`.
 
 mod blocks;
@@ -16,6 +16,7 @@ mod measurement;
 mod metadata_load;
 mod options;
 mod profile;
+pub mod protocols;
 mod publish;
 mod sandbox;
 mod systems;
@@ -65,7 +66,8 @@ fn measure(work_dir: &WorkDir, options: &Options) -> Result<Results> {
     for round in 0..options.rounds_when_close() {
         if round == options.rounds() {
             let verdicts = targets::evaluate(&measurements);
-            rows.retain(|workload| verdicts.iter().any(|v| v.workload.name == workload.name && v.is_close()));
+            let close: Vec<_> = verdicts.iter().filter(|v| v.is_close()).map(|v| v.workload).collect();
+            rows.retain(|workload| close.iter().any(|c| c.name == workload.name || c.is_compared_with(workload)));
         }
         for workload in &rows {
             let every: Vec<_> = all.iter().flat_map(|s| s.processes()).collect();

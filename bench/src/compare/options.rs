@@ -84,7 +84,8 @@ impl Options {
     /// Returns the selected workloads in execution order.
     pub fn workloads(&self) -> Vec<&'static Workload> {
         let meant = |r: &&Workload| r.others().next().is_none() || self.peers.iter().any(|p| self.is_applicable(p, r));
-        workloads::ALL.iter().filter(|r| self.common.is_selected(r.name)).filter(meant).collect()
+        let chosen: Vec<_> = workloads::ALL.iter().filter(|r| self.common.is_selected(r.name)).filter(meant).collect();
+        workloads::ALL.iter().filter(|r| chosen.iter().any(|c| c.name == r.name || c.is_compared_with(r))).collect()
     }
     /// Returns whether `system` is measured in this workload.
     pub fn is_measured(&self, system: &str, workload: &Workload) -> bool {
@@ -136,6 +137,7 @@ mod tests {
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--seconds", "1"]), ["stat-1"]);
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--all"]), ["fsync-1", "stat-1"]);
         assert_eq!(names(&["--baseline", "old", "--only", "fsync-1,sync-qd1,stat-1"]), ["fsync-1", "stat-1"]);
+        assert_eq!(names(&["--peers", "tgt", "--only", "nbd-qd32"]), ["library-qd32", "nbd-qd32"]);
         assert_eq!(names(&[]).len(), workloads::ALL.len());
         for (bad, why) in [
             (&["--peers", "nfs"][..], "--peers nfs"),

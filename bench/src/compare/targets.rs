@@ -17,6 +17,8 @@ pub enum Target {
     Cpu,
     /// At least this fraction of the lowest limit. Each limit is a system's rate divided by the given number.
     Limit(f64, &'static [(&'static str, f64)]),
+    /// At least this fraction of pstorage's rate in the named workload.
+    OwnRate(f64, &'static str),
     /// At least this many MB/s.
     Megabytes(f64),
 }
@@ -74,6 +76,7 @@ impl Target {
                 let each = of.iter().map(|(s, by)| if *by > 1.0 { format!("1/{by} of {s}") } else { (*s).into() });
                 (format!("rate ÷ rate of {}", each.collect::<Vec<_>>().join(" or ")), part)
             }
+            Target::OwnRate(part, other) => (format!("rate ÷ rate in {other}"), part),
             Target::Megabytes(least) => ("MB/s".into(), least),
         }
     }
@@ -89,6 +92,10 @@ impl Target {
             (Target::Cpu, _) => lowest(workload.competitors.iter().map(|s| Some(of(s)?.cpu_us / own.cpu_us)).collect()),
             (Target::Limit(_, all), _) => {
                 Some(rate / lowest(all.iter().map(|(s, by)| Some(of(s)?.done.per_s / by)).collect())?)
+            }
+            (Target::OwnRate(_, other), _) => {
+                let is_other = |c: &&Measurement| (c.workload, c.round, c.system) == (other, own.round, PSTORAGE);
+                Some(rate / measurements.iter().find(is_other)?.done.per_s)
             }
             (Target::Megabytes(_), Load::Blocks(b)) => Some(rate * b.bytes as f64 / 1e6),
             (Target::Megabytes(_), Load::Metadata(_)) => None,
@@ -112,5 +119,16 @@ mod tests {
         };
         assert_eq!(results(&measurements), [(0.9, false, true), (0.9, true, false)]);
         assert_eq!(results(&measurements[..4]), [(0.9, true, false)]);
+    }
+
+    #[test]
+    fn nbd_is_compared_with_the_library_in_the_same_round() {
+        let rates =
+            [("library-qd32", 0, 10.0), ("library-qd32", 1, 100.0), ("nbd-qd32", 1, 70.0), ("nbd-qd32", 2, 9.0)];
+        let measurements =
+            rates.map(|(workload, round, rate)| Measurement { workload, ..measurement(PSTORAGE, round, rate, 0.0) });
+        let results: Vec<_> =
+            evaluate(&measurements).iter().map(|v| (v.workload.name, v.measured, v.is_met())).collect();
+        assert_eq!(results, [("nbd-qd32", 0.7, false)]);
     }
 }

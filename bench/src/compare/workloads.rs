@@ -32,11 +32,22 @@ pub enum Setup {
     Default,
     /// A write completes only when it has reached all replicas.
     AllReplicas,
-    /// I/O goes through a client library instead of a mount, and a write completes only when it is durable on all
-    /// replicas.
+    /// I/O goes to a volume through a client library instead of a mount, and a write completes only when it is durable
+    /// on all replicas.
     Library,
+    /// I/O goes to the same volume through an NBD gateway on a Unix socket.
+    Nbd,
+    /// I/O goes to the same volume, or to a peer's logical unit, over iSCSI.
+    Iscsi,
     /// The client and the servers run on separate hosts with 1 Gbit/s links.
     Gigabit,
+}
+
+impl Setup {
+    /// Returns whether pstorage serves the load from a volume rather than from its mount.
+    pub fn uses_volume(self) -> bool {
+        matches!(self, Setup::Library | Setup::Nbd | Setup::Iscsi)
+    }
 }
 
 /// The kind of load that a workload generates.
@@ -51,6 +62,10 @@ impl Workload {
     /// Returns the systems that are measured besides pstorage, unless `--all` is given.
     pub fn others(&self) -> impl Iterator<Item = &'static str> {
         self.competitors.iter().chain(self.references).copied()
+    }
+    /// Returns whether a target of this workload needs pstorage's result in `other`.
+    pub fn is_compared_with(&self, other: &Workload) -> bool {
+        self.targets.iter().any(|target| matches!(target, Target::OwnRate(_, name) if *name == other.name))
     }
     const fn new(name: &'static str, title: &'static str, load: Load) -> Workload {
         Workload { name, title, competitors: &[], references: &[], targets: &[], setup: Setup::Default, load }
@@ -107,6 +122,13 @@ pub const ALL: &[Workload] = &[
         .against(&[], &[LOCAL])
         .with_targets(&[Target::Limit(0.6, &[(LOCAL, 1.0)])])
         .with_setup(Setup::Library),
+    blocks("nbd-qd32", "4K random read over NBD, QD32", READ_32)
+        .with_targets(&[Target::OwnRate(0.8, "library-qd32")])
+        .with_setup(Setup::Nbd),
+    blocks("iscsi-qd32", "4K random read over iSCSI, QD32", READ_32)
+        .against(&[], &[TGT])
+        .with_targets(&[Target::Limit(1.5, &[(TGT, 1.0)])])
+        .with_setup(Setup::Iscsi),
     blocks("cached-qd32", "4K random read from the servers' cache, QD32", BlockLoad { cached: true, ..READ_32 })
         .against(&[], &[MEMORY])
         .with_targets(&[Target::Limit(0.2, &[(MEMORY, 1.0)])]),

@@ -1,7 +1,8 @@
 //! nbdkit and tgt, which serve one local file over NBD and iSCSI. Their load generators use user-space libraries,
 //! bypassing the kernel's block layer.
 
-use super::{BlockLoad, FILE, FileAccess, LoadResult, NBDKIT, RunParams, System, packages};
+use super::{BlockLoad, FILE, FileAccess, LoadResult, NBDKIT, RunParams, Setup, System, Workload, packages};
+use crate::compare::protocols::{self, Disk, IQN};
 use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
@@ -11,7 +12,6 @@ use testkit::content::random_file;
 use testkit::process::wait_until;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const IQN: &str = "iqn.2026-01.test.pstorage:versus";
 /// The block size of the iSCSI logical unit, in bytes.
 const SECTOR: u64 = 512;
 
@@ -19,6 +19,7 @@ const SECTOR: u64 = 512;
 pub struct BlockServer {
     name: &'static str,
     sandbox: Sandbox,
+    setup: Setup,
 }
 
 impl BlockServer {
@@ -37,7 +38,7 @@ impl BlockServer {
             admin(&["--mode=logicalunit", "--op=new", "--lun=1", "--bsoflags=direct", "--backing-store", &file])?;
             admin(&["--mode=target", "--op=bind", "--initiator-address=ALL"])?;
         }
-        Ok(BlockServer { name, sandbox })
+        Ok(BlockServer { name, sandbox, setup: Setup::Default })
     }
 }
 
@@ -48,7 +49,9 @@ impl System for BlockServer {
     fn describe(&self) -> Result<String> {
         let how = match self.name {
             NBDKIT => "through the page cache; load from fio with libnbd",
-            _ => "with O_DIRECT; load from iscsi-perf, which only reads and reports no latencies",
+            _ => {
+                "with O_DIRECT; load from the same initiator as for pstorage over iSCSI, and otherwise from iscsi-perf"
+            }
         };
         Ok(format!("{} {}: one local file {how}", self.name, packages::version(self.name)?))
     }
@@ -61,6 +64,10 @@ impl System for BlockServer {
     fn processes(&self) -> Vec<Pid> {
         self.sandbox.processes()
     }
+    fn configure(&mut self, workload: &Workload) -> Result<()> {
+        self.setup = workload.setup;
+        Ok(())
+    }
     fn fill(&mut self, _: &RunParams, _: &Path) -> Result<()> {
         Ok(()) // The file was filled before the server started.
     }
@@ -68,6 +75,9 @@ impl System for BlockServer {
         if self.name == NBDKIT {
             let words = vec!["--ioengine=nbd".into(), format!("--uri=nbd://{ADDRESS}")];
             return b.run(&FileAccess::Sandboxed(&self.sandbox, words), e, scratch);
+        }
+        if self.setup == Setup::Iscsi {
+            return protocols::run(&self.sandbox, &Disk::Iscsi, b, e);
         }
         let order = if b.pattern.starts_with("rand") { "--random" } else { "" };
         let line = format!(

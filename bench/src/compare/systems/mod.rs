@@ -9,6 +9,7 @@ mod memory;
 mod moosefs;
 pub mod packages;
 mod pstorage;
+mod volume;
 
 use super::blocks::{self, BlockLoad, FILE, FileAccess, RunParams};
 use super::measurement::LoadResult;
@@ -46,8 +47,9 @@ pub fn is_replicated(system: &str) -> bool {
 /// Returns whether a peer can run this workload.
 pub fn supports(system: &str, workload: &Workload) -> bool {
     match (system, &workload.load, workload.setup) {
-        (_, _, Setup::Gigabit) | (NBDKIT | TGT | MEMORY, Load::Metadata(_), _) => false,
+        (_, _, Setup::Gigabit | Setup::Nbd) | (NBDKIT | TGT | MEMORY, Load::Metadata(_), _) => false,
         (_, _, Setup::Library) => system == CEPH,
+        (_, _, Setup::Iscsi) => system == TGT,
         (TGT, Load::Blocks(b), _) => b.pattern.contains("read") && !b.cached,
         (NBDKIT, Load::Blocks(b), _) => b.direct,
         (MEMORY, Load::Blocks(b), _) => b.direct && b.fsync == 0,
@@ -117,7 +119,7 @@ pub fn start(work_dir: &WorkDir, options: &Options, selected: &[&Workload]) -> R
         let started = match name {
             PSTORAGE | BASELINE | CLASSIC | SEALED => {
                 let binary = options.baseline.as_deref().filter(|_| name == BASELINE);
-                pstorage::Pstorage::start(name, binary, work_dir.dir()).map(|s| all.push(Box::new(s)))
+                pstorage::Pstorage::start(name, binary, work_dir.dir(), options.mib()).map(|s| all.push(Box::new(s)))
             }
             GLUSTER => gluster::Gluster::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
             MOOSEFS => moosefs::Moosefs::start(work_dir.dir()).map(|s| all.push(Box::new(s))),

@@ -1,15 +1,15 @@
 //! pstorage set up as in the manual, with default sizes: three metadata servers, three chunk servers and a mount.
 
 use super::gigabit::Gigabit;
+use super::volume::Volume;
 use super::{
-    BlockLoad, CLASSIC, FILE, LoadResult, ReplicaState, RunParams, SEALED, Setup, System, Workload, mounted_access,
+    BlockLoad, CLASSIC, LoadResult, ReplicaState, RunParams, SEALED, Setup, System, Workload, fill_directory,
+    mounted_access,
 };
-use crate::compare::library;
 use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use serde_json::Value;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use testkit::dev_cluster::{wait_healthy, wait_voters};
@@ -17,11 +17,9 @@ use testkit::extra_mount::{enable_fuse_uring, fuse_transport};
 use testkit::hosts::PASSWORD;
 use testkit::product::Product;
 
-const CLUSTER: &str = "versus";
+pub(super) const CLUSTER: &str = "versus";
 /// The directory in which pstorage registers clusters.
 const CONFIG_DIR: &str = "/etc/pstorage";
-/// The directory whose files have durability `sync`.
-const SYNC_DIR: &str = "sync";
 /// The number of metadata servers and of chunk servers.
 const SERVERS: usize = 3;
 /// The exit code of `status` when the cluster responds but is not healthy.
@@ -43,12 +41,13 @@ pub struct Pstorage {
     durability: String,
     /// A second cluster, started for the first workload that needs it.
     gigabit: Option<Gigabit>,
+    volume: Volume,
 }
 
 impl Pstorage {
     /// Starts a cluster from `binary`, or else from the binary next to this program. [`CLASSIC`] uses the classic FUSE
     /// queue, and [`SEALED`] uses a password.
-    pub fn start(name: &'static str, binary: Option<&Path>, work_dir: &Path) -> Result<Pstorage> {
+    pub fn start(name: &'static str, binary: Option<&Path>, work_dir: &Path, mib: u64) -> Result<Pstorage> {
         std::fs::create_dir_all(CONFIG_DIR)
             .with_context(|| format!("failed to create `{CONFIG_DIR}`, which the sandbox mounts over"))?;
         enable_fuse_uring();
@@ -57,8 +56,20 @@ impl Pstorage {
         let product = binary.map_or_else(|| Product::install(&into), |binary| Product::install_from(binary, &into))?;
         let (exe, dir) = (product.exe().display().to_string(), sandbox.create_dir("data")?);
         let (protection, durability, setup) = (String::new(), String::new(), Setup::Default);
-        let mut own =
-            Pstorage { name, sandbox, product, exe, dir, queue: "", protection, setup, durability, gigabit: None };
+        let volume = Volume::new(&exe, &dir, mib);
+        let mut own = Pstorage {
+            name,
+            sandbox,
+            product,
+            exe,
+            dir,
+            queue: "",
+            protection,
+            setup,
+            durability,
+            gigabit: None,
+            volume,
+        };
         own.make_servers()?;
         let servers = own.sandbox.processes();
         own.run(&format!(
@@ -67,9 +78,6 @@ impl Pstorage {
             own.sandbox.point()
         ))?;
         own.queue = fuse_transport(own.sandbox.processes().into_iter().filter(|p| !servers.contains(p)));
-        std::fs::create_dir(own.sandbox.mount_dir().join(SYNC_DIR))
-            .context("failed to create a directory on the mount")?;
-        own.run(&format!("set-attr -p /{SYNC_DIR} durability=sync"))?;
         own.protection = own.status()?["protection"].as_str().unwrap_or("unknown").into();
         Ok(own)
     }
@@ -98,7 +106,8 @@ impl Pstorage {
         self.gigabit.as_ref().filter(|_| self.setup == Setup::Gigabit)
     }
     fn query_durability(&mut self) -> Result<String> {
-        let command = format!("get-attr --json -p /{}", if self.setup == Setup::Library { SYNC_DIR } else { "" });
+        let path = if self.setup.uses_volume() { Volume::path() } else { String::new() };
+        let command = format!("get-attr --json -p /{path}");
         let output = match &mut self.gigabit {
             Some(other) if self.setup == Setup::Gigabit => other.run(&command)?,
             _ => self.run(&command)?,
@@ -134,14 +143,16 @@ impl System for Pstorage {
         ))
     }
     fn mode(&self) -> String {
-        let way = if self.setup == Setup::Library { "library" } else { self.queue };
+        let way = match self.setup {
+            Setup::Library => "library",
+            Setup::Nbd => "NBD",
+            Setup::Iscsi => "iSCSI",
+            _ => self.queue,
+        };
         format!("durability {}, {way}, protection {}", self.durability, self.protection)
     }
     fn directory(&self) -> PathBuf {
-        match self.setup {
-            Setup::Library => self.sandbox.mount_dir().join(SYNC_DIR),
-            _ => self.active_gigabit().map_or_else(|| self.sandbox.mount_dir(), |g| g.mount_dir.clone()),
-        }
+        self.active_gigabit().map_or_else(|| self.sandbox.mount_dir(), |g| g.mount_dir.clone())
     }
     fn processes(&self) -> Vec<Pid> {
         self.active_gigabit().map_or_else(|| self.sandbox.processes(), |g| g.processes.clone())
@@ -151,6 +162,7 @@ impl System for Pstorage {
         if workload.setup == Setup::Gigabit && self.gigabit.is_none() {
             self.gigabit = Some(Gigabit::start(&Path::new(&self.dir).with_file_name("hosts"), &self.product)?);
         }
+        self.volume.configure(&self.sandbox, self.setup)?;
         self.durability = self.query_durability()?;
         Ok(())
     }
@@ -166,11 +178,13 @@ impl System for Pstorage {
         };
         read().context("`status` reported no replication counters")
     }
+    fn fill(&mut self, e: &RunParams, scratch: &Path) -> Result<()> {
+        if self.setup.uses_volume() { Ok(()) } else { fill_directory(self.directory(), e, scratch) }
+    }
     fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
-        if self.setup != Setup::Library {
-            return b.run(&mounted_access(self.directory()), e, scratch);
+        if self.setup.uses_volume() {
+            return self.volume.load(&self.sandbox, self.setup, b, e);
         }
-        let ino = std::fs::metadata(self.directory().join(FILE)).context("failed to stat the test file")?.ino();
-        library::run(&self.sandbox, &format!("{}/mds1", self.dir), ino, b, e)
+        b.run(&mounted_access(self.directory()), e, scratch)
     }
 }
