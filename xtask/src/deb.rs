@@ -18,6 +18,10 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/systemd/pstorage-csd@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-csd.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-mounts.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-nbd@.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-vhost-user@.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-iscsi@.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-map@.service", "lib/systemd/system/", 0o644),
     ("package/init.d/pstorage-mdsd", "etc/init.d/", 0o755),
     ("package/init.d/pstorage-csd", "etc/init.d/", 0o755),
     ("package/init.d/pstorage-mounts", "etc/init.d/", 0o755),
@@ -54,7 +58,14 @@ const COMPLETIONS: &[(&str, &str)] = &[
     ("_pstorage", "usr/share/zsh/vendor-completions/_pstorage"),
     ("pstorage.fish", "usr/share/fish/vendor_completions.d/pstorage.fish"),
 ];
-const EMPTY_DIRS: &[&str] = &["etc/pstorage/clusters", "var/lib/pstorage"];
+const EMPTY_DIRS: &[&str] = &[
+    "etc/pstorage/clusters",
+    "etc/pstorage/iscsi",
+    "etc/pstorage/map",
+    "etc/pstorage/nbd",
+    "etc/pstorage/vhost-user",
+    "var/lib/pstorage",
+];
 
 /// Builds the packages from `program`, or from a fresh release build, and returns their paths, the main package last.
 pub fn build(root: &Path, program: Option<PathBuf>) -> Result<[PathBuf; 2], String> {

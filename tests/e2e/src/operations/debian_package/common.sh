@@ -3,6 +3,7 @@ set -eu
 cd /opt
 export LC_ALL=C.UTF-8
 steps=0
+gateways="pstorage-nbd@testcl pstorage-vhost-user@vm-1 pstorage-iscsi@store"
 
 # must CODE TEXT COMMAND...: checks that the command exits with CODE and that its output contains TEXT.
 must() {
@@ -31,6 +32,15 @@ cluster() {
 	must 0 "active" pstorage status
 	mkdir -p /mnt/testcl
 	echo "pstorage://testcl /mnt/testcl fuse.pstorage nofail,_netdev 0 0" >>/etc/fstab
+}
+# Checks that the gateways have opened their volumes and sockets.
+gateways_serve() {
+	for socket in nbd/testcl vhost-user/vm-1; do
+		must 0 "srw-rw---- libvirt-qemu" stat -c "%A %G" "/run/pstorage/$socket.sock"
+		must 0 "" setpriv --reuid nobody --regid libvirt-qemu --clear-groups test -w "/run/pstorage/$socket.sock"
+	done
+	must 0 "127.0.0.2:3260" ss -ltn
+	must 1 "it is attached" pstorage volume delete vm-1
 }
 # Checks that running servers and open files survive a package upgrade.
 upgrade() {

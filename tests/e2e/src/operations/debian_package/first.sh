@@ -40,7 +40,25 @@ must 0 "is listening on 192.168.0.1" systemctl status "$csd"
 must 0 "" systemctl daemon-reload
 must 0 "" mount /mnt/testcl
 echo here >/mnt/testcl/test
+
+# Gateways run in their units, give QEMU's group access, and outlive an upgrade.
+groupadd --system libvirt-qemu
+must 0 "" pstorage volume create vm-1 --size 1G
+must 0 "" pstorage iscsi create -n store
+must 0 "" pstorage iscsi lun-add -t store -l 0 -s 1G
+must 1 "Assertion failed" systemctl start pstorage-iscsi@store
+echo "OPTIONS=--portal 127.0.0.1 --portal 127.0.0.2" >/etc/pstorage/iscsi/store.conf
+must 0 "" systemctl enable --now $gateways
+gateway_pids=$(systemctl show -p MainPID $gateways)
 upgrade
+must 0 "" pstorage service csd restart
+must 0 "" test "$gateway_pids" = "$(systemctl show -p MainPID $gateways)"
+for gateway in $gateways; do
+	old=$(server "$gateway")
+	kill -9 "$old"
+	expect_restart "$gateway" "$old"
+done
+gateways_serve
 
 # The unit must be allowed to write to its journal directory, both now and after the next boot.
 mkdir "/srv/fast disk"

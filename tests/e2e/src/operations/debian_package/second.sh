@@ -8,7 +8,11 @@ must 0 "last words" cat /mnt/testcl/last
 must 0 "is running, pid" pstorage service mdsd status
 must 0 "is running, pid" pstorage service csd status
 must 0 "" sh -c '! systemctl --failed --no-legend | grep pstorage'
+must 0 "" systemctl is-active $gateways
+gateways_serve
 
+must 1 "systemctl stop pstorage-iscsi@store.service" dpkg -r pstorage
+must 0 "" systemctl stop $gateways
 exec 8</mnt/testcl/test
 must 1 "fuser -vm /mnt/testcl" dpkg -r pstorage
 exec 8<&-
