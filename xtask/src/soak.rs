@@ -71,6 +71,11 @@ const TESTS: &[(&str, Run)] = &[
     ("transfer-resume", EndToEnd("transfer-resume")),
     ("tree-copy", EndToEnd("tree-copy")),
     ("virtualization", EndToEnd("virtualization")),
+    // Volumes.
+    ("volume-examples", EndToEnd("volume-examples")),
+    ("volume-faults", EndToEnd("volume-faults --seconds 600")),
+    ("volume-guest", EndToEnd("volume-guest")),
+    ("volume-power-loss", EndToEnd("volume-power-loss --rounds 3")),
     // Operations.
     ("admin-commands", EndToEnd("admin-commands")),
     ("debian-package", EndToEnd("debian-package")),

@@ -4,6 +4,7 @@
 mod faults;
 mod filesystem;
 mod operations;
+mod volumes;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -81,6 +82,18 @@ enum Command {
     /// Virtual machines, containers and block devices run on a mount and move between hosts.
     #[command(name = "virtualization")]
     Virtualization(Flags),
+    /// The manual's commands and libvirt XML for volumes work as printed.
+    #[command(name = "volume-examples")]
+    VolumeExamples(Flags),
+    /// NBD and iSCSI clients see no error and no wrong data while servers are killed.
+    #[command(name = "volume-faults")]
+    VolumeFaults(Flags),
+    /// Debian guests boot from volumes, log in to them, map them, migrate, and pause on a full cluster.
+    #[command(name = "volume-guest")]
+    VolumeGuest(Flags),
+    /// What is flushed or written with FUA through each gateway survives a power loss of all hosts.
+    #[command(name = "volume-power-loss")]
+    VolumePowerLoss(Flags),
     /// Administrative commands have the effects that they report.
     #[command(name = "admin-commands")]
     AdminCommands(Flags),
@@ -189,6 +202,10 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::TransferResume(flags) => run_test(name, flags, filesystem::transfer_resume::run),
         Command::TreeCopy(flags) => run_test(name, flags, filesystem::tree_copy::run),
         Command::Virtualization(flags) => run_test(name, flags, filesystem::virtualization::run),
+        Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
+        Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
+        Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),
+        Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),
         Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),
         Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
         Command::Discovery(flags) => run_test(name, flags, operations::discovery::run),

@@ -5,6 +5,7 @@ use crate::shell::{Output, Shell};
 use crate::{Image, TIMEOUT};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use std::fs;
+use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -31,8 +32,10 @@ pub struct Options {
     /// Whether [`Image::disk`] is attached as `/dev/vda`. Otherwise the first virtio disk in `qemu_arguments` must have
     /// its content.
     pub attach_root: bool,
-    /// TCP ports on the host's 127.0.0.1, which are all that the guest can reach. It finds them at [`HOST_ADDRESS`], and
-    /// through a slower relay at its own 127.0.0.1, for servers that announce their address.
+    /// The loopback address of `host_ports`.
+    pub host_address: Ipv4Addr,
+    /// TCP ports on the host, which are all that the guest can reach. It finds them at [`HOST_ADDRESS`], and through a
+    /// slower relay at its own loopback addresses, for servers that announce their address.
     pub host_ports: Vec<u16>,
     pub qemu_arguments: Vec<String>,
 }
@@ -44,6 +47,7 @@ impl Default for Options {
             cpus: 1,
             shared_memory: false,
             attach_root: true,
+            host_address: Ipv4Addr::LOCALHOST,
             host_ports: Vec::new(),
             qemu_arguments: Vec::new(),
         }
@@ -193,8 +197,8 @@ fn add_hardware(qemu: &mut Command, image: &Image, options: &Options) {
         qemu.args(["-device", "virtio-blk-pci,drive=root"]);
     }
     if !options.host_ports.is_empty() {
-        let relay = escape(&image.cache.join("busybox"));
-        let forward = |port| format!(",guestfwd=tcp:{HOST_ADDRESS}:{port}-cmd:'{relay}' nc 127.0.0.1 {port}");
+        let (relay, address) = (escape(&image.cache.join("busybox")), options.host_address);
+        let forward = |port| format!(",guestfwd=tcp:{HOST_ADDRESS}:{port}-cmd:'{relay}' nc {address} {port}");
         let forwards: String = options.host_ports.iter().map(forward).collect();
         qemu.args(["-netdev", &format!("user,id=net,restrict=on,ipv6=off{forwards}")]);
         qemu.args(["-device", "virtio-net-pci,netdev=net,romfile="]);
