@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// How much ciphertext is buffered in each direction.
 const TLS_BUFFER: usize = 128 << 10;
-/// A client can send any number of records without data, such as key updates, so one read processes at most this many buffers.
+/// The most buffers that one read processes. A client can send any number of records without data, such as key updates.
 const TLS_READS_MAX: usize = 16;
 
 pub enum Transport {
