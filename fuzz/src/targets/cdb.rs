@@ -50,7 +50,7 @@ fn seeds() -> Vec<Vec<u8>> {
     copy.resize(48, 0);
     copy.extend([2, 0, 0, 24, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8]);
     let unmap = [0, 22, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 8, 0, 0, 0, 0];
-    let control_page = [0, 0, 0, 0, 0x0a, 10, 0x26, 0x10, 0x08, 0x40, 0, 0, 0xff, 0xff, 0, 0];
+    let control_page = [0, 0, 0, 0, 0x0a, 10, 0x26, 0x10, 0x08, 0, 0, 0, 0xff, 0xff, 0, 0];
     let records = [
         record(0, &long(0x88, 8, 2), &[]),
         record(STALLS, &long(0x8b, 0, 1), &[1; 512]),

@@ -91,8 +91,6 @@ pub enum Status {
     Good = 0x00,
     CheckCondition = 0x02,
     ReservationConflict = 0x18,
-    /// Another nexus has aborted the command.
-    TaskAborted = 0x40,
 }
 
 /// The difference in bytes between what a command transfers and the initiator's buffer.

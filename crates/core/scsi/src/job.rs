@@ -35,6 +35,11 @@ pub(crate) trait Job: Send {
         None
     }
 
+    /// Whether a copy has yet to read or write this device, which may belong to another logical unit.
+    fn copies_with(&self, _: Handle) -> bool {
+        false
+    }
+
     /// The list identifier and the progress of a copy that RECEIVE COPY RESULTS can report.
     fn copy_status(&self) -> Option<(u8, CopyStatus)> {
         None

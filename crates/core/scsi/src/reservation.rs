@@ -3,7 +3,7 @@
 use crate::NexusId;
 use crate::cdb::Cdb;
 
-/// The conflict class of a command, after the tables in SPC-4, 5.13.1, and SBC-3, 4.17.
+/// The conflict class of a command, after the tables of allowed commands in SPC-4 and SBC-3.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Conflict {
     /// Allowed under every reservation.

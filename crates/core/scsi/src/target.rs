@@ -24,7 +24,7 @@ struct Nexus {
 enum End {
     Good(Bytes),
     Check(Sense),
-    Status(Status),
+    Conflict,
     /// Its own nexus has aborted it, so it gets no status.
     Silent,
 }
@@ -69,10 +69,11 @@ impl Target {
 
     /// Removes a logical unit, and fails its commands.
     pub fn remove_unit(&mut self, lun: Lun) {
-        if self.units.remove(&lun).is_some() {
+        if let Some(unit) = self.units.remove(&lun) {
             for task in self.select(|_, task| task.command.lun == lun) {
                 self.end(task, End::Check(Sense::NO_SUCH_UNIT));
             }
+            self.abort_copies(unit.backing);
             self.raise_everywhere(Attention::LunsChanged);
             self.start_all();
         }
@@ -202,15 +203,21 @@ impl Target {
         self.start_enabled(nexus);
     }
 
-    /// Resets one logical unit, or with `None` all of them. The commands of nexuses other than `requester` end with
-    /// [`Status::TaskAborted`].
+    /// Resets one logical unit, or with `None` all of them.
+    ///
+    /// The commands of nexuses other than `requester` end with the reset's unit attention, as if they had arrived just
+    /// after it. SAM offers only silence or TASK ABORTED, which QEMU reports to its guest as an I/O error.
     pub fn reset(&mut self, requester: NexusId, lun: Option<Lun>) {
         let is_affected = |other: Lun| lun.is_none_or(|lun| lun == other);
+        let attention = if lun.is_some() { Attention::UnitReset } else { Attention::TargetReset };
         for task in self.select(|_, task| is_affected(task.command.lun)) {
-            self.end(task, if task.nexus == requester { End::Silent } else { End::Status(Status::TaskAborted) });
+            self.end(task, if task.nexus == requester { End::Silent } else { End::Check(attention.sense()) });
+        }
+        if let Some(unit) = lun.and_then(|lun| self.units.get(&lun)) {
+            self.abort_copies(unit.backing);
         }
         for (_, unit) in self.units.iter_mut().filter(|(lun, _)| is_affected(**lun)) {
-            unit.reset(if lun.is_some() { Attention::UnitReset } else { Attention::TargetReset });
+            unit.reset(attention);
         }
         self.start_all();
     }
@@ -226,6 +233,14 @@ impl Target {
 
     fn raise_everywhere(&mut self, attention: Attention) {
         self.units.values_mut().for_each(|unit| unit.raise(attention, None));
+    }
+
+    /// Fails the copies that other logical units run from or to `backing`.
+    fn abort_copies(&mut self, backing: Backing) {
+        let Backing::Open(Medium { handle, .. }) = backing else { return };
+        for task in self.select(|_, task| task.job.as_ref().is_some_and(|job| job.copies_with(handle))) {
+            self.end(task, End::Check(Sense::COPY_DEVICE_UNREACHABLE));
+        }
     }
 
     fn select(&self, is_selected: impl Fn(TaskId, &Task) -> bool) -> Vec<TaskId> {
@@ -282,7 +297,7 @@ impl Target {
             }
             Err(Stop::NeedData(length)) => self.notices.push_back((id, Notice::NeedData(length))),
             Err(Stop::Check(sense)) => self.end(id, End::Check(sense)),
-            Err(Stop::Conflict) => self.end(id, End::Status(Status::ReservationConflict)),
+            Err(Stop::Conflict) => self.end(id, End::Conflict),
         }
     }
 
@@ -315,7 +330,7 @@ impl Target {
         let (status, data, sense) = match end {
             End::Silent => return self.notices.retain(|(other, _)| *other != id),
             End::Good(data) => (Status::Good, data, Vec::new()),
-            End::Status(status) => (status, Bytes::new(), Vec::new()),
+            End::Conflict => (Status::ReservationConflict, Bytes::new(), Vec::new()),
             End::Check(sense) => {
                 let descriptor_format = self.units.get(&lun).is_some_and(|unit| unit.modes.descriptor_sense);
                 (Status::CheckCondition, Bytes::new(), sense.encode(descriptor_format))

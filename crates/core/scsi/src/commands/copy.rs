@@ -36,14 +36,16 @@ pub(crate) fn extended_copy(cx: &mut Context<'_>) -> Outcome {
     if big_endian(&header[12..16]) != 0 {
         return Err(Sense::INLINE_DATA_TOO_LONG.into());
     }
-    // LIST ID USAGE.
-    let list_id = match header[1] >> 3 & 3 {
-        0 | 2 => Some(header[0]),
-        3 => None,
+    // LIST ID USAGE. SPC forbids an identifier that is in use in both forms, but QEMU gives the same one to all its
+    // concurrent copies, in the form that asks for no results to be held.
+    let (list_id, must_be_unique) = match header[1] >> 3 & 3 {
+        0 => (Some(header[0]), true),
+        2 => (Some(header[0]), false),
+        3 => (None, false),
         _ => return Err(Sense::invalid_parameter(1).into()),
     };
     let copies = &cx.nexus_state()?.copies;
-    if list_id.and_then(|id| copies.get(&id)).is_some_and(|copy| copy.state == CopyState::Running) {
+    if must_be_unique && list_id.and_then(|id| copies.get(&id)).is_some_and(|copy| copy.state == CopyState::Running) {
         return Err(Sense::OPERATION_IN_PROGRESS.into());
     }
     // A rejected list must not leave the status of an earlier one with the same identifier.
@@ -187,6 +189,10 @@ impl Job for Copy {
         let Some(segment) = self.segments.front() else { return Ok(Step::DONE) };
         let (piece, start) = (segment.next_piece(), segment.source_start);
         Ok(Step::Submit(segment.source, read_request(&(start + piece.start..start + piece.end))))
+    }
+
+    fn copies_with(&self, handle: Handle) -> bool {
+        self.segments.iter().any(|segment| segment.source == handle || segment.destination == handle)
     }
 
     fn copy_status(&self) -> Option<(u8, CopyStatus)> {

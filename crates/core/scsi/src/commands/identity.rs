@@ -28,7 +28,10 @@ fn designator(code_set: u8, kind: u8, value: &[u8]) -> Vec<u8> {
 
 /// The designation descriptors of the logical unit: NAA and T10 vendor id.
 pub(super) fn unit_designators(info: &Info) -> [Vec<u8>; 2] {
-    let vendor_id = [VENDOR, serial_number(info).as_bytes()].concat();
+    // ESXi and Hyper-V may compare only the first eight characters after the vendor, and the ids of one cluster differ
+    // only at their end. The prefix is the 32 bits that follow the NAA format.
+    let prefix = (u64::from_be_bytes(naa(info)) >> 28) as u32;
+    let vendor_id = [VENDOR, format!("{prefix:08x}{}", serial_number(info)).as_bytes()].concat();
     [designator(BINARY, 0x03, &naa(info)), designator(ASCII, 0x01, &vendor_id)]
 }
 

@@ -39,8 +39,6 @@ fn page(code: u8, modes: Modes) -> Vec<u8> {
             // Simple commands may be reordered without restriction.
             page[3] = 0x10;
             page[4] = flag(modes.write_protect, WRITE_PROTECT);
-            // TAS: a command that another nexus aborts gets a status.
-            page[5] = 0x40;
             // The busy timeout is unlimited.
             page[8..10].fill(0xff);
         }

@@ -29,6 +29,8 @@ fn the_identity_of_a_disk_never_changes() {
     assert_eq!(pages[0][4..8], [1, 3, 0, 8]);
     assert_eq!(u64::from_be_bytes(pages[0][8..16].try_into().unwrap()), 0x3362_e97d_bbde_86dc);
     assert_ne!(pages[0][8..16], pages[1][8..16]);
+    assert_eq!(&pages[0][20..68], b"PSTORAGE362e97db30313233343536373839616263646566");
+    assert_ne!(pages[0][28..36], pages[1][28..36]);
 }
 
 #[test]
@@ -66,6 +68,41 @@ fn a_copy_respects_the_other_lun() {
     f.attentions(f.a, 0);
     assert_eq!(sense(&f.send(f.a, 0, &cdb, &list)), 0x0a_0d_02);
     assert_eq!(f.executed, []);
+}
+
+#[test]
+fn a_copy_ends_when_the_other_lun_is_reset_or_removed() {
+    for (from, to, is_removed) in [(0, 1, false), (1, 0, false), (0, 1, true), (1, 0, true)] {
+        let mut f = Fixture::new();
+        let mut start = |from, to| {
+            let (cdb, mut list) = copy_list(&mut f, (from, 0), (to, 8000), 5000);
+            // No list identifier.
+            list[1] = 0x18;
+            (command(0, &cdb, Buffer::Out(list.len() as u32)), list)
+        };
+        let [copy, local] = [start(from, to), start(0, 0)].map(|(command, list)| f.start(f.a, command, &list));
+        if is_removed {
+            f.target.remove_unit(Lun::new(1));
+        } else {
+            f.target.reset(f.b, Some(Lun::new(1)));
+        }
+        assert_eq!(f.response(copy).as_ref().map(sense), Some(0x0a_0d_02));
+        assert_eq!(sense(&f.finish(local)), 0);
+        // The first read of the aborted copy, and the three pieces of the other.
+        assert_eq!(f.executed.len(), 1 + 2 * 3);
+    }
+}
+
+#[test]
+fn running_copies_share_a_list_identifier_unless_they_hold_results() {
+    // QEMU sends the second form.
+    for (usage, code) in [(0x00, 0x0005_0016), (0x10, 0)] {
+        let mut f = Fixture::new();
+        let (cdb, mut list) = copy_list(&mut f, (0, 0), (1, 0), 8);
+        list[1] = usage;
+        let copies = [(); 2].map(|()| f.start(f.a, command(0, &cdb, Buffer::Out(list.len() as u32)), &list));
+        assert_eq!(copies.map(|task| sense(&f.finish(task))), [0, code]);
+    }
 }
 
 #[test]

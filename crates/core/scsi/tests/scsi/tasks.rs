@@ -54,7 +54,7 @@ fn a_reset_stops_long_commands_and_tells_other_nexuses() {
     let own = f.start(f.a, command(0, &cdb16(0x93, 0, 0, 9000), Buffer::Out(512)), &[1; 512]);
     let (other, other_lun) = (f.start(f.b, read(0, 0, 512), &[]), f.start(f.b, read(1, 0, 512), &[]));
     f.target.reset(f.a, Some(Lun::new(0)));
-    assert_eq!(f.response(other).unwrap().status, Status::TaskAborted);
+    assert_eq!(sense(&f.response(other).unwrap()), 0x06_29_03);
     assert_eq!(sense(&f.finish(other_lun)), 0);
     assert_eq!((f.response(own), f.executed.len()), (None, 3));
 }
