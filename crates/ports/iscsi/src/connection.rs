@@ -114,6 +114,7 @@ impl Connection {
 
     pub fn begin_session(&mut self, login: Established, nexus: Option<NexusId>, now: Instant) {
         self.sender.digests = login.parameters.digests;
+        self.sender.is_normal_session = nexus.is_some();
         self.decoder.configure(login.parameters.digests, DATA_MAX);
         (self.phase, self.since) = (Phase::Session(Box::new(Session::new(login, nexus))), now);
     }

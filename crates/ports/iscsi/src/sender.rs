@@ -10,6 +10,13 @@ use std::collections::BTreeSet;
 pub(crate) const QUEUE_DEPTH: u32 = 128;
 /// Above this many unsent bytes, a connection neither reads requests nor starts commands.
 const CONGESTION: usize = 4 << 20;
+/// The same limit for logins and discovery sessions, whose peers need not have authenticated.
+const TEXT_CONGESTION: usize = 64 << 10;
+
+/// Compares sequence numbers, which wrap around.
+pub(crate) fn precedes(earlier: u32, later: u32) -> bool {
+    later.wrapping_sub(earlier) as i32 > 0
+}
 
 /// The CmdSN values that the initiator may use (RFC 7143, 4.2.2.1).
 #[derive(Debug, Default)]
@@ -47,6 +54,20 @@ impl Window {
         }
     }
 
+    /// Whether a command with a lower number has yet to arrive.
+    pub fn has_gap_before(&self, cmd_sn: u32) -> bool {
+        precedes(self.expected, cmd_sn)
+    }
+
+    /// Counts all lower numbers as received.
+    pub fn consume_before(&mut self, cmd_sn: u32) {
+        if self.has_gap_before(cmd_sn) {
+            self.skipped.retain(|skipped| !precedes(*skipped, cmd_sn));
+            self.expected = cmd_sn.wrapping_sub(1);
+            self.consume(self.expected);
+        }
+    }
+
     /// Counts a number within the window as received.
     pub fn consume(&mut self, cmd_sn: u32) {
         if cmd_sn != self.expected {
@@ -78,11 +99,12 @@ pub(crate) struct Sender {
     pub window: Window,
     /// The number of the next status.
     pub stat_sn: u32,
+    pub is_normal_session: bool,
 }
 
 impl Sender {
     pub fn is_congested(&self) -> bool {
-        self.queue.len() > CONGESTION
+        self.queue.len() > if self.is_normal_session { CONGESTION } else { TEXT_CONGESTION }
     }
 
     /// Sends a PDU that carries a status, and so uses up a StatSN.

@@ -4,7 +4,7 @@ use super::data_out::{DataOut, Next};
 use super::{End, response};
 use crate::login::Parameters;
 use crate::pdu::{FINAL, Field, Header, NO_TAG, Pdu, opcode};
-use crate::sender::{Position, RejectReason, Sender};
+use crate::sender::{Position, RejectReason, Sender, precedes};
 use bytes::Bytes;
 use scsi::{Attribute, Buffer, Command, Lun, NexusId, Notice, Response, TaskId};
 use std::collections::BTreeMap;
@@ -50,11 +50,15 @@ pub(crate) struct Tasks {
     next_transfer_tag: u32,
     /// Set once a command has been aborted or ignored. Its data may still be on the way, and is then no violation.
     expects_stray_data: bool,
+    /// An immediate function can overtake commands that the initiator has numbered but not sent. For each LUN where that has
+    /// happened, the commands before this CmdSN are aborted when they arrive.
+    aborted_before: BTreeMap<Lun, u32>,
 }
 
 impl Tasks {
     pub(super) fn new(nexus: NexusId, parameters: Parameters) -> Tasks {
-        Tasks { nexus, parameters, tasks: BTreeMap::new(), next_transfer_tag: 0, expects_stray_data: false }
+        let (tasks, aborted_before) = (BTreeMap::new(), BTreeMap::new());
+        Tasks { nexus, parameters, tasks, next_transfer_tag: 0, expects_stray_data: false, aborted_before }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -77,6 +81,17 @@ impl Tasks {
             sender.reject(header, RejectReason::TooManyImmediateCommands);
             return Ok(());
         }
+        let lun = Lun::from_bytes(header.lun());
+        if !is_immediate {
+            self.aborted_before.retain(|_, end| precedes(header.get(Field::CMD_SN), *end));
+            if self.aborted_before.contains_key(&lun) {
+                self.expect_stray_data();
+                // No response will tell the initiator that its window has moved.
+                let update = Header::new(opcode::NOP_IN, FINAL, NO_TAG).with(Field::TRANSFER_TAG, NO_TAG);
+                sender.send(update, Bytes::new());
+                return Ok(());
+            }
+        }
         let length = header.get(Field::EXPECTED_LENGTH);
         let (buffer, outgoing) = match (header.has(WRITE), header.has(READ)) {
             (true, _) => (Buffer::Out(length), length),
@@ -91,7 +106,7 @@ impl Tasks {
             other => return Err(End::Violation(RejectReason::InvalidField, format!("unknown task attribute {other}"))),
         };
         let data = DataOut::new(pdu, outgoing, &self.parameters).map_err(End::violation)?;
-        let command = Command { lun: Lun::from_bytes(header.lun()), cdb: header.bytes(32), attribute, buffer };
+        let command = Command { lun, cdb: header.bytes(32), attribute, buffer };
         if self.tasks.contains_key(&tag) || !scsi.execute(self.id(tag), command) {
             return Err(End::Violation(
                 RejectReason::TaskInProgress,
@@ -177,12 +192,12 @@ impl Tasks {
             ABORT_TASK_SET | CLEAR_TASK_SET | LOGICAL_UNIT_RESET if !scsi.has_unit(lun) => Outcome::NoSuchLun,
             ABORT_TASK_SET | CLEAR_TASK_SET => {
                 scsi.abort_task_set(self.nexus, lun);
-                self.forget(Some(lun), sender)
+                self.forget(Some(lun), request, sender)
             }
             LOGICAL_UNIT_RESET | TARGET_WARM_RESET | TARGET_COLD_RESET => {
                 let lun = (function == LOGICAL_UNIT_RESET).then_some(lun);
                 scsi.reset(self.nexus, lun);
-                self.forget(lun, sender)
+                self.forget(lun, request, sender)
             }
             TASK_REASSIGN => Outcome::ReassignmentNotSupported,
             _ => Outcome::NotSupported,
@@ -199,17 +214,22 @@ impl Tasks {
             self.remove(tag, sender);
             return Outcome::Complete;
         }
-        // The initiator may have numbered the command and then never sent it (RFC 7143, 11.5.1).
-        let is_earlier = (request.get(Field::CMD_SN).wrapping_sub(cmd_sn) as i32) > 0;
-        if is_earlier && sender.window.position(cmd_sn) != Position::Outside {
+        // The initiator may have numbered the command and then never sent it (RFC 7143, 11.6.1).
+        if precedes(cmd_sn, request.get(Field::CMD_SN)) && sender.window.position(cmd_sn) != Position::Outside {
             sender.window.consume(cmd_sn);
             return Outcome::Complete;
         }
         Outcome::NoSuchTask
     }
 
-    /// Drops the commands to one LUN, or with `None` all, which SCSI has aborted.
-    fn forget(&mut self, lun: Option<Lun>, sender: &mut Sender) -> Outcome {
+    /// Drops the commands to one LUN, or with `None` all, which SCSI has aborted, and those that `request` has overtaken.
+    fn forget(&mut self, lun: Option<Lun>, request: &Header, sender: &mut Sender) -> Outcome {
+        let cmd_sn = request.get(Field::CMD_SN);
+        match lun {
+            Some(lun) if sender.window.has_gap_before(cmd_sn) => _ = self.aborted_before.insert(lun, cmd_sn),
+            Some(_) => {}
+            None => sender.window.consume_before(cmd_sn),
+        }
         let aborted = self.tasks.iter().filter(|(_, task)| lun.is_none_or(|lun| lun == Lun::from_bytes(task.lun)));
         for tag in aborted.map(|(tag, _)| *tag).collect::<Vec<_>>() {
             self.remove(tag, sender);

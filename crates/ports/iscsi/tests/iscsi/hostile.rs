@@ -1,7 +1,7 @@
 //! Peers that break the protocol or never read.
 
-use crate::fixture::{Fixture, open_target};
-use crate::initiator::{Initiator, NO_TAG, Pdu};
+use crate::fixture::{Fixture, chap_target, open_target};
+use crate::initiator::{FINISH, Initiator, NO_TAG, Pdu};
 
 #[test]
 fn a_violation_closes_only_its_connection() {
@@ -73,4 +73,14 @@ fn a_peer_that_does_not_read_uses_bounded_memory() {
     fixture.sleep(15);
     fixture.sleep(30);
     assert!(initiator.is_closed());
+}
+
+#[test]
+fn a_discovery_session_cannot_queue_much() {
+    let fixture = Fixture::new(chap_target());
+    let mut stranger = Initiator::connect(&fixture);
+    assert_eq!(stranger.first_login(FINISH, "SessionType=Discovery").login_status(), 0);
+    fixture.change(|state| state.wires.entry(stranger.id).or_default().is_blocked = true);
+    let pings = stranger.encode(Pdu::new(0x40, 0x80, 500).set(20, NO_TAG).data(&[0; 8192])).repeat(256);
+    assert!(pings.len() - stranger.send_bytes(&pings) < 1 << 20);
 }

@@ -48,6 +48,33 @@ fn an_abort_tolerates_late_data_and_a_command_that_was_never_sent() {
 }
 
 #[test]
+fn a_function_also_aborts_the_commands_that_it_overtakes() {
+    for code in [2, 4, 5, 6] {
+        let (fixture, mut initiator) = stalled();
+        let write = initiator.encode(Pdu::write(1, 0, 512).data(&[1; 512]));
+        let other_lun = initiator.encode(Pdu::new(0x01, 0x81, 2).bytes(9, &[3]));
+        assert_eq!(initiator.ask(function(code)).header[2], 0);
+        assert_eq!(initiator.send_bytes(&[write, other_lun].concat()), 0);
+        let replies: Vec<_> = initiator.receive().iter().map(|pdu| (pdu.header[0], pdu.get(16))).collect();
+        // The NOP-In announces the new window. A target reset has done that with its response.
+        assert_eq!(replies, if code == 6 { vec![] } else { vec![(0x20, NO_TAG), (0x21, 2)] }, "function {code}");
+        assert_eq!(initiator.test_unit_ready(0) != 0, code >= 5);
+        fixture.change(|state| state.storage.is_stalled = false);
+        assert_eq!(initiator.ask(Pdu::read(1, 0, 512)).data, [0; 512]);
+    }
+}
+
+#[test]
+fn a_reservation_stops_a_compare_and_write_that_waits_for_its_data() {
+    let (fixture, mut initiator) = stalled();
+    let mut other = Initiator::session(&fixture, "");
+    let r2t = initiator.ask(Pdu::write(1, 0, 1024).bytes(32, &[0x89]).set(42, 1));
+    assert_eq!(other.ask(Pdu::new(0x01, 0x81, 1).bytes(32, &[0x16])).sense(), 0);
+    let reply = initiator.ask(Pdu::data_out(1, r2t.get(20), 0, 0, &[0; 1024], true));
+    assert_eq!((reply.header[3], fixture.change(|state| state.storage.submitted_bytes)), (0x18, 0));
+}
+
+#[test]
 fn resets_reach_other_sessions() {
     let (fixture, mut initiator) = stalled();
     let mut other = Initiator::session(&fixture, "");
@@ -56,7 +83,7 @@ fn resets_reach_other_sessions() {
         other.send(Pdu::read(1, 0, 512));
         let reply = initiator.ask(function(code));
         assert_eq!((reply.header[2], reply.get(32).wrapping_sub(reply.get(28))), (0, 127));
-        assert_eq!(other.receive_one().header[..4], [0x21, 0x82, 0, 0x40]);
+        assert_eq!(other.receive_one().sense(), attention);
         assert_eq!([initiator.test_unit_ready(0), other.test_unit_ready(0)], [attention; 2]);
     }
     assert_eq!(initiator.ask(function(7)).header[2], 0);
