@@ -40,16 +40,21 @@ fn a_target_changes_online_and_has_one_gateway() -> Result<()> {
     let size = |login: &str, lun: u8| {
         c.sh(&format!("iscsi-readcapacity16 -s iscsi://{login}{portal}/{IQN}/{lun}")).ok()?.trim().parse::<u64>().ok()
     };
+    // If the change ends its session, libiscsi tries to log in again for ever.
+    let is_refused = |login: &str| {
+        let output = c.sh(&format!("! timeout 3 iscsi-readcapacity16 iscsi://{login}{portal}/{IQN}/0 2>&1"));
+        output.is_ok_and(|output| output.contains("Failed to log in"))
+    };
     assert_eq!(size("", 0), Some(64 << 20));
     c.ok("iscsi lun-grow -t store -l 0 -s 128M")?;
     c.ok("iscsi lun-add -t store -l 1 -s 32M")?;
     wait_until("the changes", TIMEOUT, || (size("", 0), size("", 1)) == (Some(128 << 20), Some(32 << 20)))?;
     c.sh(&format!("printf '{SECRET}\\r\\n' | pstorage iscsi account-add -t store -u host1"))?;
-    wait_until("CHAP to be required", TIMEOUT, || size("", 0).is_none())?;
+    wait_until("CHAP to be required", TIMEOUT, || is_refused(""))?;
     let login = format!("host1%{SECRET}@");
     assert_eq!(size(&login, 0), Some(128 << 20));
     c.ok("iscsi acl-add -t store -i iqn.2026-01.org.example:other")?;
-    wait_until("the ACL to apply", TIMEOUT, || size(&login, 0).is_none())?;
+    wait_until("the ACL to apply", TIMEOUT, || is_refused(&login))?;
 
     let listings = c.sh("pstorage iscsi list; pstorage iscsi list --json; pstorage get-event; cat gateway.log")?;
     assert!(listings.contains("host1") && !listings.contains(SECRET), "{listings}");
