@@ -1,7 +1,7 @@
 //! Marks a volume as open in the cluster, and keeps its size and limits current.
 //!
 //! The mark is a shared file lock, so it ends with the session. A gateway that has lost its session takes the lock again,
-//! and then checks whether another client has opened the volume for writing in the meantime.
+//! and then checks whether another client has started to write in the meantime.
 
 use crate::Limits;
 use crate::outbox::{Outbox, Purpose};
@@ -130,7 +130,7 @@ impl Attachment {
         self.finished >= number
     }
 
-    /// Returns true once if another client opened the volume for writing while this one had no session.
+    /// Returns true once if another client started to write while this one had no session.
     pub fn take_overtaken(&mut self) -> bool {
         std::mem::take(&mut self.was_overtaken)
     }
@@ -233,7 +233,11 @@ impl Attachment {
     }
 
     fn announce_or_finish(&mut self, now: Nanos, out: &mut Outbox) {
-        if self.announce_in > self.finished { self.send(Step::Announce, out) } else { self.finish_refresh(now) }
+        if (self.finished + 1..=self.started).contains(&self.announce_in) && !self.was_overtaken {
+            self.send(Step::Announce, out)
+        } else {
+            self.finish_refresh(now)
+        }
     }
 
     fn finish_refresh(&mut self, now: Nanos) {

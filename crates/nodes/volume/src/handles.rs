@@ -8,6 +8,8 @@ struct OpenHandle {
     access: Access,
     /// Writes were lost, and this handle's next flush must say so.
     has_unreported_loss: bool,
+    /// The refresh that tells other gateways about this writer, once it has had a modification.
+    announcement: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -22,7 +24,7 @@ pub(crate) struct Handles {
 impl Handles {
     pub fn insert(&mut self, handle: Handle, access: Access) {
         let has_unreported_loss = self.has_unseen_loss && access == Access::ReadWrite;
-        self.open.insert(handle, OpenHandle { access, has_unreported_loss });
+        self.open.insert(handle, OpenHandle { access, has_unreported_loss, announcement: None });
     }
     pub fn remove(&mut self, handle: Handle) {
         self.open.remove(&handle);
@@ -40,10 +42,17 @@ impl Handles {
         self.open.get(&handle).map(|open| open.access)
     }
 
+    /// Returns the refresh that the handle's modifications must wait for. `request` starts it the first time.
+    pub fn announcement(&mut self, handle: Handle, request: impl FnOnce() -> u64) -> u64 {
+        self.open.get_mut(&handle).map_or(0, |open| *open.announcement.get_or_insert_with(request))
+    }
+
     /// Makes all further requests fail on the handles that are open for writing now, and on `others`.
     pub fn fence_writers(&mut self, others: impl Iterator<Item = Handle>) {
         let writers = self.open.iter().filter(|(_, open)| open.access == Access::ReadWrite).map(|(handle, _)| *handle);
         self.fenced.extend(writers.chain(others.filter(|handle| !self.open.contains_key(handle))));
+        // These never write again, and must not fence the other gateway in turn.
+        self.open.values_mut().for_each(|open| open.announcement = Some(0));
     }
 
     pub fn has_fenced(&self) -> bool {
@@ -53,7 +62,7 @@ impl Handles {
     pub fn check(&self, handle: Handle) -> Result<(), Error> {
         match self.fenced.contains(&handle) {
             true => Err(Error::Io(
-                "this gateway was cut off from the cluster, and the volume was opened for writing elsewhere in the \
+                "this gateway was cut off from the cluster, and the volume was written elsewhere in the \
                  meantime; make sure that its user runs only once, then attach it again"
                     .into(),
             )),

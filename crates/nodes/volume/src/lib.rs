@@ -131,7 +131,7 @@ impl Volumes {
         self.open.values().map(|volume| (volume.name.as_str(), volume.requests.counters()))
     }
 
-    /// Returns a volume with a handle that fails all requests, because another client opened the volume for writing while
+    /// Returns a volume with a handle that fails all requests, because another client wrote to the volume while
     /// this one had no session.
     pub fn fenced(&self) -> Option<&str> {
         self.open.values().find(|volume| volume.handles.has_fenced()).map(|volume| volume.name.as_str())
@@ -218,7 +218,7 @@ impl Volumes {
             }
             volume.attachment = Attachment::new(ino, self.me, &mut self.out);
         }
-        volume.openings.push((opening, volume.attachment.request_refresh(opening.access == Access::ReadWrite)));
+        volume.openings.push((opening, volume.attachment.request_refresh(false)));
         self.changed.insert(ino);
     }
 

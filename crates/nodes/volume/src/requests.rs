@@ -113,7 +113,7 @@ impl Requests {
         now: Nanos,
         info: &Info,
         attachment: &mut Attachment,
-        handles: &Handles,
+        handles: &mut Handles,
         out: &mut Outbox,
     ) {
         self.throttled_until = Nanos::NEVER;
@@ -146,7 +146,7 @@ impl Requests {
         }
     }
 
-    fn admit(&mut self, now: Nanos, info: &Info, attachment: &mut Attachment, handles: &Handles, out: &mut Outbox) {
+    fn admit(&mut self, now: Nanos, info: &Info, attachment: &mut Attachment, handles: &mut Handles, out: &mut Outbox) {
         self.throttle.set_limits(attachment.limits());
         while let Some((id, pending)) = self.arrived.front().and_then(|id| self.pending.get_key_value(id)) {
             let (id, request) = (*id, &pending.request);
@@ -158,6 +158,12 @@ impl Requests {
                 // The caller may have learned of a resize first.
                 let refresh = *self.size_check.get_or_insert_with(|| attachment.request_refresh(false));
                 if !attachment.has_refreshed(refresh) {
+                    return;
+                }
+            }
+            if validity.is_ok() && request.modifies() {
+                let announcement = handles.announcement(pending.handle, || attachment.request_refresh(true));
+                if !attachment.has_refreshed(announcement) {
                     return;
                 }
             }

@@ -187,7 +187,8 @@ fn main() -> ExitCode {
             return exit_code(Ok(exit::usage(&escaped.err().unwrap_or(e), helper)), helper);
         }
     };
-    if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_))
+    // Not for a metadata server: walking a heap of millions of blocks locks it for long enough to cause an election.
+    if matches!(args.command, Command::Csd(_) | Command::Mount(_))
         && let Err(e) = host::allocator::spawn_trim_thread()
     {
         eprintln!("pstorage: freed memory will not be returned to the system: {e}");

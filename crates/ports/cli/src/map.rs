@@ -87,7 +87,14 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
         let logs = config_dir_override().map_or_else(|| "/var/log/pstorage".into(), |dir| dir.join("log"));
         repo::create_dirs(&logs)?;
         let log = a.gateway.log.clone().unwrap_or_else(|| logs.join(format!("map-{cluster}-{}.log", a.name)));
-        notify::start(notify::same_command()?, &log)?;
+        ensure!(!a.gateway.exit_with_parent, "--exit-with-parent needs --foreground");
+        // The working directory may be on the device, which could then not be unmounted.
+        let mut daemon = notify::same_command()?;
+        for name in ["PSTORAGE_CONFIG", "PSTORAGE_KEY"] {
+            daemon.envs(std::env::var_os(name).map(std::path::absolute).transpose()?.map(|path| (name, path)));
+        }
+        daemon.current_dir("/");
+        notify::start(daemon, &log)?;
         return print_device(cluster, a);
     }
     let (cluster, volume) = (cluster.to_owned(), a.name.clone());

@@ -2,7 +2,7 @@
 
 use crate::cluster::{ClusterSpec, parse_address};
 use crate::serve::{GatewayArgs, Ready};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use connect::volumes;
 use gateway::Listener;
 use nbd::{ClientCertificates, Config, NbdServer, Tls};
@@ -17,9 +17,9 @@ use std::path::PathBuf;
   pstorage -c mycl nbd --listen 127.0.0.1                          port 10809, for this host only
   pstorage -c mycl nbd --listen 10.0.0.1 --tls /etc/pki/pstorage-nbd
 
-The gateway runs in the foreground until it receives SIGTERM or SIGINT. Run one on each host that has guests. Whoever can connect
-can read and write every exported volume, so a TCP address beyond loopback needs --tls or --insecure. Access to a Unix socket
-follows its file permissions.
+The gateway runs in the foreground until it receives SIGTERM or SIGINT. Run one on each host that has guests. Every client can read
+and write every exported volume, so a TCP address beyond loopback needs --tls or --insecure. Access to a Unix socket follows its
+file permissions.
 
 The directory of --tls has QEMU's layout: server-cert.pem, server-key.pem and ca-cert.pem. Clients must present a certificate
 signed by that authority.")]
@@ -53,6 +53,11 @@ pub struct Nbd {
 pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     let clients = if a.no_client_certificates { ClientCertificates::Ignore } else { ClientCertificates::Verify };
     let tls = a.tls.as_deref().map(|dir| Tls::load(dir, clients)).transpose()?;
+    ensure!(
+        a.no_client_certificates || tls.as_ref().is_none_or(Tls::verifies_clients),
+        "the directory of --tls has no ca-cert.pem, so clients cannot be verified; add it, or accept every client with \
+         --no-client-certificates"
+    );
     let config =
         Config { exports: a.export.iter().cloned().collect(), read_only: a.read_only, tls, ..Config::default() };
     let (name, mut listeners) = (at.name()?, Vec::new());

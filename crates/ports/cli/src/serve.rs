@@ -31,7 +31,7 @@ pub struct GatewayArgs {
     metrics: Option<Ports>,
     /// Stop when the parent process exits.
     #[arg(long)]
-    exit_with_parent: bool,
+    pub exit_with_parent: bool,
     /// Print the line that reports readiness as JSON.
     #[arg(long)]
     pub json: bool,
@@ -79,7 +79,8 @@ impl GatewayArgs {
     ) -> Result<()> {
         let (name, cluster) = (at.name()?, link.cluster);
         let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
-        match &self.log {
+        // In the background, standard error is the log file already.
+        match self.log.as_ref().filter(|_| !notify::is_in_background()) {
             Some(path) => logging::log_to_file(Some(path))?,
             None => logging::log_as_server("gateway".into()),
         }
@@ -101,7 +102,9 @@ impl GatewayArgs {
             watchdog.tick();
             if let Some(all) = gateway.storage.link().event_loop().node_mut().new_metadata_servers() {
                 let mds: Vec<_> = all.iter().filter_map(|(id, address)| Some((*id, address.parse().ok()?))).collect();
-                known::remember(name, cluster, &mds);
+                // The write could wait for a disk, which may be one that this thread serves.
+                let name = name.to_owned();
+                let _ = std::thread::Builder::new().spawn(move || known::remember(&name, cluster, &mds));
             }
         }
         notify::stopping();

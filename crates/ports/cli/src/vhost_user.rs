@@ -2,9 +2,9 @@
 
 use crate::cluster::ClusterSpec;
 use crate::serve::{GatewayArgs, Ready};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use connect::volumes;
-use gateway::Listener;
+use gateway::{Listener, Server};
 use serde_json::json;
 use std::path::PathBuf;
 use vhost_user::{Config, VhostUserServer};
@@ -39,5 +39,13 @@ pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
     let socket = a.socket.display().to_string();
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
     let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
-    a.gateway.serve(at, server, link, |gateway| Ok(ready.take_if(|_| gateway.server.info().is_some())))
+    a.gateway.serve(at, server, link, |gateway| {
+        // While the fenced guest is connected, a restarted gateway would let it write again.
+        ensure!(
+            gateway.storage.volumes().fenced().is_none() || gateway.server.connections().open > 0,
+            "this gateway was cut off from the cluster, and the volume was written elsewhere in the meantime; start the \
+             gateway again"
+        );
+        Ok(ready.take_if(|_| gateway.server.info().is_some()))
+    })
 }

@@ -67,7 +67,7 @@ impl Follower {
             Query::Idle { until } if Instant::now() >= until => {
                 if let Some(volume) = storage.volumes().fenced() {
                     bail!(
-                        "{replaced}, and volume `{volume}` was opened elsewhere in the meantime; start the gateway again"
+                        "{replaced}, and volume `{volume}` was written elsewhere in the meantime; start the gateway again"
                     );
                 }
                 self.query = Query::Reading(storage.link().submit(store::read_operation(ino)));

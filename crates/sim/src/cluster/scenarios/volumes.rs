@@ -94,8 +94,6 @@ fn hides_faults(mutant: Option<&str>) -> Result<(), String> {
 fn isolate(c: &mut Fixture) -> Result<(usize, u64), String> {
     let (gateway, servers) = (c.clients[0], [c.mds.clone(), c.cs.clone()].concat());
     c.settled_write(gateway, 0)?;
-    // Lets the gateway see that the other one has the volume open too.
-    c.driver.run_for(2 * S);
     c.partition(gateway, &servers);
     let write = c.driver.begin_write(gateway, 0, 0)?;
     c.driver.run_for(45 * S);
@@ -109,6 +107,10 @@ fn reconnect(c: &mut Fixture) {
 fn resumes(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let (write, value) = isolate(&mut c)?;
+    // A backup through another gateway opens the volume too, but only reads.
+    let other = c.clients[1];
+    close(&mut c, other)?;
+    c.driver.read(other, 0, 1)?;
     reconnect(&mut c);
     expect_done(&mut c, "a write across the end of the session", write)?;
     expect_value("the write", c.driver.read(c.clients[1], 0, 0)?, value)?;
