@@ -50,7 +50,6 @@ struct Opening {
 
 #[derive(Debug)]
 struct OpenVolume {
-    name: String,
     /// As last announced to the handles.
     info: Info,
     attachment: Attachment,
@@ -128,13 +127,13 @@ impl Volumes {
 
     /// Returns the name and counters of each open volume.
     pub fn counters(&self) -> impl Iterator<Item = (&str, Counters)> {
-        self.open.values().map(|volume| (volume.name.as_str(), volume.requests.counters()))
+        self.open.values().map(|volume| (volume.requests.name.as_str(), volume.requests.counters()))
     }
 
     /// Returns a volume with a handle that fails all requests, because another client wrote to the volume while
     /// this one had no session.
     pub fn fenced(&self) -> Option<&str> {
-        self.open.values().find(|volume| volume.handles.has_fenced()).map(|volume| volume.name.as_str())
+        self.open.values().find(|volume| volume.handles.has_fenced()).map(|volume| volume.requests.name.as_str())
     }
 
     pub fn on_client_event(&mut self, event: &client::Event) {
@@ -206,10 +205,10 @@ impl Volumes {
             let id = device_id(self.cluster, ino);
             let info = Info { size: 0, access: Access::ReadWrite, physical_block: BLOCK, fast_zero: true, id };
             let (handles, requests, deadline) = (Handles::default(), Requests::new(ino), Nanos::NEVER);
-            OpenVolume { name: String::new(), info, attachment, openings: Vec::new(), handles, requests, deadline }
+            OpenVolume { info, attachment, openings: Vec::new(), handles, requests, deadline }
         });
         volume.handles.has_unseen_loss |= self.unseen_losses.remove(&ino);
-        volume.name = name;
+        volume.requests.name = name;
         if matches!(volume.attachment.state(), State::Failed(_)) && adopted_size.is_none() {
             // The cause may have gone. The old handles must not come back to life, because the content may have changed.
             volume.handles.fence_writers(volume.requests.handles());
@@ -250,7 +249,8 @@ impl Volumes {
         if openings.is_empty() && handles.is_empty() && requests.is_empty() {
             self.timers.remove(&(volume.deadline, ino));
             self.unseen_losses.extend(handles.has_unseen_loss.then_some(ino));
-            let (key, name) = (attachment.key().unwrap_or_else(|| out.unique()), std::mem::take(&mut volume.name));
+            let (key, name) =
+                (attachment.key().unwrap_or_else(|| out.unique()), std::mem::take(&mut volume.requests.name));
             out.call(ClientOp::Flush { ino: Some(ino) }, Purpose::FinalFlush { ino, key, name });
             self.open.remove(&ino);
         } else {

@@ -53,6 +53,8 @@ struct Pending {
 #[derive(Debug)]
 pub(crate) struct Requests {
     ino: InodeId,
+    /// The name under which the volume was last opened.
+    pub name: String,
     pending: BTreeMap<u64, Pending>,
     /// Not yet validated and admitted by the throttle.
     arrived: VecDeque<u64>,
@@ -72,6 +74,7 @@ impl Requests {
     pub fn new(ino: InodeId) -> Requests {
         Requests {
             ino,
+            name: String::new(),
             pending: BTreeMap::new(),
             arrived: VecDeque::new(),
             size_check: None,
@@ -241,7 +244,7 @@ impl Requests {
             (Err(error), _) => {
                 counters.errors += 1;
                 if matches!(error, Error::Io(_) | Error::NoSpace) && self.last_logged.as_ref() != Some(error) {
-                    out.log.push(format!("I/O to the volume with inode {} failed: {error}", self.ino));
+                    out.log.push(format!("I/O to volume `{}` failed: {error}", self.name));
                     self.last_logged = Some(error.clone());
                 }
             }

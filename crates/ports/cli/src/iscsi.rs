@@ -6,7 +6,7 @@ mod store;
 use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::volume::settings::Settings;
-use crate::volume::{self, Outcome, parse_size, with_link};
+use crate::volume::{self, NewSize, Outcome, parse_new_size, parse_size, with_link};
 use crate::{auth, units};
 use anyhow::{Context, Result, bail, ensure};
 use connect::volumes;
@@ -107,9 +107,9 @@ enum Command {
         /// The logical unit number.
         #[arg(short, long)]
         lun: u32,
-        /// The new size.
-        #[arg(short, long, value_parser = parse_size)]
-        size: u64,
+        /// The new size, or with + the amount to add.
+        #[arg(short, long, value_parser = parse_new_size)]
+        size: NewSize,
     },
     /// Add a CHAP account. Once a target has one, every initiator must authenticate.
     #[command(after_help = "Examples:
@@ -187,31 +187,33 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             Outcome { text, json: json!({ "name": name }) }.print(of.json);
             Ok(())
         }
-        Command::LunAdd { of, lun, volume, size, read_only } => update(at, of, "lun-add", |link, target| {
-            let name = volume.clone().unwrap_or_else(|| format!("{}-lun{lun}", target.name()));
-            target.add_lun(*lun, &name, *read_only)?;
-            if let Some(size) = size {
-                volume::create(link, &name, *size, &Settings::default())?;
-            }
-            // The lock keeps the volume from being deleted or renamed before the target refers to it.
-            volumes::get_for_change(link, &name)?;
-            if let Some((other, number)) = find_lun(link, &name)? {
-                bail!("volume `{name}` is already LUN {number} of iSCSI target `{other}`; remove it there first");
-            }
-            Ok(format!("Added volume `{name}` as LUN {lun}."))
-        }),
-        Command::LunDelete { of, lun } => update(at, of, "lun-delete", |_, target| {
+        Command::LunAdd { of, lun, volume, size, read_only } => {
+            update(at, of, &format!("lun-add -l {lun}"), |link, target| {
+                let name = volume.clone().unwrap_or_else(|| format!("{}-lun{lun}", target.name()));
+                target.add_lun(*lun, &name, *read_only)?;
+                if let Some(size) = size {
+                    volume::create(link, &name, *size, &Settings::default())?;
+                }
+                // The lock keeps the volume from being deleted or renamed before the target refers to it.
+                volumes::get_for_change(link, &name)?;
+                if let Some((other, number)) = find_lun(link, &name)? {
+                    bail!("volume `{name}` is already LUN {number} of iSCSI target `{other}`; remove it there first");
+                }
+                Ok(format!("Added volume `{name}` as LUN {lun}."))
+            })
+        }
+        Command::LunDelete { of, lun } => update(at, of, &format!("lun-delete -l {lun}"), |_, target| {
             Ok(format!("Removed LUN {lun}. Its volume `{}` is kept.", target.remove_lun(*lun)?.volume))
         }),
-        Command::LunGrow { of, lun, size } => update(at, of, "lun-grow", |link, target| {
+        Command::LunGrow { of, lun, size } => update(at, of, &format!("lun-grow -l {lun}"), |link, target| {
             let mut file = volumes::get_for_change(link, &target.lun(*lun)?.volume)?;
-            ensure!(*size >= file.size, "LUN {lun} already has {}; give a larger size", units::bytes(file.size));
-            volume::resize(link, &mut file, *size, false)?;
-            Ok(format!("LUN {lun} has {}. Initiators see that after a rescan.", units::bytes(*size)))
+            let old = units::bytes(file.size);
+            ensure!(size.starting_from(file.size) >= file.size, "LUN {lun} already has {old}; give a larger size");
+            Ok(volume::resize(link, &mut file, *size, false)? + " Initiators see that after a rescan.")
         }),
         Command::AccountAdd { of, user, mutual } => {
             let secret = at.name().and_then(|_| read_secret())?;
-            update(at, of, "account-add", |_, target| {
+            update(at, of, &format!("account-add -u {user}"), |_, target| {
                 if *mutual {
                     target.set_target_account(user, secret)?
                 } else {
@@ -227,11 +229,11 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             }
             Ok("Removed the CHAP account.".into())
         }),
-        Command::AclAdd { of, initiator } => update(at, of, "acl-add", |_, target| {
+        Command::AclAdd { of, initiator } => update(at, of, &format!("acl-add -i {initiator}"), |_, target| {
             target.allow_initiator(initiator)?;
             Ok(format!("Added {initiator} to the ACL."))
         }),
-        Command::AclDelete { of, initiator } => update(at, of, "acl-delete", |_, target| {
+        Command::AclDelete { of, initiator } => update(at, of, &format!("acl-delete -i {initiator}"), |_, target| {
             target.remove_initiator(initiator)?;
             Ok(format!("Removed {initiator} from the ACL."))
         }),

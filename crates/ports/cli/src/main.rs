@@ -287,7 +287,13 @@ fn expand_args() -> (Vec<std::ffi::OsString>, bool) {
     if let Some(name) = program_name()
         && let Some(command) = command_for_program_name(&name)
     {
-        args.insert(1, command.into());
+        if command == "iscsi" {
+            // Usage messages would otherwise name the command twice.
+            args[0] = "pstorage".into();
+        }
+        if args.get(1).is_none_or(|first| first != "--version") {
+            args.insert(1, command.into());
+        }
         if name.starts_with("mount.") {
             args.iter_mut().skip(2).filter(|a| *a == "-f").for_each(|a| *a = mount::PRETEND.into());
             return (args, true);

@@ -11,7 +11,6 @@ use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Result, bail, ensure};
-use client::{ClientAnswer, ClientOp};
 use connect::volumes::{self, VolumeFile};
 use serde_json::{Value, json};
 use settings::Settings;
@@ -20,8 +19,6 @@ use wire::volume::VolumeEvent;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const SECTOR: u64 = 512;
-/// The bytes that one query for allocated ranges covers.
-const SCAN_STEP: u64 = 16 << 30;
 
 /// Manage volumes: thin-provisioned, replicated disks for virtual machines and hosts.
 #[derive(clap::Args)]
@@ -85,7 +82,7 @@ attached.")]
         /// The new size, or with + the amount to add.
         #[arg(short, long, value_parser = parse_new_size)]
         size: NewSize,
-        /// Allow data beyond the new size to be destroyed.
+        /// Allow a smaller size, which destroys everything beyond it.
         #[arg(long)]
         shrink: bool,
     },
@@ -102,11 +99,8 @@ the background; see `pstorage jobs`.")]
         #[command(flatten)]
         settings: Settings,
     },
-    /// Rename a volume.
-    #[command(after_help = "Example:
-  pstorage -c mycl volume rename vm1 web1
-
-Its current users are not disturbed, but need the new name when they next connect.")]
+    /// Rename a volume, unless it is attached.
+    #[command(after_help = "Example:\n  pstorage -c mycl volume rename vm1 web1")]
     Rename {
         name: String,
         new_name: String,
@@ -121,9 +115,18 @@ Its current users are not disturbed, but need the new name when they next connec
 }
 
 #[derive(Clone, Copy)]
-enum NewSize {
+pub enum NewSize {
     Absolute(u64),
     Increase(u64),
+}
+
+impl NewSize {
+    pub fn starting_from(self, old: u64) -> u64 {
+        match self {
+            NewSize::Absolute(size) => size,
+            NewSize::Increase(increase) => old.saturating_add(increase).min(1 << 62).next_multiple_of(SECTOR),
+        }
+    }
 }
 
 /// Parses the size of a volume, rounded up to whole sectors.
@@ -134,9 +137,9 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     }
 }
 
-fn parse_new_size(text: &str) -> Result<NewSize, String> {
+pub fn parse_new_size(text: &str) -> Result<NewSize, String> {
     match text.strip_prefix('+') {
-        Some(increase) => parse_size(increase).map(NewSize::Increase),
+        Some(increase) => units::parse_bytes(increase).map(NewSize::Increase),
         None => parse_size(text).map(NewSize::Absolute),
     }
 }
@@ -176,12 +179,8 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         })?,
         Command::Resize { name, size, shrink } => with_link(at, |link| {
             let mut file = volumes::get_for_change(link, name)?;
-            let size = match *size {
-                NewSize::Absolute(size) => size,
-                NewSize::Increase(increase) => (file.size + increase).next_multiple_of(SECTOR),
-            };
-            resize(link, &mut file, size, *shrink)?;
-            Ok(Outcome::of(&file, format!("Volume `{name}` has {}.", units::bytes(file.size))))
+            let text = resize(link, &mut file, *size, *shrink)?;
+            Ok(Outcome::of(&file, text))
         })?,
         Command::Set { name, settings } => with_link(at, |link| {
             ensure!(*settings != Settings::default(), "nothing to change; see `pstorage volume set --help`");
@@ -214,36 +213,26 @@ pub fn create(link: &mut Link, name: &str, size: u64, settings: &Settings) -> Re
     Ok(file)
 }
 
-/// Resizes a volume from [`volumes::get_for_change`].
-pub fn resize(link: &mut Link, file: &mut VolumeFile, size: u64, may_destroy: bool) -> Result<()> {
+/// Resizes a volume from [`volumes::get_for_change`], and describes the change.
+pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink: bool) -> Result<String> {
+    let size = size.starting_from(file.size);
+    let (name, old, new) = (file.name.clone(), units::bytes(file.size), units::bytes(size));
     if size == file.size {
-        return Ok(());
+        return Ok(format!("Volume `{name}` already has {old}."));
     }
     if size < file.size {
         volumes::lock_detached(link, file, "shrink")?;
         ensure!(
-            may_destroy || !has_data_from(link, file, size)?,
-            "volume `{}` has {} and holds data beyond {}; shrink its partitions and file systems first, then add --shrink \
-             to destroy that data",
-            file.name,
-            units::bytes(file.size),
-            units::bytes(size)
+            may_shrink,
+            "volume `{name}` has {old}, which is more than {new}; to add space, write the size with +. To destroy the rest, \
+             shrink its partitions and file systems first, then add --shrink"
         );
         volumes::fence_gateways(link, file)?;
     }
+    let text = format!("Resized volume `{name}` from {old} ({} bytes) to {new}.", file.size);
     volumes::set_size(link, file, size)?;
-    link.report(VolumeEvent::Resized { volume: file.name.clone(), size });
-    Ok(())
-}
-
-fn has_data_from(link: &mut Link, file: &VolumeFile, start: u64) -> Result<bool> {
-    for offset in (start..file.size).step_by(SCAN_STEP as usize) {
-        let answer = link.run(ClientOp::Extents { ino: file.ino, offset, length: SCAN_STEP })??;
-        if !matches!(answer, ClientAnswer::Extents(extents) if extents.iter().all(|extent| !extent.data)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    link.report(VolumeEvent::Resized { volume: name, size });
+    Ok(text)
 }
 
 fn refuse_if_lun(link: &mut Link, name: &str, action: &str) -> Result<()> {

@@ -259,9 +259,11 @@ pub fn set_limits(link: &mut Link, file: &VolumeFile, limits: Limits) -> Result<
     Ok(())
 }
 
-/// Renames a volume from [`get_for_change`].
+/// Renames a volume from [`get_for_change`], unless it is attached: its user would reconnect to whichever volume has the old
+/// name by then.
 pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> {
     volume::check_name(new_name)?;
+    lock_detached(link, file, "rename")?;
     let (parent, mode) = (create_directory(link, DIRECTORY)?, RenameMode::NoReplace);
     let (name, to_name) = (file.name.clone().into(), new_name.into());
     match link.meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode, keep: false })? {

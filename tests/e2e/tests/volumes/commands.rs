@@ -33,6 +33,7 @@ fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
     let totals = &c.json("status")?["volumes"];
     assert_eq!((&totals["attached"], totals["gateways"].as_array().map(Vec::len)), (&json!(1), Some(1)));
     c.refused("volume delete a", "it is attached")?;
+    c.refused("volume rename a b", "it is attached")?;
     c.refused("volume resize a --size 1G --shrink", "it is attached")?;
     assert_eq!(c.json("volume resize a --size +512M")?["size"], 2u64 << 30);
     c.sh(&io("-c 'write -P 9 2047M 1M'"))?;
@@ -65,12 +66,16 @@ fn images_survive_import_and_export_with_their_holes() -> Result<()> {
         pstorage volume export raw out.qcow2; qemu-img compare -F qcow2 disk.img out.qcow2
         pstorage volume import converted out.qcow2; pstorage volume export converted - | cmp - disk.img
         cat disk.img | pstorage volume import piped -; pstorage volume export piped - | cmp - disk.img
-        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2; gzip -c out.qcow2 > out.gz")?;
+        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2; gzip -c out.qcow2 > out.gz
+        head -c 1500000 out.qcow2 > cut.qcow2; pstorage volume export raw /dev/stdout | cmp - disk.img
+        qemu-img convert -O vpc -o subformat=fixed,force_size disk.img fixed.vhd
+        pstorage volume import vhd fixed.vhd; pstorage volume export vhd - | cmp - disk.img")?;
     assert_eq!([used(&c, "raw")?, used(&c, "converted")?, used(&c, "piped")?], [Some(data); 3]);
     assert!(c.path("raw.img").metadata()?.blocks() * 512 < 2 * data);
 
     c.refused("volume import x overlay.qcow2", "refers to other files")?;
     c.refused("volume import x out.gz", "gzip -d")?;
+    c.refused("volume import raw cut.qcow2", "truncated")?;
     c.refused("volume import raw missing.img", "missing.img")?;
     c.refused("volume export raw missing/out.img", "No such file")?;
     assert_eq!(used(&c, "raw")?, Some(data));

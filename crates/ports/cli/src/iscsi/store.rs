@@ -106,16 +106,16 @@ fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
 }
 
 pub fn create(link: &mut Link, config: &Target) -> Result<()> {
-    let exists = |name: &str| anyhow!("iSCSI target `{name}` already exists with this name or IQN; choose another");
-    if let Some(other) = all(link)?.iter().find(|other| other.config.iqn() == config.iqn()) {
-        return Err(exists(other.config.name()));
+    let shares_iqn = |other: &&StoredTarget| other.config.iqn() == config.iqn() && other.config.name() != config.name();
+    if let Some(other) = all(link)?.iter().find(shares_iqn) {
+        bail!("iSCSI target `{}` already has the IQN {}; choose another with --iqn", other.config.name(), config.iqn());
     }
     let (parent, name) = (volumes::create_directory(link, DIRECTORY)?, config.name());
     let ino = volumes::create_unnamed(link, parent, name)?.ino;
     write(link, ino, config)?;
     match link.meta(MetaOp::Link { ino, parent, name: name.into() })? {
         Ok(_) => link.report(VolumeEvent::TargetCreated { target: name.into() }),
-        Err(MetaError::Exists) => return Err(exists(name)),
+        Err(MetaError::Exists) => bail!("iSCSI target `{name}` already exists; choose another name"),
         Err(e) => return Err(e.into()),
     }
     Ok(())

@@ -16,7 +16,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Copy a volume into a disk image.
@@ -27,7 +27,8 @@ use std::path::{Path, PathBuf};
   pstorage -c mycl volume export vm1 - | zstd > vm1.img.zst
 
 Holes stay holes. An existing file is replaced only once the new one is complete. The format follows the file's extension, and
-is raw otherwise. Formats other than raw need qemu-img. Stop the volume's users first: the copy is not a snapshot.")]
+is raw otherwise. Formats other than raw need qemu-img. Stop the volume's users first: the copy is not a snapshot.
+The volume's limits apply to the export too.")]
 pub struct Export {
     name: String,
     /// The image file or block device, or - for standard output.
@@ -51,7 +52,7 @@ struct Destination {
 impl Destination {
     fn open(path: &Path, size: u64) -> Result<Destination> {
         let stream = |file| Ok(Destination { file, paths: None, written: 0 });
-        if path == Path::new("-") {
+        if is_stdout(path) {
             ensure!(!io::stdout().is_terminal(), "standard output is a terminal; redirect it");
             return stream(io::stdout().as_fd().try_clone_to_owned()?.into());
         }
@@ -71,7 +72,11 @@ impl Destination {
         let temporary = target.with_file_name(format!(".pstorage-export-{}", std::process::id()));
         let file = File::create_new(&temporary)?;
         let destination = Destination { file, paths: Some((temporary, target)), written: 0 };
-        existing.map_or(Ok(()), |existing| destination.file.set_permissions(existing.permissions()))?;
+        if let Some(existing) = existing {
+            // Only root can give a file away.
+            let _ = std::os::unix::fs::fchown(&destination.file, Some(existing.uid()), Some(existing.gid()));
+            destination.file.set_permissions(existing.permissions())?;
+        }
         Ok(destination)
     }
 
@@ -120,6 +125,11 @@ impl Drop for Destination {
     }
 }
 
+fn is_stdout(path: &Path) -> bool {
+    let stdout = rustix::fs::fstat(io::stdout()).map(|stat| (stat.st_dev, stat.st_ino));
+    path == Path::new("-") || std::fs::metadata(path).is_ok_and(|file| stdout == Ok((file.dev(), file.ino())))
+}
+
 pub fn export(at: &ClusterSpec, a: &Export, as_json: bool) -> Result<()> {
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("export {}", a.name))?;
     let file = volumes::get(&mut link, &a.name)?;
@@ -127,9 +137,13 @@ pub fn export(at: &ClusterSpec, a: &Export, as_json: bool) -> Result<()> {
     if !users.is_empty() {
         eprintln!("pstorage: volume `{}` is in use by {}, so the image may be inconsistent", a.name, users.join(", "));
     }
-    write_image(link, file.size, a)
-        .with_context(|| format!("cannot export volume `{}` to `{}`", a.name, a.file.display()))?;
-    if a.file != Path::new("-") {
+    let to_stdout = is_stdout(&a.file);
+    match write_image(link, file.size, a) {
+        // The reader wants no more.
+        Err(e) if to_stdout && e.downcast_ref().is_some_and(|e: &io::Error| e.kind() == io::ErrorKind::BrokenPipe) => {}
+        result => result.with_context(|| format!("cannot export volume `{}` to `{}`", a.name, a.file.display()))?,
+    }
+    if !to_stdout {
         let text = format!("Exported volume `{}` of {} to `{}`.", a.name, units::bytes(file.size), a.file.display());
         Outcome::of(&file, text).print(as_json);
     }
@@ -143,6 +157,8 @@ fn write_image(link: Link, size: u64, a: &Export) -> Result<()> {
     let storage = ClusterStorage::new(link);
     let link = match (format, &destination.paths) {
         (Format::Raw, _) => {
+            // A file system that cannot hold the size says so before the copy starts.
+            destination.paths.is_some().then(|| destination.extend_to(size)).transpose()?;
             let volume = Volume::open_in(storage, &a.name, Access::ReadOnly)?;
             copy_raw(&mut Pipeline::new(&volume, &stop), size, &mut destination, a.quiet)?;
             volume.close()?

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 const MISSING_TOOL: &str =
     "cannot run `qemu-img`, which converts images that are not raw; install the package qemu-utils";
+/// The exit code of `qemu-img check` for a corrupt image.
+const CORRUPT: i32 = 2;
 const SOCKET: &str = "nbd.sock";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -22,6 +24,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Format {
     Raw,
     Qcow2,
+    Qed,
     Vmdk,
     Vdi,
     Vhdx,
@@ -34,15 +37,16 @@ impl Format {
         format!("{self:?}").to_lowercase()
     }
 
-    /// Recognizes a format by the first bytes of an image.
-    pub fn of_content(head: &[u8]) -> Result<Format> {
+    /// Recognizes a format by the first bytes of an image, or by its last sector, where a fixed VHD has its only header.
+    pub fn of_content(head: &[u8], last_sector: &[u8]) -> Result<Format> {
         let has = |at: usize, magic: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
         let compressors: [(&[u8], &str); 4] =
             [(b"\x1f\x8b\x08", "gzip"), (b"\xfd7zXZ\0", "xz"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"BZh91AY", "bzip2")];
         if let Some((_, tool)) = compressors.iter().find(|(magic, _)| has(0, magic)) {
             bail!("the image is compressed; unpack it with `{tool} -d` first, or store it as it is with --format raw");
         }
-        let formats: [(usize, &[u8], Format); 6] = [
+        let formats: [(usize, &[u8], Format); 7] = [
+            (0, b"QED\0", Format::Qed),
             (0, b"QFI\xfb", Format::Qcow2),
             (0, b"KDMV", Format::Vmdk),
             (0, b"# Disk DescriptorFile", Format::Vmdk),
@@ -50,12 +54,14 @@ impl Format {
             (0, b"vhdxfile", Format::Vhdx),
             (0, b"conectix", Format::Vpc),
         ];
-        Ok(formats.iter().find(|(at, magic, _)| has(*at, magic)).map_or(Format::Raw, |(.., format)| *format))
+        let otherwise = if last_sector.starts_with(b"conectix") { Format::Vpc } else { Format::Raw };
+        Ok(formats.iter().find(|(at, magic, _)| has(*at, magic)).map_or(otherwise, |(.., format)| *format))
     }
 
     pub fn of_extension(path: &Path) -> Format {
         match path.extension().and_then(OsStr::to_str).map(str::to_ascii_lowercase).as_deref() {
             Some("qcow2") => Format::Qcow2,
+            Some("qed") => Format::Qed,
             Some("vmdk") => Format::Vmdk,
             Some("vdi") => Format::Vdi,
             Some("vhdx") => Format::Vhdx,
@@ -81,6 +87,10 @@ pub fn virtual_size(path: &Path, format: Format, is_stated: bool) -> Result<u64>
         "the image refers to other files (see `qemu-img info`); if you trust it, add --format {}",
         format.name()
     );
+    // `convert` reads the missing part of a truncated image as zeros.
+    let check =
+        Command::new("qemu-img").args(["check", "-f", &format.name()]).arg(path).output().context(MISSING_TOOL)?;
+    ensure!(check.status.code() != Some(CORRUPT), "the image is truncated or corrupt; see `qemu-img check`");
     info["virtual-size"].as_u64().context("`qemu-img info` reports no size")
 }
 
@@ -112,6 +122,8 @@ pub fn convert(
         .with_context(|| format!("cannot create `{}`", path.display()))?;
     let directory = PrivateDirectory(path);
     let mut gateway = Gateway::new(NbdServer::new(config, vec![Listener::unix(&directory.0.join(SOCKET))?])?, storage)?;
+    // The private server's connections are of no interest.
+    crate::logging::set_level(1);
     let mut command = Command::new("qemu-img");
     command.arg("convert").args((!quiet && std::io::stderr().is_terminal()).then_some("-p")).args(arguments);
     command.current_dir(&directory.0).stdin(Stdio::null()).stdout(std::io::stderr());

@@ -15,11 +15,14 @@ use client::ClientOp;
 use connect::volumes::{self, SIZE_MAX, VolumeFile};
 use connect::{ClusterStorage, Volume};
 use net::SignalFlag;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use wire::volume::VolumeEvent;
 
@@ -31,7 +34,8 @@ use wire::volume::VolumeEvent;
   xz -dc disk.img.xz | pstorage -c mycl volume import vm1 -
 
 Holes and blocks of zeros take no space. A new volume appears only once it is complete. An existing volume must not be attached;
-all its content is replaced, and it grows if the image is larger.
+its old content is destroyed before the copy starts, and it grows if the image is larger. A pipe that ends early looks like a
+shorter image, so import from a pipe into a new volume and check the exit status of its producer.
 
 The format is recognized by the image's content. Formats other than raw need qemu-img. State --format raw for a disk that an
 untrusted guest has written.")]
@@ -67,9 +71,12 @@ impl Source {
         let is_seekable = !is_stdin && (kind.is_file() || std::os::unix::fs::FileTypeExt::is_block_device(&kind));
         let mut size = is_seekable.then(|| seek(&file, SeekFrom::End(0))).transpose()?;
         size.map(|_| seek(&file, SeekFrom::Start(0))).transpose()?;
-        let head = read_piece(&mut file)?;
+        let (head, mut last_sector) = (read_piece(&mut file, || Ok(()))?, [0; SECTOR as usize]);
+        size.and_then(|size| size.checked_sub(SECTOR))
+            .map(|at| file.read_exact_at(&mut last_sector, at))
+            .transpose()?;
         ensure!(!head.is_empty(), "the image is empty");
-        let format = a.format.map_or_else(|| Format::of_content(&head), Ok)?;
+        let format = a.format.map_or_else(|| Format::of_content(&head, &last_sector), Ok)?;
         if format != Format::Raw {
             ensure!(is_seekable, "a {} image cannot be read from a pipe; save it as a file first", format.name());
             size = Some(image::virtual_size(&std::path::absolute(&a.file)?, format, a.format.is_some())?);
@@ -93,13 +100,12 @@ impl Source {
             if let Some(size) = self.size {
                 offset = match seek(&self.file, SeekFrom::Data(offset)) {
                     Ok(data) => data,
-                    Err(rustix::io::Errno::NXIO) => seek(&self.file, SeekFrom::Start(size))?,
+                    Err(Errno::NXIO) => seek(&self.file, SeekFrom::Start(size))?,
                     Err(_) => offset,
                 };
             }
             bar.set_position(offset);
-            pipeline.check_signal()?;
-            piece = read_piece(&mut self.file)?.into();
+            piece = read_piece(&mut self.file, || pipeline.check_signal())?.into();
         }
         // Ctrl-C also ends the program that feeds a pipe, which looks like the end of the image.
         pipeline.check_signal()?;
@@ -110,9 +116,21 @@ impl Source {
     }
 }
 
-fn read_piece(file: &mut File) -> std::io::Result<Vec<u8>> {
-    let mut piece = Vec::with_capacity(PIECE as usize);
-    file.take(PIECE).read_to_end(&mut piece)?;
+/// Reads up to [`PIECE`] bytes. `check` runs before each read, and regularly while a pipe has no data.
+fn read_piece(file: &mut File, check: impl Fn() -> Result<()>) -> Result<Vec<u8>> {
+    let (mut piece, mut length) = (vec![0; PIECE as usize], 0);
+    while length < piece.len() {
+        check()?;
+        let timeout = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
+        if matches!(poll(&mut [PollFd::new(file, PollFlags::IN)], Some(&timeout)), Ok(0) | Err(Errno::INTR)) {
+            continue;
+        }
+        match file.read(&mut piece[length..])? {
+            0 => break,
+            count => length += count,
+        }
+    }
+    piece.truncate(length);
     Ok(piece)
 }
 
@@ -151,7 +169,8 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
             file.size
         );
     }
-    let text = format!("Imported `{}` into volume `{}` of {}.", a.file.display(), a.name, units::bytes(file.size));
+    let (image, total) = (units::bytes(size), units::bytes(file.size));
+    let text = format!("Imported {image} from `{}` into volume `{}` of {total}.", a.file.display(), a.name);
     Ok(Outcome::of(&file, text))
 }
 

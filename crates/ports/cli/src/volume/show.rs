@@ -127,24 +127,34 @@ pub struct Totals {
     pub provisioned: u64,
     /// The host, protocol and address of each gateway that has a session.
     pub gateways: Vec<String>,
+    /// The attached volumes whose gateways are all not responding.
+    pub with_unresponsive_user: Vec<String>,
 }
 
 impl Totals {
     pub fn of(snapshot: &Snapshot) -> Option<Totals> {
         let volumes = snapshot.volumes.as_ref()?;
+        // A restarted gateway is listed twice until its old session expires.
+        let is_stalled =
+            |volume: &&VolumeSummary| !volume.users.is_empty() && volume.users.iter().all(|u| !u.is_responding);
         Some(Totals {
             count: volumes.len(),
             attached: volumes.iter().filter(|volume| !volume.users.is_empty()).count(),
             provisioned: volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size)),
             gateways: serve::gateways(&snapshot.report).map(|client| client.about.clone()).collect(),
+            with_unresponsive_user: volumes.iter().filter(is_stalled).map(name_of).collect(),
         })
     }
 
     /// Returns a summary line, unless the cluster has neither volumes nor gateways.
     pub fn line(&self) -> Option<String> {
         let (provisioned, gateways) = (units::bytes(self.provisioned), self.gateways.len());
-        (self.count + gateways > 0).then(|| {
-            format!("{} ({} attached), {provisioned} provisioned; gateways: {gateways}", self.count, self.attached)
-        })
+        let stalled = match self.with_unresponsive_user.len() {
+            0 => String::new(),
+            count => format!("; the gateways of {count} are not responding, see `pstorage volume list`"),
+        };
+        let Totals { count, attached, .. } = self;
+        (count + gateways > 0)
+            .then(|| format!("{count} ({attached} attached), {provisioned} provisioned; gateways: {gateways}{stalled}"))
     }
 }
