@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
   pstorage -c mycl make-report -o /tmp/mycl.tar.gz
 
 The report holds the cluster's status and events, but only this host's logs and configuration, so run the command on each
-affected host. It contains no names or contents of files stored in the cluster.")]
+affected host. It contains the names of volumes, but no other names or contents of files in the cluster.")]
 pub struct MakeReport {
     /// Output file. Defaults to `pstorage-NAME-HOST.tar.gz` in the current directory.
     #[arg(short, long, value_name = "FILE")]
