@@ -56,7 +56,9 @@ fn run(input: &[u8]) -> Result<(), String> {
     // A reply that needs no backend can overtake earlier ones, so only the frequencies of the bytes are compared.
     let summary = |(replies, ending): (Vec<u8>, Ending)| {
         let mut counts = [0usize; 256];
-        replies.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+        // A rejected client gets no reply to a request that was still in flight and then fails.
+        let compared = if matches!(ending, Ending::Rejected(_)) { &[][..] } else { &replies };
+        compared.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
         (counts, ending)
     };
     if summary(whole) == summary(pieces) { Ok(()) } else { Err("the replies depend on how the input is split".into()) }
