@@ -249,7 +249,11 @@ fn update(
 ) -> Result<()> {
     let mut text = String::new();
     let change = |link: &mut Link, target: &mut Target| change(link, target).map(|outcome| text = outcome);
-    let json = with_link(at, |link| store::update(link, &of.target, command, change).and_then(|t| describe(link, &t)))?;
+    let json = with_link(at, |link| {
+        let target = store::update(link, &of.target, command, change)?;
+        // The description looks up every LUN's volume.
+        if of.json { describe(link, &target) } else { Ok(Value::Null) }
+    })?;
     Outcome { text, json }.print(of.json);
     Ok(())
 }

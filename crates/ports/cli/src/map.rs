@@ -1,10 +1,10 @@
 //! `map`, `unmap` and `showmapped`: volumes as block devices of this host.
 
 use crate::cluster::{ClusterSpec, config_dir_override};
-use crate::serve::{GatewayArgs, Ready};
+use crate::serve::GatewayArgs;
 use crate::table::{Cell, Table};
 use crate::volume::Outcome;
-use crate::{notify, repo, units};
+use crate::{notify, units};
 use anyhow::{Context, Result, bail, ensure};
 use blockdev::{Config, Driver, Mapped, Mapping, State, Target};
 use connect::volumes;
@@ -84,8 +84,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
     volume::check_name(&a.name)?;
     ensure!(rustix::process::geteuid().is_root(), "only root can create block devices; run the command as root");
     if !a.foreground && !notify::is_in_background() {
-        let logs = config_dir_override().map_or_else(|| "/var/log/pstorage".into(), |dir| dir.join("log"));
-        repo::create_dirs(&logs)?;
+        let logs = notify::log_dir()?;
         let log = a.gateway.log.clone().unwrap_or_else(|| logs.join(format!("map-{cluster}-{}.log", a.name)));
         ensure!(!a.gateway.exit_with_parent, "--exit-with-parent needs --foreground");
         // The working directory may be on the device, which could then not be unmounted.
@@ -124,8 +123,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
         gateway.server.take_error().map_or(Ok(()), Err)?;
         let Some(mapping) = (!is_announced).then(|| gateway.server.mapping()).flatten() else { return Ok(None) };
         is_announced = true;
-        let Outcome { text, json } = describe(&mapping);
-        Ok(Some(Ready { text, json }))
+        Ok(Some(describe(&mapping)))
     })
 }
 

@@ -286,8 +286,7 @@ fn run(a: &MountArgs, w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result
     let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
         observer.tick(event_loop);
         // Cache the new addresses, so that the next mount can find the metadata servers.
-        let Some(all) = event_loop.node_mut().new_metadata_servers() else { return };
-        let mds: Vec<_> = all.iter().filter_map(|(m, a)| Some((*m, a.parse().ok()?))).collect();
+        let Some(mds) = known::changed_addresses(event_loop.node_mut()) else { return };
         known::remember(&name, cluster, &mds);
     };
     let plan = ServeConfig {

@@ -1,7 +1,8 @@
 //! `nbd`: serves volumes over the Network Block Device protocol.
 
 use crate::cluster::{ClusterSpec, parse_address};
-use crate::serve::{GatewayArgs, Ready};
+use crate::serve::GatewayArgs;
+use crate::volume::Outcome;
 use anyhow::{Result, ensure};
 use connect::volumes;
 use gateway::Listener;
@@ -73,6 +74,6 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     a.export.iter().try_for_each(|volume| volumes::get(&mut link, volume).map(drop))?;
     listeners.extend(a.socket.as_deref().map(Listener::unix).transpose()?);
     let text = format!("Serving the volumes of cluster `{name}` over NBD on {places}");
-    let mut ready = Some(Ready { text, json: json!({ "listen": addresses, "socket": socket }) });
+    let mut ready = Some(Outcome { text, json: json!({ "listen": addresses, "socket": socket }) });
     a.gateway.serve(at, NbdServer::new(config, listeners)?, link, |_| Ok(ready.take()))
 }

@@ -6,7 +6,7 @@ use sd_notify::NotifyState;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -82,6 +82,13 @@ pub fn same_command() -> Result<Command> {
     }
     c.args(args);
     Ok(c)
+}
+/// Creates and returns the directory for the logs of background processes: `/var/log/pstorage`, which logrotate covers, or
+/// one below `PSTORAGE_CONFIG` if that is set.
+pub fn log_dir() -> Result<PathBuf> {
+    let dir = crate::cluster::config_dir_override().map_or_else(|| "/var/log/pstorage".into(), |d| d.join("log"));
+    crate::repo::create_dirs(&dir)?;
+    Ok(dir)
 }
 /// Opens a log file for appending.
 pub fn open_log(path: &Path) -> Result<File> {

@@ -3,11 +3,11 @@
 use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::observe::{Observer, Ports};
+use crate::volume::Outcome;
 use crate::{daemon, known, logging, notify};
 use anyhow::{Context, Result, ensure};
 use connect::ClusterStorage;
 use gateway::{Gateway, Server};
-use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 use wire::status::{ClientReport, ClusterReport};
@@ -37,12 +37,6 @@ pub struct GatewayArgs {
     pub json: bool,
 }
 
-/// What a gateway prints once it accepts connections.
-pub struct Ready {
-    pub text: String,
-    pub json: Value,
-}
-
 /// Returns the clients that are gateways.
 pub fn gateways(report: &ClusterReport) -> impl Iterator<Item = &ClientReport> {
     report.clients.iter().filter(|client| client.about.split(' ').nth(1).is_some_and(|kind| KINDS.contains(&kind)))
@@ -57,14 +51,14 @@ impl GatewayArgs {
         Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
     }
 
-    /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and its error ends the gateway
-    /// at once.
+    /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and returns what to print once the
+    /// gateway is ready. Its error ends the gateway at once.
     pub fn serve<S: Server>(
         &self,
         at: &ClusterSpec,
         server: S,
         link: Link,
-        tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
+        tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Outcome>>,
     ) -> Result<()> {
         self.serve_with_shutdown_limit(at, server, link, SHUTDOWN_TIMEOUT, tick)
     }
@@ -75,7 +69,7 @@ impl GatewayArgs {
         server: S,
         mut link: Link,
         limit: Duration,
-        mut tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
+        mut tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Outcome>>,
     ) -> Result<()> {
         let (name, cluster) = (at.name()?, link.cluster);
         let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
@@ -90,18 +84,17 @@ impl GatewayArgs {
         let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
         let mut gateway = Gateway::new(server, ClusterStorage::new(link))?;
         while !stop.is_set() && !gateway.server.is_finished() {
-            if let Some(Ready { text, json }) = tick(&mut gateway)? {
+            if let Some(ready) = tick(&mut gateway)? {
                 gateway.storage.link().report(VolumeEvent::GatewayStarted);
                 if !notify::is_in_background() {
-                    println!("{}", if self.json { json.to_string() } else { text.clone() });
+                    ready.print(self.json);
                 }
-                notify::ready(&text);
+                notify::ready(&ready.text);
             }
             gateway.turn(TURN_LIMIT)?;
             observer.tick_gateway(&mut gateway);
             watchdog.tick();
-            if let Some(all) = gateway.storage.link().event_loop().node_mut().new_metadata_servers() {
-                let mds: Vec<_> = all.iter().filter_map(|(id, address)| Some((*id, address.parse().ok()?))).collect();
+            if let Some(mds) = known::changed_addresses(gateway.storage.link().event_loop().node_mut()) {
                 // The write could wait for a disk, which may be one that this thread serves.
                 let name = name.to_owned();
                 let _ = std::thread::Builder::new().spawn(move || known::remember(&name, cluster, &mds));

@@ -1,7 +1,8 @@
 //! `vhost-user`: serves one volume to a virtual machine through shared memory.
 
 use crate::cluster::ClusterSpec;
-use crate::serve::{GatewayArgs, Ready};
+use crate::serve::GatewayArgs;
+use crate::volume::Outcome;
 use anyhow::{Result, ensure};
 use connect::volumes;
 use gateway::{Listener, Server};
@@ -38,7 +39,7 @@ pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
     let server = VhostUserServer::new(config, Listener::unix(&a.socket)?)?;
     let socket = a.socket.display().to_string();
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
-    let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
+    let mut ready = Some(Outcome { text, json: json!({ "volume": a.name, "socket": socket }) });
     a.gateway.serve(at, server, link, |gateway| {
         // While the fenced guest is connected, a restarted gateway would let it write again.
         ensure!(

@@ -40,10 +40,6 @@ impl Inventory {
         self.leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))
     }
 
-    pub fn cluster(&self) -> ClusterId {
-        self.cluster
-    }
-
     pub fn usage(&mut self, volume: &VolumeSummary) -> Result<Usage> {
         let (mut usage, mut position) = (Usage { bytes: 0, is_exact: true }, Some(0));
         while let Some(first) = position {

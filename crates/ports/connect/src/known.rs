@@ -68,6 +68,12 @@ pub fn remember(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
     }
 }
 
+/// Returns the client addresses of the metadata servers, for [`remember`], if the client has learned new ones.
+pub fn changed_addresses(client: &mut client::Client) -> Option<Vec<(MdsId, SocketAddr)>> {
+    let all = client.new_metadata_servers()?;
+    Some(all.iter().filter_map(|(id, address)| Some((*id, address.parse().ok()?))).collect())
+}
+
 /// Caches a cluster, replacing any existing entry. Clusters on loopback addresses are not cached: they are local,
 /// short-lived, and found through their bootstrap list.
 pub fn replace(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::health::{Health, HealthMsg};
-use wire::hello::{Features, Hello, Security};
+use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::status::ClusterReport;
 use wire::volume::{VolumeMsg, VolumeSummary};
@@ -102,23 +102,10 @@ impl Connection {
 
     /// Connects to a chunk server.
     pub fn open_chunk_server(name: &str, address: SocketAddr, cluster: ClusterId, id: CsId) -> Result<Connection> {
-        let (trust, me) = (keys::keeper(name)?, keys::client_id(name)?);
-        let mut line = BlockingConnection::open(address, TIMEOUT, trust.as_ref())?;
-        let mut hello = Hello::new(cluster, name, NodeId::Client(me), me);
-        if trust.is_some() {
-            hello.security = Security::Sealed;
-        }
-        line.send(&Msg::Hello(Box::new(hello.clone())))?;
-        for _ in 0..8 {
-            if let Msg::Hello(peer) = line.receive()? {
-                ensure!(
-                    peer.node == NodeId::Cs(id) && peer.check_compatible(&hello).is_ok(),
-                    "another server answered"
-                );
-                return Ok(Connection { line, features: peer.features() });
-            }
-        }
-        bail!("unexpected reply to the handshake")
+        let identity = ProbeIdentity::with_key(keys::client_id(name)?);
+        let (line, ours, theirs) = probe::exchange_hellos(name, address, cluster, identity, TIMEOUT)?;
+        ensure!(theirs.node == NodeId::Cs(id) && theirs.check_compatible(&ours).is_ok(), "another server answered");
+        Ok(Connection { line, features: theirs.features() })
     }
 
     /// Sends an administrative request and waits for its reply.

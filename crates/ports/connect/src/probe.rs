@@ -194,27 +194,40 @@ pub fn handshake(
     identity: ProbeIdentity,
     timeout: Duration,
 ) -> Result<(Option<BlockingConnection>, Box<Hello>)> {
+    let (line, ours, theirs) = exchange_hellos(name, client_address(lower), ClusterId::NONE, identity, timeout)?;
+    if ours.security != Security::Sealed && theirs.name == name && theirs.security == Security::Sealed {
+        return Ok((None, theirs));
+    }
+    if let Err(why) = theirs.check_compatible(&ours) {
+        let other = (theirs.name != name).then_some(theirs.name);
+        return Err(Rejected { why, name: other }.into());
+    }
+    if !matches!(theirs.node, NodeId::Mds(_)) {
+        bail!("{} is not a metadata server", theirs.node);
+    }
+    Ok((Some(line), theirs))
+}
+
+/// Connects to any server as a client. Returns the connection, this side's `Hello` and the server's, which is unchecked.
+pub(crate) fn exchange_hellos(
+    name: &str,
+    address: SocketAddr,
+    cluster: ClusterId,
+    identity: ProbeIdentity,
+    timeout: Duration,
+) -> Result<(BlockingConnection, Hello, Box<Hello>)> {
     let trust = if identity.key { keys::keeper(name)? } else { None };
-    let mut line = BlockingConnection::open(client_address(lower), timeout, trust.as_ref())?;
+    let mut line = BlockingConnection::open(address, timeout, trust.as_ref())?;
     let me = trust.as_ref().map_or(identity.me, |t| trust::admission::client_id(&t.key().facts.host, identity.me));
-    let mut hello = Hello::new(ClusterId::NONE, name, NodeId::Client(me), me);
+    let mut hello = Hello::new(cluster, name, NodeId::Client(me), me);
     if trust.is_some() {
         hello.security = Security::Sealed;
     }
     line.send(&Msg::Hello(Box::new(hello.clone())))?;
     for _ in 0..8 {
-        let Msg::Hello(h) = line.receive()? else { continue };
-        if trust.is_none() && h.name == name && h.security == Security::Sealed {
-            return Ok((None, h));
+        if let Msg::Hello(theirs) = line.receive()? {
+            return Ok((line, hello, theirs));
         }
-        if let Err(why) = h.check_compatible(&hello) {
-            let other = (h.name != name).then_some(h.name);
-            return Err(Rejected { why, name: other }.into());
-        }
-        if !matches!(h.node, NodeId::Mds(_)) {
-            bail!("{} is not a metadata server", h.node);
-        }
-        return Ok((Some(line), h));
     }
     bail!("unexpected reply to the handshake")
 }

@@ -19,7 +19,8 @@ pub const CHANGE_LOCK: Range<u64> = ATTACHED_BYTE + 1..ATTACHED_BYTE + 2;
 pub const WHOLE_FILE: Range<u64> = 0..TO_END;
 /// Long enough for a gateway to close a volume, and for the leader to end the session of one that has exited.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(2500);
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a command waits for [`CHANGE_LOCK`].
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The owner key of the locks that commands take. Gateways count theirs up from 1.
 const LOCK_KEY: u64 = 0;
 

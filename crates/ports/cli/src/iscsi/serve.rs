@@ -2,7 +2,8 @@
 
 use super::store::{self, GATEWAY_LOCK, StoredTarget};
 use crate::cluster::{ClusterSpec, parse_address};
-use crate::serve::{GatewayArgs, Ready};
+use crate::serve::GatewayArgs;
+use crate::volume::Outcome;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, ClientError};
 use connect::ClusterStorage;
@@ -123,7 +124,7 @@ pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
     let server = iscsi::Server::new(config)?;
     let (iqn, portals) = (target.config.iqn(), server.portals());
     let text = format!("Serving iSCSI target {iqn} on {}", list(&portals));
-    let mut ready = Some(Ready { text, json: json!({ "iqn": iqn, "portals": portals }) });
+    let mut ready = Some(Outcome { text, json: json!({ "iqn": iqn, "portals": portals }) });
     let query = Query::Idle { until: Instant::now() };
     let mut follower = Follower { target, query, locked_after: 0, last_error: String::new() };
     a.gateway.serve(at, server, link, |gateway| {

@@ -3,10 +3,9 @@
 use crate::link::{Link, OpResult};
 use anyhow::{Context, Result, anyhow, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
-use connect::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT, WHOLE_FILE};
+use connect::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, RELEASE_TIMEOUT, WHOLE_FILE};
 use iscsi::config::Target;
 use std::ops::Range;
-use std::time::Duration;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XATTR_VALUE_MAX, XattrMode};
@@ -16,7 +15,6 @@ const DIRECTORY: &str = ".iscsi";
 const XATTR: &str = "trusted.pstorage.target";
 /// The target's gateway holds an exclusive lock on this range.
 pub const GATEWAY_LOCK: Range<u64> = ATTACHED_BYTE..ATTACHED_BYTE + 1;
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct StoredTarget {
     pub ino: InodeId,

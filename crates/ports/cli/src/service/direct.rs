@@ -1,10 +1,8 @@
 //! Manages servers without systemd. They are started in the background and found through their repository locks.
 
-use crate::cluster::config_dir_override;
 use crate::exit::NOT_RUNNING;
 use crate::notify;
 use crate::registry::{Entry, Kind};
-use crate::repo;
 use anyhow::{Context, Result, bail};
 use host::lock::LOCK_NAME;
 use rustix::process::{Pid, Signal, kill_process};
@@ -49,12 +47,8 @@ pub fn lock_holder(repository: &Path) -> Result<Option<u32>> {
     Ok(open.flatten().any(|f| std::fs::metadata(f.path()).is_ok_and(same)).then_some(pid))
 }
 
-/// Returns a server's log file: in `/var/log/pstorage`, which logrotate covers, or below `PSTORAGE_CONFIG` if that is
-/// set.
 fn log_path(e: &Entry) -> Result<PathBuf> {
-    let dir = config_dir_override().map_or_else(|| PathBuf::from("/var/log/pstorage"), |d| d.join("log"));
-    repo::create_dirs(&dir)?;
-    Ok(dir.join(format!("{}-{}-{}.log", e.kind.daemon(), e.cluster, e.id)))
+    Ok(notify::log_dir()?.join(format!("{}-{}-{}.log", e.kind.daemon(), e.cluster, e.id)))
 }
 
 pub fn start(e: &Entry) -> Result<()> {
