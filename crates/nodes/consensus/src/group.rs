@@ -26,6 +26,11 @@ impl Membership {
         let ids = |list: &[u64]| list.iter().map(|i| convert::mds(*i)).collect();
         Membership { voters: ids(&c.voters), learners: ids(&c.learners), outgoing: ids(&c.voters_outgoing) }
     }
+    /// Returns the voters of the last completed change. New voters add no fault tolerance before that, because joint
+    /// consensus still needs a majority of the previous ones.
+    pub fn settled_voters(&self) -> &[MdsId] {
+        if self.outgoing.is_empty() { &self.voters } else { &self.outgoing }
+    }
     /// Returns true if `id` is a member in any role.
     pub fn contains(&self, id: MdsId) -> bool {
         self.voters.contains(&id) || self.learners.contains(&id) || self.outgoing.contains(&id)

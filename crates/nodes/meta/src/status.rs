@@ -123,7 +123,7 @@ impl MetaServer {
                 addr,
                 leader: self.leader_hint == Some(id),
                 alive: id == self.cfg.id || heard(id),
-                voter: group.voters.contains(&id),
+                voter: group.settled_voters().contains(&id),
                 leaving: s.member(id).is_some_and(|m| m.leaving),
                 vitals: self.vitals.get(&id).copied().unwrap_or_default(),
             })
