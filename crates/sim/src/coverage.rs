@@ -23,7 +23,7 @@ macro_rules! kinds {
 
 kinds! {
     // Connection-level messages, which nodes never see.
-    Msg::Hello(_) | Msg::Trust(_) => "Hello",
+    Msg::Hello(_) | Msg::Trust(_) | Msg::Path(_) => "Hello",
     Msg::Write(_) => "Write",
     Msg::Relay(_) => "Relay",
     Msg::Read(_) => "Read (reply)",

@@ -26,5 +26,6 @@ mod pool;
 pub mod random;
 pub mod real;
 pub mod shm;
+pub mod tcp;
 mod uring;
 pub mod wake;

@@ -165,6 +165,10 @@ kinds! {
     Refused = "refused", Auth, Warn;
     /// A metadata server cannot issue keys.
     NoKeys = "no-keys", Auth, Err;
+    /// A running server cannot be reached at one of its addresses.
+    PathDown = "path-down", Mds, Warn;
+    /// A server can be reached at an address again.
+    PathUp = "path-up", Mds, Info;
     /// A setting was changed.
     Setting = "setting", Mds, Info;
     /// The cluster's feature level was raised.

@@ -72,6 +72,8 @@ impl Features {
     pub const ADMIN: Features = Features(1 << 10);
     /// The messages of [`crate::volume`].
     pub const VOLUMES: Features = Features(1 << 11);
+    /// The messages of [`crate::paths`].
+    pub const PATHS: Features = Features(1 << 13);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -81,6 +83,7 @@ impl Features {
         .union(Features::SNAPSHOT_PIECES)
         .union(Features::ADMIN)
         .union(Features::VOLUMES)
+        .union(Features::PATHS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -16,6 +16,7 @@ pub mod locks;
 pub mod meta;
 mod msg;
 pub mod names;
+pub mod paths;
 pub mod raft;
 pub mod server;
 pub mod settings;

@@ -7,6 +7,7 @@ use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
 use crate::integrity::{IntegrityMsg, RepairReply};
 use crate::meta::{FromMds, ToMds};
+use crate::paths::PathMsg;
 use crate::raft::RaftMessage;
 use crate::server::{CsToMds, MdsToCs};
 use crate::share::ShareMsg;
@@ -50,6 +51,8 @@ pub enum Msg {
     Share(ShareMsg),
     /// Authentication and key management. The link layer handles these itself.
     Trust(TrustMsg),
+    /// The addresses of multihomed servers, and path changes. The link layer handles these itself.
+    Path(PathMsg),
     /// Free space and failing tasks.
     Health(HealthMsg),
     /// The transfer of a metadata snapshot.
@@ -89,6 +92,7 @@ mod opcode {
     pub const SNAPSHOT: u16 = 17;
     pub const ADMIN: u16 = 18;
     pub const VOLUME: u16 = 19;
+    pub const PATH: u16 = 21;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 7] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT];
 }
@@ -124,6 +128,7 @@ impl Msg {
             Msg::Repair(m) => encode_postcard(opcode::REPAIR, m, m.payload.clone()),
             Msg::Share(m) => encode_postcard(opcode::SHARE, m, m.payload.clone()),
             Msg::Trust(m) => encode_postcard(opcode::TRUST, m, Bytes::new()),
+            Msg::Path(m) => encode_postcard(opcode::PATH, m, Bytes::new()),
             Msg::Health(m) => encode_postcard(opcode::HEALTH, m, Bytes::new()),
             Msg::Snapshot(m @ SnapshotMsg::Piece(piece)) => encode_postcard(opcode::SNAPSHOT, m, piece.payload.clone()),
             Msg::Snapshot(m) => encode_postcard(opcode::SNAPSHOT, m, Bytes::new()),
@@ -167,6 +172,7 @@ impl Msg {
             }
             opcode::SHARE => Msg::Share(decode_postcard::<ShareMsg>(body)?.attach_payload(payload)?),
             opcode::TRUST => Msg::Trust(decode_postcard(body)?),
+            opcode::PATH => Msg::Path(decode_postcard(body)?),
             opcode::HEALTH => Msg::Health(decode_postcard(body)?),
             opcode::SNAPSHOT => Msg::Snapshot(match decode_postcard(body)? {
                 SnapshotMsg::Piece(piece) => SnapshotMsg::Piece(Piece { payload, ..piece }),
@@ -196,6 +202,7 @@ impl Msg {
         match self {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
+            Msg::Path(_) => Features::PATHS,
             Msg::Health(_) => Features::HEALTH,
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,

@@ -1,0 +1,47 @@
+//! Messages about the network paths to servers that have several addresses.
+//!
+//! The link layer handles them itself. They belong to [`Features::PATHS`](crate::hello::Features::PATHS).
+
+use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
+use types::NodeId;
+
+/// The most addresses that one server may have.
+pub const ADDRESSES_MAX: usize = 4;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PathMsg {
+    /// The sender listens on the same ports at each of these addresses. `connection` is its number for this connection.
+    Own { connection: u64, addresses: Vec<Ip> },
+    /// Metadata server → any node: the addresses that other servers have announced.
+    Others(Vec<(NodeId, Vec<Ip>)>),
+    /// Gives the peer's kernel something to acknowledge. There is no reply.
+    Ping,
+    /// This connection replaces the one that the receiver announced under this number.
+    Replace { connection: u64 },
+}
+
+/// An IP address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Ip {
+    V4(u32),
+    V6(u128),
+}
+
+impl From<IpAddr> for Ip {
+    fn from(ip: IpAddr) -> Ip {
+        match ip {
+            IpAddr::V4(ip) => Ip::V4(ip.into()),
+            IpAddr::V6(ip) => Ip::V6(ip.into()),
+        }
+    }
+}
+
+impl From<Ip> for IpAddr {
+    fn from(ip: Ip) -> IpAddr {
+        match ip {
+            Ip::V4(bits) => IpAddr::V4(bits.into()),
+            Ip::V6(bits) => IpAddr::V6(bits.into()),
+        }
+    }
+}
