@@ -118,31 +118,38 @@ impl MetaServer {
     }
 
     /// Serves the queries that are waiting for a file's size, by asking the writer or by running them once the size is
-    /// known.
-    fn serve_stats(&mut self, ino: InodeId, fx: &mut Effects) {
+    /// known. Returns true in the second case.
+    fn serve_stats(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
         let waits = |f: &FileLease| !f.stats.is_empty() || f.end_query.is_some();
         if !self.leader.as_ref().and_then(|l| l.files.get(&ino)).is_some_and(waits) {
-            return;
+            return false;
         }
         self.check_all_declared();
         let known = self.is_end_known(ino);
         if self.query_proxy_end(ino, fx) {
-            return;
+            return false;
         }
-        let Some(l) = &mut self.leader else { return };
-        let Some(f) = l.files.get_mut(&ino) else { return };
+        let Some(l) = &mut self.leader else { return false };
+        let Some(f) = l.files.get_mut(&ino) else { return false };
         match f.writer() {
             Some((s, _)) => recall(f, &[s], self.now, ino, fx, &l.attached),
-            None if known => self.new_reads.append(&mut f.stats),
+            None if known && !f.stats.is_empty() => {
+                self.new_reads.append(&mut f.stats);
+                l.dirty.insert(ino);
+                return true;
+            }
             None => {}
         }
+        false
     }
 
     /// Serves a file's queue as far as possible, with recalls, takeovers and grants. Returns the new grants.
     fn serve_file(&mut self, ino: InodeId, fx: &mut Effects) -> Vec<Grant> {
         let now = self.now;
         let mut grants = vec![];
-        self.serve_stats(ino, fx);
+        if self.serve_stats(ino, fx) {
+            return grants; // The queries run first. Otherwise writers that take turns would starve them.
+        }
         if self
             .leader
             .as_ref()
