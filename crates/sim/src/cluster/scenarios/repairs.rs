@@ -56,7 +56,13 @@ fn flush_and_a_dead_member(mutant: Option<&str>) -> Result<(), String> {
     c.settled_write(writer, 0)?;
     c.driver.flush(writer, 0)?;
     c.power_cycle_all();
-    c.driver.run_for(20 * S);
+    let fences = c.driver.rule_count(|m| matches!(m.msg, Msg::MdsToCs(wire::MdsToCs::FenceChunk { .. })));
+    for _ in 0..20 {
+        c.driver.run_for(S);
+        if fences.get() > 1000 {
+            return Err("the chunk is taken over again and again".into());
+        }
+    }
     let value = c.settled_write(writer, 0)?;
     let seen = c.driver.read(reader, 0, 0)?;
     expect_value("read after the lease handover", seen, value)?;
