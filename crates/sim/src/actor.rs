@@ -198,6 +198,8 @@ pub enum AdminOp {
     Maintain(u32),
     /// Removes this metadata server from the Raft group.
     Retire(u32),
+    /// Ends this session, as `revoke` does.
+    EndSession(u64),
 }
 
 /// An operation on the bytes of a file.

@@ -145,6 +145,8 @@ kinds! {
     Msg::CsToMds(CsToMds::Progress { .. }) => "Progress",
     Msg::MdsToCs(MdsToCs::RolledBack { .. }) => "RolledBack",
     Msg::MdsToCs(MdsToCs::Duplicate { .. }) => "Duplicate",
+    Msg::MdsToCs(MdsToCs::SessionsEnded(_)) => "SessionsEnded",
+    Msg::MdsToCs(MdsToCs::Registered { .. }) => "Registered",
     Msg::CsToMds(CsToMds::Verified { .. }) => "Verified",
 }
 
@@ -201,6 +203,7 @@ const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("branch salvage.metadata-behind", "no seed restores metadata; covered by the metadata-* scenarios"),
     ("branch salvage.term-raised", "no seed restores metadata; covered by the metadata-* scenarios"),
     ("branch salvage.chunk-changed", "no seed loses all replicas of a chunk; covered by the lost-chunk-* scenarios"),
+    ("branch takeover.waits-for-witness", "no seed makes a fence final; covered by the fenced-* scenarios"),
     ("message Duplicate", "the simulator runs one process per server; an end-to-end test runs two"),
     ("message Unknown", "every simulated server is registered with the metadata cluster"),
     ("message Allocation", "sent only for extent queries; covered by the zeros-and-extents scenario"),

@@ -493,6 +493,15 @@ impl World {
             s.frozen_until = s.frozen_until.max(self.now + time);
         }
     }
+    /// Ends a pause of the slot early.
+    pub fn thaw(&mut self, slot: SlotId) {
+        let (now, s) = (self.now, &mut self.slots[slot.0]);
+        if std::mem::take(&mut s.frozen_until) > now && s.turn_at != u64::MAX {
+            s.turn_at = now + MS;
+            let generation = s.generation;
+            self.push(now + MS, Event::Turn { slot, generation });
+        }
+    }
     /// Cuts a host's power. Its processes die without resetting connections, its rings are lost, and unflushed data
     /// survives according to `tear`.
     pub fn power_off(&mut self, host: HostId, tear: Tear) {
@@ -535,18 +544,11 @@ impl World {
             self.power_on(host);
         }
         for slot in self.all_slots() {
-            let now = self.now;
             let s = &mut self.slots[slot.0];
             s.disk.slowness = 1;
             s.disk.write_fault = None;
             s.disk.full_until = 0;
-            let frozen = s.frozen_until > now;
-            s.frozen_until = 0;
-            if frozen && s.turn_at != u64::MAX {
-                s.turn_at = now + MS;
-                let generation = s.generation;
-                self.push(now + MS, Event::Turn { slot, generation });
-            }
+            self.thaw(slot);
             if !self.is_up(slot) {
                 self.start_later(slot, MS);
             }

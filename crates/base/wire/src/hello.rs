@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 2;
+pub const FEATURE_LEVEL: u8 = 3;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -74,6 +74,8 @@ impl Features {
     pub const VOLUMES: Features = Features(1 << 11);
     /// The messages of [`crate::paths`].
     pub const PATHS: Features = Features(1 << 13);
+    /// [`crate::MdsToCs::SessionsEnded`] and [`crate::MdsToCs::Registered`].
+    pub const ENDED_SESSIONS: Features = Features(1 << 14);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -84,6 +86,7 @@ impl Features {
         .union(Features::ADMIN)
         .union(Features::VOLUMES)
         .union(Features::PATHS)
+        .union(Features::ENDED_SESSIONS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

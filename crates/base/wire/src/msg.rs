@@ -203,6 +203,7 @@ impl Msg {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Path(_) => Features::PATHS,
+            Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
             Msg::Health(_) => Features::HEALTH,
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,

@@ -3,6 +3,7 @@
 use crate::data::{CompletedOp, RecordRange, ReplicaReport};
 use crate::load::Load;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use types::{
     BootVerifier, ChunkId, CsId, Incarnation, LeaseEpoch, MdsId, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, Term,
 };
@@ -39,6 +40,29 @@ pub struct Site {
     pub host_id: String,
     /// The storage tier, less than [`types::TIERS`].
     pub tier: u8,
+}
+
+/// The fact that all sessions below `below` have ended, except those listed. It never becomes false, because session
+/// ids are not reused.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct EndedSessions {
+    /// Nothing is known about this id and higher ones.
+    pub below: SessionId,
+    /// Sessions that were live, or fenced and not yet settled.
+    pub except: BTreeSet<SessionId>,
+}
+
+impl EndedSessions {
+    /// Whether the session is known to have ended.
+    pub fn contains(&self, session: SessionId) -> bool {
+        session.is_some() && session < self.below && !self.except.contains(&session)
+    }
+    /// Returns the sessions that have ended according to either set.
+    pub fn union(&self, other: &EndedSessions) -> EndedSessions {
+        let listed = self.except.union(&other.except).copied();
+        let except = listed.filter(|s| !self.contains(*s) && !other.contains(*s)).collect();
+        EndedSessions { below: self.below.max(other.below), except }
+    }
 }
 
 /// Messages from a chunk server to a metadata server.
@@ -326,5 +350,19 @@ pub enum MdsToCs {
         addr: String,
         /// The other process's host.
         host: String,
+    },
+    /// Lets the server replace its entries for single sessions. Sent periodically from feature level 3.
+    SessionsEnded(EndedSessions),
+    /// `RegisterOk` from feature level 3, where `blocked` lacks the retired sessions. Both lists are in one message so
+    /// that the server cannot start serving with only one of them.
+    Registered {
+        incarnation: Incarnation,
+        term: Term,
+        leader: MdsId,
+        blocked: Vec<(SessionId, LeaseEpoch)>,
+        low_water: SessionId,
+        absent_mark: ChunkId,
+        servers: Vec<(NodeId, String)>,
+        ended: EndedSessions,
     },
 }

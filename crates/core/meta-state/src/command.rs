@@ -360,6 +360,19 @@ pub enum Command {
         /// Time of the command.
         time: i64,
     },
+    /// Removes those of the sessions that are settled, wherever the low-water mark is. Outcome: `Done`.
+    RetireSessions {
+        /// The sessions to remove.
+        sessions: Vec<SessionId>,
+    },
+    /// Records the chunk servers that have blocked a session, unless it is settled or already has witnesses. Outcome:
+    /// `Done`.
+    WitnessFence {
+        /// The blocked session.
+        session: SessionId,
+        /// The servers that have acknowledged its fence.
+        servers: Vec<CsId>,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -394,6 +407,7 @@ impl Command {
             | Command::SetMdsAddress { .. }
             | Command::SkipChunkIds { .. }
             | Command::Salvage { .. } => 2,
+            Command::RetireSessions { .. } | Command::WitnessFence { .. } => crate::SESSION_RETIREMENT_LEVEL,
             _ => 0,
         }
     }

@@ -40,7 +40,7 @@ pub use reap::REMOVE_CHUNKS_MAX;
 pub use restores::Restore;
 pub use router::{Applied, State};
 pub use salvage::{AHEAD_KEY_PREFIX, RestoreRequest, clock_id};
-pub use sessions::{Block, SLOTS, Session};
+pub use sessions::{Block, SESSION_RETIREMENT_LEVEL, SLOTS, Session};
 pub use settings::{Cluster, SETTING_MAX};
 pub use snapshot::{LoadError, SNAPSHOT_HEADER_LEN, SNAPSHOT_VERSION, SnapshotCursor, SnapshotLoader};
 pub use table::RowError;

@@ -269,9 +269,17 @@ impl<K: Kv> State<K> {
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, Session)> {
         sessions::all(&self.kv)
     }
-    /// Returns the blocked sessions at or above the low-water mark, in id order.
+    /// Returns the blocked sessions that are not yet retired, in id order.
     pub fn blocked(&self) -> impl Iterator<Item = (SessionId, Block)> {
         self.sessions.blocked()
+    }
+    /// Returns the sessions that are closed, settled or retired.
+    pub fn ended_sessions(&self) -> wire::server::EndedSessions {
+        self.sessions.ended(&self.kv)
+    }
+    /// Returns the chunk servers that had blocked an unsettled session when its fence was declared final, if it was.
+    pub fn fence_witnesses(&self, session: SessionId) -> Option<Vec<CsId>> {
+        sessions::witnesses(&self.kv, session)
     }
     /// Returns the low-water mark. Sessions below it are rejected.
     pub fn low_water(&self) -> SessionId {

@@ -249,7 +249,18 @@ impl<K: Kv> State<K> {
                 settings::raise_level(kv, *level);
                 Outcome::Done
             }
-            Command::LowWater { session } => Outcome::LowWater(self.sessions.raise_low_water(kv, *session)),
+            Command::LowWater { session } => {
+                let _removed = self.sessions.raise_low_water(kv, *session);
+                Outcome::LowWater(sessions::low_water(kv))
+            }
+            Command::RetireSessions { sessions } => {
+                let _removed = self.sessions.retire(kv, sessions);
+                Outcome::Done
+            }
+            Command::WitnessFence { session, servers } => {
+                sessions::record_witnesses(kv, *session, servers);
+                Outcome::Done
+            }
             Command::RecordEvent { time, record } => {
                 events::record(kv, *time, record.clone());
                 Outcome::Done

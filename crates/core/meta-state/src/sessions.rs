@@ -2,14 +2,18 @@
 
 use crate::kv::Kv;
 use crate::outcome::{Refused, SessionRefusal};
-use crate::table::{self, COUNTER_END, KeyBuf, KeyReader, Row, RowError, SESSION, SLOT, system};
+use crate::table::{self, COUNTER_END, FENCE_WITNESSES, KeyBuf, KeyReader, Row, RowError, SESSION, SLOT, system};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Incarnation, LeaseEpoch, OpId, SessionId};
+use types::{CsId, Incarnation, LeaseEpoch, OpId, SessionId};
 use wire::names::{MetaError, MetaOutcome};
+use wire::server::EndedSessions;
 
 /// Number of slots per session. This limits both the operations in flight and the cached replies.
 pub const SLOTS: u16 = 64;
+
+/// The feature level from which sessions are retired above the low-water mark, and fences have witnesses.
+pub const SESSION_RETIREMENT_LEVEL: u16 = 3;
 
 /// The fence that ended a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,6 +49,10 @@ struct SlotRow {
 }
 impl Row for SlotRow {}
 
+#[derive(Serialize, Deserialize)]
+struct WitnessRow(Vec<CsId>);
+impl Row for WitnessRow {}
+
 /// The result of checking an operation against its session and the reply cache.
 #[derive(Debug)]
 pub enum Admission {
@@ -72,6 +80,9 @@ pub struct Sessions {
 fn key(s: SessionId) -> KeyBuf {
     KeyBuf::table(SESSION).u64(s.0)
 }
+fn witness_key(s: SessionId) -> KeyBuf {
+    KeyBuf::table(FENCE_WITNESSES).u64(s.0)
+}
 fn slots(s: SessionId) -> KeyBuf {
     KeyBuf::table(SLOT).u64(s.0)
 }
@@ -88,6 +99,10 @@ impl Sessions {
         table::read_all::<SlotRow, K>(kv, SLOT, |mut k, _| {
             k.u64()?;
             k.u16()?;
+            k.end(())
+        })?;
+        table::read_all::<WitnessRow, K>(kv, FENCE_WITNESSES, |mut k, _| {
+            k.u64()?;
             k.end(())
         })?;
         Ok(x)
@@ -188,6 +203,7 @@ impl Sessions {
         let block = s.block.as_mut().ok_or(Refused::SessionLive)?;
         block.settled = true;
         self.write(kv, id, &s);
+        kv.delete(&witness_key(id));
         Ok(())
     }
 
@@ -204,32 +220,46 @@ impl Sessions {
     }
 
     /// Raises the low-water mark towards `to`, stopping at the first pinned session, and removes the settled sessions
-    /// below it. Returns the new mark.
-    pub fn raise_low_water<K: Kv>(&mut self, kv: &mut K, to: SessionId) -> SessionId {
+    /// below it. Returns the removed sessions.
+    pub fn raise_low_water<K: Kv>(&mut self, kv: &mut K, to: SessionId) -> Vec<SessionId> {
         let next = SessionId(table::counter(kv, system::NEXT_SESSION, 1));
-        let old = low_water(kv);
-        let bound = self.pinned.first().copied().unwrap_or(next).min(next);
-        let new = to.min(bound).max(old);
-        if new > old {
-            table::set_counter(kv, system::LOW_WATER, new.0);
-            let kept = self.blocked.split_off(&new);
-            for id in std::mem::replace(&mut self.blocked, kept).into_keys() {
-                kv.delete(&key(id));
+        let new = to.min(self.pinned.first().copied().unwrap_or(next)).min(next);
+        if new <= low_water(kv) {
+            return Vec::new();
+        }
+        table::set_counter(kv, system::LOW_WATER, new.0);
+        let below: Vec<SessionId> = self.blocked.range(..new).map(|(id, _)| *id).collect();
+        self.retire(kv, &below)
+    }
+
+    /// Removes those of `ids` that are settled, and returns them.
+    pub fn retire<K: Kv>(&mut self, kv: &mut K, ids: &[SessionId]) -> Vec<SessionId> {
+        let mut removed = Vec::new();
+        for id in ids {
+            if !self.pinned.contains(id) && self.blocked.remove(id).is_some() {
+                kv.delete(&key(*id));
+                removed.push(*id);
             }
         }
-        new
+        removed
+    }
+
+    /// Returns the sessions that are closed, settled or retired.
+    pub fn ended<K: Kv>(&self, kv: &K) -> EndedSessions {
+        EndedSessions { below: SessionId(table::counter(kv, system::NEXT_SESSION, 1)), except: self.pinned.clone() }
     }
 
     /// Removes all sessions, and continues at id `next`. Chunk servers reject every earlier session.
     pub fn end_all<K: Kv>(&mut self, kv: &mut K, next: SessionId) {
         table::delete_prefix(kv, &[SESSION]);
         table::delete_prefix(kv, &[SLOT]);
+        table::delete_prefix(kv, &[FENCE_WITNESSES]);
         table::set_counter(kv, system::NEXT_SESSION, next.0);
         table::set_counter(kv, system::LOW_WATER, next.0);
         *self = Sessions::default();
     }
 
-    /// Returns the blocked sessions at or above the low-water mark, in id order.
+    /// Returns the blocked sessions that are not yet retired, in id order.
     pub fn blocked(&self) -> impl Iterator<Item = (SessionId, Block)> + '_ {
         self.blocked.iter().map(|(s, b)| (*s, *b))
     }
@@ -273,8 +303,28 @@ impl Sessions {
                 return Err(format!("slot {slot} of session {id} is out of range, or the session is not live"));
             }
         }
+        for (k, _) in table::scan::<WitnessRow, K>(kv, &[FENCE_WITNESSES]) {
+            let id = SessionId(KeyReader::new(&k).u64().unwrap_or_default());
+            if self.blocked.get(&id).is_none_or(|b| b.settled) {
+                return Err(format!("session {id} has witnesses, but no fence in progress"));
+            }
+        }
         Ok(())
     }
+}
+
+/// Records the witnesses of an unsettled fence. The first list stands, because a server that acknowledges the fence
+/// later may have accepted records in the meantime.
+pub fn record_witnesses<K: Kv>(kv: &mut K, id: SessionId, servers: &[CsId]) {
+    let is_unsettled = get(kv, id).and_then(|s| s.block).is_some_and(|b| !b.settled);
+    if is_unsettled && witnesses(kv, id).is_none() {
+        table::put(kv, &witness_key(id), &WitnessRow(servers.to_vec()));
+    }
+}
+
+/// Returns the witnesses of an unsettled fence, if it has any.
+pub fn witnesses<K: Kv>(kv: &K, id: SessionId) -> Option<Vec<CsId>> {
+    table::get::<WitnessRow, K>(kv, &witness_key(id)).map(|row| row.0)
 }
 
 /// Returns a live or blocked session.
@@ -323,6 +373,41 @@ mod tests {
         LeaseEpoch::new(Term(1), n)
     }
 
+    fn raise(x: &mut Sessions, kv: &mut MemoryKv, to: SessionId) -> SessionId {
+        x.raise_low_water(kv, to);
+        low_water(kv)
+    }
+
+    #[test]
+    fn only_settled_sessions_are_retired_and_they_stay_ended() {
+        let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
+        let s: Vec<_> = (1..=4).map(|i| x.open_session(&mut kv, Incarnation(i), false, 0).unwrap()).collect();
+        x.block(&mut kv, s[1], e(1), 0).unwrap();
+        x.block(&mut kv, s[2], e(2), 0).unwrap();
+        x.settle(&mut kv, s[2]).unwrap();
+        x.close(&mut kv, s[3]).unwrap();
+        assert_eq!(x.retire(&mut kv, &s), [s[2]]);
+        assert_eq!(get(&kv, s[2]), None);
+        assert_eq!(s.iter().map(|id| x.ended(&kv).contains(*id)).collect::<Vec<_>>(), [false, false, true, true]);
+        assert!(!x.ended(&kv).contains(SessionId(5)), "the next session");
+        x.check(&kv).unwrap();
+    }
+
+    #[test]
+    fn the_first_witnesses_stand_until_the_session_is_settled() {
+        let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
+        let s = x.open_session(&mut kv, Incarnation(1), false, 0).unwrap();
+        record_witnesses(&mut kv, s, &[CsId(1)]);
+        assert_eq!(witnesses(&kv, s), None, "the session is live");
+        x.block(&mut kv, s, e(1), 0).unwrap();
+        record_witnesses(&mut kv, s, &[CsId(2)]);
+        record_witnesses(&mut kv, s, &[CsId(2), CsId(3)]);
+        assert_eq!(witnesses(&kv, s), Some(vec![CsId(2)]));
+        x.check(&kv).unwrap();
+        x.settle(&mut kv, s).unwrap();
+        assert_eq!(witnesses(&kv, s), None);
+    }
+
     #[test]
     fn one_session_per_incarnation() {
         let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
@@ -351,10 +436,10 @@ mod tests {
         let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
         let s: Vec<_> = (1..=4).map(|i| x.open_session(&mut kv, Incarnation(i), false, 0).unwrap()).collect();
         x.block(&mut kv, s[0], e(1), 0).unwrap();
-        assert_eq!(x.raise_low_water(&mut kv, s[3]), s[0]);
+        assert_eq!(raise(&mut x, &mut kv, s[3]), s[0]);
         assert_eq!(x.settle(&mut kv, s[1]), Err(Refused::SessionLive));
         x.settle(&mut kv, s[0]).unwrap();
-        assert_eq!(x.raise_low_water(&mut kv, s[3]), s[1]);
+        assert_eq!(raise(&mut x, &mut kv, s[3]), s[1]);
         assert_eq!(get(&kv, s[0]), None);
         assert_eq!(x.settle(&mut kv, s[0]), Ok(()), "a removed session counts as settled");
         x.block(&mut kv, s[1], e(2), 0).unwrap();
@@ -363,17 +448,13 @@ mod tests {
         assert!(x.blocked().next().unwrap().1.settled, "the same fence again changes nothing");
         x.block(&mut kv, s[1], e(3), 0).unwrap();
         assert!(!x.blocked().next().unwrap().1.settled, "a new fence has to be settled again");
-        assert_eq!(x.raise_low_water(&mut kv, s[3]), s[1]);
+        assert_eq!(raise(&mut x, &mut kv, s[3]), s[1]);
         x.settle(&mut kv, s[1]).unwrap();
         x.close(&mut kv, s[2]).unwrap();
-        assert_eq!(x.raise_low_water(&mut kv, SessionId::GROUP), s[3]);
-        assert_eq!(x.raise_low_water(&mut kv, s[0]), s[3], "the mark never decreases");
+        assert_eq!(raise(&mut x, &mut kv, SessionId::GROUP), s[3]);
+        assert_eq!(raise(&mut x, &mut kv, s[0]), s[3], "the mark never decreases");
         x.close(&mut kv, s[3]).unwrap();
-        assert_eq!(
-            x.raise_low_water(&mut kv, SessionId::GROUP),
-            SessionId(5),
-            "the mark never passes the next session id"
-        );
+        assert_eq!(raise(&mut x, &mut kv, SessionId::GROUP), SessionId(5), "the mark never passes the next session id");
         x.check(&kv).unwrap();
     }
 

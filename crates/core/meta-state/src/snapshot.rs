@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 22] = [
+    const KNOWN: [u8; 23] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -280,6 +280,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::CHUNK_GAP,
         table::LOST_CHUNK,
         table::REPORTED_FILE,
+        table::FENCE_WITNESSES,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

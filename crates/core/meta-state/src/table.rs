@@ -54,6 +54,8 @@ pub const CHUNK_GAP: u8 = 22;
 pub const LOST_CHUNK: u8 = 23;
 /// File that may be stale or incomplete: [ino]. Feature level 2.
 pub const REPORTED_FILE: u8 = 24;
+/// Witnesses of the fence of a session that is not yet settled: [session]. Feature level 3.
+pub const FENCE_WITNESSES: u8 = 25;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -192,6 +192,11 @@ fn the_golden_snapshot_covers_every_table() {
 fn command_encoding_is_stable() {
     let hex = |c: Command| c.encode().iter().map(|b| format!("{b:02x}")).collect::<String>();
     assert_eq!(hex(Command::Event { time: -1, text: "ab".into() }), "010f01026162");
+    assert_eq!(hex(Command::RetireSessions { sessions: vec![types::SessionId(5)] }), "011d0105");
+    assert_eq!(
+        hex(Command::WitnessFence { session: types::SessionId(5), servers: vec![types::CsId(7)] }),
+        "011e050107"
+    );
     assert_eq!(hex(Command::LowWater { session: types::SessionId(300) }), "0112ac02");
     assert_eq!(
         hex(Command::Batch(vec![

@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use marks::mark;
 use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, LeaseEpoch, ReplicaId, Seq, SessionId};
+use wire::server::EndedSessions;
 use wire::{RecordRange, Refusal, ReplicaReport, ReplicaRequest, WriteHeader, flags};
 
 /// The kind of access that a request needs.
@@ -78,7 +79,12 @@ pub struct ReplicaContext<'a> {
 
 /// Whether the session is permanently blocked.
 pub fn is_blocked(server: &ServerState, session: SessionId) -> bool {
-    session != SessionId::GROUP && (session < server.low_water || server.blocked.contains_key(&session))
+    session != SessionId::GROUP && (has_ended(server, session) || server.blocked.contains_key(&session))
+}
+
+/// Whether the session is refused without an entry of its own.
+pub fn has_ended(server: &ServerState, session: SessionId) -> bool {
+    session < server.low_water || server.ended.contains(session)
 }
 
 /// Extracts the common request fields from a write header.
@@ -150,6 +156,16 @@ impl ReplicaContext<'_> {
         };
         let read_lease = !matches!(access, Access::PeerRead) && req.session != SessionId::GROUP;
         Ok(Verdict { create: false, becomes_member, act, grants_read_lease: read_lease && agrees })
+    }
+
+    /// Checks the shared writer on whose behalf a write proxy sent a record. After a leader change, the leader no longer
+    /// knows which proxies to recall before it blocks a session.
+    pub fn admit_shared_writer(&self, h: &WriteHeader) -> Result<(), Refusal> {
+        if h.op.session.is_some() && self.is_session_blocked(h.op.session) && self.rules.blocked_writers_refused {
+            mark!("member.refuse.ended-writer");
+            return Err(Refusal::Fenced);
+        }
+        Ok(())
     }
 
     /// A joining replica serves no reads. It accepts only writes, flushes and state queries of exactly its epoch.
@@ -393,8 +409,26 @@ pub fn store_watermarks(
     }
     server.low_water = server.low_water.max(low_water);
     server.absent_mark = server.absent_mark.max(absent_mark);
-    let low = server.low_water;
-    server.blocked.retain(|s, _| *s >= low);
-    server.fenced.retain(|s, _| *s >= low || !s.is_some());
+    drop_ended_entries(server);
     *server != before
+}
+
+/// Adds `ended` to the sessions that are known to have ended. Returns whether that replaced any entries. If not, the
+/// state need not be stored: the server has already blocked every session in `ended` that was fenced.
+pub fn store_ended(rules: &Rules, server: &mut ServerState, ended: &EndedSessions) -> bool {
+    let entries = |s: &ServerState| s.blocked.len() + s.fenced.len();
+    let before = entries(server);
+    server.ended = server.ended.union(ended);
+    drop_ended_entries(server);
+    if !rules.retired_stay_blocked {
+        server.ended = EndedSessions::default();
+    }
+    entries(server) < before
+}
+
+fn drop_ended_entries(server: &mut ServerState) {
+    let ServerState { blocked, fenced, low_water, ended, .. } = server;
+    let is_needed = |s: &SessionId| s >= low_water && !ended.contains(*s);
+    blocked.retain(|s, _| is_needed(s));
+    fenced.retain(|s, _| is_needed(s) || !s.is_some());
 }

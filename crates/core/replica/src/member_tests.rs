@@ -136,6 +136,23 @@ fn blocked_sessions_and_those_below_low_water_are_refused() {
     assert!(!store_watermarks(&mut server, &[], SessionId(2), ChunkId(1)), "watermarks never decrease");
 }
 #[test]
+fn ended_sessions_replace_entries_and_never_return() {
+    let ended = |below, except: &[u64]| wire::server::EndedSessions {
+        below: SessionId(below),
+        except: except.iter().copied().map(SessionId).collect(),
+    };
+    let mut server = ServerState::default();
+    server.blocked.extend([(SessionId(3), ep(1)), (SessionId(4), ep(2))]);
+    server.fenced.extend([(SessionId::NONE, ep(3)), (SessionId(2), ep(4)), (SessionId(5), ep(5))]);
+    assert!(store_ended(&Rules::ALL, &mut server, &ended(7, &[2, 4])));
+    assert_eq!(server.blocked.keys().collect::<Vec<_>>(), [&SessionId(4)]);
+    assert_eq!(server.fenced.keys().collect::<Vec<_>>(), [&SessionId::NONE, &SessionId(2)]);
+    assert!(!store_ended(&Rules::ALL, &mut server, &ended(6, &[2, 3, 4, 5])), "a delayed older message");
+    assert!(!store_ended(&Rules::ALL, &mut server, &ended(9, &[2, 4, 8])), "no entry is replaced");
+    let served: Vec<u64> = (1..=9).filter(|s| !is_blocked(&server, SessionId(*s))).collect();
+    assert_eq!(served, [2, 8, 9]);
+}
+#[test]
 fn stale_views_are_refused() {
     let r = ReplicaRequest { ver: ViewVer(1), ..req(4, 3) };
     assert_eq!(admit(&replica(), &r, W6), Err(Refusal::StaleView));

@@ -53,6 +53,16 @@ marks::switches! {
     merges_are_bounded,
     /// When a replica cannot take unacknowledged records, the next attempt rolls the other replicas back to it.
     failed_merges_roll_back,
+    /// Unconfirmed records of a session that has ended count only if every replica that replied has them.
+    ended_tails_roll_back,
+    /// A takeover keeps unconfirmed records of a fenced session only once a witness of that fence has replied.
+    witnesses_are_awaited,
+    /// A replica that takes the winner's data in a merge also takes its file size.
+    merges_carry_sizes,
+    /// A replica refuses a write proxy's record for a shared writer whose session is blocked.
+    blocked_writers_refused,
+    /// A chunk server refuses retired sessions, although it has no entries for them.
+    retired_stay_blocked,
     /// A writer whose lease was revoked gets the file back before any other session.
     revoked_writers_reclaim,
     /// A writer with unfinished writes declares its revoked lease to a new leader.

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, InodeId, LeaseEpoch, ReplicaId, Seq, SessionId, ViewVer};
 pub use wire::RecordRange;
+use wire::server::EndedSessions;
 use wire::{ReplicaReport, WriteHeader, flags};
 
 /// Maximum number of unacknowledged records per chunk, and therefore of records in a tail.
@@ -171,6 +172,11 @@ impl ReplicaState {
         if self.file.is_some() && self.last >= source.last {
             return;
         }
+        self.adopt_file_end(source);
+    }
+
+    /// Adopts the file and its size from the newest record of `source`.
+    pub fn adopt_file_end(&mut self, source: &ReplicaReport) {
         self.file = source.file;
         self.file_end = source.file_end;
         self.mtime = source.mtime;
@@ -256,4 +262,8 @@ pub struct ServerState {
     /// Chunk ids up to this one existed when the server last registered after a power loss. An absent initial replica
     /// of such a chunk counts as lost rather than empty.
     pub absent_mark: ChunkId,
+    /// Sessions that are refused without an entry in `blocked`. Unless it is the default, which it is below feature
+    /// level 3, it is stored after the other fields.
+    #[serde(skip)]
+    pub ended: EndedSessions,
 }

@@ -3,7 +3,7 @@
 use crate::state::{RecordRange, TAIL_BYTES_MAX};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use types::{LeaseEpoch, ReplicaId, Seq};
+use types::{LeaseEpoch, ReplicaId, Seq, SessionId};
 use wire::ReplicaReport;
 
 /// The highest record that some replica knows to be on all members.
@@ -35,6 +35,29 @@ pub fn fits_one_merge(ranges: &[RecordRange]) -> bool {
     bytes(ranges) <= TAIL_BYTES_MAX
 }
 
+/// The sessions that issued the records in a replica's tail: the lease holder, and the shared writers if it is a proxy.
+pub fn writers(report: &ReplicaReport) -> impl Iterator<Item = SessionId> {
+    let holder = (!report.tail.is_empty()).then_some(report.session);
+    let shared = report.ops.iter().filter(|op| op.record > report.stable).map(|op| op.op.session);
+    holder.into_iter().chain(shared).filter(|s| s.is_some() && *s != SessionId::GROUP)
+}
+
+/// Whether `shorter` provably holds a proper prefix of the records of `longer`. A replica with an older written epoch may
+/// instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `prefix`.
+fn is_prefix(shorter: &ReplicaReport, longer: &ReplicaReport, prefix: Seq) -> bool {
+    shorter.last < longer.last && (shorter.written == longer.written || shorter.last == prefix)
+}
+
+/// Returns the replica that holds the shortest prefix of the records of `best`, or `best` itself. Like every clean
+/// member, it has all acknowledged writes.
+pub fn shortest_prefix<'a>(
+    best: &'a ReplicaReport,
+    reports: impl Iterator<Item = &'a ReplicaReport> + Clone,
+) -> &'a ReplicaReport {
+    let prefix = common_prefix(reports.clone());
+    reports.filter(|r| is_prefix(r, best, prefix)).min_by_key(|r| r.last).unwrap_or(best)
+}
+
 /// A replica that could not take the winner's newer records, usually because its disk is full. Those records were never
 /// acknowledged or read, so the next attempt may roll the other replicas back to this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,11 +68,10 @@ pub struct Rollback {
 }
 
 impl Rollback {
-    /// Returns a rollback to `failed` if it provably holds a prefix of the winner's records. A replica with an older written
-    /// epoch may instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `prefix`.
+    /// Returns a rollback to `failed` if it provably holds a prefix of the winner's records.
     pub fn to(failed: &ReplicaReport, winner: &ReplicaReport, prefix: Seq) -> Option<Rollback> {
-        let is_prefix = failed.last < winner.last && (failed.written == winner.written || failed.last == prefix);
-        is_prefix.then_some(Rollback { copy: failed.replica, written: failed.written, last: failed.last })
+        let rollback = Rollback { copy: failed.replica, written: failed.written, last: failed.last };
+        is_prefix(failed, winner, prefix).then_some(rollback)
     }
     /// Whether `report` is that replica, unchanged.
     pub fn is_target(&self, report: &ReplicaReport) -> bool {
@@ -74,6 +96,16 @@ mod tests {
         let reports = [report(1, 0, 8), report(2, 8, 10)];
         let ranges = union_above(reports.iter(), common_prefix(reports.iter()), Seq(10));
         assert_eq!(ranges, [RecordRange { seq: Seq(10), offset: 9 * 4096, length: 8192 }]);
+    }
+
+    #[test]
+    fn the_shortest_prefix_skips_replicas_with_discarded_records() {
+        let last_of = |all: &[ReplicaReport]| shortest_prefix(&all[0], all.iter()).last.0;
+        assert_eq!(last_of(&[report(3, 10, 14), report(3, 10, 13), report(3, 9, 12)]), 12);
+        assert_eq!(last_of(&[report(3, 10, 14), report(3, 10, 13), report(1, 10, 11)]), 13);
+        assert_eq!(last_of(&[report(3, 10, 11), report(1, 10, 10)]), 10, "the first record of an epoch");
+        assert_eq!(last_of(&[report(3, 0, 1), report(0, 0, 0)]), 0, "the first record of a chunk");
+        assert_eq!(last_of(&[report(3, 10, 11), report(1, 10, 12)]), 11);
     }
 
     #[test]

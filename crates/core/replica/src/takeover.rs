@@ -118,6 +118,10 @@ pub trait Servers {
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId>;
     /// Whether every lease holder of the file has confirmed its revocation or has an expired session.
     fn have_holders_stopped(&self) -> bool;
+    /// Whether the session is blocked, closed or retired.
+    fn has_ended(&self, session: SessionId) -> bool;
+    /// The servers in service that had blocked the session when its fence was declared final, if it was.
+    fn witnesses(&self, session: SessionId) -> Vec<CsId>;
 }
 
 /// A takeover of one chunk under one epoch.
@@ -146,6 +150,10 @@ pub struct Takeover {
     sealed: Option<Seal>,
     /// A replica must be re-created, but fenced holders have not yet confirmed that they have stopped.
     waiting_for_holders: bool,
+    /// Sessions that have ended and have records in a tail. These may have arrived after the session was fenced.
+    ended: BTreeSet<SessionId>,
+    /// Only an unresponsive member can tell whether such records arrived in time.
+    waiting_for_witness: bool,
     retry: Retry,
 }
 
@@ -181,6 +189,8 @@ impl Takeover {
             suspects: Vec::new(),
             sealed: None,
             waiting_for_holders: false,
+            ended: BTreeSet::new(),
+            waiting_for_witness: false,
             retry: Retry::default(),
         }
     }
@@ -240,6 +250,7 @@ impl Takeover {
     /// Describes the current phase for status output.
     pub fn describe(&self) -> &'static str {
         match self.phase {
+            Phase::Fence if self.waiting_for_witness => "waiting for a member that can undo a fenced client's writes",
             Phase::Fence => "waiting for members to reply to the fence",
             Phase::AllocatingIds { .. } | Phase::Committing => "waiting for a commit",
             Phase::Replacing { .. } => "copying a surviving replica",
@@ -398,9 +409,24 @@ impl Takeover {
     fn winner(&self) -> &ReplicaReport {
         let rank = |r: &ReplicaReport| self.rank(r.written, r.last);
         let rollback = self.retry.rollback.and_then(|to| self.clean.values().find(|r| to.is_target(r)));
-        rollback
+        let best = rollback
             .or(self.clean.values().max_by_key(|r| rank(r)))
-            .expect("the winner is chosen only after at least one clean reply")
+            .expect("the winner is chosen only after at least one clean reply");
+        // A fenced session can still write to members that have not received its fence. The others lack those records.
+        let may_be_late = tails::writers(best).any(|s| self.ended.contains(&s));
+        if may_be_late && self.rules.ended_tails_roll_back {
+            return tails::shortest_prefix(best, self.clean.values());
+        }
+        best
+    }
+    /// Whether the winner has records of a fenced session, and the only members that were certain to refuse late
+    /// records of that session are among `silent`.
+    fn lacks_witness(&self, silent: &[Member], servers: &dyn Servers) -> bool {
+        let is_unwitnessed = |session: SessionId| {
+            let witnesses = servers.witnesses(session);
+            !witnesses.iter().any(|cs| self.has_clean_reply(*cs)) && silent.iter().any(|m| witnesses.contains(&m.cs))
+        };
+        self.rules.witnesses_are_awaited && !self.clean.is_empty() && tails::writers(self.winner()).any(is_unwitnessed)
     }
     /// The ranges in which the answering replicas may differ.
     fn ranges(&self) -> Vec<RecordRange> {
@@ -500,10 +526,14 @@ impl Takeover {
                 }
             }
         }
+        self.ended = self.clean.values().flat_map(tails::writers).filter(|s| servers.has_ended(*s)).collect();
         self.discard_unmergeable();
+        self.waiting_for_witness = self.lacks_witness(&silent, servers);
         let clear = self.clear_complete_replicas(now);
         if clear.is_some() {
             out.extend(clear.into_iter().flatten());
+        } else if self.waiting_for_witness {
+            mark!("takeover.waits-for-witness");
         } else if self.clean.len() >= self.min {
             out.extend(self.drop_members_or_merge(now));
         } else if all || waited >= WAIT_FOR_MEMBERS {
@@ -593,6 +623,9 @@ impl Takeover {
             .expect("the winner is a member");
         let ranges = self.ranges();
         mark!("takeover.merge");
+        if self.clean.values().any(|r| (r.written, r.last) > (written, last)) {
+            mark!("takeover.rolled-back");
+        }
         let waiting: BTreeSet<CsId> = self.clean.keys().copied().collect();
         self.since = now;
         self.sent = Nanos::ZERO;

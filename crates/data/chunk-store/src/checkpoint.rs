@@ -8,7 +8,7 @@
 use crate::config::Geometry;
 use crate::error::StoreError;
 use crate::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART};
-use crate::record::{take_ops, with_ops};
+use crate::record::{decode_trailing_ended, take_ops, with_ended, with_ops};
 use crate::store::{ChunkStore, Effects, Pending, Ticket};
 use crate::superblock::{SLOT, Superblock};
 use crate::table::Replica;
@@ -352,13 +352,22 @@ pub(crate) fn encode_state(
     const WHY: &str = "postcard can serialize every state";
     if !chunk.is_some() {
         // The first release ignores trailing bytes after the server state, so appending the lineage is compatible.
-        let bytes =
-            if lineage.is_empty() { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
-        return leaf::fragments(&bytes.expect(WHY));
+        let is_alone = lineage.is_empty() && !server.ended.below.is_some();
+        let bytes = if is_alone { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
+        return leaf::fragments(&with_ended(bytes.expect(WHY), server));
     }
     let Some(c) = replicas.get(&chunk) else { return Vec::new() };
     let item = StateItem { state: c.state.clone(), parts: parts_of(c) };
     leaf::fragments(&with_ops(postcard::to_allocvec(&item).expect(WHY), &c.state))
+}
+
+/// Decodes the server's state as written by [`encode_state`]. Returns `None` if it is corrupt.
+pub(crate) fn decode_server_state(bytes: &[u8]) -> Option<(ServerState, Lineage)> {
+    let (mut server, rest) = postcard::take_from_bytes::<ServerState>(bytes).ok()?;
+    let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+    // The next registration supplies the ended sessions again before anything is served.
+    server.ended = decode_trailing_ended(rest).unwrap_or_default();
+    Some((server, lineage))
 }
 
 /// Decodes a replica's state as written by [`encode_state`]. Returns `None` if it is corrupt.

@@ -3,7 +3,7 @@
 
 use crate::alloc::Alloc;
 use crate::cache::Cache;
-use crate::checkpoint::{Checkpoint, StateItem, decode_state, leaf_count, superblock_offset};
+use crate::checkpoint::{Checkpoint, StateItem, decode_server_state, decode_state, leaf_count, superblock_offset};
 use crate::config::{Geometry, OpenOptions, StoreConfig, map_name, segment_name};
 use crate::error::StoreError;
 use crate::journal_file;
@@ -436,10 +436,8 @@ impl ChunkStore {
             let units = parts.split_off(&UNIT_PARTS);
             let state = leaf::join(&parts);
             if !chunk.is_some() {
-                match state.as_deref().and_then(|b| postcard::take_from_bytes(b).ok()) {
-                    Some((s, rest)) => {
-                        (self.server, self.lineage) = (s, postcard::from_bytes(rest).unwrap_or_default())
-                    }
+                match state.as_deref().and_then(decode_server_state) {
+                    Some(stored) => (self.server, self.lineage) = stored,
                     None => {
                         report.events.push("the stored server state is corrupt".into());
                         report.replicas_lost = true;

@@ -5,6 +5,7 @@ use replica::ops::{OPS_MAX, Ops};
 use replica::state::{ReplicaState, ServerState};
 use serde::{Deserialize, Serialize};
 use types::{BLOCK, BLOCKS_PER_UNIT};
+use wire::server::EndedSessions;
 use wire::{CompletedOp, WriteHeader, WriteKind, flags};
 
 /// A range of blocks that a patch overwrites.
@@ -84,6 +85,21 @@ pub(crate) fn take_ops(rest: &[u8]) -> Option<Ops> {
     if rest.is_empty() { Some(Ops::default()) } else { decode_trailing_ops(rest) }
 }
 
+/// Appends the ended sessions recorded in `server`, if any, to `bytes`. There are none below feature level 3.
+pub(crate) fn with_ended(bytes: Vec<u8>, server: &ServerState) -> Vec<u8> {
+    if !server.ended.below.is_some() {
+        return bytes;
+    }
+    postcard::to_extend(&server.ended, bytes).expect("postcard can serialize every set of sessions")
+}
+/// Decodes what [`with_ended`] appended. Returns `None` if it is malformed or would not have been stored.
+pub(crate) fn decode_trailing_ended(rest: &[u8]) -> Option<EndedSessions> {
+    match postcard::take_from_bytes::<EndedSessions>(rest) {
+        Ok((ended, [])) if ended.below.is_some() => Some(ended),
+        _ => None,
+    }
+}
+
 /// Maximum number of blocks in a chunk.
 pub(crate) const BLOCKS_MAX: u32 = (1 << types::CHUNK_LOG2_MAX) / BLOCK;
 
@@ -94,10 +110,11 @@ impl Ext {
             Ext::default()
         } else {
             let (mut e, rest) = postcard::take_from_bytes::<Ext>(bytes).map_err(|_| "extension")?;
-            match (&mut e.state, rest.is_empty()) {
-                (_, true) => {}
-                (Some(s), false) => s.ops = decode_trailing_ops(rest).ok_or("extension length")?,
-                (None, false) => return Err("extension length"),
+            match (&mut e.state, &mut e.server) {
+                _ if rest.is_empty() => {}
+                (Some(s), _) => s.ops = decode_trailing_ops(rest).ok_or("extension length")?,
+                (None, Some(s)) => s.ended = decode_trailing_ended(rest).ok_or("extension length")?,
+                (None, None) => return Err("extension length"),
             }
             e
         };
@@ -136,7 +153,8 @@ impl Ext {
     pub fn encode(&self) -> Vec<u8> {
         let bytes = postcard::to_allocvec(self);
         let bytes = bytes.expect("postcard can serialize every extension into a growable vector");
-        self.state.iter().fold(bytes, with_ops)
+        let bytes = self.state.iter().fold(bytes, with_ops);
+        self.server.iter().fold(bytes, with_ended)
     }
     /// Returns the number of data blocks in all spans.
     pub fn data_blocks(&self) -> u32 {

@@ -14,7 +14,7 @@ pub(crate) fn horizon(store: &ChunkStore, term: Term) -> Horizon {
         chunk: ChunkId::NONE,
         epoch: fences().map(|(_, epoch)| *epoch).max().unwrap_or(LeaseEpoch::NONE),
         term,
-        session: SessionId(server.low_water.0.saturating_sub(1)),
+        session: SessionId(server.low_water.max(server.ended.below).0.saturating_sub(1)),
     };
     let mut note_session = |session: SessionId| {
         if session != SessionId::GROUP {

@@ -7,8 +7,10 @@ use crate::takeover::Clear;
 use host::disk::Tag;
 use host::node::Effects;
 use replica::lineage::is_tracked;
-use replica::member::store_watermarks;
-use types::{ChunkId, LeaseEpoch, MdsId, Nanos, NodeId, ReplicaId, SessionId, Term};
+use replica::member::{store_ended, store_watermarks};
+use replica::state::ServerState;
+use types::{ChunkId, Incarnation, LeaseEpoch, MdsId, Nanos, NodeId, ReplicaId, SessionId, Term};
+use wire::server::EndedSessions;
 use wire::{CsToMds, MdsToCs, Msg};
 
 /// Interval between heartbeats, and between registration attempts.
@@ -55,6 +57,18 @@ struct Inventory {
     copies: Vec<(ChunkId, ReplicaId)>,
     part: usize,
     resend_at: Nanos,
+}
+
+/// The fields of `RegisterOk` or `Registered`.
+struct Registration {
+    incarnation: Incarnation,
+    term: Term,
+    leader: MdsId,
+    blocked: Vec<(SessionId, LeaseEpoch)>,
+    low_water: SessionId,
+    absent_mark: ChunkId,
+    servers: Vec<(NodeId, String)>,
+    ended: EndedSessions,
 }
 
 impl MdsLink {
@@ -248,26 +262,41 @@ impl ChunkServer {
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
         std::mem::take(&mut self.mds_link.mds_changed).then(|| self.mds_link.known.clone())
     }
-    /// Durably stores the watermarks and blocked sessions, if they changed or come from a registration.
-    fn store_watermarks(
-        &mut self,
-        blocked: &[(SessionId, LeaseEpoch)],
-        low_water: SessionId,
-        absent_mark: ChunkId,
-        then: ServerContinuation,
-    ) {
-        let mut s = self.store.server().clone();
-        let changed = store_watermarks(&mut s, blocked, low_water, absent_mark);
-        let registers = matches!(then, ServerContinuation::Registered);
-        if !changed && !registers {
+    /// Handles the leader's acceptance of a registration. Requests are served once its content is durable.
+    fn on_accepted(&mut self, now: Nanos, sender: MdsId, r: Registration, fx: &mut Effects) {
+        if r.incarnation != self.cfg.incarnation
+            || r.leader != sender
+            || self.rollback.is_marking()
+            || !self.mds_link.accept_term(r.term)
+        {
             return;
         }
-        // Store a registration even if it changes nothing, because the in-memory state may not be durable yet.
-        match self.set_server(s, then) {
-            Ok(()) => self.mds_link.storing |= registers,
-            Err(e) => {
-                self.handle_store_error(&e);
+        self.rollback.registered(r.term);
+        self.store.confirm_incarnation();
+        self.mds_link.last_reply = now;
+        self.update_addresses(r.servers, fx);
+        if self.mds_link.leader != Some(r.leader) {
+            self.mds_link.leader = Some(r.leader);
+            self.mds_link.next = now + HEARTBEAT_INTERVAL;
+        }
+        if !self.mds_link.storing {
+            let mut s = self.store.server().clone();
+            store_watermarks(&mut s, &r.blocked, r.low_water, r.absent_mark.max(self.rollback.absent_mark));
+            store_ended(&self.cfg.rules, &mut s, &r.ended);
+            // Store a registration even if it changes nothing, because the in-memory state may not be durable yet.
+            match self.set_server(s, ServerContinuation::Registered) {
+                Ok(()) => self.mds_link.storing = true,
+                Err(e) => _ = self.handle_store_error(&e),
             }
+        }
+    }
+    /// Applies `change` to the server's state, and stores the result if it returns true.
+    fn update_server(&mut self, change: impl FnOnce(&mut ServerState) -> bool) {
+        let mut s = self.store.server().clone();
+        if change(&mut s)
+            && let Err(e) = self.set_server(s, ServerContinuation::Nothing)
+        {
+            self.handle_store_error(&e);
         }
     }
 
@@ -280,24 +309,18 @@ impl ChunkServer {
         }
         match m {
             MdsToCs::RegisterOk { incarnation, term, leader, blocked, low_water, absent_mark, servers } => {
-                if !mine(incarnation)
-                    || leader != sender
-                    || self.rollback.is_marking()
-                    || !self.mds_link.accept_term(term)
-                {
-                    return;
-                }
-                self.rollback.registered(term);
-                self.store.confirm_incarnation();
-                let absent_mark = absent_mark.max(self.rollback.absent_mark);
-                self.mds_link.last_reply = now;
-                self.update_addresses(servers, fx);
-                if self.mds_link.leader != Some(leader) {
-                    self.mds_link.leader = Some(leader);
-                    self.mds_link.next = now + HEARTBEAT_INTERVAL;
-                }
-                if !self.mds_link.storing {
-                    self.store_watermarks(&blocked, low_water, absent_mark, ServerContinuation::Registered);
+                let ended = EndedSessions::default();
+                let r = Registration { incarnation, term, leader, blocked, low_water, absent_mark, servers, ended };
+                self.on_accepted(now, sender, r, fx);
+            }
+            MdsToCs::Registered { incarnation, term, leader, blocked, low_water, absent_mark, servers, ended } => {
+                let r = Registration { incarnation, term, leader, blocked, low_water, absent_mark, servers, ended };
+                self.on_accepted(now, sender, r, fx);
+            }
+            MdsToCs::SessionsEnded(ended) => {
+                if self.mds_link.leader == Some(sender) {
+                    let rules = self.cfg.rules;
+                    self.update_server(|s| store_ended(&rules, s, &ended));
                 }
             }
             MdsToCs::RolledBack { incarnation, round, position, absent_mark } => {
@@ -349,7 +372,7 @@ impl ChunkServer {
                     self.scrubber.paused = wire::jobs::Job::Scrub.pause_setting().value_in(&settings) == 1;
                     self.settings = settings;
                     self.update_addresses(servers, fx);
-                    self.store_watermarks(&[], low_water, ChunkId::NONE, ServerContinuation::Nothing);
+                    self.update_server(|s| store_watermarks(s, &[], low_water, ChunkId::NONE));
                 }
             }
             MdsToCs::Unknown { cs } => {

@@ -1,6 +1,6 @@
 //! Merges and replacements, in which a replica adopts the content of a takeover's winner.
 
-use crate::pull::{Phase, Pull, Purpose};
+use crate::pull::{Merge, Phase, Pull, Purpose};
 use crate::server::{ChunkServer, Continuation};
 use chunk_store::{Extent, StoreError};
 use host::node::Effects;
@@ -70,7 +70,8 @@ impl ChunkServer {
             }
             ConvergeVerdict::Done => {}
             ConvergeVerdict::Keep => {
-                let result = self.end_merge(c.chunk, c.epoch, c.last, &ranges, &c.ops, Vec::new(), reply);
+                let merge = Merge { last: c.last, ranges, ops: c.ops, winner: None };
+                let result = self.end_merge(c.chunk, c.epoch, &merge, Vec::new(), reply);
                 self.handle_merge_result(reply, c.chunk, c.copy, c.epoch, result, fx);
             }
             ConvergeVerdict::Pull => {
@@ -79,12 +80,10 @@ impl ChunkServer {
                 if running.is_some_and(|p| p.epoch == c.epoch && p.to == c.copy && merge(p)) {
                     return;
                 }
-                let (last, staged) = (c.last, Vec::new());
-                let purpose = Purpose::Converge { reply, last, ranges: ranges.clone(), ops: c.ops, staged };
+                let merge = Merge { last: c.last, ranges, ops: c.ops, winner: None };
+                let purpose = Purpose::Converge { reply, merge, staged: Vec::new() };
                 let req = fetch_request(c.chunk, c.copy, c.epoch);
-                let mut p = Pull::new(&req, vec![c.winner], purpose, Phase::Data);
-                p.plan(&ranges);
-                self.pulls.insert(c.chunk, p);
+                self.pulls.insert(c.chunk, Pull::new(&req, vec![c.winner], purpose, Phase::State));
             }
         }
     }
@@ -100,13 +99,14 @@ impl ChunkServer {
     /// merge.
     pub(crate) fn apply_merge(&mut self, chunk: ChunkId, fx: &mut Effects) {
         let Some(p) = self.pulls.remove(&chunk) else { return };
-        let Purpose::Converge { reply, last, ranges, ops, mut staged } = p.purpose else { return };
+        let Purpose::Converge { reply, merge, mut staged } = p.purpose else { return };
         let winner = match p.sources.first() {
             Some(w) => *w,
             None => return,
         };
         // A newer fence may have arrived while the pieces were being fetched.
-        match self.replica_context(chunk).check_converge(self.cfg.cs, p.epoch, p.to, winner, last, &ranges) {
+        match self.replica_context(chunk).check_converge(self.cfg.cs, p.epoch, p.to, winner, merge.last, &merge.ranges)
+        {
             ConvergeVerdict::Pull => {}
             ConvergeVerdict::Ignore => {
                 mark!("merge.overtaken");
@@ -115,23 +115,25 @@ impl ChunkServer {
             _ => return self.send_converged(reply, chunk, p.to, p.epoch, false, fx),
         }
         staged.sort_by_key(|e| e.offset);
-        let result = self.end_merge(chunk, p.epoch, last, &ranges, &ops, staged, reply);
+        let result = self.end_merge(chunk, p.epoch, &merge, staged, reply);
         self.handle_merge_result(reply, chunk, p.to, p.epoch, result, fx);
     }
-    #[allow(clippy::too_many_arguments)]
     fn end_merge(
         &mut self,
         chunk: ChunkId,
         epoch: LeaseEpoch,
-        last: Seq,
-        ranges: &[(u32, u32)],
-        ops: &[CompletedOp],
+        merge: &Merge,
         staged: Vec<Extent>,
         reply: NodeId,
     ) -> Result<(), StoreError> {
         let Some(c) = self.store.replica(chunk) else { return Err(StoreError::NoReplica(chunk)) };
-        let state = state_after_merge(&self.cfg.rules, c, epoch, last, ranges, ops);
-        self.patch(chunk, Some(state), staged, true, Some(last), Continuation::Converged { reply, epoch })?;
+        let mut state = state_after_merge(&self.cfg.rules, c, epoch, merge.last, &merge.ranges, &merge.ops);
+        // Otherwise the size in a discarded record would take effect when this replica wins a later takeover.
+        if let Some(winner) = merge.winner.as_ref().filter(|_| self.cfg.rules.merges_carry_sizes) {
+            state.adopt_file_end(winner);
+            state.session = winner.session;
+        }
+        self.patch(chunk, Some(state), staged, true, Some(merge.last), Continuation::Converged { reply, epoch })?;
         if let Some(l) = self.volatile_state(chunk) {
             l.resync = None;
         }

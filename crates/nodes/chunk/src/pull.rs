@@ -40,7 +40,17 @@ pub(crate) enum Purpose {
     /// A replacement requested by `reply`. Like a join, but it adopts all of the source's state.
     Replace { reply: NodeId, state: Option<ReplicaReport> },
     /// A merge requested by `reply`. All data is staged in memory and written as one record.
-    Converge { reply: NodeId, last: Seq, ranges: Vec<(u32, u32)>, ops: Vec<CompletedOp>, staged: Vec<Extent> },
+    Converge { reply: NodeId, merge: Merge, staged: Vec<Extent> },
+}
+
+/// What a merge changes in a replica's state.
+#[derive(Debug)]
+pub(crate) struct Merge {
+    pub last: Seq,
+    pub ranges: Vec<(u32, u32)>,
+    pub ops: Vec<CompletedOp>,
+    /// The winner's state, which has the file size. `None` until it has been fetched, and if nothing is pulled.
+    pub winner: Option<ReplicaReport>,
 }
 
 /// The phase of a pull.
@@ -205,7 +215,7 @@ impl Pull {
                     self.next_source()?;
                 }
                 if self.until == Nanos::ZERO {
-                    if self.phase == Phase::State {
+                    if self.phase == Phase::State && !matches!(self.purpose, Purpose::Converge { .. }) {
                         if rate_limit.blocked_until(now).is_some() {
                             return Ok(());
                         }

@@ -548,7 +548,7 @@ impl ChunkServer {
         };
         fx.send.push((a.node, answer));
     }
-    /// Handles a source's state for a join or replacement. The source of a join must have all stable records.
+    /// Handles a source's state for a join, merge or replacement. The source of a join must have all stable records.
     pub(crate) fn on_source_state(
         &mut self,
         from: NodeId,
@@ -569,6 +569,11 @@ impl ChunkServer {
             (Some(r), Purpose::Replace { state, .. } | Purpose::Join { state }) => {
                 *state = Some(r);
                 p.enter(Phase::List);
+            }
+            (Some(r), Purpose::Converge { merge, .. }) => {
+                merge.winner = Some(r);
+                let ranges = merge.ranges.clone();
+                p.plan(&ranges);
             }
             _ => {
                 if let Err(why) = p.next_source() {

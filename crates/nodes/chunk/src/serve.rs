@@ -74,7 +74,8 @@ impl ChunkServer {
         let h = msg.header;
         let req = write_request(&h);
         let requester = Requester::new(from, &req);
-        let verdict = match self.admit(&req, Access::Write { seq: h.seq }) {
+        let verdict = self.admit(&req, Access::Write { seq: h.seq });
+        let verdict = match verdict.and_then(|v| self.replica_context(h.chunk).admit_shared_writer(&h).map(|()| v)) {
             Ok(v) => v,
             Err(r) => {
                 self.send_ack(now, &requester, Some(r), fx);

@@ -4,7 +4,7 @@ use crate::server::{ChunkServer, Continuation, FenceWait, ServerContinuation, Se
 use host::node::Effects;
 use marks::mark;
 use replica::leader_commands::{ClearVerdict, FenceVerdict};
-use replica::member::{lost_report, needs_fence_report, report, store_fence};
+use replica::member::{has_ended, lost_report, needs_fence_report, report, store_fence};
 use replica::state::ReplicaState;
 use types::{ChunkId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId};
 use wire::{CsToMds, Msg, ReplicaReport};
@@ -43,7 +43,7 @@ impl ChunkServer {
             return;
         }
         let known = self.store.server().blocked.get(&session).is_some_and(|e| *e >= epoch)
-            || session < self.store.server().low_water;
+            || has_ended(self.store.server(), session);
         // A blocked session gets no new read leases, so only the existing ones have to expire.
         let until = self.read_leases.fence_reply_time(session, &self.cfg.rules);
         if !known {

@@ -318,6 +318,8 @@ pub(crate) struct Leader {
     /// The last record of each chunk, where it is known to be on all members.
     pub lasts: BTreeMap<ChunkId, Seq>,
     pub fences: BTreeMap<SessionId, SessionFence>,
+    pub final_fences: crate::fencing::FinalFences,
+    pub retirement: crate::retirement::Retirement,
     pub takeovers: BTreeMap<ChunkId, Running>,
     pub takeover_queue: crate::chunk_queue::ChunkQueue,
     pub delayed_takeovers: BTreeMap<ChunkId, DelayedTakeover>,
@@ -384,6 +386,8 @@ impl Leader {
             dirty: BTreeSet::new(),
             lasts: BTreeMap::new(),
             fences: BTreeMap::new(),
+            final_fences: Default::default(),
+            retirement: crate::retirement::Retirement::new(now),
             takeovers: BTreeMap::new(),
             takeover_queue: Default::default(),
             delayed_takeovers: BTreeMap::new(),
@@ -505,5 +509,13 @@ impl Servers for ServersFor<'_> {
     }
     fn have_holders_stopped(&self) -> bool {
         self.holders_gone
+    }
+    fn has_ended(&self, session: SessionId) -> bool {
+        self.placing.state.session(session).is_none_or(|s| s.block.is_some())
+    }
+    fn witnesses(&self, session: SessionId) -> Vec<CsId> {
+        let state = self.placing.state;
+        let in_service = |cs: &CsId| !matches!(state.admin_state(*cs), AdminState::Releasing | AdminState::Dropped);
+        state.fence_witnesses(session).into_iter().flatten().filter(in_service).collect()
     }
 }

@@ -4,8 +4,9 @@
 //! - Log: [`propose`] submits commands and handles their outcomes, [`members`] changes the Raft membership,
 //!   [`snapshots`] compacts the log, [`divergence`] compares the servers' states, and [`log_scrub`] verifies the log on
 //!   disk.
-//! - Clients: [`session`] attaches and fences sessions, [`lease`] grants and recalls leases, [`maps`] locates and
-//!   allocates chunks, and [`namespace`] prepares namespace operations.
+//! - Clients: [`session`] attaches and fences sessions, [`fencing`] makes fences final, [`retirement`] removes fenced
+//!   sessions, [`lease`] grants and recalls leases, [`maps`] locates and allocates chunks, and [`namespace`] prepares
+//!   namespace operations.
 //! - Chunks: [`views`] changes views, [`witnesses`] evaluates complaints about members, [`recovery`] decides which
 //!   chunks gain or lose replicas, and [`joins`] and [`takeovers`] carry that out. [`placing`] chooses servers,
 //!   [`throttle`] limits the rate, [`jobs`] tracks progress, and [`suspects`] checks idle chunks.
@@ -26,6 +27,7 @@ mod disks;
 mod divergence;
 mod event_history;
 mod failures;
+mod fencing;
 mod health;
 mod integrity;
 mod jobs;
@@ -45,6 +47,7 @@ mod placing;
 mod propose;
 mod reclaim;
 mod recovery;
+mod retirement;
 mod revoke;
 mod salvage;
 mod server;
@@ -113,6 +116,8 @@ pub struct HostOptions {
     pub backup_token: Option<BackupToken>,
     /// The size of the log below which no snapshot is taken, in bytes.
     pub log_bytes_min: u64,
+    /// How long after its fence a settled session is retired.
+    pub session_retention: Nanos,
 }
 
 impl Default for HostOptions {
@@ -123,6 +128,7 @@ impl Default for HostOptions {
             directory: String::new(),
             backup_token: None,
             log_bytes_min: snapshots::LOG_BYTES_MIN,
+            session_retention: retirement::SESSION_RETENTION,
         }
     }
 }
@@ -433,6 +439,7 @@ impl MetaServer {
     fn sweep(&mut self, fx: &mut Effects) {
         self.sweep_shares();
         self.sweep_sessions(fx);
+        fencing::sweep(self);
         self.sweep_servers(fx);
         salvage::sweep(self, fx);
         if salvage::is_held(self) {
@@ -442,6 +449,7 @@ impl MetaServer {
             self.sweep_joins(fx);
             self.expire_complaints();
             self.sweep_recovery(fx);
+            retirement::sweep(self, fx);
         }
         capacity::sweep(self, fx);
         self.sweep_throttle();

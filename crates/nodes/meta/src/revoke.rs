@@ -35,6 +35,7 @@ impl MetaServer {
         let (whom, by) = (self.session_description(session), self.session_description(request.session));
         let event = meta_state::messages::session_revoked(session, whom, by).about(session);
         self.block(session, fx);
+        crate::fencing::make_final(self, session);
         self.propose_event(event);
     }
 

@@ -8,7 +8,7 @@ use crate::disks;
 use crate::leader::Server;
 use crate::limits::{DELETES_MAX, PROBE_TIMEOUT, SLOW_DURATION, SLOW_FACTOR, SLOW_TTL, SLOW_US};
 use crate::propose::OnApply;
-use crate::{salvage, takeovers};
+use crate::{retirement, salvage, takeovers};
 use host::node::Effects;
 use marks::mark;
 use meta_state::{AdminState, Command, Outcome, RegisterResult};
@@ -218,14 +218,11 @@ impl MetaServer {
             }
         }
         let leader = self.cfg.id;
-        let m = MdsToCs::RegisterOk {
-            incarnation,
-            term,
-            leader,
-            blocked,
-            low_water,
-            absent_mark,
-            servers: servers.clone(),
+        let m = match retirement::ended_sessions(&self.state) {
+            Some(ended) => {
+                MdsToCs::Registered { incarnation, term, leader, blocked, low_water, absent_mark, servers, ended }
+            }
+            None => MdsToCs::RegisterOk { incarnation, term, leader, blocked, low_water, absent_mark, servers },
         };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
         // Send the server's current address to all clients.

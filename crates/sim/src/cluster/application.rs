@@ -473,6 +473,7 @@ impl App for Application {
                 AdminOp::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
                 AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
                 AdminOp::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
+                AdminOp::EndSession(session) => MetaOp::EndSession { session: types::SessionId(session) },
                 AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
                 AdminOp::SetReplicas(ino, replicas) => {
                     let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };

@@ -7,6 +7,7 @@ mod corruption;
 mod digests;
 mod disasters;
 mod drains;
+mod fenced_hosts;
 mod fences;
 mod fixture;
 mod flushes;
@@ -46,6 +47,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(pages::all());
     all.extend(repairs::all());
     all.extend(fences::all());
+    all.extend(fenced_hosts::all());
     all.extend(flushes::all());
     all.extend(cases::all());
     all.extend(corruption::all());
@@ -368,6 +370,17 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("merges_are_bounded", "tails-of-killed-writers"),
     ("merges_are_bounded", "tails-beyond-one-merge"),
     ("failed_merges_roll_back", "merge-onto-a-full-disk"),
+    ("ended_tails_roll_back", "fenced-late-record"),
+    ("ended_tails_roll_back", "fenced-first-of-epoch"),
+    ("ended_tails_roll_back", "fenced-first-of-chunk"),
+    ("ended_tails_roll_back", "fenced-relayed"),
+    ("ended_tails_roll_back", "fenced-then-new-leader"),
+    ("ended_tails_roll_back", "fenced-shared-writer"),
+    ("merges_carry_sizes", "fenced-late-append"),
+    ("witnesses_are_awaited", "fenced-only-replica-left"),
+    ("witnesses_are_awaited", "fenced-witnesses-down"),
+    ("blocked_writers_refused", "fenced-shared-writer"),
+    ("retired_stay_blocked", "fenced-and-retired"),
     ("requests_are_bounded", "many-partial-writes"),
     ("requests_are_bounded", "deep-queues"),
     ("backlogs_are_reported", "behind-a-backlog"),

@@ -13,6 +13,7 @@ use meta_state::{Command, MemoryKv, Outcome, State};
 use replica::rules::Rules;
 use std::any::Any;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use types::{ClusterId, CsId, Incarnation, Layout, MdsId, Nanos, NodeId, OpId, SessionId};
 use wire::Msg;
 use wire::admin::{AdminMsg, Request};
@@ -23,6 +24,8 @@ use wire::names::MetaOp;
 pub const FIRST_CS: u32 = 1025;
 pub(super) const CLUSTER: ClusterId = ClusterId(0x5157_0001);
 const LOG_SEGMENT: u64 = 1 << 20;
+/// Short enough that sessions are retired within a run.
+const SESSION_RETENTION: Nanos = Nanos::from_secs(8);
 /// The sender of the requests to raise the feature level.
 const OPERATOR: NodeId = NodeId::Client(Incarnation(u64::MAX));
 const FINALIZE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
@@ -64,9 +67,9 @@ pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfi
     state.snapshot()
 }
 
-/// A metadata server, the set to which it reports ended sessions, the number of ended sessions at its last report, and
-/// the operator who upgrades the cluster.
-pub struct MetaActor(pub MetaServer, EndedSessions, usize, Upgrade);
+/// A metadata server, the set to which it reports ended sessions, the sessions that it has reported, and the
+/// operator who upgrades the cluster.
+pub struct MetaActor(pub MetaServer, EndedSessions, BTreeSet<u64>, Upgrade);
 
 /// The simulated upgrade.
 struct Upgrade {
@@ -115,11 +118,11 @@ pub fn start_metadata_server(
         rules: switches.rules,
         init: None,
     };
-    let server =
-        MetaServer::with_options(cfg, meta::HostOptions { log_bytes_min, ..Default::default() }, log, state, ctx.now);
+    let host = meta::HostOptions { log_bytes_min, session_retention: SESSION_RETENTION, ..Default::default() };
+    let server = MetaServer::with_options(cfg, host, log, state, ctx.now);
     let at = cluster_config.upgrade_at.unwrap_or(0);
     let upgrade = Upgrade { at, next_try: ctx.now, sends_whole_snapshots: at % 2 == 1 };
-    Ok(Box::new(MetaActor(server, over, 0, upgrade)))
+    Ok(Box::new(MetaActor(server, over, BTreeSet::new(), upgrade)))
 }
 
 /// A pace that runs a deep scrub and a light scrub every few seconds.
@@ -225,11 +228,8 @@ impl Node for MetaActor {
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.upgrade(now);
         self.0.settle(now, fx);
-        let blocked = self.0.state().blocked();
-        if self.2 != blocked.size_hint().0 {
-            self.2 = blocked.size_hint().0;
-            self.1.borrow_mut().extend(blocked.map(|(s, _)| s.0));
-        }
+        let blocked = self.0.state().blocked().map(|(s, _)| s.0);
+        self.1.borrow_mut().extend(blocked.filter(|s| self.2.insert(*s)));
     }
     fn deadline(&self) -> Nanos {
         self.0.deadline()

@@ -66,6 +66,11 @@ fn boxed(r: &Option<MemoryRing>) -> Option<Box<dyn Ring>> {
     r.as_ref().map(|r| Box::new(r.clone()) as Box<dyn Ring>)
 }
 
+/// Identifies a version of the server's state.
+fn server_key(s: &replica::state::ServerState) -> (u32, u64, u64) {
+    (0, s.absent_mark.0, (s.blocked.len() + s.ended.except.len()) as u64 + s.ended.below.0)
+}
+
 /// Runs workload `w` until `images` crash images have been taken and checked.
 pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, report: &mut Report) -> Res<()> {
     let mut rng = Rng::new(seed);
@@ -250,7 +255,10 @@ impl Sim<'_> {
                 while s.blocked.len() > 900 {
                     s.blocked.pop_first();
                 }
-                let v = Version { key: Some((0, s.absent_mark.0, s.blocked.len() as u64)), ..Version::absent() };
+                // Every other state has ended sessions, which are stored separately.
+                s.ended.below = types::SessionId(s.absent_mark.0 % 2 * 7);
+                s.ended.except = [types::SessionId(3)].into_iter().filter(|id| *id < s.ended.below).collect();
+                let v = Version { key: Some(server_key(&s)), ..Version::absent() };
                 let r = self.store.set_server(t, s, durable, &mut self.fx);
                 self.record_change(r, t, ChunkId::NONE, v, durable)
             }
@@ -493,7 +501,7 @@ impl Sim<'_> {
             let (key, unclean) = match chunk.is_some() {
                 false => {
                     let s = store.server();
-                    (s.absent_mark.is_some().then_some((0, s.absent_mark.0, s.blocked.len() as u64)), false)
+                    (s.absent_mark.is_some().then(|| server_key(s)), false)
                 }
                 true => (store.replica(*chunk).map(key_of), store.replica(*chunk).is_some_and(|c| c.unclean)),
             };

@@ -127,7 +127,9 @@ fn merge_onto_a_full_disk(mutant: Option<&str>) -> Result<(), String> {
     for slot in c.cs.clone() {
         c.driver.world.slot_mut(slot).disk.full_until = u64::MAX;
     }
+    let begun = c.driver.world.now();
     expect_value("while the disks are full", c.driver.read(b, 0, 0)?, value)?;
+    ensure(c.driver.world.now() - begun < 10 * S, "the read waited for the writer's session to expire")?;
     c.driver.finish()
 }
 

@@ -176,7 +176,7 @@ fn strand_record(mutant: Option<&str>, block: u32) -> Result<StrandedRecord, Str
 /// still win, the data would change under a reader that saw the old value and knows that the writer is dead.
 fn silent_member_returns(mutant: Option<&str>) -> Result<(), String> {
     let StrandedRecord { mut c, reader, old, members, cut } = strand_record(mutant, 0)?;
-    c.heal_partition(members[0], &cut);
+    return_to_a_takeover(&mut c, members, &cut);
     // When the writer's session expires, every server is queried for its remaining records.
     c.driver.run_for(60 * S);
     let seen = c.driver.read(reader, 0, 0)?;
@@ -184,10 +184,20 @@ fn silent_member_returns(mutant: Option<&str>) -> Result<(), String> {
     c.driver.finish()
 }
 
+/// Reconnects the first member. A power loss of the second then causes a takeover while the writer's session is still
+/// live, so that the record is not rolled back as that of an ended session.
+fn return_to_a_takeover(c: &mut Fixture, members: [SlotId; 3], cut: &[SlotId]) {
+    c.heal_partition(members[0], cut);
+    c.driver.run_for(S);
+    let host = c.driver.world.slot(members[1]).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.world.power_on(host);
+}
+
 /// The stranded record lies beyond the end of the file, and must not extend it.
 fn silent_end_returns(mutant: Option<&str>) -> Result<(), String> {
     let StrandedRecord { mut c, reader, members, cut, .. } = strand_record(mutant, 1)?;
-    c.heal_partition(members[0], &cut);
+    return_to_a_takeover(&mut c, members, &cut);
     // When the writer's session expires, every server is queried for its remaining records.
     c.driver.run_for(60 * S);
     let read = ByteOp::Read { at: 0, length: 3 * 4096 };
