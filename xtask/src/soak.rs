@@ -52,6 +52,7 @@ const TESTS: &[(&str, Run)] = &[
     ("failing-disk", EndToEnd("failing-disk")),
     ("host-loss", EndToEnd("host-loss")),
     ("linearizability", EndToEnd("linearizability")),
+    ("network-paths", EndToEnd("network-paths")),
     ("power-loss", EndToEnd("power-loss --rounds 30")),
     ("rebuild-offline", EndToEnd("rebuild --only offline")),
     ("rebuild-lost", EndToEnd("rebuild --only lost")),

@@ -43,6 +43,9 @@ enum Command {
     /// Concurrent block reads and writes from several hosts stay linearizable under faults.
     #[command(name = "linearizability")]
     Linearizability(Flags),
+    /// Losing either of two networks fails no server and stalls clients only briefly.
+    #[command(name = "network-paths")]
+    NetworkPaths(Flags),
     /// Each durability level keeps its guarantee across power loss.
     #[command(name = "power-loss")]
     PowerLoss(Flags),
@@ -189,6 +192,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::FailingDisk(flags) => run_test(name, flags, faults::failing_disk::run),
         Command::HostLoss(flags) => run_test(name, flags, faults::host_loss::run),
         Command::Linearizability(flags) => run_test(name, flags, linearizability::run),
+        Command::NetworkPaths(flags) => run_test(name, flags, faults::network_paths::run),
         Command::PowerLoss(flags) => run_test(name, flags, power_loss::run),
         Command::Rebuild(flags) => run_test(name, flags, faults::rebuild::run),
         Command::RestartStorm(flags) => run_test(name, flags, faults::restart_storm::run),

@@ -1,8 +1,9 @@
 //! `host:port` addresses and their resolution to socket addresses. Names are resolved on a separate thread, because the
 //! system resolver blocks.
 
+use crate::address_book::AddressBook;
 use host::wake::Waker;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard};
 use types::NodeId;
 
@@ -12,13 +13,17 @@ pub(crate) struct Address {
     /// The address as it was configured.
     pub(crate) text: String,
     resolved: Vec<SocketAddr>,
+    /// The further addresses of a multihomed node.
+    alternatives: Vec<SocketAddr>,
+    /// The address that this round skips.
+    failed: Option<IpAddr>,
     next: usize,
     tried: usize,
 }
 impl Address {
     pub(crate) fn new(text: String) -> Address {
         let resolved = text.parse().into_iter().collect();
-        Address { text, resolved, next: 0, tried: 0 }
+        Address { text, resolved, ..Address::default() }
     }
     /// Whether the address is a host name, which must be resolved before each connection attempt.
     pub(crate) fn is_name(&self) -> bool {
@@ -28,23 +33,42 @@ impl Address {
     pub(crate) fn set_resolved(&mut self, found: Vec<SocketAddr>) {
         self.resolved = found;
     }
-    /// Starts a new round of connection attempts.
-    pub(crate) fn start_round(&mut self) {
-        self.tried = 0;
+    /// The first socket address that the configured one stands for.
+    pub(crate) fn first(&self) -> Option<SocketAddr> {
+        self.resolved.first().copied()
+    }
+    pub(crate) fn has_alternatives(&self) -> bool {
+        !self.alternatives.is_empty()
+    }
+    /// Looks up the further addresses of `node`, which has this address.
+    pub(crate) fn update_alternatives(&mut self, node: NodeId, book: &AddressBook) {
+        let all = self.resolved.iter().flat_map(|address| book.alternatives(node, *address));
+        self.alternatives = all.filter(|address| !self.resolved.contains(address)).collect();
+    }
+    /// Starts a new round of connection attempts, which skips the address `failed`.
+    pub(crate) fn start_round(&mut self, node: NodeId, book: &AddressBook, failed: Option<IpAddr>) {
+        self.update_alternatives(node, book);
+        (self.tried, self.failed) = (0, failed);
+    }
+    fn candidates(&self) -> impl Iterator<Item = SocketAddr> {
+        self.resolved.iter().chain(&self.alternatives).copied()
     }
     /// Returns the next socket address to try in this round. A round starts after the address that failed last.
     pub(crate) fn next_candidate(&mut self) -> Option<SocketAddr> {
-        if self.tried >= self.resolved.len() {
-            return None;
+        let count = self.candidates().count();
+        while self.tried < count {
+            let index = self.next % count;
+            (self.tried, self.next) = (self.tried + 1, index + 1);
+            if let Some(address) = self.candidates().nth(index).filter(|a| Some(a.ip()) != self.failed) {
+                return Some(address);
+            }
         }
-        self.tried += 1;
-        let a = self.resolved[self.next % self.resolved.len()];
-        self.next = (self.next + 1) % self.resolved.len();
-        Some(a)
+        None
     }
-    /// Records that the last candidate worked, so that the next round starts with it.
-    pub(crate) fn prefer_last(&mut self) {
-        self.next = (self.next + self.resolved.len().saturating_sub(1)) % self.resolved.len().max(1);
+    /// Records that a candidate worked, so that the next round starts with it.
+    pub(crate) fn prefer(&mut self, worked: Option<SocketAddr>) {
+        let index = self.candidates().position(|address| Some(address) == worked);
+        self.next = index.unwrap_or(self.next);
     }
 }
 
@@ -87,6 +111,20 @@ impl Resolver {
 mod tests {
     use super::*;
 
+    const NODE: NodeId = NodeId::Cs(types::CsId(1));
+
+    #[test]
+    fn alternatives_join_a_running_round_and_a_failed_address_is_skipped() {
+        let a = |n: u8| SocketAddr::from(([10, n, 0, 1], 7));
+        let (mut x, mut book) = (Address::new(a(0).to_string()), AddressBook::default());
+        assert_eq!([x.next_candidate(), x.next_candidate()], [Some(a(0)), None]);
+        book.insert(NODE, vec![a(0).ip(), a(1).ip()]);
+        x.update_alternatives(NODE, &book);
+        assert_eq!([x.next_candidate(), x.next_candidate()], [Some(a(1)), None]);
+        x.start_round(NODE, &book, Some(a(0).ip()));
+        assert_eq!([x.next_candidate(), x.next_candidate()], [Some(a(1)), None]);
+    }
+
     #[test]
     fn candidates_are_tried_round_robin() {
         let a = |n: u16| SocketAddr::from(([127, 0, 0, 1], n));
@@ -97,11 +135,11 @@ mod tests {
             [x.next_candidate(), x.next_candidate(), x.next_candidate(), x.next_candidate()],
             [Some(a(1)), Some(a(2)), Some(a(3)), None]
         );
-        x.start_round();
+        x.start_round(NODE, &AddressBook::default(), None);
         assert_eq!(x.next_candidate(), Some(a(1)));
         assert_eq!(x.next_candidate(), Some(a(2)));
-        x.prefer_last();
-        x.start_round();
+        x.prefer(Some(a(2)));
+        x.start_round(NODE, &AddressBook::default(), None);
         assert_eq!(x.next_candidate(), Some(a(2)));
         assert!(!Address::new("[::1]:5".into()).is_name());
     }

@@ -1,11 +1,16 @@
 //! A blocking connection, for requests that are made before an event loop exists.
 
+use crate::address_book::AddressBook;
 use crate::incoming::Incoming;
+use crate::links::STAGGER;
 use crate::send::seal;
+use crate::socket;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use trust::{Identity, Opener, Refusal, Sealer, Step, TrustManager};
+use types::NodeId;
 use wire::{Msg, TrustMsg};
 
 /// Why a [`BlockingConnection`] failed.
@@ -38,6 +43,10 @@ pub struct BlockingConnection {
     pending: Vec<u8>,
     /// The peer's identity, if it was authenticated.
     pub peer: Option<Identity>,
+    /// The node that the peer's `Hello` named.
+    node: Option<NodeId>,
+    /// The addresses of multihomed servers that the peer has sent so far.
+    pub address_book: AddressBook,
 }
 
 impl BlockingConnection {
@@ -48,12 +57,30 @@ impl BlockingConnection {
         timeout: Duration,
         trust: Option<&TrustManager>,
     ) -> Result<BlockingConnection, ConnectionError> {
-        let stream = TcpStream::connect_timeout(&at, timeout)?;
+        BlockingConnection::open_any(&[at], timeout, trust)
+    }
+    /// Like [`Self::open`], for a server that has all these addresses. The first to accept the connection is used.
+    pub fn open_any(
+        addresses: &[SocketAddr],
+        timeout: Duration,
+        trust: Option<&TrustManager>,
+    ) -> Result<BlockingConnection, ConnectionError> {
+        let stream = match addresses {
+            [only] => TcpStream::connect_timeout(only, timeout)?,
+            _ => connect_to_any(addresses, timeout)?,
+        };
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
         stream.set_nodelay(true)?;
-        let mut me =
-            BlockingConnection { stream, sealer: None, incoming: Incoming::default(), pending: Vec::new(), peer: None };
+        let mut me = BlockingConnection {
+            stream,
+            sealer: None,
+            incoming: Incoming::default(),
+            pending: Vec::new(),
+            peer: None,
+            node: None,
+            address_book: AddressBook::default(),
+        };
         if let Some(trust) = trust {
             me.handshake(trust)?;
         }
@@ -129,7 +156,17 @@ impl BlockingConnection {
                 Some(Msg::Trust(TrustMsg::Refused(why))) if self.peer.is_some() => {
                     return Err(Refusal::ByPeer(why).into());
                 }
+                Some(Msg::Path(m)) => {
+                    if let Some(from) = self.node {
+                        self.address_book.apply(from, m, |_| false);
+                    }
+                }
                 Some(m) => {
+                    if let Msg::Hello(hello) = &m {
+                        // A host with a client-only key must not pose as a metadata server.
+                        let is_allowed = |facts| trust::admission::authorize_node(facts, hello.node).is_ok();
+                        self.node = self.peer.as_ref().is_none_or(is_allowed).then_some(hello.node);
+                    }
                     self.incoming.mark_greeted();
                     return Ok(m);
                 }
@@ -137,4 +174,32 @@ impl BlockingConnection {
             }
         }
     }
+}
+
+/// Dials the addresses in order, without waiting longer than [`STAGGER`] for each, and returns the first connection.
+fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
+    let (started, mut untried) = (Instant::now(), addresses.iter());
+    let (mut attempts, mut error) = (Vec::new(), io::Error::from(io::ErrorKind::TimedOut));
+    while let Some(left) = timeout.checked_sub(started.elapsed()) {
+        match untried.next().map(|address| socket::dial(*address)) {
+            Some(Ok(fd)) => attempts.push(fd),
+            Some(Err(e)) => {
+                error = e.into();
+                continue;
+            }
+            None if attempts.is_empty() => return Err(error),
+            None => {}
+        }
+        let wait = Timespec::try_from(left.min(Duration::from_nanos(STAGGER.0))).map_err(io::Error::other)?;
+        let mut polled: Vec<PollFd<'_>> = attempts.iter().map(|fd| PollFd::new(fd, PollFlags::OUT)).collect();
+        rustix::io::retry_on_intr(|| poll(&mut polled, Some(&wait)))?;
+        if let Some(finished) = polled.iter().position(|fd| !fd.revents().is_empty()) {
+            let stream = TcpStream::from(attempts.remove(finished));
+            match socket::check_connected(&stream) {
+                Ok(()) => return stream.set_nonblocking(false).map(|()| stream),
+                Err(e) => error = e.into(),
+            }
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
 }

@@ -1,11 +1,12 @@
 //! A TCP connection: its socket, its undecoded input and its send queue.
 
 use crate::incoming::Incoming;
+use crate::path_watch::PathWatch;
 use crate::send::SendQueue;
 use rustix::io::{Errno, read, readv};
 use std::io::IoSliceMut;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use trust::password::Challenged;
 use trust::{Handshake, Identity, PeerAuth, Role};
 use types::{Nanos, NodeId};
@@ -76,6 +77,13 @@ pub(crate) struct Conn {
     pub(crate) wants_write: bool,
     /// When the connection became live.
     pub(crate) since: Nanos,
+    pub(crate) has_received: bool,
+    /// Set if either side is multihomed, so that the connection may be replaced by one on another path.
+    pub(crate) watch: Option<PathWatch>,
+    /// The peer's number for this connection, if the peer is multihomed.
+    pub(crate) announced_as: Option<u64>,
+    /// Another connection has taken over. This one is only read, until it is closed without a reset.
+    pub(crate) is_replaced: bool,
 }
 
 /// Why a connection is closed.
@@ -101,6 +109,10 @@ impl Conn {
             dirty: false,
             wants_write: false,
             since: Nanos::ZERO,
+            has_received: false,
+            watch: None,
+            announced_as: None,
+            is_replaced: false,
         }
     }
     /// The peer, once the connection is live.
@@ -118,6 +130,12 @@ impl Conn {
     /// Whether the peer's key allows it to act as, or report on, `node`.
     pub(crate) fn may_speak_for(&self, node: NodeId) -> bool {
         self.facts().is_none_or(|f| trust::admission::authorize_node(f, node).is_ok())
+    }
+    /// Releases the retained frames that the peer's kernel has acknowledged.
+    pub(crate) fn forget_acknowledged(&mut self) {
+        if let Ok(bytes) = host::tcp::unacknowledged_bytes(self.fd.as_fd()) {
+            self.queue.forget_acknowledged(bytes);
+        }
     }
     /// Describes the peer, for the log.
     pub(crate) fn name(&self) -> String {
@@ -155,6 +173,7 @@ impl Conn {
                 Err(e) => return Err(CloseReason::Lost(e.to_string())),
             };
             total += n;
+            self.has_received = true;
             let direct = direct.min(n);
             self.receiver.filled(direct);
             let mut rest = &scratch[..n - direct];

@@ -1,7 +1,9 @@
 //! The event loop, which runs one node on one thread.
 
+use crate::address_book::AddressBook;
 use crate::links::{Event, Limits, Links, Report};
 use crate::log_limit::RateLimitedLog;
+use crate::redundancy::PathEvent;
 use crate::stats::Stats;
 use crate::stop::Stop;
 use crate::wall_clock::WallClock;
@@ -12,7 +14,7 @@ use host::node::{Effects, Input, Node};
 use host::real::RealDisk;
 use host::wake::Waker;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,11 +110,17 @@ pub struct Loop<N: Node> {
 impl<N: Node> Loop<N> {
     /// Opens the listening sockets. No other I/O happens before the first iteration.
     pub fn new(node: N, config: LoopConfig) -> Result<Loop<N>, LoopError> {
+        Loop::multihomed(node, config, &[])
+    }
+    /// Like [`Self::new`], for a server that also listens on the same ports of these addresses. It announces them to its
+    /// peers, whose connections then survive the loss of one network.
+    pub fn multihomed(node: N, config: LoopConfig, extra_addresses: &[IpAddr]) -> Result<Loop<N>, LoopError> {
         let waker = Waker::new()?;
         let stop = Stop { flag: Arc::default(), waker: waker.clone() };
         let limits = Limits { connections: config.max_connections, queue: config.max_queue };
         let quiet = RateLimitedLog::new(config.log);
-        let mut links = Links::new(config.hello, &config.listen, config.dial, limits, waker, quiet, config.trust)?;
+        let mut links =
+            Links::new(config.hello, &config.listen, extra_addresses, config.dial, limits, waker, quiet, config.trust)?;
         if let Some(disk) = &config.disk {
             for fd in disk.poll_fds() {
                 links.watch(fd, crate::links::DISK)?;
@@ -183,6 +191,23 @@ impl<N: Node> Loop<N> {
     /// The `Hello` and remote address of `node`, or `None` if it is not connected.
     pub fn peer(&self, node: NodeId) -> Option<(&Hello, Option<SocketAddr>)> {
         self.links.peer(node)
+    }
+    /// The addresses of the multihomed servers that this process has heard of.
+    pub fn address_book(&self) -> &AddressBook {
+        &self.links.paths.book
+    }
+    /// Adds addresses that were learned earlier, so that the first connections do not depend on one network.
+    pub fn learn_addresses(&mut self, book: &AddressBook) {
+        self.links.paths.book.merge(book);
+    }
+    /// Starts or stops probing the unused addresses of connected servers. Returns the changes since the last call.
+    pub fn probe_paths(&mut self, on: bool) -> Vec<PathEvent> {
+        self.links.set_probing(on, self.now);
+        self.links.paths.outages.take_events()
+    }
+    /// The number of addresses of connected servers that [`Self::probe_paths`] finds unreachable.
+    pub fn unreachable_addresses(&self) -> usize {
+        self.links.paths.outages.count()
     }
     /// Replaces the `Hello` for future connections. A client does this after learning its cluster's id.
     pub fn set_hello(&mut self, hello: Hello) {

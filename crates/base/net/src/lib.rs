@@ -4,6 +4,7 @@
 //! delivers the inputs to the node, calls its `settle` method once, and starts the I/O that it requests. No work is
 //! handed to another thread on this path.
 mod address;
+mod address_book;
 mod blocking;
 mod conn;
 mod event_loop;
@@ -11,8 +12,10 @@ mod incoming;
 mod links;
 mod log_limit;
 mod notices;
+mod path_watch;
 mod peers;
 mod receive;
+mod redundancy;
 mod send;
 mod signals;
 mod socket;
@@ -21,8 +24,10 @@ mod stop;
 mod trace;
 mod wall_clock;
 
+pub use address_book::{AddressBook, check_addresses};
 pub use blocking::{BlockingConnection, ConnectionError};
 pub use event_loop::{Loop, LoopConfig, LoopError};
+pub use redundancy::PathEvent;
 pub use signals::{HangupFlag, SignalFlag, stop_on_signals};
 pub use stats::Stats;
 pub use stop::Stop;

@@ -2,6 +2,10 @@
 //! broken connections.
 
 mod auth;
+mod dial;
+mod paths;
+
+pub(crate) use dial::STAGGER;
 
 use crate::address::{Address, Resolver};
 use crate::conn::{CloseReason, Conn, Received, Stage};
@@ -17,7 +21,7 @@ use rustix::io::Errno;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use trust::TrustManager;
 use types::{Nanos, NodeId};
@@ -50,6 +54,14 @@ enum Timer {
     Accept,
     /// Resends the trust policy and checks certificate expiry.
     Trust,
+    /// This attempt to connect has had its head start over the peer's next address.
+    Stagger(u64),
+    /// Abandons this attempt to connect, because the peer's host has refused one at another address.
+    Refused(u64),
+    /// Closes a connection that was replaced.
+    Drained(u64),
+    /// Starts or ends a round of probes of unused addresses.
+    Probes,
 }
 
 /// A readiness event from [`Links::wait`].
@@ -103,6 +115,7 @@ pub(crate) struct Links {
     recently_accepted: VecDeque<u64>,
     /// The trust policy has changed, so a connected host may have been revoked.
     policy_changed: bool,
+    pub(crate) paths: paths::Paths,
     pub(crate) notices: Notices,
     pub(crate) log: RateLimitedLog,
     pub(crate) stats: Stats,
@@ -116,12 +129,16 @@ impl Links {
     pub(crate) fn new(
         hello: Hello,
         listen: &[SocketAddr],
+        extra_addresses: &[IpAddr],
         dial: bool,
         limits: Limits,
         waker: Waker,
         log: RateLimitedLog,
         trust: Option<TrustManager>,
     ) -> io::Result<Links> {
+        let first = listen.first().filter(|_| !extra_addresses.is_empty());
+        let own = first.map_or_else(Vec::new, |first| [&[first.ip()], extra_addresses].concat());
+        crate::check_addresses(&own).map_err(|why| io::Error::other(format!("invalid addresses: {why}")))?;
         let mut me = Links {
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             resolver: Resolver::new(waker.clone()),
@@ -141,6 +158,7 @@ impl Links {
             trust: trust.map(Box::new),
             recently_accepted: VecDeque::new(),
             policy_changed: false,
+            paths: paths::Paths::new(own),
             notices: Notices::default(),
             log,
             stats: Stats::default(),
@@ -148,7 +166,7 @@ impl Links {
         me.set_hello_security();
         me.watch(me.waker.as_fd(), WAKER)?;
         for addr in listen {
-            me.listeners.push(socket::listen(*addr)?);
+            me.listeners.extend(socket::listen_on_all(*addr, extra_addresses)?);
         }
         me.set_accepting(true)?;
         Ok(me)
@@ -198,7 +216,7 @@ impl Links {
 
     /// The time at which [`Self::expire`] next has work to do.
     pub(crate) fn deadline(&self) -> Nanos {
-        self.timers.first().map_or(Nanos::NEVER, |t| t.0)
+        self.timers.first().map_or(Nanos::NEVER, |t| t.0).min(self.paths.next_check)
     }
     /// Waits for up to `limit` (indefinitely if `None`) and appends the events to `out`.
     pub(crate) fn wait(&mut self, limit: Option<Nanos>, out: &mut Vec<Event>) -> io::Result<()> {
@@ -353,8 +371,9 @@ impl Links {
                     c.stage = Stage::Greeting;
                     self.send_hello(token);
                 }
-                Err(e) => return self.close(token, CloseReason::Lost(e.to_string()), now, sink),
+                Err(e) => return self.on_connect_failed(token, e, now, sink),
             }
+            self.keep_attempt(token);
         }
         self.mark_dirty(token);
     }
@@ -363,6 +382,12 @@ impl Links {
         let Some(mut conn) = self.take(token) else { return };
         if conn.stage == Stage::Connecting {
             return self.put(conn);
+        }
+        if conn.is_replaced
+            && let Err(why) = self.check_replaced(&conn)
+        {
+            self.put(conn);
+            return self.close(token, why, now, sink);
         }
         let mut scratch = std::mem::take(&mut self.scratch);
         let result = conn.receive(&mut scratch, |conn, got| match (conn.peer(), got) {
@@ -374,6 +399,10 @@ impl Links {
             (from, Received::Msg(Msg::Trust(m))) => self.on_trust_message(conn, from, m),
             (None, _) => Err(CloseReason::Rejected("received a message before the peer's Hello".into())),
             (Some(_), Received::Msg(Msg::Hello(_))) => Err(CloseReason::Rejected("received a second Hello".into())),
+            (Some(node), Received::Msg(Msg::Path(m))) => {
+                self.on_path_message(conn, node, m, now);
+                Ok(())
+            }
             (Some(_), Received::Msg(m)) if conn.is_client_only() && m.is_admin() => {
                 Err(CloseReason::Rejected("administrative request from a host whose key is for clients only".into()))
             }
@@ -439,10 +468,13 @@ impl Links {
         peer.live.push(conn.token);
         if peer.dialling == Dialling::Conn(conn.token) {
             peer.dialling = Dialling::No;
-            peer.address.iter_mut().for_each(Address::prefer_last);
+            peer.address.iter_mut().for_each(|address| address.prefer(conn.remote));
         }
+        self.greet_paths(conn, node, now);
+        let peer = self.peers.entry(node);
         let news = self.trust.as_ref().and_then(|t| t.policy_message()).map(|m| Msg::Trust(m).encode());
-        news.into_iter().chain(std::mem::take(&mut peer.held).readable_with(features)).for_each(|f| conn.queue.push(f));
+        news.into_iter().for_each(|f| conn.queue.push(f));
+        std::mem::take(&mut peer.held).readable_with(features).for_each(|f| conn.queue.push_message(f));
         if !conn.dirty && !conn.queue.is_empty() {
             conn.dirty = true;
             self.dirty.push(conn.token);
@@ -463,6 +495,14 @@ impl Links {
     fn close(&mut self, token: u64, why: CloseReason, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         self.free.push(index(token));
+        if conn.is_replaced {
+            return socket::discard_unsent(&conn.fd);
+        }
+        // Peers of a multihomed server probe its addresses, and abandon the slower of two attempts to connect.
+        let is_probe = conn.dialled.is_none() && !conn.has_received && matches!(why, CloseReason::Lost(_));
+        if is_probe && self.paths.is_multihomed() {
+            return;
+        }
         if !matches!(conn.stage, Stage::Live | Stage::Connecting) {
             // Best effort: send any queued `Hello`, so that the peer can log the reason too.
             let _ = conn.queue.flush(conn.fd.as_fd());
@@ -485,6 +525,9 @@ impl Links {
         } else if let Some(node) = conn.dialled {
             // Continue with the host name's next address, if there is one.
             drop(conn);
+            if let Some(peer) = self.peers.get_mut(node) {
+                peer.earlier_attempts.retain(|t| *t != token);
+            }
             if self.peers.get(node).is_some_and(|p| p.dialling == Dialling::Conn(token)) {
                 self.try_next(node, &why, now, sink);
             }
@@ -512,7 +555,12 @@ impl Links {
                     format!("send queue overflow: the peer is not reading and {} bytes are queued", conn.queue.bytes());
                 return self.close(token, CloseReason::Rejected(why), now, sink);
             }
-            conn.queue.push(msg.encode());
+            conn.queue.push_message(msg.encode());
+            if let Some(watch) = &mut conn.watch {
+                watch.on_message(now);
+                let due = watch.due();
+                self.paths.next_check = self.paths.next_check.min(due);
+            }
             self.stats.frames_out += 1;
             return self.mark_dirty(token);
         }
@@ -540,79 +588,6 @@ impl Links {
         self.stats.frames_out += 1;
     }
 
-    fn begin_dial(&mut self, node: NodeId, now: Nanos, sink: &mut impl FnMut(Report)) {
-        let Some(peer) = self.peers.get_mut(node) else { return };
-        let Some(address) = &mut peer.address else { return };
-        if address.is_name() {
-            peer.dialling = Dialling::Resolving;
-            return self.resolver.start(node, address.text.clone());
-        }
-        address.start_round();
-        self.try_next(node, "no address", now, sink);
-    }
-    fn on_resolved(
-        &mut self,
-        node: NodeId,
-        text: &str,
-        found: Result<Vec<SocketAddr>, String>,
-        now: Nanos,
-        sink: &mut impl FnMut(Report),
-    ) {
-        let Some(peer) = self.peers.get_mut(node) else { return };
-        if peer.dialling != Dialling::Resolving {
-            return;
-        }
-        let Some(address) = peer.address.as_mut().filter(|a| a.text == text) else {
-            // The address changed during the resolution.
-            return self.begin_dial(node, now, sink);
-        };
-        match found {
-            Ok(found) => {
-                address.set_resolved(found);
-                address.start_round();
-                self.try_next(
-                    node,
-                    &format!("failed to resolve `{text}` for {node}: the name has no address"),
-                    now,
-                    sink,
-                );
-            }
-            Err(e) => self.fail_dial(node, &format!("failed to resolve `{text}` for {node}: {e}"), now, sink),
-        }
-    }
-    /// Dials the next address of `node`. If none is left, fails with the reason `why`.
-    fn try_next(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
-        let mut why = why.to_string();
-        loop {
-            let candidate = self.peers.get_mut(node).and_then(|p| p.address.as_mut()).and_then(Address::next_candidate);
-            let Some(addr) = candidate else { return self.fail_dial(node, &why, now, sink) };
-            let added = socket::dial(addr)
-                .and_then(|fd| self.add(Conn::new(fd, Some(node), Some(addr), Stage::Connecting), now));
-            match added {
-                Ok(token) => {
-                    self.peers.entry(node).dialling = Dialling::Conn(token);
-                    return;
-                }
-                Err(e) => why = format!("connection with {node} at {addr} ended: {e}"),
-            }
-        }
-    }
-    /// Abandons the attempt to reach `node`: drops its queued frames, sends the local node a reset, and starts the
-    /// backoff.
-    fn fail_dial(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
-        self.log.write_limited(now, why);
-        let peer = self.peers.entry(node);
-        peer.held = crate::send::PendingFrames::default();
-        peer.record_failure(now);
-        if let Dialling::Conn(token) = std::mem::take(&mut peer.dialling)
-            && self.take(token).is_some()
-        {
-            self.free.push(index(token));
-        }
-        self.reset(node, sink);
-        self.peers.remove_if_idle(node);
-    }
-
     /// Sets the address of `node`. Existing connections stay open.
     pub(crate) fn set_address(&mut self, node: NodeId, text: String) {
         let peer = self.peers.entry(node);
@@ -623,6 +598,9 @@ impl Links {
 
     /// Fires all timers that are due.
     pub(crate) fn expire(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
+        if now >= self.paths.next_check {
+            self.check_paths(now, sink);
+        }
         while let Some((at, timer)) = self.timers.first().copied() {
             if at > now {
                 return;
@@ -648,6 +626,10 @@ impl Links {
                         self.peers.remove_if_idle(node);
                     }
                 }
+                Timer::Stagger(token) => self.stagger(token, now, sink),
+                Timer::Refused(token) => self.give_up(token, now, sink),
+                Timer::Drained(token) => self.close(token, CloseReason::Lost("replaced".into()), now, sink),
+                Timer::Probes => self.step_probes(now),
                 Timer::Trust => self.check_certificates(now, sink),
                 Timer::Accept => {
                     if self.set_accepting(true).is_err() {
@@ -664,8 +646,12 @@ impl Links {
         for token in dirty.drain(..) {
             let Some(mut conn) = self.take(token) else { continue };
             conn.dirty = false;
-            let sent = if conn.stage == Stage::Connecting { Ok(0) } else { conn.queue.flush(conn.fd.as_fd()) };
-            let wants_write = conn.stage == Stage::Connecting || !conn.queue.is_empty();
+            let is_connecting = conn.stage == Stage::Connecting;
+            let sent = if is_connecting || conn.is_replaced { Ok(0) } else { conn.queue.flush(conn.fd.as_fd()) };
+            if conn.queue.retains_much() {
+                conn.forget_acknowledged();
+            }
+            let wants_write = is_connecting || (!conn.queue.is_empty() && !conn.is_replaced);
             let changed = std::mem::replace(&mut conn.wants_write, wants_write) != wants_write;
             let result = sent.and_then(|n| if changed { self.update_interest(&conn).map(|()| n) } else { Ok(n) });
             self.put(conn);

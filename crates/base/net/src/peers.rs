@@ -29,6 +29,10 @@ pub(crate) struct Peer {
     /// Tokens of live connections, the newest last.
     pub(crate) live: Vec<u64>,
     pub(crate) dialling: Dialling,
+    /// Attempts to connect to other addresses that are still running beside the one in `dialling`.
+    pub(crate) earlier_attempts: Vec<u64>,
+    /// The live connections that the dialled one is to replace, because their path has failed.
+    pub(crate) replacing: Vec<u64>,
     /// Frames to send once the connection is live.
     pub(crate) held: PendingFrames,
     failures: u32,

@@ -18,6 +18,8 @@ const MAX_IOVECS: usize = 128;
 const STALL_TIMEOUT: Nanos = Nanos::from_secs(5);
 /// A peer that keeps reading may fall behind by this multiple of the congestion limit.
 const BACKLOG_FACTOR: usize = 8;
+/// Acknowledged frames are released at least once per this many bytes sent.
+const RELEASE_INTERVAL: u64 = 1 << 20;
 
 /// Seals a frame. The payload is encrypted into a copy, because the original may be shared.
 pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
@@ -51,6 +53,15 @@ impl PendingFrames {
     }
 }
 
+/// Messages that must be sent again if the connection is replaced. They share their buffers with the queue.
+#[derive(Default)]
+struct Retained {
+    /// Unsealed frames, each with the position of its end in the byte stream.
+    frames: VecDeque<(u64, Encoded)>,
+    /// The position in the byte stream at which frames were last released.
+    released_at: u64,
+}
+
 /// A queue of frames. Heads and payloads remain separate buffers and are never concatenated.
 #[derive(Default)]
 pub(crate) struct SendQueue {
@@ -62,6 +73,9 @@ pub(crate) struct SendQueue {
     bytes: usize,
     /// When the queue was first seen congested since the peer last read from it.
     congested_since: Option<Nanos>,
+    /// The number of bytes that the socket has accepted.
+    sent: u64,
+    retained: Option<Box<Retained>>,
 }
 impl SendQueue {
     /// Whether the connection must be closed. Above `limit` bytes the queue is congested, but a peer that is merely
@@ -85,6 +99,32 @@ impl SendQueue {
         };
         self.push_raw(frame.head);
         self.push_raw(frame.payload);
+    }
+    /// Queues a message of the node, as opposed to one that concerns only this connection.
+    pub(crate) fn push_message(&mut self, frame: Encoded) {
+        let Some(mut retained) = self.retained.take() else { return self.push(frame) };
+        self.push(frame.clone());
+        retained.frames.push_back((self.sent + self.bytes as u64, frame));
+        self.retained = Some(retained);
+    }
+    /// Retains all later messages until the peer's kernel has acknowledged them.
+    pub(crate) fn start_retaining(&mut self) {
+        self.retained.get_or_insert_default();
+    }
+    /// Whether [`Self::forget_acknowledged`] is due.
+    pub(crate) fn retains_much(&self) -> bool {
+        self.retained.as_ref().is_some_and(|retained| self.sent - retained.released_at >= RELEASE_INTERVAL)
+    }
+    /// Releases the retained messages that end before the last `unacknowledged` bytes that the socket has accepted.
+    pub(crate) fn forget_acknowledged(&mut self, unacknowledged: usize) {
+        let Some(retained) = &mut self.retained else { return };
+        let acknowledged = self.sent.saturating_sub(unacknowledged as u64);
+        retained.frames.drain(..retained.frames.partition_point(|(end, _)| *end <= acknowledged));
+        retained.released_at = self.sent;
+    }
+    /// Returns the retained messages, oldest first, and stops retaining.
+    pub(crate) fn take_retained(&mut self) -> impl Iterator<Item = Encoded> + use<> {
+        self.retained.take().into_iter().flat_map(|retained| retained.frames).map(|(_, frame)| frame)
     }
     /// Queues bytes as they are, without sealing.
     pub(crate) fn push_raw(&mut self, piece: Bytes) {
@@ -123,6 +163,7 @@ impl SendQueue {
     }
     fn advance(&mut self, mut sent: usize) {
         self.bytes -= sent;
+        self.sent += sent as u64;
         self.congested_since = None;
         while let Some(first) = self.pieces.front() {
             let left = first.len() - self.done;
@@ -152,6 +193,22 @@ mod tests {
         assert!(q.is_stuck(100, start + STALL_TIMEOUT + STALL_TIMEOUT));
         q.advance(1);
         assert!(q.is_stuck(40, start + STALL_TIMEOUT + STALL_TIMEOUT));
+    }
+
+    #[test]
+    fn a_message_is_retained_until_its_last_byte_is_acknowledged() {
+        let frame = |text: &'static [u8]| Encoded { head: Bytes::from_static(text), payload: Bytes::new() };
+        for (unacknowledged, expected) in [(0, "ef"), (1, "cdef"), (4, "cdef"), (5, "abcdef")] {
+            let mut q = SendQueue::default();
+            q.start_retaining();
+            q.push_message(frame(b"ab"));
+            q.push(frame(b".."));
+            q.push_message(frame(b"cd"));
+            q.push_message(frame(b"ef"));
+            q.advance(6);
+            q.forget_acknowledged(unacknowledged);
+            assert_eq!(q.take_retained().flat_map(|f| f.head).collect::<Vec<u8>>(), expected.as_bytes());
+        }
     }
 
     #[test]

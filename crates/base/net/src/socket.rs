@@ -3,7 +3,7 @@
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ const KEEP_IDLE: Duration = Duration::from_secs(5);
 const KEEP_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_COUNT: u32 = 3;
 const BACKLOG: i32 = 1024;
+/// How many free ports are tried in the search for one that is free on all addresses.
+const PORT_ATTEMPTS: u32 = 20;
 
 const FLAGS: SocketFlags = SocketFlags::NONBLOCK.union(SocketFlags::CLOEXEC);
 
@@ -21,14 +23,31 @@ fn new(addr: &SocketAddr) -> Result<OwnedFd, Errno> {
     net::socket_with(family, SocketType::STREAM, FLAGS, None)
 }
 
-/// Returns a socket listening on `addr`, and its actual address, which differs if `addr` has port 0.
-pub(crate) fn listen(addr: SocketAddr) -> io::Result<(OwnedFd, SocketAddr)> {
+/// Listens on `addr`, and on the same port of the `extra` addresses.
+pub(crate) fn listen_on_all(addr: SocketAddr, extra: &[IpAddr]) -> io::Result<Vec<(OwnedFd, SocketAddr)>> {
+    let attempt = || -> io::Result<Vec<(OwnedFd, SocketAddr)>> {
+        let first = listen(addr, !extra.is_empty())?;
+        let port = first.1.port();
+        [Ok(first)].into_iter().chain(extra.iter().map(|ip| listen(SocketAddr::new(*ip, port), true))).collect()
+    };
+    let retries = if addr.port() == 0 { PORT_ATTEMPTS } else { 0 };
+    (0..retries).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
+}
+
+/// Returns a socket listening on `addr`, and its actual address, which differs if `addr` has port 0. The address of a
+/// multihomed server `may_be_absent`, because some hosts remove the addresses of a link while it is down.
+fn listen(addr: SocketAddr, may_be_absent: bool) -> io::Result<(OwnedFd, SocketAddr)> {
     let run = || -> Result<(OwnedFd, SocketAddr), Errno> {
         let fd = new(&addr)?;
         sockopt::set_socket_reuseaddr(&fd, true)?;
         if addr.is_ipv6() {
             // Otherwise binding [::] would also occupy the port on 0.0.0.0.
             sockopt::set_ipv6_v6only(&fd, true)?;
+        }
+        match addr {
+            SocketAddr::V4(_) if may_be_absent => sockopt::set_ip_freebind(&fd, true)?,
+            SocketAddr::V6(_) if may_be_absent => sockopt::set_ipv6_freebind(&fd, true)?,
+            _ => {}
         }
         net::bind(&fd, &addr)?;
         net::listen(&fd, BACKLOG)?;
@@ -66,6 +85,12 @@ pub(crate) fn dial(addr: SocketAddr) -> Result<OwnedFd, Errno> {
 /// Returns the result of a connection attempt, once its socket is writable.
 pub(crate) fn check_connected(fd: impl AsFd) -> Result<(), Errno> {
     sockopt::socket_error(fd)?
+}
+
+/// Makes closing the socket discard its unacknowledged data, which would otherwise arrive whenever the path recovers.
+pub(crate) fn discard_unsent(fd: &OwnedFd) {
+    // On failure the data may arrive late, which peers tolerate.
+    let _ = sockopt::set_socket_linger(fd, Some(Duration::ZERO));
 }
 
 /// Sets the socket options. Buffer sizes are left to the kernel, which autotunes them up to tcp_rmem and tcp_wmem. A

@@ -19,6 +19,8 @@ pub struct Stats {
     pub resets: u64,
     /// Connections that this side refused or closed because of the peer's behavior or a limit.
     pub refused: u64,
+    /// Connections that moved to another network path.
+    pub path_changes: u64,
     /// Disk operations started.
     pub disk_ops: u64,
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::too_many_lines)]
 
 mod loops;
+mod paths;
 use host::disk::{Directory, DiskOp};
 use host::node::{Effects, Input};
 use host::real::{Options, RealDisk};

@@ -3,6 +3,7 @@
 mod backups;
 mod file_watch;
 mod options;
+mod paths;
 mod space;
 mod syslog;
 mod user;
@@ -28,11 +29,12 @@ use host::real::{Options, RealDisk};
 use host::shm::{SHM_DIR, ShmRing};
 use meta::{MetaConfig, MetaServer};
 use meta_state::Command;
-use net::{HangupFlag, Loop, LoopConfig, stop_on_signals};
+use net::{AddressBook, HangupFlag, Loop, LoopConfig, stop_on_signals};
 use options::HostOptions;
+use paths::StoredPaths;
 use replica::rules::Rules;
 use space::Space;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use syslog::Forwarder;
@@ -181,6 +183,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let Some(own) = peers.iter().find(|p| p.0 == me).map(|p| p.1) else {
         bail!("{}: metadata server {} is missing from its own peer list", repo::corrupt_message(&path), desc.id);
     };
+    paths::check_configured(&path, own.ip(), &desc.extra_addresses)?;
     // Only the initial members create the cluster. A server that was added later joins an existing one.
     let init = || Command::Init {
         cluster,
@@ -217,7 +220,10 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     config.addresses = peers.iter().filter(|p| p.0 != me).map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     logging::log_as_server(format!("mds {me}"));
     config.trust = trust;
-    let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("metadata server {me}: {e}"))?;
+    let mut event_loop =
+        Loop::multihomed(node, config, &desc.extra_addresses).map_err(|e| anyhow!("metadata server {me}: {e}"))?;
+    let (mut stored_paths, address_book) = StoredPaths::open(dir, &desc.cluster, cluster);
+    event_loop.learn_addresses(&address_book);
     let begin = |wanted: bool| wanted.then(|| announce(&desc.cluster, cluster, me, own)).flatten();
     let mut announced = begin(desc.announce);
     let mut watch = trust_setup::TrustWatcher::new(&desc.cluster);
@@ -245,6 +251,8 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
                 return event_loop.apply(Effects { fatal, ..Effects::default() });
             }
             backups.poll(event_loop.node_mut());
+            stored_paths.update(event_loop);
+            paths::report_outages(event_loop);
             let (applied, disk, mut fx) = (event_loop.node().applied(), event_loop.disk_load(), Effects::default());
             event_loop.node_mut().set_vitals(sampler.sample(now, applied, disk), &mut fx);
             event_loop.apply(fx);
@@ -308,7 +316,8 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     }
     // The metadata servers may have moved, so try discovery first. If none responds yet, fall back to the stored
     // addresses.
-    let addresses: Vec<SocketAddr> = peer_addresses.iter().map(|l| l.1).collect();
+    let (mut stored_paths, mut address_book) = StoredPaths::open(dir, &desc.cluster, cluster);
+    let addresses = address_book.expand_metadata_servers(peer_addresses.iter().map(|l| l.1).collect());
     let near = match at.bootstrap[..] {
         [] => find::local_addresses(&desc.cluster, &at.methods, addresses),
         _ => parse_bootstrap(&at.bootstrap)?,
@@ -321,7 +330,10 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         identity: probe::ProbeIdentity::with_key(incarnation_id),
     };
     let mds: Vec<(MdsId, SocketAddr)> = match search.run(Duration::ZERO) {
-        Ok(g) if !g.mds.is_empty() => g.mds,
+        Ok(g) if !g.mds.is_empty() => {
+            address_book.merge(&g.address_book);
+            g.mds
+        }
         Err(e) if e.is::<probe::Rejected>() => {
             return Err(e).with_context(|| {
                 format!("chunk server {cs}: the metadata servers that responded are not those of its cluster")
@@ -338,12 +350,19 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         }
     }
     let listen = repo::address(&path, &desc.addr)?;
+    let extra = &desc.extra_addresses;
+    paths::check_configured(&path, listen.ip(), extra)?;
     // Reserve a free port before creating the node, because the node advertises its address.
-    let reserved = (listen.port() == 0).then(|| reserve_port(listen_address(cs, listen, &mds))).transpose()?;
+    let reserved = match listen.port() {
+        0 if extra.is_empty() => Some(reserve_port(listen_address(cs, listen, &mds))?),
+        0 => Some(reserve_port_everywhere(listen.ip())?),
+        _ => None,
+    };
     let listen = reserved.as_ref().map_or(listen, |(_, at)| *at);
     let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-    let (proxy, send_key_to_proxy) = start_write_proxy(cs, cluster, &desc.cluster, listen, &peers, proxy_trust)?;
+    let (proxy, update_proxy) = start_write_proxy(cs, cluster, &desc.cluster, listen, extra, &peers, proxy_trust)?;
+    update_proxy(ProxyUpdate::Addresses(address_book.clone()));
     let mut own_pace = configured_scrub_pace(&path, desc.scrub_days)?;
     let cfg = ChunkConfig {
         addr: listen.to_string(),
@@ -370,7 +389,8 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     config.addresses = peers;
     logging::log_as_server(format!("cs {cs}"));
     config.trust = trust;
-    let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
+    let mut event_loop = Loop::multihomed(node, config, extra).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
+    event_loop.learn_addresses(&address_book);
     drop(reserved);
     let banner = format!("chunk server {cs} of cluster `{}` is listening on {listen}", desc.cluster);
     let hangup = HangupFlag::install().context("failed to install signal handlers")?;
@@ -395,6 +415,9 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
                 event_loop.node_mut().store_vanished(now, &reason, &mut fx);
                 return event_loop.apply(fx);
             }
+            if stored_paths.update(event_loop) {
+                update_proxy(ProxyUpdate::Addresses(event_loop.address_book().clone()));
+            }
             let load = event_loop.disk_load();
             event_loop.node_mut().set_load(load);
             if let Some(free) = space.free() {
@@ -408,7 +431,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         }
         if newest(event_loop) != last_key {
             last_key = newest(event_loop);
-            event_loop.key().cloned().into_iter().for_each(&send_key_to_proxy);
+            event_loop.key().cloned().into_iter().for_each(|key| update_proxy(ProxyUpdate::Key(Box::new(key))));
         }
         if let Some(known) = event_loop.node_mut().new_metadata_servers()
             && let Err(e) = save_mds_addresses(dir, &known)
@@ -435,19 +458,26 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     shut_down(&mut event_loop, ChunkServer::stop, ChunkServer::is_stopped)
 }
 
+/// What a chunk server passes on to its write proxy.
+enum ProxyUpdate {
+    Key(Box<Key>),
+    Addresses(AddressBook),
+}
+
 /// Starts the write proxy: a client inside the chunk server process that writes on behalf of shared writers. It has its
 /// own thread and port, and is idle until a shared writer connects.
 ///
-/// Returns the proxy's incarnation and address, and a callback that passes renewed host keys to it. An idle proxy has
-/// no connection over which it could receive them.
+/// Returns the proxy's incarnation and address, and a callback that passes updates to it. An idle proxy has no
+/// connection over which it could receive them.
 fn start_write_proxy(
     cs: CsId,
     cluster: types::ClusterId,
     name: &str,
     listen: SocketAddr,
+    extra_addresses: &[IpAddr],
     mds: &[(NodeId, String)],
     trust: Option<TrustManager>,
-) -> Result<((Incarnation, String), Box<dyn Fn(Key)>)> {
+) -> Result<((Incarnation, String), Box<dyn Fn(ProxyUpdate)>)> {
     let incarnation_id = new_incarnation()?;
     let ids = mds.iter().filter_map(|(n, _)| if let NodeId::Mds(m) = n { Some(*m) } else { None }).collect();
     let default = ClientConfig::new(ids, incarnation_id, link::wall_base());
@@ -458,26 +488,32 @@ fn start_write_proxy(
     let span = tracing::info_span!("write proxy");
     config.log = Box::new(move |line| tracing::info!(parent: &span, "{line}"));
     config.trust = trust;
-    let mut event_loop = Loop::new(node, config)
+    let mut event_loop = Loop::multihomed(node, config, extra_addresses)
         .map_err(|e| anyhow!("chunk server {cs} at {listen}: failed to start the write proxy: {e}"))?;
     let addr = event_loop.local_addrs().first().context("the write proxy has no listening port")?.to_string();
-    let (key_sender, key_receiver) = std::sync::mpsc::channel::<Key>();
+    let (sender, updates) = std::sync::mpsc::channel();
     let waker = event_loop.stop_handle();
     std::thread::Builder::new().name("write-proxy".into()).spawn(move || {
-        if let Err(e) =
-            event_loop.run_with(|event_loop| key_receiver.try_iter().for_each(|key| event_loop.offer_key(key)))
-        {
+        let apply_updates = |event_loop: &mut Loop<Client>| {
+            for update in updates.try_iter() {
+                match update {
+                    ProxyUpdate::Key(key) => event_loop.offer_key(*key),
+                    ProxyUpdate::Addresses(book) => event_loop.learn_addresses(&book),
+                }
+            }
+        };
+        if let Err(e) = event_loop.run_with(apply_updates) {
             // Exit the whole process, so that shared writers fail over to another proxy.
             eprintln!("chunk server {cs}: write proxy failed: {e}");
             std::process::exit(1);
         }
     })?;
-    let key_sender = move |key| {
+    let send = move |update| {
         // The receiver lives as long as the process.
-        let _ = key_sender.send(key);
+        let _ = sender.send(update);
         waker.wake();
     };
-    Ok(((incarnation_id, addr), Box::new(key_sender)))
+    Ok(((incarnation_id, addr), Box::new(send)))
 }
 
 /// Stores the current metadata server addresses, so that this server can still find the cluster after all the original
@@ -625,4 +661,10 @@ fn reserve_port(a: SocketAddr) -> Result<(std::os::fd::OwnedFd, SocketAddr)> {
     bind(&socket, &a).with_context(|| format!("failed to bind {a}"))?;
     let at = getsockname(&socket)?.try_into()?;
     Ok((socket, at))
+}
+/// Like [`reserve_port`], for a server at `ip` that needs the same port on other addresses too.
+fn reserve_port_everywhere(ip: IpAddr) -> Result<(std::os::fd::OwnedFd, SocketAddr)> {
+    let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let (socket, at) = reserve_port(SocketAddr::new(any, 0))?;
+    Ok((socket, SocketAddr::new(ip, at.port())))
 }

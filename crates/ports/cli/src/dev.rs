@@ -114,6 +114,7 @@ pub fn dev(a: Dev) -> Result<()> {
                 segment_bytes: LOG_SEGMENT,
                 secured: false,
                 announce: true,
+                extra_addresses: &[],
             };
             make::new_mds(&dir.join(format!("mds{id}")), &new)?;
         }
@@ -155,6 +156,7 @@ pub fn dev(a: Dev) -> Result<()> {
             cluster: link.cluster,
             id,
             addr,
+            extra_addresses: &[],
             host,
             tier: 0,
             mds: mds.clone(),

@@ -11,10 +11,10 @@ use crate::{service, trust_setup, units};
 use anyhow::{Context, Result, bail};
 use host::lock::DirectoryLock;
 use host::real::{Options, RealDisk};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use types::{ClusterId, CsId, Durability, Layout, MdsId};
+use types::{ClusterId, CsId, Durability, Layout, MdsId, NodeId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
 /// Create a metadata server repository.
@@ -39,6 +39,10 @@ pub struct MakeMds {
     /// Listen address. PORT (default 2510) is used by metadata servers, and PORT+1 by clients and chunk servers.
     #[arg(short = 'a', long = "address", value_name = "ADDR[:PORT]")]
     address: String,
+    /// Also listen on this address of another network, on the same ports. Connections then survive the loss of one
+    /// network. Can be given up to three times.
+    #[arg(long = "extra-address", value_name = "IP")]
+    extra_addresses: Vec<IpAddr>,
     /// Repository directory. It must be empty or not exist.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     repository: PathBuf,
@@ -65,6 +69,10 @@ pub struct MakeCs {
     /// Listen address. Defaults to any free port on the address that routes to the cluster.
     #[arg(short = 'a', long = "address", value_name = "ADDR[:PORT]")]
     address: Option<String>,
+    /// Also listen on this address of another network, on the same ports. Connections then survive the loss of one
+    /// network. Can be given up to three times.
+    #[arg(long = "extra-address", value_name = "IP")]
+    extra_addresses: Vec<IpAddr>,
     /// Allow a non-loopback address in a cluster without a password. Use this only on a trusted network.
     #[arg(long)]
     no_password: bool,
@@ -141,6 +149,7 @@ pub struct NewMds<'a> {
     pub segment_bytes: u64,
     /// Whether the server announces itself by multicast.
     pub announce: bool,
+    pub extra_addresses: &'a [IpAddr],
     /// Whether the cluster has a password.
     pub secured: bool,
 }
@@ -172,6 +181,7 @@ fn format_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
         layout: new.layout,
         created,
         announce: new.announce,
+        extra_addresses: new.extra_addresses.into(),
     };
     repo::write(dir, "mds.json", &desc)
 }
@@ -189,6 +199,7 @@ pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {
             a.address
         );
     }
+    check_extra_addresses(address, &a.extra_addresses)?;
     if !a.init {
         return join(at, name, address, &a);
     }
@@ -214,6 +225,7 @@ pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {
         segment_bytes: LOG_SEGMENT,
         secured,
         announce: !a.no_announce,
+        extra_addresses: &a.extra_addresses,
     };
     repo::create_repository_dir(&a.repository)?;
     if let Some(f) = &founding {
@@ -237,6 +249,19 @@ pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {
             "This host is authenticated. On every other host, run once:\n  pstorage -c {name} -b {} auth-node",
             address.ip()
         );
+    }
+    Ok(())
+}
+
+/// Checks the values of `--extra-address` for a server whose first address is `first`.
+fn check_extra_addresses(first: SocketAddr, extra: &[IpAddr]) -> Result<()> {
+    if let Some(why) = net::check_addresses(&[&[first.ip()], extra].concat()).err().filter(|_| !extra.is_empty()) {
+        bail!("invalid --extra-address for a server at {}: {why}; give one address per network", first.ip());
+    }
+    for ip in extra {
+        std::net::UdpSocket::bind((*ip, 0)).with_context(|| {
+            format!("invalid --extra-address {ip}: this host cannot listen there; `ip address` lists its addresses")
+        })?;
     }
     Ok(())
 }
@@ -268,7 +293,7 @@ fn join(at: &ClusterSpec, name: &str, address: SocketAddr, a: &MakeMds) -> Resul
     let made = || -> Result<MdsId> {
         let link = Link::open(at, Duration::from_secs(10))?;
         check_exposure(name, link.key().is_some(), a.no_password, address, &link.group)?;
-        add_member(link, name, dir, address, !a.no_announce)
+        add_member(link, name, dir, address, &a.extra_addresses, !a.no_announce)
     };
     let id = match made() {
         Ok(id) => id,
@@ -286,7 +311,14 @@ fn join(at: &ClusterSpec, name: &str, address: SocketAddr, a: &MakeMds) -> Resul
 }
 
 /// Registers a new metadata server with the cluster, and formats its repository `dir`, whose store must be empty.
-pub fn add_member(mut link: Link, name: &str, dir: &Path, address: SocketAddr, announce: bool) -> Result<MdsId> {
+pub fn add_member(
+    mut link: Link,
+    name: &str,
+    dir: &Path,
+    address: SocketAddr,
+    extra_addresses: &[IpAddr],
+    announce: bool,
+) -> Result<MdsId> {
     let secured = link.key().is_some();
     let nonce = host::random::nonzero_u64()?;
     let (id, cluster, born, group) = match link.meta(MetaOp::NewMds { nonce, addr: address.to_string() })? {
@@ -313,6 +345,7 @@ pub fn add_member(mut link: Link, name: &str, dir: &Path, address: SocketAddr, a
         layout: Layout::default(),
         segment_bytes: LOG_SEGMENT,
         announce,
+        extra_addresses,
         secured,
     };
     format_mds(dir, &new).with_context(|| {
@@ -398,6 +431,7 @@ pub struct NewCs<'a> {
     pub id: CsId,
     /// Listen address.
     pub addr: SocketAddr,
+    pub extra_addresses: &'a [IpAddr],
     /// Host name for placement. Empty means the host on which the server is started.
     pub host: String,
     pub tier: u8,
@@ -436,6 +470,7 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
         cluster_id: format!("{:032x}", new.cluster.0),
         id: new.id.0,
         addr: new.addr.to_string(),
+        extra_addresses: new.extra_addresses.into(),
         host: new.host.clone(),
         tier: new.tier,
         mds: new.mds.iter().map(|(i, a)| (*i, a.to_string())).collect(),
@@ -473,8 +508,9 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
         let mds: Vec<(u32, SocketAddr)> = link.group.peer_addresses().into_iter().map(|(m, a)| (m.0, a)).collect();
         let addr = match &a.address {
             Some(t) => parse_address(t, 0)?,
-            None => SocketAddr::new(own_address(client_address(link.group.probed_address))?, 0),
+            None => SocketAddr::new(default_address(&link.group)?, 0),
         };
+        check_extra_addresses(addr, &a.extra_addresses)?;
         let secured = link.key().is_some();
         check_exposure(name, secured, a.no_password, addr, &link.group)?;
         let id = new_cs_id(&mut link)?;
@@ -486,6 +522,7 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
             cluster: link.cluster,
             id,
             addr,
+            extra_addresses: &a.extra_addresses,
             host,
             tier,
             mds,
@@ -526,6 +563,17 @@ fn warn_if_single_replica(name: &str, link: &mut Link) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns the local address that routes to the probed metadata server. If the probe used one of its extra addresses, the
+/// network of its first address is preferred.
+fn default_address(group: &ClusterInfo) -> Result<IpAddr> {
+    let probed = client_address(group.probed_address);
+    let first = group
+        .mds
+        .iter()
+        .find(|(id, first)| group.address_book.alternatives(NodeId::Mds(*id), *first).contains(&probed));
+    first.and_then(|(_, first)| own_address(*first).ok()).map_or_else(|| own_address(probed), Ok)
 }
 
 /// Returns the local address from which this host reaches `to`.

@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 pub use connect::json_file::write;
 use host::lock::{DirectoryLock, LockError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use types::Layout;
 
@@ -38,6 +39,9 @@ pub struct MdsRepo {
     /// Whether the server announces its address by multicast.
     #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
     pub announce: bool,
+    /// Addresses on other networks, at which the server listens on the same ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extra_addresses: Vec<IpAddr>,
 }
 fn yes() -> bool {
     true
@@ -56,6 +60,9 @@ pub struct CsRepo {
     pub id: u32,
     /// Listen address. Port 0 picks a free port at every start.
     pub addr: String,
+    /// Addresses on other networks, at which the server listens on the same ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extra_addresses: Vec<IpAddr>,
     /// Host name for placement. Empty means the host on which the server is started.
     pub host: String,
     /// Storage tier.

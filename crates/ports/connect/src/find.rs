@@ -59,6 +59,10 @@ pub fn dns_config() -> Conf {
 /// Finds the cluster described by `at`. Known addresses that do not respond are retried for up to `timeout`.
 pub fn find(at: &ClusterSpec, identity: ProbeIdentity, timeout: Duration) -> Result<ClusterInfo> {
     let name = at.name()?;
+    search(at, name, identity, timeout).inspect(|found| known::remember_paths(name, found.cluster, &found.address_book))
+}
+
+fn search(at: &ClusterSpec, name: &str, identity: ProbeIdentity, timeout: Duration) -> Result<ClusterInfo> {
     if !at.bootstrap.is_empty() {
         // `-b` is authoritative. It is also how users choose between clusters with the same name, so there is no
         // fallback.

@@ -6,7 +6,7 @@ use crate::monitor::Connection;
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use types::{ChunkId, ClusterId, CsId};
+use types::{ChunkId, ClusterId, CsId, NodeId};
 use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg, VolumeSummary};
 
 /// The data in one replica of a volume.
@@ -75,7 +75,10 @@ impl Inventory {
     /// Returns the data in a server's replicas of these chunks. A server that fails is not asked again.
     fn measure(&mut self, id: CsId, chunks: &[ChunkId]) -> Option<u64> {
         let mut server = match self.addresses.remove(&id) {
-            Some(address) => Connection::open_chunk_server(&self.name, address, self.cluster, id).ok()?,
+            Some(address) => {
+                let addresses = self.leader.monitor().addresses_of(NodeId::Cs(id), address);
+                Connection::open_chunk_server(&self.name, &addresses, self.cluster, id).ok()?
+            }
             None => self.servers.remove(&id)?,
         };
         let mut total = 0;

@@ -2,8 +2,9 @@
 //! which distinguishes clusters with the same name, and the last known metadata server addresses.
 
 use crate::cluster::{config_dirs, peer_address};
-use crate::json_file;
+use crate::{json_file, known_paths};
 use anyhow::{Context, Result};
+use net::AddressBook;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,8 +29,9 @@ struct File {
 /// The cached identity and addresses of a cluster.
 pub struct KnownCluster {
     pub id: ClusterId,
-    /// Peer addresses of the metadata servers.
+    /// Peer addresses of the metadata servers, on all networks.
     pub mds: Vec<SocketAddr>,
+    pub address_book: AddressBook,
     /// The file from which this was read.
     pub path: PathBuf,
 }
@@ -56,7 +58,9 @@ pub fn read(name: &str) -> Option<KnownCluster> {
     paths(name).into_iter().find_map(|path| {
         let f = read_file(&path)?;
         let id = ClusterId(u128::from_str_radix(&f.cluster_id, 16).ok().filter(|id| *id != 0)?);
-        Some(KnownCluster { id, mds: f.mds.into_iter().map(|m| m.1).collect(), path })
+        let address_book = known_paths::read(path.parent()?, id);
+        let mds = address_book.expand_metadata_servers(f.mds.into_iter().map(|m| m.1).collect());
+        Some(KnownCluster { id, mds, address_book, path })
     })
 }
 
@@ -65,6 +69,18 @@ pub fn read(name: &str) -> Option<KnownCluster> {
 pub fn remember(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
     if read(name).is_none_or(|k| k.id == id) {
         replace(name, id, mds);
+    }
+}
+
+/// Caches the addresses of multihomed metadata servers, under the same conditions as [`remember`].
+pub(crate) fn remember_paths(name: &str, id: ClusterId, book: &AddressBook) {
+    let is_local = book.iter().all(|(_, addresses)| addresses[0].is_loopback());
+    if !is_local
+        && read(name).is_none_or(|k| k.id == id)
+        && let Some(dir) = paths(name).first().and_then(|path| path.parent())
+        && let Err(e) = known_paths::write(dir, id, book)
+    {
+        tracing::warn!("failed to cache the addresses of cluster `{name}`: {e:#}");
     }
 }
 
@@ -97,6 +113,7 @@ pub fn replace(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
 pub fn forget(name: &str) {
     for path in paths(name) {
         // The file usually does not exist.
+        let _ = std::fs::remove_file(path.with_file_name(known_paths::FILE));
         let _ = std::fs::remove_file(path);
     }
 }

@@ -22,6 +22,7 @@ pub mod inventory;
 pub mod json_file;
 pub mod keys;
 pub mod known;
+pub mod known_paths;
 pub mod leader;
 pub mod link;
 pub mod monitor;

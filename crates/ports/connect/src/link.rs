@@ -121,7 +121,8 @@ impl Link {
         config.trust = trust;
         config.addresses = group.mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
         config.log = Box::new(|line| tracing::info!(target: COMMAND_CONNECTION, "{line}"));
-        let inner = Loop::new(node, config).map_err(|e| anyhow::anyhow!("{e}"))?;
+        let mut inner = Loop::new(node, config).map_err(|e| anyhow::anyhow!("{e}"))?;
+        inner.learn_addresses(&group.address_book);
         let cluster = group.cluster;
         known::remember(name, cluster, &group.mds);
         Ok(Link {

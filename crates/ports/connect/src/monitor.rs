@@ -6,7 +6,7 @@ use crate::link::Link;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
 use crate::{find, keys, known};
 use anyhow::{Result, bail, ensure};
-use net::BlockingConnection;
+use net::{AddressBook, BlockingConnection};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
@@ -41,7 +41,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn open(name: &str, lower: SocketAddr, cluster: Option<ClusterId>) -> Result<Connection> {
+    /// Connects to the metadata server that has the peer addresses `lower`.
+    pub fn open(name: &str, lower: &[SocketAddr], cluster: Option<ClusterId>) -> Result<Connection> {
         let (line, hello) = probe::handshake(name, lower, ProbeIdentity::with_key(keys::client_id(name)?), TIMEOUT)?;
         let Some(line) = line else { return Err(keys::missing_key_error(name)) };
         ensure!(
@@ -101,9 +102,9 @@ impl Connection {
     }
 
     /// Connects to a chunk server.
-    pub fn open_chunk_server(name: &str, address: SocketAddr, cluster: ClusterId, id: CsId) -> Result<Connection> {
+    pub fn open_chunk_server(name: &str, addresses: &[SocketAddr], cluster: ClusterId, id: CsId) -> Result<Connection> {
         let identity = ProbeIdentity::with_key(keys::client_id(name)?);
-        let (line, ours, theirs) = probe::exchange_hellos(name, address, cluster, identity, TIMEOUT)?;
+        let (line, ours, theirs) = probe::exchange_hellos(name, addresses, cluster, identity, TIMEOUT)?;
         ensure!(theirs.node == NodeId::Cs(id) && theirs.check_compatible(&ours).is_ok(), "another server answered");
         Ok(Connection { line, features: theirs.features() })
     }
@@ -138,6 +139,7 @@ pub struct Monitor {
     cluster: Option<ClusterId>,
     /// Peer addresses of the metadata servers.
     addresses: Vec<SocketAddr>,
+    address_book: AddressBook,
     leader: Option<Connection>,
     /// A background search for the cluster by name, which runs while no known address responds.
     search: Option<Receiver<Result<ClusterInfo>>>,
@@ -158,7 +160,8 @@ impl Monitor {
                     [] => find::local_addresses(at.name()?, &at.methods, known.iter().flat_map(|k| k.mds.clone())),
                     _ => parse_bootstrap(&at.bootstrap)?,
                 };
-                Ok(Monitor { at: at.clone(), cluster: known.map(|k| k.id), addresses, leader: None, search: None })
+                let (cluster, address_book) = known.map(|k| (Some(k.id), k.address_book)).unwrap_or_default();
+                Ok(Monitor { at: at.clone(), cluster, addresses, address_book, leader: None, search: None })
             }
             opened => opened,
         }
@@ -167,7 +170,8 @@ impl Monitor {
     /// Creates a monitor for a cluster that has already been found.
     pub fn of(at: &ClusterSpec, group: &ClusterInfo) -> Monitor {
         let addresses = group.peer_addresses().into_iter().map(|(_, address)| address).collect();
-        Monitor { at: at.clone(), cluster: Some(group.cluster), addresses, leader: None, search: None }
+        let address_book = group.address_book.clone();
+        Monitor { at: at.clone(), cluster: Some(group.cluster), addresses, address_book, leader: None, search: None }
     }
 
     /// Returns the current state. Fails with [`Unreachable`] if no metadata server responds.
@@ -181,12 +185,20 @@ impl Monitor {
                 self.query_all().inspect_err(|_| self.start_search())?
             }
         };
+        if let Some(leader) = &self.leader {
+            self.address_book.merge(&leader.line.address_book);
+        }
         let members = snapshot.report.mds.iter().filter_map(|m| m.addr.parse().ok());
         let members: Vec<SocketAddr> = members.map(crate::cluster::peer_address).collect();
         if !members.is_empty() {
             self.addresses = members;
         }
         Ok(snapshot)
+    }
+
+    /// Returns the `address` of a server, followed by its addresses on other networks.
+    pub fn addresses_of(&self, server: NodeId, address: SocketAddr) -> Vec<SocketAddr> {
+        [vec![address], self.address_book.alternatives(server, address)].concat()
     }
 
     /// The cluster's id, if it is known.
@@ -228,8 +240,9 @@ impl Monitor {
         let (sender, replies) = channel();
         for address in self.addresses.iter().copied() {
             let (name, cluster, sender) = (self.at.name()?.to_owned(), self.cluster, sender.clone());
+            let all = self.address_book.expand_metadata_servers(vec![address]);
             std::thread::Builder::new().name("monitor".into()).spawn(move || {
-                let reply = Connection::open(&name, address, cluster).and_then(|mut c| Ok((c.query()?, c)));
+                let reply = Connection::open(&name, &all, cluster).and_then(|mut c| Ok((c.query()?, c)));
                 // The receiver is dropped once the leader has replied.
                 let _ = sender.send((address, reply));
             })?;

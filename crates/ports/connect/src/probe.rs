@@ -4,7 +4,7 @@
 use crate::cluster::{client_address, peer_address};
 use crate::keys;
 use anyhow::{Result, bail};
-use net::{BlockingConnection, ConnectionError};
+use net::{AddressBook, BlockingConnection, ConnectionError};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -26,6 +26,8 @@ pub struct ClusterInfo {
     pub probed_address: SocketAddr,
     /// Set if the cluster has a password and the probe had no key. The members and the leader are then unknown.
     pub needs_auth: bool,
+    /// The addresses of the multihomed servers. Pass them to [`net::Loop::learn_addresses`].
+    pub address_book: AddressBook,
 }
 
 /// The identity with which a probe connects.
@@ -51,9 +53,13 @@ impl ClusterInfo {
     pub fn peer_addresses(&self) -> Vec<(MdsId, SocketAddr)> {
         self.mds.iter().map(|(m, a)| (*m, peer_address(*a))).collect()
     }
+    /// Returns the peer addresses of all members on all networks.
+    pub fn all_peer_addresses(&self) -> Vec<SocketAddr> {
+        self.address_book.expand_metadata_servers(self.mds.iter().map(|(_, a)| peer_address(*a)).collect())
+    }
     /// Whether this peer address belongs to a member.
     fn has_member(&self, lower: SocketAddr) -> bool {
-        self.probed_address == lower || self.mds.iter().any(|m| m.1 == client_address(lower))
+        self.probed_address == lower || self.all_peer_addresses().contains(&lower)
     }
 }
 
@@ -187,14 +193,15 @@ pub fn ambiguous(name: &str, groups: &[ClusterInfo]) -> AmbiguousName {
 }
 
 /// Connects to a metadata server and exchanges `Hello` messages. Returns no connection if the cluster has a password
-/// and the probe has no key.
+/// and the probe has no key. `lower` holds the server's peer addresses.
 pub fn handshake(
     name: &str,
-    lower: SocketAddr,
+    lower: &[SocketAddr],
     identity: ProbeIdentity,
     timeout: Duration,
 ) -> Result<(Option<BlockingConnection>, Box<Hello>)> {
-    let (line, ours, theirs) = exchange_hellos(name, client_address(lower), ClusterId::NONE, identity, timeout)?;
+    let addresses: Vec<SocketAddr> = lower.iter().copied().map(client_address).collect();
+    let (line, ours, theirs) = exchange_hellos(name, &addresses, ClusterId::NONE, identity, timeout)?;
     if ours.security != Security::Sealed && theirs.name == name && theirs.security == Security::Sealed {
         return Ok((None, theirs));
     }
@@ -211,13 +218,13 @@ pub fn handshake(
 /// Connects to any server as a client. Returns the connection, this side's `Hello` and the server's, which is unchecked.
 pub(crate) fn exchange_hellos(
     name: &str,
-    address: SocketAddr,
+    addresses: &[SocketAddr],
     cluster: ClusterId,
     identity: ProbeIdentity,
     timeout: Duration,
 ) -> Result<(BlockingConnection, Hello, Box<Hello>)> {
     let trust = if identity.key { keys::keeper(name)? } else { None };
-    let mut line = BlockingConnection::open(address, timeout, trust.as_ref())?;
+    let mut line = BlockingConnection::open_any(addresses, timeout, trust.as_ref())?;
     let me = trust.as_ref().map_or(identity.me, |t| trust::admission::client_id(&t.key().facts.host, identity.me));
     let mut hello = Hello::new(cluster, name, NodeId::Client(me), me);
     if trust.is_some() {
@@ -233,17 +240,31 @@ pub(crate) fn exchange_hellos(
 }
 
 fn probe_one(name: &str, lower: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {
-    let (line, hello) = handshake(name, lower, identity, STEP_TIMEOUT)?;
+    let (line, hello) = handshake(name, &[lower], identity, STEP_TIMEOUT)?;
     let cluster = hello.cluster;
     let Some(mut line) = line else {
-        return Ok(ClusterInfo { cluster, mds: vec![], leader: None, probed_address: lower, needs_auth: true });
+        return Ok(ClusterInfo {
+            cluster,
+            mds: vec![],
+            leader: None,
+            probed_address: lower,
+            needs_auth: true,
+            address_book: AddressBook::default(),
+        });
     };
     line.send(&Msg::ToMds(ToMds::Status { id: 1 }))?;
     for _ in 0..8 {
         if let Msg::FromMds(FromMds::Status { report, .. }) = line.receive()? {
             let mds = report.mds.iter().filter_map(|m| Some((m.id, m.addr.parse().ok()?))).collect();
             let leader = report.mds.iter().find(|m| m.leader).map(|m| m.id);
-            return Ok(ClusterInfo { cluster, mds, leader, probed_address: lower, needs_auth: false });
+            return Ok(ClusterInfo {
+                cluster,
+                mds,
+                leader,
+                probed_address: lower,
+                needs_auth: false,
+                address_book: line.address_book,
+            });
         }
     }
     bail!("unexpected reply to the status query")

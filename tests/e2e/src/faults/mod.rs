@@ -6,6 +6,7 @@ pub mod disk_full;
 pub mod failing_disk;
 pub mod host_loss;
 pub mod linearizability;
+pub mod network_paths;
 pub mod power_loss;
 pub mod rebuild;
 pub mod restart_storm;

@@ -7,7 +7,7 @@
 use super::init::{HostIdentity, MOUNT_ROOT};
 use super::links::run_with_input;
 use super::namespaces::Namespaces;
-use super::{Hosts, address, tool};
+use super::{Hosts, Network, PASSWORD, address, tool};
 use crate::dev_cluster::{wait_healthy, wait_voters};
 use crate::library_client::ClusterAddress;
 use crate::process::{Process, wait_until};
@@ -76,6 +76,37 @@ impl Cluster {
         cluster.start(hosts, FIRST_HOST, "mds")?;
         (1..=servers).try_for_each(|n| cluster.make_cs(hosts, n).map(drop))?;
         cluster.wait_servers(hosts, servers)?;
+        Ok(cluster)
+    }
+    /// Creates and starts a cluster with a password and the layout 3:2 on [hosts with two networks](Hosts::with_two_networks).
+    /// Each of the first three hosts has a metadata server and a chunk server on both. The bootstrap lists name only the
+    /// first network.
+    pub fn create_multihomed(hosts: &mut Hosts, product: &Product, name: &str) -> Result<Cluster> {
+        let cluster = Cluster::new(name, product)?;
+        cluster.write_bootstrap_list(hosts, &[1, 2, 3])?;
+        let with_password = |hosts: &mut Hosts, n: usize, args: &str| {
+            let script = format!("echo '{PASSWORD}' | {} -c {name} {args}", cluster.exe.display());
+            hosts.host(n).run_ok(&["sh", "-c", &script], TIMEOUT).map(drop)
+        };
+        for n in 1..=hosts.count() {
+            let (first, second) = (address(n), Network::Second.address(n).to_string());
+            let repo = hosts.host(n).disk().join("mds");
+            let make_mds = format!("make-mds -a {first} --extra-address {second} -r {}", repo.display());
+            if n == FIRST_HOST {
+                with_password(hosts, n, &format!("{make_mds} -I -P --replicas 3:2"))?;
+            } else {
+                with_password(hosts, n, "auth-node -P")?;
+                if n > DEV_SERVERS {
+                    continue;
+                }
+                with_password(hosts, n, &make_mds)?;
+            }
+            cluster.start(hosts, n, "mds")?;
+            cluster.make_cs_with_options(hosts, n, "cs", &[&SIZES[..], &["--extra-address", &second]].concat())?;
+            cluster.start(hosts, n, "cs")?;
+        }
+        cluster.wait_voters(hosts, FIRST_HOST, DEV_SERVERS)?;
+        cluster.wait_servers(hosts, DEV_SERVERS)?;
         Ok(cluster)
     }
     /// Expands a cluster with three chunk servers so that each of the three hosts has two chunk servers and a metadata

@@ -1,7 +1,8 @@
 //! The network between hosts: a bridge with packet filters in its own namespace. It is isolated from the machine's
 //! network, so addresses and names cannot collide, and it disappears with the namespace.
 //!
-//! The bridge drops packets silently, as a faulty switch would. Hosts see no link-down event, reset or error.
+//! The bridge drops packets silently, as a faulty switch would. Hosts see no link-down event, reset or error. An optional
+//! second bridge connects the same hosts on another subnet.
 
 use super::init::HostIdentity;
 use super::namespaces::Namespaces;
@@ -14,6 +15,7 @@ use std::process::{Command, Stdio};
 
 /// The name of the bridge interface.
 const BRIDGE: &str = "bridge0";
+const SECOND_BRIDGE: &str = "bridge1";
 /// The address of the bridge itself, used by clients that run outside any host.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 254);
 /// The prefix length of the hosts' subnet.
@@ -46,24 +48,44 @@ pub fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(192, 168, 0, u8::try_from(host).unwrap_or(u8::MAX))
 }
 
-/// The bridge and its packet filters.
+/// One of the two networks. Hosts have only the first, unless [`super::Hosts::with_two_networks`] created them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Network {
+    First,
+    Second,
+}
+impl Network {
+    pub const BOTH: [Network; 2] = [Network::First, Network::Second];
+    /// Returns the address of a host on this network.
+    pub fn address(self, host: usize) -> Ipv4Addr {
+        let [a, b, _, d] = address(host).octets();
+        Ipv4Addr::new(a, b, self as u8, d)
+    }
+    /// Returns the name of a host's interface to this network.
+    pub fn interface(self) -> String {
+        format!("eth{}", self as u8)
+    }
+}
+
+/// The bridges and their packet filters.
 #[derive(Debug)]
 pub struct Links {
     namespaces: Namespaces,
+    networks: &'static [Network],
 }
 
 impl Links {
     /// Creates a bridge without hosts, which logs to the file `log`.
-    pub fn new(tool: &Path, log: &Path) -> Result<Links> {
+    pub fn new(tool: &Path, log: &Path, networks: &'static [Network]) -> Result<Links> {
         let own = HostIdentity {
             name: "bridge".into(),
             boot_id: crate::isolated_host::new_boot_id(),
             ..HostIdentity::default()
         };
-        let links = Links { namespaces: Namespaces::create(tool, &own, log)? };
+        let links = Links { namespaces: Namespaces::create(tool, &own, log)?, networks };
         let ip = format!(
             "link set lo up\nlink add {BRIDGE} type bridge forward_delay 0\naddr add {BRIDGE_ADDRESS}/{PREFIX_LENGTH} dev {BRIDGE}\n\
-             link set {BRIDGE} up\n"
+             link set {BRIDGE} up\nlink add {SECOND_BRIDGE} type bridge forward_delay 0\nlink set {SECOND_BRIDGE} up\n"
         );
         run_with_input(links.namespaces.network_command("ip").args(["-batch", "-"]), &ip)?;
         run_with_input(links.namespaces.network_command("nft").args(["-f", "-"]), RULES)?;
@@ -75,22 +97,28 @@ impl Links {
     }
     /// Connects the host whose init process is `init_pid`. `generation` is the number of times the host has started.
     pub fn connect(&self, host: usize, generation: u32, init_pid: Pid) -> Result<()> {
+        self.networks.iter().try_for_each(|network| self.connect_to(*network, host, generation, init_pid))
+    }
+    fn connect_to(&self, network: Network, host: usize, generation: u32, init_pid: Pid) -> Result<()> {
+        let (bridge, prefix) = if network == Network::First { (BRIDGE, "host") } else { (SECOND_BRIDGE, "second") };
+        let (interface, index, address) = (network.interface(), network as u8, network.address(host));
         // Closing sockets keep the host's previous network namespace alive, where it would receive this host's packets
         // and reset its connections. An error means that the old link is already gone.
         if generation > 1 {
             let _ = run_with_input(
                 self.namespaces.network_command("ip").args(["-batch", "-"]),
-                &format!("link del host{host}-{}\n", generation - 1),
+                &format!("link del {prefix}{host}-{}\n", generation - 1),
             );
         }
         // A host keeps its MAC address across restarts, so ARP caches stay valid.
-        let port = format!("host{host}-{generation}");
+        let port = format!("{prefix}{host}-{generation}");
         let ip = format!(
-            "link add {port} type veth peer name eth0 address 02:00:00:00:00:{host:02x} netns {init_pid}\n\
-             link set {port} master {BRIDGE} up\n"
+            "link add {port} type veth peer name {interface} address 02:00:00:00:{index:02x}:{host:02x} netns {init_pid}\n\
+             link set {port} master {bridge} up\n"
         );
         run_with_input(self.namespaces.network_command("ip").args(["-batch", "-"]), &ip)?;
-        let ip = format!("link set lo up\naddr add {}/{PREFIX_LENGTH} dev eth0\nlink set eth0 up\n", address(host));
+        let ip =
+            format!("link set lo up\naddr add {address}/{PREFIX_LENGTH} dev {interface}\nlink set {interface} up\n");
         let network = format!("--net=/proc/{init_pid}/ns/net");
         run_with_input(Command::new("nsenter").args([&network, "ip", "-batch", "-"]), &ip)
     }
@@ -105,19 +133,27 @@ impl Links {
     }
     /// Drops all packets from one host to another.
     pub fn cut(&self, from: usize, to: usize) -> Result<()> {
-        self.update_set("add", "cut", &format!("{} . {}", address(from), address(to)))
+        self.update_set("add", "cut", &self.on_all_networks(|n| format!("{} . {}", n.address(from), n.address(to))))
     }
     /// Reverts [`Self::cut`].
     pub fn heal(&self, from: usize, to: usize) -> Result<()> {
-        self.update_set("delete", "cut", &format!("{} . {}", address(from), address(to)))
+        self.update_set("delete", "cut", &self.on_all_networks(|n| format!("{} . {}", n.address(from), n.address(to))))
     }
     /// Drops all packets to and from a host.
     pub fn isolate(&self, host: usize) -> Result<()> {
-        self.update_set("add", "silent", &address(host).to_string())
+        self.update_set("add", "silent", &self.on_all_networks(|n| n.address(host).to_string()))
     }
     /// Reverts [`Self::isolate`].
     pub fn reconnect(&self, host: usize) -> Result<()> {
-        self.update_set("delete", "silent", &address(host).to_string())
+        self.update_set("delete", "silent", &self.on_all_networks(|n| n.address(host).to_string()))
+    }
+    /// Starts or stops dropping all packets of the first `hosts` hosts on one network.
+    pub fn set_silent(&self, network: Network, hosts: usize, is_silent: bool) -> Result<()> {
+        let all: Vec<String> = (1..=hosts).map(|host| network.address(host).to_string()).collect();
+        self.update_set(if is_silent { "add" } else { "delete" }, "silent", &all.join(", "))
+    }
+    fn on_all_networks(&self, element: impl Fn(Network) -> String) -> String {
+        self.networks.iter().copied().map(element).collect::<Vec<_>>().join(", ")
     }
     fn update_set(&self, verb: &str, set: &str, element: &str) -> Result<()> {
         // Adding an existing element succeeds, but deleting a missing one fails, so always add first.

@@ -27,7 +27,7 @@ mod worker;
 pub use cluster::{Cluster, move_repository};
 pub use fio::{Fio, FioResult, IoStats};
 pub use host::{Host, HostOptions};
-pub use links::{BRIDGE_ADDRESS, address};
+pub use links::{BRIDGE_ADDRESS, Network, address};
 pub use namespaces::Namespaces;
 pub use operator::{Operator, PASSWORD};
 pub use shell::{Shell, ShellOutput};
@@ -50,10 +50,18 @@ pub struct Hosts {
 impl Hosts {
     /// Creates and starts `count` hosts. Their disks, configuration and logs go into the new directory `dir`.
     pub fn new(dir: &Path, count: usize, options: &HostOptions) -> Result<Hosts> {
+        Hosts::create(dir, count, options, &[Network::First])
+    }
+    /// Like [`Self::new`], with a second network on which host 2 has the address 192.168.1.2. Faults of a host affect
+    /// both networks.
+    pub fn with_two_networks(dir: &Path, count: usize, options: &HostOptions) -> Result<Hosts> {
+        Hosts::create(dir, count, options, &Network::BOTH)
+    }
+    fn create(dir: &Path, count: usize, options: &HostOptions, networks: &'static [Network]) -> Result<Hosts> {
         cleanup::remove_leftovers();
         std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let tool = tool()?;
-        let links = Links::new(&tool, &dir.join("bridge.log"))?;
+        let links = Links::new(&tool, &dir.join("bridge.log"), networks)?;
         let names: String = (1..=count).map(|n| format!("{} host{n}\n", address(n))).collect();
         std::fs::write(dir.join("names"), format!("127.0.0.1 localhost\n{names}"))?;
         let mut hosts = Hosts { hosts: Vec::new(), links, dir: dir.into() };
@@ -125,6 +133,17 @@ impl Hosts {
     /// Reverts [`Self::isolate`].
     pub fn reconnect(&mut self, number: usize) -> Result<()> {
         self.links.reconnect(number)
+    }
+    /// Makes a whole network drop all packets, as a faulty switch would, or work again.
+    pub fn set_silent(&mut self, network: Network, is_silent: bool) -> Result<()> {
+        self.links.set_silent(network, self.hosts.len(), is_silent)
+    }
+    /// Takes every host's interface to a network down, or brings it up again.
+    pub fn set_links_down(&mut self, network: Network, is_down: bool) -> Result<()> {
+        let line = format!("link set {} {}\n", network.interface(), if is_down { "down" } else { "up" });
+        self.hosts.iter().try_for_each(|host| {
+            links::run_with_input(host.namespaces()?.network_command("ip").args(["-batch", "-"]), &line)
+        })
     }
     /// Limits a host's link to `megabits` per second in each direction, until the host is restarted.
     pub fn limit_bandwidth(&mut self, number: usize, megabits: u32) -> Result<()> {

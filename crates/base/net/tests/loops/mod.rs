@@ -5,7 +5,7 @@ use host::buffer::AlignedBuf;
 use host::disk::{DiskDone, DiskOp, FileId, Tag};
 use host::node::{Effects, Input, Node};
 use net::{Loop, LoopConfig, Stats, Stop};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -198,10 +198,13 @@ pub struct Server<N> {
 }
 impl<N: Node + Send + 'static> Server<N> {
     pub fn start(node: N, hello: Hello, change: impl FnOnce(&mut LoopConfig)) -> Server<N> {
+        Server::multihomed(node, hello, &[], change)
+    }
+    pub fn multihomed(node: N, hello: Hello, extra: &[IpAddr], change: impl FnOnce(&mut LoopConfig)) -> Server<N> {
         let (mut config, lines) = config(hello);
         config.listen = vec!["127.0.0.1:0".parse().unwrap()];
         change(&mut config);
-        let mut it = Loop::new(node, config).unwrap();
+        let mut it = Loop::multihomed(node, config, extra).unwrap();
         let (addr, stop) = (it.local_addrs()[0], it.stop_handle());
         let thread = std::thread::spawn(move || {
             it.run().unwrap();
@@ -226,9 +229,9 @@ pub fn client_of(n: u64, server: NodeId, addr: SocketAddr) -> (Loop<Collector>, 
 pub fn send(it: &mut Loop<Collector>, to: NodeId, msg: Msg) {
     it.apply(Effects { send: vec![(to, msg)], ..Effects::default() });
 }
-/// Runs the loop until `done` returns true. Panics after ten seconds.
+/// Runs the loop until `done` returns true. Panics after a minute.
 pub fn until(it: &mut Loop<Collector>, what: &str, mut done: impl FnMut(&mut Loop<Collector>) -> bool) {
-    let end = Instant::now() + Duration::from_secs(10);
+    let end = Instant::now() + Duration::from_secs(60);
     while !done(it) {
         assert!(Instant::now() < end, "timed out waiting for: {what}; received {} inputs", it.node().got.len());
         it.turn(Some(Duration::from_millis(20))).unwrap();

@@ -65,20 +65,22 @@ pub fn backup(at: &ClusterSpec, a: &Backup) -> Result<()> {
         "`{}` is not a regular file; give the name of the file to write",
         a.file.display()
     );
-    let mut report = Monitor::open(at, Duration::from_secs(10))?.poll()?.report;
+    let mut monitor = Monitor::open(at, Duration::from_secs(10))?;
+    let mut report = monitor.poll()?.report;
     if !report.current {
         eprintln!("pstorage: warning: the cluster has no leader, so the backup may lack the latest changes");
     }
     report.mds.sort_by_key(|m| !m.leader);
     let mut failures = Vec::new();
     for server in report.mds.iter().filter(|m| m.alive) {
-        let (mut connection, token, header) = match begin(name, server, report.applied, a.repository.as_deref()) {
-            Ok(begun) => begun,
-            Err(e) => {
-                failures.push(format!("metadata server {}: {e:#}", server.id));
-                continue;
-            }
-        };
+        let (mut connection, token, header) =
+            match begin(name, &monitor, server, report.applied, a.repository.as_deref()) {
+                Ok(begun) => begun,
+                Err(e) => {
+                    failures.push(format!("metadata server {}: {e:#}", server.id));
+                    continue;
+                }
+            };
         let info = fetch(&mut connection, token, &header, &a.file)
             .with_context(|| format!("failed to write the backup `{}`", a.file.display()))?;
         let (path, bytes) = (a.file.display().to_string(), info.file_bytes());
@@ -92,8 +94,15 @@ pub fn backup(at: &ClusterSpec, a: &Backup) -> Result<()> {
 }
 
 /// Has a server take a snapshot that includes log index `index`. Returns the snapshot's header.
-fn begin(name: &str, server: &MdsReport, index: u64, dir: Option<&Path>) -> Result<(Connection, BackupToken, Vec<u8>)> {
-    let mut connection = Connection::open(name, peer_address(server.addr.parse()?), None)?;
+fn begin(
+    name: &str,
+    monitor: &Monitor,
+    server: &MdsReport,
+    index: u64,
+    dir: Option<&Path>,
+) -> Result<(Connection, BackupToken, Vec<u8>)> {
+    let addresses = monitor.addresses_of(types::NodeId::Mds(server.id), peer_address(server.addr.parse()?));
+    let mut connection = Connection::open(name, &addresses, None)?;
     ensure!(connection.serves_admin_requests(), "it runs release 0.1, which has no backups; upgrade it");
     let (mut token, started) = (BackupToken::default(), Instant::now());
     let remedy =

@@ -51,7 +51,7 @@ pub fn rebuild(at: &ClusterSpec, a: &Rebuild) -> Result<()> {
     let kept = store.exists().then(|| super::set_aside(&store, "store.damaged")).transpose()?;
     repo::create_private_dir(&store)?;
     drop(lock);
-    let id = make::add_member(link, name, dir, address, old.announce)?;
+    let id = make::add_member(link, name, dir, address, &old.extra_addresses, old.announce)?;
     repo::give_to_owner_of(dir, &store)?;
     if a.json {
         let is_registered = service::register_server(Kind::Mds, name, id.0, dir).is_ok();

@@ -82,7 +82,9 @@ pub fn recover(at: &ClusterSpec, a: &Recover) -> Result<()> {
     let origin = Identity { cluster: repo::cluster_id(&dir.join("mds.json"), &old.cluster_id)?, owner: MdsId(old.id) };
     let source = replay(dir, origin).with_context(|| format!("failed to read the metadata in `{}`", dir.display()))?;
     let own = old.peers.iter().find(|(id, _)| *id == old.id).map(|(_, address)| address.as_str());
-    let desc = MdsRepo { announce: old.announce, ..prepare(at, &source, own, &a.options)? };
+    // With a new address, the server is on other networks.
+    let extra_addresses = if a.options.address.is_none() { old.extra_addresses.clone() } else { Vec::new() };
+    let desc = MdsRepo { announce: old.announce, extra_addresses, ..prepare(at, &source, own, &a.options)? };
 
     // The old store is replaced in one step, and kept.
     let (store, new, as_of) = (repo::store_dir(dir), dir.join("store.new"), source.state.position().time);
@@ -171,6 +173,7 @@ fn prepare(at: &ClusterSpec, source: &Source, configured: Option<&str>, options:
         layout: types::Layout::default(),
         created: cluster.created,
         announce: true,
+        extra_addresses: Vec::new(),
     })
 }
 

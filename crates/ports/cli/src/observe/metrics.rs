@@ -69,6 +69,11 @@ fn of_process<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, labels: &str
     m.counter("process_received_bytes", "Bytes received.", s.bytes_in as f64);
     m.counter("process_sent_bytes", "Bytes sent.", s.bytes_out as f64);
     m.counter("process_broken_connections", "Connections that were reset.", s.resets as f64);
+    m.counter("process_path_changes", "Connections that moved to another network.", s.path_changes as f64);
+    if matches!(event_loop.node().id(), NodeId::Mds(_)) {
+        let help = "Addresses of running servers that this server, as the leader, cannot reach.";
+        m.single_gauge("process_unreachable_addresses", help, event_loop.unreachable_addresses() as f64);
+    }
     m.counter(
         "process_refused_connections",
         "Connections closed because of the data received on them.",
