@@ -41,6 +41,8 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("pstorage", "ha-cli"),
     ("ha-cli", "cib"),
     ("nbd", "gateway"),
+    ("agentd", "gateway"),
+    ("pstorage", "agentd"),
     ("vhost-user", "gateway"),
     ("blockdev", "fuse"),
     ("blockdev", "gateway"),

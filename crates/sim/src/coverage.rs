@@ -32,6 +32,7 @@ kinds! {
     Msg::Health(_) => "Health",
     Msg::Admin(_) => "Admin",
     Msg::Volume(_) => "Volume",
+    Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
     Msg::Snapshot(SnapshotMsg::Fetch(_)) => "SnapshotFetch",
     Msg::Snapshot(SnapshotMsg::Piece(_)) => "SnapshotPiece",

@@ -185,6 +185,16 @@ kinds! {
     Target = "iscsi-target", Clnt, Info;
     /// A gateway that serves volumes started or stopped.
     Gateway = "gateway", Clnt, Info;
+    /// A node joined or left the cluster, or was unfenced or removed.
+    Node = "node", Clnt, Info;
+    /// The lease of a node expired.
+    NodeFailed = "node-failed", Clnt, Warn;
+    /// A node is being fenced, or its fence is complete.
+    NodeFenced = "node-fenced", Clnt, Warn;
+    /// A member of a service group failed, or another member became the active one.
+    Group = "group", Clnt, Info;
+    /// The lock manager refused a deadlock, or invalidated a value block because its writer died.
+    Lock = "lock", Clnt, Warn;
     /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }

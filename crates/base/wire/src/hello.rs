@@ -76,6 +76,8 @@ impl Features {
     pub const PATHS: Features = Features(1 << 13);
     /// [`crate::MdsToCs::SessionsEnded`] and [`crate::MdsToCs::Registered`].
     pub const ENDED_SESSIONS: Features = Features(1 << 14);
+    /// The messages of [`crate::coordination`].
+    pub const COORDINATION: Features = Features(1 << 12);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -87,6 +89,7 @@ impl Features {
         .union(Features::VOLUMES)
         .union(Features::PATHS)
         .union(Features::ENDED_SESSIONS)
+        .union(Features::COORDINATION)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+pub mod coordination;
 pub mod data;
 pub mod events;
 pub mod frame;

@@ -1,6 +1,7 @@
 //! The top-level message type, and its encoding into frames.
 
 use crate::admin::{AdminMsg, Request};
+use crate::coordination::CoordinationMsg;
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
 use crate::health::HealthMsg;
@@ -61,6 +62,8 @@ pub enum Msg {
     Admin(Box<AdminMsg>),
     /// Listings and events of volumes.
     Volume(Box<VolumeMsg>),
+    /// Nodes, service groups and the lock manager.
+    Coordination(Box<CoordinationMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -93,6 +96,7 @@ mod opcode {
     pub const ADMIN: u16 = 18;
     pub const VOLUME: u16 = 19;
     pub const PATH: u16 = 21;
+    pub const COORDINATION: u16 = 20;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 7] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT];
 }
@@ -100,6 +104,12 @@ mod opcode {
 impl From<VolumeMsg> for Msg {
     fn from(m: VolumeMsg) -> Msg {
         Msg::Volume(Box::new(m))
+    }
+}
+
+impl From<CoordinationMsg> for Msg {
+    fn from(m: CoordinationMsg) -> Msg {
+        Msg::Coordination(Box::new(m))
     }
 }
 
@@ -134,6 +144,7 @@ impl Msg {
             Msg::Snapshot(m) => encode_postcard(opcode::SNAPSHOT, m, Bytes::new()),
             Msg::Admin(m) => encode_postcard(opcode::ADMIN, m, Bytes::new()),
             Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
+            Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
         }
     }
 
@@ -180,6 +191,7 @@ impl Msg {
                 _ => return Err(DecodeError::Field("payload")),
             }),
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
+            opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
         })
@@ -193,6 +205,7 @@ impl Msg {
             Msg::ToMds(ToMds::Death { node, .. }) => !matches!(node, types::NodeId::Client(_)),
             Msg::ToMds(ToMds::Scrub { .. }) | Msg::Snapshot(_) => true,
             Msg::Admin(m) => !matches!(**m, AdminMsg::Request(Request::Status)),
+            Msg::Coordination(m) => matches!(&**m, CoordinationMsg::Query(query) if query.is_change()),
             _ => false,
         }
     }
@@ -208,6 +221,7 @@ impl Msg {
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
             Msg::Volume(_) => Features::VOLUMES,
+            Msg::Coordination(_) => Features::COORDINATION,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             _ => Features::NONE,
@@ -251,7 +265,7 @@ fn finish_frame(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
     Encoded { head: head.into(), payload }
 }
 
-fn decode_postcard<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
+pub(crate) fn decode_postcard<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     match postcard::take_from_bytes(body) {
         Ok((m, [])) => Ok(m),
         Ok(_) => Err(DecodeError::Field("body length")),

@@ -159,11 +159,34 @@ pub const BACKUP_COUNT: Setting = Setting {
     description: "Number of automatic backups that each metadata server retains. 0 turns them off.",
 };
 
+/// The time from which [`Timing`](crate::coordination::Timing) derives the node lease.
+pub const FAILOVER_BUDGET: Setting = Setting {
+    name: "mds.failover.budget",
+    default: 5_000,
+    range: (3_000, 600_000),
+    description: "Milliseconds from the failure of a node until others may take over its locks and groups. It determines \
+         the node lease, and the time after which an isolated node stops its services.",
+};
+/// The start of the range of the service groups' ports.
+pub const GROUP_FIRST_PORT: Setting = Setting {
+    name: "mds.group.first_port",
+    default: 25_100,
+    range: (1024, 65_535),
+    description: "Lowest TCP port that is given to a new service group.",
+};
+/// The end of that range.
+pub const GROUP_LAST_PORT: Setting = Setting {
+    name: "mds.group.last_port",
+    default: 29_195,
+    range: (1024, 65_535),
+    description: "Highest TCP port that is given to a new service group.",
+};
+
 /// Not a setting, but sent to clients along with theirs while [`INLINE_BUDGET`] is used up.
 pub const INLINE_IS_FULL: &str = "client.inline.full";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 22] = [
+pub const ALL: [Setting; 25] = [
     CLIENT_LOG,
     CS_LOG,
     PAUSED[5],
@@ -174,6 +197,9 @@ pub const ALL: [Setting; 22] = [
     STRICT_TIER,
     BACKUP_COUNT,
     BACKUP_INTERVAL,
+    FAILOVER_BUDGET,
+    GROUP_FIRST_PORT,
+    GROUP_LAST_PORT,
     MDS_LOG,
     INLINE_BUDGET,
     MEMORY_LIMIT,

@@ -11,7 +11,7 @@ pub const DIRECTORY: &str = ".volumes";
 pub const ATTACHED_BYTE: u64 = 1 << 62;
 /// The extended attribute with a volume's rate limits.
 pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
-/// The extended attribute that changes whenever a volume is opened for writing.
+/// The extended attribute that changes with the first write after a volume is opened.
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
 /// The most chunks in one [`VolumeMsg::QueryUsage`].
 pub const USAGE_CHUNKS_MAX: usize = 512;

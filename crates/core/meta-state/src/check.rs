@@ -26,6 +26,12 @@ impl<K: Kv> State<K> {
         self.chunks.check(&self.kv)?;
         self.sessions.check(&self.kv)?;
         self.locks.check(&self.kv)?;
+        self.coordination.check(&self.kv)?;
+        if let Some((session, _)) =
+            self.coordination.origins.iter().find(|(s, _)| sessions::get(&self.kv, *s).is_none())
+        {
+            return Err(format!("session {session} has an origin, but does not exist"));
+        }
         members::check(&self.kv)?;
         trust::check(&self.kv)?;
         let owners = self.locks().held().map(|(i, _, h)| (i, h.owner));

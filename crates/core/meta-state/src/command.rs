@@ -1,5 +1,6 @@
 //! The commands of the Raft log and their encoding.
 
+use crate::coordination::CoordinationCommand;
 use crate::events::EventRecord;
 use serde::de::Error as _;
 use serde::ser::SerializeSeq;
@@ -9,6 +10,7 @@ use types::{
     Seq, SessionId, ViewVer,
 };
 use wire::admin::FileProblem;
+use wire::coordination::{COORDINATION_LEVEL, Origin};
 use wire::meta::FileEnd;
 use wire::names::MetaOp;
 use wire::trust::Secret;
@@ -373,6 +375,31 @@ pub enum Command {
         /// The servers that have acknowledged its fence.
         servers: Vec<CsId>,
     },
+    /// Like [`Command::OpenSession`], for a client whose host is known. A fenced host is refused. Outcome: `Session`.
+    OpenSessionFrom {
+        /// Incarnation of the client.
+        incarnation: Incarnation,
+        /// True if the client's kernel may cache pages.
+        may_cache: bool,
+        /// The client's host.
+        origin: Origin,
+        /// Time of the command.
+        time: i64,
+    },
+    /// Records the host of a session that was opened without one. Outcome: `Done`.
+    SetOrigin {
+        /// The session.
+        session: SessionId,
+        /// Its host.
+        origin: Origin,
+    },
+    /// Changes nodes, service groups or the lock manager. Outcome: `Coordination`.
+    Coordination {
+        /// The change.
+        command: CoordinationCommand,
+        /// Time of the command.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -408,6 +435,9 @@ impl Command {
             | Command::SkipChunkIds { .. }
             | Command::Salvage { .. } => 2,
             Command::RetireSessions { .. } | Command::WitnessFence { .. } => crate::SESSION_RETIREMENT_LEVEL,
+            Command::OpenSessionFrom { .. } | Command::SetOrigin { .. } | Command::Coordination { .. } => {
+                COORDINATION_LEVEL
+            }
             _ => 0,
         }
     }
@@ -429,6 +459,8 @@ impl Command {
             | Command::RecordEvent { time, .. }
             | Command::SetMdsAddress { time, .. }
             | Command::Salvage { time, .. }
+            | Command::OpenSessionFrom { time, .. }
+            | Command::Coordination { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

@@ -2,7 +2,8 @@
 //! every metadata server reaches the same state.
 //!
 //! All state lives in one ordered key-value store ([`kv`]). The modules `namespace`, `chunks`, `sessions`, `locks`,
-//! `settings`, `trust`, `restores` and `events` each own some tables and never import each other. `router` defines [`State`],
+//! `settings`, `trust`, `restores` and `events` each own some tables and never import each other. [`coordination`] owns those
+//! of nodes, service groups and the lock manager. `router` defines [`State`],
 //! dispatches each command to its module and propagates effects between modules. This crate does not read a clock, draw
 //! random numbers or perform I/O; commands carry their own timestamps.
 #![forbid(unsafe_code)]
@@ -10,6 +11,7 @@
 mod check;
 mod chunks;
 mod command;
+pub mod coordination;
 mod events;
 pub mod kv;
 mod locks;

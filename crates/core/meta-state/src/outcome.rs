@@ -43,6 +43,8 @@ pub enum Outcome {
     Ends(Vec<Result<u64, MetaError>>),
     /// The new low-water mark. Sessions below it are rejected.
     LowWater(SessionId),
+    /// The effects of a command on nodes, groups or locks.
+    Coordination(crate::coordination::Changes),
     /// One outcome for each command of the batch.
     Batch(Vec<Outcome>),
 }
@@ -85,6 +87,8 @@ pub enum SessionRefusal {
     Gone,
     /// The session belongs to another incarnation of the client and has to be blocked.
     OtherIncarnation(Incarnation),
+    /// The client's host is fenced.
+    Fenced,
     /// Session ids are exhausted, or no incarnation was given.
     Invalid,
 }

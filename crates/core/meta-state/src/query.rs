@@ -107,6 +107,10 @@ impl<K: Kv> State<K> {
         }
         Ok(outcome)
     }
+    /// Returns the nodes, service groups and lockspaces.
+    pub fn coordination(&self) -> &crate::coordination::Coordination {
+        &self.coordination
+    }
     /// Returns the table of file locks.
     pub fn locks(&self) -> &LockTable {
         self.locks.table()

@@ -2,12 +2,13 @@
 
 use crate::chunks::{self, AdminState, Chunks, Loss, MINT_MAX, Registration};
 use crate::command::{Command, EndSource};
+use crate::coordination::{Coordination, CoordinationRules};
 use crate::events::{self, messages};
 use crate::kv::{Kv, MemoryKv};
 use crate::locks::{LockRules, Locks, Ticket};
 use crate::members;
 use crate::namespace::{self, ChunkInfo, FILE_MAX, Namespace, OpContext, layout_error};
-use crate::outcome::{AllocError, Outcome, Refused, RegisterResult};
+use crate::outcome::{AllocError, Outcome, Refused, RegisterResult, SessionRefusal};
 use crate::restores;
 use crate::sessions::{self, Admission, Sessions};
 use crate::settings::{self, Cluster, TEXT_MAX};
@@ -38,6 +39,7 @@ pub struct State<K: Kv = MemoryKv> {
     pub(crate) chunks: Chunks,
     pub(crate) sessions: Sessions,
     pub(crate) locks: Locks,
+    pub(crate) coordination: Coordination,
 }
 
 impl State<MemoryKv> {
@@ -49,6 +51,7 @@ impl State<MemoryKv> {
             chunks: Chunks::default(),
             sessions: Sessions::default(),
             locks: Locks::default(),
+            coordination: Coordination::default(),
         }
     }
 }
@@ -73,7 +76,8 @@ impl<K: Kv> State<K> {
         let chunks = Chunks::open(&kv)?;
         let sessions = Sessions::open(&kv)?;
         let locks = Locks::open(&kv)?;
-        Ok(State { kv, namespace, chunks, sessions, locks })
+        let coordination = Coordination::open(&kv)?;
+        Ok(State { kv, namespace, chunks, sessions, locks, coordination })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
@@ -88,6 +92,11 @@ impl<K: Kv> State<K> {
     /// Returns the active lock rule switches.
     pub fn lock_rules(&self) -> LockRules {
         self.locks.rules()
+    }
+
+    /// Replaces the switches for nodes, groups and the lock manager. For tests only.
+    pub fn set_coordination_rules(&mut self, rules: CoordinationRules) {
+        self.coordination.rules = rules;
     }
 
     /// Returns the state's position in the log.
@@ -164,6 +173,7 @@ impl<K: Kv> State<K> {
             Command::SettleSession { session } => done(self.sessions.settle(kv, *session)),
             Command::CloseSession { session, time: _ } => {
                 let closed = self.sessions.close(kv, *session);
+                closed.iter().for_each(|()| self.coordination.origins.remove(kv, *session));
                 self.release_session_locks(*session, closed)
             }
             Command::Reap { steps } => Outcome::Ended { gone: self.reap(*steps, index) },
@@ -250,11 +260,13 @@ impl<K: Kv> State<K> {
                 Outcome::Done
             }
             Command::LowWater { session } => {
-                let _removed = self.sessions.raise_low_water(kv, *session);
+                let removed = self.sessions.raise_low_water(kv, *session);
+                removed.into_iter().for_each(|session| self.coordination.origins.remove(kv, session));
                 Outcome::LowWater(sessions::low_water(kv))
             }
             Command::RetireSessions { sessions } => {
-                let _removed = self.sessions.retire(kv, sessions);
+                let removed = self.sessions.retire(kv, sessions);
+                removed.into_iter().for_each(|session| self.coordination.origins.remove(kv, session));
                 Outcome::Done
             }
             Command::WitnessFence { session, servers } => {
@@ -277,6 +289,27 @@ impl<K: Kv> State<K> {
             }
             Command::Salvage { step, time } => {
                 done(self.apply_salvage(step, index, *time).then_some(()).ok_or(Refused::Argument("salvage step")))
+            }
+            Command::OpenSessionFrom { incarnation, origin, .. }
+                if self.coordination.denial(*incarnation, origin).is_some() =>
+            {
+                Outcome::Session(Err(SessionRefusal::Fenced))
+            }
+            Command::OpenSessionFrom { incarnation, may_cache, origin, time } => {
+                let opened = self.sessions.open_session(kv, *incarnation, *may_cache, *time);
+                opened.iter().for_each(|session| self.coordination.set_origin(kv, *session, *incarnation, origin));
+                Outcome::Session(opened)
+            }
+            Command::SetOrigin { session, origin } => {
+                if let Some(row) = sessions::get(kv, *session) {
+                    self.coordination.set_origin(kv, *session, row.incarnation, origin);
+                }
+                Outcome::Done
+            }
+            Command::Coordination { command, time } => {
+                let output = self.coordination.apply(kv, command, *time);
+                output.events.into_iter().for_each(|event| events::record(kv, *time, event));
+                Outcome::Coordination(output.changes)
             }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }

@@ -11,6 +11,7 @@ use crate::table::{self, COUNTER_END, system};
 use crate::{members, namespace, settings};
 use types::{ChunkId, CsId, Incarnation, InodeId, MdsId, SessionId, Term};
 use wire::admin::FileProblem;
+use wire::coordination::COORDINATION_LEVEL;
 
 /// The feature level that a restore needs, and raises the cluster to.
 const RESTORE_LEVEL: u16 = 2;
@@ -74,6 +75,10 @@ impl<K: Kv> State<K> {
         settings::raise_level(kv, RESTORE_LEVEL);
         let (next_session, next_inode) = (skip(kv, system::NEXT_SESSION, 1), skip(kv, system::NEXT_INODE, 2));
         self.sessions.end_all(kv, SessionId(next_session));
+        if settings::level(kv) >= COORDINATION_LEVEL {
+            let next_host = (table::counter(kv, system::NEXT_HOST, 1) + SKIPPED_SERVER_IDS_MIN).max(minutes);
+            self.coordination.begin_restore(kv, skip(kv, system::NEXT_EPOCH, 1), next_host, time);
+        }
         table::set_counter(kv, system::NEXT_INODE, next_inode);
         chunks::skip_ids(kv, restore.first_new_chunk);
         self.chunks.begin_era(kv);

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 23] = [
+    const KNOWN: [u8; 33] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -281,6 +281,16 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::LOST_CHUNK,
         table::REPORTED_FILE,
         table::FENCE_WITNESSES,
+        table::RESOURCE,
+        table::GROUP,
+        table::NODE,
+        table::STREAM,
+        table::DELIVERY,
+        table::ORIGIN,
+        table::EVICTED,
+        table::SPACE,
+        table::OPEN_SPACE,
+        table::OWNED_LOCK,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());
@@ -301,7 +311,12 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
             Some(system::APPLIED) => {
                 table::decode::<Applied>(&k, &v)?;
             }
-            Some(system::NEXT_INODE..=system::NEXT_MDS | system::SETTINGS | system::REPORTED_FILES) => {
+            Some(
+                system::NEXT_INODE..=system::NEXT_MDS
+                | system::SETTINGS
+                | system::REPORTED_FILES
+                | system::NEXT_HOST..=system::FAILOVER_BUDGET,
+            ) => {
                 let c = table::decode::<Counter>(&k, &v)?;
                 if c.0 == 0 && what != Some(system::LOW_WATER) {
                     return Err(RowError::new(&k, "counter is zero"));

@@ -28,6 +28,10 @@ pub const CS: u8 = 6;
 pub const SESSION: u8 = 7;
 /// Reply cache: [session][slot u16].
 pub const SLOT: u8 = 8;
+/// Resource of the lock manager: [space u32][name]. Feature level 3.
+pub const RESOURCE: u8 = 9;
+/// Service group: [name]. Feature level 3.
+pub const GROUP: u8 = 10;
 /// Setting: [key].
 pub const SETTING: u8 = 11;
 /// Event: [seq].
@@ -56,6 +60,22 @@ pub const LOST_CHUNK: u8 = 23;
 pub const REPORTED_FILE: u8 = 24;
 /// Witnesses of the fence of a session that is not yet settled: [session]. Feature level 3.
 pub const FENCE_WITNESSES: u8 = 25;
+/// Node: [host u32]. Feature level 3, like the tables up to [`OWNED_LOCK`].
+pub const NODE: u8 = 26;
+/// Counters of a node's lane: [host u32][lane u8].
+pub const STREAM: u8 = 27;
+/// Notices that an agent has yet to receive: [host u32][lane u8][number].
+pub const DELIVERY: u8 = 28;
+/// Host of a session: [session].
+pub const ORIGIN: u8 = 29;
+/// Client that a node fence has evicted: [incarnation].
+pub const EVICTED: u8 = 30;
+/// Lockspace: [space u32].
+pub const SPACE: u8 = 31;
+/// Lockspace that a program has open: [host u32][program u32][space u32].
+pub const OPEN_SPACE: u8 = 32;
+/// Resource of a lock: [host u32][program u32][lock].
+pub const OWNED_LOCK: u8 = 33;
 
 /// Rows of [`SYSTEM`].
 pub mod system {
@@ -89,6 +109,18 @@ pub mod system {
     pub const RESTORE: u8 = 14;
     /// Number of rows in [`super::REPORTED_FILE`]. Feature level 2.
     pub const REPORTED_FILES: u8 = 15;
+    /// Next node id. Feature level 3, like the rows up to [`FAILOVER_BUDGET`].
+    pub const NEXT_HOST: u8 = 20;
+    /// Next epoch of a node or of an active group member.
+    pub const NEXT_EPOCH: u8 = 21;
+    /// Next lockspace id.
+    pub const NEXT_SPACE: u8 = 22;
+    /// Next id of an orphan lock.
+    pub const NEXT_ORPHAN: u8 = 23;
+    /// The port that a service group was given last.
+    pub const LAST_GROUP_PORT: u8 = 24;
+    /// The highest failover budget under which a node lease may still run.
+    pub const FAILOVER_BUDGET: u8 = 25;
 }
 
 /// Exclusive upper bound of id counters. A 64-bit id is a 12-bit shard above a 52-bit counter, and this Raft group is

@@ -15,6 +15,7 @@
 //! - `share` and `proxy`: files that several clients write at once.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod attr_cache;
 mod buffer;
 mod calls;
@@ -42,6 +43,7 @@ mod window;
 mod write;
 mod writeout;
 
+pub use admission::Admission;
 pub use events::{Event, REVOKE_MAX};
 pub use locks::{LockAction, LockCall};
 pub use op::{ClientAnswer, ClientError, ClientOp, Extent};
@@ -54,6 +56,7 @@ use replica::rules::Rules;
 use replica::sequencer::SeqOut;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, MdsId, Nanos, NodeId};
+use wire::coordination::CoordinationMsg;
 use wire::integrity::IntegrityMsg;
 use wire::load::Meter;
 use wire::meta::{DropReason, ViewRequest};
@@ -141,6 +144,8 @@ pub struct Client {
     cfg: ClientConfig,
     now: Nanos,
     link: session::Link,
+    /// Set its origin before the first input.
+    pub admission: Admission,
     files: BTreeMap<InodeId, File>,
     chunks: BTreeMap<ChunkId, (InodeId, u32)>,
     read_leases: BTreeMap<CsId, ReadLease>,
@@ -242,6 +247,7 @@ impl Client {
             cfg,
             now,
             link,
+            admission: Admission::default(),
             files: BTreeMap::new(),
             chunks: BTreeMap::new(),
             read_leases: BTreeMap::new(),
@@ -420,6 +426,11 @@ impl Client {
     fn on_message(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
         match (from, msg) {
             (NodeId::Mds(m), Msg::FromMds(x)) => self.on_mds_message(m, x, fx),
+            (NodeId::Mds(_), Msg::Coordination(m)) if !self.link.session.is_some() => {
+                if let CoordinationMsg::SessionDenied(denial) = *m {
+                    self.admission.on_denied(denial, fx);
+                }
+            }
             (NodeId::Cs(cs), Msg::Data(DataCtl::Ack(ans))) => self.on_replica_reply(cs, &ans, fx),
             (NodeId::Cs(cs), Msg::Data(DataCtl::Backlogged)) => self.peers.note_backlog(cs, self.now),
             (NodeId::Cs(cs), Msg::Read(d)) => self.on_read_reply(cs, d, fx),

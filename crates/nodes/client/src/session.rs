@@ -273,6 +273,7 @@ impl Client {
         };
         self.link.attach_sent = self.now;
         self.link.attach_tries += 1;
+        self.admission.before_attach(self.link.leader(), fx);
         fx.send.push((self.link.leader(), Msg::ToMds(m)));
     }
 
@@ -427,6 +428,7 @@ impl Client {
                 if term > self.link.term {
                     self.leave_shares();
                 }
+                self.admission.on_attached();
                 self.link.attached = true;
                 self.link.attach_tries = 0;
                 self.link.session = session;

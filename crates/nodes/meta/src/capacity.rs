@@ -36,11 +36,14 @@ fn memory_limit(m: &MetaServer) -> u64 {
     }
 }
 
+pub(crate) fn is_memory_full(m: &MetaServer) -> bool {
+    m.state.memory_bytes() >= memory_limit(m)
+}
+
 /// Returns the error for an operation that would exceed a limit.
 pub(crate) fn check(m: &MetaServer, op: &MetaOp) -> Option<MetaError> {
-    let is_memory_full = || m.state.memory_bytes() >= memory_limit(m);
     match op {
-        // A volume cannot be opened for writing without it.
+        // A gateway sets it before its first write to a volume.
         MetaOp::Setxattr { name, value, .. } if name == OPENER_XATTR.as_bytes() && value.len() <= 64 => None,
         MetaOp::Create { .. }
         | MetaOp::Mkdir { .. }
@@ -48,10 +51,10 @@ pub(crate) fn check(m: &MetaServer, op: &MetaOp) -> Option<MetaError> {
         | MetaOp::Symlink { .. }
         | MetaOp::Tmpfile { .. }
         | MetaOp::Link { .. }
-        | MetaOp::Setxattr { .. } => is_memory_full().then_some(MetaError::NoSpace),
+        | MetaOp::Setxattr { .. } => is_memory_full(m).then_some(MetaError::NoSpace),
         // Clients of every release then write the content to a chunk.
         MetaOp::SetBody { ino, body, .. } => {
-            let is_full = m.state.inline_bytes() >= m.setting_value(&INLINE_BUDGET) << 20 || is_memory_full();
+            let is_full = m.state.inline_bytes() >= m.setting_value(&INLINE_BUDGET) << 20 || is_memory_full(m);
             let grows = || m.state.inode(*ino).is_some_and(|i| !i.inline || body.len() as u64 > i.attr.size);
             (is_full && grows()).then_some(MetaError::TooLarge)
         }

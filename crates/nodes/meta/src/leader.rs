@@ -200,6 +200,9 @@ pub(crate) struct SessionFence {
     /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
     /// are unknown.
     pub chunks: BTreeSet<ChunkId>,
+    /// The files that the session may believe to hold a write lease on. `None` if it did not declare them to this
+    /// leader, or may write through a proxy.
+    pub writable: Option<Vec<InodeId>>,
 }
 impl SessionFence {
     /// Returns true if the client may still be reading, unaware of the fence.
@@ -370,6 +373,7 @@ pub(crate) struct Leader {
     pub is_restoring: bool,
     pub salvage: crate::salvage::Salvage,
     pub pressure: crate::capacity::Pressure,
+    pub coordinator: crate::nodes::Coordinator,
 }
 
 impl Leader {
@@ -418,6 +422,7 @@ impl Leader {
             is_restoring: false,
             salvage: Default::default(),
             pressure: Default::default(),
+            coordinator: Default::default(),
         }
     }
     /// Returns a new epoch that is higher than all earlier ones.

@@ -38,6 +38,10 @@ impl LeaderLease {
     pub fn is_valid(&self, now: Nanos) -> bool {
         now < self.until && !self.transferred
     }
+    /// Returns true if no other server can have become leader by the past time `then`.
+    pub fn covers(&self, then: Nanos, now: Nanos) -> bool {
+        self.is_valid(now) || then + LEADER_LEASE <= self.until
+    }
 }
 
 #[cfg(test)]

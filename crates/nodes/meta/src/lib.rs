@@ -11,6 +11,7 @@
 //!   chunks gain or lose replicas, and [`joins`] and [`takeovers`] carry that out. [`placing`] chooses servers,
 //!   [`throttle`] limits the rate, [`jobs`] tracks progress, and [`suspects`] checks idle chunks.
 //! - Chunk servers: [`server`] handles registration and heartbeats, and [`integrity`] handles corruption reports.
+//! - Agents: [`nodes`] grants node leases, fences nodes, and serves the service groups and the lock manager.
 //! - Operators: [`status`] and [`admin`] serve queries, [`monitor`] writes events, [`upgrade`] raises the feature level,
 //!   [`capacity`] limits the size of the state, and [`salvage`] recovers from disasters.
 //!
@@ -42,6 +43,7 @@ mod maps;
 mod members;
 mod monitor;
 mod namespace;
+mod nodes;
 mod openers;
 mod placing;
 mod propose;
@@ -354,6 +356,7 @@ impl MetaServer {
                 }
             }
             (NodeId::Client(c), Msg::Volume(m)) => volumes::handle(self, c, *m, fx),
+            (NodeId::Client(c), Msg::Coordination(m)) => nodes::handle(self, c, *m, fx),
             (_, Msg::Admin(m)) => admin::handle(self, from, *m, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit })) => self.events(c, id, after, limit, fx),
@@ -400,6 +403,7 @@ impl MetaServer {
                 }
             }
             NodeId::Client(i) => {
+                self.leader.iter_mut().for_each(|l| l.coordinator.disconnected(&self.state, i));
                 if let Some(l) = &mut self.leader
                     && let Some(s) = l.nodes.get(&i)
                     && let Some(a) = l.attached.get_mut(s)
@@ -438,6 +442,7 @@ impl MetaServer {
     /// Runs the leader's periodic tasks.
     fn sweep(&mut self, fx: &mut Effects) {
         self.sweep_shares();
+        nodes::sweep(self, fx);
         self.sweep_sessions(fx);
         fencing::sweep(self);
         self.sweep_servers(fx);
@@ -488,6 +493,9 @@ impl Node for MetaServer {
         for _ in 0..4 {
             self.serve_dirty(fx);
             self.drive_consensus(fx);
+            if nodes::serve_confirmed(self, fx) {
+                continue;
+            }
             if self.leader.as_ref().is_none_or(|l| l.dirty.is_empty()) {
                 break;
             }

@@ -7,7 +7,7 @@ use crate::leader::Leader;
 use crate::leader_lease::LeaderLease;
 use crate::maps::MapRequest;
 use crate::namespace::InFlightOp;
-use crate::{MetaServer, admin, joins, lease, salvage, takeovers, upgrade, views};
+use crate::{MetaServer, admin, joins, lease, nodes, salvage, takeovers, upgrade, views};
 use consensus::Apply;
 use host::node::Effects;
 use meta_state::{AdminState, Command, CommandError, EventRecord, Outcome, STRUCTURED_EVENTS_LEVEL, State};
@@ -59,6 +59,8 @@ pub(crate) enum OnApply {
     Initialized,
     Salvaged(Vec<ChunkId>),
     LossAccepted(Vec<ChunkId>),
+    LockBatch,
+    TimingBound,
 }
 
 /// A client request. A read waits until all entries committed before it have been applied.
@@ -125,6 +127,13 @@ impl MetaServer {
     }
     pub(crate) fn read(&mut self, r: PendingRead) {
         self.new_reads.push(r);
+    }
+    /// Asks a majority to confirm the leadership, which renews the leader lease.
+    pub(crate) fn confirm_leadership(&mut self) {
+        self.next_read += 1;
+        if self.consensus.read_index(self.next_read - 1).is_ok() {
+            self.leader_lease.request_sent(self.next_read - 1, self.now);
+        }
     }
 
     /// Drives Raft until it is idle: applies committed entries, serves ready reads, and emits messages and disk writes.
@@ -226,6 +235,7 @@ impl MetaServer {
             Ok(mut state) => {
                 marks::mark!("snapshots.installed");
                 state.set_lock_rules(self.state.lock_rules());
+                state.set_coordination_rules(self.state.coordination().rules);
                 self.state = state;
                 self.members_dirty = true;
                 self.log.push(format!("installed a peer's snapshot at log index {index}"));
@@ -329,6 +339,9 @@ impl MetaServer {
         let then = if nonce == self.cfg.nonce { self.pending.remove(&number) } else { None };
         if self.leader.is_some() {
             self.drop_removed_inodes(&outcome, fx);
+            if let Outcome::Coordination(changes) = &outcome {
+                nodes::on_applied(self, changes, fx);
+            }
             if let Some(then) = then {
                 self.run_continuation(then, outcome, fx);
             }
@@ -376,6 +389,8 @@ impl MetaServer {
             OnApply::Initialized => _ = self.propose(&upgrade::skip_chunk_ids(self), OnApply::Nothing),
             OnApply::Salvaged(chunks) => salvage::lost::on_changed(self, &chunks),
             OnApply::LossAccepted(chunks) => salvage::on_loss_accepted(self, &chunks),
+            OnApply::LockBatch => nodes::on_lock_batch_applied(self),
+            OnApply::TimingBound => nodes::on_timing_bound_applied(self),
             OnApply::Reaped => self.on_reaped(),
             OnApply::MinLeaseEpoch { ino, session, epoch } => self.on_min_lease_epoch_applied(ino, session, epoch),
             OnApply::ProxyEnd(reads) => reads.into_iter().for_each(|r| self.reply_to_query(&r, fx)),

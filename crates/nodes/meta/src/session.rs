@@ -37,6 +37,7 @@ pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> Ses
         settling: false,
         dead: false,
         chunks: BTreeSet::new(),
+        writable: None,
     }
 }
 
@@ -150,8 +151,10 @@ impl MetaServer {
             }
             return;
         }
-        let cmd = Command::OpenSession { incarnation: c, may_cache, time: self.wall_time() };
-        self.propose(&cmd, OnApply::Attach { client: c, who });
+        if let Some(cmd) = crate::nodes::sessions::open_command(self, c, (&who.description, who.sharing), may_cache, fx)
+        {
+            self.propose(&cmd, OnApply::Attach { client: c, who });
+        }
     }
 
     /// Attaches an existing session and records the leases that it declares.
@@ -341,7 +344,12 @@ impl MetaServer {
         }
         let Some(l) = &mut self.leader else { return };
         if let Some(f) = l.fences.get_mut(&session) {
-            f.committed = true;
+            let may_write = |file: &FileLease| {
+                file.writer().is_some_and(|(s, _)| s == session) || file.revoked.iter().any(|d| d.session == session)
+            };
+            let writable = || l.files.iter().filter(|(_, file)| may_write(file)).map(|(ino, _)| *ino).collect();
+            let is_known = l.attached.get(&session).is_some_and(|a| a.sharing == Sharing::No);
+            (f.committed, f.writable) = (true, is_known.then(writable));
         }
         if let Some(a) = l.attached.remove(&session) {
             l.nodes.remove(&a.incarnation);

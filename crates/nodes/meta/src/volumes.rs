@@ -27,7 +27,7 @@ pub(crate) struct EventBudget {
 }
 
 impl EventBudget {
-    fn take(&mut self, now: Nanos) -> bool {
+    pub fn take(&mut self, now: Nanos) -> bool {
         if now >= self.window_end {
             *self = EventBudget { window_end: now + EVENT_WINDOW, used: 0 };
         }

@@ -3,6 +3,7 @@
 use crate::cluster::{BOOTSTRAP_LIST, ClusterSpec, MDS_PORT, check_name, config_dirs};
 use crate::link::Link;
 use crate::make::{self, NewCs, NewMds, layout, parse_durability, parse_replicas};
+use crate::monitor::{Monitor, Snapshot};
 use crate::repo::{self, CsRepo, MdsRepo};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use types::{ClusterId, CsId, Incarnation, MdsId, NodeId};
 use wire::LeaseKind;
+use wire::coordination::query::NodeInfo;
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
 
 /// Run a complete development cluster on this host.
@@ -59,9 +61,16 @@ struct DevConfig {
     cs: u32,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Mount,
+    /// The agent of the pretend host with this number.
+    Agent(u32),
+    Server(NodeId),
+}
+
 struct Process {
-    /// `None` for the mount process.
-    node: Option<NodeId>,
+    role: Role,
     args: Vec<String>,
     log: PathBuf,
     child: Child,
@@ -77,6 +86,9 @@ const RING: u64 = 8 << 20;
 /// Small, because all servers share one host.
 const CACHE: u64 = 16 << 20;
 const LOG_SEGMENT: u64 = 8 << 20;
+const HOSTS: u32 = 3;
+/// How long `dev` waits for its agents to join before it reports that it is ready.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn dev(a: Dev) -> Result<()> {
     let started = Instant::now();
@@ -129,7 +141,9 @@ pub fn dev(a: Dev) -> Result<()> {
         all.push(start(&exe, NodeId::Mds(MdsId(*id)), args, dir.join(format!("mds{id}.log")))?);
     }
     let stop = stop_flag()?;
-    let at = ClusterSpec { bootstrap: list, methods: vec![], ..ClusterSpec::named(&a.name) };
+    // This process must survive a fence of any pretend host.
+    let node = Some("dev-supervisor".into());
+    let at = ClusterSpec { bootstrap: list, methods: vec![], node, ..ClusterSpec::named(&a.name) };
     let mut known: Vec<CsId> = vec![];
     for i in 1..=config.cs {
         let repo = dir.join(format!("cs{i}"));
@@ -170,7 +184,15 @@ pub fn dev(a: Dev) -> Result<()> {
         make::new_cs(&repo, &new)?;
         all.push(start_cs(&exe, &dir, i, id)?);
     }
-    if !smoke_test(&mut link, &mut all, &exe, &stop)? {
+    for i in 1..=HOSTS {
+        let mut args = cluster_args(&at)?;
+        let address = host_address(base, i, 0).ip().to_string();
+        args.extend(
+            ["agent", "--exit-with-parent", "--node", &node_name(&a.name, i), "-a", &address].map(String::from),
+        );
+        all.push(start_process(&exe, Role::Agent(i), args, dir.join(format!("agent{i}.log")))?);
+    }
+    if !smoke_test(&mut link, &mut all, &exe, &stop)? || !wait_for_agents(&at, &mut link, &mut all, &exe, &stop)? {
         return stop_all(all);
     }
     if let Some(point) = &a.mount {
@@ -215,12 +237,45 @@ fn start_cs(exe: &Path, dir: &Path, i: u32, id: CsId) -> Result<Process> {
     start(exe, NodeId::Cs(id), args, dir.join(format!("cs{i}.log")))
 }
 
+fn cluster_args(at: &ClusterSpec) -> Result<Vec<String>> {
+    let bootstrap = at.bootstrap.iter().flat_map(|b| ["-b".to_owned(), b.clone()]);
+    Ok(["-c".into(), at.name()?.to_owned()].into_iter().chain(bootstrap).collect())
+}
+
+/// Returns the name of a pretend host, shortened to a valid node name if necessary.
+fn node_name(cluster: &str, host: u32) -> String {
+    format!("{:.58}-host{host}", cluster.trim_start_matches('-')).trim_start_matches('-').into()
+}
+
+/// Waits until the first host can use the storage and the others have joined, unless an operator has fenced them. Returns
+/// false if a stop was requested first.
+fn wait_for_agents(
+    at: &ClusterSpec,
+    link: &mut Link,
+    all: &mut [Process],
+    exe: &Path,
+    stop: &dyn Fn() -> bool,
+) -> Result<bool> {
+    let (started, mut monitor) = (Instant::now(), Monitor::of(at, &link.group));
+    // The agents of an earlier run are online until their leases expire, but they send no heartbeats.
+    let has_joined = |node: &&NodeInfo| node.silent_ms.is_some() || node.fenced_by_operator;
+    while !stop() && started.elapsed() < AGENT_TIMEOUT {
+        match monitor.poll() {
+            Ok(Snapshot { nodes: Some(o), .. }) if o.nodes.iter().filter(has_joined).count() >= HOSTS as usize => break,
+            // A cluster from an earlier release has no nodes until its feature level is raised.
+            Ok(Snapshot { nodes: None, metadata: Some(_), .. }) => break,
+            _ => link.sleep(Duration::from_millis(20))?,
+        }
+        supervise(all, exe, None)?;
+    }
+    Ok(!stop())
+}
+
 fn start_mount(exe: &Path, dir: &Path, at: &ClusterSpec, point: &Path) -> Result<Process> {
-    let mut args = vec!["-c".into(), at.name()?.to_owned()];
-    args.extend(at.bootstrap.iter().flat_map(|b| ["-b".to_owned(), b.clone()]));
+    let mut args = cluster_args(at)?;
     args.extend(["mount", "--foreground", "--exit-with-parent"].map(String::from));
     args.push(point.display().to_string());
-    start_process(exe, None, args, dir.join("mount.log"))
+    start_process(exe, Role::Mount, args, dir.join("mount.log"))
 }
 /// Returns the device number of the file system that holds `point`.
 fn device(point: &Path) -> Result<u64> {
@@ -240,7 +295,7 @@ fn wait_mounted(
     let started = Instant::now();
     while device(point).is_ok_and(|d| d == outside) {
         link.poll(Duration::from_millis(10))?;
-        if let Some(p) = all.last_mut().filter(|p| p.node.is_none())
+        if let Some(p) = all.last_mut().filter(|p| p.role == Role::Mount)
             && let Some(status) = p.child.try_wait()?
         {
             // A mount failure will not fix itself, so the process is not restarted.
@@ -336,17 +391,17 @@ fn wait_for_reply(
 }
 
 fn start(exe: &Path, node: NodeId, args: Vec<String>, log: PathBuf) -> Result<Process> {
-    start_process(exe, Some(node), args, log)
+    start_process(exe, Role::Server(node), args, log)
 }
-fn start_process(exe: &Path, node: Option<NodeId>, args: Vec<String>, log: PathBuf) -> Result<Process> {
+fn start_process(exe: &Path, role: Role, args: Vec<String>, log: PathBuf) -> Result<Process> {
     let child = spawn(exe, &args, &log)?;
-    Ok(Process { node, args, log, child, started: Instant::now(), restarts: 0, restart_at: None })
+    Ok(Process { role, args, log, child, started: Instant::now(), restarts: 0, restart_at: None })
 }
 fn spawn(exe: &Path, args: &[String], log: &Path) -> Result<Child> {
     let out = std::fs::OpenOptions::new().create(true).append(true).open(log);
     let out = out.with_context(|| format!("failed to open log file `{}`", log.display()))?;
     let mut c = Command::new(exe);
-    c.args(args).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
+    c.env_remove("PSTORAGE_NODE").args(args).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
     // Use a separate process group, so that Ctrl-C reaches only this process, which then stops its children in order.
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
     c.spawn().with_context(|| format!("failed to start `{} {}`", exe.display(), args.join(" ")))
@@ -364,12 +419,12 @@ fn supervise(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Re
             continue;
         }
         let Some(status) = p.child.try_wait()? else { continue };
-        if p.node.is_none() && status.success() {
+        if p.role == Role::Mount && status.success() {
             println!("unmounted; the cluster is still running");
             p.restart_at = Some(Instant::now() + Duration::from_secs(1 << 30));
             continue;
         }
-        if let (Some(link), Some(node)) = (&mut link, p.node) {
+        if let (Some(link), Role::Server(node)) = (&mut link, p.role) {
             link.submit(ClientOp::Death { node, incarnation: Incarnation::NONE });
         }
         p.restarts = if p.started.elapsed() > Duration::from_secs(10) { 1 } else { p.restarts + 1 };
@@ -383,15 +438,19 @@ fn supervise(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Re
 
 impl Process {
     fn name(&self) -> String {
-        self.node.map_or("the mount".into(), |n| n.to_string())
+        match self.role {
+            Role::Mount => "the mount".into(),
+            Role::Agent(host) => format!("the agent of host {host}"),
+            Role::Server(node) => node.to_string(),
+        }
     }
-    /// Shutdown order, lowest first: the mount writes back its data, then the chunk servers notify the metadata servers
-    /// that they are stopping.
+    /// Shutdown order, lowest first: the mount writes back its data and the agents leave, then the chunk servers notify
+    /// the metadata servers that they are stopping.
     fn shutdown_order(&self) -> u8 {
-        match self.node {
-            None => 0,
-            Some(NodeId::Cs(_)) => 1,
-            Some(_) => 2,
+        match self.role {
+            Role::Mount | Role::Agent(_) => 0,
+            Role::Server(NodeId::Cs(_)) => 1,
+            Role::Server(_) => 2,
         }
     }
 }
@@ -520,6 +579,7 @@ fn register(name: &str, list: &[String]) -> Result<()> {
     std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
     // Discard the cached identity of any earlier cluster with this name.
     crate::known::forget(name);
+    connect::node::store_name(name, &node_name(name, 1))?;
     let path = dir.join(BOOTSTRAP_LIST);
     let text = format!("# written by `pstorage dev`\n{}\n", list.join(", "));
     std::fs::write(&path, text).with_context(|| format!("failed to write `{}`", path.display()))

@@ -7,6 +7,7 @@
 #[macro_use]
 mod output;
 
+mod agent;
 mod attributes;
 mod auth;
 mod bench;
@@ -22,10 +23,12 @@ mod escape;
 mod events;
 mod exit;
 mod fs;
+mod group;
 mod ha;
 mod hwflush;
 mod iscsi;
 mod jobs;
+mod lock;
 mod locks;
 mod logging;
 mod maintenance;
@@ -35,6 +38,7 @@ mod map;
 mod metadata;
 mod mount;
 mod nbd;
+mod node;
 mod notify;
 mod observe;
 mod prometheus;
@@ -79,6 +83,9 @@ struct Args {
     /// Discovery methods to use, separated by commas. Defaults to all.
     #[arg(long, env = "PSTORAGE_FIND_BY", global = true, value_name = "METHODS", value_delimiter = ',')]
     find_by: Vec<find::DiscoveryMethod>,
+    /// The node to act for. Defaults to this host.
+    #[arg(long, env = "PSTORAGE_NODE", global = true, value_name = "NODE")]
+    node: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -89,6 +96,7 @@ const EXAMPLES: &str = "Examples:
   pstorage -c dev mount /mnt                     mount the cluster
   pstorage -c dev volume create vm1 --size 10G   create a disk for a virtual machine
   pstorage -c dev nbd --socket /tmp/nbd.sock     serve all volumes to QEMU
+  pstorage -c dev lock run job -- ./job          run a command on one host at a time
   pstorage discover                              list the clusters on this network
   pstorage -c dev status                         check whether data is safe and available
   pstorage -c dev top                            watch the load of servers and clients
@@ -160,6 +168,10 @@ enum Command {
     Map(map::Map),
     Unmap(map::Unmap),
     Showmapped(map::Showmapped),
+    Agent(agent::AgentArgs),
+    Node(node::Node),
+    Group(group::Group),
+    Lock(lock::Lock),
     /// Benchmark the cluster through the client library and compare it with the raw disk.
     Bench(bench::Bench),
     Ha(ha_cli::Ha),
@@ -201,6 +213,7 @@ fn main() -> ExitCode {
         name: args.cluster,
         bootstrap: args.bootstrap,
         methods,
+        node: args.node.filter(|name| !name.is_empty()),
         default_name: defaults::cluster,
     };
     let result = match args.command {
@@ -245,6 +258,10 @@ fn main() -> ExitCode {
         Command::Map(a) => map::map(&at, &a),
         Command::Unmap(a) => map::unmap(&at, &a),
         Command::Showmapped(a) => map::showmapped(&a),
+        Command::Agent(a) => agent::agent(&at, &a),
+        Command::Node(a) => node::node(&at, &a),
+        Command::Group(a) => group::group(&at, &a),
+        Command::Lock(a) => return exit_code(lock::lock(&at, &a), helper),
         Command::Bench(a) => bench::bench(&at, &a),
         Command::Ha(a) => return exit_code(ha::ha(&a), helper),
         Command::Pages(a) => man_pages::pages(Args::command(), &a),

@@ -30,6 +30,10 @@ pub fn ready(status: &str) {
         let _ = rustix::stdio::dup2_stdout(std::io::stderr());
     }
 }
+/// Updates the line that `systemctl status` shows.
+pub fn status(status: &str) {
+    notify_systemd(&[NotifyState::Status(status)]);
+}
 /// Reports that the server has begun to shut down.
 pub fn stopping() {
     notify_systemd(&[NotifyState::Stopping]);

@@ -6,7 +6,7 @@ use std::fmt::Write;
 /// The HTTP content type of the format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page of metrics. Label values are validated cluster and volume names, numbers and constants, so none needs escaping.
+/// A page of metrics. Label values are validated cluster, node and volume names, numbers and constants, so none needs escaping.
 pub struct Metrics {
     text: String,
     labels: String,

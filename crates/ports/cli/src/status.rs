@@ -3,7 +3,7 @@
 mod metadata;
 mod verdict;
 
-pub use verdict::evaluate;
+pub use verdict::{Verdict, evaluate};
 
 use crate::cluster::ClusterSpec;
 use crate::compat;
@@ -20,7 +20,7 @@ use serde_json::json;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
-use verdict::Verdict;
+use wire::coordination::SessionDenial;
 use wire::status::ClusterReport;
 
 /// `pstorage stat` lists all of them among the clients.
@@ -60,9 +60,17 @@ fn chunk_states(r: &ClusterReport) -> String {
 /// Fetches the leader's report, and whether connections are encrypted.
 fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
     // Opening a session takes a commit, which proves that the leader has a working quorum.
-    let link = Link::open(at, Duration::from_secs(5))?;
-    let (snapshot, sealed) = (Monitor::of(at, &link.group).poll_with_space()?, link.key().is_some());
-    link.close()?;
+    let (snapshot, sealed) = match Link::open(at, Duration::from_secs(5)) {
+        Ok(link) => {
+            let found = (Monitor::of(at, &link.group).poll_with_space()?, link.key().is_some());
+            link.close().map(|()| found)?
+        }
+        Err(e) if e.is::<SessionDenial>() => {
+            eprintln!("pstorage: {e}");
+            (Monitor::open(at, Duration::ZERO)?.poll_with_space()?, crate::keys::find(at.name()?)?.is_some())
+        }
+        Err(e) => return Err(e),
+    };
     if !snapshot.report.current {
         return Err(NoQuorum::from_report(at.name()?, &snapshot.report).into());
     }
@@ -85,6 +93,7 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
         out["security"] = json!(if sealed { "encrypted" } else { "none" });
         out["report"] = json!(snapshot.report);
         out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
+        out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::node::show::to_json));
         out["volumes"] = json!(Totals::of(&snapshot));
         println!("{}", compat::json("status", out));
     } else {
@@ -146,6 +155,9 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     if let Some(totals) = Totals::of(snapshot) {
         totals.line().iter().for_each(|line| println!("  volumes:   {line}"));
         totals.gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
+    }
+    if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
+        println!("  nodes:     {}", crate::node::show::summary(nodes));
     }
     println!("  protected: {}", protection(r, sealed));
     println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);

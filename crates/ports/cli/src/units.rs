@@ -33,6 +33,14 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     parse().ok_or_else(|| "expected a size such as `500M`, `10G` or `1.5T`".into())
 }
 
+/// Parses a number of seconds, which may have a fraction and the unit `s`.
+pub fn parse_seconds(text: &str) -> Result<std::time::Duration, &'static str> {
+    let seconds = text.trim().trim_end_matches('s').parse().ok();
+    seconds
+        .and_then(|s| std::time::Duration::try_from_secs_f64(s).ok())
+        .ok_or("expected a number of seconds, such as 2.5")
+}
+
 /// Formats a duration, such as `40 s`, `12 min` or `3 h 5 min`.
 pub fn duration(d: std::time::Duration) -> String {
     let s = d.as_secs();

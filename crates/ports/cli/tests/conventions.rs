@@ -141,6 +141,11 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["iscsi", "serve"] => &["-t", "a", "--portal", &host.address],
             ["iscsi", "account-add"] => &["-t", "a", "-u", "a"],
             ["mount"] => &["."],
+            ["lock", "run"] => &["a", "--", "true"],
+            ["group", "resolve"] => &["a:b"],
+            ["node", "fence" | "unfence" | "remove"]
+            | ["group", "members" | "watch" | "join"]
+            | ["lock", "dump" | "purge"] => &["a"],
             ["fs", "put"] => &["file", "/b"],
             ["fs", "get" | "cp" | "mv"] => &["/a", "/b"],
             ["fs", _] => &["/a"],

@@ -19,6 +19,8 @@ pub struct ClusterSpec {
     pub bootstrap: Vec<String>,
     /// The discovery methods from `--find-by`, or all of them by default.
     pub methods: Vec<DiscoveryMethod>,
+    /// The value of `--node`.
+    pub node: Option<String>,
     /// Returns the name to use if `name` is `None`.
     pub default_name: fn() -> Result<&'static str>,
 }
@@ -34,8 +36,15 @@ pub fn check_name(name: &str) -> Result<()> {
 impl ClusterSpec {
     /// Describes the cluster with this name, which is found by all discovery methods.
     pub fn named(name: &str) -> ClusterSpec {
+        let node = std::env::var("PSTORAGE_NODE").ok().filter(|name| !name.is_empty());
         let default_name = || bail!("no cluster specified");
-        ClusterSpec { name: Some(name.into()), bootstrap: vec![], methods: DiscoveryMethod::ALL.into(), default_name }
+        ClusterSpec {
+            name: Some(name.into()),
+            bootstrap: vec![],
+            methods: DiscoveryMethod::ALL.into(),
+            node,
+            default_name,
+        }
     }
 
     /// Returns the validated cluster name. Without `-c`, this is the host's default cluster.

@@ -6,6 +6,7 @@ use crate::quorum::NoQuorum;
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 use wire::admin::{MetadataStatus, Reply, Request};
+use wire::coordination::query::{Answer, Query};
 
 /// How long a request is retried while there is no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,6 +29,13 @@ impl Leader {
         match self.call(Connection::serves_admin_requests, ask)? {
             Reply::Refused(why) => bail!("{why}"),
             reply => Ok(reply),
+        }
+    }
+    /// Like [`Self::request`], for nodes, groups and locks.
+    pub fn query(&mut self, query: &Query) -> Result<Answer> {
+        match self.call(Connection::serves_nodes, |c| c.query_nodes(query.clone()))? {
+            Answer::Refused(why) => bail!("{why}"),
+            answer => Ok(answer),
         }
     }
     /// Runs `ask` on the leader's connection until it has a result. `None` means that the server no longer leads.

@@ -11,10 +11,11 @@
 //! # Ok::<(), anyhow::Error>(())
 //! ```
 //!
-//! [`link::Link`] runs any client operation, and [`ClusterStorage`] serves volumes to a protocol server. Warnings go to
-//! `tracing`.
+//! [`link::Link`] runs any client operation, and [`ClusterStorage`] serves volumes to a protocol server.
+//! [`agent::Session`] takes locks and joins service groups. Warnings go to `tracing`.
 #![forbid(unsafe_code)]
 
+pub mod agent;
 mod blocking;
 pub mod cluster;
 pub mod find;
@@ -26,6 +27,7 @@ pub mod known_paths;
 pub mod leader;
 pub mod link;
 pub mod monitor;
+pub mod node;
 pub mod probe;
 pub mod quorum;
 mod storage;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use trust::{Key, Role, TrustManager};
 use types::{ClusterId, Incarnation, MdsId, NodeId, SessionId};
 use wire::LeaseKind;
+use wire::coordination::SessionDenial;
 use wire::hello::Hello;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::status::{ClusterReport, EventReport};
@@ -82,6 +83,12 @@ impl Link {
         let started = Instant::now();
         let mut link = Self::connect(at, timeout, options, about)?;
         while !link.is_attached() {
+            // A node that has failed may be about to rejoin.
+            if let Some(denial) = link.event_loop().node().admission.denial()
+                && (started.elapsed() > timeout || !matches!(denial, SessionDenial::Failed(_)))
+            {
+                return Err(denial.clone().into());
+            }
             if started.elapsed() > timeout {
                 let report = Monitor::of(at, &link.group).poll()?.report;
                 return Err(NoQuorum::from_report(at.name()?, &report).into());
@@ -115,7 +122,8 @@ impl Link {
             about,
             ..default
         };
-        let node = Client::new(cfg, host::clock::now());
+        let mut node = Client::new(cfg, host::clock::now());
+        node.admission.origin = Some(crate::node::origin(at)?);
         let hello = Hello::new(group.cluster, name, NodeId::Client(me), me);
         let mut config = LoopConfig::new(hello);
         config.trust = trust;

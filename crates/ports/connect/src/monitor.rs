@@ -12,6 +12,8 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
 use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
+use wire::coordination::CoordinationMsg;
+use wire::coordination::query::{Answer, Overview, Query};
 use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
@@ -32,6 +34,8 @@ pub struct Snapshot {
     pub metadata: Option<MetadataStatus>,
     /// Filled in by [`Monitor::poll_with_space`]. `None` without a leader, or if its release has no volumes.
     pub volumes: Option<Vec<VolumeSummary>>,
+    /// `None` without a leader, or below the feature level that nodes need.
+    pub nodes: Option<Overview>,
 }
 
 /// A connection to one metadata server.
@@ -68,7 +72,11 @@ impl Connection {
             Some(Reply::Status(status)) => Some(*status),
             _ => None,
         };
-        Ok(Snapshot { report, health, metadata, volumes: None })
+        let nodes = match self.serves_nodes().then(|| self.query_nodes(Query::Overview)).transpose()? {
+            Some(Some(Answer::Overview(overview))) => Some(overview),
+            _ => None,
+        };
+        Ok(Snapshot { report, health, metadata, volumes: None, nodes })
     }
 
     pub fn release(&self) -> wire::hello::Release {
@@ -81,6 +89,20 @@ impl Connection {
 
     pub fn serves_volumes(&self) -> bool {
         self.features.contains(Features::VOLUMES)
+    }
+
+    pub fn serves_nodes(&self) -> bool {
+        self.features.contains(Features::COORDINATION)
+    }
+
+    /// Sends a query about nodes, groups or locks. Returns `None` if the server is not the leader.
+    pub fn query_nodes(&mut self, query: Query) -> Result<Option<Answer>> {
+        self.call(CoordinationMsg::Query(query).into(), |reply| match reply {
+            Msg::Coordination(reply) => {
+                Some(if let CoordinationMsg::Answer(answer) = *reply { Some(answer) } else { None })
+            }
+            _ => None,
+        })
     }
 
     /// Sends a query about volumes and waits for its reply.

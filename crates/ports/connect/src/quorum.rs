@@ -89,6 +89,13 @@ impl NoQuorum {
         } else if self.members.is_empty() {
             steps.push("[no-quorum] run `service pstorage-mdsd start` on the hosts of the metadata servers".into());
         }
+        if up < needed && self.members.len() == 2 {
+            steps.push(
+                "[no-witness] two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
+                 remaining one have stopped; once both run, add a witness with `pstorage make-mds` on a third machine"
+                    .into(),
+            );
+        }
         if up > 0 && up < needed {
             steps.push(
                 "[lost-quorum] only if those servers are lost for good: stop a surviving server and run `pstorage metadata \

@@ -80,6 +80,7 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(17, Msg::Snapshot);
     check_postcard(18, Msg::Admin);
     check_postcard(19, Msg::Volume);
+    check_postcard(20, Msg::Coordination);
     check_postcard(21, Msg::Path);
 }
 

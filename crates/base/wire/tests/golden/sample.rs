@@ -52,6 +52,9 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         deserialize_i64 visit_i64 i64);
     serde::forward_to_deserialize_any!(i8 i16 f32 f64 char unit unit_struct map identifier ignored_any);
 
+    fn is_human_readable(&self) -> bool {
+        false
+    }
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
         Err(serde::de::Error::custom(format!("unsupported type at {}", self.path)))
     }

@@ -192,6 +192,27 @@ messages! {
     target_deleted(target, client): Target, "iSCSI target {target} was deleted from {client}";
     gateway_started(client): Gateway, "gateway {client} has started";
     gateway_stopped(client): Gateway, "gateway {client} has stopped";
+
+    // Nodes, service groups and the lock manager.
+    node_joined(node, id, addresses): Node, "node {node} (id {id}) has joined from {addresses}";
+    node_left(node): Node, "node {node} has left: its agent was stopped";
+    node_failed(node, locks, memberships): NodeFailed,
+        "node {node} is not responding and its lease has expired; fencing it to release {locks} locks and {memberships} \
+         group memberships";
+    idle_node_failed(node): NodeFailed,
+        "node {node} is not responding and its lease has expired; it is not fenced, because it has no locks or groups";
+    node_fence_requested(node): NodeFenced, "an operator is fencing node {node}";
+    node_powered_off(node): NodeFenced, "an operator is fencing node {node}, and confirms that it is powered off";
+    node_fenced(node): NodeFenced, "node {node} is fenced: it can no longer write, and its locks and groups are released";
+    node_unfenced(node): Node, "node {node} was unfenced and may rejoin";
+    node_removed(node, id): Node, "node {node} (id {id}) was removed";
+    member_exited(pid, node, group): Group, "process {pid} on node {node} exited without leaving group {group}";
+    member_activated(pid, node, group, epoch): Group,
+        "process {pid} on node {node} is the active member of group {group}, with epoch {epoch}";
+    lock_deadlock(mode, resource, space): Lock,
+        "a request for {mode} on {resource} in lockspace {space} was refused, because it would deadlock";
+    value_invalidated(resource, space): Lock,
+        "the value block of {resource} in lockspace {space} is invalid, because its writer died while holding the lock";
 }
 
 #[cfg(test)]

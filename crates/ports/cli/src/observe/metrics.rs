@@ -15,6 +15,8 @@ use wire::settings::{CLIENT_LOG, CS_LOG, MDS_LOG};
 
 /// A node that exposes metrics and has a cluster-controlled log level.
 pub trait Observed: Node + Sized {
+    /// The `role` label, if the node connects as a client.
+    const CLIENT_ROLE: &str = "mount";
     /// Returns the log level that the cluster sets for this kind of node, or 0 if it sets none.
     fn log_level(&self) -> u64;
     /// Adds the metrics specific to this kind of node.
@@ -32,7 +34,7 @@ pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> 
         NodeId::Mds(m) => format!(",role=\"mds\",id=\"{}\"", m.0),
         NodeId::Cs(c) => format!(",role=\"cs\",id=\"{}\"", c.0),
         // A client's id changes at every start, so it is not used as a label.
-        NodeId::Client(_) => ",role=\"mount\"".into(),
+        NodeId::Client(_) => format!(",role=\"{}\"", N::CLIENT_ROLE),
     };
     of_process(event_loop, cluster, &labels, level).text()
 }
@@ -158,5 +160,22 @@ impl Observed for Client {
     fn load(event_loop: &mut Loop<Client>) -> Load {
         let now = event_loop.now();
         event_loop.node_mut().load(now)
+    }
+}
+
+impl Observed for agent::Agent {
+    const CLIENT_ROLE: &str = "agent";
+    fn log_level(&self) -> u64 {
+        0
+    }
+    fn metrics(&self, m: &mut Metrics) {
+        let (stats, now) = (self.stats(), host::clock::now());
+        let lease = self.lease().map_or(0.0, |lease| lease.expires.since(now).0 as f64 / 1e9);
+        m.single_gauge("agent_online", "1 if the node is a member of the cluster.", self.member_as().is_some().into());
+        m.single_gauge("agent_lease_seconds", "Time until the node's lease expires.", lease);
+        m.single_gauge("agent_programs", "Programs that are connected to the agent.", stats.programs as f64);
+        m.counter("agent_requests", "Requests of programs for locks and groups.", stats.requests as f64);
+        m.counter("agent_joins", "Times that the node has joined the cluster.", stats.epochs as f64);
+        m.counter("agent_suspensions", "Times that the lease was not renewed in time.", stats.suspensions as f64);
     }
 }

@@ -1,5 +1,5 @@
-//! Cluster-wide metrics. The only variable labels are server ids, so the number of series is bounded by the number of
-//! servers.
+//! Cluster-wide metrics. The only variable labels are server ids and node names, so the number of series is bounded by
+//! the number of servers and nodes.
 
 use crate::monitor::Snapshot;
 use crate::prometheus::Metrics;
@@ -71,6 +71,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
         health.failing.len() as f64,
     );
     metadata.iter().for_each(|status| add_metadata(&mut m, status));
+    current.iter().flat_map(|s| &s.nodes).for_each(|nodes| crate::node::show::add_metrics(&mut m, nodes));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);

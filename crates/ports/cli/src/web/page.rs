@@ -39,6 +39,10 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         out.push_str("<h2>Volumes</h2>");
         table(&mut out, &crate::volume::show::table(volumes));
     }
+    if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
+        let _ = write!(out, "<h2>Nodes</h2><div>{}</div>", markup(&crate::node::show::summary(nodes)));
+        table(&mut out, &crate::node::show::table(nodes));
+    }
     out.push_str("<h2>Events</h2><table>");
     for e in r.events.iter().rev() {
         let _ = write!(

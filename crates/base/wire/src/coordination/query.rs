@@ -1,0 +1,200 @@
+//! Operators' requests about nodes, groups and locks. They need no session and no agent, and are idempotent.
+
+use super::groups::{GroupOptions, Member};
+use super::locks::{Mode, Value};
+use super::{Epoch, HostId, Owner, Timing};
+use core::net::{IpAddr, SocketAddr};
+use serde::{Deserialize, Serialize};
+use types::CsId;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Query {
+    Overview,
+    /// Lists the groups whose names sort after this one.
+    Groups {
+        after: String,
+    },
+    Group {
+        name: String,
+    },
+    Resolve {
+        node: String,
+        group: String,
+    },
+    Spaces,
+    /// Lists the resources whose names sort after this one.
+    Resources {
+        space: String,
+        after: String,
+    },
+    /// The answer is `Pending` until the node is fenced. `is_powered_off` is the operator's word that it cannot run.
+    Fence {
+        node: String,
+        is_powered_off: bool,
+    },
+    Unfence {
+        node: String,
+    },
+    Remove {
+        node: String,
+    },
+    /// Releases the orphan locks on at most [`super::BATCH_REQUESTS_MAX`] resources.
+    Purge {
+        space: String,
+        resources: Vec<String>,
+    },
+}
+
+impl Query {
+    pub fn is_change(&self) -> bool {
+        matches!(self, Query::Fence { .. } | Query::Unfence { .. } | Query::Remove { .. } | Query::Purge { .. })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    Done,
+    /// The work has started. Repeat the query.
+    Pending(Option<FenceDelay>),
+    Refused(String),
+    Overview(Overview),
+    /// An empty list ends the listing.
+    Groups(Vec<GroupInfo>),
+    Resolved(Vec<SocketAddr>),
+    Spaces(Vec<SpaceInfo>),
+    /// An empty list ends the listing.
+    Resources(Vec<ResourceInfo>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Overview {
+    pub timing: Timing,
+    pub nodes: Vec<NodeInfo>,
+    pub groups: u64,
+    /// The groups that are in a membership change.
+    pub changing_groups: u64,
+    pub spaces: u64,
+    pub locks: u64,
+    /// The locks that wait for a grant or a conversion.
+    pub waiting_locks: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeState {
+    Online,
+    /// Its agent has stopped cleanly.
+    Offline,
+    /// Its lease expired while it had no locks or memberships, so it was not fenced.
+    Failed,
+    Fencing,
+    Fenced,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeInfo {
+    pub id: HostId,
+    pub name: String,
+    pub addresses: Vec<IpAddr>,
+    pub state: NodeState,
+    pub fenced_by_operator: bool,
+    pub epoch: Epoch,
+    /// When it entered this state, in nanoseconds since 1970.
+    pub since: i64,
+    /// The time since its last heartbeat, if this leader has received one.
+    pub silent_ms: Option<u64>,
+    pub sessions: u64,
+    pub locks: u64,
+    pub memberships: u64,
+    pub fence_delay: Option<FenceDelay>,
+}
+
+/// What a fence is waiting for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum FenceDelay {
+    Sessions,
+    /// These servers hold all replicas of a chunk that the node may write.
+    ChunkServers(Vec<CsId>),
+    Lease,
+    Locks,
+}
+
+impl core::fmt::Display for FenceDelay {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            FenceDelay::Sessions => f.write_str("its storage sessions are being ended"),
+            FenceDelay::ChunkServers(servers) => {
+                let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
+                write!(f, "none of the chunk servers {} has confirmed the fence", servers.join(", "))
+            }
+            FenceDelay::Lease => f.write_str("its lease has yet to expire"),
+            FenceDelay::Locks => f.write_str("its locks are being released"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    #[default]
+    Running,
+    Stopping,
+    Starting,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct GroupInfo {
+    pub name: String,
+    pub port: Option<u16>,
+    pub options: GroupOptions,
+    pub phase: Phase,
+    /// The number of the latest change.
+    pub change: u64,
+    pub active: Option<(Owner, Epoch)>,
+    pub members: Vec<(Member, MemberState)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberState {
+    Watching,
+    /// It is binding the group's port.
+    Reserved,
+    /// It waits for its first `Start`.
+    Joining,
+    Ready,
+    /// The change waits for its confirmation.
+    Awaited,
+    /// The change waits for the fence of its node.
+    Failed,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SpaceInfo {
+    pub name: String,
+    pub value_len: u32,
+    /// The programs that have it open.
+    pub programs: u64,
+    pub resources: u64,
+    pub locks: u64,
+    pub waiting: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ResourceInfo {
+    pub name: String,
+    pub value: Value,
+    /// The granted locks, then the conversions and then the new requests in the order in which they wait.
+    pub locks: Vec<LockInfo>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LockInfo {
+    /// `None` for an orphan that has outlived its node's membership.
+    pub node: Option<String>,
+    /// `None` for an orphan.
+    pub pid: Option<u32>,
+    pub granted: Option<Mode>,
+    pub requested: Option<Mode>,
+    pub is_persistent: bool,
+}

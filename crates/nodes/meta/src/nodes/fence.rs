@@ -1,0 +1,93 @@
+//! Carries out a node fence: ends the node's storage sessions, and decides when none of its writes can take effect.
+
+use crate::MetaServer;
+use crate::leader::{Leader, SessionFence};
+use crate::limits::ATTACH_TIMEOUT;
+use host::node::Effects;
+use meta_state::coordination::{Node, NodeChange, timing_bound};
+use meta_state::{AdminState, ReplicaSet, State};
+use types::{CsId, Nanos, SessionId};
+use wire::coordination::HostId;
+use wire::coordination::query::{FenceDelay, NodeState};
+
+fn sessions_of<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = SessionId> {
+    state.coordination().origins.iter().filter(|(_, origin)| node.is_fence_for(origin)).map(|(session, _)| session)
+}
+
+pub(super) fn advance(m: &mut MetaServer, host: HostId, fx: &mut Effects) {
+    let node = m.state.coordination().nodes.get(host).filter(|node| node.state == NodeState::Fencing);
+    let (Some(node), Some(l)) = (node.cloned(), &m.leader) else { return };
+    // C5: a session that has not attached may still serve pages that it cached under the previous leader.
+    let may_block = |session: &SessionId| l.attached.contains_key(session) || m.now.since(l.since) >= ATTACH_TIMEOUT;
+    let is_live = |session: &SessionId| m.state.session(*session).is_some_and(|row| row.block.is_none());
+    for session in sessions_of(&m.state, &node).filter(is_live).filter(may_block).collect::<Vec<_>>() {
+        m.block(session, fx);
+    }
+    let is_covered =
+        |session: &SessionId| m.leader.as_ref().is_some_and(|l| coverage_delay(&m.state, l, *session).is_none());
+    let is_open = |session: &SessionId| !node.is_powered_off && !is_final(&m.state, *session);
+    for session in sessions_of(&m.state, &node).filter(is_open).filter(is_covered).collect::<Vec<_>>() {
+        crate::fencing::make_final(m, session);
+    }
+    let is_due = |l: &Leader| {
+        l.coordinator.finishing.get(&host) != Some(&node.version) && delay(&m.state, l, host, &node, m.now).is_none()
+    };
+    if m.leader.as_ref().is_some_and(is_due) && super::propose_change(m, host, node.version, NodeChange::FinishFence) {
+        m.leader.iter_mut().for_each(|l| _ = l.coordinator.finishing.insert(host, node.version));
+    }
+}
+
+/// Returns what keeps the node's locks and memberships from being released.
+pub(super) fn delay(state: &State, l: &Leader, host: HostId, node: &Node, now: Nanos) -> Option<FenceDelay> {
+    let coordination = state.coordination();
+    // A session from before the feature level was raised may belong to any host.
+    if state.sessions().any(|(session, row)| row.block.is_none() && coordination.origins.get(session).is_none()) {
+        return Some(FenceDelay::Sessions);
+    }
+    for session in sessions_of(state, node).filter(|_| coordination.rules.fences_wait_for_storage) {
+        let is_blocked = state.session(session).is_none_or(|row| row.block.is_some());
+        if is_blocked && node.is_powered_off {
+            continue;
+        } else if let Some(delay) = coverage_delay(state, l, session) {
+            return Some(delay);
+        } else if !is_final(state, session) {
+            return Some(FenceDelay::Sessions);
+        }
+    }
+    let has_lease = !(node.is_lease_over
+        || node.is_powered_off
+        || l.coordinator.liveness.has_expired(host, timing_bound(state.kv()), now));
+    (has_lease && coordination.has_holdings(host) && coordination.rules.fences_wait_for_leases)
+        .then_some(FenceDelay::Lease)
+}
+
+/// Whether takeovers know which servers rejected the session in time. See [`crate::fencing`].
+fn is_final(state: &State, session: SessionId) -> bool {
+    is_settled(state, session) || state.fence_witnesses(session).is_some()
+}
+
+fn is_settled(state: &State, session: SessionId) -> bool {
+    state.session(session).is_none_or(|row| row.block.is_some_and(|block| block.settled))
+}
+
+/// Returns `None` once no write of the session can be acknowledged.
+fn coverage_delay(state: &State, l: &Leader, session: SessionId) -> Option<FenceDelay> {
+    match l.fences.get(&session).filter(|fence| fence.committed) {
+        _ if is_settled(state, session) => None,
+        Some(fence) => unfenced_replica_set(state, session, fence).map(FenceDelay::ChunkServers),
+        None => Some(FenceDelay::Sessions),
+    }
+}
+
+/// Returns the servers of a chunk that the session may write, and none of whose members has stored the fence. A write
+/// needs every member, so one member that rejects it is enough.
+fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence) -> Option<Vec<CsId>> {
+    let witnesses = state.fence_witnesses(session).unwrap_or_default();
+    let has_fence = |cs: &CsId| fence.acked_by.contains(cs) || witnesses.contains(cs);
+    let may_accept = |cs: &CsId| !has_fence(cs) && state.admin_state(*cs) != AdminState::Dropped;
+    let is_open = |set: &ReplicaSet| !set.servers.is_empty() && set.servers.iter().all(may_accept);
+    let (any, _) = state.replica_sets().find(|(set, _)| is_open(set))?;
+    let Some(files) = &fence.writable else { return Some(any.servers.clone()) };
+    let chunks = files.iter().flat_map(|ino| state.all_chunks(*ino));
+    chunks.map(|(_, _, chunk)| ReplicaSet::of(&chunk)).find(is_open).map(|set| set.servers)
+}

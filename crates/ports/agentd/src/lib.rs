@@ -1,0 +1,8 @@
+//! The I/O of the host agent: the socket through which local programs reach an [`agent::Agent`], and the supervision of
+//! commands that must not outlive a lock.
+#![forbid(unsafe_code)]
+
+pub mod children;
+mod server;
+
+pub use server::Server;

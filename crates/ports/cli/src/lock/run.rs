@@ -1,0 +1,247 @@
+//! `lock run`: runs a command while holding a lock, and stops it before the lock can go to another node.
+//!
+//! A guard process stands between this one and the command. Each ends the command if the other is killed. Both, and the
+//! command, hold the agent's socket, so that the lock outlasts every one of them.
+
+use super::CONNECT_TIMEOUT;
+use crate::cluster::ClusterSpec;
+use crate::units;
+use agentd::children::Descendants;
+use anyhow::{Context, Result, anyhow, ensure};
+use connect::agent::{Error, Event, Flags, Grant, LockId, Mode, Refusal, Session, SpaceId, ValueUpdate};
+use host::clock;
+use net::SignalFlag;
+use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
+use serde_json::json;
+use std::ffi::OsString;
+use std::io::{ErrorKind, Read};
+use std::os::fd::AsFd;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, ExitStatus};
+use std::time::{Duration, Instant};
+use types::Nanos;
+use wire::coordination::locks::VALUE_LEN_MAX;
+
+/// The longest time between checks for a signal, and for processes to reap.
+const TURN_LIMIT: Duration = Duration::from_millis(200);
+/// How often a command that has to stop is checked.
+const STOPPING_TURN: Duration = Duration::from_millis(10);
+/// SIGKILL is sent this long before the lease expires.
+const KILL_MARGIN: Nanos = Nanos::from_millis(100);
+/// How long the command may take to stop when the agent does. The agent waits for ten seconds.
+const SHUTDOWN_TIME: Nanos = Nanos::from_secs(8);
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The exit codes of a shell for a command that is not found, and for one that cannot be run.
+const NOT_FOUND: u8 = 127;
+const CANNOT_RUN: u8 = 126;
+
+/// Run a command while holding a lock.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl lock run backup -- /usr/local/bin/backup
+  pstorage -c mycl lock run --try backup -- /usr/local/bin/backup      skip it if it runs elsewhere
+  pstorage -c mycl lock run --space db --mode PR schema -- ./report
+  pstorage -c mycl lock run --value v last-run -- sh -c 'cat v; date >v'
+
+If the node loses contact with the cluster, COMMAND and all its processes get SIGTERM, and SIGKILL before another node can get
+the lock. Processes that COMMAND leaves running when it exits are not covered by the lock.
+
+The exit code is that of COMMAND, or 128 plus the signal that ended it. It is 1 if the lock was not taken or was lost.")]
+pub struct Run {
+    /// The lockspace.
+    #[arg(short, long, default_value = "default")]
+    space: String,
+    /// NL (null), CR or CW (concurrent read or write), PR or PW (protected read or write), or EX (exclusive).
+    #[arg(short, long, default_value = "EX")]
+    mode: Mode,
+    /// Fail at once if the lock is not available.
+    #[arg(short = 'n', long = "try")]
+    is_try: bool,
+    /// Fail if the lock is not available within this time.
+    #[arg(short = 'w', long, value_name = "SECONDS", value_parser = units::parse_seconds)]
+    timeout: Option<Duration>,
+    /// The exit code if --try or --timeout fails.
+    #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
+    conflict_exit_code: u8,
+    /// Overwrite FILE with the lock's value block first. In PW and EX, store FILE as the new value if COMMAND succeeds.
+    /// PSTORAGE_LOCK_VALUE is `invalid` if the last writer failed, and otherwise `valid`. `lock purge` removes the value.
+    #[arg(long, value_name = "FILE")]
+    value: Option<PathBuf>,
+    /// The size of the lockspace's value blocks, if it is new. The default is 64.
+    #[arg(long, value_name = "BYTES")]
+    value_size: Option<u32>,
+    /// The name of the lock.
+    name: String,
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// Runs a command, and kills it with all its processes if the parent process exits.
+#[derive(clap::Args)]
+pub struct Guard {
+    parent: i32,
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+fn exit_code(status: ExitStatus) -> u8 {
+    status.code().unwrap_or(128 + status.signal().unwrap_or(0)) as u8
+}
+
+pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
+    let (started, what) = (Instant::now(), format!("lock `{}` in lockspace `{}`", a.name, a.space));
+    let limit = a.timeout.filter(|timeout| !timeout.is_zero());
+    let mut session = Session::open_at(at, limit.unwrap_or(CONNECT_TIMEOUT))?;
+    let (lock, grant) = match acquire(&mut session, a, limit, started) {
+        Ok(granted) => granted,
+        Err(e @ (Error::Timeout | Error::Refused(Refusal::WouldBlock))) => {
+            eprintln!("pstorage: cannot take {what}: {e}; see `pstorage lock dump {}`", a.space);
+            return Ok(a.conflict_exit_code.into());
+        }
+        Err(e) => return Err(e).with_context(|| format!("cannot take {what}")),
+    };
+    session.set_timeout(Some(UNLOCK_TIMEOUT));
+    let value = grant.value.unwrap_or_default();
+    let mut guard = Command::new("/proc/self/exe");
+    std::os::unix::process::CommandExt::arg0(&mut guard, "pstorage");
+    guard.args(["lock", "guard", &std::process::id().to_string(), "--"]).args(&a.command);
+    if let Some(path) = &a.value {
+        if let Err(e) = std::fs::write(path, &value.bytes) {
+            session.unlock(lock, ValueUpdate::Keep)?;
+            return Err(e).with_context(|| format!("failed to write `{}`", path.display()));
+        }
+        guard.env("PSTORAGE_LOCK_VALUE", if value.is_invalid { "invalid" } else { "valid" });
+    }
+    if as_json {
+        let (node, waited) = (session.node(), started.elapsed().as_millis() as u64);
+        println!(
+            "{}",
+            json!({ "lockspace": a.space, "name": a.name, "mode": grant.mode, "node": node, "waited_ms": waited })
+        );
+    }
+    let status =
+        supervise(&mut session, &mut guard).with_context(|| format!("stopped the command and gave up {what}"))?;
+    let update = match a.value.as_ref().filter(|_| a.mode.is_writer()) {
+        Some(path) if status.success() => ValueUpdate::Set(read_value(path)?.into()),
+        Some(_) => ValueUpdate::Invalidate,
+        None => ValueUpdate::Keep,
+    };
+    let is_storing = update != ValueUpdate::Keep;
+    match session.unlock(lock, update) {
+        Err(e) if is_storing => return Err(e).with_context(|| format!("failed to store the value of {what}")),
+        Err(e) => eprintln!("pstorage: the command has finished, but releasing {what} failed: {e}"),
+        Ok(()) => {}
+    }
+    Ok(exit_code(status).into())
+}
+
+fn read_value(path: &Path) -> Result<Vec<u8>> {
+    let mut value = Vec::new();
+    let read =
+        std::fs::File::open(path).and_then(|file| file.take(u64::from(VALUE_LEN_MAX) + 1).read_to_end(&mut value));
+    read.with_context(|| format!("failed to read `{}`, so the lock's value is invalid", path.display()))?;
+    Ok(value)
+}
+
+/// Takes the lock, and returns at a moment when the node's lease is valid.
+fn acquire(
+    session: &mut Session,
+    a: &Run,
+    limit: Option<Duration>,
+    started: Instant,
+) -> Result<(LockId, Grant), Error> {
+    let is_try = a.is_try || a.timeout.is_some_and(|timeout| timeout.is_zero());
+    let remaining = || limit.or(is_try.then_some(CONNECT_TIMEOUT)).map(|limit| limit.saturating_sub(started.elapsed()));
+    session.set_timeout(remaining());
+    let space = session.open_space(&a.space, a.value_size)?;
+    if a.value.is_some() {
+        keep_value(session, space, &a.name)?;
+    }
+    session.set_timeout(remaining());
+    let flags = if is_try { Flags::READ_VALUE | Flags::TRY } else { Flags::READ_VALUE };
+    let granted = session.lock(space, &a.name, a.mode, flags)?;
+    loop {
+        match session.check_lease() {
+            Err(Error::Suspended) => _ = session.next_event(remaining())?.ok_or(Error::Timeout)?,
+            result => return result.map(|()| granted),
+        }
+    }
+}
+
+/// Holds a persistent NL lock, because a value block disappears with the last lock on its resource.
+fn keep_value(session: &mut Session, space: SpaceId, name: &str) -> Result<(), Error> {
+    match session.lock(space, name, Mode::Nl, Flags::PERSISTENT | Flags::ADOPT) {
+        Err(Error::Refused(Refusal::NoOrphan | Refusal::OrphanMode)) => {
+            session.lock(space, name, Mode::Nl, Flags::PERSISTENT | Flags::EXPEDITE).map(drop)
+        }
+        result => result.map(drop),
+    }
+}
+
+/// Runs the guard until the command exits. On an error, none of the command's processes is left.
+fn supervise(session: &mut Session, guard: &mut Command) -> Result<ExitStatus> {
+    let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    let inherited = rustix::io::dup(&*session)?;
+    let mut processes = Descendants::spawn(guard).context("failed to start a process")?;
+    drop(inherited);
+    let mut has_forwarded = false;
+    let (reason, kill_at) = loop {
+        let expiry = |session: &Session| session.lease().expires.since(KILL_MARGIN);
+        match session.next_event(Some(Duration::ZERO)) {
+            // One that was queued during the wait for the lock may be over.
+            Ok(Some(Event::Suspended)) if clock::now() >= session.lease().stop_at => {
+                break (Error::Suspended.into(), expiry(session));
+            }
+            Ok(Some(Event::Stopping)) => break (anyhow!("the agent is stopping"), clock::now() + SHUTDOWN_TIME),
+            Ok(Some(_)) => continue,
+            Ok(None) => {}
+            Err(e) => break (e.into(), expiry(session)),
+        }
+        if let Some(status) = processes.status() {
+            ensure!(status.code().is_some(), "its guard process was killed ({status})");
+            // After a signal the command's other processes are stopping too, and the lock has to cover that.
+            if !has_forwarded || processes.is_empty() {
+                processes.release();
+                return Ok(status);
+            }
+        }
+        if stop.is_set() && !has_forwarded {
+            has_forwarded = processes.terminate_below_child();
+        }
+        let turn = if stop.is_set() { STOPPING_TURN } else { TURN_LIMIT };
+        processes.wait(Some(session.as_fd()), session.poll_timeout().min(turn))?;
+    };
+    let mut has_signalled = false;
+    while !processes.is_empty() && clock::now() < kill_at.min(session.lease().expires.since(KILL_MARGIN)) {
+        has_signalled = has_signalled || processes.terminate_below_child();
+        // The lease has to be renewed while the agent shuts down.
+        while let Ok(Some(_)) = session.next_event(Some(Duration::ZERO)) {}
+        std::thread::sleep(STOPPING_TURN);
+    }
+    Err(reason)
+}
+
+pub fn guard(a: &Guard) -> Result<ExitCode> {
+    // The parent decides what a signal from the terminal means.
+    SignalFlag::install().context("failed to install signal handlers")?;
+    let parent = Pid::from_raw(a.parent.max(0)).context("invalid process id")?;
+    let parent_exit = pidfd_open(parent, PidfdFlags::empty())?;
+    ensure!(getppid() == Some(parent), "`lock run` has already exited");
+    let (program, args) = a.command.split_first().context("no command")?;
+    let mut processes = match Descendants::spawn(Command::new(program).args(args)) {
+        Ok(processes) => processes,
+        Err(e) => {
+            eprintln!("pstorage: failed to run `{}`: {e}", program.display());
+            return Ok(if e.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN }.into());
+        }
+    };
+    while getppid() == Some(parent) {
+        if let Some(status) = processes.status() {
+            processes.release();
+            return Ok(exit_code(status).into());
+        }
+        processes.wait(Some(parent_exit.as_fd()), TURN_LIMIT)?;
+    }
+    Ok(ExitCode::FAILURE)
+}

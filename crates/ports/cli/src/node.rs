@@ -1,0 +1,122 @@
+//! `node`: lists, fences, unfences and removes nodes.
+
+pub mod show;
+
+use crate::cluster::ClusterSpec;
+use crate::leader::{self, Leader};
+use crate::volume::Outcome;
+use anyhow::{Context, Result, bail};
+use serde_json::json;
+use std::time::{Duration, Instant};
+use wire::coordination::query::{Answer, FenceDelay, Overview, Query};
+
+/// A fence that takes longer than this reports what it is waiting for.
+const PROGRESS_AFTER: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// List, fence and unfence nodes: the hosts that run an agent.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl node list
+  pstorage -c mycl node fence host2
+  pstorage -c mycl node unfence host2")]
+pub struct Node {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// List the nodes and their states.
+    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c mycl node list")]
+    List,
+    /// Shut a node out of the storage, and release its locks and group memberships.
+    #[command(after_help = "Examples:
+  pstorage -c mycl node fence host2
+  pstorage -c mycl node fence host2 --powered-off
+
+The command returns when no write from the node can take effect any more. The node's mounts and gateways exit, and their
+unacknowledged writes are discarded. Its metadata and chunk servers keep running. The node stays out until `node unfence`.
+
+If the command is interrupted or times out, the fence continues.")]
+    Fence {
+        #[arg(value_name = "NODE")]
+        name: String,
+        /// Confirm that the host is off, so that the fence waits neither for its lease nor for chunk servers. If it is
+        /// still running, this can corrupt data.
+        #[arg(long)]
+        powered_off: bool,
+        /// Give up waiting after this many seconds.
+        #[arg(long, value_name = "SECONDS", value_parser = crate::units::parse_seconds)]
+        timeout: Option<Duration>,
+    },
+    /// Let a fenced node use the storage and rejoin.
+    #[command(after_help = "Example:
+  pstorage -c mycl node unfence host2
+
+Mounts and gateways that ran on the node when it was fenced stay out. Start them again.")]
+    Unfence {
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+    /// Forget a node whose agent has stopped. This also lifts its fence. Its id is never used again.
+    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl node remove host2")]
+    Remove {
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+}
+
+pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
+    let mut leader = Leader::open(at)?;
+    let (name, action, state, query, timeout) = match &a.command {
+        Command::List => return overview(&mut leader).map(|overview| show::list(&overview, a.json)),
+        Command::Fence { name, powered_off, timeout } => {
+            (name, "fence", "fenced", Query::Fence { node: name.clone(), is_powered_off: *powered_off }, *timeout)
+        }
+        Command::Unfence { name } => (name, "unfence", "unfenced", Query::Unfence { node: name.clone() }, None),
+        Command::Remove { name } => (name, "remove", "removed", Query::Remove { node: name.clone() }, None),
+    };
+    leader::require_server_key(at.name()?)?;
+    let nodes = overview(&mut leader)?.nodes;
+    if !nodes.iter().any(|node| node.name == *name) {
+        bail!("there is no node `{name}`; `pstorage node list` shows the hosts that have run an agent");
+    }
+    complete(&mut leader, &query, timeout).with_context(|| format!("cannot {action} node `{name}`"))?;
+    Outcome { text: format!("Node `{name}` is {state}."), json: json!({ "name": name, "state": state }) }.print(a.json);
+    Ok(())
+}
+
+fn overview(leader: &mut Leader) -> Result<Overview> {
+    match leader.query(&Query::Overview)? {
+        Answer::Overview(overview) => Ok(overview),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub fn unexpected(answer: &Answer) -> anyhow::Error {
+    anyhow::anyhow!("unexpected reply from the cluster: {answer:?}")
+}
+
+/// Repeats a request until its work is done.
+pub fn complete(leader: &mut Leader, query: &Query, timeout: Option<Duration>) -> Result<()> {
+    let (started, mut reported) = (Instant::now(), None::<FenceDelay>);
+    loop {
+        match leader.query(query)? {
+            Answer::Done => return Ok(()),
+            Answer::Pending(delay) if timeout.is_some_and(|timeout| started.elapsed() > timeout) => {
+                let cause = delay.map_or("the request is not committed yet".into(), |delay| show::explain(&delay));
+                bail!("timed out, because {cause}. The fence continues; see `pstorage node list`");
+            }
+            Answer::Pending(Some(delay)) if started.elapsed() > PROGRESS_AFTER && reported.as_ref() != Some(&delay) => {
+                eprintln!("waiting, because {}", show::explain(&delay));
+                reported = Some(delay);
+            }
+            Answer::Pending(_) => std::thread::sleep(POLL_INTERVAL),
+            other => return Err(unexpected(&other)),
+        }
+    }
+}
