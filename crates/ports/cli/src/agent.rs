@@ -30,7 +30,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
   pstorage -c mycl agent -a 10.0.0.1 -a 10.1.0.1     a host on two networks
   pstorage -c mycl agent --node db1                  use another name than the host name
 
-`service pstorage-agent start` runs it as a service. The first start stores the node's name in clusters/NAME/node in the
+`systemctl enable --now pstorage-agent` runs it as a service. The first start stores the node's name in clusters/NAME/node in the
 configuration directory. The agent waits for the cluster as long as it takes.
 
 On SIGTERM the agent asks its programs to finish, and leaves the cluster. If it is killed or cut off while they hold locks or
@@ -76,9 +76,10 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     config.addresses = found.mds.iter().map(|(id, address)| (NodeId::Mds(*id), address.to_string())).collect();
     let mut server = Server::new(Loop::new(agent, config)?, listener)?;
     let mut observer = Observer::new(&mut server.event_loop, cluster, logging::DEFAULT_LEVEL, a.metrics.as_ref());
-    let mut reported = None;
+    let (mut reported, mut watchdog) = (None, notify::Watchdog::new());
     loop {
         server.turn(TURN_LIMIT)?;
+        watchdog.tick();
         observer.tick(&mut server.event_loop);
         let now = server.event_loop.now();
         let agent = server.event_loop.node_mut();
@@ -127,8 +128,9 @@ fn listen(cluster: &str, node: &str) -> Result<(SocketPath, Listener)> {
 
 /// Returns `None` if a signal arrives first.
 fn find_cluster(at: &ClusterSpec, incarnation: Incarnation, stop: &SignalFlag) -> Result<Option<ClusterInfo>> {
-    let mut last_error = String::new();
+    let (mut last_error, mut watchdog) = (String::new(), notify::Watchdog::new());
     while !stop.is_set() {
+        watchdog.tick();
         match find::find(at, ProbeIdentity::with_key(incarnation), Duration::ZERO) {
             Ok(found) if found.needs_auth => return Err(keys::missing_key_error(at.name()?)),
             Ok(found) => return Ok(Some(found)),

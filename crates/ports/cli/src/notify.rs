@@ -51,10 +51,14 @@ pub struct Watchdog {
     last: Instant,
 }
 impl Watchdog {
+    /// For a loop that turns every few seconds by itself.
+    pub fn new() -> Watchdog {
+        Watchdog { every: sd_notify::watchdog_enabled().map(|d| d / 4), last: Instant::now() }
+    }
     /// If the watchdog is enabled, starts a thread that wakes an idle event loop often enough to ping it.
     pub fn start(waker: Stop) -> Result<Watchdog> {
-        let every = sd_notify::watchdog_enabled().map(|d| d / 4);
-        if let Some(every) = every {
+        let watchdog = Watchdog::new();
+        if let Some(every) = watchdog.every {
             let ring = move || {
                 loop {
                     std::thread::sleep(every);
@@ -66,7 +70,7 @@ impl Watchdog {
                 .spawn(ring)
                 .context("failed to start the watchdog thread")?;
         }
-        Ok(Watchdog { every, last: Instant::now() })
+        Ok(watchdog)
     }
     /// Must be called after each event loop iteration.
     pub fn tick(&mut self) {

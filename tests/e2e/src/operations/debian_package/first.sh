@@ -49,11 +49,13 @@ must 0 "" pstorage iscsi lun-add -t store -l 0 -s 1G
 must 1 "Assertion failed" systemctl start pstorage-iscsi@store
 echo "OPTIONS=--portal 127.0.0.1 --portal 127.0.0.2" >/etc/pstorage/iscsi/store.conf
 must 0 "" systemctl enable --now $gateways
+must 0 "" systemctl enable --now pstorage-agent
+must 0 "" pstorage lock run backup -- true
 gateway_pids=$(systemctl show -p MainPID $gateways)
 upgrade
 must 0 "" pstorage service csd restart
 must 0 "" test "$gateway_pids" = "$(systemctl show -p MainPID $gateways)"
-for gateway in $gateways; do
+for gateway in $gateways pstorage-agent; do
 	old=$(server "$gateway")
 	kill -9 "$old"
 	expect_restart "$gateway" "$old"

@@ -14,7 +14,15 @@ must 0 "is reloading its configuration" service pstorage-csd reload /var/lib/pst
 must 0 "Mounted: /mnt/testcl" service pstorage-mounts start
 must 0 "Mounted: /mnt/testcl" service pstorage-mounts start
 echo here >/mnt/testcl/test
+echo 'OPTIONS=--bad option' >/etc/pstorage/agent.conf
+must 1 "unexpected argument '--bad'" service pstorage-agent start
+echo 'OPTIONS="--node first -a 192.168.0.1"' >/etc/pstorage/agent.conf
+must 0 "" service pstorage-agent start
+must 0 '"node":"first"' pstorage lock run --json backup -- true
 upgrade
+must 0 "is running" service pstorage-agent status
+must 0 "" service pstorage-agent restart
+must 0 "node first has left" pstorage get-event --kind node
 
 # Every man page that the overview refers to must be installed.
 for page in pstorage pstorage-make-cs pstorage-make-mds csd mdsd pstorage-mount pstorage-stat pstorage-eventlog \

@@ -10,6 +10,8 @@ must 0 "is running, pid" pstorage service csd status
 must 0 "" sh -c '! systemctl --failed --no-legend | grep pstorage'
 must 0 "" systemctl is-active $gateways
 gateways_serve
+must 0 "" pstorage lock run backup -- true
+must 0 "has left: its agent was stopped" pstorage get-event --kind node
 
 must 1 "systemctl stop pstorage-iscsi@store.service" dpkg -r pstorage
 must 0 "" systemctl stop $gateways
