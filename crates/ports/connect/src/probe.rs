@@ -240,6 +240,9 @@ pub(crate) fn exchange_hellos(
 }
 
 fn probe_one(name: &str, lower: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {
+    // A server replies on the newest connection of a client. With a shared id, a slow probe would exchange replies with
+    // a probe of the server's other address, or with the caller's own connection.
+    let identity = ProbeIdentity { me: Incarnation(host::random::nonzero_u64()?), ..identity };
     let (line, hello) = handshake(name, &[lower], identity, STEP_TIMEOUT)?;
     let cluster = hello.cluster;
     let Some(mut line) = line else {
