@@ -75,6 +75,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     config.trust = keys::keeper(cluster)?;
     config.addresses = found.mds.iter().map(|(id, address)| (NodeId::Mds(*id), address.to_string())).collect();
     let mut server = Server::new(Loop::new(agent, config)?, listener)?;
+    server.event_loop.learn_addresses(&found.address_book);
     let mut observer = Observer::new(&mut server.event_loop, cluster, logging::DEFAULT_LEVEL, a.metrics.as_ref());
     let (mut reported, mut watchdog) = (None, notify::Watchdog::new());
     loop {
@@ -153,7 +154,7 @@ fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) 
     }
     // A further node on the same machine must not fence the sessions of the first.
     let host_name = if stored.is_none_or(|stored| stored == name) { connect::host_name() } else { String::new() };
-    let routed = found.mds.iter().filter(|_| given.is_empty()).filter_map(|(_, server)| local_address(*server));
+    let routed = found.all_peer_addresses().into_iter().filter(|_| given.is_empty()).filter_map(local_address);
     let mut addresses: Vec<IpAddr> = Vec::new();
     for address in given.iter().copied().chain(routed) {
         addresses.extend((!addresses.contains(&address) && addresses.len() < ADDRESSES_MAX).then_some(address));
