@@ -60,6 +60,10 @@ const TESTS: &[(&str, Run)] = &[
     ("restart-storm", EndToEnd("restart-storm --rounds 50")),
     ("server-kill", EndToEnd("server-kill")),
     ("server-rejoin", EndToEnd("server-rejoin")),
+    // Nodes.
+    ("node-failures", EndToEnd("node-failures")),
+    ("node-fencing", EndToEnd("node-fencing")),
+    ("node-witness", EndToEnd("node-witness")),
     // The file system.
     ("databases", EndToEnd("databases")),
     ("memory-limits", EndToEnd("memory-limits")),

@@ -3,6 +3,7 @@
 
 mod faults;
 mod filesystem;
+mod nodes;
 mod operations;
 mod volumes;
 
@@ -61,6 +62,15 @@ enum Command {
     /// Servers that were offline fetch only what changed.
     #[command(name = "server-rejoin")]
     ServerRejoin(Flags),
+    /// Service groups agree soon after a node is killed, frozen or partitioned, and ignore the loss of one network.
+    #[command(name = "node-failures")]
+    NodeFailures(Flags),
+    /// A frozen, fenced and thawed host changes no byte.
+    #[command(name = "node-fencing")]
+    NodeFencing(Flags),
+    /// Two hosts and a witness survive the loss of any one of them.
+    #[command(name = "node-witness")]
+    NodeWitness(Flags),
     /// PostgreSQL and SQLite survive server failures and power loss.
     #[command(name = "databases")]
     Databases(Flags),
@@ -198,6 +208,9 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::RestartStorm(flags) => run_test(name, flags, faults::restart_storm::run),
         Command::ServerKill(flags) => run_test(name, flags, faults::server_kill::run),
         Command::ServerRejoin(flags) => run_test(name, flags, faults::server_rejoin::run),
+        Command::NodeFailures(flags) => run_test(name, flags, nodes::failures::run),
+        Command::NodeFencing(flags) => run_test(name, flags, nodes::fencing::run),
+        Command::NodeWitness(flags) => run_test(name, flags, nodes::witness::run),
         Command::Databases(flags) => run_test(name, flags, filesystem::databases::run),
         Command::MemoryLimits(flags) => run_test(name, flags, filesystem::memory_limits::run),
         Command::MountWorkloads(flags) => run_test(name, flags, filesystem::mount_workloads::run),
