@@ -3,6 +3,7 @@
 
 mod compare;
 mod idle_usage;
+mod locks;
 mod scrub_overhead;
 mod small_files;
 mod startup_time;
@@ -28,6 +29,9 @@ enum Command {
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
+    /// Lock rate compared with etcd, memory per idle lock, and leader changes with many locks and groups.
+    #[command(name = "locks")]
+    Locks(Flags),
     /// Effect of scrubbing on client latency.
     #[command(name = "scrub-overhead")]
     ScrubOverhead(Flags),
@@ -62,6 +66,7 @@ fn main() -> ExitCode {
 fn run(name: &str, command: Command) -> Result<ExitCode> {
     match command {
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
+        Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::ScrubOverhead(flags) => run_test(name, flags, scrub_overhead::run),
         Command::SmallFiles(flags) => run_test(name, flags, small_files::run),
         Command::StartupTime(flags) => run_test(name, flags, startup_time::run),

@@ -25,6 +25,8 @@ mod targets;
 pub mod transport;
 mod workloads;
 
+pub use systems::packages;
+
 use anyhow::{Context, Result};
 use machine::Machine;
 use measurement::Measurement;

@@ -49,6 +49,9 @@ impl DevCluster {
         self.mount = Some(point.into());
         self
     }
+    pub fn name(&self) -> &str {
+        &self.name
+    }
     /// Returns the cluster's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
