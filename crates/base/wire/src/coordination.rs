@@ -42,6 +42,11 @@ pub struct ProgramId(pub u32);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BootId(pub u128);
 
+impl BootId {
+    /// An agent in a container cannot tell the boot of its host.
+    pub const UNKNOWN: BootId = BootId(0);
+}
+
 /// A program on a node: the holder of locks, and the member of groups.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Owner {
@@ -235,7 +240,10 @@ pub enum Refusal {
 pub enum Limit {
     #[error("a program can have at most {} locks; release some", locks::PROGRAM_LOCKS_MAX)]
     ProgramLocks,
-    #[error("a resource can have at most {} locks; release some", locks::RESOURCE_LOCKS_MAX)]
+    #[error(
+        "a resource can have at most {} locks, and fewer with value blocks above 4 KiB; release some",
+        locks::RESOURCE_LOCKS_MAX
+    )]
     ResourceLocks,
     #[error("a cluster can have at most {} lockspaces; see `pstorage lock list`", locks::SPACES_MAX)]
     Spaces,
@@ -309,7 +317,8 @@ pub enum JoinRefusal {
 pub enum SessionDenial {
     #[error(
         "node `{0}` was fenced, so this process can no longer access the cluster and its unacknowledged writes are \
-         discarded; start it again once the node has rejoined, see `pstorage node list`"
+         discarded; stop the guests and programs that used it, and start it again once `pstorage node list` shows the \
+         node online"
     )]
     Evicted(String),
     #[error(

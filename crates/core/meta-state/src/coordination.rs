@@ -134,7 +134,10 @@ impl Coordination {
                 streams::trim(kv, *host, *lane, *received);
             }
             CoordinationCommand::Trim { .. } => {}
-            CoordinationCommand::Join { identity, agent, version, timing } => {
+            CoordinationCommand::Join { identity, agent, version, timing, after } => {
+                if *after > newest_epoch(kv) {
+                    table::set_counter(kv, system::NEXT_EPOCH, after.0.saturating_add(1));
+                }
                 set_timing_bound(kv, timing_bound(kv).max(*timing));
                 self.join(kv, identity, *agent, *version, time, &mut out);
             }
@@ -227,7 +230,6 @@ impl Coordination {
         let known = known.map(|(host, _)| host);
         let Some(host) = known.or_else(|| allocate(kv, system::NEXT_HOST).try_into().ok().map(HostId)) else { return };
         self.end_idle_epoch(kv, host, out);
-        self.origins.forget_earlier_boots(kv, identity);
         let epoch = Epoch(allocate(kv, system::NEXT_EPOCH));
         self.nodes.put(kv, host, Node::online(identity.clone(), agent, epoch, version, time));
         let addresses: Vec<String> = identity.addresses.iter().map(ToString::to_string).collect();
@@ -315,7 +317,7 @@ impl Coordination {
     /// Ends every epoch of restored metadata, whose streams are behind those of the agents. The next epoch and node id
     /// exceed those that the lost history may have issued.
     pub(crate) fn begin_restore<K: Kv>(&mut self, kv: &mut K, next_epoch: u64, next_host: u64, time: i64) {
-        self.origins.clear_sessions(kv);
+        self.origins.retire_all(kv);
         table::set_counter(kv, system::NEXT_HOST, next_host);
         table::set_counter(kv, system::NEXT_EPOCH, next_epoch);
         let online: Vec<_> = self.nodes.iter().filter(|(_, n)| n.is_online()).map(|(h, n)| (h, n.clone())).collect();

@@ -173,7 +173,7 @@ impl<K: Kv> State<K> {
             Command::SettleSession { session } => done(self.sessions.settle(kv, *session)),
             Command::CloseSession { session, time: _ } => {
                 let closed = self.sessions.close(kv, *session);
-                closed.iter().for_each(|()| self.coordination.origins.remove(kv, *session));
+                closed.iter().for_each(|()| self.coordination.origins.close(kv, *session));
                 self.release_session_locks(*session, closed)
             }
             Command::Reap { steps } => Outcome::Ended { gone: self.reap(*steps, index) },
@@ -261,12 +261,12 @@ impl<K: Kv> State<K> {
             }
             Command::LowWater { session } => {
                 let removed = self.sessions.raise_low_water(kv, *session);
-                removed.into_iter().for_each(|session| self.coordination.origins.remove(kv, session));
+                removed.into_iter().for_each(|session| self.coordination.origins.retire(kv, session));
                 Outcome::LowWater(sessions::low_water(kv))
             }
             Command::RetireSessions { sessions } => {
                 let removed = self.sessions.retire(kv, sessions);
-                removed.into_iter().for_each(|session| self.coordination.origins.remove(kv, session));
+                removed.into_iter().for_each(|session| self.coordination.origins.retire(kv, session));
                 Outcome::Done
             }
             Command::WitnessFence { session, servers } => {

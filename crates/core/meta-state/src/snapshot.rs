@@ -287,7 +287,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::STREAM,
         table::DELIVERY,
         table::ORIGIN,
-        table::EVICTED,
+        table::FORMER_CLIENT,
         table::SPACE,
         table::OPEN_SPACE,
         table::OWNED_LOCK,

@@ -68,8 +68,8 @@ pub const STREAM: u8 = 27;
 pub const DELIVERY: u8 = 28;
 /// Host of a session: [session].
 pub const ORIGIN: u8 = 29;
-/// Client that a node fence has evicted: [incarnation].
-pub const EVICTED: u8 = 30;
+/// Client whose session was ended by force: [incarnation].
+pub const FORMER_CLIENT: u8 = 30;
 /// Lockspace: [space u32].
 pub const SPACE: u8 = 31;
 /// Lockspace that a program has open: [host u32][program u32][space u32].

@@ -114,7 +114,7 @@ impl Programs {
             let Some(program) = self.all.get_mut(&id) else { continue };
             let message = match program.state {
                 State::Waiting if now < lease.stop_at => {
-                    FromAgent::Welcome { owner: Owner { host, program: id }, node: node.into(), lease }
+                    FromAgent::Welcome { owner: Owner { host, program: id }, node: node.into(), lease, now }
                 }
                 State::Active if lease != program.lease => FromAgent::Lease(lease),
                 State::Waiting | State::Active => {

@@ -3,11 +3,12 @@
 use crate::AgentRules;
 use std::collections::VecDeque;
 use types::Nanos;
+use wire::coordination::groups::GroupOp;
 use wire::coordination::locks::{LockOp, ValueUpdate};
 use wire::coordination::{BATCH_REQUESTS_MAX, Batch, Delivery, Epoch, HostId, Lane, Notice, Op, ProgramId, Request};
 
 const RESEND_INTERVAL: Nanos = Nanos::from_millis(300);
-/// A batch is closed once its value blocks have this many bytes.
+/// A batch is closed once its value blocks and names have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// After this many deliveries the agent confirms them without waiting for the next heartbeat, so that the leader's window
 /// stays open.
@@ -58,7 +59,7 @@ impl Stream {
             while self.in_flight.len() < BATCH_REQUESTS_MAX
                 && let Some(request) = self.queue.pop_front_if(|_| bytes < BATCH_BYTES)
             {
-                bytes += value_len(&request.op);
+                bytes += payload_len(&request.op);
                 self.in_flight.push(request);
             }
             self.in_flight.first()?;
@@ -91,11 +92,14 @@ impl Stream {
     }
 }
 
-fn value_len(op: &Op) -> usize {
+fn payload_len(op: &Op) -> usize {
     match op {
         Op::Lock(LockOp::Convert { update, .. } | LockOp::Unlock { update, .. }) => {
             if let ValueUpdate::Set(bytes) = update { bytes.len() } else { 0 }
         }
+        Op::Lock(LockOp::OpenSpace { name, .. } | LockOp::Lock { name, .. }) => name.len(),
+        Op::Group(op @ GroupOp::Resolve { node, .. }) => op.group().len() + node.len(),
+        Op::Group(op) => op.group().len(),
         _ => 0,
     }
 }

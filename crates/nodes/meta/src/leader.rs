@@ -200,8 +200,8 @@ pub(crate) struct SessionFence {
     /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
     /// are unknown.
     pub chunks: BTreeSet<ChunkId>,
-    /// The files that the session may believe to hold a write lease on. `None` if it did not declare them to this
-    /// leader, or may write through a proxy.
+    /// The files that the session may still write, itself or through a proxy. `None` if they were not declared to this
+    /// leader.
     pub writable: Option<Vec<InodeId>>,
 }
 impl SessionFence {

@@ -41,6 +41,7 @@ pub(crate) struct Coordinator {
     next_confirmation: Nanos,
     /// The version of each node at which the next step of its fence was proposed.
     finishing: BTreeMap<HostId, u64>,
+    coverage: fence::Coverage,
     incidents: EventBudget,
 }
 
@@ -98,10 +99,11 @@ pub(crate) fn handle(m: &mut MetaServer, client: Incarnation, message: Coordinat
             return;
         }
         CoordinationMsg::Heartbeat { host, epoch, received, .. } => {
-            if current_node(m, client, host, epoch, fx).is_none() {
+            if current_node(m, client, host, epoch, fx).is_some() {
+                receive_positions(m, host, epoch, received, fx);
+            } else if epoch <= coordination::newest_epoch(m.state.kv()) {
                 return;
             }
-            receive_positions(m, host, epoch, received, fx);
         }
         CoordinationMsg::Join { .. } | CoordinationMsg::Query(_) => {}
         _ => return,
@@ -140,6 +142,10 @@ pub(crate) fn serve_confirmed(m: &mut MetaServer, fx: &mut Effects) -> bool {
 }
 
 fn grant_lease(m: &mut MetaServer, client: Incarnation, host: HostId, epoch: Epoch, stamp: Nanos, fx: &mut Effects) {
+    // A confirmed leader knows every epoch, unless the metadata was restored from before the first.
+    if epoch > coordination::newest_epoch(m.state.kv()) {
+        return send(client, CoordinationMsg::Ended(epoch), fx);
+    }
     let (configured, mds) = (configured_timing(m), m.peers());
     let is_current = current_node(m, client, host, epoch, fx).is_some();
     let Some(l) = m.leader.as_mut().filter(|_| is_current) else { return };
@@ -170,7 +176,9 @@ fn join(m: &mut MetaServer, agent: Incarnation, identity: NodeIdentity, after: E
         Some((_, node)) => Ok(node.version),
     };
     match decision {
-        Ok(version) => _ = propose(m, CoordinationCommand::Join { identity, agent, version, timing }, OnApply::Nothing),
+        Ok(version) => {
+            _ = propose(m, CoordinationCommand::Join { identity, agent, version, timing, after }, OnApply::Nothing)
+        }
         Err(refusal) => send(agent, CoordinationMsg::JoinRefused(refusal), fx),
     }
 }

@@ -343,13 +343,16 @@ impl MetaServer {
             held.into_iter().for_each(|ino| self.track_stale_pages(ino, session));
         }
         let Some(l) = &mut self.leader else { return };
+        let writers = crate::fencing::writers_for(&self.state, l, session);
         if let Some(f) = l.fences.get_mut(&session) {
-            let may_write = |file: &FileLease| {
-                file.writer().is_some_and(|(s, _)| s == session) || file.revoked.iter().any(|d| d.session == session)
+            let writable = |writers: Vec<SessionId>| {
+                let may_write = |file: &FileLease| {
+                    file.writer().is_some_and(|(s, _)| writers.contains(&s))
+                        || file.revoked.iter().any(|d| writers.contains(&d.session))
+                };
+                l.files.iter().filter(|(_, file)| may_write(file)).map(|(ino, _)| *ino).collect()
             };
-            let writable = || l.files.iter().filter(|(_, file)| may_write(file)).map(|(ino, _)| *ino).collect();
-            let is_known = l.attached.get(&session).is_some_and(|a| a.sharing == Sharing::No);
-            (f.committed, f.writable) = (true, is_known.then(writable));
+            (f.committed, f.writable) = (true, writers.map(writable));
         }
         if let Some(a) = l.attached.remove(&session) {
             l.nodes.remove(&a.incarnation);
@@ -552,7 +555,11 @@ impl MetaServer {
             }
         }
         for session in settle {
-            self.propose(&Command::SettleSession { session }, OnApply::Settled { session });
+            if !self.propose(&Command::SettleSession { session }, OnApply::Settled { session })
+                && let Some(f) = self.leader.as_mut().and_then(|l| l.fences.get_mut(&session))
+            {
+                f.settling = false;
+            }
         }
     }
 }

@@ -14,23 +14,27 @@ use std::time::Duration;
 
 /// A child process with everything that it starts. Dropping it kills them all, unless they were released.
 ///
-/// A process can have only one, and no other children.
+/// A process can have only one, and must not start other children afterwards.
 pub struct Descendants {
     child: Pid,
     /// Readable once the child has exited.
     exit: OwnedFd,
     status: Option<ExitStatus>,
     is_released: bool,
+    /// Processes that this one has inherited, such as those of a shell's process substitution.
+    unrelated: Vec<Pid>,
 }
 
 impl Descendants {
     pub fn spawn(command: &mut Command) -> io::Result<Descendants> {
         // Orphans become children of this process instead of init, so that they can be found.
         set_child_subreaper(Some(getpid()))?;
+        let has_children = !matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD));
+        let unrelated = if has_children { running_descendants(&[]) } else { vec![] };
         let mut child = command.spawn()?;
         let pid = Pid::from_child(&child);
         let exit = pidfd_open(pid, PidfdFlags::empty()).inspect_err(|_| _ = child.kill())?;
-        Ok(Descendants { child: pid, exit, status: None, is_released: false })
+        Ok(Descendants { child: pid, exit, status: None, is_released: false, unrelated })
     }
 
     /// Waits until the child exits, `other` is readable, a signal arrives or `limit` has passed.
@@ -47,6 +51,7 @@ impl Descendants {
     /// Reaps the processes that have exited, and returns the child's status if it is among them.
     pub fn status(&mut self) -> Option<ExitStatus> {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            self.unrelated.retain(|other| *other != pid);
             if pid == self.child {
                 self.status = Some(ExitStatus::from_raw(status.as_raw()));
             }
@@ -55,12 +60,13 @@ impl Descendants {
     }
 
     pub fn is_empty(&self) -> bool {
-        running_descendants().is_empty()
+        running_descendants(&self.unrelated).is_empty()
     }
 
     /// Sends SIGTERM to all but the child itself. Returns false if there are none.
     pub fn terminate_below_child(&self) -> bool {
-        let pids: Vec<Pid> = running_descendants().into_iter().filter(|pid| *pid != self.child).collect();
+        let pids: Vec<Pid> =
+            running_descendants(&self.unrelated).into_iter().filter(|pid| *pid != self.child).collect();
         for pid in pids.iter().copied() {
             _ = kill_process(pid, Signal::TERM);
             // A stopped process would not act on it.
@@ -71,7 +77,7 @@ impl Descendants {
 
     /// Sends SIGKILL to all, and waits until they are gone.
     pub fn kill(&mut self) {
-        while let pids @ [_, ..] = &running_descendants()[..] {
+        while let pids @ [_, ..] = &running_descendants(&self.unrelated)[..] {
             pids.iter().for_each(|pid| _ = kill_process(*pid, Signal::KILL));
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -92,11 +98,15 @@ impl Drop for Descendants {
     }
 }
 
-/// Returns the descendants of this process that have not exited, parents first.
-fn running_descendants() -> Vec<Pid> {
+/// Returns the descendants of this process that have not exited, parents first, without the trees below
+/// `excluded`.
+fn running_descendants(excluded: &[Pid]) -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<(i32, bool)>> = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        if excluded.iter().any(|other| other.as_raw_pid() == pid) {
+            continue;
+        }
         let stat = std::fs::read(entry.path().join("stat")).unwrap_or_default();
         // The process name precedes the last parenthesis, and may contain anything.
         let stat = String::from_utf8_lossy(&stat);

@@ -4,5 +4,6 @@
 
 pub mod children;
 mod server;
+pub mod signals;
 
 pub use server::Server;

@@ -112,16 +112,15 @@ impl Server {
         let program = ProgramId(event.token as u32);
         let Some(connection) = self.connections.get_mut(&program) else { return };
         self.pending.insert(program);
-        while event.readable || event.broken {
+        let mut has_more = event.readable || event.broken;
+        while has_more {
             match connection.stream.read(&mut self.buffer) {
                 Ok(len @ 1..) => connection.input.extend_from_slice(&self.buffer[..len]),
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 _ => connection.has_hung_up = true,
             }
             // The socket's buffer bounds what a program that has gone can have left.
-            if !event.broken || connection.has_hung_up {
-                break;
-            }
+            has_more = event.broken && !connection.has_hung_up;
         }
     }
 

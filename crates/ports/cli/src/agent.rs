@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use types::{Incarnation, NodeId};
-use wire::coordination::{ADDRESSES_MAX, NodeIdentity};
+use wire::coordination::{ADDRESSES_MAX, BootId, NodeIdentity};
 use wire::hello::Hello;
 
 /// The longest time between checks for a signal.
@@ -48,11 +48,20 @@ pub struct AgentArgs {
     /// Stop when the parent process exits.
     #[arg(long)]
     exit_with_parent: bool,
+    /// Run a further node on this machine, which has only the processes that name it with --node.
+    #[arg(long, hide = true)]
+    simulated: bool,
 }
 
 pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let (cluster, name) = (at.name()?, node::name(at)?);
     node::check_name(&name)?;
+    if let Some(stored) = node::stored_name(cluster).filter(|stored| *stored != name && !a.simulated) {
+        bail!(
+            "this host is node `{stored}`, and a fence of `{name}` would miss its mounts and gateways; to rename it, stop \
+             them and delete clusters/{cluster}/node in the configuration directory"
+        );
+    }
     ensure!(a.address.len() <= ADDRESSES_MAX, "a node can have at most {ADDRESSES_MAX} addresses");
     if let Some(address) = a.address.iter().find(|address| address.is_unspecified() || address.is_multicast()) {
         bail!("other nodes cannot connect to {address}; give one of this host's addresses with -a");
@@ -160,7 +169,7 @@ fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) 
         addresses.extend((!addresses.contains(&address) && addresses.len() < ADDRESSES_MAX).then_some(address));
     }
     ensure!(!addresses.is_empty(), "cannot tell this host's address; give it with -a");
-    Ok(NodeIdentity { name, host_name, addresses, boot: node::boot_id()? })
+    Ok(NodeIdentity { name, host_name, addresses, boot: node::boot_id().unwrap_or(BootId::UNKNOWN) })
 }
 
 /// Returns the address from which this host reaches `server`. Nothing is sent.

@@ -188,7 +188,8 @@ pub fn dev(a: Dev) -> Result<()> {
         let mut args = cluster_args(&at)?;
         let address = host_address(base, i, 0).ip().to_string();
         args.extend(
-            ["agent", "--exit-with-parent", "--node", &node_name(&a.name, i), "-a", &address].map(String::from),
+            ["agent", "--simulated", "--exit-with-parent", "--node", &node_name(&a.name, i), "-a", &address]
+                .map(String::from),
         );
         all.push(start_process(&exe, Role::Agent(i), args, dir.join(format!("agent{i}.log")))?);
     }

@@ -10,13 +10,15 @@ pub const NOT_RUNNING: u8 = 3;
 pub const DISK_LOST_DATA: u8 = 3;
 /// No server of the requested kind is configured on this host. The value follows service(8).
 pub const NOT_CONFIGURED: u8 = 6;
+/// A gateway's node is fenced. The systemd units do not restart it, because its guests would repeat their writes.
+const FENCED: u8 = 77;
 /// The code that mount(8) expects from a helper after a usage error.
 const HELPER_USAGE: u8 = 1;
 /// The code that mount(8) expects from a helper after a mount failure.
 const HELPER_FAILED: u8 = 32;
 
 /// Every exit code with its description for the man page.
-pub const CODES: [(u8, &str); 7] = [
+pub const CODES: [(u8, &str); 8] = [
     (0, "Success."),
     (
         1,
@@ -31,12 +33,33 @@ pub const CODES: [(u8, &str); 7] = [
     ),
     (NOT_CONFIGURED, "No server of the requested kind is configured on this host (service)."),
     (HELPER_FAILED, "Mounting failed when called by mount(8)."),
+    (
+        FENCED,
+        "The node is or was fenced, so the gateway must not be restarted under its guests (nbd, vhost-user, iscsi, map).",
+    ),
     (ha_cli::EXIT_INVALID, "The configuration has errors or warnings (ha verify)."),
 ];
 
+/// The error that ends a gateway with [`FENCED`].
+#[derive(Debug)]
+pub struct Fenced(pub anyhow::Error);
+
+impl std::fmt::Display for Fenced {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:#}", self.0)
+    }
+}
+impl std::error::Error for Fenced {}
+
 /// Returns the exit code for a failed command. `helper` is set when the caller is mount(8).
-pub fn failed(helper: bool) -> ExitCode {
-    if helper { ExitCode::from(HELPER_FAILED) } else { ExitCode::FAILURE }
+pub fn failed(error: &anyhow::Error, helper: bool) -> ExitCode {
+    if helper {
+        HELPER_FAILED.into()
+    } else if error.is::<Fenced>() {
+        FENCED.into()
+    } else {
+        ExitCode::FAILURE
+    }
 }
 /// Prints clap's usage error, help or version text and returns the matching exit code.
 pub fn usage(e: &clap::Error, helper: bool) -> ExitCode {

@@ -70,7 +70,7 @@ A value block is removed with the last lock on its resource.")]
 pub fn lock(at: &ClusterSpec, a: &Lock) -> Result<ExitCode> {
     match &a.command {
         Command::Run(run) => return run::run(at, run, a.json),
-        Command::Guard(guard) => return run::guard(guard),
+        Command::Guard(guard) => return run::guard(at, guard),
         Command::List => list(at, a.json)?,
         Command::Dump { space } => dump(at, space, a.json)?,
         Command::Purge { space, resource, yes } => purge(at, space, resource.as_deref(), *yes)?.print(a.json),

@@ -273,7 +273,7 @@ fn main() -> ExitCode {
 fn exit_code(r: anyhow::Result<ExitCode>, helper: bool) -> ExitCode {
     r.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|e| {
         eprintln!("pstorage: {e:#}");
-        exit::failed(helper)
+        exit::failed(&e, helper)
     })
 }
 

@@ -1,6 +1,7 @@
 //! Runs a gateway: a process that serves the cluster's volumes over one block protocol.
 
 use crate::cluster::ClusterSpec;
+use crate::exit::Fenced;
 use crate::link::Link;
 use crate::observe::{Observer, Ports};
 use crate::volume::Outcome;
@@ -10,6 +11,7 @@ use connect::ClusterStorage;
 use gateway::{Gateway, Server};
 use std::path::PathBuf;
 use std::time::Duration;
+use wire::coordination::SessionDenial;
 use wire::status::{ClientReport, ClusterReport};
 use wire::volume::VolumeEvent;
 
@@ -49,6 +51,7 @@ impl GatewayArgs {
         host::open_files::raise_limit();
         host::allocator::spawn_trim_thread().context("failed to start a thread")?;
         Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
+            .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })
     }
 
     /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and returns what to print once the
@@ -91,7 +94,10 @@ impl GatewayArgs {
                 }
                 notify::ready(&ready.text);
             }
-            gateway.turn(TURN_LIMIT)?;
+            if let Err(e) = gateway.turn(TURN_LIMIT) {
+                let is_fenced = gateway.storage.link().event_loop().node().admission.denial().is_some();
+                return Err(if is_fenced { Fenced(e.into()).into() } else { e.into() });
+            }
             observer.tick_gateway(&mut gateway);
             watchdog.tick();
             if let Some(mds) = known::changed_addresses(gateway.storage.link().event_loop().node_mut()) {

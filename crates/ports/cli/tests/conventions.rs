@@ -234,6 +234,8 @@ fn exit_codes_are_those_of_the_manual() {
     seen.insert(32);
     expect(&["-f"], host.as_link(helper, &["pstorage://nowhere", "mnt", "-f", "-n", "-o", "rw"]), 0, &[]);
     expect(&[], host.as_link(helper, &[]), 1, &["Usage"]);
+    // The `nodes` end-to-end test provokes this one, which needs a gateway and an agent.
+    seen.insert(77);
     assert_eq!(seen, documented);
 }
 

@@ -16,11 +16,12 @@
 //! rely on them only while the node's lease is valid: it must stop on [`Event::Suspended`], and on any error but a refusal
 //! or a timeout.
 //!
-//! The blocking methods keep other events for [`Session::next_event`]. [`Session::submit`] starts a request without
-//! waiting for it.
+//! The blocking methods fail if the lease lapses, and keep other events for [`Session::next_event`].
+//! [`Session::submit`] starts a request without waiting for it.
 
 mod connection;
 mod port;
+mod requests;
 
 pub use wire::coordination::groups::{GroupEvent, GroupOp, GroupOptions, Member, View};
 pub use wire::coordination::local::Lease;
@@ -30,7 +31,8 @@ pub use wire::coordination::{Epoch, Notice, Op, Owner, Refusal, Reply};
 use crate::cluster::ClusterSpec;
 use connection::Connection;
 use host::clock;
-use std::collections::{BTreeSet, VecDeque};
+use requests::Requests;
+use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
@@ -43,6 +45,11 @@ use wire::coordination::{Limit, groups};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A program that has not read its connection for a while holds an old lease. It waits this long for the current one.
 const LEASE_GRACE: Nanos = Nanos::from_millis(250);
+/// The clock in a welcome can be this much older than the hello.
+const WELCOME_DELAY_MAX: Nanos = Nanos::from_secs(60);
+/// How often, and at which interval, a taken port is checked for being that of a member that is just joining.
+const BIND_ATTEMPTS: u32 = 20;
+const BIND_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -53,6 +60,9 @@ pub enum Error {
     Timeout,
     #[error("the node's lease was not renewed in time, because no metadata leader replies; see `pstorage status`")]
     Suspended,
+    /// The wait for a lock was given up. Finish, and drop the session.
+    #[error("the agent is stopping")]
+    Stopping,
     /// The join was withdrawn.
     #[error("{0}")]
     Port(String),
@@ -90,17 +100,28 @@ pub struct Session {
     lease: Lease,
     /// When the next lease was requested.
     lease_requested: Nanos,
-    is_suspended: bool,
-    last_number: u64,
-    events: VecDeque<Event>,
-    /// The numbers of the requests that have timed out, and of their locks. Notices about them are dropped.
-    abandoned: BTreeSet<u64>,
+    state: NodeState,
+    /// The state that the events so far have described.
+    reported: NodeState,
+    requests: Requests,
+    notices: VecDeque<Notice>,
     timeout: Option<Duration>,
+    is_patient: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct NodeState {
+    is_suspended: bool,
+    is_stopping: bool,
 }
 
 fn after(limit: Option<Duration>) -> Nanos {
     let nanos = limit.and_then(|limit| u64::try_from(limit.as_nanos()).ok());
     nanos.map_or(Nanos::NEVER, |nanos| Nanos(clock::now().0.saturating_add(nanos)))
+}
+
+fn is_interrupted<T>(result: &Result<T>) -> bool {
+    matches!(result, Err(Error::Timeout | Error::Suspended | Error::Stopping))
 }
 
 fn unexpected(what: impl std::fmt::Debug) -> Error {
@@ -115,25 +136,30 @@ impl Session {
 
     pub fn open_at(at: &ClusterSpec, timeout: Duration) -> Result<Session> {
         let (mut connection, node) = Connection::open(at).map_err(|e| Error::Closed(format!("{e:#}")))?;
+        let started = clock::now();
         connection.send(&ToAgent::Hello { version: LOCAL_VERSION });
         let (deadline, mut obstacle) =
             (after(Some(timeout)), "its agent does not reply; see the agent's log".to_owned());
         loop {
             match connection.receive(deadline)? {
-                Some(FromAgent::Welcome { owner, node, lease }) => {
+                Some(FromAgent::Welcome { now, .. }) if now > clock::now() || now + WELCOME_DELAY_MAX < started => {
+                    let reason = "this process has another clock than the agent; run it in the host's time namespace";
+                    return Err(Error::Closed(reason.into()));
+                }
+                Some(FromAgent::Welcome { owner, node, lease, .. }) => {
                     connection.send(&ToAgent::WatchLease);
-                    let (events, abandoned, lease_requested) = (VecDeque::new(), BTreeSet::new(), clock::now());
                     return Ok(Session {
                         connection,
                         owner,
                         node,
                         lease,
-                        lease_requested,
-                        is_suspended: false,
-                        last_number: 0,
-                        events,
-                        abandoned,
+                        lease_requested: clock::now(),
+                        state: NodeState::default(),
+                        reported: NodeState::default(),
+                        requests: Requests::default(),
+                        notices: VecDeque::new(),
                         timeout: None,
+                        is_patient: false,
                     });
                 }
                 Some(FromAgent::Waiting(reason)) => obstacle = reason,
@@ -157,16 +183,26 @@ impl Session {
         self.lease
     }
 
-    /// Limits the time of each blocking call. By default they wait as long as it takes, also for a quorum.
+    /// Limits the time of each blocking call. By default there is no limit.
     pub fn set_timeout(&mut self, timeout: Option<Duration>) {
         self.timeout = timeout;
+    }
+
+    /// Makes blocking calls wait for a quorum instead of failing with [`Error::Suspended`]. Only for a program that is
+    /// not using any lock or membership meanwhile.
+    pub fn set_patient(&mut self, is_patient: bool) {
+        self.is_patient = is_patient;
+    }
+
+    fn has_valid_lease(&self) -> bool {
+        clock::now() < self.lease.stop_at
     }
 
     /// Fails unless the locks and memberships are valid now.
     pub fn check_lease(&mut self) -> Result<()> {
         while self.read(Nanos::ZERO)? {}
-        while clock::now() >= self.lease.stop_at {
-            if self.is_suspended {
+        while !self.has_valid_lease() {
+            if self.state.is_suspended {
                 return Err(Error::Suspended);
             }
             self.read(self.suspension_due())?;
@@ -178,77 +214,111 @@ impl Session {
     /// session waits for something, or by [`Self::flush`].
     pub fn submit(&mut self, op: Op) -> Result<u64> {
         check_size(&op)?;
-        self.last_number += 1;
-        self.connection.send(&ToAgent::Request { number: self.last_number, op });
-        Ok(self.last_number)
+        Ok(self.requests.submit(op, &mut self.connection))
     }
 
     /// Waits until the queued requests have been sent.
     pub fn flush(&mut self) -> Result<()> {
-        while self.connection.has_output() {
+        self.connection.write();
+        while self.connection.has_output() || self.requests.has_held_back() {
+            self.check_interruption(false)?;
             self.read(after(Some(Duration::from_millis(1))))?;
         }
         Ok(())
     }
 
-    /// Returns the next event, or `None` if there is none within `limit`. A program that polls the session's descriptor
-    /// calls this until it returns `None`, and again after [`Self::poll_timeout`].
+    /// Returns the next event, or `None` if there is none within `limit`. Notices are returned only while the lease is
+    /// valid. A program that polls the session's descriptor calls this until it returns `None`, and again after
+    /// [`Self::poll_timeout`].
     pub fn next_event(&mut self, limit: Option<Duration>) -> Result<Option<Event>> {
-        let deadline = if self.events.is_empty() { after(limit) } else { Nanos::ZERO };
-        while self.events.is_empty() && self.read(deadline)? {}
-        Ok(self.events.pop_front())
+        if let Some(event) = self.take_event() {
+            return Ok(Some(event));
+        }
+        let deadline = after(limit);
+        while self.read(deadline)? {
+            if let Some(event) = self.take_event() {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the change of the node's state that has yet to be reported.
+    fn state_change(&self) -> Option<Event> {
+        match (self.state, self.reported) {
+            (now, before) if now.is_suspended && !before.is_suspended => Some(Event::Suspended),
+            (now, before) if now.is_stopping && !before.is_stopping => Some(Event::Stopping),
+            (_, before) => (before.is_suspended && self.has_valid_lease()).then_some(Event::Resumed),
+        }
+    }
+
+    fn take_event(&mut self) -> Option<Event> {
+        let change = self.state_change();
+        match change {
+            Some(Event::Stopping) => self.reported.is_stopping = true,
+            Some(_) => self.reported.is_suspended = !self.reported.is_suspended,
+            None if self.has_valid_lease() => return self.notices.pop_front().map(Event::Notice),
+            None => {}
+        }
+        change
     }
 
     /// The time after which there may be an event although the descriptor is not readable.
     pub fn poll_timeout(&self) -> Duration {
-        let due =
-            if self.connection.has_output() { after(Some(Duration::from_millis(1))) } else { self.suspension_due() };
-        Duration::from_nanos(due.since(clock::now()).0)
+        let has_event = self.state_change().is_some() || !self.notices.is_empty() && self.has_valid_lease();
+        if has_event || self.connection.has_message() {
+            Duration::ZERO
+        } else if self.connection.has_output() {
+            Duration::from_millis(1)
+        } else {
+            Duration::from_nanos(self.suspension_due().since(clock::now()).0)
+        }
     }
 
     fn suspension_due(&self) -> Nanos {
-        if self.is_suspended { Nanos::NEVER } else { self.lease.stop_at.max(self.lease_requested + LEASE_GRACE) }
+        let due = self.lease.stop_at.max(self.lease_requested + LEASE_GRACE);
+        if self.state.is_suspended { Nanos::NEVER } else { due }
     }
 
     /// Handles one message or the suspension. Returns false if neither happened before the deadline.
     fn read(&mut self, deadline: Nanos) -> Result<bool> {
         match self.connection.receive(deadline.min(self.suspension_due()))? {
             Some(FromAgent::Notice(notice)) => {
-                let is_abandoned = match &notice {
-                    Notice::Reply { number, .. } => self.abandoned.contains(number),
-                    Notice::Completed { lock, .. } | Notice::Blocking { lock, .. } => self.abandoned.contains(&lock.0),
-                    Notice::Group { .. } => false,
-                };
-                self.events.extend((!is_abandoned).then_some(Event::Notice(notice)));
+                self.notices.extend(self.requests.on_notice(&notice, &mut self.connection).then_some(notice));
             }
             Some(FromAgent::Lease(lease)) => {
                 (self.lease, self.lease_requested) = (lease, clock::now());
                 self.connection.send(&ToAgent::WatchLease);
-                if self.is_suspended && clock::now() < lease.stop_at {
-                    self.is_suspended = false;
-                    self.events.push_back(Event::Resumed);
-                }
+                self.connection.write();
+                self.state.is_suspended &= !self.has_valid_lease();
             }
-            Some(FromAgent::Stopping) => self.events.push_back(Event::Stopping),
+            Some(FromAgent::Stopping) => self.state.is_stopping = true,
             Some(other) => return Err(unexpected(other)),
-            None if clock::now() >= self.suspension_due() => {
-                self.is_suspended = true;
-                self.events.push_back(Event::Suspended);
-            }
+            None if clock::now() >= self.suspension_due() => self.state.is_suspended = true,
             None => return Ok(false),
         }
         Ok(true)
     }
 
-    /// Waits for the notice that `pick` accepts, and keeps the other events.
-    fn wait<T>(&mut self, deadline: Nanos, pick: impl Fn(&Notice) -> Option<T>) -> Result<T> {
+    /// Fails if a blocking call must return. `is_queued` means that it waits for other programs.
+    fn check_interruption(&self, is_queued: bool) -> Result<()> {
+        match self.state {
+            NodeState { is_suspended: true, .. } if !self.is_patient => Err(Error::Suspended),
+            NodeState { is_suspended, is_stopping: true } if is_suspended || is_queued => Err(Error::Stopping),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for a new notice that `pick` accepts, and keeps the others.
+    fn wait<T>(&mut self, deadline: Nanos, is_queued: bool, pick: impl Fn(&Notice) -> Option<T>) -> Result<T> {
         loop {
-            if !self.read(deadline)? {
-                return Err(Error::Timeout);
+            // A message that has arrived may end the suspension.
+            let (known, interruption) = (self.notices.len(), self.check_interruption(is_queued));
+            if !self.read(if interruption.is_ok() { deadline } else { Nanos::ZERO })? {
+                return interruption.and(Err(Error::Timeout));
             }
-            if let Some(found) = self.events.back().and_then(|e| if let Event::Notice(n) = e { pick(n) } else { None })
-            {
-                self.events.pop_back();
+            if let Some(found) = self.notices.get(known).and_then(&pick) {
+                self.notices.pop_back();
                 return Ok(found);
             }
         }
@@ -259,29 +329,32 @@ impl Session {
             Notice::Reply { number, result } if *number == request => Some(result.clone()),
             _ => None,
         };
-        Ok(self.wait(deadline, pick)??)
+        Ok(self.wait(deadline, false, pick)??)
     }
 
-    fn wait_for_grant(&mut self, id: LockId, deadline: Nanos) -> Result<Grant> {
+    fn wait_for_grant(&mut self, id: LockId, deadline: Nanos, is_queued: bool) -> Result<Grant> {
         let pick = |notice: &Notice| match notice {
             Notice::Completed { lock, result } if *lock == id => Some(result.clone()),
             _ => None,
         };
-        Ok(self.wait(deadline, pick)??)
+        Ok(self.wait(deadline, is_queued, pick)??)
     }
 
-    /// Runs a request and returns its reply. After a timeout it may still take effect.
+    /// Runs a request and returns its reply. After a timeout or suspension it may still take effect.
     pub fn call(&mut self, op: Op) -> Result<Reply> {
         let number = self.submit(op)?;
         let reply = self.wait_for_reply(number, after(self.timeout));
-        self.abandoned.extend(matches!(reply, Err(Error::Timeout)).then_some(number));
+        if is_interrupted(&reply) {
+            self.requests.forget(number, None);
+        }
         reply
     }
 
-    fn submit_and_forget(&mut self, op: Op) -> Result<()> {
+    fn submit_and_forget(&mut self, op: Op, withdraws: Option<LockId>) -> Result<()> {
         let number = self.submit(op)?;
-        self.abandoned.insert(number);
-        self.read(Nanos::ZERO).map(drop)
+        self.requests.forget(number, withdraws);
+        self.connection.write();
+        Ok(())
     }
 
     /// Joins a lockspace, and creates it if necessary. With `value_len`, its value blocks must have that size.
@@ -297,41 +370,44 @@ impl Session {
     }
 
     /// Takes a lock. Fails with [`Refusal::Deadlock`] if the wait would never end, given that this program releases
-    /// nothing meanwhile. After a timeout the request is withdrawn.
+    /// nothing meanwhile. An interrupted request is withdrawn. An interrupted adoption is not, because that would release
+    /// the orphan: its reply arrives as an event.
     pub fn lock(&mut self, space: SpaceId, name: &str, mode: Mode, flags: Flags) -> Result<(LockId, Grant)> {
         let (deadline, flags) = (after(self.timeout), flags | Flags::BLOCKS_PROGRAM);
         let lock = LockId(self.submit(Op::Lock(LockOp::Lock { space, name: name.into(), mode, flags }))?);
         let grant = self.wait_for_reply(lock.0, deadline).and_then(|reply| match reply {
             Reply::Granted(grant) => Ok(grant),
-            Reply::Queued => self.wait_for_grant(lock, deadline),
+            Reply::Queued => self.wait_for_grant(lock, deadline, true),
             other => Err(unexpected(other)),
         });
-        if matches!(grant, Err(Error::Timeout)) {
-            self.abandoned.insert(lock.0);
-            self.submit_and_forget(Op::Lock(LockOp::Unlock { lock, update: ValueUpdate::Keep, force: true }))?;
+        if is_interrupted(&grant) && !flags.has(Flags::ADOPT) {
+            self.submit_and_forget(Op::Lock(LockOp::Unlock { lock, update: ValueUpdate::Keep, force: true }), None)?;
+            // This has no effect, but its reply follows the last notice about the lock.
+            self.submit_and_forget(Op::Lock(LockOp::Cancel(lock)), Some(lock))?;
         }
         Ok((lock, grant?))
     }
 
-    /// Changes the mode of a lock. When the timeout expires the conversion is cancelled, and the call returns once the
-    /// cluster has decided between that and the grant.
+    /// Changes the mode of a lock. An interrupted conversion is cancelled, and the call returns once the cluster has
+    /// decided between that and the grant. After [`Error::Suspended`], the outcome arrives as an event.
     pub fn convert(&mut self, lock: LockId, mode: Mode, flags: Flags, update: ValueUpdate) -> Result<Grant> {
         let (deadline, flags) = (after(self.timeout), flags | Flags::BLOCKS_PROGRAM);
         let number = self.submit(Op::Lock(LockOp::Convert { lock, mode, flags, update }))?;
-        match self.wait_for_reply(number, Nanos::NEVER)? {
-            Reply::Granted(grant) => return Ok(grant),
-            Reply::Queued => {}
-            other => return Err(unexpected(other)),
-        }
-        match self.wait_for_grant(lock, deadline) {
-            Err(Error::Timeout) => {
-                let cancel = self.submit(Op::Lock(LockOp::Cancel(lock)))?;
-                self.abandoned.insert(cancel);
-                let result = self.wait_for_grant(lock, Nanos::NEVER);
-                result.map_err(|e| if matches!(e, Error::Refused(Refusal::Cancelled)) { Error::Timeout } else { e })
+        let reply = self.wait_for_reply(number, Nanos::NEVER);
+        let is_queued = matches!(reply, Ok(Reply::Queued));
+        let result = reply.and_then(|reply| match reply {
+            Reply::Granted(grant) => Ok(grant),
+            Reply::Queued => self.wait_for_grant(lock, deadline, true),
+            other => Err(unexpected(other)),
+        });
+        if is_interrupted(&result) {
+            self.submit_and_forget(Op::Lock(LockOp::Cancel(lock)), None)?;
+            match is_queued.then(|| self.wait_for_grant(lock, Nanos::NEVER, false)) {
+                None | Some(Err(Error::Refused(Refusal::Cancelled))) => {}
+                Some(decided) => return decided,
             }
-            result => result,
         }
+        result
     }
 
     pub fn unlock(&mut self, lock: LockId, update: ValueUpdate) -> Result<()> {
@@ -344,16 +420,31 @@ impl Session {
         let reserved = self.call(Op::Group(GroupOp::Reserve { group: group.into(), options }));
         let joined = reserved.and_then(|reply| {
             let Reply::Reserved { port, addresses } = reply else { return Err(unexpected(reply)) };
-            let bind = |address| port::listen(SocketAddr::new(address, port), !options.one_per_node);
-            let listeners =
-                addresses.into_iter().map(bind).collect::<std::result::Result<_, _>>().map_err(Error::Port)?;
+            let addresses: Vec<SocketAddr> = addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
+            let listeners = self.bind(group, &addresses, !options.one_per_node)?;
             self.call(Op::Group(GroupOp::Join { group: group.into(), is_candidate }))?;
             Ok(Membership { port, listeners })
         });
-        if matches!(joined, Err(Error::Port(_) | Error::Timeout)) {
-            self.submit_and_forget(Op::Group(GroupOp::Leave { group: group.into() }))?;
+        if matches!(joined, Err(Error::Port(_))) || is_interrupted(&joined) {
+            self.submit_and_forget(Op::Group(GroupOp::Leave { group: group.into() }), None)?;
         }
         joined
+    }
+
+    /// Binds a group's port. With `is_shared`, other members of the group on this node may have it too.
+    fn bind(&mut self, group: &str, addresses: &[SocketAddr], is_shared: bool) -> Result<Vec<TcpListener>> {
+        let listen = |is_shared| -> Result<Vec<TcpListener>> {
+            addresses.iter().map(|address| port::listen(*address, is_shared).map_err(Error::Port)).collect()
+        };
+        for _ in (0..BIND_ATTEMPTS).filter(|_| is_shared) {
+            // The kernel would also share the port with a group of another cluster.
+            let is_ours = listen(false).is_ok() || self.resolve(&self.node.clone(), group).is_ok();
+            if let Some(Ok(listeners)) = is_ours.then(|| listen(true)) {
+                return Ok(listeners);
+            }
+            std::thread::sleep(BIND_INTERVAL);
+        }
+        listen(false)
     }
 
     /// Reports that this member has stopped, or has recovered after a start. It does not wait for a reply.
@@ -363,7 +454,7 @@ impl Session {
             GroupEvent::Start { change, .. } => GroupOp::Started { group: group.into(), change },
             GroupEvent::Finish { .. } => return Ok(()),
         };
-        self.submit_and_forget(Op::Group(op))
+        self.submit_and_forget(Op::Group(op), None)
     }
 
     /// Receives a group's events from now on, without being a member.

@@ -48,18 +48,17 @@ pub fn name(at: &ClusterSpec) -> Result<String> {
     check_name(&name).map(|()| name)
 }
 
-pub fn boot_id() -> Result<BootId> {
-    const PATH: &str = "/proc/sys/kernel/random/boot_id";
-    let text = std::fs::read_to_string(PATH).with_context(|| format!("failed to read `{PATH}`; mount /proc"))?;
-    Ok(BootId(
-        u128::from_str_radix(&text.trim().replace('-', ""), 16).with_context(|| format!("`{PATH}` is not a UUID"))?,
-    ))
+/// Returns `None` where the id may not be the host's. Container runtimes mount their own file over it.
+pub fn boot_id() -> Option<BootId> {
+    let file = File::open("/proc/sys/kernel/random/boot_id").ok()?;
+    rustix::fs::fstatfs(&file).ok().filter(|fs| fs.f_type == rustix::fs::PROC_SUPER_MAGIC)?;
+    u128::from_str_radix(&std::io::read_to_string(file).ok()?.trim().replace('-', ""), 16).ok().map(BootId)
 }
 
 /// Returns what a storage session reports about its host.
 pub(crate) fn origin(at: &ClusterSpec) -> Result<Origin> {
     // A process that has to be told its node may be in a container, whose boot id can differ from that of its host.
-    Ok(Origin { name: name(at)?, boot: boot_id().ok().filter(|_| at.node.is_none()) })
+    Ok(Origin { name: name(at)?, boot: boot_id().filter(|_| at.node.is_none()) })
 }
 
 /// Returns the directories that may hold the sockets of a cluster's agents. A new agent uses the first one.

@@ -219,6 +219,14 @@ impl Mount {
             Err(e) => Err(MountError::system(&self.point, "abort the FUSE connection of", format!("{path}: {e}"))),
         }
     }
+    /// Aborts the connection and leaves the dead mount in place, so that programs get errors and do not write to the
+    /// directory below it.
+    pub fn abandon(mut self) {
+        // A forced unmount of a busy mount only aborts it.
+        let _busy = rustix::fs::open(&self.point, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty());
+        let _ = self.abort();
+        self.done = true;
+    }
     fn force(&self) -> Result<(), MountError> {
         if !self.is_mounted() {
             let error = "it is no longer mounted; close its device instead";

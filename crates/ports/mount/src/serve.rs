@@ -264,7 +264,7 @@ impl Server {
     ) -> Result<(), ServeError> {
         let mut mounted = Some(mounted);
         loop {
-            self.turn(MAX_SLEEP)?;
+            self.turn(MAX_SLEEP).inspect_err(|_| mounted.take().into_iter().for_each(Mount::abandon))?;
             self.drain_read_cache();
             on_turn(&mut self.kernel.client);
             if stop()

@@ -36,10 +36,18 @@ fn a_fenced_node_stays_out_and_its_queued_writes_never_land() -> Result<()> {
     c.ok("lock run --node b x -- true")?;
     c.process("gateway")?.signal(Signal::SIGCONT)?;
     let (code, output) = finish(&mut c, "gateway")?;
-    ensure!(code == Some(1) && output.contains("node `b` was fenced"), "{output}");
+    ensure!(code == Some(77) && output.contains("node `b` was fenced"), "{output}");
     guest.wait()?;
     c.ok("volume export v image --node b")?;
     ensure!(std::fs::read(c.path("image"))?[..4096] == [1; 4096]);
+
+    if nix::unistd::geteuid().is_root() && std::fs::File::open("/dev/fuse").is_ok() {
+        let mount = c.mount("mnt")?;
+        c.ok("node fence a")?;
+        ensure!(finish(&mut c, "mnt")?.1.contains("node `a` was fenced"));
+        let write = std::fs::write(mount.join("file"), "");
+        ensure!(write.is_err_and(|e| e.kind() == std::io::ErrorKind::NotConnected), "it wrote below the mount");
+    }
     Ok(())
 }
 
@@ -49,8 +57,12 @@ fn a_failed_node_stops_before_others_take_over_and_rejoins_by_itself() -> Result
     start(&mut c, "active", "group join g --node b --elect", "finish")?;
     start(&mut c, "standby", "group join g --elect", "finish")?;
     hold(&mut c, "holder", "--node b x", "trap '' TERM; echo $$ >pid; exec sleep 999")?;
+    hold(&mut c, "stopped", "--node b y", "echo $$ >other; exec sleep 999")?;
+    let stopped = c.process("stopped")?.pid();
+    c.sh(&format!("kill -STOP {stopped}"))?;
     c.process("b")?.signal(Signal::SIGSTOP)?;
     c.ok("lock run x -- true")?;
+    testkit::process::wait_until("the guard to act", TIMEOUT, || is_running(&c, "other").is_ok_and(|runs| !runs))?;
     ensure!(!is_running(&c, "pid")? && finish(&mut c, "holder")?.1.contains("lease was not renewed"));
     ensure!(c.process("active")?.output()?.contains("suspended"));
     c.process("standby")?.wait_for("failed b (pid", 0, TIMEOUT)?;
@@ -64,7 +76,8 @@ fn a_failed_node_stops_before_others_take_over_and_rejoins_by_itself() -> Result
     // Without locks or groups there is nothing to wait for, and nothing to fence.
     c.kill("b")?;
     start_agent(&mut c, "b")?;
-    c.refused("agent --node b", "already running")?;
+    c.refused("agent --simulated --node b", "already running")?;
+    c.refused("agent --node b", "this host is node `a`")?;
     c.refused("node remove b", "stop its agent first")?;
     c.stop("b")?;
     c.ok("node remove b")?;

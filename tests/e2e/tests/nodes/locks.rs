@@ -41,8 +41,17 @@ fn commands_exclude_each_other_and_never_outlive_their_lock() -> Result<()> {
     c.sh(&format!("kill -9 {reader}"))?;
     ensure!(finish(&mut c, "writer")?.0 == Some(0), "the lock was granted while the reader's process was running");
 
+    hold(&mut c, "other", "--node b y", "trap 'echo got TERM' TERM; while :; do sleep 0.1; done")?;
+    let other = c.process("other")?.pid();
+    for count in 0..2 {
+        c.sh(&format!("kill {other}"))?;
+        c.process("other")?.wait_for("got TERM", count, TIMEOUT)?;
+    }
     hold(&mut c, "holder", "x", "echo $$ >pid; exec sleep 999")?;
+    c.spawn_command("waiter", c.command("lock run y -- true"))?;
+    wait_json(&c, "lock list", |list| list["lockspaces"][0]["waiting"] == 1)?;
     c.stop("a")?;
+    ensure!(finish(&mut c, "waiter")?.1.contains("the agent is stopping"));
     let (code, output) = finish(&mut c, "holder")?;
     ensure!(code == Some(1) && output.contains("the agent is stopping") && !is_running(&c, "pid")?, "{output}");
     ensure!(c.json("node list")?["nodes"][0]["state"] == "offline");

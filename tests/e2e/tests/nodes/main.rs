@@ -28,7 +28,7 @@ fn cluster(test: &str, metadata_servers: usize, chunk_servers: usize, budget_ms:
 
 fn start_agent(c: &mut ManualCluster, node: &str) -> Result<()> {
     let address = c.address(if node == "a" { 1 } else { 2 });
-    start(c, node, &format!("agent --node {node} -a {address}"), "has joined")
+    start(c, node, &format!("agent --simulated --node {node} -a {address}"), "has joined")
 }
 
 /// Starts a command, and waits until it has printed `text`.

@@ -34,6 +34,8 @@ pub enum FromAgent {
         owner: Owner,
         node: String,
         lease: Lease,
+        /// The agent's clock. A program in another time namespace would misread the lease.
+        now: Nanos,
     },
     Lease(Lease),
     Notice(Notice),

@@ -11,6 +11,8 @@ pub const VALUE_LEN_MAX: u32 = 64 << 10;
 pub const SPACES_MAX: usize = 16_384;
 pub const PROGRAM_LOCKS_MAX: u32 = 262_144;
 pub const RESOURCE_LOCKS_MAX: usize = 4096;
+/// Limits the number of locks on a resource times the size of its value block, because one release can send it to all.
+pub const RESOURCE_VALUE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SpaceId(pub u32);

@@ -26,6 +26,8 @@ pub enum CoordinationCommand {
         agent: Incarnation,
         version: u64,
         timing: Timing,
+        /// The agent's previous epoch. Restored metadata may not know it.
+        after: Epoch,
     },
     /// Changes a node, if it is still at the `version` on which the leader based its decision.
     ChangeNode {

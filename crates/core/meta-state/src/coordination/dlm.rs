@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use spaces::Spaces;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::coordination::locks::{
-    Flags, LockId, LockOp, Mode, NAME_MAX, PROGRAM_LOCKS_MAX, RESOURCE_LOCKS_MAX, SpaceId, ValueUpdate,
+    DEFAULT_VALUE_LEN, Flags, LockId, LockOp, Mode, NAME_MAX, PROGRAM_LOCKS_MAX, RESOURCE_LOCKS_MAX,
+    RESOURCE_VALUE_BYTES_MAX, SpaceId, ValueUpdate,
 };
 use wire::coordination::query::{LockInfo, ResourceInfo, SpaceInfo};
 use wire::coordination::{HostId, Limit, Notice, Owner, ProgramId, Refusal, Reply};
@@ -221,14 +222,14 @@ impl Dlm {
             }
             LockOp::Convert { lock: id, mode, flags, ref update } => {
                 let (mut edit, position) = Edit::of_lock(kv, owner, id)?;
-                self.check_update(&edit.place, update)?;
+                self.check_update(caller, &edit, update)?;
                 let result = edit.resource.convert(position, (mode, flags), update, rules);
                 let reply = self.review(kv, &edit, (owner, id), (mode, flags), result, rules, out)?;
                 (edit, reply)
             }
             LockOp::Unlock { lock: id, ref update, force } => {
                 let (mut edit, position) = Edit::of_lock(kv, owner, id)?;
-                self.check_update(&edit.place, update)?;
+                self.check_update(caller, &edit, update)?;
                 let mut lock = edit.resource.unlock(position, update);
                 if lock.requested.is_some() {
                     force.then_some(()).ok_or(Refusal::Busy)?;
@@ -259,7 +260,9 @@ impl Dlm {
             Err(Refusal::Busy)
         } else if self.counts.get(&caller.owner).is_some_and(|count| *count >= PROGRAM_LOCKS_MAX) {
             Err(Limit::ProgramLocks.into())
-        } else if edit.resource.locks.len() >= RESOURCE_LOCKS_MAX {
+        } else if edit.resource.locks.len() >= RESOURCE_LOCKS_MAX
+            || edit.resource.locks.len() * self.value_len(&edit.place) as usize >= RESOURCE_VALUE_BYTES_MAX
+        {
             Err(Limit::ResourceLocks.into())
         } else if caller.is_memory_full && edit.resource.locks.is_empty() {
             Err(Limit::Memory.into())
@@ -268,10 +271,19 @@ impl Dlm {
         }
     }
 
-    fn check_update(&self, place: &Place, update: &ValueUpdate) -> Result<(), Refusal> {
-        let len = self.spaces.by_id.get(&place.space).map_or(0, |space| space.value_len);
+    fn value_len(&self, place: &Place) -> u32 {
+        self.spaces.by_id.get(&place.space).map_or(0, |space| space.value_len)
+    }
+
+    fn check_update(&self, caller: Caller, edit: &Edit, update: &ValueUpdate) -> Result<(), Refusal> {
+        let (len, present) = (self.value_len(&edit.place), edit.resource.value.bytes.len());
         match update {
             ValueUpdate::Set(bytes) if bytes.len() > len as usize => Err(Refusal::ValueLength(len)),
+            ValueUpdate::Set(bytes)
+                if caller.is_memory_full && bytes.len() > present.max(DEFAULT_VALUE_LEN as usize) =>
+            {
+                Err(Limit::Memory.into())
+            }
             _ => Ok(()),
         }
     }

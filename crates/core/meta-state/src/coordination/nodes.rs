@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::Incarnation;
 use wire::coordination::query::NodeState;
-use wire::coordination::{Epoch, HostId, NodeIdentity, Origin};
+use wire::coordination::{BootId, Epoch, HostId, NodeIdentity, Origin};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Node {
@@ -48,16 +48,16 @@ impl Node {
         self.state == NodeState::Online
     }
 
-    pub fn is_host_of(&self, origin: &Origin) -> bool {
-        !origin.name.is_empty() && (origin.name == self.identity.name || origin.name == self.identity.host_name)
-    }
-
     /// Whether the node is being fenced or is fenced, and that includes this client. The fence after a failure spares
-    /// the processes of a later boot, because they cannot be using what the node held.
+    /// the processes of another boot, because they cannot be using what the node held. Other hosts may have the same
+    /// host name.
     pub fn is_fence_for(&self, origin: &Origin) -> bool {
+        let NodeIdentity { name, host_name, boot, .. } = &self.identity;
+        let is_same_boot = *boot == BootId::UNKNOWN || origin.boot.is_none_or(|other| other == *boot);
         matches!(self.state, NodeState::Fencing | NodeState::Fenced)
-            && self.is_host_of(origin)
-            && (self.is_fenced_by_operator || origin.boot.is_none_or(|boot| boot == self.identity.boot))
+            && !origin.name.is_empty()
+            && (origin.name == *name && (is_same_boot || self.is_fenced_by_operator)
+                || origin.name == *host_name && is_same_boot)
     }
 }
 

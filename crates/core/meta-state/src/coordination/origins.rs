@@ -1,12 +1,15 @@
-//! The host of each storage session, and the processes that a fence has evicted.
+//! The host of each storage session, and the processes whose session was ended by force.
 
 use super::nodes::Node;
 use crate::kv::Kv;
-use crate::table::{self, EVICTED, KeyBuf, ORIGIN, Row, RowError};
+use crate::table::{self, FORMER_CLIENT, KeyBuf, ORIGIN, Row, RowError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{Incarnation, SessionId};
-use wire::coordination::{BootId, NodeIdentity, Origin};
+use wire::coordination::Origin;
+
+/// Beyond this many former clients, the oldest are forgotten.
+const FORMER_MAX: usize = 16_384;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Client {
@@ -15,27 +18,31 @@ struct Client {
 }
 impl Row for Client {}
 
-/// A client would continue its queued writes under a new session, so an evicted one never gets another.
+/// A process that has lost its session and may still be running, or frozen. It would continue its queued writes under a
+/// new session, so it never gets one after a fence of its node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Eviction {
-    node: String,
-    /// The process is gone once the node joins with another boot.
-    boot: BootId,
+struct Former {
+    origin: Origin,
+    /// The node whose fence included it.
+    evicted_from: Option<String>,
+    /// Higher in rows that were written later.
+    order: u64,
 }
-impl Row for Eviction {}
+impl Row for Former {}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Origins {
     sessions: BTreeMap<SessionId, Client>,
-    evicted: BTreeMap<Incarnation, Eviction>,
+    former: BTreeMap<Incarnation, Former>,
+    by_order: BTreeMap<u64, Incarnation>,
 }
 
 fn session_key(session: SessionId) -> KeyBuf {
     KeyBuf::table(ORIGIN).u64(session.0)
 }
 
-fn eviction_key(client: Incarnation) -> KeyBuf {
-    KeyBuf::table(EVICTED).u64(client.0)
+fn former_key(client: Incarnation) -> KeyBuf {
+    KeyBuf::table(FORMER_CLIENT).u64(client.0)
 }
 
 impl Origins {
@@ -45,8 +52,10 @@ impl Origins {
             origins.sessions.insert(SessionId(k.u64()?), client);
             k.end(())
         })?;
-        table::read_all::<Eviction, K>(kv, EVICTED, |mut k, eviction| {
-            origins.evicted.insert(Incarnation(k.u64()?), eviction);
+        table::read_all::<Former, K>(kv, FORMER_CLIENT, |mut k, former| {
+            let client = Incarnation(k.u64()?);
+            origins.by_order.insert(former.order, client);
+            origins.former.insert(client, former);
             k.end(())
         })?;
         Ok(origins)
@@ -63,7 +72,7 @@ impl Origins {
     }
 
     pub(super) fn evicted_from(&self, client: Incarnation) -> Option<&str> {
-        self.evicted.get(&client).map(|eviction| &*eviction.node)
+        self.former.get(&client)?.evicted_from.as_deref()
     }
 
     pub(super) fn insert<K: Kv>(&mut self, kv: &mut K, session: SessionId, incarnation: Incarnation, origin: &Origin) {
@@ -72,29 +81,53 @@ impl Origins {
         self.sessions.insert(session, client);
     }
 
-    pub(crate) fn remove<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
+    /// Forgets a session that its client has closed.
+    pub(crate) fn close<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
         if self.sessions.remove(&session).is_some() {
             kv.delete(&session_key(session));
         }
     }
 
-    pub(super) fn clear_sessions<K: Kv>(&mut self, kv: &mut K) {
-        table::delete_prefix(kv, &[ORIGIN]);
-        self.sessions.clear();
+    /// Forgets a session that was ended by force, but not its client.
+    pub(crate) fn retire<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
+        let is_new =
+            |client: &&Client| !client.origin.name.is_empty() && !self.former.contains_key(&client.incarnation);
+        if let Some(Client { incarnation, origin }) = self.sessions.get(&session).filter(is_new).cloned() {
+            self.remember(kv, incarnation, origin, None);
+        }
+        self.close(kv, session);
+    }
+
+    pub(super) fn retire_all<K: Kv>(&mut self, kv: &mut K) {
+        while let Some(session) = self.sessions.keys().next().copied() {
+            self.retire(kv, session);
+        }
     }
 
     /// Evicts the clients that the node's fence includes.
     pub(super) fn evict<K: Kv>(&mut self, kv: &mut K, node: &Node) {
-        for client in self.sessions.values().filter(|client| node.is_fence_for(&client.origin)) {
-            let boot = client.origin.boot.unwrap_or(node.identity.boot);
-            let eviction = Eviction { node: node.identity.name.clone(), boot };
-            table::put(kv, &eviction_key(client.incarnation), &eviction);
-            self.evicted.insert(client.incarnation, eviction);
+        let former = self.former.iter().map(|(client, former)| (*client, &former.origin));
+        let clients = former.chain(self.sessions.values().map(|client| (client.incarnation, &client.origin)));
+        let included =
+            clients.filter(|(client, origin)| node.is_fence_for(origin) && self.evicted_from(*client).is_none());
+        for (client, origin) in included.map(|(client, origin)| (client, origin.clone())).collect::<Vec<_>>() {
+            self.remember(kv, client, origin, Some(node.identity.name.clone()));
         }
     }
 
-    pub(super) fn forget_earlier_boots<K: Kv>(&mut self, kv: &mut K, identity: &NodeIdentity) {
-        let may_run = |eviction: &Eviction| eviction.node != identity.name || eviction.boot == identity.boot;
-        self.evicted.retain(|client, eviction| may_run(eviction) || !kv.delete(&eviction_key(*client)));
+    fn remember<K: Kv>(&mut self, kv: &mut K, client: Incarnation, origin: Origin, evicted_from: Option<String>) {
+        let order = self.by_order.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
+        let former = Former { origin, evicted_from, order };
+        table::put(kv, &former_key(client), &former);
+        if let Some(earlier) = self.former.insert(client, former) {
+            self.by_order.remove(&earlier.order);
+        }
+        self.by_order.insert(order, client);
+        while self.former.len() > FORMER_MAX
+            && let Some((_, oldest)) = self.by_order.pop_first()
+        {
+            self.former.remove(&oldest);
+            kv.delete(&former_key(oldest));
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests nodes, service groups and the lock manager through commands and deliveries, as a leader sees them.
 
+mod fencing;
 mod format;
 mod groups;
 mod queues;
@@ -12,7 +13,7 @@ use meta_state::coordination::{CoordinationCommand, NodeChange, deliveries, stre
 use types::Incarnation;
 use wire::coordination::locks::{Flags, Grant, LockId, LockOp, Mode, SpaceId, Value, ValueUpdate};
 use wire::coordination::{
-    Batch, BootId, HostId, Lane, NodeIdentity, Notice, Op, Owner, ProgramId, Refusal, Reply, Request, Timing,
+    Batch, BootId, Epoch, HostId, Lane, NodeIdentity, Notice, Op, Owner, ProgramId, Refusal, Reply, Request, Timing,
 };
 use world::World;
 
@@ -63,7 +64,8 @@ impl Cluster {
         let version = self.world.state.coordination().nodes.by_name(name).map_or(0, |(_, node)| node.version);
         let addresses = vec![[10, 0, 0, name.as_bytes()[1] - b'0'].into()];
         let identity = NodeIdentity { name: name.into(), host_name: String::new(), addresses, boot: BootId(boot) };
-        self.apply(CoordinationCommand::Join { identity, agent: Incarnation(9), version, timing: Timing(5000) });
+        let (agent, timing, after) = (Incarnation(9), Timing(5000), Epoch(0));
+        self.apply(CoordinationCommand::Join { identity, agent, version, timing, after });
     }
 
     fn change(&mut self, host: HostId, change: NodeChange) {

@@ -54,6 +54,8 @@ fn a_holder_is_notified_once_of_each_higher_mode_until_it_converts() {
     assert_eq!(notified(&mut c), [Cr, Pr]);
     granted(c.convert(holder, Pr, Flags::NOTIFY));
     assert_eq!(notified(&mut c), [Cw]);
+    c.wait(C, Cw, NONE);
+    assert_eq!(notified(&mut c), [Cw], "PR is told of each request for CW");
 }
 
 #[test]
@@ -97,6 +99,25 @@ fn a_cycle_of_blocked_programs_is_refused() {
         assert_eq!(c.request(A, "y", Pr, Flags::BLOCKS_PROGRAM).1, expected);
         assert_eq!(c.request(C, "y", Ex, flags).1, expected, "a program that waits for itself");
     }
+}
+
+#[test]
+fn a_cycle_through_a_request_ahead_in_the_queue_is_refused() {
+    const BLOCKS: Flags = Flags::BLOCKS_PROGRAM;
+    let mut c = Cluster::new();
+    c.hold(A, Ex, NONE);
+    granted(c.request(C, "y", Ex, NONE).1);
+    c.wait(B, Ex, NONE);
+    assert_eq!(c.request(B, "y", Ex, BLOCKS).1, Ok(Reply::Queued));
+    assert_eq!(c.request(C, "r", Ex, BLOCKS).1, Err(Refusal::Deadlock), "B gets the lock first, and keeps it");
+
+    let mut c = Cluster::new();
+    _ = (c.hold(A, Cr, NONE), c.hold(B, Pw, NONE), c.wait(C, Ex, NONE), c.wait(C, Pr, Flags::UNORDERED));
+    assert_eq!(c.request(A, "r", Cr, BLOCKS).1, Err(Refusal::Deadlock));
+
+    let mut c = Cluster::new();
+    _ = (c.hold(A, Cr, NONE), c.hold(B, Pw, NONE));
+    assert_eq!(c.request(A, "r", Ex, BLOCKS | Flags::OR_PR).1, Ok(Reply::Queued), "it can get PR");
 }
 
 #[test]

@@ -6,12 +6,44 @@ use crate::limits::ATTACH_TIMEOUT;
 use host::node::Effects;
 use meta_state::coordination::{Node, NodeChange, timing_bound};
 use meta_state::{AdminState, ReplicaSet, State};
+use std::collections::BTreeMap;
 use types::{CsId, Nanos, SessionId};
 use wire::coordination::HostId;
 use wire::coordination::query::{FenceDelay, NodeState};
 
+/// A check is repeated after this long, because the chunks may have changed.
+const RECHECK_INTERVAL: Nanos = Nanos::from_secs(1);
+
+/// The latest check of each blocked session's chunks. A check takes time in proportion to the size of its files.
+#[derive(Debug, Default)]
+pub(super) struct Coverage(BTreeMap<SessionId, Check>);
+
+#[derive(Debug)]
+struct Check {
+    acknowledgements: usize,
+    at: Nanos,
+    unfenced: Option<Vec<CsId>>,
+}
+
+impl Coverage {
+    fn update(&mut self, state: &State, session: SessionId, fence: &SessionFence, now: Nanos) {
+        let acknowledgements = fence.acked_by.len();
+        let is_current =
+            |check: &Check| check.acknowledgements == acknowledgements && now.since(check.at) < RECHECK_INTERVAL;
+        if !self.0.get(&session).is_some_and(is_current) {
+            let unfenced = unfenced_replica_set(state, session, fence);
+            self.0.insert(session, Check { acknowledgements, at: now, unfenced });
+        }
+    }
+}
+
+/// Returns the sessions that the node's fence includes. A blocked one from before the feature level was raised may
+/// belong to any host.
 fn sessions_of<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = SessionId> {
-    state.coordination().origins.iter().filter(|(_, origin)| node.is_fence_for(origin)).map(|(session, _)| session)
+    let origins = &state.coordination().origins;
+    let unknown = state.sessions().filter(|(session, row)| row.block.is_some() && origins.get(*session).is_none());
+    let own = origins.iter().filter(|(_, origin)| node.is_fence_for(origin));
+    own.map(|(session, _)| session).chain(unknown.map(|(session, _)| session))
 }
 
 pub(super) fn advance(m: &mut MetaServer, host: HostId, fx: &mut Effects) {
@@ -22,6 +54,13 @@ pub(super) fn advance(m: &mut MetaServer, host: HostId, fx: &mut Effects) {
     let is_live = |session: &SessionId| m.state.session(*session).is_some_and(|row| row.block.is_none());
     for session in sessions_of(&m.state, &node).filter(is_live).filter(may_block).collect::<Vec<_>>() {
         m.block(session, fx);
+    }
+    if let Some(l) = &mut m.leader {
+        l.coordinator.coverage.0.retain(|session, _| l.fences.contains_key(session));
+        for session in sessions_of(&m.state, &node) {
+            let fence = l.fences.get(&session).filter(|fence| fence.committed);
+            fence.into_iter().for_each(|fence| l.coordinator.coverage.update(&m.state, session, fence, m.now));
+        }
     }
     let is_covered =
         |session: &SessionId| m.leader.as_ref().is_some_and(|l| coverage_delay(&m.state, l, *session).is_none());
@@ -72,9 +111,9 @@ fn is_settled(state: &State, session: SessionId) -> bool {
 
 /// Returns `None` once no write of the session can be acknowledged.
 fn coverage_delay(state: &State, l: &Leader, session: SessionId) -> Option<FenceDelay> {
-    match l.fences.get(&session).filter(|fence| fence.committed) {
+    match l.coordinator.coverage.0.get(&session) {
         _ if is_settled(state, session) => None,
-        Some(fence) => unfenced_replica_set(state, session, fence).map(FenceDelay::ChunkServers),
+        Some(check) => check.unfenced.clone().map(FenceDelay::ChunkServers),
         None => Some(FenceDelay::Sessions),
     }
 }

@@ -55,6 +55,7 @@ struct Follower<'a> {
 
 pub fn watch(at: &ClusterSpec, group: &str, as_json: bool) -> Result<()> {
     let mut session = Session::open_at(at, lock::CONNECT_TIMEOUT)?;
+    session.set_patient(true);
     session.watch(group).with_context(|| format!("cannot watch group `{group}`"))?;
     let mut follower = Follower { session, group, is_member: false, hook: &[], as_json };
     follower.print("watching", String::new(), json!({}));
@@ -64,6 +65,7 @@ pub fn watch(at: &ClusterSpec, group: &str, as_json: bool) -> Result<()> {
 pub fn join(at: &ClusterSpec, a: &Join, as_json: bool) -> Result<()> {
     let (group, options) = (&a.group, GroupOptions { one_per_node: a.one_per_node, elect: a.elect });
     let mut session = Session::open_at(at, lock::CONNECT_TIMEOUT)?;
+    session.set_patient(true);
     let joined = session.join(group, options, !a.never_active);
     let membership = joined.with_context(|| format!("cannot join group `{group}`"))?;
     let mut follower = Follower { session, group, is_member: true, hook: &a.hook, as_json };

@@ -1,16 +1,17 @@
 //! `lock run`: runs a command while holding a lock, and stops it before the lock can go to another node.
 //!
 //! A guard process stands between this one and the command. Each ends the command if the other is killed. Both, and the
-//! command, hold the agent's socket, so that the lock outlasts every one of them.
+//! command, hold the agent's socket, so that the lock outlasts every one of them. The guard also watches the lease, because
+//! this process stops with its job on a terminal.
 
 use super::CONNECT_TIMEOUT;
 use crate::cluster::ClusterSpec;
 use crate::units;
 use agentd::children::Descendants;
-use anyhow::{Context, Result, anyhow, ensure};
-use connect::agent::{Error, Event, Flags, Grant, LockId, Mode, Refusal, Session, SpaceId, ValueUpdate};
+use agentd::signals::{self, Caught};
+use anyhow::{Context, Result, ensure};
+use connect::agent::{Error, Event, Flags, Grant, LockId, LockOp, Mode, Op, Refusal, Session, SpaceId, ValueUpdate};
 use host::clock;
-use net::SignalFlag;
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 use serde_json::json;
 use std::ffi::OsString;
@@ -77,7 +78,7 @@ pub struct Run {
     command: Vec<OsString>,
 }
 
-/// Runs a command, and kills it with all its processes if the parent process exits.
+/// Runs a command, and kills it with all its processes if the parent process exits or the node's lease ends.
 #[derive(clap::Args)]
 pub struct Guard {
     parent: i32,
@@ -93,6 +94,7 @@ pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
     let (started, what) = (Instant::now(), format!("lock `{}` in lockspace `{}`", a.name, a.space));
     let limit = a.timeout.filter(|timeout| !timeout.is_zero());
     let mut session = Session::open_at(at, limit.unwrap_or(CONNECT_TIMEOUT))?;
+    session.set_patient(true);
     let (lock, grant) = match acquire(&mut session, a, limit, started) {
         Ok(granted) => granted,
         Err(e @ (Error::Timeout | Error::Refused(Refusal::WouldBlock))) => {
@@ -105,6 +107,7 @@ pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
     let value = grant.value.unwrap_or_default();
     let mut guard = Command::new("/proc/self/exe");
     std::os::unix::process::CommandExt::arg0(&mut guard, "pstorage");
+    guard.args([format!("--cluster={}", at.name()?), format!("--node={}", session.node())]);
     guard.args(["lock", "guard", &std::process::id().to_string(), "--"]).args(&a.command);
     if let Some(path) = &a.value {
         if let Err(e) = std::fs::write(path, &value.bytes) {
@@ -160,13 +163,19 @@ fn acquire(
     }
     session.set_timeout(remaining());
     let flags = if is_try { Flags::READ_VALUE | Flags::TRY } else { Flags::READ_VALUE };
-    let granted = session.lock(space, &a.name, a.mode, flags)?;
-    loop {
-        match session.check_lease() {
-            Err(Error::Suspended) => _ = session.next_event(remaining())?.ok_or(Error::Timeout)?,
-            result => return result.map(|()| granted),
+    let (lock, grant) = session.lock(space, &a.name, a.mode, flags)?;
+    let error = loop {
+        match session.check_lease().map_err(|_| session.next_event(remaining())) {
+            Ok(()) => return Ok((lock, grant)),
+            Err(Ok(Some(Event::Stopping))) => break Error::Stopping,
+            Err(Ok(Some(_))) => {}
+            Err(Ok(None)) => break Error::Timeout,
+            Err(Err(e)) => break e,
         }
-    }
+    };
+    // Exiting with the lock would invalidate its value.
+    session.submit(Op::Lock(LockOp::Unlock { lock, update: ValueUpdate::Keep, force: false }))?;
+    Err(error)
 }
 
 /// Holds a persistent NL lock, because a value block disappears with the last lock on its resource.
@@ -181,35 +190,34 @@ fn keep_value(session: &mut Session, space: SpaceId, name: &str) -> Result<(), E
 
 /// Runs the guard until the command exits. On an error, none of the command's processes is left.
 fn supervise(session: &mut Session, guard: &mut Command) -> Result<ExitStatus> {
-    let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    let signals = Caught::install(signals::TERMINATING).context("failed to install signal handlers")?;
+    session.check_lease()?;
     let inherited = rustix::io::dup(&*session)?;
     let mut processes = Descendants::spawn(guard).context("failed to start a process")?;
     drop(inherited);
-    let mut has_forwarded = false;
+    let (mut is_stopping, mut must_forward) = (false, false);
     let (reason, kill_at) = loop {
         let expiry = |session: &Session| session.lease().expires.since(KILL_MARGIN);
         match session.next_event(Some(Duration::ZERO)) {
-            // One that was queued during the wait for the lock may be over.
-            Ok(Some(Event::Suspended)) if clock::now() >= session.lease().stop_at => {
-                break (Error::Suspended.into(), expiry(session));
-            }
-            Ok(Some(Event::Stopping)) => break (anyhow!("the agent is stopping"), clock::now() + SHUTDOWN_TIME),
+            Ok(Some(Event::Suspended)) => break (Error::Suspended, expiry(session)),
+            Ok(Some(Event::Stopping)) => break (Error::Stopping, clock::now() + SHUTDOWN_TIME),
             Ok(Some(_)) => continue,
             Ok(None) => {}
-            Err(e) => break (e.into(), expiry(session)),
+            Err(e) => break (e, expiry(session)),
         }
-        if let Some(status) = processes.status() {
+        let status = processes.status();
+        must_forward |= signals.take();
+        is_stopping |= must_forward;
+        if let Some(status) = status {
             ensure!(status.code().is_some(), "its guard process was killed ({status})");
             // After a signal the command's other processes are stopping too, and the lock has to cover that.
-            if !has_forwarded || processes.is_empty() {
+            if !is_stopping || processes.is_empty() {
                 processes.release();
                 return Ok(status);
             }
         }
-        if stop.is_set() && !has_forwarded {
-            has_forwarded = processes.terminate_below_child();
-        }
-        let turn = if stop.is_set() { STOPPING_TURN } else { TURN_LIMIT };
+        must_forward = must_forward && !processes.terminate_below_child();
+        let turn = if is_stopping { STOPPING_TURN } else { TURN_LIMIT };
         processes.wait(Some(session.as_fd()), session.poll_timeout().min(turn))?;
     };
     let mut has_signalled = false;
@@ -219,12 +227,14 @@ fn supervise(session: &mut Session, guard: &mut Command) -> Result<ExitStatus> {
         while let Ok(Some(_)) = session.next_event(Some(Duration::ZERO)) {}
         std::thread::sleep(STOPPING_TURN);
     }
-    Err(reason)
+    Err(reason.into())
 }
 
-pub fn guard(a: &Guard) -> Result<ExitCode> {
+pub fn guard(at: &ClusterSpec, a: &Guard) -> Result<ExitCode> {
     // The parent decides what a signal from the terminal means.
-    SignalFlag::install().context("failed to install signal handlers")?;
+    Caught::install(&[signals::TERMINATING, signals::STOPPING].concat())
+        .context("failed to install signal handlers")?;
+    let mut session = Session::open_at(at, CONNECT_TIMEOUT)?;
     let parent = Pid::from_raw(a.parent.max(0)).context("invalid process id")?;
     let parent_exit = pidfd_open(parent, PidfdFlags::empty())?;
     ensure!(getppid() == Some(parent), "`lock run` has already exited");
@@ -236,12 +246,18 @@ pub fn guard(a: &Guard) -> Result<ExitCode> {
             return Ok(if e.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN }.into());
         }
     };
+    let mut is_lease_over = false;
     while getppid() == Some(parent) {
         if let Some(status) = processes.status() {
             processes.release();
             return Ok(exit_code(status).into());
         }
-        processes.wait(Some(parent_exit.as_fd()), TURN_LIMIT)?;
+        let left = Duration::from_nanos(session.lease().expires.since(KILL_MARGIN).since(clock::now()).0);
+        if is_lease_over && left.is_zero() {
+            break;
+        }
+        processes.wait(Some(parent_exit.as_fd()), left.min(TURN_LIMIT))?;
+        is_lease_over = session.check_lease().is_err();
     }
     Ok(ExitCode::FAILURE)
 }

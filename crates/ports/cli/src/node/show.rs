@@ -23,13 +23,21 @@ fn is_silent(o: &Overview, node: &NodeInfo) -> bool {
     node.state == NodeState::Online && node.silent_ms.is_some_and(|ms| ms > 5 * interval)
 }
 
+/// Whether the node is a member from which the current leader has not heard yet.
+fn is_unconfirmed(node: &NodeInfo) -> bool {
+    node.state == NodeState::Online && node.silent_ms.is_none()
+}
+
 fn state(o: &Overview, node: &NodeInfo) -> String {
     let name = STATES.iter().find(|(state, _)| *state == node.state).map_or("", |(_, name)| name);
-    match node.silent_ms {
-        _ if node.fenced_by_operator => format!("{name} (operator)"),
-        _ if is_silent(o, node) => format!("{name} (not responding)"),
-        None if node.state == NodeState::Online => format!("{name} (unconfirmed)"),
-        _ => name.into(),
+    if node.fenced_by_operator {
+        format!("{name} (operator)")
+    } else if is_silent(o, node) {
+        format!("{name} (not responding)")
+    } else if is_unconfirmed(node) {
+        format!("{name} (unconfirmed)")
+    } else {
+        name.into()
     }
 }
 
@@ -100,7 +108,8 @@ pub fn summary(o: &Overview) -> String {
         STATES.map(count).iter().filter(|(n, _)| *n > 0).map(|(n, name)| format!("{n} {name}")).collect();
     let detail = |n: u64, what: &str| if n > 0 { format!(" ({n} {what})") } else { String::new() };
     let (changing, waiting) = (detail(o.changing_groups, "changing"), detail(o.waiting_locks, "waiting"));
-    format!("{}; {} service groups{changing}, {} locks{waiting}", states.join(", "), o.groups, o.locks)
+    let unconfirmed = detail(o.nodes.iter().filter(|node| is_unconfirmed(node)).count() as u64, "unconfirmed");
+    format!("{}{unconfirmed}; {} service groups{changing}, {} locks{waiting}", states.join(", "), o.groups, o.locks)
 }
 
 /// Adds the findings about the nodes to a verdict.
@@ -140,7 +149,11 @@ pub fn add_metrics(m: &mut Metrics, o: &Overview) {
         |(state, name)| (format!(",state=\"{name}\""), o.nodes.iter().filter(|n| n.state == state).count() as f64);
     m.gauge("nodes", "Nodes by state.", STATES.map(count));
     let is_up = |node: &NodeInfo| f64::from(node.state == NodeState::Online && !is_silent(o, node));
-    let each = o.nodes.iter().map(|node| (format!(",node=\"{}\"", node.name), is_up(node)));
+    let each = o
+        .nodes
+        .iter()
+        .filter(|node| !is_unconfirmed(node))
+        .map(|node| (format!(",node=\"{}\"", node.name), is_up(node)));
     m.gauge("node_up", "1 if the node is a member and its agent responds.", each);
     m.single_gauge("service_groups", "Number of service groups.", o.groups as f64);
     m.single_gauge(

@@ -58,6 +58,23 @@ impl Connection {
         !self.output.is_empty()
     }
 
+    /// Whether [`Self::receive`] has something to return although the socket is not readable.
+    pub fn has_message(&self) -> bool {
+        self.end.is_some() || !matches!(local::decode::<FromAgent>(&mut &self.input[self.decoded..]), Ok(None))
+    }
+
+    /// Writes what the socket takes.
+    pub fn write(&mut self) {
+        if self.has_output() {
+            match send(&self.socket, &self.output, SendFlags::NOSIGNAL | SendFlags::DONTWAIT) {
+                Ok(sent) => _ = self.output.drain(..sent),
+                Err(Errno::AGAIN | Errno::INTR) => {}
+                // The agent's last message may explain why it has closed the connection.
+                Err(_) => self.output.clear(),
+            }
+        }
+    }
+
     /// Returns the next message, or `None` if there is none by the deadline. After an error, every call fails.
     pub fn receive(&mut self, deadline: Nanos) -> Result<Option<FromAgent>> {
         loop {
@@ -88,14 +105,7 @@ impl Connection {
         self.input.drain(..std::mem::take(&mut self.decoded));
         self.input.reserve(64 << 10);
         loop {
-            if self.has_output() {
-                match send(&self.socket, &self.output, SendFlags::NOSIGNAL | SendFlags::DONTWAIT) {
-                    Ok(sent) => _ = self.output.drain(..sent),
-                    Err(Errno::AGAIN | Errno::INTR) => {}
-                    // The agent's last message may explain why it has closed the connection.
-                    Err(_) => self.output.clear(),
-                }
-            }
+            self.write();
             let wait = deadline.since(host::clock::now()).min(POLL_MAX);
             let interest = if self.has_output() { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
             match poll(
@@ -125,7 +135,7 @@ impl AsFd for Connection {
 impl Drop for Connection {
     /// Ends the session even if a child process has inherited the descriptor.
     fn drop(&mut self) {
-        let _ = send(&self.socket, &self.output, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
+        self.write();
         let _ = self.socket.shutdown(std::net::Shutdown::Both);
     }
 }

@@ -36,6 +36,12 @@ impl Lock {
         self.granted.zip(other.requested).is_some_and(|(granted, requested)| !granted.is_compatible(requested))
     }
 
+    /// Returns the modes that its waiting request accepts, in order of preference.
+    pub fn acceptable_modes(&self) -> impl Iterator<Item = Mode> {
+        let alternative = |flag, mode| self.requested.filter(|_| self.flags.has(flag)).map(|_| mode);
+        [self.requested, alternative(Flags::OR_PR, Mode::Pr), alternative(Flags::OR_CW, Mode::Cw)].into_iter().flatten()
+    }
+
     /// Withdraws the waiting request, and returns the notice that completes it.
     pub fn cancel(&mut self) -> (Owner, Notice) {
         self.requested = None;
@@ -48,6 +54,14 @@ impl Lock {
         (self.granted, self.requested, self.announced) = (Some(mode), None, Mode::Nl);
         let was_demoted = std::mem::take(&mut self.is_demoted);
         Grant { mode, value: reads.then(|| value.clone()), has_updated_value: false, was_demoted }
+    }
+
+    /// PR and CW have no order, so a holder of one is told of each request for the other, unless it knows of EX.
+    fn expect_request(&mut self, mode: Mode) {
+        let is_peer = matches!((self.granted, mode), (Some(Mode::Pr), Mode::Cw) | (Some(Mode::Cw), Mode::Pr));
+        if is_peer && self.announced < Mode::Ex {
+            self.announced = Mode::Nl;
+        }
     }
 
     fn notify(&mut self, mode: Mode, notices: &mut Notices) {
@@ -85,9 +99,7 @@ impl Counts {
 
     /// Returns the mode in which a waiting lock can coexist with these granted ones.
     fn grantable(&self, lock: &Lock, rules: CoordinationRules) -> Option<Mode> {
-        let alternative = |flag, mode| lock.flags.has(flag).then_some(mode);
-        let modes = [lock.requested, alternative(Flags::OR_PR, Mode::Pr), alternative(Flags::OR_CW, Mode::Cw)];
-        modes.into_iter().flatten().find(|mode| !rules.modes_conflict || self.conflict(*mode, lock.granted).is_none())
+        lock.acceptable_modes().find(|mode| !rules.modes_conflict || self.conflict(*mode, lock.granted).is_none())
     }
 }
 
@@ -177,15 +189,13 @@ impl Resource {
 
     /// Whether a conversion would wait for another one that cannot be granted before it.
     fn is_conversion_deadlock(&self, lock: &Lock) -> bool {
-        let is_stuck = |ahead: &Lock, behind: &Lock| {
-            behind.blocks(ahead) && (!behind.flags.has(Flags::UNORDERED) || ahead.blocks(behind))
-        };
         let is_first = lock.flags.has(Flags::FIRST_IN_QUEUE);
         let mut others = self.locks.iter().filter(|other| other.is_converting());
-        others.any(|other| if is_first { is_stuck(lock, other) } else { is_stuck(other, lock) })
+        others.any(|other| if is_first { other.blocks(lock) } else { lock.blocks(other) })
     }
 
     fn enqueue(&mut self, lock: Lock) -> Reply {
+        self.locks.iter_mut().for_each(|other| other.expect_request(lock.requested.unwrap_or(Mode::Nl)));
         self.locks.insert(if lock.flags.has(Flags::FIRST_IN_QUEUE) { 0 } else { self.locks.len() }, lock);
         Reply::Queued
     }
@@ -224,7 +234,7 @@ impl Resource {
 
     /// Makes one pass over the queues. Returns true if a conversion may have made room for an earlier one.
     fn grant_in_order(&mut self, rules: CoordinationRules, notices: &mut Notices) -> bool {
-        let (mut granted, mut is_blocked) = (self.granted(), false);
+        let (mut granted, mut is_blocked, mut has_made_room) = (self.granted(), false, false);
         for position in self.queue() {
             let lock = &mut self.locks[position];
             let may_pass = !is_blocked || lock.flags.has(Flags::UNORDERED);
@@ -236,17 +246,18 @@ impl Resource {
             from.into_iter().for_each(|from| granted.0[from as usize] -= 1);
             granted.0[mode as usize] += 1;
             notices.push((lock.owner, Notice::Completed { lock: lock.id, result: Ok(lock.grant(mode, &self.value)) }));
-            if is_blocked && from.is_some() {
-                return true;
-            }
+            has_made_room |= is_blocked && from.is_some();
         }
-        false
+        has_made_room
     }
 
     /// Notifies the locks that conflict with a request which did not wait.
     pub fn notify_holders(&mut self, requester: (Owner, LockId), mode: Mode, notices: &mut Notices) {
         let others = self.locks.iter_mut().filter(|lock| (lock.owner, lock.id) != requester);
         let holders = others.filter(|lock| lock.granted.is_some_and(|granted| !granted.is_compatible(mode)));
-        holders.for_each(|lock| lock.notify(mode, notices));
+        for lock in holders {
+            lock.expect_request(mode);
+            lock.notify(mode, notices);
+        }
     }
 }

@@ -1,0 +1,33 @@
+//! Signal handling for a process that supervises a command, and so must not exit or stop before it.
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The signals that ask a process to exit.
+pub const TERMINATING: &[i32] = &[SIGHUP, SIGINT, SIGQUIT, SIGTERM];
+/// The signals with which a terminal stops a job.
+pub const STOPPING: &[i32] = &[SIGTSTP, SIGTTIN];
+
+/// Records signals in place of their default action.
+pub struct Caught(Arc<AtomicBool>);
+
+impl Caught {
+    /// A signal that is ignored stays so, as under nohup(1), and the command inherits that.
+    pub fn install(signals: &[i32]) -> io::Result<Caught> {
+        let status = std::fs::read("/proc/self/status")?;
+        let status = String::from_utf8_lossy(&status);
+        let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+        let flag = Arc::new(AtomicBool::new(false));
+        for signal in signals.iter().filter(|signal| mask.unwrap_or(0) >> (**signal - 1) & 1 == 0) {
+            signal_hook::flag::register(*signal, flag.clone())?;
+        }
+        Ok(Caught(flag))
+    }
+
+    /// Whether a signal has arrived since the last call.
+    pub fn take(&self) -> bool {
+        self.0.swap(false, Ordering::AcqRel)
+    }
+}
