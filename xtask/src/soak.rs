@@ -63,6 +63,7 @@ const TESTS: &[(&str, Run)] = &[
     // Nodes.
     ("node-failures", EndToEnd("node-failures")),
     ("node-fencing", EndToEnd("node-fencing")),
+    ("node-outages", EndToEnd("node-outages")),
     ("node-witness", EndToEnd("node-witness")),
     // The file system.
     ("databases", EndToEnd("databases")),

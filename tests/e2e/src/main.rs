@@ -68,6 +68,9 @@ enum Command {
     /// A frozen, fenced and thawed host changes no byte.
     #[command(name = "node-fencing")]
     NodeFencing(Flags),
+    /// A short outage of the only network neither suspends nor fences a node.
+    #[command(name = "node-outages")]
+    NodeOutages(Flags),
     /// Two hosts and a witness survive the loss of any one of them.
     #[command(name = "node-witness")]
     NodeWitness(Flags),
@@ -210,6 +213,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::ServerRejoin(flags) => run_test(name, flags, faults::server_rejoin::run),
         Command::NodeFailures(flags) => run_test(name, flags, nodes::failures::run),
         Command::NodeFencing(flags) => run_test(name, flags, nodes::fencing::run),
+        Command::NodeOutages(flags) => run_test(name, flags, nodes::outages::run),
         Command::NodeWitness(flags) => run_test(name, flags, nodes::witness::run),
         Command::Databases(flags) => run_test(name, flags, filesystem::databases::run),
         Command::MemoryLimits(flags) => run_test(name, flags, filesystem::memory_limits::run),

@@ -53,6 +53,12 @@ impl Address {
     fn candidates(&self) -> impl Iterator<Item = SocketAddr> {
         self.resolved.iter().chain(&self.alternatives).copied()
     }
+    /// Whether [`Self::next_candidate`] has a result.
+    pub(crate) fn has_untried(&self) -> bool {
+        let all: Vec<SocketAddr> = self.candidates().collect();
+        let mut untried = all.iter().cycle().skip(self.next).take(all.len().saturating_sub(self.tried));
+        untried.any(|address| Some(address.ip()) != self.failed)
+    }
     /// Returns the next socket address to try in this round. A round starts after the address that failed last.
     pub(crate) fn next_candidate(&mut self) -> Option<SocketAddr> {
         let count = self.candidates().count();

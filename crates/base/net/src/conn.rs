@@ -78,10 +78,11 @@ pub(crate) struct Conn {
     /// When the connection became live.
     pub(crate) since: Nanos,
     pub(crate) has_received: bool,
-    /// Set if either side is multihomed, so that the connection may be replaced by one on another path.
+    /// Set if the connection may be replaced, because either side is multihomed or redials.
     pub(crate) watch: Option<PathWatch>,
-    /// The peer's number for this connection, if the peer is multihomed.
+    /// The peer's number for this connection, if it has announced one.
     pub(crate) announced_as: Option<u64>,
+    pub(crate) is_peer_multihomed: bool,
     /// Another connection has taken over. This one is only read, until it is closed without a reset.
     pub(crate) is_replaced: bool,
 }
@@ -112,6 +113,7 @@ impl Conn {
             has_received: false,
             watch: None,
             announced_as: None,
+            is_peer_multihomed: false,
             is_replaced: false,
         }
     }

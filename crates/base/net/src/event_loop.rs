@@ -200,6 +200,12 @@ impl<N: Node> Loop<N> {
     pub fn learn_addresses(&mut self, book: &AddressBook) {
         self.links.paths.book.merge(book);
     }
+    /// Makes later connections recover within a quarter of a second after a network outage. TCP alone doubles its pause
+    /// with each retransmission, and can thus double the outage. A stalled connection is dialled again at short intervals,
+    /// and replaced like one on a failed path. It costs timers on both sides, so it is meant for holders of short leases.
+    pub fn redial_stalled_connections(&mut self) {
+        self.links.paths.redials = true;
+    }
     /// Starts or stops probing the unused addresses of connected servers. Returns the changes since the last call.
     pub fn probe_paths(&mut self, on: bool) -> Vec<PathEvent> {
         self.links.set_probing(on, self.now);

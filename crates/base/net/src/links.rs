@@ -609,6 +609,11 @@ impl Links {
             match timer {
                 Timer::Greeting(token) => {
                     let late = match self.conn(token).map(|c| c.stage) {
+                        // Redialling starts new attempts without end, so the oldest one limits them all.
+                        Some(Stage::Connecting) if self.paths.redials => {
+                            self.give_up(token, "timed out while connecting", now, sink);
+                            continue;
+                        }
                         Some(Stage::Connecting) => CloseReason::Lost("timed out while connecting".into()),
                         Some(Stage::Greeting) => CloseReason::Rejected("timed out waiting for the peer's Hello".into()),
                         Some(Stage::Handshaking) => CloseReason::Rejected("the TLS handshake timed out".into()),
@@ -627,7 +632,9 @@ impl Links {
                     }
                 }
                 Timer::Stagger(token) => self.stagger(token, now, sink),
-                Timer::Refused(token) => self.give_up(token, now, sink),
+                Timer::Refused(token) => {
+                    self.give_up(token, "one address refuses connections, and the others do not respond", now, sink);
+                }
                 Timer::Drained(token) => self.close(token, CloseReason::Lost("replaced".into()), now, sink),
                 Timer::Probes => self.step_probes(now),
                 Timer::Trust => self.check_certificates(now, sink),

@@ -60,6 +60,10 @@ impl PathWatch {
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
     }
+    /// Whether data has been waiting this long without a sign of life.
+    pub(crate) fn has_waited(&self, now: Nanos, time: Nanos) -> bool {
+        self.waiting_since.is_some_and(|since| now.since(since) >= time)
+    }
     /// Records that a message was queued.
     pub(crate) fn on_message(&mut self, now: Nanos) {
         self.last_message = now;

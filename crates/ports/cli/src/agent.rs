@@ -85,6 +85,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     config.addresses = found.mds.iter().map(|(id, address)| (NodeId::Mds(*id), address.to_string())).collect();
     let mut server = Server::new(Loop::new(agent, config)?, listener)?;
     server.event_loop.learn_addresses(&found.address_book);
+    server.event_loop.redial_stalled_connections();
     let mut observer = Observer::new(&mut server.event_loop, cluster, logging::DEFAULT_LEVEL, a.metrics.as_ref());
     let (mut reported, mut watchdog) = (None, notify::Watchdog::new());
     loop {

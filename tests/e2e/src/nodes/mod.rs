@@ -2,6 +2,7 @@
 
 pub mod failures;
 pub mod fencing;
+pub mod outages;
 pub mod witness;
 
 use anyhow::{Context, Result, ensure};

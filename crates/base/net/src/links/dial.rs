@@ -11,6 +11,8 @@ use types::{Nanos, NodeId};
 
 /// How long one address of a multihomed peer is dialled before the next one is dialled too.
 pub(crate) const STAGGER: Nanos = Nanos::from_millis(100);
+/// The pause before a process that redials starts over with a peer's addresses. The kernel would wait a second.
+const REDIAL_INTERVAL: Nanos = Nanos::from_millis(250);
 /// How long the other addresses are still dialled after one has refused. The peer is probably restarting, and an attempt
 /// on a failed network would delay the next one on the working network by seconds.
 const WAIT_AFTER_REFUSAL: Nanos = Nanos::from_millis(400);
@@ -65,6 +67,9 @@ impl Links {
                 let peer = self.peers.entry(node);
                 let Some(earlier) = peer.earlier_attempts.pop() else { return self.fail_dial(node, &why, now, sink) };
                 peer.dialling = Dialling::Conn(earlier);
+                if self.paths.redials {
+                    self.timers.insert((now + REDIAL_INTERVAL, Timer::Stagger(earlier)));
+                }
                 return;
             };
             let added = socket::dial(addr)
@@ -73,8 +78,10 @@ impl Links {
                 Ok(token) => {
                     let peer = self.peers.entry(node);
                     peer.dialling = Dialling::Conn(token);
-                    if peer.address.as_ref().is_some_and(Address::has_alternatives) {
+                    if peer.address.as_ref().is_some_and(|a| a.has_alternatives() && a.has_untried()) {
                         self.timers.insert((now + STAGGER, Timer::Stagger(token)));
+                    } else if self.paths.redials {
+                        self.timers.insert((now + REDIAL_INTERVAL, Timer::Stagger(token)));
                     }
                     return;
                 }
@@ -102,13 +109,16 @@ impl Links {
         self.peers.remove_if_idle(node);
     }
 
-    /// Dials the next address of a multihomed peer, if the attempt `token` has not connected yet.
+    /// Dials the next address of a peer as well, if the attempt `token` has not connected yet.
     pub(super) fn stagger(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(node) = self.conn(token).filter(|c| c.stage == Stage::Connecting).and_then(|c| c.dialled) else {
             return;
         };
         let Some(peer) = self.peers.get_mut(node).filter(|p| p.dialling == Dialling::Conn(token)) else { return };
         peer.earlier_attempts.push(token);
+        if let Some(address) = peer.address.as_mut().filter(|a| self.paths.redials && !a.has_untried()) {
+            address.start_round(node, &self.paths.book, None);
+        }
         self.try_next(node, "no address", now, sink);
     }
     pub(super) fn on_connect_failed(&mut self, token: u64, error: Errno, now: Nanos, sink: &mut impl FnMut(Report)) {
@@ -116,16 +126,15 @@ impl Links {
         self.close(token, CloseReason::Lost(error.to_string()), now, sink);
         if let Some(peer) = node.and_then(|node| self.peers.get(node))
             && let (Errno::CONNREFUSED, Dialling::Conn(next)) = (error, peer.dialling)
-            && peer.address.as_ref().is_some_and(Address::has_alternatives)
+            && (self.paths.redials || peer.address.as_ref().is_some_and(Address::has_alternatives))
         {
             self.timers.insert((now + WAIT_AFTER_REFUSAL, Timer::Refused(next)));
         }
     }
     /// Ends the round that the attempt `token` belongs to, unless it has connected.
-    pub(super) fn give_up(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
+    pub(super) fn give_up(&mut self, token: u64, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
         if let Some(node) = self.conn(token).filter(|c| c.stage == Stage::Connecting).and_then(|c| c.dialled) {
-            let why = format!("failed to reach {node}: one address refuses connections, and the others do not respond");
-            self.fail_dial(node, &why, now, sink);
+            self.fail_dial(node, &format!("failed to reach {node}: {why}"), now, sink);
         }
     }
     /// Adds newly learned addresses of `node` to an attempt that is in progress.

@@ -19,6 +19,8 @@ use wire::paths::PathMsg;
 
 /// How long a replaced connection is still read. Its socket may hold frames that were acknowledged to the peer.
 const DRAIN_TIME: Nanos = Nanos::from_secs(2);
+/// How long a connection must be stalled before its only address is dialled again. TCP repairs one lost packet sooner.
+const REDIAL_AFTER: Nanos = Nanos::from_millis(400);
 
 /// The state of a process that concerns multihoming.
 pub(crate) struct Paths {
@@ -27,6 +29,8 @@ pub(crate) struct Paths {
     pub(crate) book: AddressBook,
     /// When the earliest [`PathWatch`] is due.
     pub(super) next_check: Nanos,
+    /// See [`crate::Loop::redial_stalled_connections`].
+    pub(crate) redials: bool,
     /// Whether the unused addresses of peers are probed.
     pub(crate) is_probing: bool,
     is_round_scheduled: bool,
@@ -40,6 +44,7 @@ impl Paths {
             own,
             book: AddressBook::default(),
             next_check: Nanos::NEVER,
+            redials: false,
             is_probing: false,
             is_round_scheduled: false,
             probes: Vec::new(),
@@ -48,6 +53,9 @@ impl Paths {
     }
     pub(super) fn is_multihomed(&self) -> bool {
         !self.own.is_empty()
+    }
+    fn announce(&self, conn: &mut Conn) {
+        conn.queue.push(Msg::Path(PathMsg::Own { connection: conn.token, addresses: to_wire(&self.own) }).encode());
     }
     /// Starts watching a connection that may be replaced.
     fn watch(&mut self, conn: &mut Conn) {
@@ -69,12 +77,12 @@ impl Links {
         }
         let peer = self.peers.entry(node);
         let replaced = if conn.dialled.is_some() { std::mem::take(&mut peer.replacing) } else { Vec::new() };
-        if self.paths.is_multihomed() || peer.address.as_ref().is_some_and(|a| a.has_alternatives()) {
+        let announces = self.paths.is_multihomed() || (self.paths.redials && conn.dialled.is_some());
+        if announces || peer.address.as_ref().is_some_and(|a| a.has_alternatives()) {
             self.paths.watch(conn);
         }
-        if self.paths.is_multihomed() {
-            let own = PathMsg::Own { connection: conn.token, addresses: to_wire(&self.paths.own) };
-            conn.queue.push(Msg::Path(own).encode());
+        if announces {
+            self.paths.announce(conn);
         }
         if matches!(self.hello.node, NodeId::Mds(_)) && !self.paths.book.is_empty() {
             let entries = self.paths.book.iter().map(|(server, all)| (server, to_wire(all))).collect();
@@ -98,8 +106,16 @@ impl Links {
                 }
                 return;
             }
-            PathMsg::Own { connection, .. } if !conn.is_client_only() => {
-                conn.announced_as = Some(*connection);
+            PathMsg::Own { connection, addresses } if addresses.is_empty() || !conn.is_client_only() => {
+                // A peer that redials needs this side's number for the connection.
+                let has_announced = self.paths.is_multihomed() || conn.dialled.is_some() || conn.announced_as.is_some();
+                if addresses.is_empty() && !has_announced {
+                    self.paths.announce(conn);
+                    if !std::mem::replace(&mut conn.dirty, true) {
+                        self.dirty.push(conn.token);
+                    }
+                }
+                (conn.announced_as, conn.is_peer_multihomed) = (Some(*connection), !addresses.is_empty());
                 self.paths.watch(conn);
                 self.schedule_round(now);
             }
@@ -129,7 +145,7 @@ impl Links {
         }
     }
 
-    /// The newest connection with `server`, if the server has announced several addresses on it.
+    /// The newest connection with `server`, if the server has announced its addresses on it.
     fn announcing(&self, server: NodeId) -> Option<&Conn> {
         self.conn(*self.peers.get(server)?.live.last()?).filter(|conn| conn.announced_as.is_some())
     }
@@ -143,9 +159,14 @@ impl Links {
         }
         (conn.is_replaced, conn.watch) = (true, None);
         let ip = |conn: &Conn| conn.remote.map_or_else(|| "an unknown address".into(), |a| a.ip().to_string());
-        let line = format!("connection with {node} moved from {} to {}: the network path failed", ip(conn), ip(new));
-        self.log.write_limited(now, &line);
-        self.stats.path_changes += 1;
+        let (from, to) = (ip(conn), ip(new));
+        if from == to {
+            self.log.write_limited(now, &format!("connection with {node} at {to} was reopened after a network outage"));
+        } else {
+            let line = format!("connection with {node} moved from {from} to {to}: the network path failed");
+            self.log.write_limited(now, &line);
+            self.stats.path_changes += 1;
+        }
         self.peers.entry(node).live.retain(|token| *token != old);
         self.timers.insert((now + DRAIN_TIME, Timer::Drained(old)));
         self.mark_dirty(old);
@@ -173,16 +194,21 @@ impl Links {
                 next = next.min(watch.due());
                 continue;
             }
-            let can_dial = self.dial && self.peers.get(hello.node).is_some_and(|peer| peer.address.is_some());
+            let address = self.peers.get(hello.node).and_then(|peer| peer.address.as_ref()).and_then(|a| a.first());
+            let address = address.filter(|_| self.dial && conn.announced_as.is_some());
+            let can_move = address.is_some() && conn.is_peer_multihomed;
+            let can_redial = address.is_some() && self.paths.redials;
             let pings = match hello.node {
-                _ if !can_dial || conn.announced_as.is_none() => Pings::Never,
+                _ if !can_move => Pings::Never,
                 NodeId::Mds(_) => Pings::Often,
                 _ => Pings::ByActivity,
             };
             let tcp = host::tcp::progress(conn.fd.as_fd()).unwrap_or_default();
             // The clock is read again, because a stale time would count a pause of this process against the path.
             match watch.check(host::clock::now(), &tcp, pings) {
-                Verdict::Failed if pings != Pings::Never => failed.push((hello.node, conn.remote)),
+                Verdict::Failed if can_move || (can_redial && watch.has_waited(now, REDIAL_AFTER)) => {
+                    failed.push((hello.node, conn.remote));
+                }
                 Verdict::Working | Verdict::Failed => {}
                 Verdict::NeedsPing => {
                     conn.queue.push(Msg::Path(PathMsg::Ping).encode());
@@ -211,6 +237,9 @@ impl Links {
         peer.replacing = replacing;
         if let Some(address) = &mut peer.address {
             address.start_round(node, &self.paths.book, failed);
+            if self.paths.redials && !address.has_untried() {
+                address.start_round(node, &self.paths.book, None);
+            }
         }
         self.try_next(node, &format!("the network path to {node} failed, and no other address is known"), now, sink);
     }

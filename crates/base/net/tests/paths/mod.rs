@@ -25,13 +25,18 @@ fn multihomed(id: NodeId, host: u8) -> Server<Echo> {
 /// Makes all sockets of this process at or to `ip` drop incoming packets silently, or accept them again. It needs no
 /// privileges: the kernel drops packets whose TTL is below `IP_MINTTL`.
 fn set_cut(ip: IpAddr, is_cut: bool) {
+    set_cut_where(ip, is_cut, |_| true);
+}
+fn set_cut_where(ip: IpAddr, is_cut: bool, is_wanted: fn(BorrowedFd<'_>) -> bool) {
     let minimum: libc::c_int = if is_cut { 255 } else { 0 };
     for entry in std::fs::read_dir("/proc/self/fd").unwrap() {
         let number = entry.unwrap().file_name().to_str().unwrap().parse().unwrap();
         // SAFETY: if another thread closes the descriptor, the calls below fail or see an address that does not match.
         let fd = unsafe { BorrowedFd::borrow_raw(number) };
         let ends = [rustix::net::getsockname(fd).ok(), rustix::net::getpeername(fd).ok().flatten()];
-        if ends.into_iter().flatten().any(|end| SocketAddr::try_from(end).is_ok_and(|end| end.ip() == ip)) {
+        if is_wanted(fd)
+            && ends.into_iter().flatten().any(|end| SocketAddr::try_from(end).is_ok_and(|end| end.ip() == ip))
+        {
             let (value, len) = ((&raw const minimum).cast(), size_of_val(&minimum) as libc::socklen_t);
             // SAFETY: `value` points to `len` bytes.
             unsafe { libc::setsockopt(number, libc::IPPROTO_IP, libc::IP_MINTTL, value, len) };
@@ -134,4 +139,23 @@ fn a_refusal_on_one_network_is_not_hidden_by_the_silence_of_another() {
     send(&mut it, MDS, small(0));
     until(&mut it, "the reset", |it| it.node().resets() > 0);
     assert!(has_line(&lines, "one address refuses connections"), "{lines:?}");
+}
+
+#[test]
+fn a_stalled_connection_to_a_single_address_is_dialled_again_until_it_is_replaced() {
+    let [only, _] = addresses(5);
+    let listen = vec![SocketAddr::new(only, 0)];
+    let server = Server::start(Echo { id: MDS, aligned: true }, hello(MDS, 1), |config| config.listen = listen);
+    let (mut it, lines) = client_of(1, MDS, server.addr);
+    it.redial_stalled_connections();
+    send(&mut it, MDS, small(0));
+    until(&mut it, "the reply", |it| it.node().messages() > 0);
+    set_cut(only, true);
+    send(&mut it, MDS, small(1));
+    until(&mut it, "a second attempt beside the connection", |it| it.connections() >= 3);
+    // The old connection stays cut, so only a new one can deliver the message.
+    set_cut_where(only, false, |fd| rustix::net::sockopt::socket_acceptconn(fd) == Ok(true));
+    until(&mut it, "the second reply", |it| echoed(it).len() == 2);
+    assert!(has_line(&lines, "was reopened after a network outage"));
+    assert_eq!((it.stats().resets, server.stop().1.resets), (0, 0));
 }
