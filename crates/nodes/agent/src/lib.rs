@@ -95,6 +95,8 @@ pub struct Agent {
     programs: Programs,
     /// Set once the agent is asked to stop: the time at which it gives up leaving cleanly.
     stop_by: Option<Nanos>,
+    /// A join may have been accepted. Stopping now would leave a member that never responds.
+    is_join_pending: bool,
     /// Why the node is not a member.
     obstacle: Option<String>,
     stats: AgentStats,
@@ -110,6 +112,7 @@ impl Agent {
             phase: Phase::Joining { since: now },
             ended: Epoch(0),
             stop_by: None,
+            is_join_pending: false,
             obstacle: None,
             stats: AgentStats::default(),
         }
@@ -234,7 +237,7 @@ impl Agent {
             CoordinationMsg::Ended(epoch) => self.on_ended(epoch, fx),
             CoordinationMsg::JoinRefused(refusal) => {
                 if let Phase::Joining { since } = &mut self.phase {
-                    *since = self.now;
+                    (*since, self.is_join_pending) = (self.now, false);
                     self.leader.slow_down(self.now);
                 }
                 self.report(refusal.to_string(), fx);
@@ -260,7 +263,7 @@ impl Agent {
                 let streams = PerLane::default();
                 self.phase =
                     Phase::Member(Box::new(Membership { host, epoch, timing, lease, is_suspended: false, streams }));
-                (self.obstacle, self.stats.epochs) = (None, self.stats.epochs + 1);
+                (self.obstacle, self.is_join_pending, self.stats.epochs) = (None, false, self.stats.epochs + 1);
             }
             Phase::Member(membership) if membership.epoch == epoch => {
                 if lease.expires > membership.lease.expires {
@@ -351,18 +354,21 @@ impl Node for Agent {
             self.phase = Phase::Joining { since: now };
         }
         match self.phase {
-            Phase::Joining { .. } if self.stop_by.is_some() => self.phase = Phase::Stopped { has_left: true },
+            Phase::Joining { .. } if self.stop_by.is_some_and(|limit| now >= limit || !self.is_join_pending) => {
+                self.phase = Phase::Stopped { has_left: true };
+            }
             Phase::Member(_) if self.stop_by.is_some_and(|limit| now >= limit) => {
                 self.phase = Phase::Stopped { has_left: false };
             }
             Phase::Member(_) => self.run_membership(fx),
             Phase::Joining { since } => {
-                let (identity, after) = (&self.config.identity, self.ended);
+                let (identity, after, sent) = (&self.config.identity, self.ended, fx.send.len());
                 self.leader.send_if_due(
                     now,
                     || CoordinationMsg::Join { identity: identity.clone(), after, stamp: now },
                     fx,
                 );
+                self.is_join_pending |= fx.send.len() > sent;
                 if now.since(since) >= SILENCE {
                     self.report(self.leader.explain_silence().into(), fx);
                 }

@@ -1,6 +1,5 @@
 //! The I/O of the host agent: the socket through which local programs reach an [`agent::Agent`], and the supervision of
 //! commands that must not outlive a lock.
-#![forbid(unsafe_code)]
 
 pub mod children;
 mod server;

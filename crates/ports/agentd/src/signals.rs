@@ -1,12 +1,14 @@
 //! Signal handling for a process that supervises a command, and so must not exit or stop before it.
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGUSR1, SIGUSR2};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The signals that ask a process to exit.
-pub const TERMINATING: &[i32] = &[SIGHUP, SIGINT, SIGQUIT, SIGTERM];
+/// The signals with which a terminal ends a job.
+pub const INTERRUPTING: &[i32] = &[SIGINT, SIGQUIT];
+/// The other signals that are sent to a service, and would end it.
+pub const TERMINATING: &[i32] = &[SIGHUP, SIGTERM, SIGUSR1, SIGUSR2];
 /// The signals with which a terminal stops a job.
 pub const STOPPING: &[i32] = &[SIGTSTP, SIGTTIN];
 
@@ -30,4 +32,15 @@ impl Caught {
     pub fn take(&self) -> bool {
         self.0.swap(false, Ordering::AcqRel)
     }
+}
+
+/// Whether this process is in the foreground of a terminal, whose signals then reach its children too.
+pub fn is_in_foreground() -> bool {
+    let group = std::fs::File::open("/dev/tty").ok().and_then(|tty| rustix::termios::tcgetpgrp(tty).ok());
+    group == Some(rustix::process::getpgrp())
+}
+
+/// Ends this process as SIGINT would, which tells a shell to abandon its script or loop.
+pub fn exit_as_interrupted() {
+    let _ = signal_hook::low_level::emulate_default_handler(SIGINT);
 }

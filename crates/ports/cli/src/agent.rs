@@ -28,7 +28,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 #[command(after_help = "Examples:
   pstorage -c mycl agent
   pstorage -c mycl agent -a 10.0.0.1 -a 10.1.0.1     a host on two networks
-  pstorage -c mycl agent --node db1                  use another name than the host name
+  pstorage -c mycl agent --node db1                  at the first start: use another name than the host name
 
 `systemctl enable --now pstorage-agent` runs it as a service. The first start stores the node's name in clusters/NAME/node in the
 configuration directory. The agent waits for the cluster as long as it takes.
@@ -55,7 +55,7 @@ pub struct AgentArgs {
 
 pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let (cluster, name) = (at.name()?, node::name(at)?);
-    node::check_name(&name)?;
+    node::check_name(&name).context("choose a name with --node")?;
     if let Some(stored) = node::stored_name(cluster).filter(|stored| *stored != name && !a.simulated) {
         bail!(
             "this host is node `{stored}`, and a fence of `{name}` would miss its mounts and gateways; to rename it, stop \
@@ -72,6 +72,9 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     match &a.log {
         Some(path) => logging::log_to_file(Some(path))?,
         None => logging::log_as_server("agent".into()),
+    }
+    for address in a.address.iter().filter(|address| UdpSocket::bind((**address, 0)).is_err()) {
+        tracing::warn!("this host does not have the address {address}; other nodes cannot reach its groups there");
     }
     let (_socket, listener) = listen(cluster, &name)?;
     notify::ready(&format!("node {name} is looking for cluster {cluster}"));

@@ -193,7 +193,7 @@ pub fn dev(a: Dev) -> Result<()> {
         );
         all.push(start_process(&exe, Role::Agent(i), args, dir.join(format!("agent{i}.log")))?);
     }
-    if !smoke_test(&mut link, &mut all, &exe, &stop)? || !wait_for_agents(&at, &mut link, &mut all, &exe, &stop)? {
+    if !wait_for_hosts(&at, &mut link, &mut all, &exe, &stop)? || !smoke_test(&mut link, &mut all, &exe, &stop)? {
         return stop_all(all);
     }
     if let Some(point) = &a.mount {
@@ -248,9 +248,9 @@ fn node_name(cluster: &str, host: u32) -> String {
     format!("{:.58}-host{host}", cluster.trim_start_matches('-')).trim_start_matches('-').into()
 }
 
-/// Waits until the first host can use the storage and the others have joined, unless an operator has fenced them. Returns
+/// Waits until the chunk servers have registered and the agents have joined, unless an operator has fenced them. Returns
 /// false if a stop was requested first.
-fn wait_for_agents(
+fn wait_for_hosts(
     at: &ClusterSpec,
     link: &mut Link,
     all: &mut [Process],
@@ -260,8 +260,13 @@ fn wait_for_agents(
     let (started, mut monitor) = (Instant::now(), Monitor::of(at, &link.group));
     // The agents of an earlier run are online until their leases expire, but they send no heartbeats.
     let has_joined = |node: &&NodeInfo| node.silent_ms.is_some() || node.fenced_by_operator;
+    // A write before the chunk servers have registered would log an error. One that is still missing may be gone for good.
+    let is_new = || started.elapsed() < Duration::from_secs(3);
     while !stop() && started.elapsed() < AGENT_TIMEOUT {
         match monitor.poll() {
+            Ok(Snapshot { report, .. }) if report.cs.iter().any(|cs| !cs.alive || cs.capacity == 0) && is_new() => {
+                link.sleep(Duration::from_millis(20))?;
+            }
             Ok(Snapshot { nodes: Some(o), .. }) if o.nodes.iter().filter(has_joined).count() >= HOSTS as usize => break,
             // A cluster from an earlier release has no nodes until its feature level is raised.
             Ok(Snapshot { nodes: None, metadata: Some(_), .. }) => break,

@@ -62,7 +62,7 @@ Mounts and gateways that ran on the node when it was fenced stay out. Start them
         #[arg(value_name = "NODE")]
         name: String,
     },
-    /// Forget a node whose agent has stopped. This also lifts its fence. Its id is never used again.
+    /// Forget a node whose agent has stopped. Its id is never used again.
     #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl node remove host2")]
     Remove {
         #[arg(value_name = "NODE")]

@@ -22,6 +22,8 @@
 mod connection;
 mod port;
 mod requests;
+#[cfg(test)]
+mod tests;
 
 pub use wire::coordination::groups::{GroupEvent, GroupOp, GroupOptions, Member, View};
 pub use wire::coordination::local::Lease;
@@ -54,7 +56,7 @@ const BIND_INTERVAL: Duration = Duration::from_millis(25);
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Nothing has changed.
-    #[error("{0}")]
+    #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("timed out")]
     Timeout,
@@ -135,7 +137,11 @@ impl Session {
     }
 
     pub fn open_at(at: &ClusterSpec, timeout: Duration) -> Result<Session> {
-        let (mut connection, node) = Connection::open(at).map_err(|e| Error::Closed(format!("{e:#}")))?;
+        let (connection, node) = Connection::open(at).map_err(|e| Error::Closed(format!("{e:#}")))?;
+        Session::greet(connection, &node, timeout)
+    }
+
+    fn greet(mut connection: Connection, node: &str, timeout: Duration) -> Result<Session> {
         let started = clock::now();
         connection.send(&ToAgent::Hello { version: LOCAL_VERSION });
         let (deadline, mut obstacle) =

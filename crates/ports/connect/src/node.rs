@@ -14,8 +14,8 @@ const SYSTEM_SOCKETS: &str = "/run/pstorage/agent";
 pub fn check_name(name: &str) -> Result<()> {
     ensure!(
         is_valid_node_name(name),
-        "invalid node name `{name}`: use 1 to {NODE_NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_` and `-`, starting \
-         with a letter or digit; set it with --node"
+        "invalid node name `{name}`: use 1 to {NODE_NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_` and `-`, not \
+         starting with `.` or `-`"
     );
     Ok(())
 }
@@ -23,8 +23,12 @@ pub fn check_name(name: &str) -> Result<()> {
 /// Returns the name that this host's first agent has stored.
 pub fn stored_name(cluster: &str) -> Option<String> {
     let read = |dir: PathBuf| std::fs::read_to_string(dir.join("clusters").join(cluster).join(NAME_FILE)).ok();
-    let names = config_dirs().into_iter().filter_map(read);
-    names.map(|text| text.trim_start_matches('\u{feff}').trim().to_owned()).find(|name| !name.is_empty())
+    config_dirs().into_iter().filter_map(read).find_map(|text| parse_name(&text))
+}
+
+fn parse_name(text: &str) -> Option<String> {
+    let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split('#').next());
+    lines.map(|line| line.trim().trim_matches(['"', '\''])).find(|name| !name.is_empty()).map(String::from)
 }
 
 /// Stores this host's node name, so that it does not change with the host name.
@@ -44,8 +48,14 @@ pub fn store_name(cluster: &str, name: &str) -> Result<()> {
 
 /// Returns the node that this process acts for: the one that was asked for, the stored one, or the host name.
 pub fn name(at: &ClusterSpec) -> Result<String> {
-    let Some(name) = at.node.clone().or(stored_name(at.name()?)) else { return Ok(crate::host_name()) };
-    check_name(&name).map(|()| name)
+    if let Some(name) = &at.node {
+        return check_name(name).map(|()| name.clone());
+    }
+    let cluster = at.name()?;
+    let Some(name) = stored_name(cluster) else { return Ok(crate::host_name()) };
+    check_name(&name)
+        .with_context(|| format!("correct clusters/{cluster}/{NAME_FILE} in the configuration directory"))?;
+    Ok(name)
 }
 
 /// Returns `None` where the id may not be the host's. Container runtimes mount their own file over it.
@@ -88,5 +98,15 @@ impl SocketPath {
     /// Returns a short path that is valid while `self` exists.
     pub fn short(&self) -> PathBuf {
         format!("/proc/self/fd/{}/{}", self.dir.as_raw_fd(), self.name).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_edited_name_file_is_read() {
+        for text in ["db1", "\u{feff}db1\r\n", "# this host\n\n  \"db1\" # since May\n"] {
+            assert_eq!(super::parse_name(text).as_deref(), Some("db1"), "{text}");
+        }
     }
 }

@@ -60,7 +60,12 @@ fn a_failed_node_stops_before_others_take_over_and_rejoins_by_itself() -> Result
     hold(&mut c, "stopped", "--node b y", "echo $$ >other; exec sleep 999")?;
     let stopped = c.process("stopped")?.pid();
     c.sh(&format!("kill -STOP {stopped}"))?;
+    let mut slow = c.command("group join h --node b -- sh -c");
+    slow.arg("echo in $0; [ $0 != start ] || sleep 999");
+    c.spawn_command("slow", slow)?.wait_for("in start", 0, TIMEOUT)?;
     c.process("b")?.signal(Signal::SIGSTOP)?;
+    let output = finish(&mut c, "slow")?.1;
+    ensure!(output.contains("killed `sh` during `start`") && output.contains("in end"), "{output}");
     c.ok("lock run x -- true")?;
     testkit::process::wait_until("the guard to act", TIMEOUT, || is_running(&c, "other").is_ok_and(|runs| !runs))?;
     ensure!(!is_running(&c, "pid")? && finish(&mut c, "holder")?.1.contains("lease was not renewed"));

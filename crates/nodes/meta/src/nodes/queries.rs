@@ -92,6 +92,9 @@ fn change_node(m: &mut MetaServer, name: &str, change: NodeChange) -> Result<Ans
         }
         (NodeChange::Unfence, NodeState::Online | NodeState::Offline | NodeState::Failed) => return Ok(Answer::Done),
         (NodeChange::Remove, NodeState::Online) => return Err("it is online; stop its agent first".into()),
+        (NodeChange::Remove, _) if node.is_fenced_by_operator => {
+            return Err("an operator has fenced it, and removing it would lift the fence; unfence it first".into());
+        }
         (NodeChange::Remove, _) if state.has_holdings(host) => {
             return Err("it has orphan locks; release them with `pstorage lock purge`, or fence the node first".into());
         }

@@ -4,17 +4,21 @@ use super::{label, member_json};
 use crate::cluster::ClusterSpec;
 use crate::volume::Outcome;
 use crate::{lock, output, units};
-use anyhow::{Context, Result, ensure};
+use agentd::signals::{self, Caught};
+use anyhow::{Context, Result, bail, ensure};
 use connect::agent::{Event, GroupEvent, GroupOptions, Member, Notice, Session, View};
-use net::SignalFlag;
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// The longest time between checks for a signal.
 const TURN_LIMIT: Duration = Duration::from_millis(100);
+/// How often a running hook is checked.
+const HOOK_TURN: Duration = Duration::from_millis(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Be a member of a group until interrupted, and print its events.
@@ -27,7 +31,8 @@ COMMAND runs once for each event, with the event's name as its last argument and
 is confirmed when COMMAND has succeeded, so the other members wait for it. If it fails, this member exits as failed.
 
 Besides `stop`, `start` and `finish` there are `suspended` (the node has lost contact with the cluster: stop at once),
-`resumed`, and `end`, which is the last event whatever the cause.")]
+`resumed`, and `end`, which is the last event unless this process is killed. If the node loses contact while COMMAND
+handles another event, COMMAND is killed and the membership ends.")]
 pub struct Join {
     group: String,
     /// Allow only one member on each node.
@@ -51,13 +56,15 @@ struct Follower<'a> {
     is_member: bool,
     hook: &'a [OsString],
     as_json: bool,
+    signals: Caught,
+    is_stopping: bool,
 }
 
 pub fn watch(at: &ClusterSpec, group: &str, as_json: bool) -> Result<()> {
     let mut session = Session::open_at(at, lock::CONNECT_TIMEOUT)?;
     session.set_patient(true);
     session.watch(group).with_context(|| format!("cannot watch group `{group}`"))?;
-    let mut follower = Follower { session, group, is_member: false, hook: &[], as_json };
+    let mut follower = Follower::new(session, group, None, as_json)?;
     follower.print("watching", String::new(), json!({}));
     follower.run()
 }
@@ -68,7 +75,7 @@ pub fn join(at: &ClusterSpec, a: &Join, as_json: bool) -> Result<()> {
     session.set_patient(true);
     let joined = session.join(group, options, !a.never_active);
     let membership = joined.with_context(|| format!("cannot join group `{group}`"))?;
-    let mut follower = Follower { session, group, is_member: true, hook: &a.hook, as_json };
+    let mut follower = Follower::new(session, group, Some(&a.hook), as_json)?;
     follower.print("joining", format!("port {}", membership.port), json!({ "port": membership.port }));
     let result = follower.run();
     let ended = follower.report("end", String::new(), json!({}));
@@ -78,11 +85,18 @@ pub fn join(at: &ClusterSpec, a: &Join, as_json: bool) -> Result<()> {
     follower.session.leave(group).with_context(|| format!("failed to leave group `{group}`"))
 }
 
-impl Follower<'_> {
+impl<'a> Follower<'a> {
+    /// Only a member has a hook, which may be empty.
+    fn new(session: Session, group: &'a str, hook: Option<&'a [OsString]>, as_json: bool) -> Result<Follower<'a>> {
+        let signals = Caught::install(&[signals::INTERRUPTING, signals::TERMINATING].concat());
+        let signals = signals.context("failed to install signal handlers")?;
+        let (is_member, hook) = (hook.is_some(), hook.unwrap_or_default());
+        Ok(Follower { session, group, is_member, hook, as_json, signals, is_stopping: false })
+    }
+
     /// Returns on a signal, or when the agent stops.
     fn run(&mut self) -> Result<()> {
-        let stop = SignalFlag::install().context("failed to install signal handlers")?;
-        while !stop.is_set() && (self.is_member || !output::is_closed()) {
+        while !self.is_stopping && (self.is_member || !output::is_closed()) {
             match self.session.next_event(Some(TURN_LIMIT))? {
                 Some(Event::Notice(Notice::Group { event, .. })) => {
                     self.report_change(&event)?;
@@ -100,11 +114,12 @@ impl Follower<'_> {
                 }
                 Some(Event::Notice(_)) | None => {}
             }
+            self.is_stopping |= self.signals.take();
         }
         Ok(())
     }
 
-    fn report_change(&self, event: &GroupEvent) -> Result<()> {
+    fn report_change(&mut self, event: &GroupEvent) -> Result<()> {
         let (name, change, view) = match event {
             GroupEvent::Stop { change } => ("stop", change, None),
             GroupEvent::Start { change, view } => ("start", change, Some(view)),
@@ -138,14 +153,28 @@ impl Follower<'_> {
     }
 
     /// Prints an event and runs the hook.
-    fn report(&self, event: &str, text: String, json: Value) -> Result<()> {
+    fn report(&mut self, event: &str, text: String, json: Value) -> Result<()> {
         let json = self.print(event, text, json);
         let Some((program, args)) = self.hook.split_first() else { return Ok(()) };
-        let child = Command::new(program).args(args).arg(event).stdin(Stdio::piped()).spawn();
+        let child = Command::new(program).args(args).arg(event).stdin(Stdio::piped()).process_group(0).spawn();
         let mut child = child.with_context(|| format!("failed to run `{}`", program.display()))?;
-        // The command need not read its input.
-        let _ = child.stdin.take().map(|mut input| writeln!(input, "{json}"));
-        let status = child.wait()?;
+        // The command need not read its input, which may not fit into the pipe.
+        let mut input = child.stdin.take();
+        std::thread::Builder::new().spawn(move || input.as_mut().map(|input| writeln!(input, "{json}")))?;
+        let (processes, needs_lease) = (Pid::from_child(&child), !matches!(event, "suspended" | "end"));
+        let status = loop {
+            if let Some(status) = child.try_wait()? {
+                break status;
+            } else if let Some(Err(e)) = needs_lease.then(|| self.session.check_lease()) {
+                _ = (kill_process_group(processes, Signal::KILL), child.wait());
+                bail!("killed `{}` during `{event}`: {e}", program.display());
+            }
+            // The first signal lets the command finish, so that the member can leave in order.
+            if self.signals.take() && std::mem::replace(&mut self.is_stopping, true) {
+                _ = kill_process_group(processes, Signal::TERM);
+            }
+            std::thread::sleep(HOOK_TURN);
+        };
         ensure!(status.success(), "`{}` failed on `{event}` ({status}), so this member has failed", program.display());
         Ok(())
     }

@@ -7,11 +7,12 @@
 use super::CONNECT_TIMEOUT;
 use crate::cluster::ClusterSpec;
 use crate::units;
-use agentd::children::Descendants;
+use agentd::children::{Descendants, kill_with_parent};
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, ensure};
 use connect::agent::{Error, Event, Flags, Grant, LockId, LockOp, Mode, Op, Refusal, Session, SpaceId, ValueUpdate};
 use host::clock;
+use rustix::io::{FdFlags, dup, fcntl_dupfd_cloexec, fcntl_setfd};
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 use serde_json::json;
 use std::ffi::OsString;
@@ -33,6 +34,12 @@ const KILL_MARGIN: Nanos = Nanos::from_millis(100);
 /// How long the command may take to stop when the agent does. The agent waits for ten seconds.
 const SHUTDOWN_TIME: Nanos = Nanos::from_secs(8);
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that the steps before the wait for the lock get, however short the timeout.
+const SETUP_TIME: Duration = Duration::from_secs(2);
+/// The command inherits the agent's socket under a number that scripts do not use.
+const INHERITED_FD_MIN: i32 = 300;
+/// The exit code of a command that SIGINT has ended.
+const INTERRUPTED: u8 = 130;
 /// The exit codes of a shell for a command that is not found, and for one that cannot be run.
 const NOT_FOUND: u8 = 127;
 const CANNOT_RUN: u8 = 126;
@@ -48,7 +55,8 @@ const CANNOT_RUN: u8 = 126;
 If the node loses contact with the cluster, COMMAND and all its processes get SIGTERM, and SIGKILL before another node can get
 the lock. Processes that COMMAND leaves running when it exits are not covered by the lock.
 
-The exit code is that of COMMAND, or 128 plus the signal that ended it. It is 1 if the lock was not taken or was lost.")]
+The exit code is that of COMMAND, or 128 plus the signal that ended it. It is 126 or 127 if COMMAND cannot be
+run, and 1 if the lock was not taken or was lost.")]
 pub struct Run {
     /// The lockspace.
     #[arg(short, long, default_value = "default")]
@@ -62,7 +70,7 @@ pub struct Run {
     /// Fail if the lock is not available within this time.
     #[arg(short = 'w', long, value_name = "SECONDS", value_parser = units::parse_seconds)]
     timeout: Option<Duration>,
-    /// The exit code if --try or --timeout fails.
+    /// The exit code if --try or --timeout fails. It is still 1 if the node is not a member of the cluster.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
     conflict_exit_code: u8,
     /// Overwrite FILE with the lock's value block first. In PW and EX, store FILE as the new value if COMMAND succeeds.
@@ -92,13 +100,17 @@ fn exit_code(status: ExitStatus) -> u8 {
 
 pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
     let (started, what) = (Instant::now(), format!("lock `{}` in lockspace `{}`", a.name, a.space));
+    if let Some(program) = a.command.first().filter(|program| is_missing(Path::new(program))) {
+        eprintln!("pstorage: failed to run `{}`: command not found", program.display());
+        return Ok(NOT_FOUND.into());
+    }
     let limit = a.timeout.filter(|timeout| !timeout.is_zero());
-    let mut session = Session::open_at(at, limit.unwrap_or(CONNECT_TIMEOUT))?;
+    let mut session = Session::open_at(at, limit.unwrap_or(CONNECT_TIMEOUT).max(SETUP_TIME))?;
     session.set_patient(true);
     let (lock, grant) = match acquire(&mut session, a, limit, started) {
         Ok(granted) => granted,
         Err(e @ (Error::Timeout | Error::Refused(Refusal::WouldBlock))) => {
-            eprintln!("pstorage: cannot take {what}: {e}; see `pstorage lock dump {}`", a.space);
+            eprintln!("pstorage: cannot take {what}: {e}; `pstorage lock dump` shows its holders");
             return Ok(a.conflict_exit_code.into());
         }
         Err(e) => return Err(e).with_context(|| format!("cannot take {what}")),
@@ -123,8 +135,9 @@ pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
             json!({ "lockspace": a.space, "name": a.name, "mode": grant.mode, "node": node, "waited_ms": waited })
         );
     }
-    let status =
-        supervise(&mut session, &mut guard).with_context(|| format!("stopped the command and gave up {what}"))?;
+    let interrupts = Caught::install(signals::INTERRUPTING).context("failed to install signal handlers")?;
+    let (status, was_interrupted) = supervise(&mut session, &mut guard, &interrupts)
+        .with_context(|| format!("stopped the command and gave up {what}"))?;
     let update = match a.value.as_ref().filter(|_| a.mode.is_writer()) {
         Some(path) if status.success() => ValueUpdate::Set(read_value(path)?.into()),
         Some(_) => ValueUpdate::Invalidate,
@@ -136,7 +149,18 @@ pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
         Err(e) => eprintln!("pstorage: the command has finished, but releasing {what} failed: {e}"),
         Ok(()) => {}
     }
+    if was_interrupted && exit_code(status) == INTERRUPTED {
+        signals::exit_as_interrupted();
+    }
     Ok(exit_code(status).into())
+}
+
+/// A mistyped command should neither wait for the lock nor invalidate its value.
+fn is_missing(program: &Path) -> bool {
+    match std::env::var_os("PATH") {
+        _ if program.components().count() > 1 => !program.exists(),
+        path => path.is_some_and(|path| !std::env::split_paths(&path).any(|dir| dir.join(program).exists())),
+    }
 }
 
 fn read_value(path: &Path) -> Result<Vec<u8>> {
@@ -156,14 +180,20 @@ fn acquire(
 ) -> Result<(LockId, Grant), Error> {
     let is_try = a.is_try || a.timeout.is_some_and(|timeout| timeout.is_zero());
     let remaining = || limit.or(is_try.then_some(CONNECT_TIMEOUT)).map(|limit| limit.saturating_sub(started.elapsed()));
-    session.set_timeout(remaining());
+    session.set_timeout(remaining().map(|left| left.max(SETUP_TIME)));
     let space = session.open_space(&a.space, a.value_size)?;
     if a.value.is_some() {
         keep_value(session, space, &a.name)?;
     }
-    session.set_timeout(remaining());
-    let flags = if is_try { Flags::READ_VALUE | Flags::TRY } else { Flags::READ_VALUE };
-    let (lock, grant) = session.lock(space, &a.name, a.mode, flags)?;
+    // A free lock is taken even if the timeout is shorter than a request.
+    let is_hurried = is_try || remaining().is_some_and(|left| left < SETUP_TIME);
+    let (lock, grant) = match is_hurried.then(|| session.lock(space, &a.name, a.mode, Flags::READ_VALUE | Flags::TRY)) {
+        Some(result) if is_try || !matches!(result, Err(Error::Refused(Refusal::WouldBlock))) => result?,
+        _ => {
+            session.set_timeout(remaining());
+            session.lock(space, &a.name, a.mode, Flags::READ_VALUE)?
+        }
+    };
     let error = loop {
         match session.check_lease().map_err(|_| session.next_event(remaining())) {
             Ok(()) => return Ok((lock, grant)),
@@ -188,14 +218,16 @@ fn keep_value(session: &mut Session, space: SpaceId, name: &str) -> Result<(), E
     }
 }
 
-/// Runs the guard until the command exits. On an error, none of the command's processes is left.
-fn supervise(session: &mut Session, guard: &mut Command) -> Result<ExitStatus> {
+/// Runs the guard until the command exits, and also returns whether this process was interrupted. On an error, none of the
+/// command's processes is left.
+fn supervise(session: &mut Session, guard: &mut Command, interrupts: &Caught) -> Result<(ExitStatus, bool)> {
     let signals = Caught::install(signals::TERMINATING).context("failed to install signal handlers")?;
     session.check_lease()?;
-    let inherited = rustix::io::dup(&*session)?;
+    let inherited = fcntl_dupfd_cloexec(&*session, INHERITED_FD_MIN).or_else(|_| dup(&*session))?;
+    fcntl_setfd(&inherited, FdFlags::empty())?;
     let mut processes = Descendants::spawn(guard).context("failed to start a process")?;
     drop(inherited);
-    let (mut is_stopping, mut must_forward) = (false, false);
+    let (mut is_stopping, mut must_forward, mut was_interrupted) = (false, false, false);
     let (reason, kill_at) = loop {
         let expiry = |session: &Session| session.lease().expires.since(KILL_MARGIN);
         match session.next_event(Some(Duration::ZERO)) {
@@ -206,18 +238,20 @@ fn supervise(session: &mut Session, guard: &mut Command) -> Result<ExitStatus> {
             Err(e) => break (e, expiry(session)),
         }
         let status = processes.status();
-        must_forward |= signals.take();
-        is_stopping |= must_forward;
+        let is_interrupted = interrupts.take();
+        must_forward |= signals.take() || is_interrupted && !signals::is_in_foreground();
+        was_interrupted |= is_interrupted;
+        is_stopping |= must_forward || is_interrupted;
         if let Some(status) = status {
             ensure!(status.code().is_some(), "its guard process was killed ({status})");
             // After a signal the command's other processes are stopping too, and the lock has to cover that.
             if !is_stopping || processes.is_empty() {
                 processes.release();
-                return Ok(status);
+                return Ok((status, was_interrupted));
             }
         }
         must_forward = must_forward && !processes.terminate_below_child();
-        let turn = if is_stopping { STOPPING_TURN } else { TURN_LIMIT };
+        let turn = if must_forward || status.is_some() { STOPPING_TURN } else { TURN_LIMIT };
         processes.wait(Some(session.as_fd()), session.poll_timeout().min(turn))?;
     };
     let mut has_signalled = false;
@@ -232,14 +266,14 @@ fn supervise(session: &mut Session, guard: &mut Command) -> Result<ExitStatus> {
 
 pub fn guard(at: &ClusterSpec, a: &Guard) -> Result<ExitCode> {
     // The parent decides what a signal from the terminal means.
-    Caught::install(&[signals::TERMINATING, signals::STOPPING].concat())
+    Caught::install(&[signals::INTERRUPTING, signals::TERMINATING, signals::STOPPING].concat())
         .context("failed to install signal handlers")?;
     let mut session = Session::open_at(at, CONNECT_TIMEOUT)?;
     let parent = Pid::from_raw(a.parent.max(0)).context("invalid process id")?;
     let parent_exit = pidfd_open(parent, PidfdFlags::empty())?;
     ensure!(getppid() == Some(parent), "`lock run` has already exited");
     let (program, args) = a.command.split_first().context("no command")?;
-    let mut processes = match Descendants::spawn(Command::new(program).args(args)) {
+    let mut processes = match Descendants::spawn(kill_with_parent(Command::new(program).args(args))) {
         Ok(processes) => processes,
         Err(e) => {
             eprintln!("pstorage: failed to run `{}`: {e}", program.display());

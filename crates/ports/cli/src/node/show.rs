@@ -127,13 +127,13 @@ pub fn evaluate(cluster: &str, report: &ClusterReport, o: &Overview, verdict: &m
     if let Some(names) = names(&|node| has_failed(node) || is_silent(o, node)) {
         verdict.healthy = false;
         verdict.next.push(format!(
-            "[node-down] the agents of nodes {names} are not responding: run `service pstorage-agent start` there or check \
+            "[node-down] no agent responds on {names}: run `service pstorage-agent start` there or check \
              the network; `pstorage -c {cluster} node remove NODE` forgets a host that is gone"
         ));
     }
     if let Some(names) = names(&|node| node.state == NodeState::Fenced && node.fenced_by_operator) {
         verdict.next.push(format!(
-            "[node-fenced] an operator has fenced nodes {names}: run `pstorage -c {cluster} node unfence NODE` to admit them"
+            "[node-fenced] an operator has fenced {names}: `pstorage -c {cluster} node unfence NODE` lifts a fence"
         ));
     }
     if o.nodes.len() > 1 && report.mds.iter().filter(|mds| mds.voter).count() < 3 {

@@ -159,7 +159,7 @@ fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
             (true, n) => format!("{n} chunks that it wrote last are being recovered"),
         };
         next.push(format!(
-            "[cleanup] no action needed: a mount has gone away (session {}) and its locks were released; {waits}",
+            "[cleanup] a client has gone away (session {}) and its locks were released; {waits}",
             c.session.0
         ));
     }

@@ -28,15 +28,17 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    pub fn new(socket: UnixStream) -> Connection {
+        Connection { socket, input: vec![], decoded: 0, output: vec![], end: None }
+    }
+
     /// Returns the node's name too.
     pub fn open(at: &ClusterSpec) -> anyhow::Result<(Connection, String)> {
         let (cluster, name) = (at.name()?, node::name(at)?);
         node::check_name(&name)?;
         for dir in node::socket_dirs(cluster) {
             match SocketPath::new(&dir, &name).and_then(|path| UnixStream::connect(path.short())) {
-                Ok(socket) => {
-                    return Ok((Connection { socket, input: vec![], decoded: 0, output: vec![], end: None }, name));
-                }
+                Ok(socket) => return Ok((Connection::new(socket), name)),
                 Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {}
                 Err(e) => bail!(
                     "cannot connect to the agent of node `{name}` in `{}`: {e}; run as root or as the agent's user",
@@ -91,9 +93,10 @@ impl Connection {
                 Ok(None) => match self.exchange(deadline) {
                     Ok(true) => {}
                     Ok(false) => return Ok(None),
-                    Err(_) => {
-                        self.end = Some("the agent has exited, so the locks and groups are lost; see its log".into())
-                    }
+                    Err(_) => self.end = Some(
+                        "the agent has exited or closed the connection, so the locks and groups are lost; see its log"
+                            .into(),
+                    ),
                 },
                 Err(e) => self.end = Some(format!("invalid message from the agent: {e}; restart it after an upgrade")),
             }
