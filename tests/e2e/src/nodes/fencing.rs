@@ -70,7 +70,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     fx.cluster.unmount(&mut fx.hosts, OBSERVER)?;
     drop(fx);
     let (trials, queued) = (outcomes.len(), outcomes.iter().filter(|o| o.queued >= 4096).count());
-    ensure!(2 * queued >= trials, "only {queued} of {trials} trials had writes in the victim's sockets");
+    ensure!(3 * queued >= trials, "only {queued} of {trials} trials had writes in the victim's sockets");
     outcomes.sort_by_key(|outcome| outcome.fence_time);
     let [median, longest] = [trials / 2, trials - 1].map(|i| outcomes[i].fence_time.as_secs_f64());
     work_dir.remove()?;
