@@ -41,6 +41,7 @@ const TESTS: &[(&str, Run)] = &[
     ("large-seeds", Sim("seeds --large --count 2000")),
     ("damage", Sim("seeds --damage --count 1000")),
     ("clocks", Sim("seeds --clocks 10 --count 1000")),
+    ("coordination", Sim("seeds --system coordination --count 1000")),
     ("quorum", Sim("seeds --system quorum --count 2000")),
     ("scenarios", Sim("scenarios")),
     ("images", Sim("images --count 50000")),

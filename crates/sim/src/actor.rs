@@ -200,6 +200,8 @@ pub enum AdminOp {
     Retire(u32),
     /// Ends this session, as `revoke` does.
     EndSession(u64),
+    /// Sets the failover budget, in milliseconds.
+    SetFailoverBudget(u64),
 }
 
 /// An operation on the bytes of a file.

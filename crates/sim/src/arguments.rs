@@ -3,7 +3,7 @@
 use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
-const SYSTEMS: &[&str] = if cfg!(feature = "cluster") { &["cluster", "quorum"] } else { &["quorum"] };
+const SYSTEMS: &[&str] = if cfg!(feature = "cluster") { &["cluster", "coordination", "quorum"] } else { &["quorum"] };
 
 /// Deterministic simulator for pstorage.
 #[derive(Parser, Debug)]
@@ -14,7 +14,7 @@ const SYSTEMS: &[&str] = if cfg!(feature = "cluster") { &["cluster", "quorum"] }
                   and with 2 on a usage error."
 )]
 pub struct Arguments {
-    /// The system to simulate: the production cluster, or a quorum register that tests the simulator itself
+    /// The system to simulate: the production cluster, its nodes, groups and locks, or a quorum register that tests the simulator itself
     #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
     pub system: String,
     #[command(subcommand)]

@@ -18,6 +18,8 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         )],
         #[cfg(feature = "cluster")]
         "cluster" => crate::cluster::scenarios::all(),
+        #[cfg(feature = "cluster")]
+        "coordination" => crate::cluster::coordination::scenarios::all(),
         _ => Vec::new(),
     }
 }

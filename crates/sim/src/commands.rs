@@ -32,12 +32,21 @@ impl Target {
         if options.clocks > 0 {
             plan.clock_drift = options.clocks * 10_000;
         }
+        if system == "coordination" && (options.damage || options.large || options.clocks > 0) {
+            return Err("--damage, --large and --clocks do not apply to the coordination system".into());
+        }
         let target = Target { system, mutant: options.mutant.clone(), plan };
-        target.make(0)?;
+        if target.mutant.as_deref().is_some_and(|m| !target.mutants().contains(&m)) {
+            return Err(format!(
+                "unknown mutant `{}`; expected one of {:?}",
+                options.mutant.as_deref().unwrap_or_default(),
+                target.mutants()
+            ));
+        }
         Ok(target)
     }
     fn make(&self, seed: u64) -> Result<Box<dyn System>, String> {
-        let unknown = |m: &str| format!("unknown mutant `{m}`; expected one of {:?}", self.mutants());
+        let unknown = |m: &str| format!("unknown mutant `{m}`");
         match (self.system.as_str(), self.mutant.as_deref()) {
             ("quorum", None) => Ok(Box::new(Quorum::new(None))),
             ("quorum", Some(m)) => {
@@ -82,14 +91,23 @@ impl Target {
     }
     fn mutants(&self) -> Vec<&'static str> {
         #[cfg(feature = "cluster")]
-        if self.system == "cluster" {
-            return sim::cluster::Switches::names();
+        match self.system.as_str() {
+            "cluster" => return sim::cluster::Switches::names(),
+            "coordination" => {
+                return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
+            }
+            _ => {}
         }
         Bug::ALL.iter().map(|b| b.0).collect()
     }
-    fn run(&self, seed: u64) -> Result<Outcome, String> {
+    fn run(&self, seed: u64, listen: Option<sim::trace::Sink>) -> Result<Outcome, String> {
         SEED.set(seed);
-        Ok(run(seed, self.make(seed)?.as_mut(), self.plan, None))
+        #[cfg(feature = "cluster")]
+        if self.system == "coordination" {
+            let switches = sim::cluster::Switches::without(self.mutant.as_deref()).ok_or("unknown mutant")?;
+            return Ok(sim::cluster::coordination::run(seed, switches, listen));
+        }
+        Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
     }
 }
 
@@ -159,6 +177,7 @@ struct Totals {
     /// Runs that ended with a chunk that cannot recover without an operator.
     needs_operator: u64,
     stale: u64,
+    counts: std::collections::BTreeMap<String, u64>,
     coverage: Coverage,
 }
 
@@ -176,6 +195,7 @@ impl Totals {
         self.locked = self.locked.max(o.stats.locked.unwrap_or(0));
         self.needs_operator += u64::from(o.stats.needs_operator);
         self.stale += o.stats.stale;
+        o.stats.counts.iter().for_each(|(what, count)| *self.counts.entry(what.clone()).or_default() += count);
         self.coverage.add(&o.stats.coverage);
         if let Some(f) = &o.failure {
             self.failed += 1;
@@ -198,7 +218,7 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
                     if seed >= first + count {
                         return;
                     }
-                    let o = target.run(seed).expect("the options were validated before the threads started");
+                    let o = target.run(seed, None).expect("the options were validated before the threads started");
                     if stop && o.failure.is_some() {
                         stopped.store(true, Ordering::Relaxed);
                     }
@@ -214,12 +234,16 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
     if let Some(s) = t.first_failed {
         println!("first failing seed: {s}");
     }
-    println!(
-        "{} seeds had enough clean replicas after the last fault; slowest recovery: I/O {} ms, locks {} ms",
-        t.available,
-        t.resumed / MS,
-        t.locked / MS
-    );
+    if target.system == "coordination" {
+        t.counts.iter().for_each(|(what, count)| println!("{count:>10} {what}"));
+    } else {
+        println!(
+            "{} seeds had enough clean replicas after the last fault; slowest recovery: I/O {} ms, locks {} ms",
+            t.available,
+            t.resumed / MS,
+            t.locked / MS
+        );
+    }
     if t.needs_operator > 0 {
         println!("{} seeds ended early because a disk failed and a chunk had no other clean replica", t.needs_operator);
     }
@@ -245,10 +269,9 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
 
 fn single(target: &Target, seed: u64, trace: bool) -> Result<bool, String> {
     let start = Instant::now();
-    SEED.set(seed);
     let sink = |now: u64, line: &str| println!("{:>12.6} {line}", now as f64 / 1e9);
     let listen = trace.then(|| Box::new(sink) as sim::trace::Sink);
-    let o = run(seed, target.make(seed)?.as_mut(), target.plan, listen);
+    let o = target.run(seed, listen)?;
     let s = &o.stats;
     let [w, r, f, n, l] = s.kinds;
     println!("acknowledged {} (writes {w}, reads {r}, flushes {f}, names {n}, locks {l})", s.acknowledged);

@@ -19,7 +19,7 @@ pub struct Limits {
 /// Returns the names of the stores' rule switches, as accepted by `images --mutant`.
 #[cfg(feature = "images")]
 fn store_mutants(system: &str) -> Vec<String> {
-    if system == "quorum" {
+    if system != "cluster" {
         return Vec::new();
     }
     let store = chunk_store::StoreRules::NAMES.iter().map(|n| format!("store.{n}"));

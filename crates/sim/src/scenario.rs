@@ -30,6 +30,11 @@ pub fn print_traces() {
     PRINT.set(true);
 }
 
+/// Returns a sink that prints every event, if [`print_traces`] was called on this thread.
+pub fn trace_printer() -> Option<crate::trace::Sink> {
+    PRINT.get().then(|| Box::new(|now: u64, line: &str| println!("{:>12.6} {line}", now as f64 / 1e9)) as _)
+}
+
 /// A system on a reliable network, with the history of its application operations.
 pub struct Driver<Sys: System> {
     /// The simulated world, for anything the methods below do not cover.
@@ -44,9 +49,7 @@ impl<Sys: System> Driver<Sys> {
     /// Builds and starts the system. Delays are drawn from `seed`, and no frame is lost.
     pub fn new(mut system: Sys, seed: u64) -> Driver<Sys> {
         let mut world = World::new(seed, NetConfig::RELIABLE);
-        if PRINT.get() {
-            world.trace.listen(Box::new(|now, line| println!("{:>12.6} {line}", now as f64 / 1e9)));
-        }
+        trace_printer().into_iter().for_each(|sink| world.trace.listen(sink));
         system.build(&mut world);
         for slot in world.all_slots() {
             world.start_later(slot, MS);

@@ -131,6 +131,10 @@ impl World {
     pub fn now(&self) -> u64 {
         self.now
     }
+    /// Returns the global time at which the host's clock reaches `at`.
+    pub fn global_time(&self, host: HostId, at: types::Nanos) -> u64 {
+        self.hosts[host.0].real(at)
+    }
     /// Returns the slots with this role.
     pub fn slots_of(&self, role: Role) -> Vec<SlotId> {
         self.all_slots().into_iter().filter(|s| self.slot(*s).role == role).collect()
@@ -262,6 +266,10 @@ impl World {
         {
             self.enqueue(slot, Work::Input(Box::new(input)));
         }
+    }
+    /// Gives the slot's process a turn, for input that reaches it outside the network.
+    pub fn wake(&mut self, slot: SlotId) {
+        self.enqueue(slot, Work::Input(Box::new(Input::Time)));
     }
     /// Queues work for a process. Its event loop runs shortly afterwards, or when it is resumed.
     fn enqueue(&mut self, slot: SlotId, work: Work) {

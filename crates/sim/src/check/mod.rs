@@ -2,7 +2,10 @@
 
 pub mod brute;
 pub mod counters;
+pub mod dlm;
 pub mod exclusion;
+pub mod groups;
+pub mod leases;
 pub mod names;
 pub mod register;
 pub mod stale;

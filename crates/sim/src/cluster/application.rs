@@ -81,12 +81,18 @@ pub fn open(
         shares: !pages,
         ..ClientConfig::new(mds, ctx.incarnation, wall_base)
     };
-    let mut client = Client::new(cfg, ctx.now);
+    Ok(Box::new(start(cfg, ctx.now)))
+}
+
+/// Starts a client with this configuration.
+pub fn start(cfg: ClientConfig, now: Nanos) -> Application {
+    let pages = cfg.keeps_pages;
+    let mut client = Client::new(cfg, now);
     if pages {
         // A client with a page cache stands for a mount, which also flushes in the background.
         client.flush_every(types::Nanos::from_secs(5));
     }
-    Ok(Box::new(Application {
+    Application {
         client,
         known: BTreeMap::new(),
         calls: BTreeMap::new(),
@@ -99,7 +105,7 @@ pub fn open(
         reads: BTreeMap::new(),
         deferred: Vec::new(),
         locking: Locking::default(),
-    }))
+    }
 }
 
 /// Returns the name of a numbered file under the root.
@@ -474,6 +480,10 @@ impl App for Application {
                 AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
                 AdminOp::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
                 AdminOp::EndSession(session) => MetaOp::EndSession { session: types::SessionId(session) },
+                AdminOp::SetFailoverBudget(ms) => {
+                    let changes = vec![(wire::settings::FAILOVER_BUDGET.name.into(), ms.to_string())];
+                    MetaOp::Configure { changes, version: None }
+                }
                 AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
                 AdminOp::SetReplicas(ino, replicas) => {
                     let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };

@@ -64,6 +64,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(reclaim::all());
     all.extend(sizes::all());
     all.extend(volumes::all());
+    all.extend(super::coordination::scenarios::all());
     all.extend([
         ("write-read", "one client writes and the other reads, so the lease moves between them", write_read as Script),
         (
@@ -391,6 +392,24 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("compared_first", "compare-write-race"),
     ("compared_first", "compare-write-one-client"),
     ("retries_known", "compare-write-reply-lost"),
+    ("batches_apply_once", "programs-contend"),
+    ("deliveries_are_ordered", "programs-contend"),
+    ("modes_conflict", "programs-contend"),
+    ("dead_writers_invalidate", "programs-contend"),
+    ("start_waits_for_stops", "programs-contend"),
+    ("finish_waits_for_starts", "programs-contend"),
+    ("evictions_wait_for_leases", "programs-contend"),
+    ("queues_are_served", "programs-deadlock"),
+    ("lock_cycles_refused", "programs-deadlock"),
+    ("start_waits_for_fences", "node-fenced-unaware"),
+    ("fences_wait_for_leases", "node-fenced-unaware"),
+    ("leases_start_when_sent", "node-lease-arrives-late"),
+    ("node_leases_are_confirmed", "node-with-deposed-leader"),
+    ("timing_shrinks_late", "node-budget-shrinks"),
+    ("fences_wait_for_storage", "node-fence-needs-storage"),
+    ("ended_tails_roll_back", "node-fenced-with-its-server"),
+    ("fenced_nodes_get_no_sessions", "node-fenced-and-restarted"),
+    ("fenced_processes_stay_out", "node-client-outlives-fence"),
 ];
 
 #[cfg(test)]

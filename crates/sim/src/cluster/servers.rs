@@ -110,6 +110,7 @@ pub fn start_metadata_server(
         None => State::load(initial).map_err(|e| e.to_string())?,
     };
     state.set_lock_rules(switches.locks);
+    state.set_coordination_rules(switches.coordination);
     let cfg = MetaConfig {
         id,
         peers: all.iter().map(|m| (*m, format!("mds{}", m.0))).collect(),

@@ -1,7 +1,9 @@
-//! All protocol rule switches by name: the rules for replicas, sessions and leases, and the lock rules of the metadata
-//! state.
+//! All protocol rule switches by name: the rules for replicas, sessions and leases, the lock rules of the metadata
+//! state, and the rules of nodes, groups and the lock manager.
 
+use agent::AgentRules;
 use meta_state::LockRules;
+use meta_state::coordination::CoordinationRules;
 use replica::rules::Rules;
 
 /// The set of enabled rules.
@@ -11,21 +13,33 @@ pub struct Switches {
     pub rules: Rules,
     /// Rules of locks.
     pub locks: LockRules,
+    /// Rules of nodes, groups and the lock manager on the metadata servers.
+    pub coordination: CoordinationRules,
+    /// Rules of the host agent.
+    pub agent: AgentRules,
 }
 
 impl Switches {
     /// All rules enabled, as in production.
-    pub const ALL: Switches = Switches { rules: Rules::ALL, locks: LockRules::ALL };
+    pub const ALL: Switches = Switches {
+        rules: Rules::ALL,
+        locks: LockRules::ALL,
+        coordination: CoordinationRules::ALL,
+        agent: AgentRules::ALL,
+    };
 
     /// Returns all rules except `mutant`, or `None` if there is no rule of that name.
     pub fn without(mutant: Option<&str>) -> Option<Switches> {
         let Some(name) = mutant else { return Some(Switches::ALL) };
         let rules = Rules::without(name).map(|rules| Switches { rules, ..Switches::ALL });
-        rules.or_else(|| LockRules::without(name).map(|locks| Switches { locks, ..Switches::ALL }))
+        rules
+            .or_else(|| LockRules::without(name).map(|locks| Switches { locks, ..Switches::ALL }))
+            .or_else(|| CoordinationRules::without(name).map(|coordination| Switches { coordination, ..Switches::ALL }))
+            .or_else(|| AgentRules::without(name).map(|agent| Switches { agent, ..Switches::ALL }))
     }
     /// Returns the names of all rules.
     pub fn names() -> Vec<&'static str> {
-        Rules::NAMES.iter().chain(LockRules::NAMES).copied().collect()
+        [Rules::NAMES, LockRules::NAMES, CoordinationRules::NAMES, AgentRules::NAMES].concat()
     }
 }
 

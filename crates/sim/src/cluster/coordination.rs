@@ -1,0 +1,324 @@
+//! Nodes, service groups and the lock manager under simulation: three metadata servers, and three hosts that each run the
+//! production agent and several simulated programs. With storage, each of those hosts also has a chunk server and a client.
+
+mod actors;
+mod disk_user;
+mod faults;
+mod group_user;
+mod lock_user;
+mod node;
+mod program;
+pub mod scenarios;
+mod seeds;
+mod storage;
+
+pub use seeds::run;
+
+use super::{ClusterConfig, MetaActor, Sizes, Switches, application, servers};
+use crate::actor::{Actor, ActorFactory, AdminOp, AppOp, Role, SlotId, StartContext};
+use crate::check::leases::Pid;
+use crate::network::NetConfig;
+use crate::rng::Rng;
+use crate::trace::Sink;
+use crate::world::{MS, S, World};
+use actors::{AgentActor, Operator, Sockets};
+use agent::{Agent, AgentConfig};
+use client::ClientConfig;
+use meta_state::State;
+use meta_state::coordination::Node;
+use node::{Environment, Service, SimulatedNode};
+use program::{BehaviorFactory, Checkers, Stage};
+use std::cell::RefCell;
+use std::rc::Rc;
+use storage::Storage;
+use types::{CsId, Durability, Incarnation, Layout, MdsId};
+use wire::coordination::query::{NodeState, Query};
+use wire::coordination::{BootId, NodeIdentity, Origin};
+
+const NODES: usize = 3;
+const MDS: [MdsId; 3] = [MdsId(1), MdsId(2), MdsId(3)];
+/// The interval at which programs can take steps of their own. They handle messages at once.
+const TICK: u64 = 10 * MS;
+/// How long programs may take to finish after the last fault. A storage client may first have to lose its session.
+const ENDING_LIMIT: u64 = 60 * S;
+
+/// A running cluster with its nodes and their programs.
+struct Hosts {
+    world: World,
+    rng: Rng,
+    mds: Vec<SlotId>,
+    nodes: Vec<SimulatedNode>,
+    operator: SlotId,
+    /// A storage client that belongs to no node.
+    auditor: SlotId,
+    checkers: Checkers,
+    storage: Storage,
+    last_pid: Pid,
+    is_ending: bool,
+    /// The highest log index that a metadata server is known to have applied.
+    applied: u64,
+}
+
+fn start_client(ctx: StartContext, name: &str, switches: Switches) -> Result<Box<dyn Actor>, String> {
+    let origin = Origin { name: name.into(), boot: Some(BootId(ctx.boot.0.into())) };
+    let usual = ClientConfig::new(MDS.to_vec(), ctx.incarnation, ctx.wall.saturating_sub_unsigned(ctx.now.0));
+    let config = ClientConfig { rules: switches.rules, record_max: Sizes::SMALL.record, about: name.into(), ..usual };
+    let mut application = application::start(config, ctx.now);
+    application.client.admission.origin = Some(origin);
+    Ok(Box::new(application))
+}
+
+fn add_node(world: &mut World, index: usize, config: ClusterConfig, has_storage: bool) -> SimulatedNode {
+    let (name, host, sockets) = (format!("node{index}"), world.add_host(), Rc::<RefCell<Sockets>>::default());
+    let mut add = |what: &str, role, ring, factory: ActorFactory| {
+        world.add_slot(&format!("{what} {index}"), role, host, ring, factory)
+    };
+    let (node, shared) = (name.clone(), sockets.clone());
+    let start_agent = move |ctx: StartContext| {
+        let (addresses, boot) = (vec![[127, 0, 0, index as u8 + 1].into()], BootId(ctx.boot.0.into()));
+        let identity = NodeIdentity { name: node.clone(), host_name: String::new(), addresses, boot };
+        let config =
+            AgentConfig { incarnation: ctx.incarnation, identity, mds: MDS.to_vec(), rules: config.switches.agent };
+        Ok(Box::new(AgentActor::new(Agent::new(config, ctx.now), shared.clone())) as Box<dyn Actor>)
+    };
+    let agent = add("agent", Role::Client, 0, Box::new(start_agent));
+    let (node, cs, rules) = (name.clone(), CsId(servers::FIRST_CS + index as u32), config.switches.rules);
+    let start_server =
+        move |ctx| servers::start_chunk_server(ctx, cs, (index as u32, 0), &MDS, rules, &config, Incarnation::NONE);
+    let chunk_server = has_storage.then(|| add("cs", Role::Cs, config.sizes.ring, Box::new(start_server)));
+    let storage = has_storage
+        .then(|| add("client", Role::Client, 0, Box::new(move |ctx| start_client(ctx, &node, config.switches))));
+    // An evicted client exits, and is started again.
+    storage.into_iter().for_each(|slot| world.allow_exit(slot, Box::new(|why| why.contains("was fenced"))));
+    SimulatedNode { name, host, agent, storage, chunk_server, sockets, services: Vec::new(), generations: (0, 0) }
+}
+
+impl Hosts {
+    /// Starts the cluster on a reliable network, and creates the checked resources. No program is running yet.
+    fn new(seed: u64, switches: Switches, has_storage: bool, listen: Option<Sink>) -> Result<Hosts, String> {
+        let mut rng = Rng::new(seed);
+        let mut world = World::new(rng.next(), NetConfig::RELIABLE);
+        listen.into_iter().for_each(|sink| world.trace.listen(sink));
+        let config = ClusterConfig { switches, ..ClusterConfig::default() };
+        let chunk_log2 = config.sizes.chunk_log2;
+        let (norm, min) = if seed.is_multiple_of(4) { (2, 1) } else { (3, 2) };
+        let layout = Layout {
+            chunk_log2,
+            stripe_log2: chunk_log2,
+            norm,
+            min,
+            durability: Durability::Sync,
+            ..Layout::default()
+        };
+        let state = servers::initial_state(layout, NODES as u32, &config);
+        let add_mds = |id: MdsId| {
+            let (host, state) = (world.add_host(), state.clone());
+            let start = move |ctx| servers::start_metadata_server(ctx, id, &MDS, &state, &config, Rc::default());
+            world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 0, Box::new(start))
+        };
+        let mds = MDS.map(add_mds).to_vec();
+        let nodes = (0..NODES).map(|index| add_node(&mut world, index, config, has_storage)).collect();
+        let host = world.add_host();
+        let start = |ctx: StartContext| Ok(Box::new(Operator::new(ctx.incarnation, MDS.to_vec())) as Box<dyn Actor>);
+        let operator = world.add_slot("operator", Role::Client, host, 0, Box::new(start));
+        let auditor =
+            world.add_slot("auditor", Role::Client, host, 0, Box::new(move |ctx| start_client(ctx, "", switches)));
+        world.all_slots().into_iter().for_each(|slot| world.start_later(slot, MS));
+        world.mark(TICK, 0);
+        let (checkers, storage) = Default::default();
+        let mut hosts = Hosts {
+            world,
+            rng,
+            mds,
+            nodes,
+            operator,
+            auditor,
+            checkers,
+            storage,
+            last_pid: 0,
+            is_ending: false,
+            applied: 0,
+        };
+        hosts.add_service(0, |_| Box::new(lock_user::Anchor::default()));
+        hosts.run_until("the resources to be created", 10 * S, |h| h.unfinished().is_none())?;
+        hosts.nodes[0].programs().for_each(|anchor| anchor.stage = Stage::Exited);
+        hosts.run_programs()?;
+        hosts.nodes[0].services.clear();
+        // Writes fail until the chunk servers have registered.
+        hosts.run_for(S)?;
+        Ok(hosts)
+    }
+
+    fn add_service(&mut self, node: usize, start: BehaviorFactory) {
+        self.nodes[node].services.push(Service { start, program: None });
+    }
+
+    /// Gives every node two lock users, two group users, and last a disk user if it has storage.
+    fn add_random_services(&mut self) {
+        for node in 0..NODES {
+            (0..2).for_each(|_| self.add_service(node, |_| Box::new(lock_user::LockUser::default())));
+            self.add_service(node, |rng| Box::new(group_user::GroupUser::new(0, rng.percent(80), 2)));
+            self.add_service(node, |rng| Box::new(group_user::GroupUser::new(rng.below(2) as usize, true, 1)));
+            if self.nodes[node].storage.is_some() {
+                self.add_service(node, |_| Box::new(disk_user::DiskUser::default()));
+            }
+        }
+    }
+
+    fn run_programs(&mut self) -> Result<(), String> {
+        let Hosts { world, rng, checkers, storage, last_pid, .. } = self;
+        checkers.leases.now = world.now();
+        let mut env = Environment { world, checkers, storage, rng, last_pid, is_ending: self.is_ending };
+        self.nodes.iter_mut().try_for_each(|node| node.run(&mut env))
+    }
+
+    /// Processes one event. Returns true if it was a tick.
+    fn step(&mut self) -> Result<bool, String> {
+        let is_tick = self.world.step().is_some();
+        if is_tick {
+            self.world.mark(self.world.now() + TICK, 0);
+        }
+        for done in self.world.take_finished() {
+            self.check_io(done.ticket, &done.answer)?;
+            let program = self.nodes.iter_mut().flat_map(SimulatedNode::programs).find(|p| p.io == Some(done.ticket));
+            program.into_iter().for_each(|program| program.io_result = Some(done.answer.clone()));
+        }
+        if is_tick || self.nodes.iter().any(|node| !node.sockets.borrow().to_programs.is_empty()) {
+            self.run_programs()?;
+        }
+        self.world.violations().first().map_or(Ok(is_tick), |violation| Err(violation.clone()))
+    }
+
+    fn run_for(&mut self, time: u64) -> Result<(), String> {
+        let end = self.world.now() + time;
+        self.run_until("time to pass", time + S, |hosts| hosts.world.now() >= end)
+    }
+
+    /// Runs until `done` holds at a tick. `what` describes it in the error after `limit`.
+    fn run_until(&mut self, what: &str, limit: u64, mut done: impl FnMut(&mut Hosts) -> bool) -> Result<(), String> {
+        let end = self.world.now() + limit;
+        while !(self.step()? && done(self)) {
+            if self.world.now() > end {
+                return Err(format!("timed out after {} ms waiting for {what}", limit / MS));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the newest replicated state, unless all servers that had it are down.
+    fn state(&mut self) -> Option<&State> {
+        let applied = |slot: &SlotId| self.world.node::<MetaActor>(*slot).map(|mds| (mds.0.applied(), *slot));
+        let (applied, slot) =
+            self.mds.iter().filter_map(applied).max().filter(|(applied, _)| *applied >= self.applied)?;
+        self.applied = applied;
+        self.world.node::<MetaActor>(slot).map(|mds| mds.0.state())
+    }
+
+    fn node_row(&mut self, node: usize) -> Option<Node> {
+        let name = self.nodes[node].name.clone();
+        self.state()?.coordination().nodes.by_name(&name).map(|(_, row)| row.clone())
+    }
+
+    fn is_in_state(&mut self, node: usize, state: NodeState) -> bool {
+        self.node_row(node).is_some_and(|row| row.state == state)
+    }
+
+    fn leader(&mut self) -> Option<SlotId> {
+        self.mds.iter().copied().find(|slot| self.world.node::<MetaActor>(*slot).is_some_and(|mds| mds.0.is_leader()))
+    }
+
+    fn command(&mut self, query: Query) {
+        self.world.note(|| format!("OPERATOR {query:?}"));
+        self.world
+            .node::<Operator>(self.operator)
+            .into_iter()
+            .for_each(|operator| operator.query = Some(query.clone()));
+        self.world.wake(self.operator);
+    }
+
+    fn fence(&mut self, node: usize) {
+        self.command(Query::Fence { node: self.nodes[node].name.clone(), is_powered_off: false });
+    }
+
+    fn unfence(&mut self, node: usize) {
+        self.command(Query::Unfence { node: self.nodes[node].name.clone() });
+    }
+
+    fn set_failover_budget(&mut self, ms: u64) {
+        self.world.submit(self.auditor, self.storage.new_ticket(), AppOp::Admin(AdminOp::SetFailoverBudget(ms)));
+    }
+
+    /// Cuts `side` off from all other processes until the global time `until`.
+    fn isolate(&mut self, side: &[SlotId], until: u64) {
+        for other in self.world.all_slots().into_iter().filter(|slot| !side.contains(slot)) {
+            for slot in side {
+                self.world.network.cut(*slot, other, until);
+                self.world.network.cut(other, *slot, until);
+            }
+        }
+    }
+
+    /// Describes a program that is not idle, or a group that has not settled.
+    fn unfinished(&self) -> Option<String> {
+        let services = self.nodes.iter().flat_map(|node| node.services.iter().map(move |service| (node, service)));
+        let of_program = |(node, service): (&SimulatedNode, &Service)| match &service.program {
+            Some(program) => {
+                program.unfinished().map(|what| format!("program {} on {}: {what}", program.pid, node.name))
+            }
+            None => Some(format!("a program on {} is not running", node.name)),
+        };
+        let groups = self.checkers.groups.iter().filter_map(|group| group.check_settled().err());
+        let all: Vec<String> = services.filter_map(of_program).chain(groups).collect();
+        (!all.is_empty()).then(|| all.join("\n"))
+    }
+
+    /// Ends all faults, waits until every wait has ended, and checks the final state.
+    fn finish(&mut self) -> Result<(), String> {
+        self.world.note(|| "FAULTS ENDED".into());
+        self.world.clear_faults();
+        self.nodes.iter_mut().flat_map(SimulatedNode::programs).for_each(|program| program.paused_until = 0);
+        self.world.node::<Operator>(self.operator).into_iter().for_each(|operator| operator.query = None);
+        self.run_for(S)?;
+        self.is_ending = true;
+        let end = self.world.now() + ENDING_LIMIT;
+        while let Some(what) = self.unfinished().or_else(|| self.leftover()) {
+            if self.world.now() > end {
+                return Err(format!("stall: a wait did not end after the last fault\n{what}"));
+            }
+            let is_fenced = |row: Node| row.is_fenced_by_operator && row.state == NodeState::Fenced;
+            (0..NODES)
+                .find(|node| self.node_row(*node).is_some_and(is_fenced))
+                .into_iter()
+                .for_each(|node| self.unfence(node));
+            // An agent that was stopping when the faults ended exits later.
+            self.world.clear_faults();
+            self.run_for(100 * MS)?;
+        }
+        (0..NODES).for_each(|node| self.audit(node));
+        self.run_until("the reads of the nodes' files", ENDING_LIMIT, |hosts| hosts.storage.audits.is_empty())?;
+        self.check_states()
+    }
+
+    /// Describes what the replicated state holds beyond the resources' null locks, or a node that is not online.
+    fn leftover(&mut self) -> Option<String> {
+        let Some(state) = self.state().map(State::coordination) else {
+            return Some("no server has the newest state".into());
+        };
+        let mut nodes = state.nodes.iter();
+        nodes
+            .find(|(host, node)| !node.is_online() || state.dlm.locks_on(*host) > 0)
+            .map(|(_, node)| format!("{node:?}"))
+    }
+
+    fn check_states(&mut self) -> Result<(), String> {
+        let mut hashes = std::collections::BTreeMap::new();
+        for slot in &self.mds {
+            let Some(state) = self.world.node::<MetaActor>(*slot).map(|mds| mds.0.state()) else { continue };
+            state.check()?;
+            if *hashes.entry(state.position().index).or_insert(state.hash()) != state.hash() {
+                return Err("two metadata servers have different states at the same index".into());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! The random faults of nodes and metadata servers.
+
+use super::program::Stage;
+use super::{Hosts, NODES};
+use crate::actor::SlotId;
+use crate::disks::Tear;
+use crate::faults::Fault;
+use crate::world::{MS, S};
+
+/// The targets and the duration of a fault.
+#[derive(Debug)]
+pub struct Draw {
+    node: usize,
+    /// The leader, more often than not.
+    mds: SlotId,
+    span: u64,
+    until: u64,
+}
+
+impl Draw {
+    pub fn new(hosts: &mut Hosts) -> Draw {
+        let any = hosts.mds[hosts.rng.below(hosts.mds.len() as u64) as usize];
+        let mds = hosts.leader().filter(|_| hosts.rng.percent(60)).unwrap_or(any);
+        // Half of the faults last about as long as a lease, or longer.
+        let span =
+            if hosts.rng.percent(50) { hosts.rng.range(1500 * MS, 8 * S) } else { 20 * MS + hosts.rng.skewed(2 * S) };
+        Draw { node: hosts.rng.below(NODES as u64) as usize, mds, span, until: hosts.world.now() + span }
+    }
+}
+
+type Inject = fn(&mut Hosts, &Draw);
+
+/// Each fault with its kind, its name and its weight.
+pub const FAULTS: &[(Fault, &str, u64, Inject)] = &[
+    (Fault::Kill, "kill a metadata server", 8, |h, d| restart(h, d.mds, d.span)),
+    (Fault::KillMany, "kill all metadata servers", 1, |h, d| {
+        h.mds.clone().into_iter().for_each(|s| restart(h, s, d.span / 2))
+    }),
+    (Fault::Stop, "stop a metadata server", 3, |h, d| stop(h, d.mds)),
+    (Fault::FreezeServer, "freeze a metadata server", 5, |h, d| h.world.freeze(d.mds, d.span)),
+    (Fault::Power, "power off a metadata server", 3, |h, d| power_cycle(h, d.mds, d.span)),
+    (Fault::SlowDisk, "slow down a log", 2, |h, d| h.world.slow_disk(d.mds, 60, d.span)),
+    (Fault::Isolate, "isolate a metadata server", 4, |h, d| h.isolate(&[d.mds], d.until)),
+    (Fault::Split, "isolate a node with a metadata server", 5, |h, d| {
+        h.isolate(&[h.nodes[d.node].slots(), vec![d.mds]].concat(), d.until)
+    }),
+    (Fault::Isolate, "isolate a node", 8, |h, d| h.isolate(&h.nodes[d.node].slots(), d.until)),
+    (Fault::CutLink, "isolate an agent", 5, |h, d| h.isolate(&[h.nodes[d.node].agent], d.until)),
+    (Fault::CutOneWay, "drop an agent's messages", 3, |h, d| {
+        h.world.network.cut(h.nodes[d.node].agent, d.mds, d.until)
+    }),
+    (Fault::CutOneWay, "drop the replies to an agent", 3, |h, d| {
+        h.world.network.cut(d.mds, h.nodes[d.node].agent, d.until)
+    }),
+    (Fault::Loss, "drop frames", 4, |h, d| h.world.network.burst(h.rng.range(10_000, 400_000) as u32, d.until)),
+    (Fault::Reset, "reset an agent's connection", 4, |h, d| h.world.reset(d.mds, h.nodes[d.node].agent)),
+    (Fault::KillClient, "kill an agent", 8, |h, d| restart(h, h.nodes[d.node].agent, d.span)),
+    (Fault::Stop, "stop an agent", 4, |h, d| stop(h, h.nodes[d.node].agent)),
+    (Fault::FreezeClient, "freeze an agent", 4, |h, d| h.world.freeze(h.nodes[d.node].agent, d.span)),
+    (Fault::FreezeClient, "freeze a node", 8, freeze_node),
+    (Fault::Power, "power off a node", 6, power_cycle_node),
+    (Fault::FreezeClient, "freeze a storage client", 3, |h, d| {
+        h.nodes[d.node].storage.into_iter().for_each(|s| h.world.freeze(s, d.span))
+    }),
+    (Fault::Kill, "kill a chunk server", 3, |h, d| {
+        h.nodes[d.node].chunk_server.into_iter().for_each(|s| restart(h, s, d.span))
+    }),
+    (Fault::KillClient, "kill a program", 8, kill_program),
+    (Fault::FreezeClient, "freeze a program", 3, freeze_program),
+    (Fault::Reset, "evict a program", 3, evict_program),
+    (Fault::Release, "fence a node", 5, |h, d| h.fence(d.node)),
+    (Fault::Release, "unfence a node", 12, unfence),
+    (Fault::Release, "change the failover budget", 4, change_budget),
+];
+
+fn restart(hosts: &mut Hosts, slot: SlotId, after: u64) {
+    hosts.world.kill(slot);
+    hosts.world.start_later(slot, after);
+}
+
+fn stop(hosts: &mut Hosts, slot: SlotId) {
+    hosts.world.stop(slot);
+    // A start does nothing while the process is still stopping.
+    [S, 6 * S].into_iter().for_each(|after| hosts.world.start_later(slot, after));
+}
+
+fn power_cycle(hosts: &mut Hosts, slot: SlotId, span: u64) {
+    let host = hosts.world.slot(slot).host;
+    hosts.world.power_off(host, Tear::Sectors(50));
+    hosts.world.power_on_later(host, span.max(100 * MS));
+}
+
+fn power_cycle_node(hosts: &mut Hosts, draw: &Draw) {
+    hosts.storage.power_losses[draw.node] = Some(hosts.world.now());
+    power_cycle(hosts, hosts.nodes[draw.node].agent, draw.span);
+}
+
+fn freeze_node(hosts: &mut Hosts, draw: &Draw) {
+    let node = &mut hosts.nodes[draw.node];
+    node.slots().into_iter().for_each(|slot| hosts.world.freeze(slot, draw.span));
+    node.programs().for_each(|program| program.paused_until = draw.until);
+}
+
+pub fn kill_program(hosts: &mut Hosts, draw: &Draw) {
+    let may_exit =
+        |program: &&mut super::program::Program| program.stage == Stage::Running && program.behavior.may_exit();
+    let programs = hosts.nodes[draw.node].programs().filter(may_exit);
+    programs.filter(|_| hosts.rng.percent(40)).for_each(|program| program.stage = Stage::Stopping);
+}
+
+fn freeze_program(hosts: &mut Hosts, draw: &Draw) {
+    hosts.nodes[draw.node]
+        .programs()
+        .filter(|_| hosts.rng.percent(30))
+        .for_each(|program| program.paused_until = draw.until);
+}
+
+/// Spares the disk user, because an eviction does not fence storage.
+pub fn evict_program(hosts: &mut Hosts, draw: &Draw) {
+    hosts.nodes[draw.node].evict(hosts.rng.below(4) as usize, &mut hosts.world);
+}
+
+fn unfence(hosts: &mut Hosts, _: &Draw) {
+    let fenced = (0..NODES).find(|node| hosts.node_row(*node).is_some_and(|row| row.is_fenced_by_operator));
+    fenced.into_iter().for_each(|node| hosts.unfence(node));
+}
+
+fn change_budget(hosts: &mut Hosts, _: &Draw) {
+    let budget = hosts.rng.range(3, 9) * 1000;
+    hosts.set_failover_budget(budget);
+}
