@@ -169,6 +169,7 @@ pub struct MetaServer {
     addresses: addresses::Addresses,
     member_reports: admin::MemberReports,
     volume_events: volumes::EventBudget,
+    origins: nodes::sessions::Origins,
     reports: integrity::Reports,
     digests: divergence::Digests,
     monitor: monitor::Monitor,
@@ -211,6 +212,7 @@ impl MetaServer {
             addresses: addresses::Addresses::new(cfg.id, &options.addresses),
             member_reports: admin::MemberReports::default(),
             volume_events: volumes::EventBudget::default(),
+            origins: nodes::sessions::Origins::default(),
             cfg,
             options,
             now,
@@ -403,6 +405,7 @@ impl MetaServer {
                 }
             }
             NodeId::Client(i) => {
+                self.origins.forget(i);
                 self.leader.iter_mut().for_each(|l| l.coordinator.disconnected(&self.state, i));
                 if let Some(l) = &mut self.leader
                     && let Some(s) = l.nodes.get(&i)

@@ -35,7 +35,6 @@ pub(crate) struct Coordinator {
     liveness: Liveness,
     streams: Streams,
     admission: Admission,
-    origins: sessions::Origins,
     /// Messages whose reply is valid only if this server was still the leader when they arrived, oldest first.
     unconfirmed: VecDeque<(Nanos, Incarnation, CoordinationMsg)>,
     next_confirmation: Nanos,
@@ -48,7 +47,6 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     /// Handles a client's broken connection.
     pub fn disconnected(&mut self, state: &State, client: Incarnation) {
-        self.origins.forget(client);
         for (host, _) in state.coordination().nodes.iter().filter(|(_, node)| node.agent == client) {
             self.liveness.disconnected(host);
             self.streams.forget_positions(host);
@@ -83,14 +81,9 @@ fn current_node(m: &MetaServer, client: Incarnation, host: HostId, epoch: Epoch,
 }
 
 pub(crate) fn handle(m: &mut MetaServer, client: Incarnation, message: CoordinationMsg, fx: &mut Effects) {
-    let Some(leader) = &mut m.leader else {
-        if !matches!(message, CoordinationMsg::Origin(_)) {
-            send(client, CoordinationMsg::NotLeader { mds: m.peers() }, fx);
-        }
-        return;
-    };
     match message {
-        CoordinationMsg::Origin(origin) => return leader.coordinator.origins.insert(client, origin),
+        CoordinationMsg::Origin(origin) => return m.origins.insert(client, origin),
+        _ if m.leader.is_none() => return send(client, CoordinationMsg::NotLeader { mds: m.peers() }, fx),
         CoordinationMsg::Batch(batch) => return receive_batch(m, client, batch, fx),
         CoordinationMsg::Leave { host, epoch } => {
             if let Some(node) = current_node(m, client, host, epoch, fx) {

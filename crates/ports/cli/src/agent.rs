@@ -77,6 +77,10 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
         tracing::warn!("this host does not have the address {address}; other nodes cannot reach its groups there");
     }
     let (_socket, listener) = listen(cluster, &name)?;
+    // Mounts may start as soon as the agent is ready. A mistyped cluster must not become known to this host, though.
+    if connect::cluster::config_dirs().iter().any(|dir| dir.join("clusters").join(cluster).is_dir()) {
+        store_name(cluster, &name);
+    }
     notify::ready(&format!("node {name} is looking for cluster {cluster}"));
     let incarnation = keys::client_id(cluster)?;
     let Some(found) = find_cluster(at, incarnation, &stop)? else { return Ok(()) };
@@ -158,15 +162,20 @@ fn find_cluster(at: &ClusterSpec, incarnation: Incarnation, stop: &SignalFlag) -
     Ok(None)
 }
 
-fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) -> Result<NodeIdentity> {
-    let stored = node::stored_name(cluster);
-    if stored.is_none()
-        && let Err(e) = node::store_name(cluster, &name)
+/// Stores the name of the host's first node.
+fn store_name(cluster: &str, name: &str) {
+    if node::stored_name(cluster).is_none()
+        && let Err(e) = node::store_name(cluster, name)
     {
         tracing::warn!("the node's name is not stored, and will follow the host name: {e:#}");
     }
+}
+
+fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) -> Result<NodeIdentity> {
+    store_name(cluster, &name);
     // A further node on the same machine must not fence the sessions of the first.
-    let host_name = if stored.is_none_or(|stored| stored == name) { connect::host_name() } else { String::new() };
+    let is_first = node::stored_name(cluster).is_none_or(|stored| stored == name);
+    let host_name = if is_first { connect::host_name() } else { String::new() };
     let routed = found.all_peer_addresses().into_iter().filter(|_| given.is_empty()).filter_map(local_address);
     let mut addresses: Vec<IpAddr> = Vec::new();
     for address in given.iter().copied().chain(routed) {

@@ -12,9 +12,9 @@ use wire::share::Sharing;
 /// The interval between checks for sessions whose host is not recorded.
 const CHECK_INTERVAL: Nanos = Nanos::from_secs(1);
 
-/// What the connected clients have reported.
+/// What the connected clients have reported. Every server records it, because it may be the leader when the attach arrives.
 #[derive(Debug, Default)]
-pub(super) struct Origins {
+pub(crate) struct Origins {
     reported: BTreeMap<Incarnation, Origin>,
     next_check: Nanos,
 }
@@ -52,7 +52,7 @@ pub(crate) fn open_command(
     if m.state.feature_level() < COORDINATION_LEVEL {
         return Some(Command::OpenSession { incarnation, may_cache, time });
     }
-    let origin = m.leader.as_ref()?.coordinator.origins.of(incarnation, description, sharing);
+    let origin = m.origins.of(incarnation, description, sharing);
     if let Some(denial) = m.state.coordination().denial(incarnation, &origin) {
         super::send(incarnation, CoordinationMsg::SessionDenied(denial), fx);
         return None;
@@ -62,12 +62,12 @@ pub(crate) fn open_command(
 
 /// Records the hosts of the sessions that were opened before the feature level was raised.
 pub(super) fn record_missing_origins(m: &mut MetaServer) {
-    let Some(l) = m.leader.as_mut().filter(|l| m.now >= l.coordinator.origins.next_check) else { return };
-    l.coordinator.origins.next_check = m.now + CHECK_INTERVAL;
+    let Some(l) = m.leader.as_ref().filter(|_| m.now >= m.origins.next_check) else { return };
+    m.origins.next_check = m.now + CHECK_INTERVAL;
     let missing = l.attached.iter().filter(|(session, _)| m.state.coordination().origins.get(**session).is_none());
     let record = |(session, a): (_, &crate::leader::Attached)| Command::SetOrigin {
         session,
-        origin: l.coordinator.origins.of(a.incarnation, &a.description, a.sharing),
+        origin: m.origins.of(a.incarnation, &a.description, a.sharing),
     };
     for command in missing.map(|(session, a)| record((*session, a))).collect::<Vec<_>>() {
         m.propose(&command, OnApply::Nothing);
