@@ -32,11 +32,12 @@ pub fn ready(status: &str) {
 }
 /// Updates the line that `systemctl status` shows.
 pub fn status(status: &str) {
-    notify_systemd(&[NotifyState::Status(status)]);
+    // start-stop-daemon(8) removes its socket once the process is ready.
+    let _ = sd_notify::notify(&[NotifyState::Status(status)]);
 }
 /// Reports that the server has begun to shut down.
 pub fn stopping() {
-    notify_systemd(&[NotifyState::Stopping]);
+    let _ = sd_notify::notify(&[NotifyState::Stopping]);
 }
 fn notify_systemd(what: &[NotifyState<'_>]) {
     // This is a no-op without systemd. If a notification is lost, systemd reports that itself.
