@@ -285,17 +285,20 @@ fn another_thread_wakes_and_stops() {
     it.turn(Some(Duration::ZERO)).unwrap();
     let stop = it.stop_handle();
     let start = Instant::now();
+    let (checked, may_stop) = std::sync::mpsc::channel();
     let thread = std::thread::spawn({
         let stop = stop.clone();
         move || {
             std::thread::sleep(Duration::from_millis(30));
             stop.wake();
+            may_stop.recv().unwrap();
             std::thread::sleep(Duration::from_millis(30));
             stop.stop();
         }
     });
     it.turn(Some(Duration::from_secs(20))).unwrap();
     assert!(!stop.is_set());
+    checked.send(()).unwrap();
     it.run().unwrap();
     assert!(stop.is_set() && start.elapsed() < Duration::from_secs(10));
     thread.join().unwrap();
