@@ -3,7 +3,7 @@
 use crate::cluster::ClusterSpec;
 use crate::observe::{Observer, Ports};
 use crate::probe::{ClusterInfo, ProbeIdentity};
-use crate::{daemon, find, keys, known, logging, notify};
+use crate::{daemon, find, keys, known, logging, make, notify};
 use agent::{Agent, AgentConfig, AgentRules};
 use agentd::Server;
 use anyhow::{Context, Result, bail, ensure};
@@ -11,7 +11,7 @@ use connect::node::{self, SocketPath};
 use gateway::Listener;
 use host::node::Effects;
 use net::{Loop, LoopConfig, SignalFlag};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -176,18 +176,15 @@ fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) 
     // A further node on the same machine must not fence the sessions of the first.
     let is_first = node::stored_name(cluster).is_none_or(|stored| stored == name);
     let host_name = if is_first { connect::host_name() } else { String::new() };
-    let routed = found.all_peer_addresses().into_iter().filter(|_| given.is_empty()).filter_map(local_address);
+    let routed = found
+        .all_peer_addresses()
+        .into_iter()
+        .filter(|_| given.is_empty())
+        .filter_map(|server| make::own_address(server).ok());
     let mut addresses: Vec<IpAddr> = Vec::new();
     for address in given.iter().copied().chain(routed) {
         addresses.extend((!addresses.contains(&address) && addresses.len() < ADDRESSES_MAX).then_some(address));
     }
     ensure!(!addresses.is_empty(), "cannot tell this host's address; give it with -a");
     Ok(NodeIdentity { name, host_name, addresses, boot: node::boot_id().unwrap_or(BootId::UNKNOWN) })
-}
-
-/// Returns the address from which this host reaches `server`. Nothing is sent.
-fn local_address(server: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(server).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
 }

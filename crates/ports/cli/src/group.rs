@@ -151,10 +151,7 @@ fn list(at: &ClusterSpec, as_json: bool) -> Result<()> {
         println!("There are no service groups.");
     } else {
         let columns = &["NAME", "PORT", "STATE", "MEMBERS", "OPTIONS", "ACTIVE"];
-        Table { columns, rows: groups.iter().map(row).collect() }
-            .lines("  ")
-            .iter()
-            .for_each(|line| println!("{line}"));
+        Table { columns, rows: groups.iter().map(row).collect() }.print();
     }
     Ok(())
 }
@@ -174,7 +171,7 @@ fn members(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
             vec![Cell::text(&member.node), pid, Cell::text(name_of(state)), Cell::text(role.unwrap_or_default())]
         };
         let table = Table { columns: &["NODE", "PID", "STATE", "ROLE"], rows: members_of(&group).map(row).collect() };
-        table.lines("  ").iter().for_each(|line| println!("{line}"));
+        table.print();
     }
     Ok(())
 }

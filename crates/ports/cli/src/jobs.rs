@@ -87,7 +87,7 @@ pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {
             if r.counting { "The leader is still counting pending work." } else { "No jobs have pending work." }
         );
     } else {
-        table(&r.jobs).lines("  ").iter().for_each(|l| println!("{l}"));
+        table(&r.jobs).print();
         if let Some(rate) = r.allowance {
             println!("\nClients are active, so replication is limited to {}/s.", units::bytes(rate));
         }

@@ -93,10 +93,7 @@ fn list(at: &ClusterSpec, as_json: bool) -> Result<()> {
         println!("There are no lockspaces.");
     } else {
         let columns = &["NAME", "VALUE_BYTES", "PROGRAMS", "RESOURCES", "LOCKS", "WAITING"];
-        Table { columns, rows: spaces.iter().map(row).collect() }
-            .lines("  ")
-            .iter()
-            .for_each(|line| println!("{line}"));
+        Table { columns, rows: spaces.iter().map(row).collect() }.print();
     }
     Ok(())
 }

@@ -176,7 +176,7 @@ pub fn showmapped(a: &Showmapped) -> Result<()> {
         [describe(m).text.as_str(), &m.cluster, &m.volume, &size, access, driver, &state].map(Cell::text).to_vec()
     };
     let columns = &["DEVICE", "CLUSTER", "VOLUME", "SIZE", "ACCESS", "DRIVER", "STATE"];
-    Table { columns, rows: mappings.iter().map(row).collect() }.lines("  ").iter().for_each(|line| println!("{line}"));
+    Table { columns, rows: mappings.iter().map(row).collect() }.print();
     for mapping in &mappings {
         mapping.state.advice().iter().for_each(|advice| println!("Volume `{}`: {advice}.", mapping.volume));
     }

@@ -79,6 +79,10 @@ impl Table {
     pub fn is_right_aligned(&self, column: usize) -> bool {
         self.rows.first().is_none_or(|r| !r[column].is_text())
     }
+    /// Prints the header and the rows, two spaces apart.
+    pub fn print(&self) {
+        self.lines("  ").iter().for_each(|line| println!("{line}"));
+    }
     /// Renders the header and the rows, with `gap` between columns.
     pub fn lines(&self, gap: &str) -> Vec<String> {
         let widths: Vec<usize> = (0..self.columns.len())

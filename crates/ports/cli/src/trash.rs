@@ -73,7 +73,7 @@ pub fn trash(a: &Trash) -> Result<()> {
             numbers.into_iter().chain([Cell::text(units::time(c.mtime))]).collect()
         });
         let table = Table { columns: &["INODE", "CHUNK", "BYTES", "FILE_END", "REMOVED"], rows: rows.collect() };
-        table.lines("  ").iter().for_each(|l| println!("{l}"));
+        table.print();
     }
     Ok(())
 }

@@ -95,7 +95,7 @@ pub fn list(o: &Overview, as_json: bool) {
     } else if o.nodes.is_empty() {
         return println!("There are no nodes. Start `pstorage agent` on each host.");
     }
-    table(o).lines("  ").iter().for_each(|line| println!("{line}"));
+    table(o).print();
     for (node, delay) in o.nodes.iter().filter_map(|node| Some((node, node.fence_delay.as_ref()?))) {
         println!("The fence of {} is waiting, because {}.", node.name, explain(delay));
     }

@@ -62,6 +62,6 @@ pub fn list_services(a: &ListServices) -> Result<()> {
         ]
     };
     let t = Table { columns: COLUMNS, rows: found.iter().map(row).collect() };
-    t.lines("  ").iter().for_each(|line| println!("{line}"));
+    t.print();
     Ok(())
 }

@@ -84,7 +84,7 @@ pub fn list(at: &ClusterSpec, as_json: bool) -> Result<()> {
         for (row, usage) in table.rows.iter_mut().zip(usages) {
             row.insert(2, Cell::number(used(usage), usage.bytes as f64));
         }
-        table.lines("  ").iter().for_each(|line| println!("{line}"));
+        table.print();
     }
     Ok(())
 }
