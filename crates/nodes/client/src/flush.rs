@@ -99,8 +99,8 @@ impl Client {
     pub fn flush_every(&mut self, interval: Nanos) {
         self.periodic_flush = Some(Periodic { interval, due: self.now + interval });
     }
-    /// Flushes a file before returning its write lease. If this process then dies, the next holder's flush has nothing of
-    /// this one's left to cover.
+    /// Flushes a file before returning its write lease, and a write through a write proxy before it completes. The flush of
+    /// another client that has a lease then has nothing of this one's left to cover.
     pub fn flush_before_returning_leases(&mut self) {
         self.flushes_before_return = true;
     }

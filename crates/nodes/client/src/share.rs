@@ -365,7 +365,10 @@ impl Client {
                 note_proxied_write(self.file(m.ino), end, location);
                 self.unsynced.insert(m.ino);
                 self.set_append_offset(part.ticket, at);
-                self.op_part_done(part.ticket, None);
+                match self.flushes_before_return {
+                    true => self.start_stage_flush(part.ticket, m.ino),
+                    false => self.op_part_done(part.ticket, None),
+                }
             }
             (ShareReply::Mismatch { at }, ShareOp::CompareWrite { .. }) => {
                 self.complete_op(part.ticket, Ok(ClientAnswer::Differs(at)));

@@ -30,8 +30,8 @@ pub struct Counters {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// Precedes the first flush. A guest that reconnects after a crash of its gateway expects the flush to cover what the old
-    /// process acknowledged, and taking the lease from that process makes those writes durable.
+    /// Precedes a flush. A guest with several paths, or one that has reconnected, expects the flush to cover what other
+    /// gateways have acknowledged. Taking the lease from them makes those writes durable.
     TakingLease,
     First,
     /// An earlier attempt ended with the lease, and may or may not have been applied.
@@ -65,7 +65,6 @@ pub(crate) struct Requests {
     order: RangeOrder,
     /// Free to start once the volume is attached.
     runnable: VecDeque<u64>,
-    has_had_lease: bool,
     counters: Counters,
     last_logged: Option<Error>,
 }
@@ -82,7 +81,6 @@ impl Requests {
             throttled_until: Nanos::NEVER,
             order: RangeOrder::default(),
             runnable: VecDeque::new(),
-            has_had_lease: false,
             counters: Counters::default(),
             last_logged: None,
         }
@@ -105,7 +103,7 @@ impl Requests {
 
     pub fn push(&mut self, tag: Tag, handle: Handle, request: Request, out: &mut Outbox) {
         let id = out.unique();
-        let stage = if request == Request::Flush && !self.has_had_lease { Stage::TakingLease } else { Stage::First };
+        let stage = if request == Request::Flush { Stage::TakingLease } else { Stage::First };
         self.pending.insert(id, Pending { tag, handle, request, stage });
         self.arrived.push_back(id);
     }
@@ -206,7 +204,7 @@ impl Requests {
             }
             (Err(error), ..) => Err(convert(error)),
             (Ok(_), Stage::TakingLease, _) => {
-                (pending.stage, self.has_had_lease) = (Stage::First, true);
+                pending.stage = Stage::First;
                 return self.runnable.push_back(id);
             }
             (Ok(ClientAnswer::Differs(at)), Stage::Repeated, _) => {
