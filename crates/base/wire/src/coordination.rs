@@ -11,6 +11,7 @@ mod timing;
 
 pub use timing::Timing;
 
+use crate::hello::Features;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 use groups::{GroupEvent, GroupOp};
@@ -331,7 +332,7 @@ pub enum SessionDenial {
     Failed(String),
 }
 
-/// These messages belong to [`Features::COORDINATION`](crate::hello::Features::COORDINATION).
+/// These messages belong to [`Features::COORDINATION`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CoordinationMsg {
     /// Storage client → leader, before each `Attach`.
@@ -384,4 +385,14 @@ pub enum CoordinationMsg {
     },
     Query(query::Query),
     Answer(query::Answer),
+}
+
+impl CoordinationMsg {
+    pub(crate) fn required_features(&self) -> Features {
+        match self {
+            CoordinationMsg::Query(query) => query.required_features(),
+            CoordinationMsg::Answer(query::Answer::Version(_)) => Features::SERVICES,
+            _ => Features::COORDINATION,
+        }
+    }
 }

@@ -185,6 +185,10 @@ kinds! {
     Target = "iscsi-target", Clnt, Info;
     /// A gateway that serves volumes started or stopped.
     Gateway = "gateway", Clnt, Info;
+    /// A gateway could not start, gave up its session, or was fenced by the other gateways of a LUN.
+    GatewayFailed = "gateway-failed", Clnt, Warn;
+    /// An initiator preempted or cleared the registrations of a LUN, or another path became the optimised one.
+    Lun = "iscsi-lun", Clnt, Info;
     /// A node joined or left the cluster, or was unfenced or removed.
     Node = "node", Clnt, Info;
     /// The lease of a node expired.

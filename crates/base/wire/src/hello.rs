@@ -78,6 +78,8 @@ impl Features {
     pub const ENDED_SESSIONS: Features = Features(1 << 14);
     /// The messages of [`crate::coordination`].
     pub const COORDINATION: Features = Features(1 << 12);
+    /// Fences of single clients, directory versions, and the events of LUNs with several gateways.
+    pub const SERVICES: Features = Features(1 << 15);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -90,6 +92,7 @@ impl Features {
         .union(Features::PATHS)
         .union(Features::ENDED_SESSIONS)
         .union(Features::COORDINATION)
+        .union(Features::SERVICES)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

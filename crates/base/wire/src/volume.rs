@@ -1,7 +1,8 @@
 //! Volumes: how they are stored as files, and the messages that list them. See `docs/internals/formats/volumes.md`.
 //!
-//! The messages need no session, and belong to [`Features::VOLUMES`](crate::hello::Features::VOLUMES).
+//! The messages need no session, and belong to [`Features::VOLUMES`].
 
+use crate::hello::Features;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, CsId, InodeId, Layout};
 
@@ -34,6 +35,15 @@ pub enum VolumeMsg {
     Usage(Vec<u64>),
     /// Client → leader: logs an event. There is no reply.
     Report(VolumeEvent),
+}
+
+impl VolumeMsg {
+    pub(crate) fn required_features(&self) -> Features {
+        match self {
+            VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Lun { .. }) => Features::SERVICES,
+            _ => Features::VOLUMES,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -71,4 +81,25 @@ pub enum VolumeEvent {
     TargetDeleted { target: String },
     GatewayStarted,
     GatewayStopped,
+    GatewayFailed { reason: String },
+    Lun { target: String, lun: u8, event: LunEvent },
+}
+
+/// A change of the state that the gateways of a LUN share. Ports are relative target port ids.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LunEvent {
+    /// `key` is that of the removed registrations, or 0 for all.
+    Preempted {
+        initiator: String,
+        key: u64,
+    },
+    Cleared {
+        initiator: String,
+    },
+    GatewayFenced {
+        port: u16,
+    },
+    PathOptimized {
+        port: u16,
+    },
 }

@@ -161,6 +161,7 @@ impl Agent {
                 self.programs.hello(program, version, refusal, self.obstacle.as_deref());
             }
             ToAgent::WatchLease => self.programs.watch_lease(program),
+            ToAgent::Evictable => self.programs.allow_eviction(program),
             ToAgent::Request { number, op } => {
                 if let Phase::Member(membership) = &mut self.phase
                     && let Some(request) = self.programs.request(program, number, op)
@@ -300,6 +301,10 @@ impl Agent {
             });
         }
         self.programs.serve(host, &self.config.identity.name, lease, now);
+        for pid in self.programs.evict_unresponsive(now) {
+            fx.log
+                .push(format!("process {pid} has not responded for a whole lease, and has lost its locks and groups"));
+        }
         for request in self.programs.due_exits(now) {
             membership.streams[request.op.lane()].push(request);
         }

@@ -42,6 +42,8 @@ pub struct Programs {
     /// The programs that wait for a lease later than `latest`.
     asleep: BTreeSet<ProgramId>,
     latest: Lease,
+    /// The programs that lose what they hold if they stop asking for leases.
+    evictable: BTreeSet<ProgramId>,
     /// Departed programs, by the time at which their locks may be released.
     exits: BTreeSet<(Nanos, ProgramId)>,
     output: Vec<(ProgramId, FromAgent)>,
@@ -103,6 +105,24 @@ impl Programs {
 
     pub fn watch_lease(&mut self, id: ProgramId) {
         self.to_serve.insert(id);
+    }
+
+    pub fn allow_eviction(&mut self, id: ProgramId) {
+        self.evictable.insert(id);
+    }
+
+    /// Ends the evictable programs whose last lease has expired and that have not asked for another. Returns their
+    /// process ids. Call it after [`Self::serve`].
+    pub fn evict_unresponsive(&mut self, now: Nanos) -> Vec<u32> {
+        self.evictable.retain(|id| self.all.get(id).is_some_and(|program| program.state == State::Active));
+        let programs = self.evictable.difference(&self.asleep).filter_map(|id| Some((*id, self.all.get(id)?)));
+        let lapsed: Vec<_> = programs.filter(|(_, p)| p.lease.expires <= now).map(|(id, p)| (id, p.pid)).collect();
+        for (id, _) in &lapsed {
+            let reason = "this process did not respond for a whole lease, and has lost its locks and groups";
+            self.output.push((*id, FromAgent::Closed(reason.into())));
+            self.remove(*id, now);
+        }
+        lapsed.into_iter().map(|(_, pid)| pid).collect()
     }
 
     /// Welcomes the waiting programs, and sends the lease to those that asked for a newer one.

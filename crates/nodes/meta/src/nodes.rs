@@ -127,7 +127,7 @@ pub(crate) fn serve_confirmed(m: &mut MetaServer, fx: &mut Effects) -> bool {
         match message {
             CoordinationMsg::Heartbeat { host, epoch, stamp, .. } => grant_lease(m, client, host, epoch, stamp, fx),
             CoordinationMsg::Join { identity, after, stamp } => join(m, client, identity, after, stamp, fx),
-            CoordinationMsg::Query(query) => send(client, CoordinationMsg::Answer(queries::answer(m, query)), fx),
+            CoordinationMsg::Query(query) => send(client, CoordinationMsg::Answer(queries::answer(m, query, fx)), fx),
             _ => {}
         }
     }

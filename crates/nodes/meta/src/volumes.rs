@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{FileKind, MetaOp, MetaOutcome};
-use wire::volume::{ATTACHED_BYTE, DIRECTORY, LIMITS_XATTR, VolumeEvent, VolumeMsg, VolumeSummary, VolumeUser};
+use wire::volume::{
+    ATTACHED_BYTE, DIRECTORY, LIMITS_XATTR, LunEvent, VolumeEvent, VolumeMsg, VolumeSummary, VolumeUser,
+};
 
 const VOLUMES_PER_PAGE: u32 = 1024;
 const CHUNKS_PER_PAGE: usize = 4096;
@@ -119,5 +121,14 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::TargetDeleted { target } => messages::target_deleted(text(target), client),
         VolumeEvent::GatewayStarted => messages::gateway_started(client),
         VolumeEvent::GatewayStopped => messages::gateway_stopped(client),
+        VolumeEvent::GatewayFailed { reason } => messages::gateway_failed(client, text(reason)),
+        VolumeEvent::Lun { target, lun, event } => match event {
+            LunEvent::Preempted { initiator, key } => {
+                messages::lun_preempted(text(target), lun, text(initiator), format_args!("{key:#x}"))
+            }
+            LunEvent::Cleared { initiator } => messages::lun_cleared(text(target), lun, text(initiator)),
+            LunEvent::GatewayFenced { port } => messages::lun_gateway_fenced(text(target), lun, port),
+            LunEvent::PathOptimized { port } => messages::lun_path_optimized(text(target), lun, port),
+        },
     }
 }

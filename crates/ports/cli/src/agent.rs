@@ -1,5 +1,7 @@
 //! `agent`: runs this host's agent.
 
+mod services;
+
 use crate::cluster::ClusterSpec;
 use crate::observe::{Observer, Ports};
 use crate::probe::{ClusterInfo, ProbeIdentity};
@@ -11,6 +13,7 @@ use connect::node::{self, SocketPath};
 use gateway::Listener;
 use host::node::Effects;
 use net::{Loop, LoopConfig, SignalFlag};
+use services::NodeServices;
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -85,6 +88,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let incarnation = keys::client_id(cluster)?;
     let Some(found) = find_cluster(at, incarnation, &stop)? else { return Ok(()) };
     let identity = identity(cluster, name, &a.address, &found)?;
+    let services = NodeServices::start(at, &identity.name)?;
     let mds = found.mds.iter().map(|(id, _)| *id).collect();
     let agent = Agent::new(AgentConfig { incarnation, identity, mds, rules: AgentRules::ALL }, host::clock::now());
     let mut config = LoopConfig::new(Hello::new(found.cluster, cluster, NodeId::Client(incarnation), incarnation));
@@ -119,6 +123,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
             ),
             None if stop.is_set() && !agent.is_stopping() => {
                 notify::stopping();
+                services.stop();
                 agent.stop(now);
                 server.event_loop.apply(Effects::default());
             }

@@ -15,6 +15,12 @@ use serde_json::{Value, json};
 use std::io::IsTerminal;
 use store::StoredTarget;
 
+pub use store::DIRECTORY;
+
+pub fn services(_: &mut Link, _: &str) -> Result<agentd::Services> {
+    Ok(agentd::Services::new())
+}
+
 /// Export volumes over iSCSI.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:

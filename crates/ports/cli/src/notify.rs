@@ -82,6 +82,13 @@ impl Watchdog {
     }
 }
 
+/// Returns a command that runs this program, even if an upgrade has replaced its file.
+pub fn this_program() -> Command {
+    let mut command =
+        Command::new(std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into()));
+    command.arg0("pstorage");
+    command
+}
 /// Returns a command that re-runs this process with the same program name and arguments.
 pub fn same_command() -> Result<Command> {
     let mut c = Command::new(std::env::current_exe().context("failed to get the path of this executable")?);

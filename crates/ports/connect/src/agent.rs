@@ -200,6 +200,12 @@ impl Session {
         self.is_patient = is_patient;
     }
 
+    /// Lets the agent end the session if this process does not read it for a whole lease, as when it is frozen. Its
+    /// storage sessions are not affected: the next holder of its locks must fence them.
+    pub fn set_evictable(&mut self) {
+        self.connection.send(&ToAgent::Evictable);
+    }
+
     fn has_valid_lease(&self) -> bool {
         clock::now() < self.lease.stop_at
     }

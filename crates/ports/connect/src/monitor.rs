@@ -97,6 +97,9 @@ impl Connection {
 
     /// Sends a query about nodes, groups or locks. Returns `None` if the server is not the leader.
     pub fn query_nodes(&mut self, query: Query) -> Result<Option<Answer>> {
+        if !self.features.contains(query.required_features()) {
+            return Ok(Some(Answer::Refused("the metadata leader runs an older release; upgrade it".into())));
+        }
         self.call(CoordinationMsg::Query(query).into(), |reply| match reply {
             Msg::Coordination(reply) => {
                 Some(if let CoordinationMsg::Answer(answer) = *reply { Some(answer) } else { None })

@@ -22,6 +22,8 @@ pub enum ToAgent {
     },
     /// Asks for the next lease that is newer than the last one sent.
     WatchLease,
+    /// Allows the agent to release what the program holds once the last lease that it asked for has expired.
+    Evictable,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

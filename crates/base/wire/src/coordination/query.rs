@@ -3,9 +3,10 @@
 use super::groups::{GroupOptions, Member};
 use super::locks::{Mode, Value};
 use super::{Epoch, HostId, Owner, Timing};
+use crate::hello::Features;
 use core::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
-use types::CsId;
+use types::{CsId, Incarnation};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Query {
@@ -43,9 +44,26 @@ pub enum Query {
         space: String,
         resources: Vec<String>,
     },
+    /// Ends the storage sessions of one process. The answer is `Pending` until none of their writes can take effect. The
+    /// process could open a new session, so it must be one that exits when its session or its lease has ended.
+    FenceClient {
+        client: Incarnation,
+    },
+    /// Asks whether the files in a directory below the root have changed. The answer is `Version`.
+    DirectoryVersion {
+        name: String,
+    },
 }
 
 impl Query {
+    pub fn required_features(&self) -> Features {
+        match self {
+            Query::FenceClient { .. } | Query::DirectoryVersion { .. } => Features::SERVICES,
+            _ => Features::COORDINATION,
+        }
+    }
+
+    /// Whether it needs a server key. Any client may report another one dead, and so may fence it.
     pub fn is_change(&self) -> bool {
         matches!(self, Query::Fence { .. } | Query::Unfence { .. } | Query::Remove { .. } | Query::Purge { .. })
     }
@@ -64,6 +82,8 @@ pub enum Answer {
     Spaces(Vec<SpaceInfo>),
     /// An empty list ends the listing.
     Resources(Vec<ResourceInfo>),
+    /// Differs after a file was added or removed, or an attribute has changed. `None` if there is no file.
+    Version(Option<u64>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

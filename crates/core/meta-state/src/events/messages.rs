@@ -192,6 +192,11 @@ messages! {
     target_deleted(target, client): Target, "iSCSI target {target} was deleted from {client}";
     gateway_started(client): Gateway, "gateway {client} has started";
     gateway_stopped(client): Gateway, "gateway {client} has stopped";
+    gateway_failed(client, reason): GatewayFailed, "gateway {client} has failed: {reason}";
+    lun_gateway_fenced(target, lun, port): GatewayFailed, "the gateway with port {port} has failed, and was fenced from LUN {lun} of iSCSI target {target}";
+    lun_preempted(target, lun, initiator, key): Lun, "{initiator} has preempted the key {key} on LUN {lun} of iSCSI target {target}";
+    lun_cleared(target, lun, initiator): Lun, "{initiator} has cleared the registrations on LUN {lun} of iSCSI target {target}";
+    lun_path_optimized(target, lun, port): Lun, "port {port} is now the optimised path to LUN {lun} of iSCSI target {target}";
 
     // Nodes, service groups and the lock manager.
     node_joined(node, id, addresses): Node, "node {node} (id {id}) has joined from {addresses}";

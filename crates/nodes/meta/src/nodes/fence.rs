@@ -1,4 +1,4 @@
-//! Carries out a node fence: ends the node's storage sessions, and decides when none of its writes can take effect.
+//! Fences a node or one client: ends its storage sessions, and decides when none of its writes can take effect.
 
 use crate::MetaServer;
 use crate::leader::{Leader, SessionFence};
@@ -7,7 +7,7 @@ use host::node::Effects;
 use meta_state::coordination::{Node, NodeChange, timing_bound};
 use meta_state::{AdminState, ReplicaSet, State};
 use std::collections::BTreeMap;
-use types::{CsId, Nanos, SessionId};
+use types::{CsId, Incarnation, Nanos, SessionId};
 use wire::coordination::HostId;
 use wire::coordination::query::{FenceDelay, NodeState};
 
@@ -46,28 +46,43 @@ fn sessions_of<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = Ses
     own.map(|(session, _)| session).chain(unknown.map(|(session, _)| session))
 }
 
-pub(super) fn advance(m: &mut MetaServer, host: HostId, fx: &mut Effects) {
-    let node = m.state.coordination().nodes.get(host).filter(|node| node.state == NodeState::Fencing);
-    let (Some(node), Some(l)) = (node.cloned(), &m.leader) else { return };
+/// Takes the next steps of the sessions' fences. A host that is powered off sends nothing more, and needs no witnesses.
+fn end_sessions(m: &mut MetaServer, sessions: &[SessionId], is_powered_off: bool, fx: &mut Effects) {
+    let Some(l) = &m.leader else { return };
     // C5: a session that has not attached may still serve pages that it cached under the previous leader.
     let may_block = |session: &SessionId| l.attached.contains_key(session) || m.now.since(l.since) >= ATTACH_TIMEOUT;
     let is_live = |session: &SessionId| m.state.session(*session).is_some_and(|row| row.block.is_none());
-    for session in sessions_of(&m.state, &node).filter(is_live).filter(may_block).collect::<Vec<_>>() {
+    for session in sessions.iter().copied().filter(is_live).filter(may_block).collect::<Vec<_>>() {
         m.block(session, fx);
     }
     if let Some(l) = &mut m.leader {
         l.coordinator.coverage.0.retain(|session, _| l.fences.contains_key(session));
-        for session in sessions_of(&m.state, &node) {
+        for &session in sessions {
             let fence = l.fences.get(&session).filter(|fence| fence.committed);
             fence.into_iter().for_each(|fence| l.coordinator.coverage.update(&m.state, session, fence, m.now));
         }
     }
     let is_covered =
         |session: &SessionId| m.leader.as_ref().is_some_and(|l| coverage_delay(&m.state, l, *session).is_none());
-    let is_open = |session: &SessionId| !node.is_powered_off && !is_final(&m.state, *session);
-    for session in sessions_of(&m.state, &node).filter(is_open).filter(is_covered).collect::<Vec<_>>() {
+    let is_open = |session: &SessionId| !is_powered_off && !is_final(&m.state, *session);
+    for session in sessions.iter().copied().filter(is_open).filter(is_covered).collect::<Vec<_>>() {
         crate::fencing::make_final(m, session);
     }
+}
+
+/// Continues the fence of one client, and returns what it waits for. The requester repeats the call.
+pub(super) fn advance_client(m: &mut MetaServer, client: Incarnation, fx: &mut Effects) -> Option<FenceDelay> {
+    let own = m.state.sessions().filter(|(_, row)| row.incarnation == client);
+    let sessions: Vec<SessionId> = own.map(|(session, _)| session).collect();
+    end_sessions(m, &sessions, false, fx);
+    let Some(l) = &m.leader else { return Some(FenceDelay::Sessions) };
+    sessions.into_iter().find_map(|session| session_delay(&m.state, l, session))
+}
+
+pub(super) fn advance(m: &mut MetaServer, host: HostId, fx: &mut Effects) {
+    let node = m.state.coordination().nodes.get(host).filter(|node| node.state == NodeState::Fencing);
+    let Some(node) = node.cloned() else { return };
+    end_sessions(m, &sessions_of(&m.state, &node).collect::<Vec<_>>(), node.is_powered_off, fx);
     let is_due = |l: &Leader| {
         l.coordinator.finishing.get(&host) != Some(&node.version) && delay(&m.state, l, host, &node, m.now).is_none()
     };
@@ -85,12 +100,10 @@ pub(super) fn delay(state: &State, l: &Leader, host: HostId, node: &Node, now: N
     }
     for session in sessions_of(state, node).filter(|_| coordination.rules.fences_wait_for_storage) {
         let is_blocked = state.session(session).is_none_or(|row| row.block.is_some());
-        if is_blocked && node.is_powered_off {
-            continue;
-        } else if let Some(delay) = coverage_delay(state, l, session) {
+        if !(is_blocked && node.is_powered_off)
+            && let Some(delay) = session_delay(state, l, session)
+        {
             return Some(delay);
-        } else if !is_final(state, session) {
-            return Some(FenceDelay::Sessions);
         }
     }
     let has_lease = !(node.is_lease_over
@@ -98,6 +111,10 @@ pub(super) fn delay(state: &State, l: &Leader, host: HostId, node: &Node, now: N
         || l.coordinator.liveness.has_expired(host, timing_bound(state.kv()), now));
     (has_lease && coordination.has_holdings(host) && coordination.rules.fences_wait_for_leases)
         .then_some(FenceDelay::Lease)
+}
+
+fn session_delay(state: &State, l: &Leader, session: SessionId) -> Option<FenceDelay> {
+    coverage_delay(state, l, session).or((!is_final(state, session)).then_some(FenceDelay::Sessions))
 }
 
 /// Whether takeovers know which servers rejected the session in time. See [`crate::fencing`].

@@ -3,19 +3,23 @@
 use super::{configured_timing, fence, propose, propose_change};
 use crate::MetaServer;
 use crate::propose::OnApply;
-use meta_state::State;
+use host::node::Effects;
 use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange};
+use meta_state::{ROOT, State};
 use std::collections::BTreeMap;
 use wire::coordination::locks::SpaceId;
 use wire::coordination::query::{Answer, FenceDelay, NodeInfo, NodeState, Overview, Phase, Query, ResourceInfo};
 use wire::coordination::{BATCH_REQUESTS_MAX, COORDINATION_LEVEL, HostId, Refusal};
+use wire::names::{MetaOp, MetaOutcome};
 
 /// A page of a listing ends once it has about this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
 /// An estimate of the size of a lock or member in a listing.
 const ITEM_BYTES: usize = 64;
+/// The version of a directory covers this many pages of its listing, which bounds the time for one query.
+const VERSION_PAGES_MAX: usize = 16;
 
-pub(super) fn answer(m: &mut MetaServer, query: Query) -> Answer {
+pub(super) fn answer(m: &mut MetaServer, query: Query, fx: &mut Effects) -> Answer {
     if m.state.feature_level() < COORDINATION_LEVEL {
         let remedy = "upgrade the servers and run `pstorage upgrade finalize`";
         return Answer::Refused(format!("nodes, groups and locks need feature level {COORDINATION_LEVEL}; {remedy}"));
@@ -40,6 +44,10 @@ pub(super) fn answer(m: &mut MetaServer, query: Query) -> Answer {
         Query::Remove { node } if state.nodes.by_name(&node).is_none() => Ok(Answer::Done),
         Query::Remove { node } => change_node(m, &node, NodeChange::Remove),
         Query::Purge { space, resources } => Ok(purge(m, &space, resources)),
+        Query::FenceClient { client } => {
+            Ok(fence::advance_client(m, client, fx).map_or(Answer::Done, |delay| Answer::Pending(Some(delay))))
+        }
+        Query::DirectoryVersion { name } => Ok(Answer::Version(directory_version(&m.state, name))),
     };
     result.unwrap_or_else(Answer::Refused)
 }
@@ -53,6 +61,25 @@ fn page<T>(mut items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Ve
         page.push(item);
     }
     page
+}
+
+/// Mixes the inode numbers and change times of a directory's entries.
+fn directory_version(state: &State, name: String) -> Option<u64> {
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let Ok(MetaOutcome::Attr { attr, .. }) = state.query(&MetaOp::Lookup { parent: ROOT, name: name.into() }) else {
+        return None;
+    };
+    let (mut version, mut after) = (None, Vec::new());
+    for _ in 0..VERSION_PAGES_MAX {
+        let page = state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: 1024 });
+        let Ok(MetaOutcome::Names { mut entries, .. }) = page else { break };
+        for number in entries.iter().flat_map(|entry| [entry.attr.ino.0, entry.attr.ctime.cast_unsigned()]) {
+            version = Some((version.unwrap_or(0u64) ^ number).wrapping_mul(MULTIPLIER).rotate_left(32));
+        }
+        let Some(last) = entries.pop() else { break };
+        after = last.name;
+    }
+    version
 }
 
 fn find_space(state: &State, name: &str) -> Result<SpaceId, String> {

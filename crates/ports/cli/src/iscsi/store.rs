@@ -11,7 +11,7 @@ use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XATTR_VALUE_MAX, XattrMode};
 use wire::volume::{ATTACHED_BYTE, VolumeEvent};
 
-const DIRECTORY: &str = ".iscsi";
+pub const DIRECTORY: &str = ".iscsi";
 const XATTR: &str = "trusted.pstorage.target";
 /// The target's gateway holds an exclusive lock on this range.
 pub const GATEWAY_LOCK: Range<u64> = ATTACHED_BYTE..ATTACHED_BYTE + 1;
