@@ -20,6 +20,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
     ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
     ("docs/internals/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),
+    ("docs/internals/formats/lun-record.md", "crates/core/scsi/src/record.rs", "VERSION"),
     ("docs/internals/formats/volumes.md", "crates/ports/iscsi/src/config.rs", "VERSION"),
     ("docs/internals/formats/repository.md", "crates/ports/cli/src/repo.rs", "REPO_VERSION"),
     ("docs/internals/formats/repository.md", "crates/ports/cli/src/registry.rs", "REGISTRY_VERSION"),

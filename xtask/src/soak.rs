@@ -42,6 +42,7 @@ const TESTS: &[(&str, Run)] = &[
     ("damage", Sim("seeds --damage --count 1000")),
     ("clocks", Sim("seeds --clocks 10 --count 1000")),
     ("coordination", Sim("seeds --system coordination --count 1000")),
+    ("multipath-seeds", Sim("seeds --system multipath --count 1000")),
     ("quorum", Sim("seeds --system quorum --count 2000")),
     ("scenarios", Sim("scenarios")),
     ("images", Sim("images --count 50000")),
@@ -79,6 +80,7 @@ const TESTS: &[(&str, Run)] = &[
     ("tree-copy", EndToEnd("tree-copy")),
     ("virtualization", EndToEnd("virtualization")),
     // Volumes.
+    ("multipath", EndToEnd("multipath")),
     ("volume-examples", EndToEnd("volume-examples")),
     ("volume-faults", EndToEnd("volume-faults --seconds 600")),
     ("volume-guest", EndToEnd("volume-guest")),

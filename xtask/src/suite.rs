@@ -9,11 +9,12 @@ use serde_json::Value;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
-const SIM_STEPS: [(&str, &str); 5] = [
+const SIM_STEPS: [(&str, &str); 6] = [
     ("seeds", "seeds --count 100"),
     ("large-seeds", "seeds --large --count 10"),
     ("damage", "seeds --damage --count 20"),
     ("coordination", "seeds --system coordination --count 12"),
+    ("multipath", "seeds --system multipath --count 8"),
     ("images", "images --count 5000"),
 ];
 

@@ -3,7 +3,8 @@
 use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
-const SYSTEMS: &[&str] = if cfg!(feature = "cluster") { &["cluster", "coordination", "quorum"] } else { &["quorum"] };
+const SYSTEMS: &[&str] =
+    if cfg!(feature = "cluster") { &["cluster", "coordination", "multipath", "quorum"] } else { &["quorum"] };
 
 /// Deterministic simulator for pstorage.
 #[derive(Parser, Debug)]

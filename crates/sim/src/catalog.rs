@@ -20,6 +20,8 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         "cluster" => crate::cluster::scenarios::all(),
         #[cfg(feature = "cluster")]
         "coordination" => crate::cluster::coordination::scenarios::all(),
+        #[cfg(feature = "cluster")]
+        "multipath" => crate::cluster::coordination::multipath::scenarios::all(),
         _ => Vec::new(),
     }
 }

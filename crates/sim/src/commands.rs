@@ -32,8 +32,8 @@ impl Target {
         if options.clocks > 0 {
             plan.clock_drift = options.clocks * 10_000;
         }
-        if system == "coordination" && (options.damage || options.large || options.clocks > 0) {
-            return Err("--damage, --large and --clocks do not apply to the coordination system".into());
+        if has_nodes(&system) && (options.damage || options.large || options.clocks > 0) {
+            return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
         }
         let target = Target { system, mutant: options.mutant.clone(), plan };
         if target.mutant.as_deref().is_some_and(|m| !target.mutants().contains(&m)) {
@@ -96,6 +96,7 @@ impl Target {
             "coordination" => {
                 return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
             }
+            "multipath" => return multipath::MultipathRules::NAMES.to_vec(),
             _ => {}
         }
         Bug::ALL.iter().map(|b| b.0).collect()
@@ -103,12 +104,19 @@ impl Target {
     fn run(&self, seed: u64, listen: Option<sim::trace::Sink>) -> Result<Outcome, String> {
         SEED.set(seed);
         #[cfg(feature = "cluster")]
-        if self.system == "coordination" {
+        if has_nodes(&self.system) {
             let switches = sim::cluster::Switches::without(self.mutant.as_deref()).ok_or("unknown mutant")?;
-            return Ok(sim::cluster::coordination::run(seed, switches, listen));
+            use sim::cluster::coordination;
+            let run = if self.system == "multipath" { coordination::multipath::run } else { coordination::run };
+            return Ok(run(seed, switches, listen));
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
     }
+}
+
+/// Whether the system runs on hosts with agents, which have their own workload and faults.
+fn has_nodes(system: &str) -> bool {
+    matches!(system, "coordination" | "multipath")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.
@@ -234,7 +242,7 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
     if let Some(s) = t.first_failed {
         println!("first failing seed: {s}");
     }
-    if target.system == "coordination" {
+    if has_nodes(&target.system) {
         t.counts.iter().for_each(|(what, count)| println!("{count:>10} {what}"));
     } else {
         println!(

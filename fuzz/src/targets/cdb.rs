@@ -51,6 +51,11 @@ fn seeds() -> Vec<Vec<u8>> {
     copy.extend([2, 0, 0, 24, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8]);
     let unmap = [0, 22, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 8, 0, 0, 0, 0];
     let control_page = [0, 0, 0, 0, 0x0a, 10, 0x26, 0x10, 0x08, 0, 0, 0, 0xff, 0xff, 0, 0];
+    let keys = |key, new_key, flags| [[0, 0, 0, 0, 0, 0, 0, key], [0, 0, 0, 0, 0, 0, 0, new_key], flags].concat();
+    let transport_id = [&[0, 0, 0, 24, 5, 0, 0, 20][..], b"iqn.2026-01.org.x\0\0\0"].concat();
+    let register = [keys(0, 1, [0, 0, 0, 0, 0x0c, 0, 0, 0]), transport_id.clone()].concat();
+    let hand_over = [&keys(1, 2, [0, 2, 0, 1, 0, 0, 0, 0])[..20], &transport_id].concat();
+    let reserve_out = |action, list: &[u8]| record(0, &[0x5f, action, 5, 0, 0, 0, 0, 0, list.len() as u8], list);
     let records = [
         record(0, &long(0x88, 8, 2), &[]),
         record(STALLS, &long(0x8b, 0, 1), &[1; 512]),
@@ -69,6 +74,13 @@ fn seeds() -> Vec<Vec<u8>> {
         record(0, &[0xa3, 0x0c, 0x83, 0x9e, 0, 0x10, 0, 0, 1], &[]),
         record(SECOND_NEXUS, &[0x16], &[]),
         record(MANAGES, &[2], &[]),
+        record(0, &[0], &[]),
+        reserve_out(0, &register),
+        reserve_out(1, &keys(1, 0, [0; 8])),
+        record(0, &[0x5e, 3, 0, 0, 0, 0, 0, 4], &[]),
+        reserve_out(5, &keys(1, 1, [0; 8])),
+        reserve_out(7, &hand_over),
+        record(0, &[0xa4, 0x0a, 0, 0, 0, 0, 0, 0, 0, 8], &[0, 0, 0, 0, 0, 0, 0, 1]),
     ];
     [&records[..], &[records.concat()]].concat()
 }
@@ -118,7 +130,7 @@ impl Run {
 }
 
 fn run(input: &[u8]) -> Result<(), String> {
-    let port = Port { device_name: "device".into(), name: "port".into(), protocol: 5, number: 1, group: 1 };
+    let port = Port { device_name: "device".into(), name: "port".into(), protocol: 5, number: 1 };
     let mut run =
         Run { target: scsi::Target::new(port), unfinished: BTreeMap::new(), pending: Vec::new(), requests: 0 };
     let nexuses = ["a", "b"].map(|name| run.target.connect(name.into()));
@@ -141,7 +153,7 @@ fn run(input: &[u8]) -> Result<(), String> {
             match cdb[0] % 3 {
                 0 => run.target.abort_task(task),
                 1 => run.target.abort_task_set(nexus, lun),
-                _ => run.target.reset(nexus, Some(lun)),
+                _ => run.target.reset(nexus, lun, scsi::Reset::Unit),
             }
             let is_aborted =
                 |id: &TaskId, on| if cdb[0] % 3 == 0 { *id == task } else { id.nexus == nexus && on == lun };

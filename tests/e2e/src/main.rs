@@ -98,6 +98,9 @@ enum Command {
     /// Virtual machines, containers and block devices run on a mount and move between hosts.
     #[command(name = "virtualization")]
     Virtualization(Flags),
+    /// Reservations hold across frozen and killed gateways and a power loss, and a second gateway costs little.
+    #[command(name = "multipath")]
+    Multipath(Flags),
     /// The manual's commands and libvirt XML for volumes work as printed.
     #[command(name = "volume-examples")]
     VolumeExamples(Flags),
@@ -223,6 +226,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::TransferResume(flags) => run_test(name, flags, filesystem::transfer_resume::run),
         Command::TreeCopy(flags) => run_test(name, flags, filesystem::tree_copy::run),
         Command::Virtualization(flags) => run_test(name, flags, filesystem::virtualization::run),
+        Command::Multipath(flags) => run_test(name, flags, volumes::multipath::run),
         Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),

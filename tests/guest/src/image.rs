@@ -12,6 +12,7 @@ const CACHE_VARIABLE: &str = "PSTORAGE_GUEST_CACHE";
 
 const ADD_PROGRAM: &str = include_str!("scripts/add_program.sh");
 const PREPARE: &str = include_str!("scripts/prepare.sh");
+const MULTIPATH: &str = include_str!("scripts/multipath.sh");
 const MAKE_DISK: &str = include_str!("scripts/make_disk.sh");
 const INIT: &str = include_str!("scripts/init.sh");
 
@@ -28,10 +29,19 @@ impl Image {
     /// Builds an image in `dir`, whose path must be short enough for Unix sockets. The guest gets stripped copies of
     /// `programs` in `/usr/local/bin`, with their libraries.
     pub fn build(dir: &Path, programs: &[&Path]) -> Result<Image> {
+        Image::assemble(dir, Path::new(""), programs)
+    }
+
+    /// Builds an image that also has udev, multipath-tools, sg3-utils and fence_scsi. `start-multipath` starts the daemons.
+    pub fn with_multipath(dir: &Path) -> Result<Image> {
+        Image::assemble(dir, &prepare_cache(MULTIPATH)?, &[])
+    }
+
+    fn assemble(dir: &Path, extras: &Path, programs: &[&Path]) -> Result<Image> {
         fs::create_dir_all(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
-        let image = Image { cache: prepare_cache()?, dir: dir.canonicalize()? };
+        let image = Image { cache: prepare_cache(PREPARE)?, dir: dir.canonicalize()? };
         let programs = programs.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
-        let mut arguments = vec![image.cache.as_os_str(), INIT.as_ref()];
+        let mut arguments = vec![image.cache.as_os_str(), extras.as_os_str(), INIT.as_ref()];
         arguments.extend(programs.iter().map(|program| program.as_os_str()));
         run_script(&image.dir, MAKE_DISK, &arguments).context("failed to build the guest's disk")?;
         Ok(image)
@@ -43,15 +53,15 @@ impl Image {
     }
 }
 
-/// Returns the cache directory, after filling it if it is new. Nothing is installed, because a kernel package would
+/// Returns the cache directory of a script, after running that if it is new. Nothing is installed, because a kernel package would
 /// change how this machine boots.
-fn prepare_cache() -> Result<PathBuf> {
+fn prepare_cache(script: &str) -> Result<PathBuf> {
     let parent = match std::env::var_os(CACHE_VARIABLE) {
         Some(dir) => std::path::absolute(dir)?,
         None => target_dir()?.join("tools"),
     };
     let mut hasher = DefaultHasher::new();
-    (ADD_PROGRAM, PREPARE).hash(&mut hasher);
+    (ADD_PROGRAM, script).hash(&mut hasher);
     let done = parent.join(format!("guest-{:016x}", hasher.finish()));
     fs::create_dir_all(&parent).with_context(|| format!("failed to create `{}`", parent.display()))?;
     let lock = fs::File::create(parent.join("guest.lock"))?;
@@ -60,7 +70,7 @@ fn prepare_cache() -> Result<PathBuf> {
         let partial = done.with_extension("partial");
         let _ = fs::remove_dir_all(&partial);
         fs::create_dir(&partial)?;
-        run_script(&partial, PREPARE, &[]).context("failed to prepare the guest's files")?;
+        run_script(&partial, script, &[]).context("failed to prepare the guest's files")?;
         fs::rename(&partial, &done)?;
     }
     Ok(done)

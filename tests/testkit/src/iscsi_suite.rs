@@ -11,12 +11,11 @@ use std::process::{Command, Stdio};
 
 /// The limit for one suite, in seconds. The slowest one sleeps for 12.
 const SUITE_TIMEOUT: &str = "180";
+const MULTIPATH: &str = "MultipathIO.";
 
 /// The tests that may be skipped, by the start of their name, and why.
 const ALLOWED_SKIPS: &[(&str, &str)] = &[
-    ("Prin", "persistent reservations are not supported"),
-    ("Prout", "persistent reservations are not supported"),
-    ("MultipathIO.", "needs a second path"),
+    (MULTIPATH, "needs a second path"),
     ("PreventAllow.", "needs a removable medium"),
     ("StartStopUnit.Simple", "needs a removable medium"),
     ("ReadOnly.", "needs a read-only LUN"),
@@ -48,7 +47,8 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Runs all suites against `url`, which has the form `iscsi://[USER%SECRET@]ADDRESS:PORT/IQN/LUN`.
+/// Runs all suites against `url`, which has the form `iscsi://[USER%SECRET@]ADDRESS:PORT/IQN/LUN`. The URL of a second
+/// path may follow after a space.
 pub fn run_all(url: &str) -> Result<Summary, String> {
     let list = run_tool(&["--list"])?;
     let suites: Vec<&str> = list.lines().filter_map(|l| l.strip_prefix("ALL.")).filter(|s| !s.contains('.')).collect();
@@ -62,9 +62,13 @@ pub fn run_all(url: &str) -> Result<Summary, String> {
 pub fn run(url: &str, suites: &[&str]) -> Result<Summary, String> {
     let (mut summary, mut problems) = (Summary::default(), Vec::new());
     for suite in suites {
-        let output = run_tool(&["--dataloss", "--verbose", "--test", &format!("ALL.{suite}"), url])?;
-        problems.extend(judge(suite, &output, &mut summary));
+        let test = format!("ALL.{suite}");
+        let arguments: Vec<&str> =
+            ["--dataloss", "--verbose", "--test", &test].into_iter().chain(url.split(' ')).collect();
+        problems.extend(judge(suite, &run_tool(&arguments)?, &mut summary));
     }
+    let unused = summary.skipped.iter().filter(|name| name.starts_with(MULTIPATH) && url.contains(' '));
+    problems.extend(unused.map(|name| format!("{name} was skipped despite a second path")));
     if problems.is_empty() { Ok(summary) } else { Err(format!("{}\n{summary}", problems.join("\n"))) }
 }
 

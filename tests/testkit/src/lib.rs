@@ -23,6 +23,7 @@ pub mod library_client;
 pub mod loopback;
 pub mod manual_cluster;
 pub mod mounts;
+pub mod multipath;
 pub mod power_loss_cluster;
 pub mod process;
 pub mod procfs;

@@ -1,5 +1,6 @@
 //! Unit attention conditions, which tell an initiator about a change that it did not make.
 
+use crate::record::Reset;
 use crate::sense::Sense;
 use std::collections::BTreeSet;
 
@@ -13,10 +14,19 @@ pub(crate) enum Attention {
     InquiryChanged,
     CapacityChanged,
     ModeChanged,
+    ReservationsPreempted,
+    ReservationsReleased,
+    RegistrationsPreempted,
+    /// The asymmetric access state of a target port group has changed.
+    AccessChanged,
     LunsChanged,
 }
 
 impl Attention {
+    pub fn after(reset: Reset) -> Attention {
+        if reset == Reset::Unit { Attention::UnitReset } else { Attention::TargetReset }
+    }
+
     /// A reset is reported even to a command that conflicts with a reservation.
     pub fn is_reset(self) -> bool {
         self <= Attention::UnitReset
@@ -30,6 +40,10 @@ impl Attention {
             Attention::InquiryChanged => 0x3f03,
             Attention::CapacityChanged => 0x2a09,
             Attention::ModeChanged => 0x2a01,
+            Attention::ReservationsPreempted => 0x2a03,
+            Attention::ReservationsReleased => 0x2a04,
+            Attention::RegistrationsPreempted => 0x2a05,
+            Attention::AccessChanged => 0x2a06,
             Attention::LunsChanged => 0x3f0e,
         })
     }

@@ -32,9 +32,8 @@ pub struct Port {
     pub name: String,
     /// The protocol identifier of SPC, such as 5 for iSCSI.
     pub protocol: u8,
-    /// The relative target port identifier.
+    /// The relative target port identifier. Each port forms a target port group with the same number.
     pub number: u16,
-    pub group: u16,
 }
 
 /// An I_T nexus while it is connected. A target never reuses an id.

@@ -3,10 +3,12 @@
 pub(crate) mod capacity;
 pub(crate) mod control;
 pub(crate) mod copy;
-mod identity;
+pub(crate) mod identity;
 pub(crate) mod inquiry;
 pub(crate) mod log;
 pub(crate) mod mode;
+pub(crate) mod persistent;
+pub(crate) mod port_groups;
 pub(crate) mod provisioning;
 pub(crate) mod report;
 pub(crate) mod transfer;

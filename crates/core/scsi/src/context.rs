@@ -2,6 +2,7 @@
 
 use crate::attention::Attention;
 use crate::cdb::Cdb;
+use crate::change::Change;
 use crate::job::Job;
 use crate::limits::{BLOCK, TRANSFER_MAX};
 use crate::sense::Sense;
@@ -10,7 +11,7 @@ use crate::unit::{Medium, NexusState, Unit};
 use crate::{Buffer, Lun, NexusId, Port};
 use block::{Handle, Request};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// How a command proceeds after its handler.
@@ -20,6 +21,8 @@ pub(crate) enum Plan {
     /// The reply to one request ends it.
     Request(Handle, Request),
     Job(Box<dyn Job>),
+    /// The outcome of a change of the unit's record ends it.
+    Change(Change),
 }
 
 impl Plan {
@@ -48,6 +51,10 @@ pub(crate) type Outcome = Result<Plan, Stop>;
 
 pub(crate) struct Context<'a> {
     pub port: &'a Port,
+    /// The numbers of the target's other ports, whether or not they have a gateway now.
+    pub other_ports: &'a [u16],
+    /// Whether the record outlasts this process.
+    pub is_shared: bool,
     pub units: &'a mut BTreeMap<Lun, Unit>,
     pub nexus: NexusId,
     pub lun: Lun,
@@ -66,7 +73,7 @@ impl Context<'_> {
             let nexus = self.nexus;
             let unit = self.unit()?;
             let attention = unit.nexuses.get(&nexus).and_then(|state| state.attentions.first());
-            let is_excluded = row.is_ok_and(|row| unit.reservation.excludes(nexus, row.conflict, &self.cdb));
+            let is_excluded = row.is_ok_and(|row| unit.excludes(nexus, row.conflict, &self.cdb));
             if let Some(attention) = attention.filter(|attention| attention.is_reset() || !is_excluded) {
                 self.clear_attention(attention);
                 return Err(attention.sense().into());
@@ -80,12 +87,25 @@ impl Context<'_> {
     }
 
     pub fn run(&mut self, row: &Row) -> Outcome {
+        if row.accesses_medium() {
+            self.check_active()?;
+        }
         match row.needs {
             Needs::Nothing | Needs::Unit => {}
             Needs::Medium => _ = self.medium()?,
             Needs::Writable => self.unit()?.check_writable()?,
         }
         (row.handler)(self)
+    }
+
+    pub fn check_active(&self) -> Result<(), Sense> {
+        if self.unit()?.is_standby(self.port.number) { Err(Sense::STANDBY) } else { Ok(()) }
+    }
+
+    /// The numbers of all target ports, sorted.
+    pub fn all_ports(&self) -> Result<Vec<u16>, Sense> {
+        let serving = self.unit()?.record.gateways.iter().map(|gateway| gateway.port);
+        Ok(serving.chain(self.other_ports.iter().copied()).collect::<BTreeSet<u16>>().into_iter().collect())
     }
 
     pub fn unit(&self) -> Result<&Unit, Sense> {
@@ -102,7 +122,7 @@ impl Context<'_> {
 
     pub fn nexus_state(&mut self) -> Result<&mut NexusState, Sense> {
         let nexus = self.nexus;
-        Ok(self.unit_mut()?.nexuses.entry(nexus).or_default())
+        self.unit_mut()?.nexuses.get_mut(&nexus).ok_or(Sense::INTERNAL_FAILURE)
     }
 
     /// A change of the LUNs is reported once per nexus, by any logical unit.
@@ -118,7 +138,7 @@ impl Context<'_> {
 
     /// Whether a write must be durable when it completes, given its FUA bit.
     pub fn is_durable(&self, fua: bool) -> bool {
-        fua || self.unit().is_ok_and(|unit| !unit.modes.write_cache)
+        fua || self.unit().is_ok_and(|unit| !unit.modes().write_cache)
     }
 
     /// The medium and the bytes that a command with the layout of READ transfers.

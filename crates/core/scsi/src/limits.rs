@@ -20,3 +20,5 @@ pub const COPY_SEGMENTS: usize = 32;
 pub const NEXUS_MEMORY: u32 = 32 << 20;
 /// Commands to a logical unit wait while the unfinished requests of its aborted commands hold this many bytes.
 pub const ABANDONED_MEMORY: u64 = 64 << 20;
+/// The space for registrations, which holds 128 with the longest initiator names.
+pub const REGISTRATION_BYTES: usize = 32 << 10;

@@ -1,7 +1,7 @@
 //! Decides whether a command conflicts with the reservation of a logical unit.
 
-use crate::NexusId;
 use crate::cdb::Cdb;
+use crate::record::{Nexus, Record};
 
 /// The conflict class of a command, after the tables of allowed commands in SPC-4 and SBC-3.
 #[derive(Clone, Copy, Debug)]
@@ -18,27 +18,35 @@ pub(crate) enum Conflict {
     WriteUnless(fn(&Cdb) -> bool),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Reservation {
-    #[default]
-    None,
-    /// Made by RESERVE(6) or RESERVE(10). It ends with the nexus, and with a reset.
-    Unit(NexusId),
+/// What the reservations of a logical unit allow one nexus to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Standing {
+    Full,
+    ReadOnly,
+    StatusOnly,
+    /// Another nexus has used RESERVE.
+    Excluded,
 }
 
-impl Reservation {
-    pub fn excludes(self, nexus: NexusId, conflict: Conflict, cdb: &Cdb) -> bool {
-        match (self, conflict) {
-            (Reservation::None, _) | (_, Conflict::Never) => false,
-            (_, Conflict::WriteUnless(is_allowed)) if is_allowed(cdb) => false,
-            (Reservation::Unit(holder), _) => holder != nexus,
+impl Standing {
+    pub fn of(nexus: &Nexus, record: &Record) -> Standing {
+        let persistent = &record.persistent;
+        match (&record.reserved_by, &persistent.reservation, persistent.registration(nexus)) {
+            (Some(holder), ..) if holder != nexus => Standing::Excluded,
+            (_, None, _) => Standing::Full,
+            (_, Some(held), Some(own)) if held.kind.admits_registrants() || persistent.is_holder(own) => Standing::Full,
+            (_, Some(held), _) if held.kind.admits_readers() => Standing::ReadOnly,
+            (_, Some(_), _) => Standing::StatusOnly,
         }
     }
 
-    /// Does nothing unless `nexus` holds the reservation.
-    pub fn release(&mut self, nexus: NexusId) {
-        if *self == Reservation::Unit(nexus) {
-            *self = Reservation::None;
+    pub fn excludes(self, conflict: Conflict, cdb: &Cdb) -> bool {
+        match (self, conflict) {
+            (Standing::Full, _) | (_, Conflict::Never) => false,
+            (_, Conflict::WriteUnless(is_allowed)) => !is_allowed(cdb),
+            (_, Conflict::Status) => self == Standing::Excluded,
+            (_, Conflict::Read) => self != Standing::ReadOnly,
+            (_, Conflict::Write) => true,
         }
     }
 }

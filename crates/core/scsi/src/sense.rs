@@ -23,6 +23,7 @@ pub(crate) struct Sense {
 impl Sense {
     pub const NONE: Sense = Sense::new(0, 0);
     pub const BECOMING_READY: Sense = Sense::new(NOT_READY, 0x0401);
+    pub const STANDBY: Sense = Sense::new(NOT_READY, 0x040b);
     pub const WRITE_ERROR: Sense = Sense::new(MEDIUM_ERROR, 0x0c00);
     pub const READ_ERROR: Sense = Sense::new(MEDIUM_ERROR, 0x1100);
     pub const INTERNAL_FAILURE: Sense = Sense::new(HARDWARE_ERROR, 0x4400);
@@ -33,6 +34,7 @@ impl Sense {
     pub const INVALID_OPCODE: Sense = Sense::new(ILLEGAL_REQUEST, 0x2000);
     pub const LBA_OUT_OF_RANGE: Sense = Sense::new(ILLEGAL_REQUEST, 0x2100);
     pub const NO_SUCH_UNIT: Sense = Sense::new(ILLEGAL_REQUEST, 0x2500);
+    pub const INVALID_RELEASE: Sense = Sense::new(ILLEGAL_REQUEST, 0x2604);
     pub const TOO_MANY_DEVICES: Sense = Sense::new(ILLEGAL_REQUEST, 0x2606);
     pub const UNSUPPORTED_DEVICE_TYPE: Sense = Sense::new(ILLEGAL_REQUEST, 0x2607);
     pub const TOO_MANY_SEGMENTS: Sense = Sense::new(ILLEGAL_REQUEST, 0x2608);
@@ -40,6 +42,8 @@ impl Sense {
     pub const INLINE_DATA_TOO_LONG: Sense = Sense::new(ILLEGAL_REQUEST, 0x260b);
     pub const SAVING_NOT_SUPPORTED: Sense = Sense::new(ILLEGAL_REQUEST, 0x3900);
     pub const INVALID_MESSAGE: Sense = Sense::new(ILLEGAL_REQUEST, 0x4900);
+    pub const NO_REGISTRATION_RESOURCES: Sense = Sense::new(ILLEGAL_REQUEST, 0x5504);
+    pub const COMMANDS_CLEARED: Sense = Sense::new(UNIT_ATTENTION, 0x2f00);
     pub const WRITE_PROTECTED: Sense = Sense::new(DATA_PROTECT, 0x2700);
     pub const SOFTWARE_WRITE_PROTECTED: Sense = Sense::new(DATA_PROTECT, 0x2702);
     pub const NO_SPACE: Sense = Sense::new(DATA_PROTECT, 0x2707);

@@ -1,7 +1,9 @@
 //! The command table. It drives dispatch, the checks before a command, and REPORT SUPPORTED OPERATION CODES.
 
 use crate::cdb::Cdb;
-use crate::commands::{capacity, control, copy, inquiry, log, mode, provisioning, report, transfer, verify};
+use crate::commands::{
+    capacity, control, copy, inquiry, log, mode, persistent, port_groups, provisioning, report, transfer, verify,
+};
 use crate::context::{Context, Outcome};
 use crate::reservation::Conflict::{self, Never, Read, Status, Write, WriteUnless};
 use crate::sense::Sense;
@@ -50,6 +52,11 @@ impl Row {
     pub fn needs_medium(&self) -> bool {
         matches!(self.needs, Medium | Writable)
     }
+
+    /// False for the commands that need a ready unit only for its identity, size or record.
+    pub fn accesses_medium(&self) -> bool {
+        self.needs_medium() && !matches!(self.conflict, Never | Status)
+    }
 }
 
 /// A byte whose bits are all evaluated.
@@ -64,8 +71,8 @@ pub(crate) static TABLE: &[Row] = &[
     row(&[0x0a, 0x1f, X, X, X, 0], Writable, Write, transfer::write),
     row(&[0x12, 0x01, X, X, X, 0], Nothing, Never, inquiry::inquiry),
     row(&[0x15, 0x11, 0, 0, X, 0], Unit, Write, mode::select),
-    row(&[0x16, 0, 0, 0, 0, 0], Unit, Write, control::reserve),
-    row(&[0x17, 0, 0, 0, 0, 0], Unit, Never, control::release),
+    row(&[0x16, 0, 0, 0, 0, 0], Medium, Status, control::reserve),
+    row(&[0x17, 0, 0, 0, 0, 0], Medium, Never, control::release),
     row(&[0x1a, 0x08, X, X, X, 0], Unit, Read, mode::sense),
     row(&[0x1b, 0x01, 0, 0x0f, 0xf7, 0], Medium, WriteUnless(control::is_start), control::start_stop_unit),
     row(&[0x1d, 0x04, 0, 0, 0, 0], Medium, Write, control::send_diagnostic),
@@ -82,9 +89,21 @@ pub(crate) static TABLE: &[Row] = &[
     row(&[0x42, 0, 0, 0, 0, 0, 0, X, X, 0], Writable, Write, provisioning::unmap),
     row(&[0x4d, 0, X, X, 0, X, X, X, X, 0], Unit, Never, log::sense),
     row(&[0x55, 0x11, 0, 0, 0, 0, 0, X, X, 0], Unit, Write, mode::select),
-    row(&[0x56, 0, 0, 0, 0, 0, 0, 0, 0, 0], Unit, Write, control::reserve),
-    row(&[0x57, 0, 0, 0, 0, 0, 0, 0, 0, 0], Unit, Never, control::release),
+    row(&[0x56, 0, 0, 0, 0, 0, 0, 0, 0, 0], Medium, Status, control::reserve),
+    row(&[0x57, 0, 0, 0, 0, 0, 0, 0, 0, 0], Medium, Never, control::release),
     row(&[0x5a, 0x18, X, X, 0, 0, 0, X, X, 0], Unit, Read, mode::sense),
+    row(&[0x5e, 0x00, 0, 0, 0, 0, 0, X, X, 0], Medium, Never, persistent::read_keys).action(),
+    row(&[0x5e, 0x01, 0, 0, 0, 0, 0, X, X, 0], Medium, Never, persistent::read_reservation).action(),
+    row(&[0x5e, 0x02, 0, 0, 0, 0, 0, X, X, 0], Medium, Never, persistent::report_capabilities).action(),
+    row(&[0x5e, 0x03, 0, 0, 0, 0, 0, X, X, 0], Medium, Never, persistent::read_full_status).action(),
+    row(&[0x5f, 0x00, 0, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x01, X, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x02, X, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x03, 0, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x04, X, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x05, X, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x06, 0, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
+    row(&[0x5f, 0x07, 0, 0, 0, X, X, X, X, 0], Medium, Never, persistent::reserve_out).action(),
     row(&[0x83, 0x00, 0, 0, 0, 0, 0, 0, 0, 0, X, X, X, X, 0, 0], Medium, Write, copy::extended_copy).action().pieces(),
     row(&[0x84, 0x00, X, 0, 0, 0, 0, 0, 0, 0, X, X, X, X, 0, 0], Unit, Status, copy::status).action(),
     row(&[0x84, 0x03, 0, 0, 0, 0, 0, 0, 0, 0, X, X, X, X, 0, 0], Unit, Status, copy::operating_parameters).action(),
@@ -100,8 +119,10 @@ pub(crate) static TABLE: &[Row] = &[
     row(&[0x9e, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, X, X, X, X, 0, 0], Medium, Never, capacity::read_capacity_16).action(),
     row(&[0x9e, 0x12, X, X, X, X, X, X, X, X, X, X, X, X, 0, 0], Medium, Read, provisioning::get_lba_status).action(),
     row(&[0xa0, 0, X, 0, 0, 0, X, X, X, X, 0, 0], Nothing, Never, report::luns),
+    row(&[0xa3, 0x0a, 0, 0, 0, 0, X, X, X, X, 0, 0], Medium, Never, port_groups::report).action(),
     row(&[0xa3, 0x0c, 0x87, X, X, X, X, X, X, X, 0, 0], Unit, Read, report::operation_codes).action(),
     row(&[0xa3, 0x0d, 0x80, 0, 0, 0, X, X, X, X, 0, 0], Unit, Read, report::task_management).action(),
+    row(&[0xa4, 0x0a, 0, 0, 0, 0, X, X, X, X, 0, 0], Unit, Write, port_groups::set).action(),
     row(&[0xa8, 0x18, X, X, X, X, X, X, X, X, 0, 0], Medium, Read, transfer::read),
     row(&[0xaa, 0x18, X, X, X, X, X, X, X, X, 0, 0], Writable, Write, transfer::write),
     row(&[0xae, 0x16, X, X, X, X, X, X, X, X, 0, 0], Writable, Write, verify::write_and_verify).pieces(),

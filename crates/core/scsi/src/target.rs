@@ -1,11 +1,16 @@
 //! A target: its logical units and nexuses, and the life of a command from arrival to status or abort.
 
+mod sharing;
+
 use crate::attention::Attention;
 use crate::cdb::Cdb;
+use crate::change::Change;
 use crate::context::{Context, Plan, Stop};
 use crate::job::Step;
+use crate::record::{self, Reset};
 use crate::requests::{Pending, Requests, Submission};
 use crate::sense::Sense;
+use crate::table::Needs;
 use crate::task_set::{State, Task, TaskSet};
 use crate::unit::{Backing, CopyState, CopyStatus, Medium, Unit};
 use crate::{Buffer, Command, Lun, NexusId, Notice, Port, Residual, Response, Status, TaskId};
@@ -32,6 +37,10 @@ enum End {
 /// After any call that takes `&mut self`, drain [`Self::next_notice`] and [`Self::next_submission`].
 pub struct Target {
     port: Port,
+    other_ports: Vec<u16>,
+    is_shared: bool,
+    /// Another gateway has received a cold reset.
+    is_cold_reset_due: bool,
     units: BTreeMap<Lun, Unit>,
     nexuses: BTreeMap<NexusId, Nexus>,
     next_nexus: u64,
@@ -40,9 +49,13 @@ pub struct Target {
 }
 
 impl Target {
+    /// Creates a target that is the only gateway of its logical units, and keeps their records in memory.
     pub fn new(port: Port) -> Target {
         Target {
             port,
+            other_ports: Vec::new(),
+            is_shared: false,
+            is_cold_reset_due: false,
             units: BTreeMap::new(),
             nexuses: BTreeMap::new(),
             next_nexus: 0,
@@ -51,6 +64,7 @@ impl Target {
         }
     }
 
+    /// The port's number must stay the same.
     pub fn set_port(&mut self, port: Port) {
         if self.port != port {
             self.port = port;
@@ -62,9 +76,14 @@ impl Target {
     pub fn add_unit(&mut self, lun: Lun) {
         self.remove_unit(lun);
         self.raise_everywhere(Attention::LunsChanged);
-        let mut unit = Unit::new();
-        self.nexuses.keys().for_each(|nexus| unit.connect(*nexus));
+        let mut unit = Unit::new(self.port.number, self.is_shared);
+        self.nexuses.iter().for_each(|(id, nexus)| unit.connect(*id, self.identity(nexus)));
         self.units.insert(lun, unit);
+    }
+
+    /// Sets what follows the vendor in the unit's T10 vendor id. Call it before [`Self::attach`].
+    pub fn set_t10_dev_id(&mut self, lun: Lun, id: Option<String>) {
+        self.units.entry(lun).and_modify(|unit| unit.t10_dev_id = id);
     }
 
     /// Removes a logical unit, and fails its commands.
@@ -74,6 +93,7 @@ impl Target {
                 self.end(task, End::Check(Sense::NO_SUCH_UNIT));
             }
             self.abort_copies(unit.backing);
+            unit.handle().into_iter().for_each(|handle| self.requests.set_paused(handle, false));
             self.raise_everywhere(Attention::LunsChanged);
             self.start_all();
         }
@@ -83,9 +103,10 @@ impl Target {
     pub fn attach(&mut self, lun: Lun, handle: Handle, info: Info) {
         let Some(unit) = self.units.get_mut(&lun) else { return };
         if !matches!(unit.backing, Backing::Opening) {
-            unit.raise(Attention::InquiryChanged, None);
-            unit.raise(Attention::CapacityChanged, None);
+            unit.raise(Attention::InquiryChanged);
+            unit.raise(Attention::CapacityChanged);
         }
+        self.requests.set_paused(handle, unit.is_paused);
         unit.backing = Backing::Open(Medium { handle, info });
         self.start_all();
     }
@@ -93,7 +114,10 @@ impl Target {
     /// Makes a logical unit report that it is not ready.
     pub fn set_unavailable(&mut self, lun: Lun) {
         let Some(unit) = self.units.get_mut(&lun) else { return };
-        unit.backing = Backing::Unavailable;
+        let handle = unit.handle();
+        let backing = std::mem::replace(&mut unit.backing, Backing::Unavailable);
+        self.abort_copies(backing);
+        handle.into_iter().for_each(|handle| self.requests.set_paused(handle, false));
         self.start_all();
     }
 
@@ -104,7 +128,7 @@ impl Target {
                 && medium.info.size != size
             {
                 medium.info.size = size;
-                unit.raise(Attention::CapacityChanged, None);
+                unit.raise(Attention::CapacityChanged);
             }
         }
     }
@@ -121,18 +145,37 @@ impl Target {
     pub fn connect(&mut self, initiator_port: String) -> NexusId {
         self.next_nexus += 1;
         let id = NexusId(self.next_nexus);
-        self.nexuses.insert(id, Nexus { initiator_port, tasks: TaskSet::default() });
-        self.units.values_mut().for_each(|unit| unit.connect(id));
+        let nexus = Nexus { initiator_port, tasks: TaskSet::default() };
+        let identity = self.identity(&nexus);
+        self.units.values_mut().for_each(|unit| unit.connect(id, identity.clone()));
+        self.nexuses.insert(id, nexus);
         id
     }
 
-    /// Handles the loss of a nexus: aborts its commands and releases its reservations.
+    fn identity(&self, nexus: &Nexus) -> record::Nexus {
+        record::Nexus { initiator: nexus.initiator_port.clone(), port: self.port.number }
+    }
+
+    /// Whether storage has a request of the nexus, or is about to get one.
+    pub fn is_using_storage(&self, nexus: NexusId) -> bool {
+        let mut tasks = self.nexuses.get(&nexus).into_iter().flat_map(|nexus| nexus.tasks.iter());
+        tasks.any(|(_, task)| matches!(task.state, State::Running(_)))
+    }
+
+    /// Handles the loss of a nexus: aborts its commands and releases what it has reserved with RESERVE.
     pub fn disconnect(&mut self, nexus: NexusId) {
         for task in self.select(|id, _| id.nexus == nexus) {
             self.end(task, End::Silent);
         }
         self.nexuses.remove(&nexus);
-        self.units.values_mut().for_each(|unit| unit.disconnect(nexus));
+        for lun in self.units.keys().copied().collect::<Vec<_>>() {
+            let may_hold = |unit: &Unit| unit.record.reserved_by.is_some() || !unit.changes.is_empty();
+            if self.units.get(&lun).is_some_and(may_hold) {
+                self.request_change(lun, nexus, Change::NexusLost, None);
+            }
+            self.units.entry(lun).and_modify(|unit| _ = unit.nexuses.remove(&nexus));
+        }
+        self.start_all();
     }
 
     /// While a nexus is paused, none of its commands starts. A transport uses this when it cannot send.
@@ -170,7 +213,10 @@ impl Target {
     pub fn complete(&mut self, tag: Tag, result: Result<Reply, block::Error>) {
         let (id, is_write, bytes) = match self.requests.complete(tag) {
             Some(Pending::Wanted { task, is_write, bytes }) => (task, is_write, bytes),
-            Some(Pending::Abandoned { .. }) => return self.start_all(),
+            Some(Pending::Abandoned { .. }) => {
+                self.resume_local_changes();
+                return self.start_all();
+            }
             None => return,
         };
         if let Some(unit) = find(&mut self.nexuses, id).and_then(|task| self.units.get_mut(&task.command.lun)) {
@@ -182,13 +228,14 @@ impl Target {
             Ok(reply) => self.resume(id, reply),
             Err(error) => self.end(id, End::Check(Sense::from_error(&error, is_write))),
         }
+        self.resume_local_changes();
         self.start_enabled(id.nexus);
     }
 
     /// Aborts a command, which then gets no status.
     ///
     /// No abort waits for storage. A write that storage already has may still take effect, but a [`block::Backend`]
-    /// orders it before every later request for the same bytes.
+    /// orders it before every later request for the same bytes. For other gateways, see [`Self::is_settling`].
     pub fn abort_task(&mut self, task: TaskId) {
         self.end(task, End::Silent);
         self.start_enabled(task.nexus);
@@ -203,23 +250,32 @@ impl Target {
         self.start_enabled(nexus);
     }
 
-    /// Resets one logical unit, or with `None` all of them.
-    ///
-    /// The commands of nexuses other than `requester` end with the reset's unit attention, as if they had arrived just
-    /// after it. SAM offers only silence or TASK ABORTED, which QEMU reports to its guest as an I/O error.
-    pub fn reset(&mut self, requester: NexusId, lun: Option<Lun>) {
-        let is_affected = |other: Lun| lun.is_none_or(|lun| lun == other);
-        let attention = if lun.is_some() { Attention::UnitReset } else { Attention::TargetReset };
-        for task in self.select(|_, task| is_affected(task.command.lun)) {
-            self.end(task, if task.nexus == requester { End::Silent } else { End::Check(attention.sense()) });
+    /// Resets the logical unit `lun`, or all of them, as `reset` says.
+    pub fn reset(&mut self, requester: NexusId, lun: Lun, reset: Reset) {
+        let affected = self.units.keys().copied().filter(|other| reset != Reset::Unit || *other == lun);
+        let affected: Vec<Lun> = affected.collect();
+        for task in self.select(|id, task| id.nexus == requester && (reset != Reset::Unit || task.command.lun == lun)) {
+            self.end(task, End::Silent);
         }
-        if let Some(unit) = lun.and_then(|lun| self.units.get(&lun)) {
-            self.abort_copies(unit.backing);
-        }
-        for (_, unit) in self.units.iter_mut().filter(|(lun, _)| is_affected(**lun)) {
-            unit.reset(attention);
-        }
+        affected.iter().for_each(|lun| self.reset_nexuses(*lun, reset));
+        affected.iter().for_each(|lun| self.request_change(*lun, requester, Change::Reset(reset), None));
         self.start_all();
+    }
+
+    /// The commands end with the reset's unit attention, as if they had arrived just after it. SAM offers only silence or
+    /// TASK ABORTED, which QEMU reports to its guest as an I/O error.
+    fn reset_nexuses(&mut self, lun: Lun, reset: Reset) {
+        for task in self.select(|_, task| task.command.lun == lun) {
+            self.end(task, End::Check(Attention::after(reset).sense()));
+        }
+        let Some(unit) = self.units.get_mut(&lun) else { return };
+        unit.reset(reset);
+        let backing = unit.backing;
+        self.abort_copies(backing);
+    }
+
+    pub fn has_notices(&self) -> bool {
+        !self.notices.is_empty()
     }
 
     pub fn next_notice(&mut self) -> Option<(TaskId, Notice)> {
@@ -232,7 +288,7 @@ impl Target {
     }
 
     fn raise_everywhere(&mut self, attention: Attention) {
-        self.units.values_mut().for_each(|unit| unit.raise(attention, None));
+        self.units.values_mut().for_each(|unit| unit.raise(attention));
     }
 
     /// Fails the copies that other logical units run from or to `backing`.
@@ -261,7 +317,12 @@ impl Target {
         loop {
             let is_blocked = |task: &Task| {
                 let lun = task.command.lun;
-                self.units.get(&lun).is_some_and(|unit| matches!(unit.backing, Backing::Opening))
+                let waits = |unit: &Unit| match unit.backing {
+                    Backing::Opening => true,
+                    Backing::Unavailable => false,
+                    Backing::Open(_) => unit.is_paused && !task.row.is_ok_and(|row| row.needs == Needs::Nothing),
+                };
+                self.units.get(&lun).is_some_and(waits)
                     || (task.may_access_storage() && self.requests.is_congested(lun))
             };
             let Some(tag) = self.nexuses.get_mut(&nexus).and_then(|state| state.tasks.enable_next(is_blocked)) else {
@@ -275,6 +336,8 @@ impl Target {
         let Some(task) = find(&mut self.nexuses, id) else { return };
         let mut context = Context {
             port: &self.port,
+            other_ports: &self.other_ports,
+            is_shared: self.is_shared,
             units: &mut self.units,
             nexus: id.nexus,
             lun: task.command.lun,
@@ -294,6 +357,11 @@ impl Target {
             Ok(Plan::Job(job)) => {
                 task.job = Some(job);
                 self.resume(id, Reply::Done);
+            }
+            Ok(Plan::Change(change)) => {
+                let lun = task.command.lun;
+                task.state = State::Changing;
+                self.request_change(lun, id.nexus, change, Some(id));
             }
             Err(Stop::NeedData(length)) => self.notices.push_back((id, Notice::NeedData(length))),
             Err(Stop::Check(sense)) => self.end(id, End::Check(sense)),
@@ -321,8 +389,10 @@ impl Target {
     fn end(&mut self, id: TaskId, end: End) {
         let Some(task) = self.nexuses.get_mut(&id.nexus).and_then(|nexus| nexus.tasks.remove(id.tag)) else { return };
         let lun = task.command.lun;
-        if let State::Running(tag) = task.state {
-            self.requests.abandon(tag, lun, task.memory);
+        match task.state {
+            State::Running(tag) => self.requests.abandon(tag, lun, task.memory),
+            State::Changing => self.withdraw_change(lun, id),
+            State::Dormant | State::Receiving => {}
         }
         self.requests.unlock(id);
         let copy_state = if matches!(end, End::Good(_)) { CopyState::Succeeded } else { CopyState::Failed };
@@ -332,7 +402,7 @@ impl Target {
             End::Good(data) => (Status::Good, data, Vec::new()),
             End::Conflict => (Status::ReservationConflict, Bytes::new(), Vec::new()),
             End::Check(sense) => {
-                let descriptor_format = self.units.get(&lun).is_some_and(|unit| unit.modes.descriptor_sense);
+                let descriptor_format = self.units.get(&lun).is_some_and(|unit| unit.modes().descriptor_sense);
                 (Status::CheckCondition, Bytes::new(), sense.encode(descriptor_format))
             }
         };

@@ -13,6 +13,8 @@ pub(crate) enum State {
     Dormant,
     /// Waits for data from the initiator.
     Receiving,
+    /// Waits for a change of the unit's record.
+    Changing,
     /// Waits for this request to storage.
     Running(block::Tag),
 }
@@ -32,7 +34,7 @@ pub(crate) struct Task {
 
 impl Task {
     pub fn may_access_storage(&self) -> bool {
-        self.row.is_ok_and(Row::needs_medium)
+        self.row.is_ok_and(Row::accesses_medium)
     }
 
     /// Whether later commands wait for this one.
@@ -72,7 +74,7 @@ impl TaskSet {
         };
         // Commands that do not need the medium have little data, and must not wait for storage that is stalled.
         let memory = match row {
-            Ok(row) if row.needs_medium() => {
+            Ok(row) if row.accesses_medium() => {
                 command.buffer.size().min(TRANSFER_MAX) + if row.works_in_pieces { PIECE } else { 0 }
             }
             _ => 0,
@@ -120,7 +122,7 @@ impl TaskSet {
         self.barriers -= usize::from(task.is_barrier());
         match task.state {
             State::Dormant => self.dormant.retain(|other| *other != tag),
-            State::Receiving | State::Running(_) => self.memory -= task.memory,
+            State::Receiving | State::Changing | State::Running(_) => self.memory -= task.memory,
         }
         Some(task)
     }

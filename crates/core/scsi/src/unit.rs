@@ -1,12 +1,15 @@
 //! The state of one logical unit.
 
-use crate::NexusId;
 use crate::attention::{Attention, AttentionQueue};
+use crate::cdb::Cdb;
+use crate::change::Change;
 use crate::limits::BLOCK;
-use crate::reservation::Reservation;
+use crate::record::{Effect, Gateway, Modes, Nexus, Record, Reset};
+use crate::reservation::{Conflict, Standing};
 use crate::sense::Sense;
+use crate::{NexusId, TaskId};
 use block::{Access, Handle, Info};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 /// The open block device behind a logical unit.
@@ -41,21 +44,6 @@ pub(crate) enum Backing {
     Open(Medium),
 }
 
-/// The mode parameters that MODE SELECT can change. All nexuses share them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Modes {
-    /// WCE. Without it, every write is durable when it completes.
-    pub write_cache: bool,
-    /// D_SENSE.
-    pub descriptor_sense: bool,
-    /// SWP.
-    pub write_protect: bool,
-}
-
-impl Modes {
-    pub const DEFAULT: Modes = Modes { write_cache: true, descriptor_sense: false, write_protect: false };
-}
-
 /// What the log pages report about reads or about writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
@@ -79,57 +67,139 @@ pub(crate) struct CopyStatus {
 }
 
 /// What a logical unit keeps for each nexus.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct NexusState {
+    pub identity: Nexus,
+    pub standing: Standing,
     pub attentions: AttentionQueue,
     /// By list identifier.
     pub copies: BTreeMap<u8, CopyStatus>,
 }
 
+/// A change of the record that has yet to be made.
+#[derive(Debug)]
+pub(crate) struct QueuedChange {
+    pub change: Change,
+    pub issuer: Nexus,
+    /// The command that waits for it. `None` if the transport has asked for it, or the command was aborted too late.
+    pub task: Option<TaskId>,
+}
+
+/// What a new record means for the commands of a logical unit.
+#[derive(Debug, Default)]
+pub(crate) struct Consequences {
+    pub reset: Option<Reset>,
+    pub aborted: Vec<NexusId>,
+    /// The nexuses that may do less than before, or more.
+    pub reassessed: Vec<NexusId>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Unit {
     pub backing: Backing,
-    pub modes: Modes,
-    pub reservation: Reservation,
+    /// Replaces the one that follows from the device's id.
+    pub t10_dev_id: Option<String>,
+    /// Only the optimised path serves the medium.
+    pub is_exclusive: bool,
+    pub record: Record,
+    /// The record may be out of date, so commands wait and no request goes to storage.
+    pub is_paused: bool,
+    pub changes: VecDeque<QueuedChange>,
+    /// The first of the changes is being stored.
+    pub is_committing: bool,
     pub nexuses: BTreeMap<NexusId, NexusState>,
     pub reads: Counters,
     pub writes: Counters,
 }
 
 impl Unit {
-    pub fn new() -> Unit {
+    /// A shared unit is paused until it gets its record.
+    pub fn new(port: u16, is_shared: bool) -> Unit {
+        let mut record = Record::new([0; 16]);
+        record.add_gateway(Gateway { port, ..Gateway::default() });
+        record.revision = u64::from(!is_shared);
         Unit {
             backing: Backing::Opening,
-            modes: Modes::DEFAULT,
-            reservation: Reservation::None,
+            t10_dev_id: None,
+            is_exclusive: false,
+            record,
+            is_paused: is_shared,
+            changes: VecDeque::new(),
+            is_committing: false,
             nexuses: BTreeMap::new(),
             reads: Counters::default(),
             writes: Counters::default(),
         }
     }
 
-    pub fn connect(&mut self, nexus: NexusId) {
-        self.nexuses.entry(nexus).or_default().attentions.raise(Attention::PowerOn);
+    pub fn connect(&mut self, nexus: NexusId, identity: Nexus) {
+        let (standing, mut attentions) = (Standing::of(&identity, &self.record), AttentionQueue::default());
+        attentions.raise(Attention::PowerOn);
+        self.nexuses.insert(nexus, NexusState { identity, standing, attentions, copies: BTreeMap::new() });
     }
 
-    pub fn disconnect(&mut self, nexus: NexusId) {
-        self.nexuses.remove(&nexus);
-        self.reservation.release(nexus);
+    pub fn raise(&mut self, attention: Attention) {
+        self.raise_if(attention, |_| true);
     }
 
-    /// Raises a condition for all nexuses but `except`.
-    pub fn raise(&mut self, attention: Attention, except: Option<NexusId>) {
-        for (_, state) in self.nexuses.iter_mut().filter(|(nexus, _)| Some(**nexus) != except) {
-            state.attentions.raise(attention);
-        }
+    fn raise_if(&mut self, attention: Attention, is_affected: impl Fn(&Nexus) -> bool) {
+        let affected = self.nexuses.values_mut().filter(|state| is_affected(&state.identity));
+        affected.for_each(|state| state.attentions.raise(attention));
     }
 
-    pub fn reset(&mut self, attention: Attention) {
-        // An initiator that has disabled the write cache sends no flushes, and does not read the page again.
-        self.modes = Modes { write_cache: self.modes.write_cache, ..Modes::DEFAULT };
-        self.reservation = Reservation::None;
+    /// Does the part of a reset that concerns this gateway's nexuses.
+    pub fn reset(&mut self, reset: Reset) {
         self.nexuses.values_mut().for_each(|state| state.copies.clear());
-        self.raise(attention, None);
+        self.raise(Attention::after(reset));
+    }
+
+    /// Replaces the record, and raises the unit attentions of the changes since the previous one.
+    pub fn install(&mut self, record: Record, own_port: u16) -> Consequences {
+        let mut consequences = Consequences::default();
+        // Before its first record, a unit has run no command that a change could concern.
+        let known = Some(self.record.revision).filter(|known| *known > 0).unwrap_or(record.revision);
+        let effects = record.effects_since(known);
+        consequences.reset = effects.is_none().then_some(Reset::Unit);
+        for effect in effects.into_iter().flatten() {
+            match effect {
+                Effect::Reset { port, .. } if *port == own_port => {}
+                Effect::Reset { .. } if consequences.reset == Some(Reset::Cold) => {}
+                Effect::Reset { reset, .. } => consequences.reset = Some(*reset),
+                Effect::ModesChanged { by } => self.raise_if(Attention::ModeChanged, |nexus| nexus != by),
+                Effect::AccessChanged { by } => self.raise_if(Attention::AccessChanged, |n| Some(n) != by.as_ref()),
+                Effect::Cleared(to) => self.raise_if(Attention::ReservationsPreempted, |nexus| to.covers(nexus)),
+                Effect::Released(to) => self.raise_if(Attention::ReservationsReleased, |nexus| to.covers(nexus)),
+                Effect::Preempted(to) => self.raise_if(Attention::RegistrationsPreempted, |nexus| to.covers(nexus)),
+                Effect::Aborted(to) => {
+                    let aborted = self.nexuses.iter().filter(|(_, state)| to.covers(&state.identity));
+                    consequences.aborted.extend(aborted.map(|(id, _)| *id));
+                }
+            }
+        }
+        for (id, state) in &mut self.nexuses {
+            let standing = Standing::of(&state.identity, &record);
+            consequences
+                .reassessed
+                .extend((std::mem::replace(&mut state.standing, standing) != standing).then_some(*id));
+        }
+        self.record = record;
+        consequences
+    }
+
+    pub fn modes(&self) -> Modes {
+        self.record.modes
+    }
+
+    pub fn handle(&self) -> Option<Handle> {
+        if let Backing::Open(medium) = self.backing { Some(medium.handle) } else { None }
+    }
+
+    pub fn excludes(&self, nexus: NexusId, conflict: Conflict, cdb: &Cdb) -> bool {
+        self.nexuses.get(&nexus).is_none_or(|state| state.standing.excludes(conflict, cdb))
+    }
+
+    pub fn is_standby(&self, port: u16) -> bool {
+        self.is_exclusive && self.record.optimized != Some(port)
     }
 
     /// The medium, if the unit is ready.
@@ -143,7 +213,7 @@ impl Unit {
     pub fn check_writable(&self) -> Result<(), Sense> {
         match self.medium()?.info.access {
             Access::ReadOnly => Err(Sense::WRITE_PROTECTED),
-            Access::ReadWrite if self.modes.write_protect => Err(Sense::SOFTWARE_WRITE_PROTECTED),
+            Access::ReadWrite if self.modes().write_protect => Err(Sense::SOFTWARE_WRITE_PROTECTED),
             Access::ReadWrite => Ok(()),
         }
     }

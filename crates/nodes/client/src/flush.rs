@@ -31,13 +31,15 @@ enum Kind {
     WriteOut,
     /// Part of a file's stage. Leaves losses for the application's next flush.
     Stage,
+    /// Part of a write through a write proxy, which fails if the proxy reports a loss. Leaves losses for the next flush.
+    WriteThrough,
     /// Started by the timer. Leaves losses for the application's next flush.
     Periodic,
 }
 
 impl Kind {
     fn reports_losses(self) -> bool {
-        !matches!(self, Kind::Stage | Kind::Periodic)
+        !matches!(self, Kind::Stage | Kind::WriteThrough | Kind::Periodic)
     }
 }
 
@@ -46,6 +48,12 @@ impl Kind {
 pub(crate) struct Periodic {
     interval: Nanos,
     due: Nanos,
+}
+
+/// Fails the proxied writes to a file that wait for their flush. A flush through another client would not report the loss.
+pub(crate) fn fail_write_throughs(flushes: &mut [Flushing], ino: InodeId) {
+    let affected = flushes.iter_mut().filter(|flush| flush.kind == Kind::WriteThrough && flush.files.contains(&ino));
+    affected.for_each(|flush| flush.error = Some(ClientError::WritesLost));
 }
 
 /// A flush in progress.
@@ -145,6 +153,10 @@ impl Client {
     /// Starts the flush of a file's stage. It covers acknowledged records and does not wait for other operations.
     pub(crate) fn start_stage_flush(&mut self, ticket: u64, ino: InodeId) {
         self.flushes.push(Flushing::new(ticket, Kind::Stage, [ino].into()));
+    }
+    /// Starts the flush that ends the proxied write `ticket`.
+    pub(crate) fn start_write_through(&mut self, ticket: u64, ino: InodeId) {
+        self.flushes.push(Flushing::new(ticket, Kind::WriteThrough, [ino].into()));
     }
     fn changes_of(&self, files: &BTreeSet<InodeId>) -> BTreeSet<u64> {
         let of = |o: &crate::op::Op| o.kind.modified_file().is_some_and(|i| files.contains(&i));

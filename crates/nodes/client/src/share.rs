@@ -366,7 +366,7 @@ impl Client {
                 self.unsynced.insert(m.ino);
                 self.set_append_offset(part.ticket, at);
                 match self.flushes_before_return {
-                    true => self.start_stage_flush(part.ticket, m.ino),
+                    true => self.start_write_through(part.ticket, m.ino),
                     false => self.op_part_done(part.ticket, None),
                 }
             }
@@ -391,6 +391,7 @@ impl Client {
             (ShareReply::Failed(_), ShareOp::Flush { records }) => {
                 self.ops.remove(&part.ticket);
                 mark!("client.loss-reported-by-proxy");
+                crate::flush::fail_write_throughs(&mut self.flushes, m.ino);
                 let f = self.file(m.ino);
                 f.unflushed.retain(|c, _| records.iter().all(|r| r.chunk != *c));
                 f.unflushed_before.retain(|p| !records.contains(p));

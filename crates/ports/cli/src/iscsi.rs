@@ -1,6 +1,12 @@
 //! `iscsi`: manages iSCSI targets.
 
+mod gateway;
+pub mod lockspace;
+mod lun_settings;
+mod portals;
+mod restart;
 mod serve;
+mod show;
 mod store;
 
 use crate::cluster::ClusterSpec;
@@ -15,11 +21,8 @@ use serde_json::{Value, json};
 use std::io::IsTerminal;
 use store::StoredTarget;
 
+pub use portals::services;
 pub use store::DIRECTORY;
-
-pub fn services(_: &mut Link, _: &str) -> Result<agentd::Services> {
-    Ok(agentd::Services::new())
-}
 
 /// Export volumes over iSCSI.
 #[derive(clap::Args)]
@@ -27,10 +30,12 @@ pub fn services(_: &mut Link, _: &str) -> Result<agentd::Services> {
   pstorage -c mycl iscsi create -n store
   pstorage -c mycl iscsi lun-add -t store -l 0 -s 100G
   pstorage -c mycl iscsi account-add -t store -u esx1
-  pstorage -c mycl iscsi serve -t store --portal 10.0.0.1
+  pstorage -c mycl iscsi portal-add -t store --node host1 -a 10.0.0.1
+  pstorage -c mycl iscsi portal-add -t store --node host2 -a 10.0.0.2
+  pstorage -c mycl iscsi start -t store
   pstorage-iscsi -c mycl list
 
-Targets are stored in the cluster, so any host can serve them.")]
+Targets are stored in the cluster, so any number of hosts can serve them at once.")]
 pub struct Iscsi {
     #[command(subcommand)]
     command: Command,
@@ -65,7 +70,7 @@ enum Command {
     /// Delete a target that has no gateway. Its volumes are kept.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi delete -t store")]
     Delete(Of),
-    /// List the targets with their LUNs, accounts, ACLs and gateways.
+    /// List the targets with their LUNs, accounts, ACLs, gateways and reservations.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi list --json | jq -r '.targets[].iqn'")]
     List {
         /// Show only this target.
@@ -95,8 +100,29 @@ enum Command {
         /// Refuse writes to the LUN.
         #[arg(long)]
         read_only: bool,
+        /// The id that VPD page 83h shows. The default follows from the volume.
+        #[arg(long, value_name = "ID")]
+        t10_dev_id: Option<String>,
     },
-    /// Remove a LUN from a target. Its volume is kept.
+    /// Change the settings of a LUN, also while it is in use.
+    #[command(after_help = "Examples:
+  pstorage -c mycl iscsi lun-set -t store -l 0 cluster_mode=0
+  pstorage -c mycl iscsi lun-set -t store -l 0 t10_dev_id=quorum-disk
+  pstorage -c mycl iscsi lun-set -t store -l 0 cluster_mode=1
+
+In cluster mode all gateways serve the LUN. Otherwise one does, and the others are in standby. The t10_dev_id identifies the disk
+to initiators, and can be changed only while cluster mode is off. An empty one restores the default.")]
+    LunSet {
+        #[command(flatten)]
+        of: Of,
+        /// The logical unit number.
+        #[arg(short, long)]
+        lun: u32,
+        /// cluster_mode=0, cluster_mode=1 or t10_dev_id=ID.
+        #[arg(required = true, value_name = "NAME=VALUE", value_parser = lun_settings::parse)]
+        settings: Vec<lun_settings::Setting>,
+    },
+    /// Remove a LUN and its reservations from a target. Its volume is kept.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi lun-delete -t store -l 1")]
     LunDelete {
         #[command(flatten)]
@@ -167,6 +193,44 @@ characters.")]
         #[arg(short, long, value_name = "IQN")]
         initiator: String,
     },
+    /// Add a portal, whose gateway the agent of a node runs once the target is started.
+    #[command(after_help = "Example:
+  pstorage -c mycl iscsi portal-add -t store --node host1 -a 10.0.0.1
+
+The portals of one node share a gateway, which restarts when they change.")]
+    PortalAdd {
+        #[command(flatten)]
+        of: Of,
+        /// An address of the node. The default port is 3260.
+        #[arg(short, long, value_name = "ADDR[:PORT]")]
+        address: String,
+    },
+    /// Remove a portal, or all portals of a node.
+    #[command(after_help = "Examples:
+  pstorage -c mycl iscsi portal-delete -t store -a 10.0.0.1
+  pstorage -c mycl iscsi portal-delete -t store --node host1")]
+    PortalDelete {
+        #[command(flatten)]
+        of: Of,
+        /// The portal's address.
+        #[arg(short, long, value_name = "ADDR[:PORT]")]
+        address: Option<String>,
+    },
+    /// Let the agents run and restart a target's gateways, and wait until they accept logins.
+    #[command(after_help = "Example:\n  pstorage -c mycl iscsi start -t store")]
+    Start {
+        #[command(flatten)]
+        of: Of,
+        /// Let any initiator that reaches a portal log in.
+        #[arg(long)]
+        insecure: bool,
+    },
+    /// Stop the gateways that the agents run, and wait until they have released their lockspaces.
+    #[command(after_help = "Example:
+  pstorage -c mycl iscsi stop -t store
+
+When the last gateway of a LUN stops, only the registrations that were made with APTPL remain.")]
+    Stop(Of),
     Serve(serve::Serve),
 }
 
@@ -179,7 +243,7 @@ pub fn find_lun(link: &mut Link, volume: &str) -> Result<Option<(String, u8)>> {
 pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
     match &a.command {
         Command::Serve(serve) => serve::serve(at, serve),
-        Command::List { target, json } => list(at, target.as_deref(), *json),
+        Command::List { target, json } => show::list(at, target.as_deref(), *json),
         Command::Create { name, iqn, json } => {
             let config = Target::new(name, iqn.as_deref())?;
             with_link(at, |link| store::create(link, &config))?;
@@ -188,15 +252,23 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             Ok(())
         }
         Command::Delete(of) => {
-            let name = with_link(at, |link| store::delete(link, &of.target))?;
+            let name = with_link(at, |link| {
+                let (name, config) = store::delete(link, &of.target)?;
+                config.iter().flat_map(Target::luns).try_for_each(|lun| lockspace::purge(at, link, lun))?;
+                Ok(name)
+            })?;
             let text = format!("Deleted iSCSI target `{name}`. Its volumes are kept.");
             Outcome { text, json: json!({ "name": name }) }.print(of.json);
             Ok(())
         }
-        Command::LunAdd { of, lun, volume, size, read_only } => {
+        Command::LunAdd { of, lun, volume, size, read_only, t10_dev_id } => {
             update(at, of, &format!("lun-add -l {lun}"), |link, target| {
                 let name = volume.clone().unwrap_or_else(|| format!("{}-lun{lun}", target.name()));
                 target.add_lun(*lun, &name, *read_only)?;
+                target.set_cluster_mode(*lun, false)?;
+                target.set_t10_dev_id(*lun, t10_dev_id.as_deref())?;
+                target.set_cluster_mode(*lun, true)?;
+                lun_settings::check_id_is_unique(link, target, *lun)?;
                 if let Some(size) = size {
                     volume::create(link, &name, *size, &Settings::default())?;
                 }
@@ -208,9 +280,29 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
                 Ok(format!("Added volume `{name}` as LUN {lun}."))
             })
         }
-        Command::LunDelete { of, lun } => update(at, of, &format!("lun-delete -l {lun}"), |_, target| {
-            Ok(format!("Removed LUN {lun}. Its volume `{}` is kept.", target.remove_lun(*lun)?.volume))
+        Command::LunSet { of, lun, settings } => update(at, of, &format!("lun-set -l {lun}"), |link, target| {
+            lun_settings::apply(at, link, target, *lun, settings)
         }),
+        Command::LunDelete { of, lun } => run(at, of, |link| {
+            let mut removed = Vec::new();
+            let target = store::update(link, &of.target, &format!("lun-delete -l {lun}"), |_, target| {
+                removed.push(target.config.remove_lun(*lun)?);
+                Ok(())
+            })?;
+            lockspace::purge(at, link, &removed[0])?;
+            Ok((target, format!("Removed LUN {lun}. Its volume `{}` is kept.", removed[0].volume)))
+        }),
+        Command::PortalAdd { of, address } => {
+            update_stored(at, of, &format!("portal-add -a {address}"), |link, target| {
+                portals::add(at, link, target, address)
+            })
+        }
+        Command::PortalDelete { of, address } => {
+            ensure!(address.is_some() || at.node.is_some(), "name the portal with -a, or its node with --node");
+            update(at, of, "portal-delete", |_, target| portals::delete(at, target, address.as_deref()))
+        }
+        Command::Start { of, insecure } => run(at, of, |link| portals::start(at, link, &of.target, *insecure)),
+        Command::Stop(of) => run(at, of, |link| portals::stop(link, &of.target)),
         Command::LunGrow { of, lun, size } => update(at, of, &format!("lun-grow -l {lun}"), |link, target| {
             let mut file = volumes::get_for_change(link, &target.lun(*lun)?.volume)?;
             let old = units::bytes(file.size);
@@ -253,14 +345,29 @@ fn update(
     command: &str,
     change: impl FnOnce(&mut Link, &mut Target) -> Result<String>,
 ) -> Result<()> {
-    let mut text = String::new();
-    let change = |link: &mut Link, target: &mut Target| change(link, target).map(|outcome| text = outcome);
-    let json = with_link(at, |link| {
-        let target = store::update(link, &of.target, command, change)?;
-        // The description looks up every LUN's volume.
-        if of.json { describe(link, &target) } else { Ok(Value::Null) }
+    update_stored(at, of, command, |link, target| change(link, &mut target.config))
+}
+
+fn update_stored(
+    at: &ClusterSpec,
+    of: &Of,
+    command: &str,
+    change: impl FnOnce(&mut Link, &mut StoredTarget) -> Result<String>,
+) -> Result<()> {
+    run(at, of, |link| {
+        let mut text = String::new();
+        let target = store::update(link, &of.target, command, |link, target| change(link, target).map(|t| text = t))?;
+        Ok((target, text))
+    })
+}
+
+/// Prints the text that `work` returns, or with --json the target.
+fn run(at: &ClusterSpec, of: &Of, work: impl FnOnce(&mut Link) -> Result<(StoredTarget, String)>) -> Result<()> {
+    let outcome = with_link(at, |link| {
+        let (target, text) = work(link)?;
+        if of.json { show::describe(at, link, &target) } else { Ok(Outcome { text, json: Value::Null }) }
     })?;
-    Outcome { text, json }.print(of.json);
+    outcome.print(of.json);
     Ok(())
 }
 
@@ -277,53 +384,4 @@ fn read_secret() -> Result<Secret> {
     };
     let text = String::from_utf8(bytes).ok().context("the secret is not valid UTF-8")?;
     Ok(Secret::new(text.trim_start_matches('\u{feff}').to_owned())?)
-}
-
-/// Returns a target without its secrets, with the sizes of its LUNs and its gateway.
-fn describe(link: &mut Link, target: &StoredTarget) -> Result<Value> {
-    let mut json = json!(target.config.view());
-    for (index, lun) in target.config.luns().iter().enumerate() {
-        json["luns"][index]["size"] = json!(volumes::find(link, &lun.volume)?.map(|file| file.size));
-    }
-    let mut holders = volumes::lock_holders(link, target.ino)?;
-    holders.retain(|holder| holder.contains(' '));
-    json["gateways"] = json!(holders);
-    Ok(json)
-}
-
-fn list(at: &ClusterSpec, only: Option<&str>, as_json: bool) -> Result<()> {
-    let targets = with_link(at, |link| {
-        let all = match only {
-            Some(name) => vec![store::get(link, name)?],
-            None => store::all(link)?,
-        };
-        all.iter().map(|target| describe(link, target)).collect::<Result<Vec<Value>>>()
-    })?;
-    if as_json {
-        println!("{}", json!({ "targets": targets }));
-    } else if targets.is_empty() {
-        println!("No iSCSI targets. Create one with `pstorage iscsi create -n NAME`.");
-    } else {
-        targets.iter().for_each(print_target);
-    }
-    Ok(())
-}
-
-fn print_target(target: &Value) {
-    let text = |value: &Value| value.as_str().unwrap_or("none").to_owned();
-    let items = |key: &str| target[key].as_array().into_iter().flatten();
-    let list = |key: &str, empty: &str| match items(key).map(text).collect::<Vec<_>>().join(", ") {
-        list if list.is_empty() => empty.to_owned(),
-        list => list,
-    };
-    println!("{} ({})", text(&target["name"]), text(&target["iqn"]));
-    println!("  gateway:     {}", list("gateways", "none"));
-    println!("  accounts:    {}", list("accounts", "none"));
-    println!("  mutual CHAP: {}", text(&target["target_account"]));
-    println!("  ACL:         {}", list("acl", "none"));
-    for lun in items("luns") {
-        let size = lun["size"].as_u64().map_or("missing".into(), units::bytes);
-        let access = if lun["read_only"] == true { ", read-only" } else { "" };
-        println!("  {:<13}volume {}, {size}{access}", format!("LUN {}:", lun["number"]), text(&lun["volume"]));
-    }
 }

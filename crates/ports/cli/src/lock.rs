@@ -3,6 +3,7 @@
 mod run;
 
 use crate::cluster::ClusterSpec;
+use crate::iscsi::lockspace;
 use crate::leader::{self, Leader};
 use crate::node::{complete, unexpected};
 use crate::table::{Cell, Table};
@@ -118,26 +119,32 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn to_json(resource: &ResourceInfo) -> Value {
+fn to_json(space: &str, resource: &ResourceInfo) -> Value {
     let lock = |lock: &LockInfo| {
         json!({
             "node": lock.node, "pid": lock.pid, "granted": lock.granted, "requested": lock.requested,
             "persistent": lock.is_persistent, "orphan": lock.pid.is_none(),
         })
     };
-    json!({
+    let mut json = json!({
         "name": resource.name, "value_hex": hex(&resource.value.bytes), "value_valid": !resource.value.is_invalid,
         "value_sequence": resource.value.sequence, "locks": resource.locks.iter().map(lock).collect::<Value>(),
-    })
+    });
+    if let Some(record) = lockspace::decode(space, resource) {
+        json["lun_state"] = lockspace::to_json(&record);
+    }
+    json
 }
 
-fn print_resource(ResourceInfo { name, value, locks }: &ResourceInfo) {
+fn print_resource(space: &str, resource: &ResourceInfo) {
+    let (ResourceInfo { name, value, locks }, record) = (resource, lockspace::decode(space, resource));
     println!("resource {}", escape::text(name));
     if value.sequence > 0 || value.is_invalid {
         let validity = if value.is_invalid { "INVALID" } else { "valid" };
         println!("  value       {} bytes, {validity}, stored {} times", value.bytes.len(), value.sequence);
     }
-    for line in value.bytes.chunks(BYTES_PER_LINE) {
+    record.iter().flat_map(lockspace::describe).for_each(|line| println!("    {line}"));
+    for line in value.bytes.chunks(BYTES_PER_LINE).filter(|_| !matches!(record, Some(Ok(_)))) {
         let text: String = line.iter().map(|b| if (b' '..=b'~').contains(b) { char::from(*b) } else { '.' }).collect();
         println!("    {:<width$}  {text}", hex(line), width = 2 * BYTES_PER_LINE);
     }
@@ -160,7 +167,7 @@ fn dump(at: &ClusterSpec, space: &str, as_json: bool) -> Result<()> {
     let (mut leader, mut all, mut count) = (Leader::open(at)?, Vec::new(), 0);
     for_each_resource(&mut leader, space, |resource| {
         count += 1;
-        if as_json { all.push(to_json(resource)) } else { print_resource(resource) }
+        if as_json { all.push(to_json(space, resource)) } else { print_resource(space, resource) }
     })?;
     if as_json {
         println!("{}", json!({ "lockspace": space, "resources": all }));

@@ -141,6 +141,11 @@ impl Session {
         Session::greet(connection, &node, timeout)
     }
 
+    /// Fails, with the remedy, unless an agent accepts connections on this host.
+    pub fn check_agent(at: &ClusterSpec) -> anyhow::Result<()> {
+        Connection::open(at).map(drop)
+    }
+
     fn greet(mut connection: Connection, node: &str, timeout: Duration) -> Result<Session> {
         let started = clock::now();
         connection.send(&ToAgent::Hello { version: LOCAL_VERSION });
@@ -227,6 +232,11 @@ impl Session {
     pub fn submit(&mut self, op: Op) -> Result<u64> {
         check_size(&op)?;
         Ok(self.requests.submit(op, &mut self.connection))
+    }
+
+    /// Sends what the socket takes of the queued requests, without waiting.
+    pub fn send_queued(&mut self) {
+        self.connection.write();
     }
 
     /// Waits until the queued requests have been sent.

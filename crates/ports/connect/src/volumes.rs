@@ -88,7 +88,12 @@ pub fn create_unnamed(link: &mut Link, parent: InodeId, name: &str) -> Result<Vo
 
 /// Returns the operation that takes an exclusive lock.
 pub fn lock_operation(ino: InodeId, range: Range<u64>, wait: bool) -> ClientOp {
-    let (wish, pid) = (LockAction::Set { kind: LockKind::Write, wait }, std::process::id());
+    range_operation(ino, range, LockAction::Set { kind: LockKind::Write, wait })
+}
+
+/// Returns an operation on the locks that this session's commands own.
+pub fn range_operation(ino: InodeId, range: Range<u64>, wish: LockAction) -> ClientOp {
+    let pid = std::process::id();
     ClientOp::Lock(LockCall {
         ino,
         family: LockFamily::Bytes,
@@ -102,7 +107,19 @@ pub fn lock_operation(ino: InodeId, range: Range<u64>, wait: bool) -> ClientOp {
 
 /// Takes an exclusive lock, which lasts until the session ends. If that takes longer than `limit`, returns the holders.
 pub fn lock(link: &mut Link, ino: InodeId, range: Range<u64>, limit: Duration) -> Result<Result<(), Vec<String>>> {
-    let (ticket, deadline) = (link.submit(lock_operation(ino, range, true)), Instant::now() + limit);
+    lock_as(LockKind::Write, link, ino, range, limit)
+}
+
+/// Like [`lock`], for either kind.
+pub fn lock_as(
+    kind: LockKind,
+    link: &mut Link,
+    ino: InodeId,
+    range: Range<u64>,
+    limit: Duration,
+) -> Result<Result<(), Vec<String>>> {
+    let ticket = link.submit(range_operation(ino, range, LockAction::Set { kind, wait: true }));
+    let deadline = Instant::now() + limit;
     let answer = loop {
         link.poll(Duration::from_millis(50))?;
         if let Some(answer) = link.take_result(ticket) {

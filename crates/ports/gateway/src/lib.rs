@@ -46,6 +46,19 @@ pub trait Server: AsFd {
     /// Whether the server has ended, after [`Self::shut_down`] or by itself, and has closed its handles.
     fn is_finished(&self) -> bool;
     fn connections(&self) -> ConnectionCounts;
+    /// The metrics that only this protocol has.
+    fn gauges(&self) -> Vec<Gauge> {
+        Vec::new()
+    }
+}
+
+/// A metric with one value for each value of a label.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Gauge {
+    pub name: &'static str,
+    pub help: &'static str,
+    pub label: &'static str,
+    pub values: Vec<(u64, u64)>,
 }
 
 /// A server's connections, for monitoring.

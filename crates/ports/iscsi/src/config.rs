@@ -2,16 +2,18 @@
 
 mod error;
 mod names;
+mod ports;
 mod secret;
 
 pub use error::Error;
+pub use ports::{PORTS_MAX, Port, Ports};
 pub use secret::Secret;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::net::SocketAddr;
 
 /// The version of the serialised form.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 /// The IQN of a target is this prefix and its name, unless it is given one.
 pub const IQN_PREFIX: &str = "iqn.2014-06.com.pstorage:";
 pub const ACCOUNTS_MAX: usize = 256;
@@ -22,6 +24,24 @@ pub struct Lun {
     pub number: u8,
     pub volume: String,
     pub read_only: bool,
+    /// All gateways serve the LUN at once. Otherwise all but one are in standby.
+    #[serde(default)]
+    pub cluster_mode: bool,
+    /// Replaces the id that follows from the volume.
+    #[serde(default)]
+    pub t10_dev_id: Option<String>,
+}
+
+impl Lun {
+    /// Whether initiators see the same disk.
+    pub fn is_same_disk(&self, other: &Lun) -> bool {
+        *self == Lun { cluster_mode: self.cluster_mode, ..other.clone() }
+    }
+
+    /// The id that VPD page 83h shows, given that of the volume.
+    pub fn t10_dev_id_for(&self, device: [u8; 16]) -> String {
+        self.t10_dev_id.clone().unwrap_or_else(|| scsi::default_t10_dev_id(device))
+    }
 }
 
 /// A CHAP name and its secret.
@@ -46,6 +66,8 @@ pub struct Target {
     target_account: Option<Account>,
     /// If there are any, only these initiators may log in.
     acl: Vec<String>,
+    #[serde(default)]
+    ports: Ports,
 }
 
 /// A target without its secrets.
@@ -58,6 +80,8 @@ pub struct TargetView {
     pub accounts: Vec<String>,
     pub target_account: Option<String>,
     pub acl: Vec<String>,
+    pub ports: Vec<Port>,
+    pub started: bool,
 }
 
 impl Target {
@@ -72,6 +96,7 @@ impl Target {
             accounts: Vec::new(),
             target_account: None,
             acl: Vec::new(),
+            ports: Ports::default(),
         })
     }
 
@@ -85,6 +110,14 @@ impl Target {
 
     pub fn luns(&self) -> &[Lun] {
         &self.luns
+    }
+
+    pub fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    pub fn ports_mut(&mut self) -> &mut Ports {
+        &mut self.ports
     }
 
     pub fn lun(&self, number: u32) -> Result<&Lun, Error> {
@@ -104,7 +137,27 @@ impl Target {
             return Err(Error::VolumeInUse { number: lun.number, volume: lun.volume.clone() });
         }
         let at = self.luns.partition_point(|lun| lun.number < number);
-        self.luns.insert(at, Lun { number, volume: volume.to_owned(), read_only });
+        self.luns
+            .insert(at, Lun { number, volume: volume.to_owned(), read_only, cluster_mode: true, t10_dev_id: None });
+        Ok(())
+    }
+
+    fn lun_mut(&mut self, number: u32) -> Result<&mut Lun, Error> {
+        self.luns.iter_mut().find(|lun| u32::from(lun.number) == number).ok_or(Error::NoSuchLun(number))
+    }
+
+    pub fn set_cluster_mode(&mut self, number: u32, is_on: bool) -> Result<(), Error> {
+        self.lun_mut(number).map(|lun| lun.cluster_mode = is_on)
+    }
+
+    /// With `None`, the id follows from the volume again.
+    pub fn set_t10_dev_id(&mut self, number: u32, id: Option<&str>) -> Result<(), Error> {
+        id.map_or(Ok(()), names::check_t10_dev_id)?;
+        match self.lun_mut(number)? {
+            lun if lun.t10_dev_id.as_deref() == id => {}
+            lun if lun.cluster_mode => return Err(Error::IdInClusterMode(lun.number)),
+            lun => lun.t10_dev_id = id.map(String::from),
+        }
         Ok(())
     }
 
@@ -190,6 +243,8 @@ impl Target {
             accounts: self.accounts.iter().map(|account| account.user.clone()).collect(),
             target_account: self.target_account.as_ref().map(|account| account.user.clone()),
             acl: self.acl.clone(),
+            ports: self.ports.all().to_vec(),
+            started: self.ports.is_started(),
         }
     }
 
@@ -211,11 +266,18 @@ impl Target {
 
     /// Builds the same target with the editing methods, so that their rules apply.
     fn rebuild(self) -> Result<Target, Error> {
-        if self.version != VERSION {
+        if !(1..=VERSION).contains(&self.version) {
             return Err(Error::UnknownVersion(self.version));
         }
         let mut target = Target::new(&self.name, Some(&self.iqn))?;
-        self.luns.iter().try_for_each(|lun| target.add_lun(lun.number.into(), &lun.volume, lun.read_only))?;
+        for lun in &self.luns {
+            let number = lun.number.into();
+            target.add_lun(number, &lun.volume, lun.read_only)?;
+            target.set_cluster_mode(number, false)?;
+            target.set_t10_dev_id(number, lun.t10_dev_id.as_deref())?;
+            target.set_cluster_mode(number, lun.cluster_mode)?;
+        }
+        target.ports = self.ports.validated()?;
         self.accounts.into_iter().try_for_each(|account| target.add_account(&account.user, account.secret))?;
         if let Some(account) = self.target_account {
             target.set_target_account(&account.user, account.secret)?;

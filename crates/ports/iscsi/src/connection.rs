@@ -14,6 +14,10 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A session is pinged after this much silence.
 const PING_AFTER: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same two times while a command waits for storage and other gateways exist. An initiator that has lost this path
+/// repeats the command through another one, so this gateway has to notice first.
+const URGENT_PING_AFTER: Duration = Duration::from_secs(2);
+const URGENT_PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a closing connection may take to receive its last responses.
 const LINGER: Duration = Duration::from_secs(2);
 
@@ -123,6 +127,13 @@ impl Connection {
         (self.phase, self.since) = (Phase::Closing, now);
     }
 
+    /// Asks the initiator to log out within `limit` (RFC 7143, 11.9).
+    pub fn request_logout(&mut self, limit: Duration) {
+        const LOGOUT_REQUESTED: u8 = 1;
+        let header = Header::new(opcode::ASYNC_MESSAGE, FINAL, NO_TAG).with_bytes(36, &[LOGOUT_REQUESTED]);
+        self.sender.send_status(header.with_bytes(42, &(limit.as_secs() as u16).to_be_bytes()), Bytes::new());
+    }
+
     pub fn note_activity(&mut self, now: Instant) {
         if self.session().is_some() {
             (self.since, self.is_pinged) = (now, false);
@@ -130,17 +141,20 @@ impl Connection {
     }
 
     /// Pings a silent initiator. Returns a reason if the connection has timed out.
-    pub fn check_timeouts(&mut self, now: Instant) -> Option<&'static str> {
+    pub fn check_timeouts(&mut self, now: Instant, is_urgent: bool) -> Option<&'static str> {
         let elapsed = now.saturating_duration_since(self.since);
+        let (ping_after, ping_timeout) =
+            if is_urgent { (URGENT_PING_AFTER, URGENT_PING_TIMEOUT) } else { (PING_AFTER, PING_TIMEOUT) };
         match &self.phase {
             Phase::Login(_) => (elapsed >= LOGIN_TIMEOUT).then_some("the login has not finished within 15 s"),
+            Phase::Closing if self.sender.is_held => (elapsed >= PING_TIMEOUT).then_some("its logout is not complete"),
             Phase::Closing => (elapsed >= LINGER).then_some("the initiator has not read the last responses"),
             // The wait counts from the ping, so that a stall of this host does not end its sessions.
             Phase::Session(_) if self.is_pinged => {
-                (elapsed >= PING_TIMEOUT).then_some("the initiator has been silent for 45 s")
+                (elapsed >= ping_timeout).then_some("the initiator has not answered a ping")
             }
             Phase::Session(session) => {
-                if elapsed >= PING_AFTER {
+                if elapsed >= ping_after {
                     // A discovery session has no pings, so it just expires.
                     if session.tasks.is_some() {
                         let ping = Header::new(opcode::NOP_IN, FINAL, NO_TAG).with(Field::TRANSFER_TAG, 0);

@@ -1,14 +1,17 @@
 //! The state machine of a target with all its connections. The caller moves the bytes and supplies the time.
 
+mod cluster;
+
 use crate::connection::{Connection, Phase, Step};
 use crate::login::Established;
 use crate::luns::Luns;
-use crate::policy::{Endpoints, PORTAL_GROUP, Policy};
+use crate::policy::{Endpoints, Policy};
 use crate::session::Shared;
 use crate::{Config, config};
 use block::{Backend, Event};
 use data_encoding::HEXLOWER;
 use gateway::{ConnectionCounts, ConnectionLog, Interest};
+use multipath::{Coordinator, MultipathRules};
 use scsi::{NexusId, Submission};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +21,8 @@ use std::time::{Duration, Instant};
 
 /// The interval at which timeouts are checked.
 const TICK: Duration = Duration::from_millis(500);
-/// How long a shutdown waits for unfinished commands.
+/// How long a shutdown waits for logouts, and for unfinished commands.
+const LOGOUT_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An engine never reuses an id. The first one is 1.
@@ -45,36 +49,48 @@ pub struct Engine {
     by_nexus: BTreeMap<NexusId, ConnectionId>,
     /// The connections that may have something to send, or have been dropped.
     changed: BTreeSet<ConnectionId>,
+    /// The connections whose output waits for the other gateways.
+    held: BTreeSet<ConnectionId>,
     max_connections: usize,
     counts: ConnectionCounts,
     log: ConnectionLog,
     now: Instant,
     next_tick: Instant,
-    drain_deadline: Option<Instant>,
+    shutdown_began: Option<Instant>,
 }
 
-fn scsi_port(target: &config::Target) -> scsi::Port {
-    let (device_name, name) = (target.iqn().to_owned(), format!("{},t,{PORTAL_GROUP:#06x}", target.iqn()));
-    scsi::Port { device_name, name, protocol: 5, number: PORTAL_GROUP, group: PORTAL_GROUP }
+fn scsi_port(target: &config::Target, number: u16) -> scsi::Port {
+    let (device_name, name) = (target.iqn().to_owned(), format!("{},t,{number:#06x}", target.iqn()));
+    scsi::Port { device_name, name, protocol: 5, number }
+}
+
+fn port_ids(target: &config::Target) -> Vec<u16> {
+    target.ports().all().iter().map(|port| port.id).collect()
 }
 
 impl Engine {
     pub fn new(config: Config, now: Instant) -> Engine {
-        let Config { target, portals, insecure, max_connections } = config;
-        let (mut scsi, mut luns) = (scsi::Target::new(scsi_port(&target)), Luns::default());
+        let Config { target, portals, insecure, max_connections, port, member } = config;
+        let create = if member.is_some() { scsi::Target::shared } else { scsi::Target::new };
+        let obstacle = member.as_ref().map(|_| cluster::JOINING);
+        let mut luns = Luns::new(member.map(|me| Coordinator::new(scsi::Gateway { port, ..me }, MultipathRules::ALL)));
+        let mut scsi = create(scsi_port(&target, port));
+        scsi.set_other_ports(port_ids(&target));
         luns.configure(target.luns(), &mut scsi);
+        let policy = Policy { target, portals, insecure, port, running: BTreeSet::new(), obstacle };
         Engine {
-            shared: Shared { scsi, policy: Policy { target, portals, insecure }, is_draining: false },
+            shared: Shared { scsi, policy, is_draining: false },
             luns,
             connections: BTreeMap::new(),
             by_nexus: BTreeMap::new(),
             changed: BTreeSet::new(),
+            held: BTreeSet::new(),
             max_connections,
             counts: ConnectionCounts::default(),
             log: ConnectionLog::default(),
             now,
             next_tick: now,
-            drain_deadline: None,
+            shutdown_began: None,
         }
     }
 
@@ -100,6 +116,11 @@ impl Engine {
 
     /// Reads from `source` once, if the connection wants input, and handles the complete PDUs.
     pub fn receive(&mut self, id: ConnectionId, source: &mut impl Read, now: Instant) {
+        self.read(id, source, now);
+        self.process(id);
+    }
+
+    pub(crate) fn read(&mut self, id: ConnectionId, source: &mut impl Read, now: Instant) {
         self.now = now;
         let Some(connection) = self.connections.get_mut(&id).filter(|c| c.wants_input()) else { return };
         match source.read(connection.decoder.space()) {
@@ -107,7 +128,6 @@ impl Engine {
             Ok(length) => {
                 connection.decoder.advance(length);
                 connection.note_activity(now);
-                self.process(id);
             }
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
             Err(e) => self.disconnect(id, &e.to_string()),
@@ -117,6 +137,11 @@ impl Engine {
     /// Writes to `sink` until it would block. Returns what to wait for, or `None` if the connection has ended.
     pub fn send(&mut self, id: ConnectionId, sink: &mut impl Write) -> Option<Interest> {
         let connection = self.connections.get_mut(&id)?;
+        if connection.sender.is_held && self.shared.scsi.is_settling() {
+            self.held.insert(id);
+            return Some(Interest { read: connection.wants_input(), write: false });
+        }
+        connection.sender.is_held = false;
         let (queued, was_congested) = (connection.sender.queue.len(), connection.sender.is_congested());
         let result = connection.sender.queue.send(sink);
         // The answer to a ping is not read during congestion, so progress has to count instead.
@@ -138,6 +163,9 @@ impl Engine {
     }
 
     pub fn next_changed(&mut self) -> Option<ConnectionId> {
+        if !self.held.is_empty() && !self.shared.scsi.is_settling() {
+            self.changed.append(&mut self.held);
+        }
         self.changed.pop_first()
     }
 
@@ -173,8 +201,8 @@ impl Engine {
             self.check_timeouts();
             self.luns.schedule_retries(now);
         }
-        if let Some(deadline) = self.drain_deadline {
-            self.drain(now >= deadline);
+        if let Some(began) = self.shutdown_began {
+            self.drain(now.saturating_duration_since(began));
         }
     }
 
@@ -209,15 +237,21 @@ impl Engine {
         for (id, refusal) in refusals.collect::<Vec<_>>() {
             self.disconnect(id, &refusal.reason);
         }
-        self.shared.scsi.set_port(scsi_port(&self.shared.policy.target));
+        self.shared.scsi.set_port(scsi_port(&self.shared.policy.target, self.shared.policy.port));
+        self.shared.scsi.set_other_ports(port_ids(&self.shared.policy.target));
         self.luns.configure(self.shared.policy.target.luns(), &mut self.shared.scsi);
         self.deliver_notices();
     }
 
-    /// Stops accepting commands. Each connection closes when its commands have finished, and then the volumes do.
+    /// Stops accepting commands, and asks the initiators to log out. Then it leaves the lockspaces and closes the volumes.
     pub fn shut_down(&mut self, now: Instant) {
-        self.shared.is_draining = true;
-        self.drain_deadline.get_or_insert(now + DRAIN_TIMEOUT);
+        if !std::mem::replace(&mut self.shared.is_draining, true) {
+            self.shutdown_began = Some(now);
+            for (id, connection) in self.connections.iter_mut().filter(|(_, c)| c.tasks().is_some()) {
+                connection.request_logout(LOGOUT_TIMEOUT);
+                self.changed.insert(*id);
+            }
+        }
     }
 
     pub fn is_finished(&self) -> bool {
@@ -241,7 +275,7 @@ impl Engine {
         self.connections.values().filter_map(describe).collect()
     }
 
-    fn process(&mut self, id: ConnectionId) {
+    pub(crate) fn process(&mut self, id: ConnectionId) {
         loop {
             self.deliver_notices();
             let Some(connection) = self.connections.get_mut(&id) else { return };
@@ -261,7 +295,7 @@ impl Engine {
                 }
                 Step::ColdReset => {
                     self.log.warn(format_args!("{connection} has reset the target, which closes all connections"));
-                    self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.close(id));
+                    self.close_all();
                 }
                 Step::Failed(reason) => {
                     self.log.warn(format_args!("closing the connection from {connection}: {reason}"));
@@ -274,6 +308,7 @@ impl Engine {
 
     fn begin_session(&mut self, id: ConnectionId, login: Established) {
         let mut nexus = None;
+        self.update_running_ports();
         if login.identity.target.is_some() {
             let port = format!("{},i,0x{}", login.identity.initiator.to_lowercase(), HEXLOWER.encode(&login.isid));
             if let Some(&old) = self.shared.scsi.find_nexus(&port).and_then(|nexus| self.by_nexus.get(&nexus)) {
@@ -302,6 +337,10 @@ impl Engine {
         self.changed.insert(id);
     }
 
+    fn close_all(&mut self) {
+        self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.close(id));
+    }
+
     fn deliver_notices(&mut self) {
         while let Some((task, notice)) = self.shared.scsi.next_notice() {
             if let Some(&id) = self.by_nexus.get(&task.nexus)
@@ -318,9 +357,12 @@ impl Engine {
     }
 
     fn check_timeouts(&mut self) {
-        let mut expired = Vec::new();
+        let (mut expired, has_peers) = (Vec::new(), self.luns.has_peers());
         for (&id, connection) in &mut self.connections {
-            if let Some(reason) = connection.check_timeouts(self.now) {
+            let is_urgent = has_peers
+                && !connection.sender.is_held
+                && connection.nexus().is_some_and(|nexus| self.shared.scsi.is_using_storage(nexus));
+            if let Some(reason) = connection.check_timeouts(self.now, is_urgent) {
                 if matches!(connection.phase, Phase::Login(_)) {
                     self.log.warn(format_args!("closing the connection from {connection}: {reason}"));
                     self.counts.rejected += 1;
@@ -333,13 +375,14 @@ impl Engine {
         expired.into_iter().for_each(|(id, reason)| self.disconnect(id, reason));
     }
 
-    fn drain(&mut self, is_overdue: bool) {
+    fn drain(&mut self, elapsed: Duration) {
+        let timeout = |is_idle| if is_idle { LOGOUT_TIMEOUT } else { DRAIN_TIMEOUT };
         let is_done =
-            |c: &Connection| !c.is_closing() && (is_overdue || c.tasks().is_none_or(|tasks| tasks.is_empty()));
+            |c: &Connection| !c.is_closing() && c.tasks().is_none_or(|tasks| elapsed >= timeout(tasks.is_empty()));
         let done: Vec<_> = self.connections.iter().filter(|(_, c)| is_done(c)).map(|(id, _)| *id).collect();
         done.into_iter().for_each(|id| self.close(id));
-        if self.by_nexus.is_empty() && !self.luns.is_closed() {
-            self.luns.configure(&[], &mut self.shared.scsi);
+        if self.by_nexus.is_empty() && self.luns.has_slots() && !self.shared.scsi.is_settling() {
+            self.luns.shut_down(&mut self.shared.scsi);
         }
     }
 }

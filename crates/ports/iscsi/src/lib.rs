@@ -18,7 +18,7 @@ mod text;
 
 pub use engine::{ConnectionId, Engine, SessionInfo};
 pub use policy::Endpoints;
-pub use server::Server;
+pub use server::{Portals, Server};
 
 use std::net::SocketAddr;
 
@@ -32,10 +32,14 @@ pub struct Config {
     /// Allows portals beyond loopback for a target that has neither CHAP accounts nor an ACL.
     pub insecure: bool,
     pub max_connections: usize,
+    /// The relative target port id, which is also the portal group tag.
+    pub port: u16,
+    /// Identifies a gateway that shares its LUNs through the lock manager. Without it, the gateway must be the only one.
+    pub member: Option<scsi::Gateway>,
 }
 
 impl Config {
     pub fn new(target: config::Target, portals: Vec<SocketAddr>) -> Config {
-        Config { target, portals, insecure: false, max_connections: 256 }
+        Config { target, portals, insecure: false, max_connections: 256, port: 1, member: None }
     }
 }

@@ -10,7 +10,7 @@ use crate::policy::LoginStatus::{
     AuthenticationFailed, InitiatorError, InvalidDuringLogin, MissingParameter, NoSuchSession, UnsupportedSessionType,
     UnsupportedVersion,
 };
-use crate::policy::{Endpoints, Identity, PORTAL_GROUP, Policy, Refusal};
+use crate::policy::{Endpoints, Identity, Policy, Refusal};
 use crate::sender::{Sender, Window};
 use crate::text::{Exchange, NAME_MAX, Pairs};
 use bytes::Bytes;
@@ -156,9 +156,10 @@ impl Login {
             Some(identity) => identity,
             none => none.insert(identify(pairs)?),
         };
+        policy.check_ready()?;
         policy.check_names(identity, endpoints)?;
         if is_first && pairs.get("TargetName").is_some() {
-            self.text.reply("TargetPortalGroupTag", PORTAL_GROUP);
+            self.text.reply("TargetPortalGroupTag", policy.port);
         }
         if self.stage == SECURITY {
             self.authentication.advance(pairs, &mut self.text, identity, policy)?;

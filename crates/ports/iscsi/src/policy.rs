@@ -1,10 +1,8 @@
 //! Decides which initiators may have a session. The same rules apply at login and after a change of the configuration.
 
-use crate::config::{Account, Target};
+use crate::config::{Account, Port, Target};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-
-/// All portals of a server form one group.
-pub(crate) const PORTAL_GROUP: u16 = 1;
 
 /// The addresses of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +26,7 @@ pub(crate) enum LoginStatus {
     NoSuchSession = 0x020a,
     InvalidDuringLogin = 0x020b,
     TargetError = 0x0300,
+    ServiceUnavailable = 0x0301,
 }
 
 impl LoginStatus {
@@ -57,9 +56,19 @@ pub(crate) struct Policy {
     pub target: Target,
     pub portals: Vec<SocketAddr>,
     pub insecure: bool,
+    /// All portals of a server form one group, whose tag is the id of its port.
+    pub port: u16,
+    /// The other ports that have a gateway.
+    pub running: BTreeSet<u16>,
+    /// Why no login is accepted now.
+    pub obstacle: Option<&'static str>,
 }
 
 impl Policy {
+    pub fn check_ready(&self) -> Result<(), Refusal> {
+        self.obstacle.map_or(Ok(()), |obstacle| Err(LoginStatus::ServiceUnavailable.because(obstacle)))
+    }
+
     /// The checks that do not depend on authentication.
     pub fn check_names(&self, identity: &Identity, endpoints: &Endpoints) -> Result<(), Refusal> {
         let exposure = self.target.check_portal(endpoints.portal, self.insecure);
@@ -95,19 +104,23 @@ impl Policy {
         Err(LoginStatus::AuthenticationFailed.because(reason))
     }
 
-    /// The addresses to announce over a connection. A wildcard stands for the address that the initiator has reached.
-    pub fn addresses(&self, endpoints: &Endpoints) -> Vec<SocketAddr> {
-        let local = endpoints.local.ip().to_canonical();
-        let mut addresses = vec![SocketAddr::new(local, endpoints.local.port())];
-        for portal in &self.portals {
+    /// The addresses to announce over a connection, each with its portal group tag. A wildcard of this gateway stands for
+    /// the address that the initiator has reached, and that of another one is left out.
+    pub fn addresses(&self, endpoints: &Endpoints) -> Vec<(SocketAddr, u16)> {
+        let (local, ports) = (endpoints.local.ip().to_canonical(), self.target.ports());
+        let is_expected = |port: &&Port| self.running.contains(&port.id) || (port.managed && ports.is_started());
+        let others = ports.all().iter().filter(|port| port.id != self.port).filter(is_expected);
+        let others = others.flat_map(|port| port.portals.iter().map(|portal| (portal, port.id)));
+        let mut addresses = vec![(SocketAddr::new(local, endpoints.local.port()), self.port)];
+        for (portal, group) in self.portals.iter().map(|portal| (portal, self.port)).chain(others) {
             let ip = match portal.ip().to_canonical() {
-                ip if ip.is_unspecified() && ip.is_ipv4() == local.is_ipv4() => local,
+                ip if ip.is_unspecified() && ip.is_ipv4() == local.is_ipv4() && group == self.port => local,
                 ip if ip.is_unspecified() || (ip.is_loopback() && !local.is_loopback()) => continue,
                 ip => ip,
             };
             let address = SocketAddr::new(ip, portal.port());
-            if !addresses.contains(&address) {
-                addresses.push(address);
+            if addresses.iter().all(|(other, _)| *other != address) {
+                addresses.push((address, group));
             }
         }
         addresses

@@ -100,6 +100,8 @@ pub(crate) struct Sender {
     /// The number of the next status.
     pub stat_sn: u32,
     pub is_normal_session: bool,
+    /// Nothing is sent while [`scsi::Target::is_settling`].
+    pub is_held: bool,
 }
 
 impl Sender {

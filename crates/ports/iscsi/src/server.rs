@@ -11,6 +11,10 @@ use std::time::{Duration, Instant};
 
 /// The token of a listener is this plus its index. That of a connection is its id.
 const LISTENER_TOKENS: u64 = 1 << 63;
+/// The token of the descriptor that the owner has added.
+const WATCHED_TOKEN: u64 = 0;
+/// A login that arrives while the gateway starts waits this long at most, instead of being refused.
+const START_PAUSE: Duration = Duration::from_secs(3);
 /// Accepting only a few connections at a time lets a login proceed during a flood of them.
 const ACCEPTS_PER_POLL: usize = 8;
 /// How long to stop accepting after an error such as too many open files.
@@ -21,6 +25,25 @@ struct Socket {
     interest: Interest,
 }
 
+/// Sockets that listen.
+pub struct Portals {
+    addresses: Vec<SocketAddr>,
+    listeners: Vec<Listener>,
+}
+
+impl Portals {
+    pub fn bind(portals: &[SocketAddr]) -> io::Result<Portals> {
+        let listeners = portals.iter().map(|portal| Listener::tcp(*portal)).collect::<io::Result<Vec<_>>>()?;
+        let addresses = listeners.iter().zip(portals).map(|(listener, at)| listener.address().unwrap_or(*at)).collect();
+        Ok(Portals { addresses, listeners })
+    }
+
+    /// With the actual ports.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+}
+
 /// Serves one target on one or more portals.
 pub struct Server {
     engine: Engine,
@@ -29,6 +52,7 @@ pub struct Server {
     /// In the order of `portals`. Empty after the shutdown has begun.
     listeners: Vec<Listener>,
     accept_paused_until: Option<Instant>,
+    is_starting: bool,
     sockets: BTreeMap<ConnectionId, Socket>,
     ready: Vec<Ready>,
     log: ConnectionLog,
@@ -36,7 +60,7 @@ pub struct Server {
 
 impl Server {
     /// Listens on the portals. The first [`gateway::Server::poll`] opens the volumes.
-    pub fn new(mut config: Config) -> io::Result<Server> {
+    pub fn new(config: Config) -> io::Result<Server> {
         let invalid = |reason: String| io::Error::new(ErrorKind::InvalidInput, reason);
         if config.portals.is_empty() {
             return Err(invalid("the target has no portal; give an address to listen on".into()));
@@ -44,20 +68,24 @@ impl Server {
         for portal in &config.portals {
             config.target.check_portal(*portal, config.insecure).map_err(|e| invalid(e.to_string()))?;
         }
-        let poller = Poller::new()?;
-        let mut listeners = Vec::new();
-        for (token, portal) in (LISTENER_TOKENS..).zip(&mut config.portals) {
-            let listener = Listener::tcp(*portal)?;
-            *portal = listener.address().unwrap_or(*portal);
-            poller.add(&listener, token, Interest::READ)?;
-            listeners.push(listener);
+        let portals = Portals::bind(&config.portals)?;
+        Server::on_portals(config, portals)
+    }
+
+    /// Like [`Self::new`], with portals that the caller has checked and bound.
+    pub fn on_portals(mut config: Config, Portals { addresses, listeners }: Portals) -> io::Result<Server> {
+        let (poller, is_joining) = (Poller::new()?, config.member.is_some());
+        for (token, listener) in (LISTENER_TOKENS..).zip(&listeners) {
+            poller.add(listener, token, Interest { read: !is_joining, write: false })?;
         }
+        config.portals = addresses;
         Ok(Server {
             portals: config.portals.clone(),
             engine: Engine::new(config, Instant::now()),
             poller,
             listeners,
-            accept_paused_until: None,
+            accept_paused_until: is_joining.then(|| Instant::now() + START_PAUSE),
+            is_starting: is_joining,
             sockets: BTreeMap::new(),
             ready: Vec::new(),
             log: ConnectionLog::default(),
@@ -67,6 +95,49 @@ impl Server {
     /// The addresses that the server listens on, with the actual ports.
     pub fn portals(&self) -> Vec<SocketAddr> {
         self.portals.clone()
+    }
+
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// Makes the server's descriptor readable also while `fd` is.
+    pub fn watch(&mut self, fd: impl AsFd) -> io::Result<()> {
+        self.poller.add(fd, WATCHED_TOKEN, Interest::READ)
+    }
+
+    /// Like [`gateway::Server::poll`]. `coordinate` runs between receiving commands and starting them, and again
+    /// afterwards. Its second argument says whether the watched descriptor is readable.
+    pub fn poll_with(
+        &mut self,
+        backend: &mut dyn Backend,
+        now: Instant,
+        mut coordinate: impl FnMut(&mut Engine, bool) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.send();
+        let has_started = self.is_starting && self.engine.is_ready();
+        self.is_starting &= !has_started;
+        if self.accept_paused_until.take_if(|until| *until <= now || has_started).is_some() {
+            self.watch_listeners(true)?;
+        }
+        let mut ready = std::mem::take(&mut self.ready);
+        self.poller.wait(Duration::ZERO, &mut ready)?;
+        for &ready in &ready {
+            match ready.token.checked_sub(LISTENER_TOKENS) {
+                Some(index) => self.accept(index as usize, now)?,
+                None => self.serve(ready, now),
+            }
+        }
+        coordinate(&mut self.engine, ready.iter().any(|ready| ready.token == WATCHED_TOKEN))?;
+        ready.drain(..).for_each(|ready| self.engine.process(ConnectionId(ready.token)));
+        self.ready = ready;
+        // The timers come after the input, which may be what they are waiting for.
+        self.engine.run_timers(now);
+        self.send();
+        coordinate(&mut self.engine, false)?;
+        self.send();
+        self.engine.submit(backend);
+        Ok(())
     }
 
     pub fn sessions(&self) -> Vec<SessionInfo> {
@@ -138,7 +209,7 @@ impl Server {
         }
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         if ready.readable {
-            self.engine.receive(id, &mut socket.stream, now);
+            self.engine.read(id, &mut socket.stream, now);
         } else if ready.broken {
             self.engine.disconnect(id, "the connection is broken");
         }
@@ -157,28 +228,11 @@ impl gateway::Server for Server {
     }
 
     fn poll(&mut self, backend: &mut dyn Backend, now: Instant) -> io::Result<()> {
-        self.send();
-        if self.accept_paused_until.take_if(|until| *until <= now).is_some() {
-            self.watch_listeners(true)?;
-        }
-        let mut ready = std::mem::take(&mut self.ready);
-        self.poller.wait(Duration::ZERO, &mut ready)?;
-        for ready in ready.drain(..) {
-            match ready.token.checked_sub(LISTENER_TOKENS) {
-                Some(index) => self.accept(index as usize, now)?,
-                None => self.serve(ready, now),
-            }
-        }
-        self.ready = ready;
-        // The timers come after the input, which may be what they are waiting for.
-        self.engine.run_timers(now);
-        self.send();
-        self.engine.submit(backend);
-        Ok(())
+        self.poll_with(backend, now, |_, _| Ok(()))
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(self.engine.deadline())
+        Some(if self.is_starting && self.engine.is_ready() { Instant::now() } else { self.engine.deadline() })
     }
 
     fn shut_down(&mut self, _: &mut dyn Backend) {

@@ -127,6 +127,7 @@ impl Session {
             }
         };
         let header = Header::new(opcode::LOGOUT_RESPONSE, FINAL, request.task_tag()).with_bytes(2, &[response]);
+        sender.is_held = response == CLOSED;
         sender.send_status(header, Bytes::new());
         if response == CLOSED { Err(End::Logout) } else { Ok(()) }
     }

@@ -8,4 +8,5 @@ pub mod groups;
 pub mod leases;
 pub mod names;
 pub mod register;
+pub mod reservations;
 pub mod stale;

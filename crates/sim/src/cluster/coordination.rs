@@ -6,6 +6,7 @@ mod disk_user;
 mod faults;
 mod group_user;
 mod lock_user;
+pub mod multipath;
 mod node;
 mod program;
 pub mod scenarios;
@@ -28,7 +29,7 @@ use meta_state::State;
 use meta_state::coordination::Node;
 use node::{Environment, Service, SimulatedNode};
 use program::{BehaviorFactory, Checkers, Stage};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use storage::Storage;
 use types::{CsId, Durability, Incarnation, Layout, MdsId};
@@ -53,6 +54,8 @@ struct Hosts {
     auditor: SlotId,
     checkers: Checkers,
     storage: Storage,
+    /// The initiators, if the storage clients are iSCSI gateways.
+    paths: Option<multipath::Paths>,
     last_pid: Pid,
     is_ending: bool,
     /// The highest log index that a metadata server is known to have applied.
@@ -68,7 +71,10 @@ fn start_client(ctx: StartContext, name: &str, switches: Switches) -> Result<Box
     Ok(Box::new(application))
 }
 
-fn add_node(world: &mut World, index: usize, config: ClusterConfig, has_storage: bool) -> SimulatedNode {
+/// Starts the storage client of the node with this name.
+type ClientFactory = fn(StartContext, &str, Switches) -> Result<Box<dyn Actor>, String>;
+
+fn add_node(world: &mut World, index: usize, config: ClusterConfig, client: Option<ClientFactory>) -> SimulatedNode {
     let (name, host, sockets) = (format!("node{index}"), world.add_host(), Rc::<RefCell<Sockets>>::default());
     let mut add = |what: &str, role, ring, factory: ActorFactory| {
         world.add_slot(&format!("{what} {index}"), role, host, ring, factory)
@@ -83,11 +89,16 @@ fn add_node(world: &mut World, index: usize, config: ClusterConfig, has_storage:
     };
     let agent = add("agent", Role::Client, 0, Box::new(start_agent));
     let (node, cs, rules) = (name.clone(), CsId(servers::FIRST_CS + index as u32), config.switches.rules);
+    let proxy_id = Rc::new(Cell::new(Incarnation::NONE));
+    let announced = proxy_id.clone();
     let start_server =
-        move |ctx| servers::start_chunk_server(ctx, cs, (index as u32, 0), &MDS, rules, &config, Incarnation::NONE);
-    let chunk_server = has_storage.then(|| add("cs", Role::Cs, config.sizes.ring, Box::new(start_server)));
-    let storage = has_storage
-        .then(|| add("client", Role::Client, 0, Box::new(move |ctx| start_client(ctx, &node, config.switches))));
+        move |ctx| servers::start_chunk_server(ctx, cs, (index as u32, 0), &MDS, rules, &config, announced.get());
+    let chunk_server = client.map(|_| add("cs", Role::Cs, config.sizes.ring, Box::new(start_server)));
+    let start_proxy = move |ctx| servers::start_write_proxy(ctx, &MDS, rules, config.sizes, &proxy_id);
+    let proxy = client.map(|_| add("write proxy", Role::WriteProxy, 4096, Box::new(start_proxy)));
+    let storage =
+        client.map(|start| add("client", Role::Client, 0, Box::new(move |ctx| start(ctx, &node, config.switches))));
+    chunk_server.zip(proxy).into_iter().for_each(|(server, proxy)| world.join(server, proxy));
     // An evicted client exits, and is started again.
     storage.into_iter().for_each(|slot| world.allow_exit(slot, Box::new(|why| why.contains("was fenced"))));
     SimulatedNode { name, host, agent, storage, chunk_server, sockets, services: Vec::new(), generations: (0, 0) }
@@ -96,6 +107,15 @@ fn add_node(world: &mut World, index: usize, config: ClusterConfig, has_storage:
 impl Hosts {
     /// Starts the cluster on a reliable network, and creates the checked resources. No program is running yet.
     fn new(seed: u64, switches: Switches, has_storage: bool, listen: Option<Sink>) -> Result<Hosts, String> {
+        Hosts::with_clients(seed, switches, has_storage.then_some(start_client), listen)
+    }
+
+    fn with_clients(
+        seed: u64,
+        switches: Switches,
+        client: Option<ClientFactory>,
+        listen: Option<Sink>,
+    ) -> Result<Hosts, String> {
         let mut rng = Rng::new(seed);
         let mut world = World::new(rng.next(), NetConfig::RELIABLE);
         listen.into_iter().for_each(|sink| world.trace.listen(sink));
@@ -117,7 +137,7 @@ impl Hosts {
             world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 0, Box::new(start))
         };
         let mds = MDS.map(add_mds).to_vec();
-        let nodes = (0..NODES).map(|index| add_node(&mut world, index, config, has_storage)).collect();
+        let nodes = (0..NODES).map(|index| add_node(&mut world, index, config, client)).collect();
         let host = world.add_host();
         let start = |ctx: StartContext| Ok(Box::new(Operator::new(ctx.incarnation, MDS.to_vec())) as Box<dyn Actor>);
         let operator = world.add_slot("operator", Role::Client, host, 0, Box::new(start));
@@ -135,6 +155,7 @@ impl Hosts {
             auditor,
             checkers,
             storage,
+            paths: None,
             last_pid: 0,
             is_ending: false,
             applied: 0,
@@ -177,6 +198,9 @@ impl Hosts {
         let is_tick = self.world.step().is_some();
         if is_tick {
             self.world.mark(self.world.now() + TICK, 0);
+        }
+        if let Some(paths) = &mut self.paths {
+            paths.run(&mut self.world, &self.nodes, &mut self.rng, is_tick)?;
         }
         for done in self.world.take_finished() {
             self.check_io(done.ticket, &done.answer)?;
@@ -250,8 +274,10 @@ impl Hosts {
 
     /// Cuts `side` off from all other processes until the global time `until`.
     fn isolate(&mut self, side: &[SlotId], until: u64) {
+        let side: Vec<SlotId> =
+            side.iter().flat_map(|slot| [Some(*slot), self.world.slot(*slot).part]).flatten().collect();
         for other in self.world.all_slots().into_iter().filter(|slot| !side.contains(slot)) {
-            for slot in side {
+            for slot in &side {
                 self.world.network.cut(*slot, other, until);
                 self.world.network.cut(other, *slot, until);
             }

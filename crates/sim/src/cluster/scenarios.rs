@@ -65,6 +65,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(sizes::all());
     all.extend(volumes::all());
     all.extend(super::coordination::scenarios::all());
+    all.extend(super::coordination::multipath::scenarios::all());
     all.extend([
         ("write-read", "one client writes and the other reads, so the lease moves between them", write_read as Script),
         (
@@ -410,6 +411,9 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("ended_tails_roll_back", "node-fenced-with-its-server"),
     ("fenced_nodes_get_no_sessions", "node-fenced-and-restarted"),
     ("fenced_processes_stay_out", "node-client-outlives-fence"),
+    ("gateways_drain", "preempt-with-queued-write"),
+    ("gateways_are_fenced", "preempt-frozen-gateway"),
+    ("gateways_need_leases", "preempt-isolated-node"),
 ];
 
 #[cfg(test)]

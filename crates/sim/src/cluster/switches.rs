@@ -4,6 +4,7 @@
 use agent::AgentRules;
 use meta_state::LockRules;
 use meta_state::coordination::CoordinationRules;
+use multipath::MultipathRules;
 use replica::rules::Rules;
 
 /// The set of enabled rules.
@@ -17,6 +18,8 @@ pub struct Switches {
     pub coordination: CoordinationRules,
     /// Rules of the host agent.
     pub agent: AgentRules,
+    /// Rules of the gateways of a SCSI logical unit.
+    pub multipath: MultipathRules,
 }
 
 impl Switches {
@@ -26,6 +29,7 @@ impl Switches {
         locks: LockRules::ALL,
         coordination: CoordinationRules::ALL,
         agent: AgentRules::ALL,
+        multipath: MultipathRules::ALL,
     };
 
     /// Returns all rules except `mutant`, or `None` if there is no rule of that name.
@@ -36,10 +40,11 @@ impl Switches {
             .or_else(|| LockRules::without(name).map(|locks| Switches { locks, ..Switches::ALL }))
             .or_else(|| CoordinationRules::without(name).map(|coordination| Switches { coordination, ..Switches::ALL }))
             .or_else(|| AgentRules::without(name).map(|agent| Switches { agent, ..Switches::ALL }))
+            .or_else(|| MultipathRules::without(name).map(|multipath| Switches { multipath, ..Switches::ALL }))
     }
     /// Returns the names of all rules.
     pub fn names() -> Vec<&'static str> {
-        [Rules::NAMES, LockRules::NAMES, CoordinationRules::NAMES, AgentRules::NAMES].concat()
+        [Rules::NAMES, LockRules::NAMES, CoordinationRules::NAMES, AgentRules::NAMES, MultipathRules::NAMES].concat()
     }
 }
 

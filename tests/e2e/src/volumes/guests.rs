@@ -10,7 +10,7 @@ use testkit::manual_cluster::{ManualCluster, NAME};
 use testkit::process::wait_until;
 
 /// Writes and verifies a file in the current directory.
-const FIO: &str = "fio --name=load --thread --size=8m --bsrange=4k-128k --rw=randwrite --direct=1 --ioengine=libaio \
+pub(super) const FIO: &str = "fio --name=load --thread --size=8m --bsrange=4k-128k --rw=randwrite --direct=1 --ioengine=libaio \
                    --iodepth=16 --fsync=32 --verify=crc32c --verify_fatal=1 --verify_state_save=0 --eta=never";
 /// The ports of a metadata server.
 const MDS_PORTS: [u16; 2] = [2510, 2511];
@@ -18,7 +18,18 @@ const SECRET: &str = "secret-of-host1";
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    run_parts(a, &[("nbd", nbd), ("vhost-user", vhost_user), ("iscsi", iscsi), ("map", map), ("full", full)])
+    let multipath = super::multipath::guest::run;
+    run_parts(
+        a,
+        &[
+            ("nbd", nbd),
+            ("vhost-user", vhost_user),
+            ("iscsi", iscsi),
+            ("multipath", multipath),
+            ("map", map),
+            ("full", full),
+        ],
+    )
 }
 
 fn nbd(cluster: &mut ManualCluster) -> Result<String> {

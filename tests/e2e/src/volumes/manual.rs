@@ -6,6 +6,7 @@ use std::path::Path;
 pub const README: &str = include_str!("../../../../README.md");
 pub const VOLUMES: &str = include_str!("../../../../docs/guide/volumes.md");
 pub const ISCSI: &str = include_str!("../../../../docs/guide/iscsi.md");
+pub const MULTIPATH: &str = include_str!("../../../../docs/guide/multipath.md");
 pub const LIBVIRT: &str = include_str!("../../../../docs/guide/libvirt.md");
 
 /// Returns the first code block of `page` that contains `text`, with continued lines joined.

@@ -6,6 +6,7 @@ pub mod faults;
 pub mod guests;
 mod libvirt;
 mod manual;
+pub mod multipath;
 pub mod power_loss;
 
 use anyhow::Result;

@@ -1,22 +1,11 @@
-//! The `iscsi` commands, and the conformance of a gateway on a cluster.
+//! The `iscsi` commands in a cluster without agents.
 
 use crate::cluster;
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use testkit::manual_cluster::TIMEOUT;
 use testkit::process::wait_until;
 
 const IQN: &str = "iqn.2014-06.com.pstorage:store";
-
-#[test]
-fn the_conformance_suite_passes() -> Result<()> {
-    let mut c = cluster("iscsi-suite", 1, 2, "2:1")?;
-    c.ok("iscsi create -n store")?;
-    c.ok("iscsi lun-add -t store -l 0 -s 256M")?;
-    let portal = c.address(1);
-    c.start_gateway("gateway", &format!("iscsi serve -t store --portal {portal}"))?;
-    println!("{}", testkit::iscsi_suite::run_all(&format!("iscsi://{portal}:3260/{IQN}/0")).map_err(|e| anyhow!(e))?);
-    c.stop("gateway")
-}
 
 #[test]
 fn a_target_changes_online_and_has_one_gateway() -> Result<()> {

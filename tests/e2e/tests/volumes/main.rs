@@ -5,6 +5,7 @@ mod commands;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod iscsi;
+mod multipath;
 mod nbd;
 
 use anyhow::Result;

@@ -42,7 +42,8 @@ add_module() {
 	case $file in *.xz) ./busybox xzcat "$file" ;; *) cat "$file" ;; esac >"$copy"
 	for dependency in $(tr '\0' '\n' <"$copy" | sed -n 's/^depends=//p' | tr , ' '); do add_module "$dependency"; done
 }
-for module in virtio_pci virtio_blk virtio_net virtio_scsi nbd ublk_drv loop fuse ext4 iscsi_tcp sd_mod; do
+for module in virtio_pci virtio_blk virtio_net virtio_scsi nbd ublk_drv loop fuse ext4 iscsi_tcp sd_mod \
+	dm_multipath dm_service_time scsi_dh_alua; do
 	add_module $module
 done
 cp "$(unpacked modules.builtin)" "$modules"

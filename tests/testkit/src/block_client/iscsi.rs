@@ -3,7 +3,9 @@
 use super::{BlockClient, Channel, Request, TIMEOUT, number};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
+use std::io::{BufRead, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 const INITIATOR: &str = "iqn.2026-01.test.pstorage:client";
 const SECTOR: u64 = 512;
@@ -13,12 +15,15 @@ const NO_TAG: u32 = u32::MAX;
 
 const NOP_OUT: u8 = 0x00;
 const COMMAND: u8 = 0x01;
+const TASK_MANAGEMENT: u8 = 0x02;
 const LOGIN: u8 = 0x03;
 const DATA_OUT: u8 = 0x05;
 const NOP_IN: u8 = 0x20;
 const RESPONSE: u8 = 0x21;
+const TASK_MANAGEMENT_RESPONSE: u8 = 0x22;
 const DATA_IN: u8 = 0x25;
 const R2T: u8 = 0x31;
+const ASYNCHRONOUS_MESSAGE: u8 = 0x32;
 const IMMEDIATE: u8 = 0x40;
 
 const FINAL: u8 = 0x80;
@@ -26,6 +31,7 @@ const READS: u8 = 0x40;
 const WRITES: u8 = 0x20;
 const SIMPLE_TASK: u8 = 0x01;
 const HAS_STATUS: u8 = 0x01;
+const LOGICAL_UNIT_RESET: u8 = 0x05;
 /// The login flags that go from the operational stage to the full feature phase.
 const TO_FULL_FEATURE_PHASE: u8 = 0x87;
 
@@ -35,6 +41,24 @@ const SYNCHRONIZE_CACHE_16: u8 = 0x91;
 const FUA: u8 = 0x08;
 const TEST_UNIT_READY: [u8; 16] = [0; 16];
 
+/// How a command has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Good,
+    Conflict,
+    /// The sense key, code and qualifier as one number, such as 0x06_29_00.
+    Check(u32),
+    /// Any other iSCSI response and SCSI status.
+    Other(u16),
+}
+
+#[derive(Debug)]
+pub struct Reply {
+    pub tag: u16,
+    pub outcome: Outcome,
+    pub data: Vec<u8>,
+}
+
 /// A session with one logical unit.
 pub struct IscsiClient {
     channel: Channel<TcpStream>,
@@ -43,18 +67,25 @@ pub struct IscsiClient {
     expected_status_number: u32,
     /// The data that each outstanding command writes, or has read so far.
     in_flight: BTreeMap<u16, Vec<u8>>,
+    attentions: Vec<u32>,
 }
 
 impl IscsiClient {
     /// Logs in to the target `iqn`, and waits until `lun` is ready.
     pub fn connect(portal: SocketAddr, iqn: &str, lun: u8) -> Result<IscsiClient> {
+        IscsiClient::connect_as(INITIATOR, portal, iqn, lun)
+    }
+
+    /// Like [`Self::connect`], with the name of the initiator. Its session id depends only on the LUN.
+    pub fn connect_as(initiator: &str, portal: SocketAddr, iqn: &str, lun: u8) -> Result<IscsiClient> {
         let socket = TcpStream::connect(portal).with_context(|| format!("failed to connect to {portal}"))?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_nodelay(true)?;
-        let (channel, in_flight) = (Channel::new(socket), BTreeMap::new());
-        let mut client = IscsiClient { channel, lun, command_number: 1, expected_status_number: 0, in_flight };
+        let (channel, in_flight, attentions) = (Channel::new(socket), BTreeMap::new(), Vec::new());
+        let mut client =
+            IscsiClient { channel, lun, command_number: 1, expected_status_number: 0, in_flight, attentions };
         let keys = format!(
-            "InitiatorName={INITIATOR}\0TargetName={iqn}\0SessionType=Normal\0MaxRecvDataSegmentLength=262144\0"
+            "InitiatorName={initiator}\0TargetName={iqn}\0SessionType=Normal\0MaxRecvDataSegmentLength=262144\0"
         );
         let words = [0, 0, client.command_number];
         client.send([IMMEDIATE | LOGIN, TO_FULL_FEATURE_PHASE], words, [0; 16], keys.as_bytes());
@@ -65,13 +96,103 @@ impl IscsiClient {
             "the login to {iqn} failed with status {status:#06x}"
         );
         client.expected_status_number = number(&reply[24..28]).wrapping_add(1);
-        // The first command reports a unit attention.
-        let mut test_unit = || {
-            client.start(0, TEST_UNIT_READY, 0, 0, &[]);
-            client.receive()
-        };
-        test_unit().or_else(|_| test_unit())?;
+        let outcome = client.command(&TEST_UNIT_READY, &[], 0)?.outcome;
+        ensure!(matches!(outcome, Outcome::Good | Outcome::Conflict), "LUN {lun} is not ready: {outcome:x?}");
+        client.attentions.clear();
         Ok(client)
+    }
+
+    /// Queues any command, which writes `data` or else reads up to `length` bytes.
+    pub fn submit_command(&mut self, tag: u16, cdb: &[u8], data: &[u8], length: u32) {
+        let cdb = std::array::from_fn(|i| cdb.get(i).copied().unwrap_or(0));
+        match data.len() {
+            0 => self.start(tag, cdb, if length > 0 { READS } else { 0 }, length, &[]),
+            length => self.start(tag, cdb, WRITES, length as u32, data),
+        }
+    }
+
+    /// Runs a command while no other is in flight, and repeats it after each unit attention.
+    pub fn command(&mut self, cdb: &[u8], data: &[u8], length: u32) -> Result<Reply> {
+        loop {
+            self.submit_command(0, cdb, data, length);
+            match self.next_reply()? {
+                Reply { outcome: Outcome::Check(sense), .. } if sense >> 16 == 6 => self.attentions.push(sense),
+                reply => return Ok(reply),
+            }
+        }
+    }
+
+    /// Returns the unit attentions that are pending or have been reported to [`Self::command`] since the last call.
+    pub fn take_attentions(&mut self) -> Result<Vec<u32>> {
+        self.command(&TEST_UNIT_READY, &[], 0)?;
+        Ok(std::mem::take(&mut self.attentions))
+    }
+
+    /// Resets the logical unit while no command is in flight.
+    pub fn reset_unit(&mut self) -> Result<()> {
+        let words = [0, NO_TAG, self.command_number];
+        self.send([IMMEDIATE | TASK_MANAGEMENT, FINAL | LOGICAL_UNIT_RESET], words, [0; 16], &[]);
+        let outcome = self.next_reply()?.outcome;
+        ensure!(outcome == Outcome::Good, "the reset has failed: {outcome:x?}");
+        Ok(())
+    }
+
+    /// Waits for any command to end.
+    pub fn next_reply(&mut self) -> Result<Reply> {
+        loop {
+            if let Some(reply) = self.handle_pdu()? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Sends what is queued, and handles PDUs until the target has been silent for `silence`.
+    pub fn poll(&mut self, silence: Duration) -> Result<Vec<Reply>> {
+        let mut replies = Vec::new();
+        loop {
+            self.channel.send()?;
+            self.channel.socket.get_ref().set_read_timeout(Some(silence))?;
+            let is_silent = self.channel.socket.fill_buf().is_err_and(|e| e.kind() == ErrorKind::WouldBlock);
+            self.channel.socket.get_ref().set_read_timeout(Some(TIMEOUT))?;
+            if is_silent {
+                return Ok(replies);
+            }
+            replies.extend(self.handle_pdu()?);
+        }
+    }
+
+    /// Sends what is queued, without waiting.
+    pub fn send_queued(&mut self) -> Result<()> {
+        self.channel.send()
+    }
+
+    fn handle_pdu(&mut self) -> Result<Option<Reply>> {
+        let (header, data) = self.receive_pdu()?;
+        let (opcode, tag) = (header[0], number(&header[18..20]) as u16);
+        match (opcode, self.in_flight.get_mut(&tag)) {
+            (NOP_IN, _) if number(&header[20..24]) != NO_TAG => {
+                let words = [NO_TAG, number(&header[20..24]), self.command_number];
+                self.send([IMMEDIATE | NOP_OUT, FINAL], words, [0; 16], &[]);
+            }
+            (R2T, _) => self.send_requested_data(tag, &header)?,
+            (DATA_IN, Some(read)) => read.extend_from_slice(&data),
+            (NOP_IN | ASYNCHRONOUS_MESSAGE | TASK_MANAGEMENT_RESPONSE, _) | (RESPONSE, Some(_)) => {}
+            _ => bail!("unexpected iSCSI PDU {header:02x?}"),
+        }
+        if !(matches!(opcode, RESPONSE | TASK_MANAGEMENT_RESPONSE)
+            || (opcode == DATA_IN && header[1] & HAS_STATUS != 0))
+        {
+            return Ok(None);
+        }
+        self.expected_status_number = number(&header[24..28]).wrapping_add(1);
+        // The sense data has the fixed format, and follows its length.
+        let outcome = match (number(&header[2..4]), data.get(2..16)) {
+            (0, _) => Outcome::Good,
+            (0x18, _) => Outcome::Conflict,
+            (2, Some(sense)) => Outcome::Check(number(&[sense[2] & 0x0f, sense[12], sense[13]])),
+            (other, _) => Outcome::Other(other as u16),
+        };
+        Ok(Some(Reply { tag, outcome, data: self.in_flight.remove(&tag).unwrap_or_default() }))
     }
 
     /// Queues a PDU. `words` are bytes 16 to 27 of its header, and `tail` is bytes 32 to 47.
@@ -92,7 +213,8 @@ impl IscsiClient {
     }
 
     fn start(&mut self, tag: u16, cdb: [u8; 16], direction: u8, length: u32, data: &[u8]) {
-        self.send([COMMAND, FINAL | direction | SIMPLE_TASK], [tag.into(), length, self.command_number], cdb, &[]);
+        let (flags, immediate) = (FINAL | direction | SIMPLE_TASK, if data.len() <= SEGMENT { data } else { &[] });
+        self.send([COMMAND, flags], [tag.into(), length, self.command_number], cdb, immediate);
         self.command_number = self.command_number.wrapping_add(1);
         self.in_flight.insert(tag, data.to_vec());
     }
@@ -133,25 +255,8 @@ impl BlockClient for IscsiClient {
     }
 
     fn receive(&mut self) -> Result<(u16, Vec<u8>)> {
-        loop {
-            let (header, data) = self.receive_pdu()?;
-            let (opcode, tag) = (header[0], number(&header[18..20]) as u16);
-            match (opcode, self.in_flight.get_mut(&tag)) {
-                (NOP_IN, _) if number(&header[20..24]) != NO_TAG => {
-                    let words = [NO_TAG, number(&header[20..24]), self.command_number];
-                    self.send([IMMEDIATE | NOP_OUT, FINAL], words, [0; 16], &[]);
-                }
-                (R2T, _) => self.send_requested_data(tag, &header)?,
-                (DATA_IN, Some(read)) => read.extend_from_slice(&data),
-                (NOP_IN, _) | (RESPONSE, Some(_)) => {}
-                _ => bail!("unexpected iSCSI PDU {header:02x?}"),
-            }
-            if opcode == RESPONSE || (opcode == DATA_IN && header[1] & HAS_STATUS != 0) {
-                self.expected_status_number = number(&header[24..28]).wrapping_add(1);
-                let (read, status) = (self.in_flight.remove(&tag).unwrap_or_default(), number(&header[2..4]));
-                ensure!(status == 0, "a SCSI command failed with status {status:#06x} and sense data {data:02x?}");
-                return Ok((tag, read));
-            }
-        }
+        let Reply { tag, outcome, data } = self.next_reply()?;
+        ensure!(outcome == Outcome::Good, "a SCSI command has failed: {outcome:x?}");
+        Ok((tag, data))
     }
 }

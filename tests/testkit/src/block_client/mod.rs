@@ -4,7 +4,7 @@
 mod iscsi;
 mod nbd;
 
-pub use iscsi::IscsiClient;
+pub use iscsi::{IscsiClient, Outcome, Reply};
 pub use nbd::NbdClient;
 
 use anyhow::{Context, Result};
@@ -49,10 +49,14 @@ impl<S: Read + Write> Channel<S> {
     fn queue(&mut self, parts: &[&[u8]]) {
         parts.iter().for_each(|part| self.unsent.extend_from_slice(part));
     }
+    fn send(&mut self) -> Result<()> {
+        self.socket.get_mut().write_all(&self.unsent).context("failed to send to the server")?;
+        self.unsent.clear();
+        Ok(())
+    }
     fn receive(&mut self, length: usize) -> Result<Vec<u8>> {
         if self.socket.buffer().len() < length {
-            self.socket.get_mut().write_all(&self.unsent).context("failed to send to the server")?;
-            self.unsent.clear();
+            self.send()?;
         }
         let mut bytes = vec![0; length];
         self.socket.read_exact(&mut bytes).context("failed to receive from the server")?;

@@ -1,15 +1,16 @@
 //! Commands that query or change the state of a logical unit.
 
 use crate::cdb::Cdb;
+use crate::change::Change;
 use crate::context::{Context, Outcome, Plan};
 use crate::job::Sequence;
 use crate::limits::BLOCK;
-use crate::reservation::Reservation;
 use crate::sense::Sense;
 use block::Request;
 
 pub(crate) fn test_unit_ready(cx: &mut Context<'_>) -> Outcome {
     cx.medium()?;
+    cx.check_active()?;
     Ok(Plan::DONE)
 }
 
@@ -20,7 +21,7 @@ pub(crate) fn request_sense(cx: &mut Context<'_>) -> Outcome {
             cx.clear_attention(attention);
             attention.sense()
         }
-        _ => cx.medium().err().unwrap_or(Sense::NONE),
+        _ => cx.medium().and(cx.check_active()).err().unwrap_or(Sense::NONE),
     };
     cx.reply(sense.encode(cx.cdb.bit(1, 0)))
 }
@@ -30,15 +31,12 @@ const RESERVE_OPTIONS: u8 = 0x13;
 
 pub(crate) fn reserve(cx: &mut Context<'_>) -> Outcome {
     cx.cdb.forbid(1, RESERVE_OPTIONS)?;
-    cx.unit_mut()?.reservation = Reservation::Unit(cx.nexus);
-    Ok(Plan::DONE)
+    Ok(Plan::Change(Change::Reserve))
 }
 
 pub(crate) fn release(cx: &mut Context<'_>) -> Outcome {
     cx.cdb.forbid(1, RESERVE_OPTIONS)?;
-    let nexus = cx.nexus;
-    cx.unit_mut()?.reservation.release(nexus);
-    Ok(Plan::DONE)
+    Ok(Plan::Change(Change::Release))
 }
 
 /// START is set, and there is no power condition.

@@ -75,7 +75,7 @@ fn find_units<'a>(cx: &'a Context<'_>, descriptors: &[u8]) -> Result<Vec<Option<
         }
         let value = descriptor[8..28].get(..descriptor[7].into()).ok_or(Sense::invalid_parameter(at + 7))?;
         let is_named = |unit: &&Unit| {
-            let own = unit.medium().into_iter().flat_map(|medium| identity::unit_designators(&medium.info));
+            let own = unit.medium().into_iter().flat_map(|medium| identity::unit_designators(unit, &medium.info));
             own.into_iter().any(|own| own[..2] == [descriptor[4] & 0x0f, descriptor[5] & 0x3f] && own[4..] == *value)
         };
         // Neither NUL nor a device type other than a disk.
@@ -111,8 +111,10 @@ fn plan_segment(cx: &Context<'_>, units: &[Option<&Unit>], descriptor: &[u8]) ->
     let resolve = |index: &[u8], lba: &[u8], conflict| {
         let unit = units.get(big_endian(index) as usize).ok_or(Sense::COPY_DEVICE_INDEX)?;
         let unit = unit.ok_or(Sense::COPY_DEVICE_UNREACHABLE)?;
-        if unit.reservation.excludes(cx.nexus, conflict, &cx.cdb) {
+        if unit.excludes(cx.nexus, conflict, &cx.cdb) {
             return Err(Stop::Conflict);
+        } else if unit.is_standby(cx.port.number) {
+            return Err(Sense::COPY_DEVICE_UNREACHABLE.into());
         }
         let medium = unit.medium()?;
         let range = medium.range(big_endian(lba), blocks).map_err(|_| Sense::COPY_OUT_OF_RANGE)?;
@@ -128,7 +130,7 @@ fn plan_segment(cx: &Context<'_>, units: &[Option<&Unit>], descriptor: &[u8]) ->
         destination,
         destination_start: to.start,
         rest: 0..from.end - from.start,
-        fua: !unit.modes.write_cache,
+        fua: !unit.modes().write_cache,
     })
 }
 

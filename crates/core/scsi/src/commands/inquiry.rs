@@ -7,14 +7,14 @@ use crate::limits::{
     BLOCK, COMPARE_AND_WRITE_BLOCKS, PIECE, TRANSFER_MAX, UNMAP_BLOCKS, UNMAP_DESCRIPTORS, WRITE_SAME_BLOCKS,
 };
 use crate::sense::Sense;
-use crate::unit::Medium;
+use crate::unit::{Medium, Unit};
 
 /// The VPD pages other than the list of pages, sorted. Each function returns a page without its header.
-const PAGES: [(u8, fn(&Medium, &Port) -> Vec<u8>); 7] = [
-    (0x80, |medium, _| identity::serial_number(&medium.info).into_bytes()),
+const PAGES: [(u8, fn(&Unit, &Medium, &Port) -> Vec<u8>); 7] = [
+    (0x80, |_, medium, _| identity::serial_number(medium.info.id).into_bytes()),
     (0x83, device_identification),
     (0x86, extended_inquiry),
-    (0x8f, |_, _| copy::third_party_copy_page()),
+    (0x8f, |_, _, _| copy::third_party_copy_page()),
     (0xb0, block_limits),
     (0xb1, block_device_characteristics),
     (0xb2, logical_block_provisioning),
@@ -34,15 +34,15 @@ pub(crate) fn inquiry(cx: &mut Context<'_>) -> Outcome {
         (true, 0) => with_header([0, 0], &[&[0][..], &PAGES.map(|(code, _)| code)].concat()),
         (true, code) => {
             let (_, page) = PAGES.iter().find(|page| page.0 == code).ok_or(Sense::invalid_cdb_field(2))?;
-            with_header([0, code], &page(&cx.medium()?, cx.port))
+            with_header([0, code], &page(cx.unit()?, &cx.medium()?, cx.port))
         }
     };
     reply_up_to(data, cx.cdb.number(3..5))
 }
 
 fn standard_data(device_type: u8, port: &Port) -> Vec<u8> {
-    // SPC-4; HISUP and response format 2; 3PC; CMDQUE.
-    let mut data = vec![device_type, 0, 0x06, 0x12, 91, 0x08, 0, 0x02];
+    // SPC-4; HISUP and response format 2; implicit and explicit ALUA, and 3PC; MULTIP; CMDQUE.
+    let mut data = vec![device_type, 0, 0x06, 0x12, 91, 0x38, 0x10, 0x02];
     data.extend(identity::VENDOR);
     data.extend(b"VOLUME          0001");
     data.resize(58, 0);
@@ -53,18 +53,18 @@ fn standard_data(device_type: u8, port: &Port) -> Vec<u8> {
     data
 }
 
-fn device_identification(medium: &Medium, port: &Port) -> Vec<u8> {
-    [identity::unit_designators(&medium.info).concat(), identity::port_designators(port).concat()].concat()
+fn device_identification(unit: &Unit, medium: &Medium, port: &Port) -> Vec<u8> {
+    [identity::unit_designators(unit, &medium.info).concat(), identity::port_designators(port).concat()].concat()
 }
 
-fn extended_inquiry(_: &Medium, _: &Port) -> Vec<u8> {
+fn extended_inquiry(_: &Unit, _: &Medium, _: &Port) -> Vec<u8> {
     let mut page = vec![0; 64];
     // HEADSUP, ORDSUP and SIMPSUP; V_SUP for the volatile cache; LUICLR.
     page[5..8].copy_from_slice(&[0x07, 0x01, 0x01]);
     page.split_off(4)
 }
 
-fn block_limits(medium: &Medium, _: &Port) -> Vec<u8> {
+fn block_limits(_: &Unit, medium: &Medium, _: &Port) -> Vec<u8> {
     let physical = 1u32 << medium.physical_exponent();
     let mut page = vec![0; 64];
     page[5] = COMPARE_AND_WRITE_BLOCKS;
@@ -80,14 +80,14 @@ fn block_limits(medium: &Medium, _: &Port) -> Vec<u8> {
     page.split_off(4)
 }
 
-fn block_device_characteristics(_: &Medium, _: &Port) -> Vec<u8> {
+fn block_device_characteristics(_: &Unit, _: &Medium, _: &Port) -> Vec<u8> {
     let mut page = vec![0; 64];
     // A medium that does not rotate: neighbouring blocks need not be near each other, so defragmenting does not help.
     page[5] = 1;
     page.split_off(4)
 }
 
-fn logical_block_provisioning(_: &Medium, _: &Port) -> Vec<u8> {
+fn logical_block_provisioning(_: &Unit, _: &Medium, _: &Port) -> Vec<u8> {
     // LBPU, LBPWS, LBPWS10 and LBPRZ; thin provisioning.
     vec![0, 0xe4, 0x02, 0]
 }

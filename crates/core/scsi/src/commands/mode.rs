@@ -1,13 +1,12 @@
 //! MODE SENSE, MODE SELECT and the mode pages.
 
 use super::put;
-use crate::attention::Attention;
 use crate::cdb::big_endian;
+use crate::change::Change;
 use crate::context::{Context, Outcome, Plan};
 use crate::limits::BLOCK;
+use crate::record::Modes;
 use crate::sense::Sense;
-use crate::unit::Modes;
-use block::Request;
 
 const ERROR_RECOVERY: u8 = 0x01;
 const CACHING: u8 = 0x08;
@@ -86,7 +85,7 @@ pub(crate) fn sense(cx: &mut Context<'_>) -> Outcome {
     data.extend(descriptor);
     for code in PAGES.into_iter().filter(|page| code == ALL_PAGES || code == *page) {
         data.extend(match control {
-            0 => page(code, unit.modes),
+            0 => page(code, unit.modes()),
             1 => changeable(code),
             2 => page(code, Modes::DEFAULT),
             _ => return Err(Sense::SAVING_NOT_SUPPORTED.into()),
@@ -110,15 +109,8 @@ pub(crate) fn select(cx: &mut Context<'_>) -> Outcome {
     if first_page < list.len() && !cx.cdb.bit(1, 4) {
         return Err(Sense::invalid_cdb_field(1).into());
     }
-    let (nexus, handle) = (cx.nexus, cx.medium()?.handle);
-    let unit = cx.unit_mut()?;
-    let (old, new) = (unit.modes, apply_pages(&list, first_page, unit.modes)?);
-    if new != old {
-        unit.modes = new;
-        unit.raise(Attention::ModeChanged, Some(nexus));
-    }
-    let must_flush = (old.write_cache && !new.write_cache) || (new.write_protect && !old.write_protect);
-    Ok(if must_flush { Plan::Request(handle, Request::Flush) } else { Plan::DONE })
+    cx.medium()?;
+    Ok(Plan::Change(read_pages(&list, first_page)?))
 }
 
 /// Checks the header and the block descriptor, and returns the offset of the first page.
@@ -140,14 +132,15 @@ fn skip_header(list: &[u8], is_short: bool) -> Result<usize, Sense> {
     Ok(end)
 }
 
-fn apply_pages(list: &[u8], mut at: usize, mut modes: Modes) -> Result<Modes, Sense> {
+fn read_pages(list: &[u8], mut at: usize) -> Result<Change, Sense> {
+    let (mut write_cache, mut control) = (None, None);
     while at < list.len() {
         // The top bit, PS, is reserved here, but some initiators send back what they have read.
         let code = list[at] & 0x7f;
         if !PAGES.contains(&code) {
             return Err(Sense::invalid_parameter(at));
         }
-        let (current, mask) = (page(code, modes), changeable(code));
+        let (current, mask) = (page(code, Modes::DEFAULT), changeable(code));
         if list.get(at + 1).is_some_and(|length| *length != current[1]) {
             return Err(Sense::invalid_parameter(at + 1));
         }
@@ -156,12 +149,11 @@ fn apply_pages(list: &[u8], mut at: usize, mut modes: Modes) -> Result<Modes, Se
             return Err(Sense::invalid_parameter(at + byte));
         }
         if code == CACHING {
-            modes.write_cache = new[2] & WRITE_CACHE != 0;
+            write_cache = Some(new[2] & WRITE_CACHE != 0);
         } else if code == CONTROL {
-            modes.descriptor_sense = new[2] & DESCRIPTOR_SENSE != 0;
-            modes.write_protect = new[4] & WRITE_PROTECT != 0;
+            control = Some((new[2] & DESCRIPTOR_SENSE != 0, new[4] & WRITE_PROTECT != 0));
         }
         at += new.len();
     }
-    Ok(modes)
+    Ok(Change::SelectModes { write_cache, control })
 }

@@ -1,10 +1,9 @@
 //! Reads, writes, their atomic variants, and the cache commands.
 
 use crate::Buffer;
-use crate::context::{Context, Outcome, Plan, Stop};
+use crate::context::{Context, Outcome, Plan};
 use crate::job::{Job, Sequence, Step, first_piece, read_request};
 use crate::limits::{BLOCK, COMPARE_AND_WRITE_BLOCKS};
-use crate::reservation::Conflict;
 use crate::sense::Sense;
 use block::{COMPARE_REGION, Handle, Reply, Request};
 use bytes::Bytes;
@@ -51,10 +50,6 @@ pub(crate) fn compare_and_write(cx: &mut Context<'_>) -> Outcome {
     let mut expected = cx.receive_exact(2 * u32::from(blocks) * BLOCK)?;
     if expected.is_empty() {
         return Ok(Plan::DONE);
-    }
-    // VMFS takes the same lock with RESERVE or with this command, so a reservation made while the data was on its way counts.
-    if cx.unit()?.reservation.excludes(cx.nexus, Conflict::Write, &cx.cdb) {
-        return Err(Stop::Conflict);
     }
     let data = expected.split_off(expected.len() / 2);
     let fua = cx.is_durable(has_fua(cx));

@@ -3,7 +3,7 @@
 use crate::fixture::{DISK_SIZE, Fixture, cdb16, command, info, sense};
 use block::{Access, Error, Handle, Info, Request};
 use scsi::limits::{PIECE, TRANSFER_MAX};
-use scsi::{Buffer, Lun, Residual, Status};
+use scsi::{Buffer, Lun, Reset, Residual, Status};
 
 /// A parameter list with list identifier 7, in which device n is LUN n.
 fn copy_list(f: &mut Fixture, from: (u8, u64), to: (u8, u64), blocks: u16) -> (Vec<u8>, Vec<u8>) {
@@ -84,7 +84,7 @@ fn a_copy_ends_when_the_other_lun_is_reset_or_removed() {
         if is_removed {
             f.target.remove_unit(Lun::new(1));
         } else {
-            f.target.reset(f.b, Some(Lun::new(1)));
+            f.target.reset(f.b, Lun::new(1), Reset::Unit);
         }
         assert_eq!(f.response(copy).as_ref().map(sense), Some(0x0a_0d_02));
         assert_eq!(sense(&f.finish(local)), 0);

@@ -5,6 +5,44 @@ use scsi::{Attribute, Buffer, Command, Lun, NexusId, Notice, Port, Response, Sta
 use std::collections::{BTreeMap, VecDeque};
 
 pub const DISK_SIZE: usize = 16 << 20;
+pub const CONFLICT: u32 = 0x18;
+
+/// The service actions of PERSISTENT RESERVE OUT.
+pub mod action {
+    pub const REGISTER: u8 = 0;
+    pub const RESERVE: u8 = 1;
+    pub const RELEASE: u8 = 2;
+    pub const CLEAR: u8 = 3;
+    pub const PREEMPT: u8 = 4;
+    pub const PREEMPT_AND_ABORT: u8 = 5;
+    pub const REGISTER_AND_IGNORE: u8 = 6;
+    pub const REGISTER_AND_MOVE: u8 = 7;
+}
+
+pub fn reserve_out_cdb(action: u8, kind: u8, list: &[u8]) -> Vec<u8> {
+    [&[0x5f, action, kind, 0, 0][..], &(list.len() as u32).to_be_bytes()].concat()
+}
+
+/// The basic parameter list of PERSISTENT RESERVE OUT.
+pub fn keys(key: u64, new_key: u64, flags: u8) -> Vec<u8> {
+    [key.to_be_bytes(), new_key.to_be_bytes(), [0, 0, 0, 0, flags, 0, 0, 0]].concat()
+}
+
+/// A 32-bit length, and the iSCSI TransportIDs of these initiators or sessions.
+pub fn transport_ids(names: &[&str]) -> Vec<u8> {
+    let id = |name: &&str| {
+        let mut text = name.as_bytes().to_vec();
+        text.resize((text.len() + 1).next_multiple_of(4).max(20), 0);
+        [&[if name.contains(",i,0x") { 0x45 } else { 0x05 }, 0][..], &(text.len() as u16).to_be_bytes(), &text].concat()
+    };
+    let ids: Vec<u8> = names.iter().flat_map(id).collect();
+    [&(ids.len() as u32).to_be_bytes()[..], &ids].concat()
+}
+
+/// The parameter list of REGISTER AND MOVE.
+pub fn move_list(key: u64, new_key: u64, flags: u8, port: u8, name: &str) -> Vec<u8> {
+    [&key.to_be_bytes()[..], &new_key.to_be_bytes(), &[0, flags, 0, port], &transport_ids(&[name])].concat()
+}
 
 pub struct Fixture {
     pub target: Target,
@@ -35,11 +73,12 @@ pub fn command(lun: u8, cdb: &[u8], buffer: Buffer) -> Command {
     Command { lun: Lun::new(lun), cdb, attribute: Attribute::Simple, buffer }
 }
 
-/// The sense key, code and qualifier as one number, such as 0x06_29_00, or 0 for a good status.
+/// The sense key, code and qualifier as one number, such as 0x06_29_00; or 0 for a good status, or [`CONFLICT`].
 #[track_caller]
 pub fn sense(response: &Response) -> u32 {
     match (response.status, &response.sense[..]) {
         (Status::Good, []) => 0,
+        (Status::ReservationConflict, []) => CONFLICT,
         (Status::CheckCondition, [0x72, key, asc, ascq, ..]) => u32::from_be_bytes([0, *key, *asc, *ascq]),
         (Status::CheckCondition, fixed) => u32::from_be_bytes([0, fixed[2], fixed[12], fixed[13]]),
         _ => panic!("{response:?}"),
@@ -48,7 +87,7 @@ pub fn sense(response: &Response) -> u32 {
 
 impl Fixture {
     pub fn new() -> Fixture {
-        let port = Port { device_name: "device".into(), name: "port".into(), protocol: 5, number: 1, group: 1 };
+        let port = Port { device_name: "device".into(), name: "port".into(), protocol: 5, number: 1 };
         let mut target = Target::new(port);
         for lun in 0..2 {
             target.add_unit(Lun::new(lun));
@@ -135,6 +174,29 @@ impl Fixture {
     pub fn send(&mut self, nexus: NexusId, lun: u8, cdb: &[u8], data: &[u8]) -> Response {
         let task = self.start(nexus, command(lun, cdb, Buffer::Out(data.len() as u32)), data);
         self.finish(task)
+    }
+
+    /// Connects a further initiator, and takes its first unit attention from LUN 0.
+    pub fn join(&mut self, initiator: &str) -> NexusId {
+        let nexus = self.target.connect(initiator.into());
+        assert_eq!(self.attentions(nexus, 0), [0x06_29_00]);
+        nexus
+    }
+
+    /// Sends PERSISTENT RESERVE OUT to LUN 0, and returns the outcome as [`sense`] does.
+    #[track_caller]
+    pub fn reserve_out(&mut self, nexus: NexusId, action: u8, kind: u8, list: &[u8]) -> u32 {
+        sense(&self.send(nexus, 0, &reserve_out_cdb(action, kind, list), list))
+    }
+
+    #[track_caller]
+    pub fn register(&mut self, nexus: NexusId, key: u64) {
+        assert_eq!(self.reserve_out(nexus, action::REGISTER, 0, &keys(0, key, 0)), 0);
+    }
+
+    #[track_caller]
+    pub fn reserve(&mut self, nexus: NexusId, key: u64, kind: u8) {
+        assert_eq!(self.reserve_out(nexus, action::RESERVE, kind, &keys(key, 0, 0)), 0);
     }
 
     /// Sends TEST UNIT READY until it reports no unit attention.

@@ -2,6 +2,9 @@
 //! commands one at a time. These tests cover what needs two LUNs, two nexuses, or control over storage.
 
 mod commands;
+mod conflicts;
 mod fixture;
+mod record;
+mod reservations;
 mod state;
 mod tasks;

@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, cdb16, command, info, sense};
 use block::{Handle, Request};
-use scsi::{Buffer, Lun, Status};
+use scsi::{Buffer, Lun, Reset, Status};
 
 const REPORT_LUNS: [u8; 10] = [0xa0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
 
@@ -29,7 +29,7 @@ fn each_nexus_is_told_of_each_change_once() {
 
     let luns = f.query(f.b, 5, &REPORT_LUNS).data;
     assert_eq!([luns[3], luns[9], luns[17], luns[25]], [24, 0, 1, 9]);
-    f.target.reset(f.a, Some(Lun::new(0)));
+    f.target.reset(f.a, Lun::new(0), Reset::Unit);
     assert_eq!(f.attentions(f.b, 0), [0x06_29_03, 0x06_2a_09]);
     assert_eq!(f.attentions(f.b, 1), []);
 }
@@ -50,7 +50,7 @@ fn mode_select_changes_caching_protection_and_the_sense_format() {
     assert_eq!(flip(&mut f, 0x0a, 3, 0x10), 0x05_26_00);
 
     // A reset lifts the protection, but does not turn the cache on behind the initiator's back.
-    f.target.reset(f.b, None);
+    f.target.reset(f.b, Lun::new(0), Reset::Target);
     assert_eq!(f.attentions(f.a, 0), [0x06_29_02]);
     assert_eq!(sense(&write(&mut f)), 0);
     assert!(f.executed.last().unwrap().is_fua());

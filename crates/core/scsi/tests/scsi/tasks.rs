@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, cdb16, command, sense};
 use scsi::limits::{ABANDONED_MEMORY, NEXUS_MEMORY, TRANSFER_MAX};
-use scsi::{Attribute, Buffer, Command, Lun, Status};
+use scsi::{Attribute, Buffer, Command, Lun, Reset, Status};
 
 fn read(lun: u8, lba: u64, bytes: u32) -> Command {
     command(lun, &cdb16(0x88, 0, lba, bytes / 512), Buffer::In(bytes))
@@ -53,7 +53,7 @@ fn a_reset_stops_long_commands_and_tells_other_nexuses() {
     let mut f = Fixture::new();
     let own = f.start(f.a, command(0, &cdb16(0x93, 0, 0, 9000), Buffer::Out(512)), &[1; 512]);
     let (other, other_lun) = (f.start(f.b, read(0, 0, 512), &[]), f.start(f.b, read(1, 0, 512), &[]));
-    f.target.reset(f.a, Some(Lun::new(0)));
+    f.target.reset(f.a, Lun::new(0), Reset::Unit);
     assert_eq!(sense(&f.response(other).unwrap()), 0x06_29_03);
     assert_eq!(sense(&f.finish(other_lun)), 0);
     assert_eq!((f.response(own), f.executed.len()), (None, 3));

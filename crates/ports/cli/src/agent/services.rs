@@ -23,7 +23,8 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
 struct Source {
     /// The directory below the root whose files configure it.
     directory: &'static str,
-    /// Returns the `pstorage` commands that a node should run. Each must accept `--exit-with-parent`.
+    /// Returns the `pstorage` commands that a node should run. Each must accept `--exit-with-parent`. A service without
+    /// arguments has an unreadable configuration, and stays as it is.
     read: fn(&mut Link, node: &str) -> Result<Services>,
 }
 
@@ -97,7 +98,12 @@ fn follow(at: &ClusterSpec, node: &str, updates: &Sender<Update>) {
             if version == known.0 {
                 return Ok(has_changed);
             }
-            *known = (version, (source.read)(&mut Link::open(at, SESSION_TIMEOUT)?, node)?);
+            let services = (source.read)(&mut Link::open(at, SESSION_TIMEOUT)?, node)?.into_iter();
+            let or_previous = |(name, arguments): (String, Vec<_>)| match arguments.is_empty() {
+                true => known.1.remove_entry(&name),
+                false => Some((name, arguments)),
+            };
+            *known = (version, services.filter_map(or_previous).collect());
             Ok(true)
         });
         if result.as_ref().ok() != Some(&false) {

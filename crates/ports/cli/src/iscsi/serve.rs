@@ -1,30 +1,46 @@
-//! `iscsi serve`: the gateway of one target. It follows the target's configuration, and is the target's only gateway.
+//! `iscsi serve`: starts one gateway of a target, and keeps it in step with the target's configuration.
 
-use super::store::{self, GATEWAY_LOCK, StoredTarget};
+use super::gateway::{Membership, TargetServer};
+use super::lockspace;
+use super::restart::Predecessor;
+use super::store::{self, GATEWAY_LOCK, PortState, StoredTarget};
 use crate::cluster::{ClusterSpec, parse_address};
+use crate::exit::Fenced;
+use crate::leader::Leader;
+use crate::link::Link;
 use crate::serve::GatewayArgs;
 use crate::volume::Outcome;
-use anyhow::{Result, bail};
-use client::{ClientAnswer, ClientError};
+use anyhow::{Result, bail, ensure};
+use client::ClientError;
 use connect::ClusterStorage;
+use connect::agent::Session;
 use connect::volumes::{self, RELEASE_TIMEOUT};
 use gateway::{Gateway, Server as _};
+use iscsi::Portals;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use wire::locks::LockResult;
-use wire::names::MetaOutcome;
+use wire::coordination::query::{Answer, NodeInfo, Query};
+use wire::locks::LockKind;
+use wire::volume::VolumeEvent;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a gateway waits for an agent that may be starting, and for that agent's node to join.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Long enough for a predecessor with the same portal to stop or to be fenced.
+const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Run a target's gateway in the foreground.
+/// Run one of a target's gateways in the foreground.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl iscsi serve -t store --portal 127.0.0.1
   pstorage -c mycl iscsi serve -t store --portal 10.0.0.1 --portal 10.0.1.1:3260
 
-A portal beyond loopback needs a CHAP account, an ACL or --insecure. A target has one gateway at a time, which can have several
-portals. Changes to the target apply within a second.")]
+A portal beyond loopback needs a CHAP account, an ACL or --insecure. Each gateway is one path to the target's LUNs, and needs its
+host's agent. In a cluster without agents, a target can have one gateway. Changes to the target apply within a second.
+
+`portal-add` and `start` let the agents run the gateways instead.")]
 pub struct Serve {
     /// The target's name or IQN.
     #[arg(short, long, value_name = "NAME")]
@@ -39,98 +55,207 @@ pub struct Serve {
     gateway: GatewayArgs,
 }
 
-/// The operation by which the gateway keeps track of its target.
-#[derive(Clone, Copy)]
-enum Query {
-    Idle { until: Instant },
-    Reading(u64),
-    Locking(u64),
+pub fn list(portals: &[SocketAddr]) -> String {
+    portals.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ")
 }
 
+/// Reads the target's configuration at intervals.
 struct Follower {
     target: StoredTarget,
-    query: Query,
-    /// [`ClusterStorage::sessions_lost`] at the time of the last lock request.
-    locked_after: u64,
+    reading: Option<u64>,
+    next_read: Instant,
     last_error: String,
 }
 
 impl Follower {
-    fn tick(&mut self, Gateway { server, storage, .. }: &mut Gateway<iscsi::Server, ClusterStorage>) -> Result<()> {
-        let (name, ino) = (self.target.config.name().to_owned(), self.target.ino);
-        let idle = || Query::Idle { until: Instant::now() + POLL_INTERVAL };
-        let replaced = "this gateway was cut off from the cluster";
-        match self.query {
-            Query::Idle { .. } if self.locked_after != storage.sessions_lost() => {
-                self.locked_after = storage.sessions_lost();
-                self.query = Query::Locking(storage.link().submit(volumes::lock_operation(ino, GATEWAY_LOCK, false)));
+    fn tick(&mut self, Gateway { server, storage, .. }: &mut Gateway<TargetServer, ClusterStorage>) -> Result<()> {
+        let Some(ticket) = self.reading else {
+            if Instant::now() >= self.next_read {
+                self.reading = Some(storage.link().submit(store::read_operation(self.target.ino)));
             }
-            Query::Idle { until } if Instant::now() >= until => {
-                if let Some(volume) = storage.volumes().fenced() {
-                    bail!(
-                        "{replaced}, and volume `{volume}` was written elsewhere in the meantime; start the gateway again"
-                    );
-                }
-                self.query = Query::Reading(storage.link().submit(store::read_operation(ino)));
+            return Ok(());
+        };
+        let Some(result) = storage.link().take_result(ticket) else { return Ok(()) };
+        (self.reading, self.next_read) = (None, Instant::now() + POLL_INTERVAL);
+        if result == Err(ClientError::SessionLost) {
+            return Ok(());
+        }
+        let name = self.target.config.name();
+        match store::decode(name, result) {
+            Ok(None) => bail!("iSCSI target `{name}` has been deleted"),
+            Ok(Some(config)) if config != self.target.config => {
+                tracing::info!("the configuration of the target has changed");
+                server.iscsi.reconfigure(storage, config.clone());
+                self.target.config = config;
             }
-            Query::Idle { .. } => {}
-            Query::Locking(ticket) => match storage.link().take_result(ticket) {
-                None => {}
-                Some(Ok(ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held))) | Err(ClientError::SessionLost)) => {
-                    self.query = idle();
-                }
-                Some(_) => bail!("{replaced}, and iSCSI target `{name}` now has another gateway or has been deleted"),
-            },
-            Query::Reading(ticket) => {
-                let Some(result) = storage.link().take_result(ticket) else { return Ok(()) };
-                self.query = idle();
-                if result == Err(ClientError::SessionLost) {
-                    return Ok(());
-                }
-                match store::decode(&name, result) {
-                    Ok(None) => bail!("iSCSI target `{name}` has been deleted"),
-                    Ok(Some(config)) if config != self.target.config => {
-                        tracing::info!("the configuration of the target has changed");
-                        server.reconfigure(storage, config.clone());
-                        self.target.config = config;
-                    }
-                    Err(e) if e.to_string() != self.last_error => {
-                        self.last_error = e.to_string();
-                        tracing::warn!("keeping the previous configuration: {e}");
-                    }
-                    _ => {}
-                }
+            Err(e) if e.to_string() != self.last_error => {
+                self.last_error = e.to_string();
+                tracing::warn!("keeping the previous configuration: {e}");
             }
+            _ => {}
         }
         Ok(())
     }
 }
 
+/// A gateway that has everything it needs.
+struct Prepared {
+    server: TargetServer,
+    target: StoredTarget,
+    port: u16,
+}
+
 pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
-    let list = |portals: &[SocketAddr]| portals.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
-    let portals = a.portal.iter().map(|text| parse_address(text, iscsi::DEFAULT_PORT)).collect::<Result<Vec<_>>>()?;
-    let mut link = a.gateway.connect(at, &format!("iscsi {} {}", a.target, list(&portals)))?;
-    let target = store::get(&mut link, &a.target)?;
+    let predecessor = Predecessor::of_this_process();
+    let (mut link, Prepared { server, target, port }) = start(at, a, predecessor.as_ref())?;
+    let (iqn, portals) = (target.config.iqn(), server.iscsi.portals());
+    let text = format!("Serving iSCSI target {iqn} on {}", list(&portals));
+    let mut ready = Some(Outcome { text, json: json!({ "iqn": iqn, "portals": portals, "port": port }) });
+    predecessor.iter().for_each(|failed| link.report(VolumeEvent::GatewayFailed { reason: failed.reason.clone() }));
+    let (ino, name) = (target.ino, target.config.name().to_owned());
+    let mut follower = Follower { target, reading: None, next_read: Instant::now(), last_error: String::new() };
+    let mut has_lost_agent = false;
+    a.gateway.serve(at, server, link, |gateway| {
+        has_lost_agent = gateway.server.is_agent_stopping();
+        for (lun, event) in gateway.server.take_changes() {
+            gateway.storage.link().report(VolumeEvent::Lun { target: name.clone(), lun, event });
+        }
+        if gateway.server.is_finished() {
+            return Ok(None);
+        }
+        // The requests that ended with the session would be repeated in a new one, whatever has happened since.
+        if gateway.storage.sessions_lost() > 0 {
+            return Err(gateway.server.give_up("its storage session has ended").into());
+        }
+        follower.tick(gateway)?;
+        let ready = ready.take_if(|_| gateway.server.iscsi.engine().is_ready());
+        if ready.is_some() {
+            gateway.storage.link().submit(volumes::lock_operation(
+                ino,
+                store::port_lock(port, PortState::Running),
+                true,
+            ));
+        }
+        Ok(ready.filter(|_| predecessor.as_ref().is_none_or(|failed| !failed.was_ready)))
+    })?;
+    ensure!(
+        !has_lost_agent || a.gateway.exit_with_parent,
+        "the gateway has stopped, because this host's agent is stopping"
+    );
+    Ok(())
+}
+
+/// A gateway that has restarted itself waits for the cluster as long as it takes.
+fn start(at: &ClusterSpec, a: &Serve, predecessor: Option<&Predecessor>) -> Result<(Link, Prepared)> {
+    let portals = match predecessor {
+        Some(predecessor) => predecessor.portals.clone(),
+        None => a.portal.iter().map(|text| parse_address(text, iscsi::DEFAULT_PORT)).collect::<Result<Vec<_>>>()?,
+    };
+    let (mut last_error, mut watchdog) = (String::new(), crate::notify::Watchdog::new());
+    loop {
+        let connected = a.gateway.connect(at, &format!("iscsi {} {}", a.target, list(&portals)));
+        let started = connected.and_then(|mut link| match prepare(at, a, &portals, predecessor, &mut link) {
+            Ok(prepared) => Ok((link, prepared)),
+            Err(e) => {
+                // An agent's log is on its own host, and the event is where `iscsi start` finds the cause.
+                if a.gateway.exit_with_parent && std::env::var_os(agentd::RESTART_VARIABLE).is_none() {
+                    link.report(VolumeEvent::GatewayFailed { reason: format!("{e:#}") });
+                }
+                Err(e)
+            }
+        });
+        match started {
+            Err(e) if predecessor.is_some() && !a.gateway.exit_with_parent && !e.is::<Fenced>() => {
+                if std::mem::replace(&mut last_error, format!("{e:#}")) != last_error {
+                    tracing::warn!("the gateway cannot restart yet: {last_error}");
+                }
+                watchdog.tick();
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            other => return other,
+        }
+    }
+}
+
+fn prepare(
+    at: &ClusterSpec,
+    a: &Serve,
+    portals: &[SocketAddr],
+    predecessor: Option<&Predecessor>,
+    link: &mut Link,
+) -> Result<Prepared> {
+    let node = connect::node::name(at)?;
+    let own = |nodes: Vec<NodeInfo>| nodes.into_iter().find(|other| other.name == node);
+    if let Some(predecessor) = predecessor {
+        predecessor.check_not_fenced(own(nodes(at)?).as_ref())?;
+    }
+    let target = store::get(link, &a.target)?;
     portals.iter().try_for_each(|portal| target.config.check_portal(*portal, a.insecure))?;
-    if let Err(holders) = volumes::lock(&mut link, target.ino, GATEWAY_LOCK, RELEASE_TIMEOUT)? {
+    let session = open_session(at, link, &target)?;
+    let kind = if session.is_some() { LockKind::Read } else { LockKind::Write };
+    if let Err(holders) = volumes::lock_as(kind, link, target.ino, GATEWAY_LOCK, RELEASE_TIMEOUT)? {
         bail!(
-            "iSCSI target `{}` already has a gateway ({}), and can have only one; stop it first. A gateway whose host has \
-             failed is given up within 35 s",
+            "iSCSI target `{}` already has a gateway ({}); several need an agent on each of their hosts when they start \
+             (`pstorage agent`). A gateway whose host has failed is given up within 35 s",
             a.target,
             holders.join(", ")
         );
     }
-    let config = iscsi::Config { insecure: a.insecure, ..iscsi::Config::new(target.config.clone(), portals) };
-    let server = iscsi::Server::new(config)?;
-    let (iqn, portals) = (target.config.iqn(), server.portals());
-    let text = format!("Serving iSCSI target {iqn} on {}", list(&portals));
-    let mut ready = Some(Outcome { text, json: json!({ "iqn": iqn, "portals": portals }) });
-    let query = Query::Idle { until: Instant::now() };
-    let mut follower = Follower { target, query, locked_after: 0, last_error: String::new() };
-    a.gateway.serve(at, server, link, |gateway| {
-        if !gateway.server.is_finished() {
-            follower.tick(gateway)?;
-        }
-        Ok(ready.take())
+    let portals = Portals::bind(portals)?;
+    let (target, port) = claim_port(link, &a.target, &node, portals.addresses())?;
+    let epoch = if session.is_some() { own(nodes(at)?).map(|node| node.epoch) } else { None };
+    let boot = connect::node::boot_id().map_or(0, |boot| boot.0);
+    let member = session.as_ref().map(|_| scsi::Gateway { port, client: link.me.0, node, boot });
+    let config = iscsi::Config::new(target.config.clone(), Vec::new());
+    let server = iscsi::Server::on_portals(iscsi::Config { insecure: a.insecure, port, member, ..config }, portals)?;
+    let membership = session.map(|session| Membership::new(at, session, link.event_loop().stop_handle()));
+    let was_ready = predecessor.is_some_and(|failed| failed.was_ready);
+    Ok(Prepared { server: TargetServer::new(server, membership, epoch, was_ready)?, target, port })
+}
+
+/// Returns the cluster's nodes. A cluster whose feature level is too low for agents has none.
+fn nodes(at: &ClusterSpec) -> Result<Vec<NodeInfo>> {
+    let ask = |c: &mut connect::monitor::Connection| match c.serves_nodes() {
+        true => c.query_nodes(Query::Overview),
+        false => Ok(Some(Answer::Done)),
+    };
+    Ok(if let Answer::Overview(overview) = Leader::open(at)?.call(|_| true, ask)? {
+        overview.nodes
+    } else {
+        Vec::new()
     })
+}
+
+/// Returns `None` if the gateway has to do without an agent, and can because no LUN relies on a lockspace.
+fn open_session(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Result<Option<Session>> {
+    let started = Instant::now();
+    while let Err(no_agent) = Session::check_agent(at) {
+        if nodes(at)?.is_empty() || !lockspace::is_needed(at, link, &target.config)? {
+            tracing::warn!(
+                "this host has no agent, so the gateway is the target's only one and stores no reservations"
+            );
+            return Ok(None);
+        } else if started.elapsed() > AGENT_TIMEOUT {
+            return Err(
+                no_agent.context("a gateway needs its host's agent for LUNs in cluster mode or with reservations")
+            );
+        }
+        link.sleep(POLL_INTERVAL)?;
+    }
+    Ok(Some(Session::open_at(at, JOIN_TIMEOUT)?))
+}
+
+/// Finds or assigns the gateway's port, and locks it.
+fn claim_port(link: &mut Link, name: &str, node: &str, portals: &[SocketAddr]) -> Result<(StoredTarget, u16)> {
+    let mut target = store::get_for_change(link, name)?;
+    let (before, busy) = (target.config.clone(), store::busy_ports(link, target.ino)?);
+    let port = target.config.ports_mut().assign(node, portals, &busy)?;
+    if volumes::lock(link, target.ino, store::port_lock(port, PortState::Starting), PORT_TIMEOUT)?.is_err() {
+        bail!("another gateway of iSCSI target `{name}` has one of these portals; see `pstorage iscsi list`");
+    }
+    if target.config != before {
+        store::write(link, target.ino, &target.config)?;
+    }
+    store::end_change(link, target.ino)?;
+    Ok((target, port))
 }

@@ -2,19 +2,51 @@
 
 use crate::link::{Link, OpResult};
 use anyhow::{Context, Result, anyhow, bail};
-use client::{ClientAnswer, ClientError, ClientOp};
+use client::{ClientAnswer, ClientError, ClientOp, LockAction};
 use connect::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, RELEASE_TIMEOUT, WHOLE_FILE};
-use iscsi::config::Target;
+use iscsi::config::{PORTS_MAX, Target};
 use std::ops::Range;
 use types::InodeId;
 use wire::LeaseKind;
+use wire::locks::{LockKind, LockResult};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XATTR_VALUE_MAX, XattrMode};
 use wire::volume::{ATTACHED_BYTE, VolumeEvent};
 
 pub const DIRECTORY: &str = ".iscsi";
 const XATTR: &str = "trusted.pstorage.target";
-/// The target's gateway holds an exclusive lock on this range.
+/// Each gateway holds a lock on this range: a shared one, or an exclusive one if it has no agent.
 pub const GATEWAY_LOCK: Range<u64> = ATTACHED_BYTE..ATTACHED_BYTE + 1;
+
+/// How far the gateway of a port has got. It locks one more byte of the target's file for each step.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PortState {
+    Stopped,
+    Starting,
+    Running,
+}
+
+pub fn port_lock(port: u16, state: PortState) -> Range<u64> {
+    let byte = ATTACHED_BYTE + 2 * u64::from(port) + state as u64 - 1;
+    byte..byte + 1
+}
+
+pub fn port_state(link: &mut Link, ino: InodeId, port: u16) -> Result<PortState> {
+    for state in [PortState::Running, PortState::Starting] {
+        let test = volumes::range_operation(ino, port_lock(port, state), LockAction::Test { kind: LockKind::Write });
+        if matches!(link.run(test)??, ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Busy(_)))) {
+            return Ok(state);
+        }
+    }
+    Ok(PortState::Stopped)
+}
+
+/// Returns the ids of the ports that have a gateway, including those that the configuration no longer lists.
+pub fn busy_ports(link: &mut Link, ino: InodeId) -> Result<Vec<u16>> {
+    let states = (1..=PORTS_MAX as u16).map(|port| Ok((port, port_state(link, ino, port)?)));
+    let states = states.collect::<Result<Vec<_>>>()?;
+    Ok(states.into_iter().filter(|(_, state)| *state != PortState::Stopped).map(|(port, _)| port).collect())
+}
 
 pub struct StoredTarget {
     pub ino: InodeId,
@@ -66,14 +98,22 @@ fn files(link: &mut Link) -> Result<Vec<(String, InodeId)>> {
 
 /// Returns all targets. One that cannot be read is reported and skipped.
 pub fn all(link: &mut Link) -> Result<Vec<StoredTarget>> {
-    let mut all = Vec::new();
+    Ok(read_all(link)?.0)
+}
+
+/// Like [`all`], but also returns the names of the skipped targets.
+pub fn read_all(link: &mut Link) -> Result<(Vec<StoredTarget>, Vec<String>)> {
+    let (mut all, mut unreadable) = (Vec::new(), Vec::new());
     for (name, ino) in files(link)? {
         match decode(&name, link.run(read_operation(ino))?) {
             Ok(config) => all.extend(config.map(|config| StoredTarget { ino, config })),
-            Err(e) => eprintln!("pstorage: {e}"),
+            Err(e) => {
+                eprintln!("pstorage: {e}");
+                unreadable.push(name);
+            }
         }
     }
-    Ok(all)
+    Ok((all, unreadable))
 }
 
 /// Finds a target by its name or its IQN, and returns its name and file.
@@ -96,7 +136,7 @@ pub fn get(link: &mut Link, name: &str) -> Result<StoredTarget> {
     read(link, &name, ino)
 }
 
-fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
+pub fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
     let value = serde_json::to_vec(config)?;
     anyhow::ensure!(value.len() <= XATTR_VALUE_MAX, "the configuration would exceed 64 KiB; use another target");
     let written = link.meta(MetaOp::Setxattr { ino, name: XATTR.into(), value, mode: XattrMode::Either })?;
@@ -119,32 +159,47 @@ pub fn create(link: &mut Link, config: &Target) -> Result<()> {
     Ok(())
 }
 
+/// Reads a target, which no other command can change until this session ends.
+pub fn get_for_change(link: &mut Link, name: &str) -> Result<StoredTarget> {
+    let (name, ino) = find(link, name)?;
+    if volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)?.is_err() {
+        bail!("another command is changing iSCSI target `{name}`; try again later");
+    }
+    read(link, &name, ino)
+}
+
 /// Changes a target while other commands wait, and returns the result. `command` is recorded in the event.
 pub fn update(
     link: &mut Link,
     name: &str,
     command: &str,
-    change: impl FnOnce(&mut Link, &mut Target) -> Result<()>,
+    change: impl FnOnce(&mut Link, &mut StoredTarget) -> Result<()>,
 ) -> Result<StoredTarget> {
-    let (name, ino) = find(link, name)?;
-    if volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)?.is_err() {
-        bail!("another command is changing iSCSI target `{name}`; try again later");
-    }
-    let mut target = read(link, &name, ino)?;
-    change(link, &mut target.config)?;
-    write(link, ino, &target.config)?;
-    link.report(VolumeEvent::TargetChanged { target: name, command: command.into() });
+    let mut target = get_for_change(link, name)?;
+    change(link, &mut target)?;
+    write(link, target.ino, &target.config)?;
+    link.report(VolumeEvent::TargetChanged { target: target.config.name().into(), command: command.into() });
     Ok(target)
 }
 
-/// Deletes a target unless it has a gateway, and returns its name.
-pub fn delete(link: &mut Link, name: &str) -> Result<String> {
+/// Lets other commands change a target, although this session goes on.
+pub fn end_change(link: &mut Link, ino: InodeId) -> Result<()> {
+    link.run(volumes::range_operation(ino, CHANGE_LOCK, LockAction::Clear))??;
+    Ok(())
+}
+
+/// Deletes a target unless it has a gateway, and returns its name and, if it can be read, its configuration.
+pub fn delete(link: &mut Link, name: &str) -> Result<(String, Option<Target>)> {
     let (name, ino) = find(link, name)?;
+    let config = read(link, &name, ino).ok().map(|target| target.config);
+    if config.as_ref().is_some_and(|config| config.ports().is_started()) {
+        bail!("cannot delete iSCSI target `{name}`: it is started; run `pstorage iscsi stop -t {name}` first");
+    }
     if let Err(holders) = volumes::lock(link, ino, WHOLE_FILE, RELEASE_TIMEOUT)? {
         bail!("cannot delete iSCSI target `{name}`: it is served by {}; stop that gateway first", holders.join(", "));
     }
     let parent = volumes::create_directory(link, DIRECTORY)?;
     link.meta(MetaOp::Unlink { parent, name: name.clone().into(), keep: false })??;
     link.report(VolumeEvent::TargetDeleted { target: name.clone() });
-    Ok(name)
+    Ok((name, config))
 }

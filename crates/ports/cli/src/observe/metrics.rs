@@ -5,7 +5,7 @@ use crate::prometheus::Metrics;
 use chunk::ChunkServer;
 use client::Client;
 use connect::ClusterStorage;
-use gateway::ConnectionCounts;
+use gateway::Server;
 use host::node::Node;
 use meta::MetaServer;
 use net::Loop;
@@ -40,7 +40,8 @@ pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> 
 }
 
 /// Renders the metrics of a gateway.
-pub fn gateway_page(storage: &mut ClusterStorage, connections: ConnectionCounts, cluster: &str, level: u8) -> String {
+pub fn gateway_page(storage: &mut ClusterStorage, server: &impl Server, cluster: &str, level: u8) -> String {
+    let connections = server.connections();
     let mut m = of_process(storage.link().event_loop(), cluster, ",role=\"gateway\"", level);
     m.single_gauge("gateway_connections", "Open connections from guests and initiators.", connections.open as f64);
     m.counter("gateway_accepted_connections", "Connections accepted.", connections.accepted as f64);
@@ -57,6 +58,9 @@ pub fn gateway_page(storage: &mut ClusterStorage, connections: ConnectionCounts,
     m.counters("gateway_bytes", "Bytes transferred since the volume was opened.", bytes);
     m.counters("gateway_errors", "Requests that failed since the volume was opened.", each("", |c| c.errors));
     m.gauge("gateway_requests_in_flight", "Requests that are running or waiting.", each("", |c| c.in_flight));
+    for gateway::Gauge { name, help, label, values } in server.gauges() {
+        m.gauge(name, help, values.into_iter().map(|(of, value)| (format!(",{label}=\"{of}\""), value as f64)));
+    }
     m.text()
 }
 

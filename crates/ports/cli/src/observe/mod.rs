@@ -59,7 +59,7 @@ impl Observer {
     pub fn tick_gateway(&mut self, gateway: &mut Gateway<impl Server, ClusterStorage>) {
         let Gateway { server, storage, .. } = gateway;
         if let Some(endpoint) = &self.endpoint {
-            endpoint.respond(|| metrics::gateway_page(storage, server.connections(), &self.cluster, logging::level()));
+            endpoint.respond(|| metrics::gateway_page(storage, server, &self.cluster, logging::level()));
         }
         self.follow_log_level(storage.link().event_loop());
     }

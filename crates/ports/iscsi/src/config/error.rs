@@ -1,6 +1,8 @@
 //! Why a configuration or a change to it is refused. Names are quoted with their control characters escaped.
 
-use super::{ACCOUNTS_MAX, ACL_MAX, Secret};
+use super::names::T10_DEV_ID_MAX;
+use super::ports::ADDRESSES_MAX;
+use super::{ACCOUNTS_MAX, ACL_MAX, PORTS_MAX, Secret};
 use std::net::SocketAddr;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -24,6 +26,24 @@ pub enum Error {
     VolumeInUse { number: u8, volume: String },
     #[error("the target has no LUN {0}; `pstorage iscsi list` shows its LUNs")]
     NoSuchLun(u32),
+    #[error("invalid t10_dev_id {0:?}: use 1 to {T10_DEV_ID_MAX} characters from a-z, A-Z, 0-9 and `._-:+`")]
+    InvalidT10DevId(String),
+    #[error(
+        "the t10_dev_id of LUN {0} cannot be changed in cluster mode, because it names the lockspace; set cluster_mode=0 first"
+    )]
+    IdInClusterMode(u8),
+    #[error("{0} cannot be a portal: give an address of the node and a port other than 0")]
+    InvalidPortal(SocketAddr),
+    #[error("{portal} is already a portal of this target on node {node:?}")]
+    PortalExists { portal: SocketAddr, node: String },
+    #[error("the target has no such portal on node {0:?}; `pstorage iscsi list` shows its portals")]
+    NoSuchPortal(String),
+    #[error("a target may have at most {PORTS_MAX} gateways; remove one with `pstorage iscsi portal-delete`")]
+    TooManyPorts,
+    #[error("a gateway may have at most {ADDRESSES_MAX} portals")]
+    TooManyPortals,
+    #[error("the target's ports are inconsistent")]
+    InvalidPorts,
     #[error("invalid CHAP user name {0:?}: use 1 to 255 bytes without control characters")]
     InvalidUser(String),
     #[error(

@@ -3,6 +3,8 @@
 use super::Error;
 use crate::text::NAME_MAX;
 
+pub(super) const T10_DEV_ID_MAX: usize = wire::coordination::locks::NAME_MAX - multipath::LOCKSPACE_PREFIX.len();
+
 pub(super) fn check_target_name(name: &str) -> Result<(), Error> {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_valid = name.len() <= 63
@@ -36,4 +38,11 @@ fn is_qualified_name(text: &str) -> bool {
 pub(super) fn check_user(user: &str) -> Result<(), Error> {
     let is_valid = (1..=255).contains(&user.len()) && !user.contains(char::is_control);
     if is_valid { Ok(()) } else { Err(Error::InvalidUser(user.to_owned())) }
+}
+
+/// The id must fit into the name of a lockspace.
+pub(super) fn check_t10_dev_id(id: &str) -> Result<(), Error> {
+    let is_valid = (1..=T10_DEV_ID_MAX).contains(&id.len())
+        && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-:+".contains(&byte));
+    if is_valid { Ok(()) } else { Err(Error::InvalidT10DevId(id.to_owned())) }
 }

@@ -3,7 +3,7 @@
 use super::End;
 use crate::login::SEGMENT_LENGTHS;
 use crate::pdu::{CONTINUE, FINAL, Field, Header, NO_TAG, Pdu, opcode};
-use crate::policy::{Endpoints, Identity, PORTAL_GROUP, Policy};
+use crate::policy::{Endpoints, Identity, Policy};
 use crate::sender::{RejectReason, Sender};
 use crate::text::{Exchange, parse_number};
 use bytes::Bytes;
@@ -69,8 +69,8 @@ impl TextRequests {
                 let is_named = is_own || value == "All" || value.eq_ignore_ascii_case(target.iqn());
                 if is_named && target.is_allowed_by_acl(&asker.identity.initiator) {
                     self.text.reply("TargetName", target.iqn());
-                    for address in asker.policy.addresses(asker.endpoints) {
-                        self.text.reply("TargetAddress", format_args!("{address},{PORTAL_GROUP}"));
+                    for (address, group) in asker.policy.addresses(asker.endpoints) {
+                        self.text.reply("TargetAddress", format_args!("{address},{group}"));
                     }
                 }
             }

@@ -6,7 +6,7 @@ use crate::login::Parameters;
 use crate::pdu::{FINAL, Field, Header, NO_TAG, Pdu, opcode};
 use crate::sender::{Position, RejectReason, Sender, precedes};
 use bytes::Bytes;
-use scsi::{Attribute, Buffer, Command, Lun, NexusId, Notice, Response, TaskId};
+use scsi::{Attribute, Buffer, Command, Lun, NexusId, Notice, Reset, Response, TaskId};
 use std::collections::BTreeMap;
 
 const READ: u8 = 0x40;
@@ -182,8 +182,8 @@ impl Tasks {
         }
     }
 
-    /// Performs a task management function. It waits neither for storage nor for the data of the aborted commands, which
-    /// many initiators no longer send.
+    /// Performs a task management function. It does not wait for the data of the aborted commands, which many
+    /// initiators no longer send. The response is held until the function is complete on all gateways.
     pub(super) fn manage(&mut self, request: &Header, sender: &mut Sender, scsi: &mut scsi::Target) -> Result<(), End> {
         use function::*;
         let (function, lun) = (request.flags() & 0x7f, Lun::from_bytes(request.lun()));
@@ -195,14 +195,15 @@ impl Tasks {
                 self.forget(Some(lun), request, sender)
             }
             LOGICAL_UNIT_RESET | TARGET_WARM_RESET | TARGET_COLD_RESET => {
-                let lun = (function == LOGICAL_UNIT_RESET).then_some(lun);
-                scsi.reset(self.nexus, lun);
-                self.forget(lun, request, sender)
+                let reset = [Reset::Unit, Reset::Target, Reset::Cold][usize::from(function - LOGICAL_UNIT_RESET)];
+                scsi.reset(self.nexus, lun, reset);
+                self.forget((reset == Reset::Unit).then_some(lun), request, sender)
             }
             TASK_REASSIGN => Outcome::ReassignmentNotSupported,
             _ => Outcome::NotSupported,
         };
         let header = Header::new(opcode::TASK_RESPONSE, FINAL, request.task_tag()).with_bytes(2, &[outcome as u8]);
+        sender.is_held = true;
         sender.send_status(header, Bytes::new());
         if function == TARGET_COLD_RESET { Err(End::ColdReset) } else { Ok(()) }
     }

@@ -9,10 +9,16 @@ use iscsi::config::{Error, Secret, Target};
 use iscsi::{Config, Server};
 
 /// Stored configurations must stay readable.
-const STORED: &str = concat!(
+const VERSION_1: &str = concat!(
     r#"{"version":1,"name":"test","iqn":"iqn.2014-06.com.pstorage:test","#,
     r#""luns":[{"number":0,"volume":"disk","read_only":false}],"accounts":[{"user":"host","secret":"initiator-secret"}],"#,
     r#""target_account":{"user":"storage","secret":"target-secret"},"acl":["iqn.2026-01.com.example:host"]}"#,
+);
+const STORED: &str = concat!(
+    r#"{"version":2,"name":"test","iqn":"iqn.2014-06.com.pstorage:test","#,
+    r#""luns":[{"number":0,"volume":"disk","read_only":false,"cluster_mode":true,"t10_dev_id":null}],"#,
+    r#""accounts":[{"user":"host","secret":"initiator-secret"}],"target_account":{"user":"storage","secret":"target-secret"},"#,
+    r#""acl":["iqn.2026-01.com.example:host"],"ports":{"all":[],"started":false,"insecure":false}}"#,
 );
 
 #[test]
@@ -21,10 +27,12 @@ fn only_the_stored_form_has_the_secrets() {
     target.allow_initiator(&INITIATOR.to_uppercase()).unwrap();
     assert_eq!(serde_json::to_string(&target).unwrap(), STORED);
     assert_eq!(serde_json::from_str::<Target>(STORED).unwrap(), target);
+    target.set_cluster_mode(0, false).unwrap();
+    assert_eq!(serde_json::from_str::<Target>(VERSION_1).unwrap(), target);
     let shown = format!("{target:?} {} {}", secret(SECRET), serde_json::to_string(&target.view()).unwrap());
     assert!(shown.contains("\"storage\"") && !shown.contains(SECRET) && !shown.contains(TARGET_SECRET), "{shown}");
     for (from, to, cause) in
-        [(":1,", ":2,", "version 2"), (SECRET, "tiny", "12 to 255"), (SECRET, TARGET_SECRET, "share")]
+        [(":2,", ":3,", "version 3"), (SECRET, "tiny", "12 to 255"), (SECRET, TARGET_SECRET, "share")]
     {
         let error = serde_json::from_str::<Target>(&STORED.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains(cause) && !error.contains(to), "{error}");

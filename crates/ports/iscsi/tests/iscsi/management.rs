@@ -115,16 +115,20 @@ fn a_new_login_replaces_the_session_with_the_same_id() {
 #[test]
 fn a_shutdown_finishes_the_commands_in_flight() {
     let (fixture, mut busy) = stalled();
-    let (idle, mut withholding) = (Initiator::session(&fixture, ""), Initiator::session(&fixture, ""));
+    let (mut idle, mut withholding) = (Initiator::session(&fixture, ""), Initiator::session(&fixture, ""));
     busy.send(Pdu::write(1, 0, 512).data(&[1; 512]));
     withholding.ask(Pdu::write(1, 0, 512));
     fixture.change(|state| state.engine.shut_down(state.now));
     busy.send(Pdu::read(2, 0, 512));
+    // An asynchronous message that requests a logout.
+    let is_logout_request = |pdu: Pdu| pdu.get(0) >> 24 == 0x32 && pdu.get(36) >> 24 == 1;
+    assert!(is_logout_request(idle.receive_one()) && is_logout_request(busy.receive_one()));
+    fixture.sleep(2);
     assert!(idle.is_closed() && !busy.is_closed());
     fixture.change(|state| state.storage.is_stalled = false);
     let reply = busy.receive_one();
     assert!(reply.get(16) == 1 && reply.sense() == 0 && busy.is_closed() && !withholding.is_closed());
-    fixture.sleep(5);
+    fixture.sleep(3);
     assert!(withholding.is_closed() && fixture.change(|state| state.engine.is_finished()));
     let is_flushed = |_| {
         fixture.change(|state| state.storage.files.wait(Duration::from_millis(100)).is_ok() && state.storage.is_idle())

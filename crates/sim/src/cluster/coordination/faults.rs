@@ -10,11 +10,11 @@ use crate::world::{MS, S};
 /// The targets and the duration of a fault.
 #[derive(Debug)]
 pub struct Draw {
-    node: usize,
+    pub node: usize,
     /// The leader, more often than not.
     mds: SlotId,
-    span: u64,
-    until: u64,
+    pub span: u64,
+    pub until: u64,
 }
 
 impl Draw {
@@ -30,8 +30,10 @@ impl Draw {
 
 type Inject = fn(&mut Hosts, &Draw);
 
-/// Each fault with its kind, its name and its weight.
-pub const FAULTS: &[(Fault, &str, u64, Inject)] = &[
+/// A fault with its kind, its name and its weight.
+pub type WeightedFault = (Fault, &'static str, u64, Inject);
+
+pub const FAULTS: &[WeightedFault] = &[
     (Fault::Kill, "kill a metadata server", 8, |h, d| restart(h, d.mds, d.span)),
     (Fault::KillMany, "kill all metadata servers", 1, |h, d| {
         h.mds.clone().into_iter().for_each(|s| restart(h, s, d.span / 2))

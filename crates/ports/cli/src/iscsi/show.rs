@@ -1,0 +1,75 @@
+//! Describes targets, with their gateways and the shared state of their LUNs.
+
+use super::store::{self, StoredTarget};
+use super::{lockspace, serve};
+use crate::cluster::ClusterSpec;
+use crate::leader::Leader;
+use crate::link::Link;
+use crate::volume::{Outcome, with_link};
+use crate::{escape, units};
+use anyhow::Result;
+use connect::volumes;
+use serde_json::{Value, json};
+
+/// Leaves out the secrets.
+pub fn describe(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Result<Outcome> {
+    let (view, mut leader) = (target.config.view(), Leader::open(at)?);
+    let (mut json, mut lines) = (json!(view), vec![format!("{} ({})", view.name, view.iqn)]);
+    let mut add =
+        |label: &str, text: &str| lines.push(format!("  {label:<13}{}", if text.is_empty() { "none" } else { text }));
+    let mut holders = volumes::lock_holders(link, target.ino)?;
+    holders.retain(|holder| holder.contains(' '));
+    json["gateways"] = json!(holders);
+    for (index, port) in view.ports.iter().enumerate() {
+        let state = json!(store::port_state(link, target.ino, port.id)?);
+        let runner = match (port.managed, view.started) {
+            (true, true) => "started",
+            (true, false) => "not started",
+            (false, _) => "by `iscsi serve`",
+        };
+        let (portals, node, word) =
+            (serve::list(&port.portals), escape::text(&port.node), state.as_str().unwrap_or_default());
+        add(&format!("port {}:", port.id), &format!("{portals} on node {node}, {word} ({runner})"));
+        json["ports"][index]["state"] = state;
+    }
+    if view.ports.is_empty() {
+        add("gateway:", &escape::text(&holders.join(", ")));
+    }
+    add("accounts:", &view.accounts.join(", "));
+    add("mutual CHAP:", view.target_account.as_deref().unwrap_or_default());
+    add("ACL:", &view.acl.join(", "));
+    for (index, lun) in view.luns.iter().enumerate() {
+        let (size, id) = (volumes::find(link, &lun.volume)?.map(|file| file.size), lockspace::t10_dev_id(link, lun)?);
+        let record = id.as_ref().map(|id| lockspace::read(&mut leader, id)).transpose()?.flatten();
+        let (shown_size, access) =
+            (size.map_or("missing".into(), units::bytes), if lun.read_only { ", read-only" } else { "" });
+        add(&format!("LUN {}:", lun.number), &format!("volume {}, {shown_size}{access}", escape::text(&lun.volume)));
+        add(
+            "",
+            &format!("cluster_mode={} t10_dev_id={}", u8::from(lun.cluster_mode), id.as_deref().unwrap_or("unknown")),
+        );
+        record.iter().flat_map(lockspace::describe).for_each(|line| add("", &line));
+        let json = &mut json["luns"][index];
+        (json["size"], json["t10_dev_id"]) = (json!(size), json!(id));
+        json["state"] = record.as_ref().map_or(Value::Null, lockspace::to_json);
+    }
+    Ok(Outcome { text: lines.join("\n"), json })
+}
+
+pub fn list(at: &ClusterSpec, only: Option<&str>, as_json: bool) -> Result<()> {
+    let targets = with_link(at, |link| {
+        let all = match only {
+            Some(name) => vec![store::get(link, name)?],
+            None => store::all(link)?,
+        };
+        all.iter().map(|target| describe(at, link, target)).collect::<Result<Vec<Outcome>>>()
+    })?;
+    if as_json {
+        println!("{}", json!({ "targets": targets.into_iter().map(|target| target.json).collect::<Value>() }));
+    } else if targets.is_empty() {
+        println!("No iSCSI targets. Create one with `pstorage iscsi create -n NAME`.");
+    } else {
+        targets.iter().flat_map(|target| target.text.lines()).for_each(|line| println!("{line}"));
+    }
+    Ok(())
+}
