@@ -29,19 +29,21 @@ impl Image {
     /// Builds an image in `dir`, whose path must be short enough for Unix sockets. The guest gets stripped copies of
     /// `programs` in `/usr/local/bin`, with their libraries.
     pub fn build(dir: &Path, programs: &[&Path]) -> Result<Image> {
-        Image::assemble(dir, Path::new(""), programs)
+        Image::assemble(dir, &format!("flavor=cloud-amd64\n{PREPARE}"), programs)
     }
 
     /// Builds an image that also has udev, multipath-tools, sg3-utils and fence_scsi. `start-multipath` starts the daemons.
     pub fn with_multipath(dir: &Path) -> Result<Image> {
-        Image::assemble(dir, &prepare_cache(MULTIPATH)?, &[])
+        // The smaller kernel for virtual machines lacks the ALUA handler.
+        let kernel = "flavor=amd64 more_modules='dm_multipath dm_service_time scsi_dh_alua'";
+        Image::assemble(dir, &format!("{kernel}\n{PREPARE}{MULTIPATH}"), &[])
     }
 
-    fn assemble(dir: &Path, extras: &Path, programs: &[&Path]) -> Result<Image> {
+    fn assemble(dir: &Path, preparation: &str, programs: &[&Path]) -> Result<Image> {
         fs::create_dir_all(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
-        let image = Image { cache: prepare_cache(PREPARE)?, dir: dir.canonicalize()? };
+        let image = Image { cache: prepare_cache(preparation)?, dir: dir.canonicalize()? };
         let programs = programs.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
-        let mut arguments = vec![image.cache.as_os_str(), extras.as_os_str(), INIT.as_ref()];
+        let mut arguments = vec![image.cache.as_os_str(), INIT.as_ref()];
         arguments.extend(programs.iter().map(|program| program.as_os_str()));
         run_script(&image.dir, MAKE_DISK, &arguments).context("failed to build the guest's disk")?;
         Ok(image)

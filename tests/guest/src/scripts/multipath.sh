@@ -1,4 +1,4 @@
-# Fills the tree `root` with what a guest needs besides the common files to run multipathd and fence_scsi.
+# Follows prepare.sh, and adds what a guest needs to run multipathd and fence_scsi.
 packages="multipath-tools liburcu8 libaio1 libedit2 libjson-c5 libkmod2 udev dmsetup libdevmapper1.02.1 sg3-utils fence-agents
 	python3-minimal python3-pexpect python3-ptyprocess python3-pycurl libcurl3-gnutls"
 packages="$packages $(apt-cache depends sg3-utils | sed -n 's/.*Depends: \(libsgutils.*\)/\1/p')"
@@ -17,7 +17,7 @@ cp -nL --parents $libraries root || true
 # The C library loads this one when a thread is cancelled.
 cp -L --parents /lib/x86_64-linux-gnu/libgcc_s.so.1 root
 
-mkdir -p root/usr/local/bin root/etc/multipath
+mkdir -p root/etc/multipath
 for program in multipath multipathd mpathpersist udevadm dmsetup sg_persist sg_stpg sg_turs sg_vpd fence_scsi; do
 	ln -s "$(cd root && find . -path '*bin/*' -name $program ! -path './usr/local/*' | cut -c2- | head -1)" root/usr/local/bin/
 done

@@ -1,10 +1,11 @@
-# Fills the current directory with `kernel`, `initrd`, `busybox` and the tree `root`.
+# Fills the current directory with `kernel`, `initrd`, `busybox` and the tree `root`. $flavor selects one of Debian's
+# kernels, and $more_modules are added to the usual ones.
 
-# The newest kernel for virtual machines. Debian builds the ublk driver since 6.12.
-kernel=$(apt-cache pkgnames linux-image- | grep -E '^linux-image-[0-9]+\.[0-9]+\.[0-9].*-cloud-amd64$' | sort -V | tail -1)
+# The newest kernel. Debian builds the ublk driver since 6.12.
+kernel=$(apt-cache pkgnames linux-image- | grep -E "^linux-image-[0-9]+\.[0-9]+\.[0-9][^a-z]*(deb[0-9]+)?-$flavor\$" | sort -V | tail -1)
 version=${kernel#linux-image-}
 if ! dpkg --compare-versions "${version:-0}" ge 6.12; then
-	echo "apt offers no linux-image-*-cloud-amd64 of version 6.12 or newer; run \`apt-get update\`" >&2
+	echo "apt offers no linux-image-*-$flavor of version 6.12 or newer; run \`apt-get update\`" >&2
 	exit 1
 fi
 iscsi_libraries=$(apt-cache depends open-iscsi | sed -n 's/.*Depends: \(lib\(isns\|kmod\|openiscsi\).*\)/\1/p')
@@ -14,8 +15,7 @@ unpacked() { find "$PWD/unpacked" -type f -name "$1" | grep -v '/unpacked/\(etc\
 cp "$(unpacked "vmlinuz-$version")" kernel
 cp "$(unpacked busybox)" busybox
 
-modules=root/lib/modules/$version
-mkdir -p "$modules" root/usr/local/bin root/usr/lib/x86_64-linux-gnu root/etc/iscsi root/var/lib
+mkdir -p root/usr/local/bin root/usr/lib/x86_64-linux-gnu root/etc/iscsi root/var/lib
 (cd root && mkdir bin sbin dev proc sys run tmp mnt root && ln -s ../run var/run)
 cp busybox root/bin/
 for applet in $(./busybox --list | grep -vx 'busybox\|sh'); do ln -s busybox "root/bin/$applet"; done
@@ -42,12 +42,16 @@ add_module() {
 	case $file in *.xz) ./busybox xzcat "$file" ;; *) cat "$file" ;; esac >"$copy"
 	for dependency in $(tr '\0' '\n' <"$copy" | sed -n 's/^depends=//p' | tr , ' '); do add_module "$dependency"; done
 }
-for module in virtio_pci virtio_blk virtio_net virtio_scsi nbd ublk_drv loop fuse ext4 iscsi_tcp sd_mod \
-	dm_multipath dm_service_time scsi_dh_alua; do
-	add_module $module
-done
-cp "$(unpacked modules.builtin)" "$modules"
-./busybox depmod -b root "$version"
+add_modules() {
+	modules=$1/lib/modules/$version
+	mkdir -p "$modules"
+	for module in $2; do add_module "$module"; done
+	cp "$(unpacked modules.builtin)" "$modules"
+	./busybox depmod -b "$1" "$version"
+}
+boot_modules="virtio_pci virtio_blk crc32c_generic ext4"
+add_modules early "$boot_modules"
+add_modules root "$boot_modules virtio_net virtio_scsi nbd ublk_drv loop fuse iscsi_tcp sd_mod $more_modules"
 
 for program in dash fio mkfs.ext4 e2fsck resize2fs blkdiscard blockdev fstrim losetup lsblk; do add_program $program; done
 export LD_LIBRARY_PATH="$PWD/unpacked/usr/lib/x86_64-linux-gnu:$PWD/unpacked/lib/x86_64-linux-gnu"
@@ -55,11 +59,11 @@ for program in iscsiadm iscsid iscsistart; do add_program "$(unpacked $program)"
 unset LD_LIBRARY_PATH
 
 mkdir -p early/dev early/proc early/mnt
-cp busybox "$modules"/virtio_blk.ko early/
-cat >early/init <<'END'
+cp busybox early/
+cat >early/init <<END
 #!/busybox sh
 /busybox mount -t devtmpfs dev /dev
-/busybox insmod /virtio_blk.ko
+/busybox modprobe -a $boot_modules
 /busybox mount -t ext4 -o noatime /dev/vda /mnt
 exec /busybox switch_root /mnt /init
 END

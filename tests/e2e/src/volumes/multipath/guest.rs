@@ -25,9 +25,9 @@ fn start_gateway(cluster: &mut ManualCluster, path: usize) -> Result<()> {
 fn wait_for_paths(machine: &mut Machine, optimized: usize) -> Result<()> {
     let wanted = [format!("{} active 50", optimized + 1), format!("{} active 10", 2 - optimized)];
     let list = "multipathd show paths raw format '%d %t %p' | while read -r device state; do
-                echo $(sg_vpd -p di_port -q /dev/$device | sed -n 's/.*Relative target port: 0x//p') $state; done";
+                echo $(sg_vpd -p di /dev/$device | sed -n 's/.*Relative target port: 0x//p') $state; done";
     let is_ready = format!("grep -qx '{}' /tmp/paths && grep -qx '{}' /tmp/paths", wanted[0], wanted[1]);
-    let retry = "tries=$((tries + 1)); [ $tries -lt 40 ] || { cat /tmp/paths; multipath -ll; exit 1; }; sleep 1";
+    let retry = "tries=$((tries + 1)); [ $tries -lt 20 ] || { cat /tmp/paths; multipath -v3 2>&1 | tail -40; exit 1; }; sleep 1";
     machine.run_ok(&format!("until ({list}) >/tmp/paths; {is_ready}; do {retry}; done"), TIMEOUT).map(drop)
 }
 
