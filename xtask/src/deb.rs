@@ -19,6 +19,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/systemd/pstorage-csd.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-mounts.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-agent.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-ha.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-nbd@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-vhost-user@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-iscsi@.service", "lib/systemd/system/", 0o644),
@@ -53,7 +54,17 @@ const LINKS: &[(&str, &str)] = &[
 /// The package with the links that are named after Pacemaker's tools. They are separate, so that pstorage itself can be
 /// installed beside Pacemaker.
 const CRM_PACKAGE: &str = "pstorage-crm";
-const CRM_TOOLS: &[&str] = &["crm_verify"];
+const CRM_TOOLS: &[&str] = &[
+    "attrd_updater",
+    "cibadmin",
+    "crm_attribute",
+    "crm_master",
+    "crm_mon",
+    "crm_resource",
+    "crm_standby",
+    "crm_verify",
+    "crmadmin",
+];
 /// Generated completion files, and where each shell looks for them.
 const COMPLETIONS: &[(&str, &str)] = &[
     ("pstorage.bash", "usr/share/bash-completion/completions/pstorage"),

@@ -48,6 +48,10 @@ const END_TO_END: &[Requirement] = &[
     ("debootstrap", "debootstrap", "Debian package tests"),
     ("systemd-nspawn", "systemd-container", "Debian package tests"),
     ("lintian", "lintian", "Debian package tests"),
+    ("fence_apc_snmp", "fence-agents", "HA tests"),
+    ("snmpd", "snmpd", "HA tests"),
+    ("snmpset", "snmp", "HA tests"),
+    ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
     ("tmux", "tmux", "terminal tests"),
     ("curl", "curl", "fetching metrics"),
 ];

@@ -67,6 +67,8 @@ const TESTS: &[(&str, Run)] = &[
     ("node-fencing", EndToEnd("node-fencing")),
     ("node-outages", EndToEnd("node-outages")),
     ("node-witness", EndToEnd("node-witness")),
+    ("ha-failover", EndToEnd("ha-failover --rounds 20")),
+    ("ha-pvfs2", EndToEnd("ha-pvfs2 --rounds 20")),
     // The file system.
     ("databases", EndToEnd("databases")),
     ("memory-limits", EndToEnd("memory-limits")),
@@ -104,6 +106,7 @@ const TESTS: &[(&str, Run)] = &[
     ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
     ("guest", Cargo("test --package blockdev --package guest -- --ignored")),
     ("iscsi-files", Cargo("test --package iscsi --test iscsi -- --ignored --nocapture")),
+    ("ha-seeds", Cargo("test --package ha --test managers -- --ignored --nocapture")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
     ("counts", Cargo("xtask counts")),

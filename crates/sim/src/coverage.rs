@@ -31,6 +31,7 @@ kinds! {
     Msg::Raft(_) => "Raft",
     Msg::Health(_) => "Health",
     Msg::Admin(_) => "Admin",
+    Msg::Ha(_) => "Ha",
     Msg::Volume(_) => "Volume",
     Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
@@ -192,6 +193,7 @@ const FATES: [&str; 6] = ["sent", "received", "lost", "late", "twice", "void"];
 /// Items that simulator runs never or rarely cover, with the reason.
 const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("message Hello", "the connection handshake is below the simulated network"),
+    ("message Ha", "covered by the simulation in the `ha` crate, and by end-to-end tests"),
     ("message Status", "sent by administrators, not by the workload"),
     ("message Status (reply)", "requested by administrators, not by the workload"),
     ("message ScrubChunk", "sent by administrators; covered by chunk server and end-to-end tests"),

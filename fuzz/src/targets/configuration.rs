@@ -9,7 +9,25 @@ const MAX_PLANNED_INSTANCES: usize = 200;
 
 pub fn all() -> Vec<Target> {
     let seeds = || vec![include_bytes!("../../../package/examples/ha-cluster.xml").to_vec()];
-    vec![Target { name: "cib", seeds, fix_up: None, run }]
+    vec![
+        Target { name: "cib", seeds, fix_up: None, run },
+        Target { name: "ha-documents", seeds: document_seeds, fix_up: None, run: run_document },
+    ]
+}
+
+fn document_seeds() -> Vec<Vec<u8>> {
+    let pinned = include_str!("../../../crates/nodes/ha/tests/managers/documents-v1.tsv").lines();
+    let bytes =
+        |hex: &str| (0..hex.len() / 2).filter_map(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).ok()).collect();
+    pinned.filter_map(|line| line.split('\t').nth(1)).map(bytes).collect()
+}
+
+fn run_document(input: &[u8]) -> Result<(), String> {
+    use ha::documents::{Orders, Report, Requests, decode, encode};
+    let is_stable = decode::<Orders>(input).ok().is_none_or(|orders| decode(&encode(&orders)) == Ok(orders))
+        && decode::<Report>(input).ok().is_none_or(|report| decode(&encode(&report)) == Ok(report))
+        && decode::<Requests>(input).ok().is_none_or(|requests| decode(&encode(&requests)) == Ok(requests));
+    if is_stable { Ok(()) } else { Err("the document changes when it is encoded again".into()) }
 }
 
 /// What the reader accepts can be written, read again without change, and planned.

@@ -74,6 +74,12 @@ enum Command {
     /// Two hosts and a witness survive the loss of any one of them.
     #[command(name = "node-witness")]
     NodeWitness(Flags),
+    /// A service with an address and a volume moves between three hosts, fenced by the storage alone.
+    #[command(name = "ha-failover")]
+    HaFailover(Flags),
+    /// Four PVFS2 server groups on five hosts with a switched power strip survive the loss of any two.
+    #[command(name = "ha-pvfs2")]
+    HaPvfs2(Flags),
     /// PostgreSQL and SQLite survive server failures and power loss.
     #[command(name = "databases")]
     Databases(Flags),
@@ -217,6 +223,8 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::NodeFailures(flags) => run_test(name, flags, nodes::failures::run),
         Command::NodeFencing(flags) => run_test(name, flags, nodes::fencing::run),
         Command::NodeOutages(flags) => run_test(name, flags, nodes::outages::run),
+        Command::HaFailover(flags) => run_test(name, flags, nodes::ha::failover::run),
+        Command::HaPvfs2(flags) => run_test(name, flags, nodes::ha::pvfs2::run),
         Command::NodeWitness(flags) => run_test(name, flags, nodes::witness::run),
         Command::Databases(flags) => run_test(name, flags, filesystem::databases::run),
         Command::MemoryLimits(flags) => run_test(name, flags, filesystem::memory_limits::run),

@@ -199,6 +199,10 @@ kinds! {
     Group = "group", Clnt, Info;
     /// The lock manager refused a deadlock, or invalidated a value block because its writer died.
     Lock = "lock", Clnt, Warn;
+    /// The HA configuration was changed, a resource was started, stopped or moved, or an HA manager started or stopped.
+    Ha = "ha", Clnt, Info;
+    /// An operation on an HA resource failed, or the HA manager fenced a node or failed to.
+    HaFailed = "ha-failed", Clnt, Warn;
     /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }

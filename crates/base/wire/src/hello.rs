@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 3;
+pub const FEATURE_LEVEL: u8 = 4;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -72,6 +72,8 @@ impl Features {
     pub const ADMIN: Features = Features(1 << 10);
     /// The messages of [`crate::volume`].
     pub const VOLUMES: Features = Features(1 << 11);
+    /// The messages of [`crate::ha`].
+    pub const HA: Features = Features(1 << 16);
     /// The messages of [`crate::paths`].
     pub const PATHS: Features = Features(1 << 13);
     /// [`crate::MdsToCs::SessionsEnded`] and [`crate::MdsToCs::Registered`].
@@ -89,6 +91,7 @@ impl Features {
         .union(Features::SNAPSHOT_PIECES)
         .union(Features::ADMIN)
         .union(Features::VOLUMES)
+        .union(Features::HA)
         .union(Features::PATHS)
         .union(Features::ENDED_SESSIONS)
         .union(Features::COORDINATION)

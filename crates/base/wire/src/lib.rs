@@ -8,6 +8,7 @@ pub mod coordination;
 pub mod data;
 pub mod events;
 pub mod frame;
+pub mod ha;
 pub mod health;
 pub mod hello;
 pub mod integrity;

@@ -4,6 +4,7 @@ use crate::admin::{AdminMsg, Request};
 use crate::coordination::CoordinationMsg;
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
+use crate::ha::HaMsg;
 use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
 use crate::integrity::{IntegrityMsg, RepairReply};
@@ -64,6 +65,8 @@ pub enum Msg {
     Volume(Box<VolumeMsg>),
     /// Nodes, service groups and the lock manager.
     Coordination(Box<CoordinationMsg>),
+    /// The HA store.
+    Ha(Box<HaMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -97,6 +100,7 @@ mod opcode {
     pub const VOLUME: u16 = 19;
     pub const PATH: u16 = 21;
     pub const COORDINATION: u16 = 20;
+    pub const HA: u16 = 22;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 7] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT];
 }
@@ -110,6 +114,12 @@ impl From<VolumeMsg> for Msg {
 impl From<CoordinationMsg> for Msg {
     fn from(m: CoordinationMsg) -> Msg {
         Msg::Coordination(Box::new(m))
+    }
+}
+
+impl From<HaMsg> for Msg {
+    fn from(m: HaMsg) -> Msg {
+        Msg::Ha(Box::new(m))
     }
 }
 
@@ -145,6 +155,7 @@ impl Msg {
             Msg::Admin(m) => encode_postcard(opcode::ADMIN, m, Bytes::new()),
             Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
             Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
+            Msg::Ha(m) => encode_postcard(opcode::HA, m, Bytes::new()),
         }
     }
 
@@ -192,6 +203,7 @@ impl Msg {
             }),
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
             opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
+            opcode::HA => Msg::Ha(Box::new(decode_postcard(body)?)),
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
         })
@@ -203,7 +215,7 @@ impl Msg {
         match self {
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) => op.is_for_operators(),
             Msg::ToMds(ToMds::Death { node, .. }) => !matches!(node, types::NodeId::Client(_)),
-            Msg::ToMds(ToMds::Scrub { .. }) | Msg::Snapshot(_) => true,
+            Msg::ToMds(ToMds::Scrub { .. }) | Msg::Snapshot(_) | Msg::Ha(_) => true,
             Msg::Admin(m) => !matches!(**m, AdminMsg::Request(Request::Status)),
             Msg::Coordination(m) => matches!(&**m, CoordinationMsg::Query(query) if query.is_change()),
             _ => false,
@@ -220,6 +232,7 @@ impl Msg {
             Msg::Health(_) => Features::HEALTH,
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
+            Msg::Ha(_) => Features::HA,
             Msg::Volume(m) => m.required_features(),
             Msg::Coordination(m) => m.required_features(),
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,

@@ -5,13 +5,16 @@
 
 mod cluster;
 mod constraints;
+mod definition;
 mod ids;
 pub mod model;
 mod placement;
 mod plan;
 mod planner;
+pub mod recorder;
 pub mod scenario;
 mod schedule;
 
+pub use definition::{Definition, Definitions, with_definitions};
 pub use plan::*;
 pub use planner::{explain, plan, unfenceable_nodes};

@@ -1,6 +1,6 @@
 //! The commands of the Raft log and their encoding.
 
-use crate::coordination::CoordinationCommand;
+use crate::coordination::{CoordinationCommand, HaCommand};
 use crate::events::EventRecord;
 use serde::de::Error as _;
 use serde::ser::SerializeSeq;
@@ -400,6 +400,13 @@ pub enum Command {
         /// Time of the command.
         time: i64,
     },
+    /// Changes the HA store. Outcome: `Coordination`.
+    Ha {
+        /// The change.
+        command: HaCommand,
+        /// Time of the command.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -438,6 +445,7 @@ impl Command {
             Command::OpenSessionFrom { .. } | Command::SetOrigin { .. } | Command::Coordination { .. } => {
                 COORDINATION_LEVEL
             }
+            Command::Ha { .. } => wire::ha::HA_LEVEL,
             _ => 0,
         }
     }
@@ -461,6 +469,7 @@ impl Command {
             | Command::Salvage { time, .. }
             | Command::OpenSessionFrom { time, .. }
             | Command::Coordination { time, .. }
+            | Command::Ha { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

@@ -1,9 +1,10 @@
-//! Nodes, service groups and the lock manager. This file applies their commands and carries effects between the parts.
-//! See `docs/internals/protocols/coordination.md`.
+//! Nodes, service groups, the lock manager and the HA store. This file applies their commands and carries effects between
+//! the parts. See `docs/internals/protocols/coordination.md`.
 
 mod command;
 mod dlm;
 mod groups;
+mod ha;
 mod nodes;
 mod origins;
 mod rules;
@@ -12,6 +13,7 @@ mod streams;
 pub use command::{CoordinationCommand, NodeChange};
 pub use dlm::Dlm;
 pub use groups::Groups;
+pub use ha::{HaCommand, HaStore};
 pub use nodes::{Node, Nodes};
 pub use origins::Origins;
 pub use rules::CoordinationRules;
@@ -30,6 +32,7 @@ use wire::coordination::{
     BATCH_REQUESTS_MAX, Batch, Epoch, HostId, Lane, NODES_MAX, NodeIdentity, Notice, Op, Origin, Owner, Refusal, Reply,
     Request, SessionDenial, Timing,
 };
+use wire::ha::{self as store, Revision, Update};
 
 /// The most resources on which one command releases locks, so that it does not stall the servers.
 const RELEASES_PER_COMMAND: usize = 1024;
@@ -58,6 +61,7 @@ pub struct Coordination {
     pub origins: Origins,
     pub groups: Groups,
     pub dlm: Dlm,
+    pub ha: HaStore,
     pub rules: CoordinationRules,
 }
 
@@ -88,12 +92,23 @@ impl Coordination {
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<Coordination, RowError> {
         streams::open(kv)?;
         let (nodes, origins, groups, dlm) = (Nodes::open(kv)?, Origins::open(kv)?, Groups::open(kv)?, Dlm::open(kv)?);
-        Ok(Coordination { nodes, origins, groups, dlm, rules: CoordinationRules::ALL })
+        Ok(Coordination { nodes, origins, groups, dlm, ha: HaStore::open(kv)?, rules: CoordinationRules::ALL })
     }
 
     /// Whether other nodes would take anything over from this one, which then has to be fenced first.
     pub fn has_holdings(&self, host: HostId) -> bool {
-        self.dlm.locks_on(host) > 0 || self.groups.has_members_on(host)
+        self.dlm.locks_on(host) > 0 || self.groups.has_members_on(host) || self.ha.manager_of(host).is_some()
+    }
+
+    /// Returns the HA store, without the documents that have not changed since `after`.
+    pub fn ha_update(&self, after: Revision) -> Update {
+        self.ha.update(after, self.nodes.iter().filter(|(_, node)| node.is_online()).count() as u32)
+    }
+
+    pub(crate) fn apply_ha<K: Kv>(&mut self, kv: &mut K, command: &HaCommand) -> Output {
+        let mut out = Output::default();
+        self.ha.apply(kv, &self.nodes, command, &mut out);
+        out
     }
 
     /// Returns the reason why a storage client gets no session.
@@ -256,7 +271,8 @@ impl Coordination {
         let (before, name) = (node.state, node.identity.name.clone());
         let event = match (change, before) {
             (NodeChange::Leave, NodeState::Online) => {
-                if self.dlm.has_programs_on(host) || self.groups.has_members_on(host) {
+                let has_manager = self.ha.manager_of(host).is_some();
+                if self.dlm.has_programs_on(host) || self.groups.has_members_on(host) || has_manager {
                     return;
                 }
                 node.state = NodeState::Offline;
@@ -264,7 +280,10 @@ impl Coordination {
             }
             (NodeChange::Fail, NodeState::Online) if self.has_holdings(host) => {
                 (node.state, node.is_lease_over) = (NodeState::Fencing, true);
-                messages::node_failed(&name, self.dlm.locks_on(host), self.groups.memberships_on(host))
+                match self.ha.manager_of(host) {
+                    Some(_) => messages::ha_node_failed(&name),
+                    None => messages::node_failed(&name, self.dlm.locks_on(host), self.groups.memberships_on(host)),
+                }
             }
             (NodeChange::Fail, NodeState::Online) => {
                 node.state = NodeState::Failed;
@@ -292,6 +311,7 @@ impl Coordination {
             (NodeChange::Remove, NodeState::Offline | NodeState::Failed | NodeState::Fenced) => {
                 if !self.has_holdings(host) {
                     self.nodes.remove(kv, host);
+                    self.ha.remove(kv, host);
                     out.events.push(messages::node_removed(&name, host).about(&name));
                 }
                 return;
@@ -307,8 +327,12 @@ impl Coordination {
             streams::remove(kv, host);
             self.origins.evict(kv, &node);
             self.groups.suspend(kv, host, self.rules, out);
+            self.ha.set_state(kv, host, store::NodeState::Lost);
         } else {
             self.end_idle_epoch(kv, host, out);
+        }
+        if node.state == NodeState::Fenced {
+            self.ha.set_state(kv, host, store::NodeState::Fenced { is_powered_off: node.is_powered_off });
         }
         self.nodes.put(kv, host, node);
         out.changes.hosts.insert(host);

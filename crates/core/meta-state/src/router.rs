@@ -311,6 +311,11 @@ impl<K: Kv> State<K> {
                 output.events.into_iter().for_each(|event| events::record(kv, *time, event));
                 Outcome::Coordination(output.changes)
             }
+            Command::Ha { command, time } => {
+                let output = self.coordination.apply_ha(kv, command);
+                output.events.into_iter().for_each(|event| events::record(kv, *time, event));
+                Outcome::Coordination(output.changes)
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 33] = [
+    const KNOWN: [u8; 34] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -291,6 +291,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::SPACE,
         table::OPEN_SPACE,
         table::OWNED_LOCK,
+        table::HA,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -36,6 +36,8 @@ pub const GROUP: u8 = 10;
 pub const SETTING: u8 = 11;
 /// Event: [seq].
 pub const EVENT: u8 = 12;
+/// HA store: [part u8], followed by [host u32] for a node. Feature level 4.
+pub const HA: u8 = 13;
 /// Replica to be deleted: [cs u32][chunk][replica u32].
 pub const TOMBSTONE: u8 = 14;
 /// Orphan inode of a session: [session][ino]. Session 0 means that the inode is being removed.

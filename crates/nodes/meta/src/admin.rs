@@ -44,7 +44,7 @@ pub(crate) fn handle(m: &mut MetaServer, from: NodeId, message: AdminMsg, fx: &m
 /// Returns the reply to a request, unless that follows later.
 fn serve(m: &mut MetaServer, client: NodeId, request: Request) -> Option<Reply> {
     Some(match request {
-        Request::BeginBackup { token, .. } | Request::ReadBackup { token, .. } if !may_back_up(m, token) => {
+        Request::BeginBackup { token, .. } | Request::ReadBackup { token, .. } if !has_proved_access(m, token) => {
             Reply::NeedsToken { directory: m.options.directory.clone() }
         }
         Request::BeginBackup { index, .. } => begin_backup(m, index),
@@ -65,8 +65,9 @@ fn serve(m: &mut MetaServer, client: NodeId, request: Request) -> Option<Reply> 
     })
 }
 
-/// In a cluster with a password, the link layer has already rejected hosts without a server key.
-fn may_back_up(m: &MetaServer, token: BackupToken) -> bool {
+/// Whether a client may read all metadata, or change the HA configuration. In a cluster with a password, the link layer
+/// has already rejected hosts without a server key.
+pub(crate) fn has_proved_access(m: &MetaServer, token: BackupToken) -> bool {
     m.state.trust_version() > 0 || m.options.backup_token == Some(token)
 }
 

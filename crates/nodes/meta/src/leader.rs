@@ -374,6 +374,7 @@ pub(crate) struct Leader {
     pub salvage: crate::salvage::Salvage,
     pub pressure: crate::capacity::Pressure,
     pub coordinator: crate::nodes::Coordinator,
+    pub ha_watchers: crate::ha::Watchers,
 }
 
 impl Leader {
@@ -423,6 +424,7 @@ impl Leader {
             salvage: Default::default(),
             pressure: Default::default(),
             coordinator: Default::default(),
+            ha_watchers: Default::default(),
         }
     }
     /// Returns a new epoch that is higher than all earlier ones.

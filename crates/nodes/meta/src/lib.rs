@@ -29,6 +29,7 @@ mod divergence;
 mod event_history;
 mod failures;
 mod fencing;
+mod ha;
 mod health;
 mod integrity;
 mod jobs;
@@ -359,6 +360,7 @@ impl MetaServer {
             }
             (NodeId::Client(c), Msg::Volume(m)) => volumes::handle(self, c, *m, fx),
             (NodeId::Client(c), Msg::Coordination(m)) => nodes::handle(self, c, *m, fx),
+            (_, Msg::Ha(m)) => ha::handle(self, from, *m, fx),
             (_, Msg::Admin(m)) => admin::handle(self, from, *m, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit })) => self.events(c, id, after, limit, fx),

@@ -140,7 +140,7 @@ fn grant_lease(m: &mut MetaServer, client: Incarnation, host: HostId, epoch: Epo
         return send(client, CoordinationMsg::Ended(epoch), fx);
     }
     let (configured, mds) = (configured_timing(m), m.peers());
-    let is_current = current_node(m, client, host, epoch, fx).is_some();
+    let is_current = current_node(m, client, host, epoch, fx).is_some() && !crate::ha::is_abandoned(m, host);
     let Some(l) = m.leader.as_mut().filter(|_| is_current) else { return };
     if l.coordinator.liveness.renew(host, epoch, m.now) {
         let timing = l.coordinator.liveness.timing(configured, coordination::timing_bound(m.state.kv()));

@@ -341,6 +341,7 @@ impl MetaServer {
             self.drop_removed_inodes(&outcome, fx);
             if let Outcome::Coordination(changes) = &outcome {
                 nodes::on_applied(self, changes, fx);
+                self.leader.iter_mut().for_each(|l| l.ha_watchers.push(&self.state, self.now, fx));
             }
             if let Some(then) = then {
                 self.run_continuation(then, outcome, fx);

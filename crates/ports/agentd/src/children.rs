@@ -107,7 +107,7 @@ impl Drop for Descendants {
 
 /// Returns the descendants of this process that have not exited, parents first, without the trees below
 /// `excluded`.
-fn running_descendants(excluded: &[Pid]) -> Vec<Pid> {
+pub fn running_descendants(excluded: &[Pid]) -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<(i32, bool)>> = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };

@@ -48,6 +48,9 @@ pub struct AgentArgs {
     /// Serve Prometheus metrics on the first free port of this range.
     #[arg(long, value_name = "ADDR:PORT[-PORT]")]
     metrics: Option<Ports>,
+    /// Do not start the HA manager. The node runs no HA resources, unless `ha-manager` is started separately.
+    #[arg(long)]
+    no_ha: bool,
     /// Stop when the parent process exits.
     #[arg(long)]
     exit_with_parent: bool,
@@ -88,7 +91,8 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let incarnation = keys::client_id(cluster)?;
     let Some(found) = find_cluster(at, incarnation, &stop)? else { return Ok(()) };
     let identity = identity(cluster, name, &a.address, &found)?;
-    let services = NodeServices::start(at, &identity.name)?;
+    let manager = ["ha-manager"].into_iter().chain(a.simulated.then_some("--simulated")).map(Into::into);
+    let services = NodeServices::start(at, &identity.name, (!a.no_ha).then(|| manager.collect()))?;
     let mds = found.mds.iter().map(|(id, _)| *id).collect();
     let agent = Agent::new(AgentConfig { incarnation, identity, mds, rules: AgentRules::ALL }, host::clock::now());
     let mut config = LoopConfig::new(Hello::new(found.cluster, cluster, NodeId::Client(incarnation), incarnation));

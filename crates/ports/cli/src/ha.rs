@@ -1,8 +1,13 @@
-//! Runs the `ha` commands and `crm_verify` with this program's output rules.
+//! Runs the `ha` commands and Pacemaker's tools with this program's output rules.
 
-use crate::{escape, exit, output};
-use clap::Parser;
-use ha_cli::{Console, CrmVerify, Ha};
+pub mod manager;
+pub mod show;
+
+use crate::cluster::ClusterSpec;
+use crate::{defaults, escape, exit, output};
+use anyhow::Result;
+use clap::{CommandFactory, Parser};
+use ha_cli::{Console, CrmTool, CrmVerify, Ha};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -15,17 +20,22 @@ const PROGRESS_DELAY: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Terminal {
+    at: ClusterSpec,
     bar: Option<ProgressBar>,
     next_progress: Instant,
 }
 
 impl Terminal {
-    fn new() -> Terminal {
-        Terminal { bar: None, next_progress: Instant::now() + PROGRESS_DELAY }
+    fn new(at: ClusterSpec) -> Terminal {
+        Terminal { at, bar: None, next_progress: Instant::now() + PROGRESS_DELAY }
     }
 }
 
 impl Console for Terminal {
+    fn cluster(&self) -> Result<ClusterSpec> {
+        Ok(self.at.clone())
+    }
+
     fn print(&mut self, line: &str) {
         println!("{line}");
     }
@@ -55,19 +65,37 @@ impl Console for Terminal {
     }
 }
 
-pub fn ha(command: &Ha) -> anyhow::Result<ExitCode> {
-    command.run(&mut Terminal::new()).map(ExitCode::from)
+pub fn ha(at: &ClusterSpec, command: &Ha) -> Result<ExitCode> {
+    command.run(&mut Terminal::new(at.clone())).map(ExitCode::from)
 }
 
-pub fn crm_verify() -> ExitCode {
-    match CrmVerify::try_parse() {
-        Ok(command) => ExitCode::from(command.run(&mut Terminal::new())),
+/// Acts as the Pacemaker tool of this name, if there is one.
+pub fn crm_tool(name: &str) -> Option<Result<ExitCode>> {
+    if name == CRM_VERIFY {
+        return Some(run_tool(|tool: CrmVerify, console| Ok(tool.run(console))));
+    }
+    CrmTool::command().find_subcommand(name).map(|_| run_tool(CrmTool::run))
+}
+
+fn run_tool<T: Parser>(run: fn(T, &mut dyn Console) -> Result<u8>) -> Result<ExitCode> {
+    match T::try_parse() {
+        Ok(tool) => {
+            let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+            let at = ClusterSpec {
+                name: variable("PSTORAGE_NAME"),
+                bootstrap: Vec::new(),
+                methods: defaults::discovery_methods(),
+                node: variable("PSTORAGE_NODE"),
+                default_name: defaults::cluster,
+            };
+            run(tool, &mut Terminal::new(at)).map(ExitCode::from)
+        }
         Err(error) => {
             // The message quotes arguments, so parse again with escaped arguments to get a safe one.
-            let escaped = CrmVerify::try_parse_from(std::env::args_os().map(|a| escape::bytes(a.as_encoded_bytes())));
+            let escaped = T::try_parse_from(std::env::args_os().map(|a| escape::bytes(a.as_encoded_bytes())));
             let error = escaped.err().unwrap_or(error);
             let code = exit::usage(&error, false);
-            if error.use_stderr() { ExitCode::from(ha_cli::EXIT_USAGE) } else { code }
+            Ok(if error.use_stderr() { ExitCode::from(ha_cli::EXIT_USAGE) } else { code })
         }
     }
 }

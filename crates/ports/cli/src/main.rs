@@ -97,6 +97,7 @@ const EXAMPLES: &str = "Examples:
   pstorage -c dev volume create vm1 --size 10G   create a disk for a virtual machine
   pstorage -c dev nbd --socket /tmp/nbd.sock     serve all volumes to QEMU
   pstorage -c dev lock run job -- ./job          run a command on one host at a time
+  pstorage -c dev ha add web -- ./server         keep a service running when its host fails
   pstorage discover                              list the clusters on this network
   pstorage -c dev status                         check whether data is safe and available
   pstorage -c dev top                            watch the load of servers and clients
@@ -175,6 +176,7 @@ enum Command {
     /// Benchmark the cluster through the client library and compare it with the raw disk.
     Bench(bench::Bench),
     Ha(ha_cli::Ha),
+    HaManager(ha::manager::HaManager),
     #[command(hide = true)]
     Pages(man_pages::Pages),
     /// Generate systemd units. Called by systemd with its three generator output directories.
@@ -187,8 +189,8 @@ enum Command {
 fn main() -> ExitCode {
     host::allocator::keep_freed_memory();
     logging::init();
-    if program_name().as_deref() == Some(ha::CRM_VERIFY) {
-        return exit_code(Ok(ha::crm_verify()), false);
+    if let Some(result) = program_name().and_then(|name| ha::crm_tool(&name)) {
+        return exit_code(result, false);
     }
     let (args, helper) = expand_args();
     let args = match Args::try_parse_from(&args) {
@@ -263,7 +265,8 @@ fn main() -> ExitCode {
         Command::Group(a) => group::group(&at, &a),
         Command::Lock(a) => return exit_code(lock::lock(&at, &a), helper),
         Command::Bench(a) => bench::bench(&at, &a),
-        Command::Ha(a) => return exit_code(ha::ha(&a), helper),
+        Command::Ha(a) => return exit_code(ha::ha(&at, &a), helper),
+        Command::HaManager(a) => return exit_code(ha::manager::run(&at, &a), helper),
         Command::Pages(a) => man_pages::pages(Args::command(), &a),
         Command::GenerateUnits { dirs } => dirs.first().map_or(Ok(()), |normal| service::generate(normal)),
     };

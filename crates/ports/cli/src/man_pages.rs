@@ -43,6 +43,7 @@ const SEE_ALSO: &[(&str, &str)] = &[
     ("pstorage-node", "pstorage-agent(1), pstorage-revoke(1), pstorage-set-config(1)"),
     ("pstorage-group", "pstorage-agent(1), pstorage-node(1)"),
     ("pstorage-lock", "pstorage-agent(1), pstorage-locks(1), flock(1)"),
+    ("pstorage-ha", "pstorage-ha-manager(1), pstorage-agent(1), pstorage-node(1)"),
     ("crm_verify", "pstorage-ha-verify(1), pstorage-ha-simulate(1)"),
     ("mdsd", "pstorage-make-mds(1), pstorage-service(1), pstorage-config-files(7)"),
     ("csd", "pstorage-make-cs(1), pstorage-service(1), pstorage-config-files(7)"),
@@ -64,6 +65,11 @@ pub fn pages(command: Command, a: &Pages) -> Result<()> {
     let mut crm_verify = ha_cli::CrmVerify::command();
     crm_verify.build();
     write(&crm_verify, &make("crm")?)?;
+    for tool in ha_cli::CrmTool::command().get_subcommands() {
+        let mut tool = tool.clone();
+        tool.build();
+        write(&tool, &make("crm")?)?;
+    }
     // mount(8) and its helpers belong in section 8.
     std::fs::write(make("man8")?.join("mount.fuse.pstorage.8"), ".so man1/pstorage-mount.1\n")?;
     let completions = make("completions")?;

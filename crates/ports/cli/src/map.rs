@@ -68,7 +68,7 @@ pub struct Showmapped {
     json: bool,
 }
 
-fn runtime_dir() -> PathBuf {
+pub fn runtime_dir() -> PathBuf {
     config_dir_override().unwrap_or_else(|| "/run/pstorage".into()).join("map")
 }
 

@@ -94,6 +94,7 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
         out["report"] = json!(snapshot.report);
         out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
         out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::node::show::to_json));
+        out["ha"] = json!(crate::ha::show::status_of(&snapshot).as_ref().map(ha_cli::status_json));
         out["volumes"] = json!(Totals::of(&snapshot));
         println!("{}", compat::json("status", out));
     } else {
@@ -159,6 +160,9 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
         println!("  nodes:     {}", crate::node::show::summary(nodes));
     }
+    crate::ha::show::status_of(snapshot)
+        .iter()
+        .for_each(|ha| println!("  resources: {}", crate::ha::show::summary(ha)));
     println!("  protected: {}", protection(r, sealed));
     println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {

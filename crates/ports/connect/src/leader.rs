@@ -13,6 +13,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a pending request is repeated.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The file in a metadata server's repository that authorizes backups and HA changes in a cluster without a password.
+pub const TOKEN_FILE: &str = "backup.token";
+
 /// The metadata leader, whichever server that is.
 pub struct Leader {
     name: String,
@@ -68,6 +71,14 @@ impl Leader {
                 (None, None) => {}
             }
         }
+    }
+    /// It needs a server key.
+    pub fn has_ha_configuration(&mut self) -> Result<bool> {
+        let ask = |c: &mut Connection| match c.serves_ha() {
+            true => Ok(c.read_ha(wire::ha::Revision(0))?.map(|update| update.configuration.is_some())),
+            false => Ok(Some(false)),
+        };
+        self.call(|_| true, ask)
     }
     pub fn monitor(&mut self) -> &mut Monitor {
         &mut self.monitor

@@ -14,6 +14,7 @@ use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, Overview, Query};
+use wire::ha::{HaMsg, Revision, Update};
 use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
@@ -36,6 +37,8 @@ pub struct Snapshot {
     pub volumes: Option<Vec<VolumeSummary>>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
+    /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
+    pub ha: Option<Update>,
 }
 
 /// A connection to one metadata server.
@@ -76,7 +79,7 @@ impl Connection {
             Some(Some(Answer::Overview(overview))) => Some(overview),
             _ => None,
         };
-        Ok(Snapshot { report, health, metadata, volumes: None, nodes })
+        Ok(Snapshot { report, health, metadata, volumes: None, nodes, ha: None })
     }
 
     pub fn release(&self) -> wire::hello::Release {
@@ -93,6 +96,20 @@ impl Connection {
 
     pub fn serves_nodes(&self) -> bool {
         self.features.contains(Features::COORDINATION)
+    }
+
+    pub fn serves_ha(&self) -> bool {
+        self.features.contains(Features::HA)
+    }
+
+    /// Sends a message about the HA store, and waits for its reply. It needs a server key.
+    pub fn query_ha(&mut self, query: HaMsg) -> Result<HaMsg> {
+        self.call(query.into(), |reply| if let Msg::Ha(reply) = reply { Some(*reply) } else { None })
+    }
+
+    /// Returns the HA store without what has not changed since `after`, or `None` if the server is not the leader.
+    pub fn read_ha(&mut self, after: Revision) -> Result<Option<Update>> {
+        Ok(if let HaMsg::Update(update) = self.query_ha(HaMsg::Read { after })? { Some(update) } else { None })
     }
 
     /// Sends a query about nodes, groups or locks. Returns `None` if the server is not the leader.
@@ -241,14 +258,21 @@ impl Monitor {
         self.leader = None;
     }
 
-    /// Like [`Self::poll`], but also lists the volumes, and fills in the allocatable space if the leader runs a release
-    /// without health reports.
+    /// Like [`Self::poll`], but also lists the volumes and reads the HA store, and fills in the allocatable space if the
+    /// leader runs a release without health reports.
     pub fn poll_with_space(&mut self) -> Result<Snapshot> {
         let mut snapshot = self.poll()?;
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_volumes()) {
             snapshot.volumes = leader.volumes().ok();
             // A reply that arrives after its timeout would be taken for the answer to the next query.
             self.leader.take_if(|_| snapshot.volumes.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_ha())
+            && crate::leader::require_server_key(self.at.name()?).is_ok()
+        {
+            let read = leader.read_ha(Revision(0));
+            self.leader.take_if(|_| read.is_err());
+            snapshot.ha = read.ok().flatten().filter(|update| update.configuration.is_some());
         }
         if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
             && let Ok(mut link) = Link::open_for_queries(&self.at, Duration::ZERO)

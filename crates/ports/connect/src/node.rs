@@ -79,6 +79,15 @@ pub fn socket_dirs(cluster: &str) -> Vec<PathBuf> {
     dirs.map(|dir| dir.join(cluster)).collect()
 }
 
+/// The directory in [`ha_dir`] that has a file for each transient attribute of the node.
+pub const HA_ATTRIBUTES: &str = "attributes";
+
+/// Returns the runtime directory of a node's HA manager.
+pub fn ha_dir(cluster: &str, node: &str) -> Result<PathBuf> {
+    let dir = socket_dirs(cluster).into_iter().next().context("no configuration directory; set HOME")?;
+    Ok(dir.join(format!("{node}.ha")))
+}
+
 /// The socket of one node's agent. It is reached through an open directory, because its full path may be too long for a
 /// socket address.
 #[derive(Debug)]

@@ -1,21 +1,35 @@
-//! The HA commands that work on a configuration file: `pstorage ha simulate`, `explain`, `what-if` and `verify`, and
-//! `crm_verify`.
+//! The `pstorage ha` commands, and Pacemaker's command-line tools.
 //!
 //! They write through a [`Console`], which the program provides.
 #![forbid(unsafe_code)]
 
+mod add;
 mod columns;
+mod crm;
+mod edits;
 mod explain;
 mod files;
+mod manage;
 mod scenario;
 mod simulate;
+mod status;
+mod store;
 mod verify;
 mod what_if;
 
+pub use crm::CrmTool;
+pub use scenario::present;
+pub use status::status_json;
+pub use store::parse;
 pub use verify::{CrmVerify, EXIT_INVALID, EXIT_USAGE};
 
 /// Where the commands' output goes. Lines quote the user's files, so an implementation must escape control characters.
 pub trait Console {
+    /// The cluster that the commands act on.
+    fn cluster(&self) -> anyhow::Result<connect::cluster::ClusterSpec> {
+        anyhow::bail!("no cluster specified")
+    }
+
     /// Writes a line to standard output.
     fn print(&mut self, line: &str);
 
@@ -29,7 +43,7 @@ pub trait Console {
     fn is_closed(&self) -> bool;
 }
 
-/// Check a high-availability configuration, and work out what it does when something fails.
+/// Keep services running when nodes fail, and work out what a failure would do.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Ha {
@@ -38,16 +52,38 @@ pub struct Ha {
 }
 
 const EXAMPLES: &str = "Examples:
+  pstorage ha add web --vip 10.0.0.50/24 -- ./server      keep a command and its address on one node
+  pstorage ha status                                      show what runs where
+  pstorage ha import cib.xml                              run a configuration of Pacemaker or Heartbeat
   pstorage ha verify --cib cib.xml                        check the file
   pstorage ha simulate --cib cib.xml --node-fail node2    show the recovery from one failure
   pstorage ha explain --cib cib.xml web                   show why a resource runs where it does
   pstorage ha what-if --cib cib.xml                       try all single and double node failures
 
-These commands read a configuration in the XML format of Pacemaker and Heartbeat (CIB). They need no cluster, and start or stop
-nothing.";
+With --cib, the commands read a file in the XML format of Pacemaker and Heartbeat (CIB), and need no cluster. Changes need a
+server key, or in a cluster without a password root on the host of a metadata server.";
 
 #[derive(clap::Subcommand)]
 enum Command {
+    Add(add::Add),
+    Status(status::ShowStatus),
+    /// Let a resource run.
+    #[command(after_help = "Example:\n  pstorage ha start web")]
+    Start(manage::Target),
+    /// Stop a resource, and keep it stopped.
+    #[command(after_help = "Example:\n  pstorage ha stop web")]
+    Stop(manage::Target),
+    /// Stop a resource, and delete it with its constraints. Its volumes are kept.
+    #[command(after_help = "Example:\n  pstorage ha remove web")]
+    Remove(manage::Target),
+    Move(manage::Move),
+    Cleanup(manage::Cleanup),
+    Node(manage::SetNode),
+    History(status::History),
+    Import(manage::Import),
+    /// Print the configuration as CIB XML.
+    #[command(after_help = "Example:\n  pstorage ha export > cib.xml")]
+    Export,
     Simulate(simulate::Simulate),
     Explain(explain::Explain),
     WhatIf(what_if::WhatIf),
@@ -58,10 +94,22 @@ impl Ha {
     /// Returns the exit code.
     pub fn run(&self, console: &mut dyn Console) -> anyhow::Result<u8> {
         match &self.command {
-            Command::Simulate(command) => command.run(console).map(|()| 0),
-            Command::Explain(command) => command.run(console).map(|()| 0),
-            Command::WhatIf(command) => command.run(console).map(|()| 0),
-            Command::Verify(command) => command.run(console),
+            Command::Add(command) => command.run(console),
+            Command::Status(command) => command.run(console),
+            Command::Start(target) => target.set_running(console, true),
+            Command::Stop(target) => target.set_running(console, false),
+            Command::Remove(target) => target.remove(console),
+            Command::Move(command) => command.run(console),
+            Command::Cleanup(command) => command.run(console),
+            Command::Node(command) => command.run(console),
+            Command::History(command) => command.run(console),
+            Command::Import(command) => command.run(console),
+            Command::Export => manage::export(console),
+            Command::Simulate(command) => command.run(console),
+            Command::Explain(command) => command.run(console),
+            Command::WhatIf(command) => command.run(console),
+            Command::Verify(command) => return command.run(console),
         }
+        .map(|()| 0)
     }
 }

@@ -1,6 +1,7 @@
 //! The options that the planning commands share: the file, the rules, the time and the events to play.
 
 use crate::columns::count;
+use crate::store::Store;
 use crate::{Console, files};
 use anyhow::{Context, Result, anyhow, bail};
 use cib::Severity;
@@ -17,9 +18,9 @@ const EVENTS: &str = "Events, applied in this order";
 
 #[derive(clap::Args)]
 pub struct Scenario {
-    /// The configuration and state as CIB XML, or - for standard input.
+    /// The configuration and state as CIB XML, or - for standard input. Defaults to the running cluster.
     #[arg(long, short = 'x', value_name = "FILE")]
-    cib: PathBuf,
+    cib: Option<PathBuf>,
     /// The placement rules. Defaults to the cluster property placement-rules, or else to native.
     #[arg(long, value_parser = rules_parser())]
     rules: Option<PlacementRules>,
@@ -141,9 +142,17 @@ impl Scenario {
     }
 
     fn open(&self, console: &mut dyn Console) -> Result<Simulation> {
-        let name = files::display_name(&self.cib);
+        let Some(path) = &self.cib else {
+            let view = Store::open_configured(console).context("without --cib FILE, the running cluster is used")?.view;
+            let cluster = ha::Situation::new(&view, &view.orders).cluster;
+            let mut simulation = Simulation::new(cluster, self.now.unwrap_or_else(present), self.rules);
+            // The quorum is that of the metadata servers, which need not run on these nodes.
+            simulation.set_quorum(true);
+            return Ok(simulation);
+        };
+        let name = files::display_name(path);
         let cib::Document { cluster, findings } =
-            cib::read(&files::read(&self.cib)?).map_err(|error| anyhow!("{name}: {error}"))?;
+            cib::read(&files::read(path)?).map_err(|error| anyhow!("{name}: {error}"))?;
         findings.iter().for_each(|finding| console.warn(&format!("{}: {name}: {finding}", finding.severity)));
         let property = first_value(&cluster.configuration.properties, "placement-rules");
         let errors = findings.iter().filter(|finding| finding.severity == Severity::Error).count();

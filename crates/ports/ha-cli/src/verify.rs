@@ -1,6 +1,7 @@
 //! `pstorage ha verify` and `crm_verify`: check a configuration, with the options and exit codes of Pacemaker's tool.
 
 use crate::columns::count;
+use crate::store::Store;
 use crate::{Console, files, scenario};
 use anyhow::Result;
 use cib::Severity;
@@ -56,7 +57,8 @@ pub struct Verify {
     /// Check this text.
     #[arg(long, short = 'X', value_name = "XML", group = "source")]
     xml_text: Option<OsString>,
-    #[arg(long, short = 'L', hide = true, group = "source")]
+    /// Check the configuration of the running cluster.
+    #[arg(long, short = 'L', group = "source")]
     live_check: bool,
     /// Save the configuration in the current schema, unless it has errors.
     #[arg(long, short = 'S', visible_alias = "save-xml", value_name = "FILE")]
@@ -122,10 +124,13 @@ impl Verify {
         let (source, bytes) = match (path, &self.xml_text) {
             (Some(path), _) => (files::display_name(path), files::read(path)?),
             (_, Some(text)) => ("the text".to_string(), text.as_encoded_bytes().to_vec()),
-            _ if self.live_check => {
-                console.warn("error: no running cluster has an HA configuration; check a file with -x FILE");
-                return Ok(EXIT_NO_CLUSTER);
-            }
+            _ if self.live_check => match Store::open_configured(console) {
+                Ok(store) => ("the configuration".to_string(), cib::write(&store.cluster()).into_bytes()),
+                Err(error) => {
+                    console.warn(&format!("error: {error:#}"));
+                    return Ok(EXIT_NO_CLUSTER);
+                }
+            },
             _ => anyhow::bail!("there is nothing to check; name a file with -x FILE"),
         };
         let (cluster, issues, code_if_invalid) = match cib::read(&bytes) {

@@ -2,6 +2,7 @@
 
 pub mod failures;
 pub mod fencing;
+pub mod ha;
 pub mod outages;
 pub mod witness;
 

@@ -41,7 +41,7 @@ fn open_and_finalize(archive: &str) -> Result<()> {
             // The backup makes the next round start from a snapshot.
             c.ok("metadata backup backup")?;
         }
-        ensure!(c.json("upgrade status")?["feature_level"] == 3);
+        ensure!(c.json("upgrade status")?["feature_level"] == wire::hello::FEATURE_LEVEL);
         c.verify("/new", &pattern(3, 200_000))?;
         c.kill("mds1 cs1")?;
     }

@@ -5,6 +5,7 @@ mod fencing;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod groups;
+mod ha;
 mod locks;
 
 use anyhow::{Context, Result};

@@ -82,6 +82,7 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(19, Msg::Volume);
     check_postcard(20, Msg::Coordination);
     check_postcard(21, Msg::Path);
+    check_postcard(22, Msg::Ha);
 }
 
 #[test]

@@ -152,7 +152,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn has_fence_device(&self) -> bool {
-        self.options.has_watchdog || self.tree.all.values().any(Resource::is_fence_device)
+        self.options.needs_no_device || self.tree.all.values().any(Resource::is_fence_device)
     }
 
     /// Without quorum, only the members of the own partition may be fenced.

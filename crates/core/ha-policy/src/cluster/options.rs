@@ -40,7 +40,8 @@ pub struct Options<'a> {
     pub fencing: bool,
     pub startup_fencing: bool,
     pub concurrent_fencing: bool,
-    pub has_watchdog: bool,
+    /// A watchdog or the storage can fence any node, so no device is needed.
+    pub needs_no_device: bool,
     pub fence_action: FenceAction,
     pub priority_fencing_delay: Millis,
     /// Whether the resources of a lost node are recovered although fencing is disabled.
@@ -83,7 +84,7 @@ impl<'a> Options<'a> {
             fencing,
             startup_fencing: flag("startup-fencing", true),
             concurrent_fencing: flag("concurrent-fencing", true),
-            has_watchdog: flag("have-watchdog", false),
+            needs_no_device: flag("have-watchdog", false) || flag("storage-fencing", false),
             fence_action: text("stonith-action").and_then(Keyword::parse).unwrap_or_default(),
             priority_fencing_delay: text("priority-fencing-delay").and_then(Millis::parse).unwrap_or_default(),
             unfenced_recovery: rules == PlacementRules::Pacemaker || flag("allow-unfenced-recovery", false),

@@ -1,12 +1,12 @@
 //! Things that happen to a simulated cluster: nodes come and go, operations fail, an administrator steps in.
 
-use super::history::{Recorder, new_record};
 use super::{OperationResult, Simulation};
 use crate::ResourcePlan;
 use crate::model::{
     CloneSet, Cloned, JoinState, Keyword, Millis, Node, NodeState, PlacementRules, Resource, ReturnCode, Role, Task,
     set_value,
 };
+use crate::recorder::{Recorder, new_record};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EventError {

@@ -1,9 +1,9 @@
 //! Carries out a plan on the observed state.
 
-use super::history::{Recorder, has_failed, new_record};
 use super::{OperationResult, Simulation};
 use crate::model::value::parse_bool;
 use crate::model::{self, Agent, Digest, Millis, OperationRecord, ReturnCode, Role, Timestamp};
+use crate::recorder::{Recorder, has_failed, new_record};
 use crate::{Instance, Operation, Plan, Task};
 use std::collections::BTreeMap;
 

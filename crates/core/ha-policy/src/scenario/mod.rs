@@ -5,7 +5,6 @@
 
 mod events;
 mod execution;
-mod history;
 mod operation_result;
 mod survival;
 

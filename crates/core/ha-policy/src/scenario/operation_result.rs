@@ -21,7 +21,7 @@ pub struct OperationResult {
 impl OperationResult {
     /// The primitive's ID, without an instance number.
     pub fn primitive(&self) -> &str {
-        super::history::primitive_of(&self.resource)
+        crate::recorder::primitive_of(&self.resource)
     }
 
     /// Without a number, any instance of a clone matches. Anonymous instances have no lasting numbers.

@@ -51,9 +51,9 @@ impl<'d, 'a> Devices<'d, 'a> {
         }
     }
 
-    /// Whether a watchdog fences the node, or all devices of some level exist, are enabled and cover the node.
+    /// Whether the node needs no device, or all devices of some level exist, are enabled and cover the node.
     pub fn can_fence(&self, node: NodeId) -> bool {
-        if self.cluster.options.has_watchdog {
+        if self.cluster.options.needs_no_device {
             return true;
         }
         let usable = BTreeSet::from_iter(self.covering(node).map(|device| self.cluster.tree[device].name));

@@ -218,6 +218,19 @@ messages! {
         "a request for {mode} on {resource} in lockspace {space} was refused, because it would deadlock";
     value_invalidated(resource, space): Lock,
         "the value block of {resource} in lockspace {space} is invalid, because its writer died while holding the lock";
+
+    // The HA manager.
+    ha_configured(summary): Ha, "the HA configuration was changed: {summary}";
+    ha_manager_started(node): Ha, "the HA manager of node {node} has started";
+    ha_manager_stopped(node): Ha, "the HA manager of node {node} has stopped";
+    ha_operation(operation, resource, node): Ha, "{operation} of {resource} on {node} succeeded";
+    ha_operation_failed(operation, resource, node, reason): HaFailed,
+        "{operation} of {resource} on {node} failed: {reason}";
+    ha_fenced(node, target, operation): HaFailed, "node {node} has fenced {target} ({operation})";
+    ha_fence_failed(node, target, operation, reason): HaFailed,
+        "node {node} failed to fence {target} ({operation}): {reason}";
+    ha_node_failed(node): NodeFailed,
+        "node {node} is not responding and its lease has expired; fencing it to recover its HA resources";
 }
 
 #[cfg(test)]

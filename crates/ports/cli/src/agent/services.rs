@@ -6,10 +6,11 @@
 use crate::cluster::ClusterSpec;
 use crate::leader::Leader;
 use crate::link::Link;
-use crate::{iscsi, node, notify};
+use crate::{ha, iscsi, node, notify};
 use agentd::{Services, Supervisor};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
+use std::ffi::OsString;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
@@ -36,13 +37,15 @@ type Update = Option<Services>;
 pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
-    pub fn start(at: &ClusterSpec, node: &str) -> Result<NodeServices> {
+    /// `ha_manager` is the command to run once the cluster has an HA configuration.
+    pub fn start(at: &ClusterSpec, node: &str, ha_manager: Option<Vec<OsString>>) -> Result<NodeServices> {
         let (sender, updates) = channel();
         let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
         let (own, node, updater) = (at.clone(), node.to_owned(), sender.clone());
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
         let started = thread("supervisor").spawn(move || supervise(own, &updates));
-        let started = started.and_then(|_| thread("configuration").spawn(move || follow(&at, &node, &updater)));
+        let started =
+            started.and_then(|_| thread("configuration").spawn(move || follow(&at, &node, ha_manager, &updater)));
         started.context("failed to start a thread")?;
         Ok(NodeServices(sender))
     }
@@ -81,7 +84,7 @@ fn supervise(at: ClusterSpec, updates: &Receiver<Update>) {
     }
 }
 
-fn follow(at: &ClusterSpec, node: &str, updates: &Sender<Update>) {
+fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, updates: &Sender<Update>) {
     let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
     let (mut leader, mut has_failed) = (None, false);
     loop {
@@ -106,7 +109,10 @@ fn follow(at: &ClusterSpec, node: &str, updates: &Sender<Update>) {
             *known = (version, services.filter_map(or_previous).collect());
             Ok(true)
         });
-        if result.as_ref().ok() != Some(&false) {
+        let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| ha::manager::is_wanted(at, leader));
+        let manager = ha_manager.take_if(is_wanted);
+        if result.as_ref().ok() != Some(&false) || manager.is_some() {
+            known.extend(manager.map(|command| (None, Services::from([("HA manager".into(), command)]))));
             _ = updates.send(Some(known.iter().flat_map(|(_, services)| services.clone()).collect()));
         }
         if let Some(e) = result.as_ref().err().filter(|_| !has_failed) {

@@ -15,8 +15,8 @@ use wire::admin::{AdminMsg, BackupToken, Reply, Request};
 use wire::snapshot::{PIECE_MAX, PieceRequest, SnapshotMsg};
 use wire::status::MdsReport;
 
-/// The file in a metadata server's repository that authorizes backups in a cluster without a password.
-pub const TOKEN_FILE: &str = "backup.token";
+pub use crate::leader::TOKEN_FILE;
+
 /// How long a server may take to write a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 

@@ -71,6 +71,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
         health.failing.len() as f64,
     );
     metadata.iter().for_each(|status| add_metadata(&mut m, status));
+    current.and_then(crate::ha::show::status_of).iter().for_each(|ha| crate::ha::show::add_metrics(&mut m, ha));
     current.iter().flat_map(|s| &s.nodes).for_each(|nodes| crate::node::show::add_metrics(&mut m, nodes));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);

@@ -43,6 +43,10 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         let _ = write!(out, "<h2>Nodes</h2><div>{}</div>", markup(&crate::node::show::summary(nodes)));
         table(&mut out, &crate::node::show::table(nodes));
     }
+    if let Some(ha) = crate::ha::show::status_of(snapshot).filter(|ha| !ha.services.is_empty()) {
+        out.push_str("<h2>HA resources</h2>");
+        table(&mut out, &crate::ha::show::table(&ha));
+    }
     out.push_str("<h2>Events</h2><table>");
     for e in r.events.iter().rev() {
         let _ = write!(

@@ -94,5 +94,6 @@ fn assert_contains(text: &str, part: &str) {
 #[test]
 fn the_command_line_definitions_are_valid() {
     <Arguments as clap::CommandFactory>::command().debug_assert();
+    <ha_cli::CrmTool as clap::CommandFactory>::command().debug_assert();
     <ha_cli::CrmVerify as clap::CommandFactory>::command().debug_assert();
 }

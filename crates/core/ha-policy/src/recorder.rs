@@ -1,4 +1,4 @@
-//! Records the results of operations in a node's state, as the node's controller would.
+//! Records the results of operations in a node's state, for scenarios and for a running node.
 
 use crate::Instance;
 use crate::model::{
@@ -7,12 +7,13 @@ use crate::model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn primitive_of(history_id: &str) -> &str {
+/// Removes the instance number from the ID of a history.
+pub fn primitive_of(history_id: &str) -> &str {
     history_id.split_once(':').map_or(history_id, |(primitive, _)| primitive)
 }
 
 /// A record that [`Recorder::record`] completes with its ID and call ID.
-pub(super) fn new_record(task: Task, interval: Millis, expected: ReturnCode, now: Timestamp) -> OperationRecord {
+pub fn new_record(task: Task, interval: Millis, expected: ReturnCode, now: Timestamp) -> OperationRecord {
     OperationRecord {
         transition: Some(TransitionKey { action: 0, transition: 0, expected, controller: 0 }),
         changed_at: Some(now),
@@ -20,7 +21,7 @@ pub(super) fn new_record(task: Task, interval: Millis, expected: ReturnCode, now
     }
 }
 
-pub(super) fn has_failed(record: &OperationRecord) -> bool {
+pub fn has_failed(record: &OperationRecord) -> bool {
     use ReturnCode as Code;
     let expected = record.transition.map_or(Code::OK, |key| key.expected);
     let is_probe = record.task == Task::Monitor && record.interval == Millis::ZERO;
@@ -35,7 +36,7 @@ pub(super) fn has_failed(record: &OperationRecord) -> bool {
 }
 
 /// Indexes one node's history for the duration of a transition.
-pub(super) struct Recorder<'a> {
+pub struct Recorder<'a> {
     pub node: &'a mut NodeState,
     by_id: BTreeMap<String, usize>,
     last_call: i64,

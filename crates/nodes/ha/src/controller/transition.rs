@@ -1,0 +1,256 @@
+//! Splits a plan by component, leaves out what has to wait for a fence, and tracks the progress of each part.
+
+use super::fencing::{self, Fencing};
+use super::peers;
+use crate::HaRules;
+use crate::components::Component;
+use crate::documents::{Job, OrderId, Outcome};
+use crate::situation::{Proof, Situation, Standing};
+use crate::view::View;
+use ha_policy::{Operation, Plan, Task};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Progress {
+    Waiting,
+    Ordered(OrderId),
+    Done,
+    Dropped,
+}
+
+#[derive(Debug)]
+struct Step {
+    /// The node and its job. Without one, the step only joins others.
+    job: Option<(String, Job)>,
+    /// Earlier steps.
+    after: Vec<usize>,
+    progress: Progress,
+}
+
+impl Step {
+    fn operation(&self) -> Option<&Operation> {
+        if let Some((_, Job::Operate { operation, .. })) = &self.job { Some(operation) } else { None }
+    }
+}
+
+/// The actions of one plan for one component.
+#[derive(Debug, Default)]
+pub struct Transition {
+    steps: Vec<Step>,
+    /// All primitives of the component.
+    primitives: Vec<String>,
+}
+
+impl Transition {
+    pub fn primitives(&self) -> impl Iterator<Item = &String> {
+        self.primitives.iter()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.steps.iter().all(|step| step.job.is_none() || matches!(step.progress, Progress::Done | Progress::Dropped))
+    }
+
+    /// Drops the steps that have not been ordered, except the second half of a live migration that has begun. The
+    /// resource would otherwise be found on two nodes, and restarted.
+    pub fn abort(&mut self) {
+        for index in 0..self.steps.len() {
+            let step = &self.steps[index];
+            let has_begun =
+                |&before: &usize| matches!(self.steps[before].progress, Progress::Ordered(_) | Progress::Done);
+            let completes_migration =
+                matches!(step.operation(), Some(Operation::MigrateFrom { .. })) && step.after.iter().all(has_begun);
+            if step.progress == Progress::Waiting && !completes_migration {
+                self.steps[index].progress = Progress::Dropped;
+            }
+        }
+    }
+
+    pub fn finish(&mut self, order: OrderId, outcome: Outcome) {
+        let Some(step) = self.steps.iter_mut().find(|step| step.progress == Progress::Ordered(order)) else { return };
+        if outcome == Outcome::AsExpected {
+            step.progress = Progress::Done;
+        } else {
+            step.progress = Progress::Dropped;
+            self.abort();
+        }
+    }
+
+    /// Takes back the orders that the store has refused.
+    pub fn withdraw_after(&mut self, last: OrderId) {
+        let refused = self.steps.iter_mut().filter(|step| matches!(step.progress, Progress::Ordered(id) if id > last));
+        refused.for_each(|step| step.progress = Progress::Waiting);
+    }
+
+    /// Orders the steps whose turn has come, as far as `place` accepts them.
+    pub fn dispatch(&mut self, place: &mut impl FnMut(&str, &Job) -> Option<OrderId>) {
+        for index in 0..self.steps.len() {
+            let step = &self.steps[index];
+            if step.progress == Progress::Waiting
+                && step.after.iter().all(|&i| self.steps[i].progress == Progress::Done)
+            {
+                self.steps[index].progress = match &step.job {
+                    Some((node, job)) => place(node, job).map_or(Progress::Waiting, Progress::Ordered),
+                    None => Progress::Done,
+                };
+            }
+        }
+    }
+
+    fn push(&mut self, job: Option<(String, Job)>, after: Vec<usize>) -> usize {
+        self.steps.push(Step { job, after, progress: Progress::Waiting });
+        self.steps.len() - 1
+    }
+
+    /// A probe may find anything, so the rest of a plan with probes is made again afterwards.
+    fn reduce_to_probes(&mut self) {
+        let is_probe = |step: &Step| step.operation() == Some(&Operation::Probe);
+        if self.steps.iter().any(is_probe) {
+            self.steps.retain(is_probe);
+            self.steps.iter_mut().for_each(|step| step.after.clear());
+        }
+    }
+
+    /// The constraints between orphans are gone, so each node stops them in the reverse order of their starts.
+    fn serialize_by_age(&mut self, view: &View) {
+        let age = |step: &Step| {
+            let (node, Job::Operate { instance, .. }) = step.job.as_ref()? else { return None };
+            let history = view.nodes.get(node)?.report.resources.iter().find(|h| h.id == instance.history_id())?;
+            history.operations.iter().filter(|record| record.interval.0 == 0).map(|record| record.call_id).max()
+        };
+        self.steps.retain(|step| step.job.is_some());
+        self.steps.sort_by_cached_key(|step| Reverse(age(step)));
+        let mut latest: BTreeMap<String, usize> = BTreeMap::new();
+        for (index, step) in self.steps.iter_mut().enumerate() {
+            step.after = Vec::from_iter(step.job.as_ref().and_then(|(node, _)| latest.insert(node.clone(), index)));
+        }
+    }
+}
+
+/// What an action of the plan inherits from those before it.
+#[derive(Clone, Copy, Default)]
+struct Lineage {
+    component: Option<Component>,
+    follows_fence: bool,
+    /// It waits for something outside its transition, and is left to a later plan.
+    is_deferred: bool,
+    step: Option<usize>,
+}
+
+pub struct Split {
+    /// For the components that are not busy.
+    pub transitions: BTreeMap<Component, Transition>,
+    /// The components with actions that are not blocked, including deferred ones.
+    pub with_work: BTreeSet<Component>,
+}
+
+fn may_activate(operation: &Operation) -> bool {
+    use Operation::{MigrateFrom, MigrateTo, Promote, Start};
+    matches!(operation, Start | Promote | MigrateTo { .. } | MigrateFrom { .. })
+}
+
+/// The weakest proof that any node has which may be running resources out of control.
+fn weakest_proof(situation: &Situation, plan: &Plan) -> Proof {
+    let proof = |(name, standing): (&String, &Standing)| match *standing {
+        Standing::Lost(proof) => proof,
+        Standing::Online if fencing::is_target(plan, name) => Proof::None,
+        Standing::Online | Standing::Down => Proof::Power,
+    };
+    situation.standings.iter().map(proof).min().unwrap_or(Proof::Power)
+}
+
+impl Split {
+    pub fn new(
+        situation: &Situation,
+        plan: &Plan,
+        busy: &BTreeSet<Component>,
+        fencing: &Fencing,
+        rules: HaRules,
+        view: &View,
+    ) -> Split {
+        let proof = if rules.starts_wait_for_fences { weakest_proof(situation, plan) } else { Proof::Power };
+        let component_of = |task: &Task| match task {
+            Task::Resource { instance, .. } | Task::ClearFailures { instance, .. } => {
+                Some(situation.components.of(&instance.resource))
+            }
+            _ => None,
+        };
+        let with_work: BTreeSet<Component> = plan.runnable().filter_map(|action| component_of(&action.task)).collect();
+        // An orphan may be the same service as a resource that has replaced it.
+        let has_orphans = busy.contains(&Component::ORPHANS) || with_work.contains(&Component::ORPHANS);
+        let peers = peers::of_plan(plan);
+        let mut transitions: BTreeMap<Component, Transition> = BTreeMap::new();
+        let mut incomplete = BTreeSet::new();
+        let mut lineages: Vec<Lineage> = Vec::with_capacity(plan.actions.len());
+        for action in &plan.actions {
+            let before = || action.after.iter().filter_map(|&index| lineages.get(index));
+            let component = component_of(&action.task).or_else(|| before().find_map(|earlier| earlier.component));
+            let is_foreign = |earlier: &Lineage| earlier.component.is_some() && earlier.component != component;
+            let mut own = Lineage {
+                component,
+                follows_fence: before().any(|earlier| earlier.follows_fence),
+                is_deferred: action.blocked.is_some() || before().any(|e| e.is_deferred || is_foreign(e)),
+                step: None,
+            };
+            let job = match &action.task {
+                Task::Resource { instance, node, operation, digest, .. } => {
+                    own.follows_fence |= may_activate(operation);
+                    own.is_deferred |= may_activate(operation) && has_orphans || !situation.is_online(node);
+                    let peers = peers.get(instance.resource.as_str()).cloned().unwrap_or_default();
+                    let (instance, operation) = (instance.clone(), operation.clone());
+                    Some((node.clone(), Job::Operate { instance, operation, digest: *digest, peers }))
+                }
+                Task::ClearFailures { instance, node } => Some((node.clone(), Job::ClearFailures(instance.clone()))),
+                Task::Fence { .. } => {
+                    own = Lineage { follows_fence: true, ..Lineage::default() };
+                    None
+                }
+                Task::Unfence { node, .. } => {
+                    own = Lineage { is_deferred: !fencing.is_unfenced(view, node), ..Lineage::default() };
+                    None
+                }
+                Task::Shutdown { .. } | Task::Barrier { .. } => None,
+            };
+            if let Some(component) = own.component.filter(|component| !busy.contains(component)) {
+                own.is_deferred |= own.follows_fence && proof < situation.proof_for(component);
+                if !own.is_deferred {
+                    let after = before().filter_map(|earlier| earlier.step).collect();
+                    own.step = Some(add_step(transitions.entry(component).or_default(), job, after, rules));
+                } else if action.blocked.is_none() && job.is_some() {
+                    incomplete.insert(component);
+                }
+            }
+            lineages.push(own);
+        }
+
+        for resource in &plan.resources {
+            let transition = transitions.get_mut(&situation.components.of(&resource.instance.resource));
+            transition
+                .into_iter()
+                .for_each(|transition| transition.primitives.push(resource.instance.resource.clone()));
+        }
+        for (component, transition) in &mut transitions {
+            // Notifications leave no record, so those for a deferred action would be sent again and again.
+            let notifications =
+                transition.steps.iter_mut().filter(|s| matches!(s.operation(), Some(Operation::Notify { .. })));
+            notifications.filter(|_| incomplete.contains(component)).for_each(|step| step.job = None);
+            transition.reduce_to_probes();
+            if *component == Component::ORPHANS {
+                transition.serialize_by_age(view);
+                let jobs = transition.steps.iter().flat_map(|step| &step.job);
+                transition.primitives = jobs.flat_map(|(_, job)| job.primitives()).cloned().collect();
+            }
+        }
+        transitions.retain(|_, transition| !transition.is_finished());
+        Split { transitions, with_work }
+    }
+}
+
+fn add_step(transition: &mut Transition, job: Option<(String, Job)>, mut after: Vec<usize>, rules: HaRules) -> usize {
+    if let Some((_, Job::Operate { instance, operation: Operation::MigrateTo { target }, .. })) = &job
+        && rules.migrations_are_announced
+    {
+        after = vec![transition.push(Some((target.clone(), Job::ExpectMigration(instance.clone()))), after)];
+    }
+    transition.push(job, after)
+}

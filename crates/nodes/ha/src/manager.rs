@@ -1,0 +1,289 @@
+//! One node's manager: it enrols the node, connects the executor and the controller to the store, and calls the alerts.
+
+use crate::HaRules;
+use crate::controller::Controller;
+use crate::documents::encode;
+use crate::executor::Executor;
+use crate::link::{Link, Unconfirmed};
+use crate::view::{Parser, View};
+use crate::work::{Alert, AlertSubject, CallId, CallResult, Work};
+use ha_policy::model::{AlertFilter, AttributeSet, Millis, Timestamp, first_value};
+use host::node::{Effects, Input, Node};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{Incarnation, MdsId, Nanos, NodeId};
+use wire::Msg;
+use wire::coordination::HostId;
+use wire::ha::{Change, Event, HaMsg, NodeState, Update};
+
+/// How long a manager that is asked to stop waits for an enrolment that it has sent.
+const ENROL_TIMEOUT: Nanos = Nanos::from_secs(3);
+const ALERT_TIMEOUT: Millis = Millis::from_secs(30);
+
+#[derive(Clone, Debug)]
+pub struct ManagerConfig {
+    /// Identifies this process. Must be chosen at random.
+    pub incarnation: Incarnation,
+    pub host: HostId,
+    pub node: String,
+    /// The metadata servers to try first.
+    pub mds: Vec<MdsId>,
+    pub parse: Parser,
+    pub rules: HaRules,
+}
+
+/// Why a manager has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum End {
+    /// Nothing is held.
+    #[error("the manager has stopped")]
+    Left,
+    #[error("the node was fenced, or another manager has replaced this one")]
+    Expelled,
+    #[error("a resource could not be stopped")]
+    StopFailed,
+}
+
+/// A moment on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Time {
+    pub now: Nanos,
+    pub wall: Timestamp,
+}
+
+pub struct Manager {
+    config: ManagerConfig,
+    wall_base: i64,
+    now: Nanos,
+    /// No work begins from this time on.
+    lease_stop: Nanos,
+    link: Link,
+    view: View,
+    /// The enrolment or the report in flight.
+    unconfirmed: Option<Unconfirmed>,
+    enrolled_at: Option<Nanos>,
+    stop_requested: Option<Nanos>,
+    executor: Executor,
+    controller: Option<Controller>,
+    alerts: Vec<Alert>,
+    end: Option<End>,
+}
+
+impl Manager {
+    pub fn new(config: ManagerConfig, wall_base: i64) -> Manager {
+        Manager {
+            link: Link::new(config.mds.clone()),
+            executor: Executor::new(config.node.clone(), config.incarnation, config.rules),
+            config,
+            wall_base,
+            now: Nanos::ZERO,
+            lease_stop: Nanos::ZERO,
+            view: View::default(),
+            unconfirmed: None,
+            enrolled_at: None,
+            stop_requested: None,
+            controller: None,
+            alerts: Vec::new(),
+            end: None,
+        }
+    }
+
+    /// The caller must call [`Node::settle`] after this and the following methods.
+    pub fn set_lease(&mut self, stop_at: Nanos) {
+        self.lease_stop = stop_at;
+    }
+
+    pub fn finish(&mut self, now: Nanos, call: CallId, result: CallResult) {
+        self.now = self.now.max(now);
+        self.executor.finish(self.time(), call, result);
+    }
+
+    /// Runs the monitors of a resource whose agent has noticed a change.
+    pub fn check(&mut self, resource: &str) {
+        self.executor.check(resource);
+    }
+
+    /// Replaces the transient attributes that agents and operators have set on this node.
+    pub fn set_attributes(&mut self, attributes: BTreeMap<String, String>) {
+        self.executor.set_attributes(attributes);
+    }
+
+    /// Has the node's resources moved away or stopped, and then leaves.
+    pub fn stop(&mut self, now: Nanos) {
+        self.executor.leave(*self.stop_requested.get_or_insert(now));
+    }
+
+    pub fn take_work(&mut self) -> Vec<Work> {
+        self.executor.take_work().into_iter().chain(self.alerts.drain(..).map(Work::Alert)).collect()
+    }
+
+    pub fn end(&self) -> Option<End> {
+        self.end
+    }
+
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    fn time(&self) -> Time {
+        Time { now: self.now, wall: Timestamp(self.wall_base.saturating_add_unsigned(self.now.0) / 1_000_000_000) }
+    }
+
+    fn members(&self) -> BTreeSet<String> {
+        self.view.nodes.values().filter(|n| n.row.state == NodeState::Active).map(|n| n.row.name.clone()).collect()
+    }
+
+    fn is_controller(&self) -> bool {
+        self.view.controller().is_some_and(|node| node.row.manager == self.config.incarnation)
+    }
+
+    fn on_update(&mut self, from: MdsId, update: Update, fx: &mut Effects) {
+        let (members, problem) = (self.members(), self.view.problem());
+        if update.revision >= self.view.revision {
+            self.link.on_update(from, self.now);
+        }
+        self.view.apply(update, self.config.parse);
+        fx.log.extend(self.view.problem().filter(|new| problem.as_ref() != Some(new)));
+        if self.enrolled_at.is_some() && self.is_controller() {
+            let now = self.members();
+            for name in now.symmetric_difference(&members) {
+                self.alert(&AlertSubject::Node { name: name.clone(), is_member: now.contains(name) });
+            }
+        }
+    }
+
+    /// Finds out whether this manager may act. One that has been enrolled never enrols again.
+    fn follow_enrolment(&mut self, fx: &mut Effects) {
+        let me = self.config.incarnation;
+        let is_powered_off = self.view.orders.losses.get(&me).is_some_and(|loss| loss.is_powered_off);
+        match self.view.node_of(me).map(|node| node.row.state) {
+            Some(NodeState::Active) if !is_powered_off => {
+                if self.enrolled_at.is_none() {
+                    fx.log.push(format!("node {} takes part in HA", self.config.node));
+                    (self.enrolled_at, self.unconfirmed) = (Some(self.now), None);
+                }
+            }
+            Some(NodeState::Left) => self.end = Some(End::Left),
+            None if self.enrolled_at.is_none() => {
+                let is_over = |since| self.unconfirmed.is_none() || self.now.since(since) >= ENROL_TIMEOUT;
+                let replaces = self.view.nodes.get(&self.config.node).map(|node| node.row.revision).unwrap_or_default();
+                let change = Change::Enrol { host: self.config.host, replaces };
+                if self.stop_requested.is_some_and(is_over) {
+                    self.end = Some(End::Left);
+                } else if self.view.is_configured()
+                    && self.view.problem().is_none()
+                    && self.unconfirmed.as_ref().is_none_or(|sent| sent.change != change)
+                {
+                    self.unconfirmed = Some(Unconfirmed::new(change));
+                }
+            }
+            _ => self.end = Some(End::Expelled),
+        }
+    }
+
+    fn report(&mut self, fx: &mut Effects) {
+        let stored = self.view.node_of(self.config.incarnation).map_or(0, |node| node.row.reports);
+        self.unconfirmed.take_if(|sent| matches!(sent.change, Change::Report { number, .. } if number <= stored));
+        if self.unconfirmed.is_some() {
+            return;
+        }
+        if self.executor.has_failed_to_leave() {
+            self.end = Some(End::StopFailed);
+        }
+        let Some((report, events, is_last)) = self.executor.take_report() else { return };
+        for event in &events {
+            fx.log.push(describe(event));
+            self.alert(&AlertSubject::Event(event.clone()));
+        }
+        let (host, number, data) = (self.config.host, stored.saturating_add(1), encode(&report));
+        self.unconfirmed = Some(Unconfirmed::new(Change::Report { host, number, data, events, is_last }));
+    }
+
+    fn alert(&mut self, subject: &AlertSubject) {
+        let is_selected = |filter: &AlertFilter| match subject {
+            AlertSubject::Node { .. } => filter.nodes,
+            AlertSubject::Event(Event::Fence { .. }) => filter.fencing,
+            AlertSubject::Event(Event::Operation { .. }) => filter.resources,
+        };
+        for alert in self.view.configuration.alerts.iter().filter(|alert| alert.filter.as_ref().is_none_or(is_selected))
+        {
+            let recipients = alert.recipients.iter().map(|r| (r.value.as_str(), &r.meta[..], &r.parameters[..]));
+            let anonymous: (&str, &[AttributeSet], &[AttributeSet]) = ("", &[], &[]);
+            for (recipient, meta, parameters) in recipients.chain(alert.recipients.is_empty().then_some(anonymous)) {
+                let timeout = first_value(meta, "timeout").or(first_value(&alert.meta, "timeout"));
+                let pairs = alert.parameters.iter().chain(parameters).flat_map(|set| &set.attributes);
+                self.alerts.push(Alert {
+                    path: alert.path.clone(),
+                    recipient: recipient.into(),
+                    parameters: pairs.map(|pair| (pair.name.clone(), pair.value.clone())).collect(),
+                    timeout: timeout.and_then(Millis::parse).unwrap_or(ALERT_TIMEOUT),
+                    subject: subject.clone(),
+                });
+            }
+        }
+    }
+}
+
+fn describe(event: &Event) -> String {
+    let (what, failure) = match event {
+        Event::Operation { resource, operation, failure, .. } => (format!("{operation} of {resource}"), failure),
+        Event::Fence { target, operation, failure } => (format!("fencing {target} ({operation})"), failure),
+    };
+    failure.as_ref().map_or_else(|| format!("{what} succeeded"), |reason| format!("{what} failed: {reason}"))
+}
+
+impl Node for Manager {
+    fn id(&self) -> NodeId {
+        NodeId::Client(self.config.incarnation)
+    }
+
+    fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
+        self.now = self.now.max(now);
+        match input {
+            Input::Message(NodeId::Mds(from), Msg::Ha(message)) => match *message {
+                HaMsg::Update(update) => self.on_update(from, update, fx),
+                HaMsg::NotLeader { mds } => self.link.on_not_leader(from, mds, fx),
+                _ => {}
+            },
+            Input::Reset(NodeId::Mds(server)) => self.link.on_reset(server),
+            _ => {}
+        }
+    }
+
+    fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        self.now = self.now.max(now);
+        let time = self.time();
+        if self.end.is_none() {
+            self.follow_enrolment(fx);
+        }
+        if self.end.is_some() {
+            return;
+        }
+        self.link.watch(time.now, self.view.revision, fx);
+        if let Some(since) = self.enrolled_at.filter(|_| time.now < self.lease_stop) {
+            self.executor.run(time, &self.view);
+            self.report(fx);
+            // Only a later enrolment can end a controller's term, and that ends this manager.
+            if self.controller.is_none() && self.is_controller() {
+                fx.log.push(format!("node {} is the HA controller", self.config.node));
+                self.controller = Some(Controller::new(since, self.config.rules));
+            }
+            if let Some(plan) = self.controller.as_mut().and_then(|controller| controller.run(time, &self.view)) {
+                self.link.send(time.now, plan, fx);
+            }
+        }
+        self.unconfirmed.iter_mut().for_each(|change| self.link.send(time.now, change, fx));
+    }
+
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.wall_base = wall_base;
+    }
+
+    /// The other timers are no more precise than the link's.
+    fn deadline(&self) -> Nanos {
+        match self.end {
+            Some(_) => Nanos::NEVER,
+            None if self.now < self.lease_stop => self.link.deadline().min(self.executor.deadline()),
+            None => self.link.deadline(),
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! The documents outlive an upgrade, and pass between managers of different releases.
+
+use crate::simulation;
+use ha::documents::{Orders, Report, Request, Requests, decode, encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/managers/documents-v1.tsv");
+
+fn check<T: Serialize + DeserializeOwned + Default + std::fmt::Debug>(bytes: &[u8]) -> String {
+    let document: T = decode(bytes).unwrap();
+    assert_eq!(encode(&document), bytes);
+    assert!((1..bytes.len()).all(|length| decode::<T>(&bytes[..length]).is_err()));
+    format!("{document:?}")
+}
+
+fn line(kind: &str, bytes: &[u8]) -> String {
+    let meaning = match kind {
+        "orders" => check::<Orders>(bytes),
+        "report" => check::<Report>(bytes),
+        _ => check::<Requests>(bytes),
+    };
+    format!("{kind}\t{}\t{meaning}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+}
+
+#[test]
+fn stored_documents_keep_their_meaning() {
+    if std::env::var_os("PIN_DOCUMENTS").is_some() {
+        let mut requests = Requests::default();
+        requests.add(Request::Move { resource: "db".into(), node: "n1".into() });
+        requests.add(Request::Cleanup { primitives: vec!["disk".into()], node: Some("n2".into()) });
+        // Each sample shows a name that no earlier one has.
+        let (mut text, mut names) = (line("requests", &encode(&requests)), std::collections::BTreeSet::new());
+        for (kind, bytes) in (0..40).flat_map(simulation::documents).filter(|(_, bytes)| !bytes.is_empty()) {
+            let (line, known) = (line(kind, &bytes), names.len());
+            let words = line.split(|c: char| !c.is_alphabetic()).filter(|word| word.starts_with(char::is_uppercase));
+            names.extend(words.map(String::from));
+            text.extend((names.len() > known).then_some(line));
+        }
+        std::fs::write(FILE, text).unwrap();
+    }
+    for pinned in std::fs::read_to_string(FILE).unwrap().lines() {
+        let [kind, hex, _] = pinned.split('\t').collect::<Vec<_>>()[..] else { panic!("malformed line") };
+        let bytes: Vec<u8> =
+            (0..hex.len()).step_by(2).map(|i| u8::from_str_radix(&hex[i..i + 2], 16).unwrap()).collect();
+        assert_eq!(line(kind, &bytes).trim_end(), pinned);
+    }
+}

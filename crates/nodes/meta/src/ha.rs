@@ -1,0 +1,105 @@
+//! Serves the HA store: proposes its changes, and sends them to the managers. See `docs/internals/protocols/ha.md`.
+
+use crate::MetaServer;
+use crate::propose::OnApply;
+use host::node::Effects;
+use meta_state::coordination::{HaCommand, timing_bound};
+use meta_state::{Command, State};
+use std::collections::BTreeMap;
+use types::{Incarnation, Nanos, NodeId};
+use wire::coordination::HostId;
+use wire::ha::{Change, DOCUMENT_MAX, EVENTS_MAX, Edit, HA_LEVEL, HaMsg, Revision};
+
+/// Updates follow a watch for this long.
+const WATCH_TIME: Nanos = Nanos::from_secs(3);
+/// A node gets no lease once its manager has been silent for this many failover budgets.
+const SILENT_BUDGETS: u64 = 3;
+
+/// The clients that watch the store, and the managers that once did.
+#[derive(Debug, Default)]
+pub(crate) struct Watchers(BTreeMap<Incarnation, Watcher>);
+
+#[derive(Debug)]
+struct Watcher {
+    sent: Revision,
+    heard: Nanos,
+}
+
+impl Watchers {
+    /// Sends each watcher the changes that it lacks.
+    pub fn push(&mut self, state: &State, now: Nanos, fx: &mut Effects) {
+        let store = &state.coordination().ha;
+        self.0.retain(|client, watcher| {
+            let is_watching = now.since(watcher.heard) < WATCH_TIME;
+            if is_watching && watcher.sent < store.revision() {
+                let update = state.coordination().ha_update(std::mem::replace(&mut watcher.sent, store.revision()));
+                fx.send.push((NodeId::Client(*client), HaMsg::Update(update).into()));
+            }
+            is_watching || store.is_manager(*client)
+        });
+    }
+}
+
+/// Whether the node may be running resources that no manager looks after. Letting its lease expire gets it fenced.
+pub(crate) fn is_abandoned(m: &MetaServer, host: HostId) -> bool {
+    let (Some(l), Some(manager)) = (&m.leader, m.state.coordination().ha.manager_of(host)) else { return false };
+    let heard = l.ha_watchers.0.get(&manager).map_or(l.since, |watcher| watcher.heard);
+    m.now.since(heard).as_millis() > SILENT_BUDGETS * u64::from(timing_bound(m.state.kv()).0)
+}
+
+pub(crate) fn handle(m: &mut MetaServer, from: NodeId, message: HaMsg, fx: &mut Effects) {
+    let reply = match (from, message, &mut m.leader) {
+        (NodeId::Mds(peer), HaMsg::Forward(edit), _) if m.state.member(peer).is_some() => {
+            propose(m, HaCommand::Edit(edit));
+            return;
+        }
+        (NodeId::Client(_), HaMsg::Edit { token, edit }, _) => match crate::admin::has_proved_access(m, token) {
+            true => submit(m, edit, fx),
+            false => HaMsg::NeedsToken { directory: m.options.directory.clone() },
+        },
+        (NodeId::Client(_), HaMsg::Read { .. } | HaMsg::Watch { .. }, None) => HaMsg::NotLeader { mds: m.peers() },
+        (NodeId::Client(_), HaMsg::Read { after }, _) => HaMsg::Update(m.state.coordination().ha_update(after)),
+        (NodeId::Client(client), HaMsg::Watch { after }, Some(l)) => {
+            let update = m.state.coordination().ha_update(after);
+            l.ha_watchers.0.insert(client, Watcher { sent: update.revision, heard: m.now });
+            l.ha_watchers.push(&m.state, m.now, fx);
+            HaMsg::Update(update)
+        }
+        (NodeId::Client(manager), HaMsg::Change(change), Some(_)) if is_within_limits(&change) => {
+            propose(m, HaCommand::Change { manager, change });
+            return;
+        }
+        _ => return,
+    };
+    fx.send.push((from, reply.into()));
+}
+
+fn is_within_limits(change: &Change) -> bool {
+    match change {
+        Change::Enrol { .. } => true,
+        Change::Report { data, events, .. } => data.len() <= DOCUMENT_MAX && events.len() <= EVENTS_MAX,
+        Change::Plan { data, .. } => data.len() <= DOCUMENT_MAX,
+    }
+}
+
+/// Takes an edit from a client that may make it.
+fn submit(m: &mut MetaServer, edit: Edit, fx: &mut Effects) -> HaMsg {
+    if m.state.feature_level() < HA_LEVEL {
+        let remedy = "upgrade the servers and run `pstorage upgrade finalize`";
+        return HaMsg::Refused(format!("the HA manager needs feature level {HA_LEVEL}; {remedy}"));
+    } else if edit.xml.len() + edit.requests.len() > DOCUMENT_MAX {
+        return HaMsg::Refused(format!("the configuration exceeds {} MiB; remove resources", DOCUMENT_MAX >> 20));
+    }
+    match m.leader_hint.filter(|leader| *leader != m.cfg.id) {
+        Some(leader) => fx.send.push((NodeId::Mds(leader), HaMsg::Forward(edit).into())),
+        None => propose(m, HaCommand::Edit(edit)),
+    }
+    HaMsg::Accepted
+}
+
+/// Senders repeat what does not take effect.
+fn propose(m: &mut MetaServer, command: HaCommand) {
+    if m.leader.is_some() {
+        m.propose(&Command::Ha { command, time: m.wall_time() }, OnApply::Nothing);
+    }
+}

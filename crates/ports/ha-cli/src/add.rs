@@ -1,0 +1,125 @@
+//! `pstorage ha add`: makes a group of built-in agents from a command line.
+
+use crate::Console;
+use crate::manage::Waiting;
+use crate::store::Store;
+use anyhow::{Context, Result, ensure};
+use ha::builtin::Builtin;
+use ha::status::State;
+use ha_policy::model::{AttributeSet, Group, Millis, Operation, Primitive, Resource, Task, first_value};
+use std::net::IpAddr;
+use std::path::Path;
+
+/// Keep a command, a virtual address or a file system running on one node.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage ha add clock -- sleep infinity
+  pstorage ha add web --vip 10.0.0.50/24 --volume www:/srv/www -- nginx -g 'daemon off;'
+
+The file systems are mounted first, then the addresses are added, and then the command starts. It must stay in the foreground,
+and exist on every node. It is restarted when it exits, and moves to another node after three failures within a minute.")]
+pub struct Add {
+    /// The name of the service.
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// An address that moves with the service. The node must have another one in the same network.
+    #[arg(long, value_name = "ADDR/LEN", value_parser = parse_address)]
+    vip: Vec<(IpAddr, u8)>,
+    /// Mount a volume. One that is blank is formatted with ext4.
+    #[arg(long, value_name = "VOLUME:DIR", value_parser = parse_volume)]
+    volume: Vec<(String, String)>,
+    /// Run the command as this user instead of root.
+    #[arg(long, requires = "command")]
+    user: Option<String>,
+    #[command(flatten)]
+    waiting: Waiting,
+    /// The program and its arguments.
+    #[arg(last = true, required_unless_present_any = ["vip", "volume"])]
+    command: Vec<String>,
+}
+
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.len() <= 63
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    is_valid.then(|| text.into()).ok_or("expected up to 63 letters, digits, `-`, `_` and `.`, starting with a letter")
+}
+
+fn parse_address(text: &str) -> Result<(IpAddr, u8), &'static str> {
+    let parsed = text.split_once('/').and_then(|(ip, len)| Some((ip.parse::<IpAddr>().ok()?, len.parse().ok()?)));
+    let is_valid = |(ip, len): &(IpAddr, u8)| {
+        (1..=if ip.is_ipv4() { 32 } else { 128 }).contains(len) && !ip.is_unspecified() && !ip.is_multicast()
+    };
+    parsed.filter(is_valid).ok_or("expected a host address with the length of its prefix, such as 10.0.0.50/24")
+}
+
+fn parse_volume(text: &str) -> Result<(String, String), &'static str> {
+    let parts = text.split_once(':').map(|(volume, directory)| (volume, directory.trim_end_matches('/')));
+    let parts = parts.filter(|(volume, directory)| !volume.is_empty() && directory.starts_with('/'));
+    let parts = parts.ok_or("expected a volume and an absolute directory other than /, such as www:/srv/www")?;
+    Ok((parts.0.into(), parts.1.into()))
+}
+
+impl Add {
+    pub fn run(&self, console: &mut dyn Console) -> Result<()> {
+        let (name, group) = (&self.name, self.group()?);
+        let mut store = Store::open(console)?;
+        self.volume.iter().try_for_each(|(volume, _)| store.check_volume(volume))?;
+        store.edit(&format!("{name} was added"), |draft| {
+            let resource = Resource::Group(group.clone());
+            for id in draft.configuration.resources.iter().flat_map(Resource::ids) {
+                ensure!(resource.ids().all(|own| own != id), "`{id}` exists; remove it, or choose another name");
+            }
+            // Two services could otherwise use it on different nodes.
+            for (index, own) in group.members.iter().enumerate() {
+                let others = draft.configuration.primitives().chain(&group.members[..index]);
+                for (other, key) in others.flat_map(|other| [(other, "ip"), (other, "volume")]) {
+                    if let Some(value) = first_value(&own.parameters, key) {
+                        let is_taken = first_value(&other.parameters, key) == Some(value);
+                        ensure!(!is_taken, "{} already uses {value}; choose another one", other.id);
+                    }
+                }
+            }
+            draft.configuration.resources.push(resource);
+            Ok(())
+        })?;
+        self.waiting.report(console, &mut store, name, Some(State::Running))
+    }
+
+    fn group(&self) -> Result<Group> {
+        let mut members: Vec<Primitive> = Vec::new();
+        let mut add = |suffix: &str, index: usize, agent: Builtin, parameters: &[(&str, &str)], timeout_s: u64| {
+            let number = if index == 0 { String::new() } else { (index + 1).to_string() };
+            let mut primitive = Primitive::new(format!("{}-{suffix}{number}", self.name), agent.agent());
+            primitive.parameters.push(AttributeSet::of(parameters.iter().copied()));
+            primitive.operations =
+                Vec::from([(Task::Start, 0), (Task::Stop, 0), (Task::Monitor, 10)].map(|(task, s)| Operation {
+                    timeout: Some(Millis::from_secs(timeout_s)),
+                    ..Operation::new("", task, Millis::from_secs(s))
+                }));
+            members.push(primitive);
+        };
+        for (index, (volume, directory)) in self.volume.iter().enumerate() {
+            let parameters = [("volume", volume.as_str()), ("directory", directory), ("format", "ext4")];
+            add("volume", index, Builtin::Filesystem, &parameters, 60);
+        }
+        for (index, (ip, length)) in self.vip.iter().enumerate() {
+            add("vip", index, Builtin::Address, &[("ip", &ip.to_string()), ("cidr_netmask", &length.to_string())], 20);
+        }
+        if let Some((program, arguments)) = self.command.split_first() {
+            // The nodes do not share this process's working directory.
+            let program = if program.contains('/') { std::path::absolute(program)? } else { Path::new(program).into() };
+            let program = program.to_str().context("the program's path is not UTF-8; give an absolute one")?;
+            let command = shlex::try_join([program].into_iter().chain(arguments.iter().map(String::as_str)))?;
+            let user = self.user.as_deref().map(|user| ("user", user));
+            add("process", 0, Builtin::Process, &Vec::from_iter([("command", &*command)].into_iter().chain(user)), 20);
+        }
+        let mut values = members.iter().flat_map(|member| &member.parameters).flat_map(|set| &set.attributes);
+        ensure!(
+            values.all(|attribute| !attribute.value.contains(char::is_control)),
+            "an argument contains a line break or another control character; put the command into a script"
+        );
+        let meta = vec![AttributeSet::of([("migration-threshold", "3"), ("failure-timeout", "60s")])];
+        Ok(Group { id: self.name.clone(), meta, members, ..Group::default() })
+    }
+}

@@ -1,0 +1,167 @@
+//! The changes of the configuration that the `ha` commands and the `crm_*` tools have in common.
+
+use crate::Console;
+use crate::scenario::present;
+use crate::store::{Draft, Store};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use cib::Severity;
+use ha::Situation;
+use ha::documents::Request;
+use ha_policy::model::{
+    AttributeSet, CloneSet, Cloned, Cluster, ColocationSubject, Configuration, LocationSubject, Node, OrderSubject,
+    Resource, ResourceSet, Role, Score,
+};
+use ha_policy::scenario::Simulation;
+
+/// The top-level resource that has or contains this ID.
+pub fn find<'a>(configuration: &'a Configuration, id: &str) -> Result<&'a Resource> {
+    let resource = configuration.resources.iter().find(|resource| resource.ids().any(|other| other == id));
+    resource.with_context(|| format!("there is no resource `{id}`; list them with `pstorage ha status`"))
+}
+
+pub fn find_node<'a>(configuration: &'a mut Configuration, name: &str) -> Result<&'a mut Node> {
+    let node = configuration.nodes.iter_mut().find(|node| node.name.eq_ignore_ascii_case(name));
+    node.with_context(|| format!("there is no HA node `{name}`; list them with `pstorage ha status`"))
+}
+
+/// The meta attributes and the parameters of a resource.
+pub fn attributes<'a>(configuration: &'a mut Configuration, id: &str) -> Result<[&'a mut Vec<AttributeSet>; 2]> {
+    let top = find(configuration, id)?.id().to_owned();
+    let resource = configuration.resources.iter_mut().find(|resource| resource.id() == top);
+    let primitives = match resource.context("the resource has disappeared")? {
+        Resource::Clone(clone) => match clone {
+            CloneSet { meta, parameters, .. } if top == id => return Ok([meta, parameters]),
+            CloneSet { child: Cloned::Primitive(primitive), .. } => std::slice::from_mut(primitive),
+            CloneSet { child: Cloned::Group(group), .. } => match group.id == id {
+                true => return Ok([&mut group.meta, &mut group.parameters]),
+                false => &mut group.members,
+            },
+        },
+        Resource::Group(group) => match top == id {
+            true => return Ok([&mut group.meta, &mut group.parameters]),
+            false => &mut group.members,
+        },
+        Resource::Primitive(primitive) => std::slice::from_mut(primitive),
+    };
+    let primitive =
+        primitives.iter_mut().find(|primitive| primitive.id == id).context("the resource has disappeared")?;
+    Ok([&mut primitive.meta, &mut primitive.parameters])
+}
+
+pub fn unset(sets: &mut [AttributeSet], name: &str) {
+    sets.iter_mut().for_each(|set| set.attributes.retain(|attribute| attribute.name != name));
+}
+
+pub fn set_role(draft: &mut Draft, id: &str, role: Role) -> Result<()> {
+    find(&draft.configuration, id)?;
+    let cluster = Cluster { configuration: std::mem::take(&mut draft.configuration), state: Default::default() };
+    let mut simulation = Simulation::new(cluster, present(), None);
+    simulation.set_target_role(id, role)?;
+    draft.configuration = simulation.cluster.configuration;
+    Ok(())
+}
+
+/// Asks for a move to `node`, or to the best other node. Returns that node.
+pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<String> {
+    let resource = find(&draft.configuration, id)?;
+    ensure!(!matches!(resource, Resource::Clone(_)), "{id} is a clone, which cannot be moved; put the node in standby");
+    let (id, first) = (resource.id().to_owned(), resource.primitives().first().map(|primitive| primitive.id.clone()));
+    let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
+    let is_own = |request: &Request| matches!(request, Request::Move { resource, .. } if *resource == id);
+    draft.requests.open.retain(|_, request| !is_own(request));
+    let mut view = draft.view.clone();
+    view.requests = draft.requests.clone();
+
+    let mut simulation = Simulation::new(Situation::new(&view, &view.orders).cluster, present(), None);
+    simulation.set_quorum(true);
+    let place = |simulation: &Simulation| {
+        let plan = simulation.plan().resources.into_iter().find(|r| Some(&r.instance.resource) == first.as_ref())?;
+        Some((plan.current.first().map(|at| at.node.clone()), plan.target.map(|at| at.node)))
+    };
+    let Some((Some(current), _)) = place(&simulation) else {
+        bail!("{id} is not running; start it with `pstorage ha start {id}`")
+    };
+    let mut moved = simulation.clone();
+    match &node {
+        Some(node) => ha::add_move(&mut moved.cluster.configuration, &id, node, Score::INFINITY),
+        None => ha::add_move(&mut moved.cluster.configuration, &id, &current, -Score::INFINITY),
+    }
+    let target = place(&moved).and_then(|(_, target)| target);
+    let target = target.filter(|target| node.as_ref().map_or(*target != current, |node| target == node));
+    let wanted = node.as_deref().unwrap_or("another node");
+    let target = target.with_context(|| format!("{id} cannot run on {wanted}; see `pstorage ha explain {id}`"))?;
+    moved.settle();
+    moved.cluster.configuration = simulation.cluster.configuration;
+    ensure!(
+        place(&moved).is_some_and(|(_, next)| next.as_ref() == Some(&target)),
+        "{id} would leave {target} again at once, because it prefers another node; raise its resource-stickiness, or \
+         put that node in standby"
+    );
+    draft.requests.add(Request::Move { resource: id, node: target.clone() });
+    Ok(target)
+}
+
+pub fn request_cleanup(draft: &mut Draft, id: Option<&str>, node: Option<&str>) -> Result<()> {
+    let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
+    let primitives: Vec<String> = match id {
+        Some(id) => find(&draft.configuration, id)?.primitives().iter().map(|primitive| primitive.id.clone()).collect(),
+        None => {
+            let failures = ha::status::Status::new(draft.view, present()).failures;
+            failures.iter().map(|failure| ha_policy::recorder::primitive_of(&failure.resource).to_owned()).collect()
+        }
+    };
+    draft.requests.add(Request::Cleanup { primitives, node });
+    Ok(())
+}
+
+/// Removes a top-level resource, and every reference to it.
+pub fn remove(configuration: &mut Configuration, id: &str) -> Result<()> {
+    let mut ids: Vec<String> = find(configuration, id)?.ids().map(String::from).collect();
+    configuration.resources.retain(|resource| resource.id() != id);
+    configuration.tags.iter_mut().for_each(|tag| tag.members.retain(|member| !ids.contains(member)));
+    ids.extend(configuration.tags.extract_if(.., |tag| tag.members.is_empty()).map(|tag| tag.id));
+    let keeps_sets = |sets: &mut Vec<ResourceSet>| {
+        sets.iter_mut().for_each(|set| set.resources.retain(|member| !ids.contains(member)));
+        sets.retain(|set| !set.resources.is_empty());
+        !sets.is_empty()
+    };
+    configuration.locations.retain_mut(|location| match &mut location.subject {
+        LocationSubject::Resource(id) => !ids.contains(id),
+        LocationSubject::Pattern { .. } => true,
+        LocationSubject::Sets(sets) => keeps_sets(sets),
+    });
+    configuration.colocations.retain_mut(|colocation| match &mut colocation.subject {
+        ColocationSubject::Pair { dependent, primary, .. } => !ids.contains(dependent) && !ids.contains(primary),
+        ColocationSubject::Sets(sets) => keeps_sets(sets),
+    });
+    configuration.orders.retain_mut(|order| match &mut order.subject {
+        OrderSubject::Pair { first, then, .. } => !ids.contains(first) && !ids.contains(then),
+        OrderSubject::Sets(sets) => keeps_sets(sets),
+    });
+    // The other devices of a level do not suffice.
+    configuration.fencing_levels.retain(|level| !level.devices.iter().any(|device| ids.contains(device)));
+    Ok(())
+}
+
+/// Reads a user's CIB, and prints what is wrong with it.
+pub fn read_document(console: &mut dyn Console, name: &str, bytes: &[u8]) -> Result<Configuration> {
+    let cib::Document { cluster, findings } = cib::read(bytes).map_err(|error| anyhow!("{name}: {error}"))?;
+    findings.iter().for_each(|finding| console.warn(&format!("{}: {name}: {finding}", finding.severity)));
+    let is_valid = findings.iter().all(|finding| finding.severity != Severity::Error);
+    ensure!(is_valid, "{name} has errors; correct the lines listed above");
+    Ok(cluster.configuration)
+}
+
+/// Replaces the whole configuration, if `check` accepts the present one.
+pub fn replace(
+    store: &mut Store,
+    configuration: &Configuration,
+    check: impl Fn(&Configuration) -> Result<()>,
+) -> Result<()> {
+    store.edit_even_if_unreadable("it was replaced", &mut |draft| {
+        check(&draft.configuration)?;
+        draft.configuration = configuration.clone();
+        draft.requests.open.clear();
+        Ok(())
+    })
+}

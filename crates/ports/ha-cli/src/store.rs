@@ -1,0 +1,232 @@
+//! Reads and edits the HA store of a running cluster.
+
+use crate::Console;
+use crate::columns::count;
+use crate::scenario::present;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use cib::Severity;
+use connect::cluster::peer_address;
+use connect::leader::{Leader, require_server_key};
+use connect::monitor::Connection;
+use ha::documents::{Requests, encode};
+use ha::status::{Service, State, Status};
+use ha::{Situation, View};
+use ha_policy::model::{AgentClass, Cluster, Configuration, Node, first_value, set_value};
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use types::NodeId;
+use wire::admin::BackupToken;
+use wire::ha::{Edit, HaMsg};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+const EDIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the agents may take to start their managers after the first configuration.
+const MANAGER_TIMEOUT: Duration = Duration::from_secs(15);
+/// More would not fit into a node's report.
+const INSTANCES_MAX: usize = 1000;
+
+/// Reads a stored configuration, and adds the cluster's nodes to it.
+pub fn parse(xml: &str, nodes: &[&str]) -> Result<Configuration, String> {
+    let cib::Document { cluster, findings } = cib::read(xml.as_bytes()).map_err(|error| error.to_string())?;
+    if let Some(finding) = findings.iter().find(|finding| finding.severity == Severity::Error) {
+        return Err(format!("{}; {}", finding.cause, finding.remedy));
+    }
+    let mut configuration = cluster.configuration;
+    ha::add_nodes(&mut configuration, nodes);
+    cib::match_fencing_patterns(&mut configuration);
+    Ok(configuration)
+}
+
+pub struct Store {
+    name: String,
+    leader: Leader,
+    pub view: View,
+}
+
+/// The next configuration.
+pub struct Draft<'a> {
+    pub view: &'a View,
+    pub configuration: Configuration,
+    pub requests: Requests,
+}
+
+impl Store {
+    pub fn open(console: &dyn Console) -> Result<Store> {
+        let at = console.cluster()?;
+        require_server_key(at.name()?)?;
+        let mut store = Store { name: at.name()?.into(), leader: Leader::open(&at)?, view: View::default() };
+        store.refresh()?;
+        Ok(store)
+    }
+
+    /// Like [`Self::open`], but fails unless the cluster has a readable configuration.
+    pub fn open_configured(console: &dyn Console) -> Result<Store> {
+        let store = Store::open(console)?;
+        ensure!(
+            store.view.is_configured(),
+            "cluster `{}` has no HA configuration; create one with `pstorage ha add` or `pstorage ha import`",
+            store.name
+        );
+        store.view.problem().map_or(Ok(store), |problem| Err(anyhow!(problem)))
+    }
+
+    /// Returns whether anything has changed.
+    pub fn refresh(&mut self) -> Result<bool> {
+        let known = self.view.revision;
+        let update = self.leader.call(Connection::serves_ha, |leader| leader.read_ha(known))?;
+        self.view.apply(update, parse);
+        Ok(self.view.revision != known)
+    }
+
+    pub fn status(&self) -> Status {
+        Status::new(&self.view, present())
+    }
+
+    /// The configuration as it was written, with the observed state.
+    pub fn cluster(&self) -> Cluster {
+        let state = Situation::new(&self.view, &self.view.orders).cluster.state;
+        Cluster { configuration: self.view.configuration.clone(), state }
+    }
+
+    pub fn check_volume(&mut self, name: &str) -> Result<()> {
+        let volumes = self.leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))?;
+        let exists = volumes.iter().any(|volume| volume.name == name.as_bytes());
+        ensure!(exists, "there is no volume `{name}`; create it with `pstorage volume create {name} --size SIZE`");
+        Ok(())
+    }
+
+    /// Changes the configuration. `change` runs again if someone else has changed it first.
+    pub fn edit<T>(&mut self, summary: &str, mut change: impl FnMut(&mut Draft) -> Result<T>) -> Result<T> {
+        self.view.problem().map_or(Ok(()), |problem| Err(anyhow!(problem)))?;
+        self.edit_even_if_unreadable(summary, &mut change)
+    }
+
+    pub fn edit_even_if_unreadable<T>(
+        &mut self,
+        summary: &str,
+        change: &mut dyn FnMut(&mut Draft) -> Result<T>,
+    ) -> Result<T> {
+        let started = Instant::now();
+        loop {
+            let view = &self.view;
+            let mut draft = Draft { view, configuration: view.configuration.clone(), requests: view.requests.clone() };
+            draft.requests.open.retain(|id, _| !view.orders.finished_requests.contains(id));
+            let result = change(&mut draft)?;
+            let edit = Edit {
+                parent: view.stored.revision,
+                id: host::random::nonzero_u64().context("failed to get random bytes")?,
+                requests: encode(&draft.requests),
+                xml: to_xml(draft.configuration, &view.configuration)?,
+                summary: summary.into(),
+            };
+            let mut next_send = Instant::now();
+            while self.view.stored.revision == edit.parent {
+                ensure!(
+                    started.elapsed() < EDIT_TIMEOUT,
+                    "the cluster has not confirmed the change; check whether it took effect with `pstorage ha history`"
+                );
+                if Instant::now() >= next_send {
+                    self.send(&edit)?;
+                    next_send = Instant::now() + RESEND_INTERVAL;
+                }
+                std::thread::sleep(POLL_INTERVAL / 4);
+                self.refresh()?;
+            }
+            if self.view.stored.edits.contains(&edit.id) {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Hands an edit to a metadata server that accepts this user's right to make it.
+    fn send(&mut self, edit: &Edit) -> Result<()> {
+        let mut servers = self.leader.monitor().poll()?.report.mds;
+        servers.sort_by_key(|server| !server.leader);
+        let mut error = None;
+        for server in servers.iter().filter(|server| server.alive) {
+            let address: SocketAddr = server.addr.parse()?;
+            let addresses = self.leader.monitor().addresses_of(NodeId::Mds(server.id), peer_address(address));
+            let Ok(mut connection) = Connection::open(&self.name, &addresses, None) else { continue };
+            if !connection.serves_ha() {
+                continue;
+            }
+            let mut submit = |token| connection.query_ha(HaMsg::Edit { token, edit: edit.clone() });
+            let mut reply = submit(BackupToken::default());
+            if let Ok(HaMsg::NeedsToken { directory }) = &reply {
+                error = Some(anyhow!(
+                    "permission denied: the configuration runs programs as root on all nodes, and the cluster has no \
+                     password; run the command as root on the host of a metadata server"
+                ));
+                // A server on another host must not learn the token of one on this host.
+                let is_local = UdpSocket::bind((address.ip(), 0)).is_ok();
+                let Some(token) = read_token(Path::new(directory)).filter(|_| is_local) else { continue };
+                reply = submit(token);
+            }
+            match reply {
+                Ok(HaMsg::Accepted) => return Ok(()),
+                Ok(HaMsg::Refused(why)) => bail!("{why}"),
+                _ => {}
+            }
+        }
+        error.map_or(Ok(()), Err)
+    }
+
+    /// Waits until the controller has nothing left to do for the services that `is_concerned` selects.
+    pub fn settle(&mut self, timeout: Duration, is_concerned: impl Fn(&Service) -> bool) -> Result<Status> {
+        let started = Instant::now();
+        let mut status = self.status();
+        loop {
+            let is_busy = |service: &&Service| !service.is_settled || service.state == State::Fencing;
+            match status.services.iter().filter(|service| is_concerned(service)).find(is_busy) {
+                _ if status.controller.is_none() => ensure!(
+                    self.view.agents > 0 && started.elapsed() < MANAGER_TIMEOUT.min(timeout),
+                    "the change is saved, but no node runs an HA manager; start `pstorage agent` on hosts that have a \
+                     server key"
+                ),
+                Some(service) => ensure!(
+                    started.elapsed() < timeout,
+                    "the change is saved, but {} has not settled yet, and is {}; follow it with `pstorage ha status`",
+                    service.name,
+                    service.state.name()
+                ),
+                None => return Ok(status),
+            }
+            std::thread::sleep(POLL_INTERVAL);
+            if self.refresh()? {
+                status = self.status();
+            }
+        }
+    }
+}
+
+fn read_token(directory: &Path) -> Option<BackupToken> {
+    let text = std::fs::read_to_string(directory.join(connect::leader::TOKEN_FILE)).ok()?;
+    u128::from_str_radix(text.trim(), 16).ok().map(BackupToken)
+}
+
+/// Writes the successor of the configuration `old`, and checks that the managers can run it.
+fn to_xml(mut configuration: Configuration, old: &Configuration) -> Result<String> {
+    let version = &mut configuration.version;
+    version.admin_epoch = version.admin_epoch.max(old.version.admin_epoch);
+    (version.epoch, version.num_updates) = (version.epoch.max(old.version.epoch).saturating_add(1), 0);
+    // These are added on reading, and must disappear when their nodes are removed.
+    configuration.nodes.retain(|node| *node != Node::new(format!("node-{}", node.name), &node.name));
+    let has_device = configuration.primitives().any(|primitive| primitive.agent.class == AgentClass::Stonith);
+    if !has_device && first_value(&configuration.properties, "storage-fencing").is_none() {
+        set_value(&mut configuration.properties, "storage-fencing", "true");
+    }
+    for primitive in configuration.primitives() {
+        let (id, class) = (&primitive.id, primitive.agent.class);
+        ensure!(
+            !matches!(class, AgentClass::Heartbeat | AgentClass::Upstart | AgentClass::Nagios),
+            "{id} has the agent class {class}, which cannot be run; use an ocf, lsb or systemd agent"
+        );
+    }
+    let instances = cib::limits::instances(&configuration);
+    ensure!(instances <= INSTANCES_MAX, "{} exceed the limit of {INSTANCES_MAX}", count(instances, "resource"));
+    let xml = cib::write(&Cluster { configuration, state: Default::default() });
+    parse(&xml, &[]).map_err(|error| anyhow!("the configuration would be invalid: {error}"))?;
+    Ok(xml)
+}

@@ -1,0 +1,120 @@
+//! Finds the agent for a call. Each call blocks its thread, and returns within its timeout.
+
+mod address;
+mod alert;
+mod announce;
+mod fence;
+mod filesystem;
+mod mounts;
+mod netlink;
+mod process;
+mod script;
+
+use crate::Site;
+use address::Addresses;
+use filesystem::Filesystems;
+use ha::builtin::Builtin;
+use ha::work::{Alert, Call, CallResult, Fence};
+use ha_policy::model::{AgentClass, ExecutionStatus, Millis, ReturnCode, Task};
+use process::Processes;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use wire::coordination::local::Lease;
+
+/// Asks for the monitors of the named resource to run now.
+pub type OnChange = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// The error is the result of a call that could not get far.
+type Outcome = Result<CallResult, CallResult>;
+
+pub struct Agents {
+    site: Site,
+    processes: Processes,
+    addresses: Addresses,
+    filesystems: Filesystems,
+}
+
+fn duration(time: Millis) -> Duration {
+    Duration::from_millis(time.0)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn misconfigured(reason: impl Into<String>) -> CallResult {
+    CallResult::failure(ReturnCode::NOT_CONFIGURED, reason)
+}
+
+fn required<'a>(call: &'a Call, name: &str) -> Result<&'a str, CallResult> {
+    call.resource.parameter(name).ok_or_else(|| misconfigured(format!("the parameter `{name}` is missing")))
+}
+
+impl Agents {
+    pub fn new(site: Site, on_change: OnChange) -> Agents {
+        Agents {
+            site,
+            processes: Processes::new(on_change.clone()),
+            addresses: Addresses::new(on_change.clone()),
+            filesystems: Filesystems::new(on_change),
+        }
+    }
+
+    /// Agents that only stop what another process has started.
+    pub fn for_teardown(site: Site) -> Agents {
+        Agents::new(site, Arc::new(|_: &str| ()))
+    }
+
+    /// Must be called several times per second.
+    pub fn follow_lease(&self, lease: Lease) {
+        self.addresses.renew(lease);
+    }
+
+    pub fn call(&self, call: &Call) -> CallResult {
+        let site = &self.site;
+        let outcome = match (Builtin::of(&call.resource.agent), call.resource.agent.class) {
+            (Some(builtin), _) => self.call_builtin(builtin, call),
+            (None, AgentClass::Ocf) => script::ocf(site, call),
+            (None, AgentClass::Lsb) => script::lsb(site, call),
+            (None, AgentClass::Systemd) => script::systemd(site, call),
+            (None, AgentClass::Service) => script::service(site, call),
+            (None, AgentClass::Stonith) => fence::manage(site, call),
+            (None, class @ (AgentClass::Heartbeat | AgentClass::Upstart | AgentClass::Nagios)) => {
+                Err(CallResult::aborted(
+                    ExecutionStatus::NotInstalled,
+                    format!("agents of class {class} are not supported"),
+                ))
+            }
+        };
+        outcome.unwrap_or_else(|failure| failure)
+    }
+
+    fn call_builtin(&self, builtin: Builtin, call: &Call) -> Outcome {
+        let outcome = match (&call.task, builtin) {
+            (Task::Monitor, _) if self.site.is_simulated && !call.is_held => Ok(CallResult::NOT_RUNNING),
+            (Task::Notify, _) => Ok(CallResult::OK),
+            (Task::Start | Task::Stop | Task::Monitor, Builtin::Address) => self.addresses.call(call),
+            (Task::Start | Task::Stop | Task::Monitor, Builtin::Filesystem) => self.filesystems.call(&self.site, call),
+            (Task::Start | Task::Stop | Task::Monitor, Builtin::Process | Builtin::IscsiPortal) => {
+                self.processes.call(&self.site, builtin, call)
+            }
+            _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
+        };
+        // Nothing was started with invalid parameters. The start will report them.
+        match (&call.task, outcome) {
+            (Task::Stop, Err(failure)) if failure.code == ReturnCode::NOT_CONFIGURED => Ok(CallResult::OK),
+            (Task::Monitor, Err(failure)) if failure.code == ReturnCode::NOT_CONFIGURED => Ok(CallResult::NOT_RUNNING),
+            (_, outcome) => outcome,
+        }
+    }
+
+    pub fn fence(&self, fence: &Fence) -> CallResult {
+        fence::run(&self.site, fence).map_or_else(CallResult::error, |()| CallResult::OK)
+    }
+
+    pub fn alert(&self, alert: &Alert) {
+        if let Err(reason) = alert::call(&self.site, alert) {
+            tracing::warn!("the alert agent `{}` failed: {reason}", alert.path);
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! The built-in agent for a file system on a volume or on any block device. Its monitor also reads from the device.
+
+use super::mounts::{self, Mount};
+use super::{OnChange, Outcome, duration, lock, misconfigured, required};
+use crate::Site;
+use crate::command::{self, time_until, wait_readable};
+use blockdev::{Mapping, State, Target};
+use connect::monitor::Monitor;
+use ha::work::{Call, CallResult};
+use ha_policy::model::{ExecutionStatus, ReturnCode, Task};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
+use std::collections::BTreeSet;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Once};
+use std::time::{Duration, Instant};
+
+/// The processes that keep a mount busy get SIGTERM, and SIGKILL after this long.
+const USER_GRACE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A volume is formatted only if this many bytes at its start are zero.
+const BLANK_BYTES: &str = "1048576";
+
+pub struct Filesystems {
+    mounted: Arc<Mutex<BTreeSet<String>>>,
+    on_change: OnChange,
+    watcher: Once,
+}
+
+enum Source<'a> {
+    Volume(&'a str),
+    Device(&'a str),
+}
+
+/// One call.
+struct Filesystem<'a> {
+    site: &'a Site,
+    call: &'a Call,
+    source: Source<'a>,
+    point: PathBuf,
+    until: Instant,
+}
+
+fn device_number(path: &Path) -> Option<u64> {
+    path.metadata().ok().filter(|metadata| metadata.file_type().is_block_device()).map(|metadata| metadata.rdev())
+}
+
+fn error(cause: impl ToString) -> CallResult {
+    CallResult::error(cause.to_string())
+}
+
+/// A failure that a restart on the same node would not cure.
+fn hard(reason: impl Into<String>) -> CallResult {
+    CallResult::aborted(ExecutionStatus::HardError, reason)
+}
+
+/// The path as the mount table has it. A failed file system may not answer for its own root.
+fn resolve(point: &Path) -> PathBuf {
+    let through_parent = || Some(point.parent()?.canonicalize().ok()?.join(point.file_name()?));
+    point.canonicalize().ok().or_else(through_parent).unwrap_or_else(|| point.into())
+}
+
+impl Filesystems {
+    pub fn new(on_change: OnChange) -> Filesystems {
+        Filesystems { mounted: Arc::default(), on_change, watcher: Once::new() }
+    }
+
+    pub fn call(&self, site: &Site, call: &Call) -> Outcome {
+        let source = match (call.resource.parameter("volume"), call.resource.parameter("device")) {
+            (Some(volume), None) => Source::Volume(volume),
+            (None, Some(device)) => Source::Device(device),
+            _ => return Err(misconfigured("give one of the parameters `volume` and `device`")),
+        };
+        let point = resolve(Path::new(required(call, "directory")?));
+        if !point.is_absolute() || point.parent().is_none() {
+            return Err(misconfigured("`directory` must be an absolute path other than /"));
+        } else if !rustix::process::geteuid().is_root() {
+            let refusal =
+                CallResult::failure(ReturnCode::INSUFFICIENT_PRIVILEGE, "only root can mount; run the agent as root");
+            return if call.task == Task::Start { Err(refusal) } else { Err(misconfigured("not root")) };
+        }
+        let filesystem = Filesystem { site, call, source, point, until: command::deadline(duration(call.timeout)) };
+        if call.task == Task::Stop {
+            lock(&self.mounted).remove(&call.resource.name);
+            return filesystem.stop();
+        }
+        let result = if call.task == Task::Start { filesystem.start()? } else { filesystem.monitor()? };
+        if result.is(ReturnCode::OK) && lock(&self.mounted).insert(call.resource.name.clone()) {
+            self.watch(&call.resource.name, filesystem.mapping().ok().flatten());
+        }
+        Ok(result)
+    }
+
+    /// Without these threads the monitor still finds a failure, only later.
+    fn watch(&self, name: &str, mapping: Option<Mapping>) {
+        let (mounted, on_change) = (self.mounted.clone(), self.on_change.clone());
+        let watch = move || mounts::watch(|| lock(&mounted).iter().for_each(|name| on_change(name)));
+        self.watcher.call_once(|| _ = std::thread::Builder::new().name("mounts".into()).spawn(watch));
+        if let Some(Ok(daemon)) = mapping.as_ref().and_then(daemon_of).map(|pid| pidfd_open(pid, PidfdFlags::empty())) {
+            let (name, on_change) = (name.to_owned(), self.on_change.clone());
+            let watch = move || wait_readable(daemon, Duration::MAX).then(|| on_change(&name));
+            let _ = std::thread::Builder::new().name("mapping".into()).spawn(watch);
+        }
+    }
+}
+
+fn daemon_of(mapping: &Mapping) -> Option<Pid> {
+    Pid::from_raw(mapping.pid?.try_into().ok()?)
+}
+
+impl Filesystem<'_> {
+    fn mapping(&self) -> Result<Option<Mapping>, CallResult> {
+        let Source::Volume(volume) = self.source else { return Ok(None) };
+        let all = blockdev::list(&self.site.map_dir).map_err(error)?;
+        Ok(all.into_iter().find(|mapping| mapping.cluster == self.site.cluster && mapping.volume == volume))
+    }
+
+    /// Returns `None` if the device does not exist.
+    fn device(&self) -> Result<Option<PathBuf>, CallResult> {
+        let Source::Device(device) = self.source else { return Ok(self.mapping()?.and_then(|mapping| mapping.device)) };
+        let by_option = |option, tag| Some(format!("{tag}={}", device.strip_prefix(option)?.trim()));
+        let path = match by_option("-L", "LABEL").or(by_option("-U", "UUID")).unwrap_or(device.into()) {
+            path if path.starts_with('/') => Some(path),
+            tag => command::check(self.site.command("findfs").arg(tag), self.until).ok(),
+        };
+        Ok(path.map(|path| PathBuf::from(path.trim_end_matches('\n'))).filter(|path| device_number(path).is_some()))
+    }
+
+    /// Another file system on the directory is never taken for this one, and so never unmounted.
+    fn mount(&self) -> Result<Option<Mount>, CallResult> {
+        let number = self.device()?.and_then(|device| device_number(&device));
+        let has_vanished = number.is_none() && self.call.is_held && matches!(self.source, Source::Device(_));
+        let is_own = |mount: &Mount| {
+            device_number(&mount.source) == number
+                && (number.is_some() || has_vanished && mount.source.starts_with("/dev"))
+        };
+        Ok(mounts::at(&self.point).map_err(error)?.into_iter().rfind(is_own))
+    }
+
+    fn monitor(&self) -> Outcome {
+        let Some(mount) = self.mount()? else { return Ok(CallResult::NOT_RUNNING) };
+        let wants_read_only =
+            self.call.resource.parameter("options").is_some_and(|all| all.split(',').any(|o| o == "ro"));
+        if self.mapping()?.is_some_and(|mapping| mapping.state != State::Running) {
+            return Err(error("the process that maps the volume has exited"));
+        } else if mount.is_read_only && !wants_read_only {
+            return Err(error("the file system has become read-only"));
+        }
+        let mut read = self.site.command("dd");
+        read.arg(format!("if={}", mount.source.display())).args([
+            "of=/dev/null",
+            "iflag=direct",
+            "bs=4096",
+            "count=1",
+            "status=none",
+        ]);
+        match command::check(&mut read, self.until) {
+            Err(_) if time_until(self.until).is_zero() && self.is_cluster_blocked() => Ok(CallResult::OK),
+            Err(reason) => Err(hard(format!("cannot read from the storage: {reason}"))),
+            Ok(_) => Ok(CallResult::OK),
+        }
+    }
+
+    /// Whether I/O waits on all hosts, so that the file system is better left where it is.
+    fn is_cluster_blocked(&self) -> bool {
+        let snapshot = || Monitor::open(&self.site.at, Duration::ZERO)?.poll();
+        matches!(self.source, Source::Volume(_)) && snapshot().is_ok_and(|s| s.report.current && s.report.blocked > 0)
+    }
+
+    fn start(&self) -> Outcome {
+        if self.mount()?.is_some() {
+            return self.monitor();
+        } else if !mounts::at(&self.point).map_err(error)?.is_empty() {
+            return Err(hard(format!("another file system is mounted on {}", self.point.display())));
+        }
+        if let Source::Volume(volume) = self.source {
+            // A device that is left over may have cached data, and writes that must never arrive.
+            self.unmap(false)?;
+            command::check(self.site.pstorage().args(["map", "--", volume]), self.until).map_err(error)?;
+        }
+        let device = self.device()?.ok_or_else(|| hard("the device does not exist"))?;
+        self.format_if_blank(&device)?;
+        std::fs::create_dir_all(&self.point)
+            .map_err(|e| hard(format!("cannot create {}: {e}", self.point.display())))?;
+        let mut mount = self.site.command("mount");
+        for (option, name) in [("-t", "fstype"), ("-o", "options")] {
+            mount.args(self.call.resource.parameter(name).into_iter().flat_map(|value| [option, value]));
+        }
+        command::check(mount.arg(device).arg(&self.point), self.until).map_err(error)?;
+        Ok(CallResult::OK)
+    }
+
+    fn format_if_blank(&self, device: &Path) -> Result<(), CallResult> {
+        let (Source::Volume(_), Some(kind)) = (&self.source, self.call.resource.parameter("format")) else {
+            return Ok(());
+        };
+        let code = |command: &mut std::process::Command| {
+            command::run(command, "", time_until(self.until)).ok().and_then(|output| output.code())
+        };
+        let is_zero =
+            code(self.site.command("cmp").args(["-s", "-n", BLANK_BYTES, "/dev/zero"]).arg(device)) == Some(0);
+        // Some signatures are at the end of a device. Exit code 2 means that there is none.
+        if is_zero && code(self.site.command("blkid").arg("-p").arg(device)) == Some(2) {
+            let mut mkfs = self.site.command(format!("mkfs.{kind}"));
+            mkfs.args(kind.starts_with("ext").then_some(["-q", "-b", "4096"]).into_iter().flatten());
+            command::check(mkfs.arg(device), self.until).map_err(error)?;
+        }
+        Ok(())
+    }
+
+    fn stop(&self) -> Outcome {
+        let (is_mounted, mapping) = (self.mount()?.is_some(), self.mapping()?);
+        let is_served = mapping.as_ref().is_none_or(|mapping| mapping.state == State::Running);
+        if !is_mounted {
+            return if self.call.is_held { self.unmap(false).map(|()| CallResult::OK) } else { Ok(CallResult::OK) };
+        }
+        // The rest of the time is for cutting the volume off.
+        let patience = if mapping.is_some() { time_until(self.until) / 2 } else { time_until(self.until) };
+        let reason = match is_served.then(|| self.unmount(command::deadline(patience))) {
+            Some(Ok(())) => return self.unmap(false).or_else(|_| self.unmap(true)).map(|()| CallResult::OK),
+            Some(Err(reason)) if mapping.is_none() => return Err(error(reason)),
+            Some(Err(reason)) => reason,
+            None => "the process that maps the volume has exited".into(),
+        };
+        tracing::warn!("detaching the volume of {} as in a power cut: {reason}", self.call.resource.name);
+        self.unmap(true)?;
+        if !mounts::at(&self.point).map_err(error)?.is_empty() {
+            mounts::signal_users(&self.point, Signal::KILL);
+            command::check(self.site.command("umount").arg("-l").arg(&self.point), self.until).map_err(error)?;
+        }
+        Ok(CallResult::OK)
+    }
+
+    fn unmount(&self, until: Instant) -> Result<(), String> {
+        let (kill_at, mut has_warned) = (command::deadline(USER_GRACE), false);
+        loop {
+            let result = command::check(self.site.command("umount").arg(&self.point), until);
+            if time_until(until).is_zero() || self.mount().is_ok_and(|mount| mount.is_none()) {
+                return result.map(drop);
+            } else if time_until(kill_at).is_zero() {
+                mounts::signal_users(&self.point, Signal::KILL);
+            } else if !std::mem::replace(&mut has_warned, true) {
+                mounts::signal_users(&self.point, Signal::TERM);
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    /// Afterwards this host cannot write to the volume. Without `force`, a device that works and is in use is refused.
+    fn unmap(&self, force: bool) -> Result<(), CallResult> {
+        let Some(mapping) = self.mapping()? else { return Ok(()) };
+        let force = force || mapping.state != State::Running;
+        // A daemon would wait for the cluster, which may be out of reach.
+        daemon_of(&mapping).filter(|_| force).into_iter().for_each(|pid| _ = kill_process(pid, Signal::KILL));
+        let target = Target::Volume { cluster: mapping.cluster, volume: mapping.volume };
+        match blockdev::unmap(&self.site.map_dir, &target, force, time_until(self.until) / 2) {
+            Ok(_) | Err(blockdev::Error::NotMapped(_)) => Ok(()),
+            Err(blockdev::Error::Timeout { .. }) if !force => self.unmap(true),
+            Err(e) => Err(error(e)),
+        }
+    }
+}

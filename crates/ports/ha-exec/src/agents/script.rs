@@ -1,0 +1,148 @@
+//! Agents that are programs of their own: OCF agents, LSB init scripts and systemd units.
+
+use super::{Outcome, duration};
+use crate::Site;
+use crate::command::{self, Output};
+use ha::work::{Call, CallResult};
+use ha_policy::model::{ExecutionStatus, Millis, ReturnCode, Task};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const OCF_ROOT: &str = "/usr/lib/ocf";
+const EXIT_REASON_PREFIX: &str = "ocf-exit-reason:";
+/// The feature set of Pacemaker 2.1.5, by which agents decide which conventions to use.
+const FEATURE_SET: &str = "3.16.1";
+/// The agents of the provider `external` that are used unless a file of the same name is installed.
+const SHIPPED: [(&str, &str); 2] =
+    [("PVFS2", include_str!("../../scripts/PVFS2")), ("PVFS2-notify", include_str!("../../scripts/PVFS2-notify"))];
+
+/// Sets variables whose names come from the configuration.
+pub fn set_variables<'a>(
+    command: &mut Command,
+    prefix: &str,
+    pairs: impl IntoIterator<Item = (&'a String, &'a String)>,
+) {
+    command.envs(
+        pairs
+            .into_iter()
+            .filter(|(name, _)| !name.contains('='))
+            .map(|(name, value)| (format!("{prefix}{name}"), value)),
+    );
+}
+
+/// Runs a script that is part of this program, unless `path` exists.
+pub fn installed_or(site: &Site, path: &Path, script: Option<&str>) -> Command {
+    let Some(script) = script.filter(|_| !path.exists()) else { return site.command(path) };
+    let mut command = site.command("/bin/sh");
+    command.arg("-c").arg(script).arg(path.file_name().unwrap_or_default());
+    command
+}
+
+/// Returns the output of an agent that has exited by itself.
+pub fn run(command: &mut Command, input: &str, timeout: Millis) -> Result<(i32, Output), CallResult> {
+    let program = command.get_program().display().to_string();
+    let output = command::run(command, input, duration(timeout)).map_err(|e| match e.kind() {
+        ErrorKind::NotFound => {
+            CallResult::aborted(ExecutionStatus::NotInstalled, format!("`{program}` is not installed"))
+        }
+        ErrorKind::PermissionDenied => {
+            CallResult::aborted(ExecutionStatus::NotInstalled, format!("`{program}` is not executable"))
+        }
+        _ => CallResult::aborted(ExecutionStatus::Error, format!("cannot run `{program}`: {e}")),
+    })?;
+    match (output.status, output.code()) {
+        (None, _) => Err(CallResult::aborted(ExecutionStatus::Timeout, format!("the agent timed out after {timeout}"))),
+        (Some(status), None) => {
+            Err(CallResult::aborted(ExecutionStatus::Error, format!("the agent {}", command::describe_exit(status))))
+        }
+        (_, Some(code)) => Ok((code, output)),
+    }
+}
+
+pub fn ocf(site: &Site, call: &Call) -> Outcome {
+    let (resource, agent) = (&call.resource, &call.resource.agent);
+    let root = std::env::var_os("OCF_ROOT").map_or(OCF_ROOT.into(), PathBuf::from);
+    let provider = agent.provider.as_deref().unwrap_or("heartbeat");
+    let shipped = SHIPPED.iter().find(|(kind, _)| provider == "external" && *kind == agent.kind);
+    let path = root.join("resource.d").join(provider).join(&agent.kind);
+    let mut command = installed_or(site, &path, shipped.map(|(_, script)| *script));
+    let mut meta: BTreeMap<String, String> =
+        resource.meta.iter().map(|(name, value)| (name.replace('-', "_"), value.clone())).collect();
+    let own = [
+        ("name", call.task.to_string()),
+        ("timeout", call.timeout.0.to_string()),
+        ("interval", call.interval.0.to_string()),
+        ("on_node", site.node.clone()),
+    ];
+    meta.extend(own.map(|(name, value)| (name.into(), value)));
+    set_variables(&mut command, "OCF_RESKEY_", &resource.parameters);
+    set_variables(&mut command, "OCF_RESKEY_CRM_meta_", &meta);
+    command.envs(resource.parameter("OCF_CHECK_LEVEL").map(|level| ("OCF_CHECK_LEVEL", level)));
+    command.envs([
+        ("OCF_RA_VERSION_MAJOR", "1"),
+        ("OCF_RA_VERSION_MINOR", "1"),
+        ("OCF_RESOURCE_INSTANCE", &resource.name),
+        ("OCF_RESOURCE_PROVIDER", provider),
+        ("OCF_RESOURCE_TYPE", &agent.kind),
+        ("OCF_RESKEY_crm_feature_set", FEATURE_SET),
+        ("OCF_EXIT_REASON_PREFIX", EXIT_REASON_PREFIX),
+    ]);
+    command.env("OCF_ROOT", root).env("HA_RSCTMP", site.dir.join("tmp")).env("HA_SBIN_DIR", site.dir.join("bin"));
+    let (code, output) = run(command.arg(call.task.as_str()), "", call.timeout)?;
+    let stated = output.stderr.lines().rev().find_map(|line| line.strip_prefix(EXIT_REASON_PREFIX));
+    let result = CallResult::of(ReturnCode(code));
+    let logged = output.last_error().filter(|_| code != 0).map(|line| format!("{}: {line}", result.describe()));
+    Ok(CallResult { reason: stated.map(String::from).or(logged), ..result })
+}
+
+fn init_script(call: &Call) -> PathBuf {
+    Path::new("/etc/init.d").join(&call.resource.agent.kind)
+}
+
+pub fn lsb(site: &Site, call: &Call) -> Outcome {
+    let action = match call.task {
+        Task::Start | Task::Stop => call.task.as_str(),
+        Task::Monitor => "status",
+        _ => return Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
+    };
+    let (code, output) = run(site.command(init_script(call)).arg(action), "", call.timeout)?;
+    Ok(match (&call.task, code) {
+        (_, 0) | (Task::Stop, 7) => CallResult::OK,
+        // Dead with a pid file, dead with a lock file, and stopped.
+        (Task::Monitor, 1..=3) => CallResult::NOT_RUNNING,
+        (Task::Start | Task::Stop, 2..=7) => CallResult::failure(ReturnCode(code), output.describe()),
+        _ => CallResult::error(output.describe()),
+    })
+}
+
+pub fn systemd(site: &Site, call: &Call) -> Outcome {
+    let (unit, until) = (&call.resource.agent.kind, command::deadline(duration(call.timeout)));
+    let systemctl = |args: &[&str]| {
+        let left = Millis(command::time_until(until).as_millis() as u64);
+        let (code, output) = run(site.command("systemctl").args(args).arg("--").arg(unit), "", left)?;
+        if code == 0 { Ok(output.stdout) } else { Err(CallResult::error(output.describe())) }
+    };
+    let state = || {
+        let shown = systemctl(&["show", "--property=LoadState,ActiveState"])?;
+        let value = |name| shown.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+        Ok(match (value("LoadState="), value("ActiveState=")) {
+            (_, "active" | "reloading" | "refreshing" | "activating" | "deactivating") => CallResult::OK,
+            ("not-found", _) => CallResult::failure(ReturnCode::NOT_INSTALLED, format!("there is no unit `{unit}`")),
+            (_, state) => CallResult::failure(ReturnCode::NOT_RUNNING, format!("the unit is {state}")),
+        })
+    };
+    match call.task {
+        Task::Monitor => state(),
+        Task::Start => systemctl(&["start"]).and_then(|_| state()),
+        Task::Stop if state()?.code == ReturnCode::NOT_INSTALLED => Ok(CallResult::OK),
+        Task::Stop => systemctl(&["stop"]).map(|_| CallResult::OK),
+        _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
+    }
+}
+
+/// Whichever the host has.
+pub fn service(site: &Site, call: &Call) -> Outcome {
+    if Path::new("/run/systemd/system").exists() { systemd(site, call) } else { lsb(site, call) }
+}

@@ -1,0 +1,18 @@
+//! The I/O of the HA manager. See `docs/internals/protocols/ha.md`.
+//!
+//! A [`guard`] process runs a [`worker`] process, which drives an [`ha::Manager`] and calls the agents. The worker writes what
+//! it may have started to a ledger. When it exits or the node's lease lapses, the guard stops all of that, and starts a
+//! new worker. A [`keeper`] process stands between the worker and each command of the built-in process agent.
+#![deny(unsafe_code)]
+
+mod agents;
+mod command;
+pub mod guard;
+pub mod keeper;
+mod ledger;
+mod site;
+mod teardown;
+mod watchdog;
+pub mod worker;
+
+pub use site::Site;

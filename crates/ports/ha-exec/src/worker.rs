@@ -1,0 +1,241 @@
+//! The process that drives the manager for one enrolment. It never cleans up after a fault: it exits, and its guard does.
+
+use crate::Site;
+use crate::agents::Agents;
+use crate::ledger::Ledger;
+use agentd::signals::{self, Caught};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use connect::agent::{Event, Lease, Session};
+use connect::leader::Leader;
+use connect::probe::{ClusterInfo, ProbeIdentity};
+use connect::{find, keys};
+use ha::work::{CallId, CallResult};
+use ha::{End, HaRules, Manager, ManagerConfig, Work};
+use host::clock;
+use host::node::Effects;
+use net::{Loop, LoopConfig, Stop};
+use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
+use std::collections::BTreeMap;
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use types::{Incarnation, Nanos, NodeId};
+use wire::hello::Hello;
+
+pub(crate) const LOCK: &str = "worker.lock";
+/// The size of a lease on the pipe to the guard. A write of this size is atomic.
+pub(crate) const LEASE_RECORD: usize = 16;
+const TURN_LIMIT: Duration = Duration::from_millis(250);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// Alerts beyond this many running ones are dropped.
+const CONCURRENT_ALERTS: usize = 64;
+/// The limits on the transient attributes of a node.
+const ATTRIBUTES_MAX: usize = 256;
+const ATTRIBUTE_BYTES: usize = 1024;
+
+fn encode_lease(lease: Lease) -> [u8; LEASE_RECORD] {
+    (u128::from(lease.stop_at.0) << 64 | u128::from(lease.expires.0)).to_ne_bytes()
+}
+
+pub(crate) fn decode_lease(record: [u8; LEASE_RECORD]) -> Lease {
+    let both = u128::from_ne_bytes(record);
+    Lease { stop_at: Nanos((both >> 64) as u64), expires: Nanos(both as u64) }
+}
+
+/// What the agents' threads have to tell.
+enum Notice {
+    Finished(CallId, CallResult),
+    Changed(String),
+}
+
+#[derive(Clone)]
+struct Inbox {
+    sender: Sender<Notice>,
+    waker: Stop,
+}
+
+impl Inbox {
+    fn send(&self, notice: Notice) {
+        // The receiver lives as long as the process does useful work.
+        let _ = self.sender.send(notice);
+        self.waker.wake();
+    }
+}
+
+/// Runs as a child of the process `guard`, to which standard output leads.
+pub fn run(site: &Site, guard: i32) -> Result<()> {
+    let signals = Caught::install(&[signals::INTERRUPTING, signals::TERMINATING].concat())?;
+    Caught::install(signals::STOPPING).context("failed to install signal handlers")?;
+    let lock = site.lock_file(LOCK)?;
+    lock.lock()?;
+    let guard = Pid::from_raw(guard.max(0)).context("invalid process id")?;
+    let has_guard = || getppid() == Some(guard);
+    let incarnation = keys::client_id(&site.cluster)?;
+    let Some((found, session)) = connect(site, incarnation, || signals.take() || !has_guard()) else { return Ok(()) };
+    let result = serve(site, incarnation, &found, session, guard, &signals);
+    if has_guard() {
+        return result;
+    }
+    // This also ends the threads, and with them the agents that are running.
+    Err(site.manager("--clean-up").exec()).context("the guard has exited, and its resources could not be stopped")
+}
+
+/// Waits for the cluster, and for the node to be a member. Returns `None` if it is cancelled first.
+fn connect(site: &Site, incarnation: Incarnation, is_cancelled: impl Fn() -> bool) -> Option<(ClusterInfo, Session)> {
+    let (mut last_error, mut leader) = (String::new(), None);
+    while !is_cancelled() {
+        let mut attempt = || {
+            connect::leader::require_server_key(&site.cluster)?;
+            let leader = match &mut leader {
+                Some(leader) => leader,
+                none => none.insert(Leader::open(&site.at)?),
+            };
+            // A lease would arm the watchdog.
+            ensure!(leader.has_ha_configuration()?, "the cluster has no HA configuration");
+            // Discovery may take longer than a lease lasts, so the session that counts is opened after it.
+            Session::open_at(&site.at, TURN_LIMIT)?;
+            let found = find::find(&site.at, ProbeIdentity::with_key(incarnation), Duration::ZERO)?;
+            anyhow::Ok((found, Session::open_at(&site.at, TURN_LIMIT)?))
+        };
+        match attempt() {
+            Ok(connected) => return Some(connected),
+            Err(e) if format!("{e:#}") != last_error => {
+                last_error = format!("{e:#}");
+                tracing::warn!("waiting: {last_error}");
+            }
+            Err(_) => {}
+        }
+        std::thread::sleep(CONNECT_INTERVAL);
+    }
+    None
+}
+
+fn open_loop(site: &Site, incarnation: Incarnation, found: &ClusterInfo, session: &Session) -> Result<Loop<Manager>> {
+    let (host, node, mds) = (session.owner().host, site.node.clone(), found.mds.iter().map(|(id, _)| *id).collect());
+    let manager = ManagerConfig { incarnation, host, node, mds, parse: site.parse, rules: HaRules::ALL };
+    let mut config =
+        LoopConfig::new(Hello::new(found.cluster, &site.cluster, NodeId::Client(incarnation), incarnation));
+    config.trust = keys::keeper(&site.cluster)?;
+    config.addresses = found.mds.iter().map(|(id, address)| (NodeId::Mds(*id), address.to_string())).collect();
+    let mut event_loop = Loop::new(Manager::new(manager, clock::wall_base()), config)?;
+    event_loop.learn_addresses(&found.address_book);
+    event_loop.redial_stalled_connections();
+    event_loop.watch(session.as_fd())?;
+    Ok(event_loop)
+}
+
+fn serve(
+    site: &Site,
+    incarnation: Incarnation,
+    found: &ClusterInfo,
+    mut session: Session,
+    guard: Pid,
+    signals: &Caught,
+) -> Result<()> {
+    let mut event_loop = open_loop(site, incarnation, found, &session)?;
+    let guard_exit = pidfd_open(guard, PidfdFlags::empty())?;
+    event_loop.watch(guard_exit.as_fd())?;
+    let (sender, notices) = channel();
+    let inbox = Inbox { sender, waker: event_loop.stop_handle() };
+    let changes = inbox.clone();
+    let agents = Agents::new(site.clone(), Arc::new(move |name: &str| changes.send(Notice::Changed(name.into()))));
+    let runner = Runner { agents: Arc::new(agents), ledger: Ledger::open(site)?, inbox, alerts: Arc::default() };
+    let (mut relayed, mut attributes_due) = (None, Nanos::ZERO);
+    while getppid() == Some(guard) {
+        let (now, manager) = (clock::now(), event_loop.node_mut());
+        let mut must_stop = signals.take();
+        while let Some(event) = session.next_event(Some(Duration::ZERO))? {
+            match event {
+                Event::Suspended => return Err(connect::agent::Error::Suspended.into()),
+                Event::Stopping => must_stop = true,
+                Event::Resumed | Event::Notice(_) => {}
+            }
+        }
+        if must_stop {
+            manager.stop(now);
+        }
+        // The guard must know a lease before anything starts under it.
+        let lease = session.lease();
+        if relayed.replace(lease) != Some(lease) {
+            rustix::io::write(std::io::stdout(), &encode_lease(lease)).context("the guard has exited")?;
+            manager.set_lease(lease.stop_at);
+        }
+        runner.agents.follow_lease(lease);
+        let notices: Vec<Notice> = notices.try_iter().collect();
+        // What an agent has set must be reported no later than its result.
+        if !notices.is_empty() || now >= attributes_due {
+            manager.set_attributes(read_attributes(site));
+            attributes_due = now + Nanos::from_millis(500);
+        }
+        for notice in notices {
+            match notice {
+                Notice::Finished(call, result) => manager.finish(now, call, result),
+                Notice::Changed(resource) => manager.check(&resource),
+            }
+        }
+        event_loop.apply(Effects::default());
+        event_loop.settle()?;
+        event_loop.node_mut().take_work().into_iter().try_for_each(|work| runner.begin(work, lease))?;
+        match event_loop.node().end() {
+            Some(End::Left) => return Ok(()),
+            Some(end) => return Err(end.into()),
+            None => event_loop.turn(Some(session.poll_timeout().min(TURN_LIMIT)))?,
+        }
+    }
+    bail!("the guard has exited")
+}
+
+/// Each attribute is a file, which `crm_attribute` writes.
+fn read_attributes(site: &Site) -> BTreeMap<String, String> {
+    let files = std::fs::read_dir(site.dir.join(connect::node::HA_ATTRIBUTES)).into_iter().flatten().flatten();
+    let read = |file: std::fs::DirEntry| {
+        let name = file.file_name().into_string().ok().filter(|name| !name.starts_with('.'))?;
+        Some((name, std::fs::read_to_string(file.path()).ok().filter(|value| value.len() <= ATTRIBUTE_BYTES)?))
+    };
+    files.filter_map(read).take(ATTRIBUTES_MAX).collect()
+}
+
+struct Runner {
+    agents: Arc<Agents>,
+    ledger: Ledger,
+    inbox: Inbox,
+    /// The number of running alerts.
+    alerts: Arc<AtomicUsize>,
+}
+
+impl Runner {
+    fn begin(&self, work: Work, lease: Lease) -> Result<()> {
+        let (agents, inbox, alerts) = (self.agents.clone(), self.inbox.clone(), self.alerts.clone());
+        let task: Box<dyn FnOnce() + Send> = match work {
+            Work::Hold { resource, has_run } => {
+                return self.ledger.hold(resource, has_run).context("failed to write the ledger");
+            }
+            Work::Release(name) => return self.ledger.release(&name).context("failed to write the ledger"),
+            _ if clock::now() >= lease.stop_at => return Err(connect::agent::Error::Suspended.into()),
+            Work::Call(id, call) => Box::new(move || inbox.send(Notice::Finished(id, agents.call(&call)))),
+            Work::Fence(id, fence) => Box::new(move || inbox.send(Notice::Finished(id, agents.fence(&fence)))),
+            Work::Alert(alert) if alerts.load(Ordering::Relaxed) >= CONCURRENT_ALERTS => {
+                tracing::warn!(
+                    "not calling the alert agent `{}`, because {CONCURRENT_ALERTS} calls are running",
+                    alert.path
+                );
+                return Ok(());
+            }
+            Work::Alert(alert) => {
+                alerts.fetch_add(1, Ordering::Relaxed);
+                Box::new(move || {
+                    agents.alert(&alert);
+                    alerts.fetch_sub(1, Ordering::Relaxed);
+                })
+            }
+        };
+        std::thread::Builder::new()
+            .name("agent".into())
+            .spawn(task)
+            .map(drop)
+            .map_err(|e| anyhow!("failed to start a thread: {e}"))
+    }
+}

@@ -1,0 +1,152 @@
+//! HA services lose their hosts. Each service appends numbered lines to a journal on its volume, and acknowledges them in
+//! a file outside the cluster. No acknowledged line may be lost, and no instance may write after its successor has.
+
+pub mod failover;
+pub mod pvfs2;
+
+use super::{Fixture, POLL_INTERVAL, TIMEOUT};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use testkit::process::wait_until;
+
+/// The arguments are the mount point and the file of acknowledgements.
+const WRITER: &str = r#"#!/bin/sh
+cd "$1" || exit 1
+instance="$(uname -n) $(date +%s%N)" n=1
+while echo "$instance $n" | dd of=journal oflag=append conv=notrunc,fsync status=none; do
+	echo "$instance $n" >>"$2"
+	n=$((n + 1))
+	sleep 0.1
+done
+"#;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Fault {
+    PowerCut,
+    Partition,
+    Freeze,
+    /// The process that serves the volume's block device dies.
+    StorageLoss,
+}
+
+const FAULTS: [Fault; 4] = [Fault::PowerCut, Fault::Partition, Fault::Freeze, Fault::StorageLoss];
+
+/// The host and the start time of the instance that wrote a line.
+fn instance_of(line: &str) -> &str {
+    line.rsplit_once(' ').map_or(line, |(instance, _)| instance)
+}
+
+fn ensure_sequential(what: &str, text: &str) -> Result<()> {
+    let mut instances: Vec<&str> = text.lines().map(instance_of).collect();
+    instances.dedup();
+    ensure!(BTreeSet::from_iter(&instances).len() == instances.len(), "instances overlap in {what}: {instances:?}");
+    Ok(())
+}
+
+impl Fixture {
+    fn file(&self, name: &str) -> PathBuf {
+        self.hosts.dir().join(name)
+    }
+
+    /// Adds a program to the agents' path.
+    fn install(&self, name: &str, script: &str) -> Result<()> {
+        let path = self.file("bin").join(name);
+        std::fs::create_dir_all(self.file("bin"))?;
+        std::fs::write(&path, script)?;
+        Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
+    }
+
+    /// Gives the host a `/run` of its own, and starts its agent.
+    fn start_ha_agent(&mut self, host: usize) -> Result<()> {
+        self.sh(host, "mount -t tmpfs tmpfs /run")?;
+        let (joined, bin) = (self.log(host, "agent").matches("has joined").count(), self.file("bin"));
+        let mut command = self.cluster.command(self.hosts.host(host), &["agent"])?;
+        command.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH")?));
+        Ok(self.hosts.host(host).spawn("agent", command)?.wait_for("has joined", joined, TIMEOUT)?)
+    }
+
+    fn restart_ha_host(&mut self, host: usize) -> Result<()> {
+        self.hosts.start(host)?;
+        self.cluster.start_all(&mut self.hosts, host)?;
+        self.start_ha_agent(host)
+    }
+
+    fn wait_ha(&mut self, host: usize, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+        let mut status = Value::Null;
+        let waited = wait_until(what, TIMEOUT, || {
+            std::thread::sleep(POLL_INTERVAL);
+            status = self.run(host, "ha status --json").ok().and_then(|s| s.parse().ok()).unwrap_or_default();
+            is_wanted(&status)
+        });
+        waited.with_context(|| status.to_string()).map(|_| status)
+    }
+
+    /// Waits until this many nodes are online and all resources run.
+    fn wait_all_running(&mut self, host: usize, nodes: usize) -> Result<Value> {
+        self.wait_ha(host, "all resources to run", |status| {
+            let list = |key: &str| status[key].as_array().cloned().unwrap_or_default();
+            list("nodes").iter().filter(|node| node["state"] == "online").count() == nodes
+                && list("resources")
+                    .iter()
+                    .all(|resource| resource["state"] == "running" && resource["settled"] == true)
+        })
+    }
+
+    fn acknowledged(&self, service: &str) -> String {
+        std::fs::read_to_string(self.file(&format!("{service}.acked"))).unwrap_or_default()
+    }
+
+    /// Waits for a line from an instance that is not in `before`, and returns its host.
+    fn wait_for_new_instance(&self, service: &str, before: &str) -> Result<usize> {
+        let (known, mut host) = (BTreeSet::from_iter(before.lines().map(instance_of)), None);
+        wait_until(&format!("a new instance of {service}"), TIMEOUT, || {
+            let text = self.acknowledged(service);
+            let line = text.lines().last().filter(|line| !known.contains(instance_of(line)));
+            host = line.and_then(|line| line.strip_prefix("host")?.split(' ').next()?.parse().ok());
+            host.is_some()
+        })?;
+        host.context("the instance was found")
+    }
+
+    /// Returns the time at which the fault began.
+    fn inject(&mut self, fault: Fault, host: usize, volume: &str) -> Result<Instant> {
+        let mapped: Value = self.run(host, "showmapped --json")?.parse()?;
+        let started = Instant::now();
+        match fault {
+            Fault::PowerCut => self.hosts.power_cut(host)?,
+            Fault::Partition => self.hosts.isolate(host)?,
+            Fault::Freeze => self.hosts.freeze(host)?,
+            Fault::StorageLoss => {
+                let list = mapped.as_array().or(mapped["mappings"].as_array());
+                let mapping = list.into_iter().flatten().find(|mapping| mapping["volume"] == volume);
+                let pid = mapping.and_then(|mapping| mapping["pid"].as_u64()).with_context(|| mapped.to_string())?;
+                self.sh(host, &format!("kill -9 {pid}"))?;
+            }
+        }
+        Ok(started)
+    }
+
+    /// Checks the journal of a service that runs on `host`, and returns the number of acknowledged lines.
+    fn check_journal(&mut self, host: usize, service: &str) -> Result<usize> {
+        let acknowledged = self.acknowledged(service);
+        let journal = self.sh(host, &format!("cat /mnt/{service}/journal"))?;
+        ensure_sequential(&format!("the journal of {service}"), &journal)?;
+        let stored = BTreeSet::from_iter(journal.lines());
+        let lost: Vec<&str> = acknowledged.lines().filter(|line| !stored.contains(line)).collect();
+        ensure!(lost.is_empty(), "{service} has lost acknowledged writes: {lost:?}");
+        Ok(acknowledged.lines().count())
+    }
+}
+
+fn describe_outages(outages: &[(Fault, Duration)]) -> String {
+    let describe = |fault: Fault| {
+        let mut times: Vec<f64> = outages.iter().filter(|o| o.0 == fault).map(|o| o.1.as_secs_f64()).collect();
+        times.sort_by(f64::total_cmp);
+        Some(format!("{fault:?} {:.2} s (at most {:.2} s)", times.get(times.len() / 2)?, times.last()?))
+    };
+    FAULTS.into_iter().filter_map(describe).collect::<Vec<_>>().join(", ")
+}

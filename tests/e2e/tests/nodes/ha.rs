@@ -1,0 +1,161 @@
+//! The HA commands and Pacemaker's tools, on nodes that share this machine.
+
+use crate::*;
+use anyhow::ensure;
+use std::os::unix::fs::PermissionsExt;
+use testkit::manual_cluster::NAME;
+
+const TOOLS: [&str; 7] =
+    ["cibadmin", "crm_mon", "crm_resource", "crm_standby", "crm_verify", "crm_attribute", "crmadmin"];
+
+fn node_of(c: &ManualCluster, resource: usize) -> Result<String> {
+    let is_running = |status: &Value| status["resources"][resource]["state"] == "running";
+    let status = wait_json(c, "ha status", |s| is_running(s) && s["resources"][resource]["settled"] == true)?;
+    Ok(status["resources"][resource]["node"].as_str().context("no node")?.into())
+}
+
+/// Runs a script that has Pacemaker's tools in its path.
+fn crm(c: &ManualCluster, script: &str) -> Result<String> {
+    std::fs::create_dir_all(c.path("bin"))?;
+    TOOLS.iter().for_each(|tool| _ = std::os::unix::fs::symlink(c.program(), c.path("bin").join(tool)));
+    c.sh(&format!("export PSTORAGE_NAME={NAME} PATH={}:$PATH; {script}", c.path("bin").display()))
+}
+
+#[test]
+fn a_command_is_added_restarted_moved_stopped_and_removed() -> Result<()> {
+    let mut c = cluster("ha-commands", 1, 1, LONG_BUDGET_MS)?;
+    c.refused("ha stop web", "has no HA configuration")?;
+    c.refused("ha add web --volume none:/srv -- true", "there is no volume")?;
+    let (script, pid) = (c.path("server"), c.path("pid"));
+    // A second instance would not get the lock.
+    std::fs::write(
+        &script,
+        format!("exec 9>{0}.lock; flock -n 9 || touch {0}.twice; echo $$ >{0}; exec sleep 999", pid.display()),
+    )?;
+    ensure!(c.ok(&format!("ha add web -- sh {}", script.display()))?.starts_with("web: running on "));
+    c.refused("ha add web -- true", "exists")?;
+    let first = node_of(&c, 0)?;
+    let read_pid = || std::fs::read_to_string(&pid).unwrap_or_default();
+    wait_until("the process id", TIMEOUT, || read_pid().ends_with('\n'))?;
+    let killed = read_pid();
+    c.sh(&format!("kill -9 {killed}"))?;
+    wait_until("a restart", TIMEOUT, || read_pid().ends_with('\n') && read_pid() != killed)?;
+    wait_json(&c, "ha status", |status| status["failures"][0]["resource"] == "web-process")?;
+    ensure!(c.json("ha cleanup")?["failures"] == serde_json::json!([]));
+
+    let second = c.json("ha move web")?["node"].as_str().context("no node")?.to_owned();
+    ensure!(second != first && !c.ok("ha export")?.contains("rsc_location"));
+    c.ok(&format!("ha node standby {second}"))?;
+    ensure!(node_of(&c, 0)? == first);
+    c.refused("ha move web", "cannot run on another node")?;
+    c.ok(&format!("ha node online {second}"))?;
+    ensure!(c.ok("ha what-if")?.contains("survive 2 of 2 single") && c.ok("ha explain web")?.contains("winner"));
+    ensure!(c.json("status")?["ha"]["resources"][0]["node"] == first);
+
+    ensure!(c.json("ha stop web")?["state"] == "stopped" && !is_running(&c, "pid")?);
+    c.ok("ha start web")?;
+    // An agent that stops hands its resources over.
+    let third = node_of(&c, 0)?;
+    c.stop(&third)?;
+    wait_json(&c, "ha status", |s| s["resources"][0]["state"] == "running" && s["resources"][0]["node"] != third)?;
+    c.ok("ha remove web")?;
+    ensure!(!is_running(&c, "pid")? && !c.path("pid.twice").exists());
+    ensure!(c.ok("ha history")?.contains("stop of web-process on"));
+    Ok(())
+}
+
+#[test]
+fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<()> {
+    let mut c = cluster("ha-crm", 1, 1, LONG_BUDGET_MS)?;
+    let (agents, alerts) = (c.path("ocf/resource.d/test"), c.path("alerts"));
+    std::fs::create_dir_all(&agents)?;
+    let agent = r#"state=$OCF_RESKEY_dir/$OCF_RESOURCE_INSTANCE-$OCF_RESKEY_CRM_meta_on_node
+        case $1 in
+        start | demote) echo 0 >"$state"; crm_master -v 5 ;;
+        promote) echo 8 >"$state" ;;
+        stop) rm -f "$state" ;;
+        monitor) exit "$(cat "$state" || echo 7)" ;;
+        esac"#;
+    let alert = format!("echo $CRM_alert_task $CRM_alert_rsc >>{}", alerts.display());
+    for (name, text) in [("State", agent), ("alert", &alert)] {
+        std::fs::write(agents.join(name), format!("#!/bin/sh\n{text}\n"))?;
+        std::fs::set_permissions(agents.join(name), std::fs::Permissions::from_mode(0o755))?;
+    }
+    for node in ["a", "b"] {
+        c.stop(node)?;
+        let mut agent = c.command(&format!("agent --simulated --node {node} -a {}", c.address(1)));
+        agent.env("OCF_ROOT", c.path("ocf"));
+        c.spawn_command(node, agent)?;
+    }
+    let primitive = |id: &str| {
+        format!(
+            r#"<primitive id="{id}" class="ocf" provider="test" type="State"><instance_attributes id="{id}-a">
+            <nvpair id="{id}-d" name="dir" value="{}"/></instance_attributes></primitive>"#,
+            c.path("ocf").display()
+        )
+    };
+    let cib = format!(
+        r#"<cib validate-with="pacemaker-3.9"><configuration><crm_config/><nodes/><resources>
+        <group id="server0">{}</group>
+        <clone id="dbs"><meta_attributes id="m"><nvpair id="p" name="promotable" value="true"/></meta_attributes>{}</clone>
+        </resources><constraints/><alerts><alert id="log" path="{}/alert"/></alerts></configuration></cib>"#,
+        primitive("daemon"),
+        primitive("db"),
+        agents.display()
+    );
+    let file = c.path("cib.xml").display().to_string();
+    std::fs::write(&file, cib)?;
+    c.ok(&format!("ha import {file}"))?;
+    c.refused(&format!("ha import {file}"), "--replace")?;
+    wait_json(&c, "ha status", |status| status["resources"][1].to_string().contains("\"Promoted\""))?;
+    wait_until("an alert", TIMEOUT, || std::fs::read_to_string(&alerts).is_ok_and(|text| text.contains("promote db")))?;
+
+    let node = node_of(&c, 0)?;
+    let expect = |script: &str, text: &str| {
+        let output = crm(&c, script)?;
+        ensure!(output.contains(text), "`{script}` printed {output}");
+        Ok(())
+    };
+    expect("crm_verify -L; crm_mon -r -1", &format!("daemon (ocf:test:State): Started {node}"))?;
+    expect("crm_mon --output-as=xml", r#"<resource id="daemon" resource_agent="ocf:test:State" role="Started""#)?;
+    expect("crmadmin -S $(crmadmin -qD)", "in state S_")?;
+    expect(&format!("crm_standby -N {node} -v on; crm_standby -N {node} -G"), "name=standby value=on")?;
+    ensure!(node_of(&c, 0)? != node);
+    expect("crm_resource -r server0 -p target_role -v stopped; crm_resource -r server0 -g target_role", "Stopped")?;
+    wait_json(&c, "ha status", |status| status["resources"][0]["state"] == "stopped")?;
+    expect(
+        &format!("cibadmin -Q >{file}; crm_attribute -t crm_config -n stonith-enabled -v false; crm_mon -1"),
+        "evaluation",
+    )?;
+    expect(&format!("! cibadmin --replace -x {file} 2>&1"), "older than the configuration")?;
+    expect(&format!("cibadmin --replace -f -x {file}; crm_attribute -n stonith-enabled -G || echo $?"), "105")?;
+
+    // Without a password, the right to change the configuration is the right to read a metadata server's directory.
+    let token = c.path("mds1/backup.token");
+    std::fs::rename(&token, c.path("token"))?;
+    c.refused("ha start server0", "permission denied")?;
+    std::fs::write(&token, "0123456789abcdef0123456789abcdef\n")?;
+    c.refused("ha start server0", "permission denied")?;
+    ensure!(c.json("ha status")?["resources"][0]["state"] == "stopped");
+    Ok(())
+}
+
+#[test]
+fn a_service_with_an_address_and_a_volume_survives_its_host() -> Result<()> {
+    let has_devices = ["/dev/loop-control", "/dev/fuse"].iter().all(|device| std::fs::File::open(device).is_ok());
+    if !has_devices || !std::process::Command::new("unshare").args(["-nmpf", "true"]).status()?.success() {
+        eprintln!("skipped: hosts need root, namespaces and loop devices");
+        return Ok(());
+    }
+    // The test takes the program that is beside its own.
+    fixture::program();
+    let mut test = std::process::Command::new(env!("CARGO_BIN_EXE_e2e"));
+    let output = test.args(["ha-failover", "--rounds", "1"]).env_remove("CARGO").output()?;
+    ensure!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
