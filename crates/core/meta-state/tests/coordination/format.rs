@@ -1,4 +1,4 @@
-//! Pins the commands and rows of feature level 3, which every later release must read. `PSTORAGE_WRITE_GOLDEN=1` writes the
+//! Pins the commands and rows of feature levels 3 and 4, which every later release must read. `PSTORAGE_WRITE_GOLDEN=1` writes the
 //! files.
 
 use crate::*;
@@ -69,4 +69,54 @@ fn a_restore_ends_every_epoch_and_invalidates_every_value() {
     assert!(c.world.state.coordination().nodes.get(A.host).unwrap().epoch > Epoch(1 << 20));
     c.call(A, Op::Lock(LockOp::OpenSpace { name: "s".into(), value_len: None })).unwrap();
     assert_eq!(c.value(), Value { bytes: "value".into(), sequence: 1, is_invalid: true });
+}
+
+#[test]
+fn level_4_format_is_stable_and_only_current_changes_apply() {
+    use meta_state::coordination::HaCommand;
+    use wire::ha::{self, Change, Edit, Revision};
+    let mut c = Cluster::new();
+    c.world.apply(Command::FeatureLevel { level: 4 });
+    let edit =
+        |parent| HaCommand::Edit(Edit { parent, id: 7, xml: "<cib/>".into(), requests: vec![1], summary: "s".into() });
+    let by = |manager, change| HaCommand::Change { manager: Incarnation(manager), change };
+    let enrol = |host| Change::Enrol { host: HostId(host), replaces: Revision(0) };
+    let plan = |parent, basis| Change::Plan { parent: Revision(parent), basis: Revision(basis), data: vec![2] };
+    let events = vec![
+        ha::Event::Operation { resource: "r".into(), operation: "start".into(), code: 1, expected: 0, failure: None },
+        ha::Event::Fence { target: "n1".into(), operation: "off".into(), failure: Some("f".into()) },
+    ];
+    let report =
+        |number| Change::Report { host: HostId(2), number, data: vec![3], events: events.clone(), is_last: false };
+    let mut commands = Vec::new();
+    for (command, applies) in [
+        (edit(Revision(0)), true),
+        (edit(Revision(0)), false),
+        (by(1, enrol(1)), true),
+        (by(2, enrol(2)), true),
+        (by(3, enrol(2)), false),
+        (by(2, plan(0, 3)), false),
+        (by(1, plan(0, 2)), false),
+        (by(1, plan(0, 3)), true),
+        (by(1, plan(0, 3)), false),
+        (by(3, report(1)), false),
+        (by(2, report(1)), true),
+        (by(2, report(1)), false),
+    ] {
+        let (before, command) = (c.world.state.coordination().ha.revision(), Command::Ha { command, time: 1 });
+        c.world.apply(command.clone());
+        assert_eq!(c.world.state.coordination().ha.revision() > before, applies, "{command:?}");
+        commands.push(command);
+    }
+    c.change(A.host, NodeChange::Fail);
+    let (commands, snapshot) = (Command::Batch(commands).encode(), c.world.state.snapshot());
+    assert!(golden("commands-ha.bin", &commands) == commands, "the encoding of a command changed");
+    assert!(golden("ha.snapshot", &snapshot) == snapshot, "the same commands give another state");
+    assert_eq!(State::load(&snapshot).unwrap().coordination(), c.world.state.coordination());
+
+    // A restored store may be out of date, so no node may go on running resources.
+    let request = RestoreRequest { mds: types::MdsId(1), addr: "127.0.0.1:1", term: types::Term(2), time: 1 };
+    c.world.state.begin_restore(&request);
+    let nodes = c.world.state.coordination().ha_update(Revision(0)).nodes;
+    assert_eq!(Vec::from_iter(nodes.iter().map(|node| node.state)), [ha::NodeState::Lost; 2]);
 }

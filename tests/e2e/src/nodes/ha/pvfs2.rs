@@ -5,6 +5,7 @@
 use super::{FAULTS, Fault, WRITER, describe_outages, ensure_sequential};
 use crate::nodes::{Fixture, TIMEOUT, cluster_name};
 use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::hosts::{Cluster, HostOptions, Hosts};
@@ -200,9 +201,10 @@ pub fn run(a: &Arguments) -> Result<String> {
         test.await_recovery(group, &before).with_context(|| format!("after {fault:?} on host{lost}"))?;
         outages.push((fault, started.elapsed()));
         ensure!(fault == Fault::StorageLoss || test.fences > fences, "{group} was recovered without a power fence");
-        let is_spare_used =
-            GROUPS.iter().filter(|other| test.host_of(other).ok() == test.host_of(group).ok()).count() == 1;
-        ensure!(is_spare_used, "{group} shares its host although one is free");
+        let host = test.host_of(group)?;
+        let is_alone = GROUPS.iter().filter(|other| test.host_of(other).ok() == Some(host)).count() == 1;
+        let is_expected = is_alone || host == lost || GROUPS.get(host - 1) == Some(&group);
+        ensure!(is_expected, "{group} shares host{host}, which it does not prefer, although another is free");
         if fault == Fault::Partition {
             test.fx.hosts.reconnect(lost)?;
         }
@@ -218,9 +220,9 @@ pub fn run(a: &Arguments) -> Result<String> {
 
 /// Everything runs without two hosts, and nothing without three.
 fn lose_several(test: &mut Test) -> Result<()> {
-    let before = GROUPS.map(|group| test.fx.acknowledged(group));
-    [test.host_of(GROUPS[0])?, test.host_of(GROUPS[1])?].into_iter().try_for_each(|host| test.cut(host))?;
-    (0..2).try_for_each(|index| test.await_recovery(GROUPS[index], &before[index]))?;
+    let busy = GROUPS.iter().map(|group| test.host_of(group)).collect::<Result<BTreeSet<usize>>>()?;
+    ensure!(busy.len() >= 2, "all groups run on one host");
+    busy.into_iter().take(2).try_for_each(|host| test.cut(host))?;
     test.check()?;
 
     test.cut(test.host_of(GROUPS[0])?)?;
