@@ -9,6 +9,7 @@ mod iscsi;
 mod messages;
 mod nbd;
 mod requests;
+mod snapshots;
 mod trust;
 
 /// A decoder of untrusted bytes, with the properties that must hold for every input.
@@ -35,6 +36,7 @@ pub fn all() -> Vec<Target> {
     all.extend(trust::all());
     all.extend(configuration::all());
     all.extend(nbd::all());
+    all.extend(snapshots::all());
     all
 }
 

@@ -87,6 +87,9 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-faults", EndToEnd("volume-faults --seconds 600")),
     ("volume-guest", EndToEnd("volume-guest")),
     ("volume-power-loss", EndToEnd("volume-power-loss --rounds 3")),
+    ("volume-snapshots", EndToEnd("volume-snapshots")),
+    ("snapshot-images", Cargo("test --package csnap-store --lib -- --ignored --nocapture")),
+    ("snapshot-seeds", Cargo("test --package csnap --test sim -- --ignored --nocapture")),
     // Operations.
     ("admin-commands", EndToEnd("admin-commands")),
     ("debian-package", EndToEnd("debian-package")),

@@ -33,6 +33,7 @@ kinds! {
     Msg::Admin(_) => "Admin",
     Msg::Ha(_) => "Ha",
     Msg::Volume(_) => "Volume",
+    Msg::Csnap(_) => "Csnap",
     Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
     Msg::Snapshot(SnapshotMsg::Fetch(_)) => "SnapshotFetch",

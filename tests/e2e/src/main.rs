@@ -113,6 +113,9 @@ enum Command {
     /// NBD and iSCSI clients see no error and no wrong data while servers are killed.
     #[command(name = "volume-faults")]
     VolumeFaults(Flags),
+    /// Snapshots never change while their servers fail, streams resume, and snapshots meet their performance targets.
+    #[command(name = "volume-snapshots")]
+    VolumeSnapshots(Flags),
     /// Debian guests boot from volumes, log in to them, map them, migrate, and pause on a full cluster.
     #[command(name = "volume-guest")]
     VolumeGuest(Flags),
@@ -237,6 +240,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Multipath(flags) => run_test(name, flags, volumes::multipath::run),
         Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
+        Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),
         Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),
         Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),

@@ -31,6 +31,7 @@ pub mod product;
 pub mod range_locks;
 pub mod released;
 pub mod rng;
+pub mod snapshots;
 pub mod timestamps;
 pub mod tools;
 pub mod verify_load;

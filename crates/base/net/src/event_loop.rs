@@ -442,3 +442,10 @@ impl<N: Node> Loop<N> {
         disk.as_mut().map_or(Ok(()), RealDisk::commit).map_err(LoopError::Disk)
     }
 }
+
+/// The descriptor is readable while a socket needs a turn, so that another loop can wait for this one. Timers do not show.
+impl<N: Node> std::os::fd::AsFd for Loop<N> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.links.epoll()
+    }
+}

@@ -181,6 +181,10 @@ kinds! {
     Restore = "restore", Mds, Warn;
     /// A volume was created, resized, renamed, overwritten or deleted.
     Volume = "volume", Clnt, Info;
+    /// A snapshot was taken, cloned or deleted, or a volume was rolled back or flattened.
+    VolumeSnapshot = "volume-snapshot", Clnt, Info;
+    /// A full snapshot store dropped a snapshot, a scheduled snapshot failed, or writes to a volume with snapshots fail.
+    SnapshotStore = "snapshot-store", Clnt, Warn;
     /// An iSCSI target was created, changed or deleted.
     Target = "iscsi-target", Clnt, Info;
     /// A gateway that serves volumes started or stopped.

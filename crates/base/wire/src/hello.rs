@@ -82,6 +82,8 @@ impl Features {
     pub const COORDINATION: Features = Features(1 << 12);
     /// Fences of single clients, directory versions, and the events of LUNs with several gateways.
     pub const SERVICES: Features = Features(1 << 15);
+    /// Snapshots of volumes: their messages, and a leader that keeps unaware clients away from their origins.
+    pub const VOLUME_SNAPSHOTS: Features = Features(1 << 17);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -96,6 +98,7 @@ impl Features {
         .union(Features::ENDED_SESSIONS)
         .union(Features::COORDINATION)
         .union(Features::SERVICES)
+        .union(Features::VOLUME_SNAPSHOTS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

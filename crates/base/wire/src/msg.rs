@@ -67,6 +67,8 @@ pub enum Msg {
     Coordination(Box<CoordinationMsg>),
     /// The HA store.
     Ha(Box<HaMsg>),
+    /// Between a snapshot server and its clients. The `csnap` crate defines the content, which is the frame's payload.
+    Csnap(Bytes),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -101,8 +103,9 @@ mod opcode {
     pub const PATH: u16 = 21;
     pub const COORDINATION: u16 = 20;
     pub const HA: u16 = 22;
+    pub const CSNAP: u16 = 23;
     /// The opcodes of the frames that may have a payload.
-    pub const WITH_PAYLOAD: [u16; 7] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT];
+    pub const WITH_PAYLOAD: [u16; 8] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP];
 }
 
 impl From<VolumeMsg> for Msg {
@@ -153,6 +156,7 @@ impl Msg {
             Msg::Snapshot(m @ SnapshotMsg::Piece(piece)) => encode_postcard(opcode::SNAPSHOT, m, piece.payload.clone()),
             Msg::Snapshot(m) => encode_postcard(opcode::SNAPSHOT, m, Bytes::new()),
             Msg::Admin(m) => encode_postcard(opcode::ADMIN, m, Bytes::new()),
+            Msg::Csnap(payload) => encode_postcard(opcode::CSNAP, &(), payload.clone()),
             Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
             Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
             Msg::Ha(m) => encode_postcard(opcode::HA, m, Bytes::new()),
@@ -204,6 +208,7 @@ impl Msg {
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
             opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
             opcode::HA => Msg::Ha(Box::new(decode_postcard(body)?)),
+            opcode::CSNAP => decode_postcard(body).map(|()| Msg::Csnap(payload))?,
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
         })
@@ -234,6 +239,7 @@ impl Msg {
             Msg::Admin(_) => Features::ADMIN,
             Msg::Ha(_) => Features::HA,
             Msg::Volume(m) => m.required_features(),
+            Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,
             Msg::Coordination(m) => m.required_features(),
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,

@@ -2,9 +2,14 @@
 //!
 //! The messages need no session, and belong to [`Features::VOLUMES`].
 
+mod marks;
+
+pub use marks::{MARKS_XATTR, Marks, READER_BYTE};
+
+use crate::coordination::Epoch;
 use crate::hello::Features;
 use serde::{Deserialize, Serialize};
-use types::{ChunkId, CsId, InodeId, Layout};
+use types::{ChunkId, CsId, Incarnation, InodeId, Layout};
 
 /// The directory below the root that holds one file per volume.
 pub const DIRECTORY: &str = ".volumes";
@@ -14,6 +19,10 @@ pub const ATTACHED_BYTE: u64 = 1 << 62;
 pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
 /// The extended attribute that changes with the first write after a volume is opened.
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
+/// The directory below the root that holds one file per snapshot store, named by the store's id.
+pub const STORES_DIRECTORY: &str = ".snapshots";
+/// The extended attribute in which a store's server describes its state.
+pub const STATUS_XATTR: &str = "trusted.pstorage.status";
 /// The most chunks in one [`VolumeMsg::QueryUsage`].
 pub const USAGE_CHUNKS_MAX: usize = 512;
 
@@ -35,12 +44,15 @@ pub enum VolumeMsg {
     Usage(Vec<u64>),
     /// Client → leader: logs an event. There is no reply.
     Report(VolumeEvent),
+    /// Client ↔ leader.
+    Store(StoreMsg),
 }
 
 impl VolumeMsg {
     pub(crate) fn required_features(&self) -> Features {
         match self {
             VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Lun { .. }) => Features::SERVICES,
+            VolumeMsg::Store(_) | VolumeMsg::Report(VolumeEvent::Snapshot { .. }) => Features::VOLUME_SNAPSHOTS,
             _ => Features::VOLUMES,
         }
     }
@@ -83,6 +95,7 @@ pub enum VolumeEvent {
     GatewayStopped,
     GatewayFailed { reason: String },
     Lun { target: String, lun: u8, event: LunEvent },
+    Snapshot { volume: String, event: SnapshotEvent },
 }
 
 /// A change of the state that the gateways of a LUN share. Ports are relative target port ids.
@@ -102,4 +115,45 @@ pub enum LunEvent {
     PathOptimized {
         port: u16,
     },
+}
+
+/// Each string is the name of a snapshot, unless it is a problem.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum SnapshotEvent {
+    Taken(String),
+    Deleted(String),
+    RolledBack(String),
+    Cloned { name: String, clone: String },
+    Flattened,
+    Dropped(String),
+    Problem(String),
+}
+
+/// The queries of snapshot servers and their clients.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum StoreMsg {
+    /// Lists some of the stores whose names sort after this one. An empty reply ends the listing.
+    List {
+        after: Vec<u8>,
+    },
+    Get {
+        name: Vec<u8>,
+    },
+    Stores(Vec<StoreSummary>),
+    /// Asks whether a client has a session and is in contact with the leader.
+    IsResponding(Incarnation),
+    /// Asks whether a node is fenced and known to be switched off.
+    IsPoweredOff {
+        node: String,
+    },
+    Is(bool),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoreSummary {
+    pub name: Vec<u8>,
+    /// The value of [`STATUS_XATTR`], or empty.
+    pub status: Vec<u8>,
+    /// The node and the epoch of the active member of its group.
+    pub active: Option<(String, Epoch)>,
 }

@@ -58,6 +58,7 @@ mod session;
 mod share;
 mod snapshots;
 mod status;
+mod stores;
 mod suspects;
 mod takeovers;
 mod throttle;

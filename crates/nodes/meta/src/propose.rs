@@ -442,7 +442,7 @@ impl MetaServer {
         id: OpId,
         op: &MetaOp,
         want: LeaseKind,
-        outcome: Result<MetaOutcome, MetaError>,
+        mut outcome: Result<MetaOutcome, MetaError>,
         fx: &mut Effects,
     ) {
         let ino = match (&outcome, op) {
@@ -451,7 +451,13 @@ impl MetaServer {
         };
         let mut grant = None;
         if let (Some(ino), true) = (ino, want != LeaseKind::None) {
-            grant = self.request_lease(ino, id.session, want, fx);
+            // A write proxy acts only for sessions that have passed this check.
+            let is_proxy = self.sharing(id.session) == wire::share::Sharing::WriteProxy;
+            if is_proxy || !crate::stores::bypasses_snapshots(&self.state, ino, id.session, want) {
+                grant = self.request_lease(ino, id.session, want, fx);
+            } else if !matches!(op, MetaOp::Lookup { .. }) {
+                outcome = Err(MetaError::Unsupported);
+            }
         }
         let cacheable = self.grant_attr_cache(id.session, op, &outcome);
         let m = FromMds::MetaOk { session: id.session, slot: id.slot, seq: id.seq, outcome, grant, cacheable };

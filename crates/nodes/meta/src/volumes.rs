@@ -1,7 +1,7 @@
 //! Lists volumes and logs their events. Everything else that happens to a volume is an ordinary file operation.
 
-use crate::MetaServer;
-use crate::leader::Leader;
+use crate::leader::{Attached, Leader};
+use crate::{MetaServer, stores};
 use host::node::Effects;
 use meta_state::{EventRecord, ROOT, State, messages};
 use std::collections::BTreeSet;
@@ -40,9 +40,13 @@ impl EventBudget {
 
 pub(crate) fn handle(m: &mut MetaServer, client: Incarnation, message: VolumeMsg, fx: &mut Effects) {
     let reply = match (message, &m.leader) {
-        (VolumeMsg::List { .. } | VolumeMsg::ListChunks { .. }, None) => VolumeMsg::NotLeader,
+        (VolumeMsg::List { .. } | VolumeMsg::ListChunks { .. } | VolumeMsg::Store(_), None) => VolumeMsg::NotLeader,
         (VolumeMsg::List { after }, Some(leader)) => list(&m.state, leader, m.now, after),
         (VolumeMsg::ListChunks { ino, first }, Some(_)) => list_chunks(&m.state, ino, first),
+        (VolumeMsg::Store(query), Some(leader)) => match stores::answer(&m.state, leader, m.now, query) {
+            Some(reply) => VolumeMsg::Store(reply),
+            None => return,
+        },
         (VolumeMsg::Report(event), Some(leader)) => {
             let sender = leader.nodes.get(&client).and_then(|session| leader.attached.get(session));
             if let Some(record) = sender.map(|sender| record_of(&event, &sender.description))
@@ -69,6 +73,10 @@ pub(crate) fn is_gateway_of(state: &State, ino: InodeId, session: SessionId) -> 
     held.iter().any(|lock| (lock.owner.session, lock.start, lock.kind) == (session, ATTACHED_BYTE, LockKind::Read))
 }
 
+pub(crate) fn is_responding(client: &Attached, now: Nanos) -> bool {
+    client.reset.is_none() && now.since(client.last_seen) < SILENCE
+}
+
 fn list(state: &State, leader: &Leader, now: Nanos, after: Vec<u8>) -> VolumeMsg {
     let page = match state.query(&MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() }) {
         Ok(MetaOutcome::Attr { attr, .. }) => {
@@ -83,7 +91,7 @@ fn list(state: &State, leader: &Leader, now: Nanos, after: Vec<u8>) -> VolumeMsg
         let client = leader.attached.get(&session);
         VolumeUser {
             description: client.map(|c| c.description.clone()).unwrap_or_default(),
-            is_responding: client.is_some_and(|c| c.reset.is_none() && now.since(c.last_seen) < SILENCE),
+            is_responding: client.is_some_and(|client| is_responding(client, now)),
         }
     };
     let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
@@ -119,6 +127,7 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::TargetCreated { target } => messages::target_created(text(target), client),
         VolumeEvent::TargetChanged { target, command } => messages::target_changed(text(target), text(command), client),
         VolumeEvent::TargetDeleted { target } => messages::target_deleted(text(target), client),
+        VolumeEvent::Snapshot { volume, event } => stores::record_of(text(volume), event, client, text),
         VolumeEvent::GatewayStarted => messages::gateway_started(client),
         VolumeEvent::GatewayStopped => messages::gateway_stopped(client),
         VolumeEvent::GatewayFailed { reason } => messages::gateway_failed(client, text(reason)),

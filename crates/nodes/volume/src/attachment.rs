@@ -10,7 +10,7 @@ use client::{ClientAnswer, ClientError, ClientOp, LockAction, LockCall};
 use types::{Incarnation, InodeId, Nanos};
 use wire::locks::{LockFamily, LockKind, LockResult, TO_END};
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
-use wire::volume::{ATTACHED_BYTE, LIMITS_XATTR, OPENER_XATTR};
+use wire::volume::{ATTACHED_BYTE, LIMITS_XATTR, MARKS_XATTR, Marks, OPENER_XATTR};
 
 const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Long enough for a command that holds an exclusive lock briefly, and for the leader to end the session of a dead holder.
@@ -22,6 +22,7 @@ pub(crate) enum Step {
     Lock,
     Attributes,
     Limits,
+    Marks,
     Opener,
     Announce,
 }
@@ -38,9 +39,12 @@ pub(crate) struct Attachment {
     ino: InodeId,
     /// The owner key of the lock. `None` for a file that the caller has locked itself.
     key: Option<u64>,
+    /// The byte that is locked.
+    byte: u64,
     state: State,
     size: u64,
     limits: Limits,
+    marks: Marks,
     /// Starts the values of the opener attribute that this client writes.
     signature: String,
     /// The last value seen of the opener attribute.
@@ -62,9 +66,10 @@ pub(crate) struct Attachment {
 }
 
 impl Attachment {
-    pub fn new(ino: InodeId, me: Incarnation, out: &mut Outbox) -> Attachment {
+    pub fn new(ino: InodeId, me: Incarnation, byte: u64, out: &mut Outbox) -> Attachment {
         Attachment {
             key: Some(out.unique()),
+            byte,
             state: State::Attaching,
             signature: format!("{:016x}-", me.0),
             round: out.unique(),
@@ -78,9 +83,11 @@ impl Attachment {
         Attachment {
             ino,
             key: None,
+            byte: ATTACHED_BYTE,
             state: State::Attached,
             size,
             limits: Limits::default(),
+            marks: Marks::default(),
             signature: String::new(),
             opener: None,
             was_overtaken: false,
@@ -101,8 +108,12 @@ impl Attachment {
     pub fn size(&self) -> u64 {
         self.size
     }
+    /// The limits do not apply to the readers of snapshots.
     pub fn limits(&self) -> Limits {
-        self.limits
+        if self.byte == ATTACHED_BYTE { self.limits } else { Limits::default() }
+    }
+    pub fn marks(&self) -> &Marks {
+        &self.marks
     }
     pub fn key(&self) -> Option<u64> {
         self.key
@@ -124,6 +135,11 @@ impl Attachment {
             self.due = self.due.map(|_| Nanos::ZERO);
         }
         self.wanted
+    }
+
+    /// Makes the next refresh read the extended attributes, even if the change time is the same.
+    pub fn distrust_attributes(&mut self) {
+        self.ctime = self.ctime.map(|_| i64::MIN);
     }
 
     pub fn has_refreshed(&self, number: u64) -> bool {
@@ -164,8 +180,7 @@ impl Attachment {
         let (ino, purpose) = (self.ino, Purpose::Attachment { ino: self.ino, round: self.round, step });
         let op = match step {
             Step::Lock => {
-                let wish = LockAction::Set { kind: LockKind::Read, wait: true };
-                let call = lock_call(ino, self.key.unwrap_or(0), (ATTACHED_BYTE, ATTACHED_BYTE + 1), wish);
+                let call = lock_byte(ino, self.key.unwrap_or(0), self.byte, true);
                 self.lock_wait = Some(out.next_ticket());
                 return out.call(call, purpose);
             }
@@ -174,6 +189,7 @@ impl Attachment {
                 MetaOp::Getattr { ino }
             }
             Step::Limits => MetaOp::Getxattr { ino, name: LIMITS_XATTR.into() },
+            Step::Marks => MetaOp::Getxattr { ino, name: MARKS_XATTR.into() },
             Step::Opener => MetaOp::Getxattr { ino, name: OPENER_XATTR.into() },
             Step::Announce => {
                 let value = format!("{}{}", self.signature, out.unique()).into_bytes();
@@ -219,6 +235,10 @@ impl Attachment {
             }
             (Step::Limits, MetaOutcome::Body(value)) => {
                 self.limits = Limits::decode(&value);
+                self.send(Step::Marks, out);
+            }
+            (Step::Marks, MetaOutcome::Body(value)) => {
+                self.marks = Marks::decode(&value);
                 self.send(Step::Opener, out);
             }
             (Step::Opener, MetaOutcome::Body(value)) => {
@@ -245,7 +265,7 @@ impl Attachment {
         self.due = Some(if self.wanted > self.finished { now } else { now + REFRESH_INTERVAL });
     }
 
-    fn fail(&mut self, error: Error) {
+    pub fn fail(&mut self, error: Error) {
         (self.state, self.due) = (State::Failed(error), None);
     }
 }
@@ -253,6 +273,11 @@ impl Attachment {
 /// Returns the operation that releases an attachment's lock.
 pub(crate) fn unlock(ino: InodeId, key: u64) -> ClientOp {
     lock_call(ino, key, (0, TO_END), LockAction::Clear)
+}
+
+/// Returns the operation that takes a shared lock on one byte.
+pub(crate) fn lock_byte(ino: InodeId, key: u64, byte: u64, wait: bool) -> ClientOp {
+    lock_call(ino, key, (byte, byte + 1), LockAction::Set { kind: LockKind::Read, wait })
 }
 
 fn lock_call(ino: InodeId, key: u64, (start, end): (u64, u64), wish: LockAction) -> ClientOp {

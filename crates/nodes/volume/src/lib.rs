@@ -12,6 +12,7 @@ mod limits;
 mod name;
 mod outbox;
 mod requests;
+mod tracking;
 
 pub use limits::Limits;
 pub use name::{InvalidName, check_name};
@@ -26,14 +27,19 @@ use handles::Handles;
 use outbox::{Outbox, Purpose};
 use requests::Requests;
 use std::collections::{BTreeMap, BTreeSet};
+use tracking::Tracking;
 use types::{BLOCK, ClusterId, Incarnation, InodeId, Nanos};
-use wire::names::MetaOp;
+use wire::names::{MetaError, MetaOp};
+use wire::volume::{ATTACHED_BYTE, Marks, READER_BYTE};
 
 /// The root directory of every cluster.
 pub const ROOT: InodeId = InodeId(1);
 
 /// Writes that no guest flushes are made durable after this time.
 const BACKGROUND_FLUSH_INTERVAL: Nanos = Nanos::from_secs(5);
+
+/// The handles, lock keys and tickets of [`Volumes::for_snapshot_readers`] lie above this number.
+pub const FIRST_READER_NUMBER: u64 = 1 << 60;
 
 /// Sets up a client for serving volumes.
 pub fn configure(client: &mut client::Client) {
@@ -50,9 +56,12 @@ struct Opening {
 
 #[derive(Debug)]
 struct OpenVolume {
+    /// Differs from that of every other volume that was ever open.
+    number: u64,
     /// As last announced to the handles.
     info: Info,
     attachment: Attachment,
+    tracking: Tracking,
     /// Each with the refresh that it waits for.
     openings: Vec<(Opening, u64)>,
     handles: Handles,
@@ -66,6 +75,9 @@ struct OpenVolume {
 pub struct Volumes {
     cluster: ClusterId,
     me: Incarnation,
+    /// The byte whose lock marks a volume as open.
+    byte: u64,
+    opens_incomplete: bool,
     now: Nanos,
     open: BTreeMap<InodeId, OpenVolume>,
     handles: BTreeMap<Handle, InodeId>,
@@ -75,6 +87,8 @@ pub struct Volumes {
     unseen_losses: BTreeSet<InodeId>,
     /// Volumes that may be able to make progress.
     changed: BTreeSet<InodeId>,
+    /// Volumes whose requests the caller may have to take back.
+    remarked: BTreeSet<InodeId>,
     timers: BTreeSet<(Nanos, InodeId)>,
     out: Outbox,
 }
@@ -84,6 +98,9 @@ impl Volumes {
         Volumes {
             cluster,
             me,
+            byte: ATTACHED_BYTE,
+            opens_incomplete: false,
+            remarked: BTreeSet::new(),
             now: Nanos::ZERO,
             open: BTreeMap::new(),
             handles: BTreeMap::new(),
@@ -93,6 +110,44 @@ impl Volumes {
             timers: BTreeSet::new(),
             out: Outbox::default(),
         }
+    }
+
+    /// Returns a second set of volumes for the same client. It is only for reading origins, and does not count as their user.
+    pub fn for_snapshot_readers(cluster: ClusterId, me: Incarnation) -> Volumes {
+        let out = Outbox::counting_from(FIRST_READER_NUMBER);
+        Volumes { byte: READER_BYTE, opens_incomplete: true, out, ..Volumes::new(cluster, me) }
+    }
+
+    /// Allows opening volumes that a rollback or a stream has left incomplete.
+    pub fn open_incomplete(&mut self) {
+        self.opens_incomplete = true;
+    }
+
+    /// Opens a volume for reading by its [`device_id`].
+    pub fn open_device(&mut self, tag: Tag, id: [u8; 16]) {
+        let ino = inode_of(self.cluster, id);
+        self.open_file(ino, None, format!("inode {ino}"), Opening { tag, access: Access::ReadOnly });
+    }
+
+    /// Returns a number for a handle's volume, and the marks under which its requests run.
+    pub fn marks(&self, handle: Handle) -> Option<(u64, &Marks)> {
+        let volume = self.open.get(self.handles.get(&handle)?)?;
+        Some((volume.number, volume.tracking.accepted()?))
+    }
+
+    /// Returns the number and the unfinished requests of a volume whose marks have changed, or are in doubt after the loss of
+    /// the session. These requests are not answered. The volume runs no others until this has been called.
+    pub fn take_remarked(&mut self) -> Option<(u64, Vec<(Tag, Handle, Request)>)> {
+        while let Some(ino) = self.remarked.pop_first() {
+            if let Some(volume) = self.open.get_mut(&ino).filter(|v| v.tracking.is_outdated(&v.attachment))
+                && let Some(requests) = volume.requests.take_back()
+            {
+                volume.tracking.accept(&volume.attachment, &mut self.out);
+                self.changed.insert(ino);
+                return Some((volume.number, requests));
+            }
+        }
+        None
     }
 
     /// Makes `name` refer to a file that this client has to itself, because it is locked or has no name yet. Limits do not
@@ -139,12 +194,16 @@ impl Volumes {
     pub fn on_client_event(&mut self, event: &client::Event) {
         match *event {
             client::Event::SessionLost => {
-                self.open.values_mut().for_each(|volume| volume.attachment.on_session_lost(&mut self.out));
+                for volume in self.open.values_mut() {
+                    volume.attachment.on_session_lost(&mut self.out);
+                    volume.tracking.reset();
+                }
                 self.adopted.values_mut().for_each(|file| *file = None);
                 self.changed.extend(self.open.keys());
             }
             client::Event::Nameless { ino }
-                if !self.open.contains_key(&ino)
+                if self.byte == ATTACHED_BYTE
+                    && !self.open.contains_key(&ino)
                     && self.adopted.values().flatten().all(|(adopted, _)| *adopted != ino) =>
             {
                 self.out.call_meta(MetaOp::Forget { ino }, Purpose::Unneeded)
@@ -159,12 +218,24 @@ impl Volumes {
         match out.take_purpose(ticket) {
             Some(Purpose::Request { ino, id }) => {
                 let Some(volume) = self.open.get_mut(&ino) else { return };
+                let result = match result {
+                    Err(ClientError::Meta(MetaError::Unsupported)) if volume.attachment.key().is_some() => {
+                        volume.tracking.on_refused(&mut volume.attachment);
+                        Err(ClientError::LeaseLost)
+                    }
+                    result => result,
+                };
                 volume.requests.on_result(id, result, &mut volume.handles, out);
                 self.changed.insert(ino);
             }
             Some(Purpose::Attachment { ino, round, step }) => {
                 let Some(volume) = self.open.get_mut(&ino) else { return };
                 volume.attachment.on_result(self.now, (round, step), result, out);
+                self.changed.insert(ino);
+            }
+            Some(Purpose::Tracking { ino, round }) => {
+                let Some(volume) = self.open.get_mut(&ino) else { return };
+                volume.tracking.on_result(round, result, &mut volume.attachment);
                 self.changed.insert(ino);
             }
             Some(Purpose::Directory(query)) => {
@@ -200,12 +271,13 @@ impl Volumes {
         let volume = self.open.entry(ino).or_insert_with(|| {
             let attachment = match adopted_size {
                 Some(size) => Attachment::locked_by_caller(ino, size),
-                None => Attachment::new(ino, self.me, &mut self.out),
+                None => Attachment::new(ino, self.me, self.byte, &mut self.out),
             };
             let id = device_id(self.cluster, ino);
             let info = Info { size: 0, access: Access::ReadWrite, physical_block: BLOCK, fast_zero: true, id };
             let (handles, requests, deadline) = (Handles::default(), Requests::new(ino), Nanos::NEVER);
-            OpenVolume { info, attachment, openings: Vec::new(), handles, requests, deadline }
+            let (number, tracking) = (self.out.unique(), Tracking::new(ino, self.byte == ATTACHED_BYTE));
+            OpenVolume { number, info, attachment, tracking, openings: Vec::new(), handles, requests, deadline }
         });
         volume.handles.has_unseen_loss |= self.unseen_losses.remove(&ino);
         volume.requests.name = name;
@@ -215,7 +287,8 @@ impl Volumes {
             if let Some(key) = volume.attachment.key() {
                 self.out.call(attachment::unlock(ino, key), Purpose::Unneeded);
             }
-            volume.attachment = Attachment::new(ino, self.me, &mut self.out);
+            volume.attachment = Attachment::new(ino, self.me, self.byte, &mut self.out);
+            volume.tracking.reset();
         }
         volume.openings.push((opening, volume.attachment.request_refresh(false)));
         self.changed.insert(ino);
@@ -223,7 +296,7 @@ impl Volumes {
 
     fn advance(&mut self, ino: InodeId) {
         let (Some(volume), out) = (self.open.get_mut(&ino), &mut self.out) else { return };
-        let OpenVolume { info, attachment, openings, handles, requests, .. } = volume;
+        let OpenVolume { info, attachment, tracking, openings, handles, requests, .. } = volume;
         if attachment.take_overtaken() {
             handles.fence_writers(requests.handles());
         }
@@ -231,8 +304,21 @@ impl Volumes {
             info.size = attachment.size();
             out.events.extend(handles.all().map(|handle| Event::Resized { handle, size: info.size }));
         }
+        if tracking.accepted().is_none() && tracking.is_outdated(attachment) {
+            tracking.accept(attachment, out);
+        } else if tracking.is_outdated(attachment) {
+            self.remarked.insert(ino);
+        }
         openings.retain(|&(Opening { tag, access }, refresh)| {
             let result = match attachment.state() {
+                State::Attached
+                    if attachment.has_refreshed(refresh)
+                        && attachment.marks().incomplete.is_some()
+                        && !self.opens_incomplete =>
+                {
+                    let remedy = "wait for it to end, or run it again";
+                    Err(Error::Io(format!("a rollback or `volume receive` has left the volume incomplete; {remedy}")))
+                }
                 State::Attached if attachment.has_refreshed(refresh) => {
                     let handle = Handle(out.unique());
                     handles.insert(handle, access);
@@ -245,13 +331,16 @@ impl Volumes {
             out.events.push(Event::Opened { tag, result });
             false
         });
-        requests.advance(self.now, info, attachment, handles, out);
+        requests.advance(self.now, info, (attachment, tracking), handles, out);
         if openings.is_empty() && handles.is_empty() && requests.is_empty() {
             self.timers.remove(&(volume.deadline, ino));
             self.unseen_losses.extend(handles.has_unseen_loss.then_some(ino));
             let (key, name) =
                 (attachment.key().unwrap_or_else(|| out.unique()), std::mem::take(&mut volume.requests.name));
-            out.call(ClientOp::Flush { ino: Some(ino) }, Purpose::FinalFlush { ino, key, name });
+            // A reader's flush would take the report of lost writes from this client's writer.
+            let last =
+                if self.byte == ATTACHED_BYTE { ClientOp::Flush { ino: Some(ino) } } else { ClientOp::Close { ino } };
+            out.call(last, Purpose::FinalFlush { ino, key, name });
             self.open.remove(&ino);
         } else {
             attachment.tick(self.now, out);
@@ -267,6 +356,11 @@ impl Volumes {
 /// Returns the identity of a volume. SCSI derives the serial number and the world wide name from it, so it never changes.
 pub fn device_id(cluster: ClusterId, ino: InodeId) -> [u8; 16] {
     (cluster.0 ^ u128::from(ino.0)).to_be_bytes()
+}
+
+/// Reverses [`device_id`].
+pub fn inode_of(cluster: ClusterId, id: [u8; 16]) -> InodeId {
+    InodeId((cluster.0 ^ u128::from_be_bytes(id)) as u64)
 }
 
 impl Backend for Volumes {

@@ -25,6 +25,10 @@ pub(crate) enum Purpose {
         ino: InodeId,
         id: u64,
     },
+    Tracking {
+        ino: InodeId,
+        round: u64,
+    },
     /// The flush after a volume's last handle has been closed. The lock with this key is released next.
     FinalFlush {
         ino: InodeId,
@@ -44,6 +48,11 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
+    /// Returns an outbox whose numbers and tickets are above `first`.
+    pub fn counting_from(first: u64) -> Outbox {
+        Outbox { last_id: first, ..Outbox::default() }
+    }
+
     /// Returns a number that no other call returns.
     pub fn unique(&mut self) -> u64 {
         self.last_id += 1;

@@ -5,6 +5,7 @@ use crate::attachment::{Attachment, State, is_session_end};
 use crate::handles::Handles;
 use crate::limits::Throttle;
 use crate::outbox::{Outbox, Purpose};
+use crate::tracking::Tracking;
 use block::{Error, Event, Extent, Handle, Info, RangeOrder, Reply, Request, Tag};
 use client::{ClientAnswer, ClientError, ClientOp};
 use std::collections::{BTreeMap, VecDeque};
@@ -65,6 +66,8 @@ pub(crate) struct Requests {
     order: RangeOrder,
     /// Free to start once the volume is attached.
     runnable: VecDeque<u64>,
+    /// The number of requests that the client is executing.
+    running: usize,
     counters: Counters,
     last_logged: Option<Error>,
 }
@@ -81,6 +84,7 @@ impl Requests {
             throttled_until: Nanos::NEVER,
             order: RangeOrder::default(),
             runnable: VecDeque::new(),
+            running: 0,
             counters: Counters::default(),
             last_logged: None,
         }
@@ -101,6 +105,15 @@ impl Requests {
         self.pending.values().map(|pending| pending.handle)
     }
 
+    /// Returns the unfinished requests in order of arrival, unless one is still running.
+    pub fn take_back(&mut self) -> Option<Vec<(Tag, Handle, Request)>> {
+        if self.running > 0 || self.pending.values().any(|pending| pending.stage == Stage::Flushing) {
+            return None;
+        }
+        (self.arrived, self.runnable, self.order, self.size_check) = Default::default();
+        Some(std::mem::take(&mut self.pending).into_values().map(|p| (p.tag, p.handle, p.request)).collect())
+    }
+
     pub fn push(&mut self, tag: Tag, handle: Handle, request: Request, out: &mut Outbox) {
         let id = out.unique();
         let stage = if request == Request::Flush { Stage::TakingLease } else { Stage::First };
@@ -113,13 +126,20 @@ impl Requests {
         &mut self,
         now: Nanos,
         info: &Info,
-        attachment: &mut Attachment,
+        (attachment, tracking): (&mut Attachment, &Tracking),
         handles: &mut Handles,
         out: &mut Outbox,
     ) {
         self.throttled_until = Nanos::NEVER;
+        let mut held = VecDeque::new();
         match attachment.state() {
             State::Attaching => return,
+            State::Attached if !tracking.may_run(attachment) => {
+                // A request whose data is written cannot be taken back, so its flush runs.
+                let is_flushing =
+                    |id: &u64| self.pending.get(id).is_some_and(|pending| pending.stage == Stage::Flushing);
+                (self.runnable, held) = std::mem::take(&mut self.runnable).into_iter().partition(is_flushing);
+            }
             State::Attached => self.admit(now, info, attachment, handles, out),
             State::Failed(_) => {
                 self.size_check = None;
@@ -142,9 +162,13 @@ impl Requests {
             };
             match refusal {
                 Some(error) => self.complete(id, Err(error), out),
-                None => out.call(pending.operation(self.ino), Purpose::Request { ino: self.ino, id }),
+                None => {
+                    self.running += 1;
+                    out.call(pending.operation(self.ino), Purpose::Request { ino: self.ino, id });
+                }
             }
         }
+        self.runnable.append(&mut held);
     }
 
     fn admit(&mut self, now: Nanos, info: &Info, attachment: &mut Attachment, handles: &mut Handles, out: &mut Outbox) {
@@ -192,6 +216,7 @@ impl Requests {
         out: &mut Outbox,
     ) {
         let Some(pending) = self.pending.get_mut(&id) else { return };
+        self.running -= 1;
         let reply = match (result, pending.stage, &pending.request) {
             (Err(error), stage, _) if is_transient(error) => {
                 pending.stage = if stage == Stage::First { Stage::Repeated } else { stage };

@@ -2,6 +2,8 @@
 
 mod services;
 
+pub use services::base_command;
+
 use crate::cluster::ClusterSpec;
 use crate::observe::{Observer, Ports};
 use crate::probe::{ClusterInfo, ProbeIdentity};

@@ -28,7 +28,7 @@ pub const CODES: [(u8, &str); 8] = [
     (2, "Usage error: the arguments are invalid and nothing was done."),
     (
         UNHEALTHY,
-        "The cluster responds but is not healthy (status, scrub); a disk lost flushed data (hwflush-check); \
+        "The cluster responds but is not healthy (status, scrub, csnap); a disk lost flushed data (hwflush-check); \
          or a requested server or mount is not running (service).",
     ),
     (NOT_CONFIGURED, "No server of the requested kind is configured on this host (service)."),

@@ -264,7 +264,8 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
         Command::LunAdd { of, lun, volume, size, read_only, t10_dev_id } => {
             update(at, of, &format!("lun-add -l {lun}"), |link, target| {
                 let name = volume.clone().unwrap_or_else(|| format!("{}-lun{lun}", target.name()));
-                target.add_lun(*lun, &name, *read_only)?;
+                let snapshot = csnap::split_name(&name);
+                target.add_lun(*lun, &name, *read_only || snapshot.is_some())?;
                 target.set_cluster_mode(*lun, false)?;
                 target.set_t10_dev_id(*lun, t10_dev_id.as_deref())?;
                 target.set_cluster_mode(*lun, true)?;
@@ -273,7 +274,8 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
                     volume::create(link, &name, *size, &Settings::default())?;
                 }
                 // The lock keeps the volume from being deleted or renamed before the target refers to it.
-                volumes::get_for_change(link, &name)?;
+                volumes::get_for_change(link, snapshot.map_or(&name, |(volume, _)| volume))?;
+                connect::snapshots::manage::get_device(link, &name)?;
                 if let Some((other, number)) = find_lun(link, &name)? {
                     bail!("volume `{name}` is already LUN {number} of iSCSI target `{other}`; remove it there first");
                 }

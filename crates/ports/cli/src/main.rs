@@ -14,6 +14,7 @@ mod bench;
 mod compat;
 mod config;
 mod confirm;
+mod csnap;
 mod daemon;
 mod defaults;
 mod dev;
@@ -163,6 +164,7 @@ enum Command {
     /// Mount the cluster as a file system.
     Mount(mount::MountArgs),
     Volume(volume::Volume),
+    Csnap(csnap::Csnap),
     Nbd(nbd::Nbd),
     VhostUser(vhost_user::VhostUser),
     Iscsi(iscsi::Iscsi),
@@ -254,6 +256,7 @@ fn main() -> ExitCode {
         Command::Scrub(a) => return exit_code(scrub::scrub(&at, &a), helper),
         Command::Mount(a) => mount::mount(at, &a),
         Command::Volume(a) => volume::volume(&at, &a),
+        Command::Csnap(a) => return exit_code(csnap::csnap(&at, &a), helper),
         Command::Nbd(a) => nbd::nbd(&at, &a),
         Command::Iscsi(a) => iscsi::iscsi(&at, &a),
         Command::VhostUser(a) => vhost_user::vhost_user(&at, &a),

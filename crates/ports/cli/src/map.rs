@@ -7,7 +7,7 @@ use crate::volume::Outcome;
 use crate::{notify, units};
 use anyhow::{Context, Result, bail, ensure};
 use blockdev::{Config, Driver, Mapped, Mapping, State, Target};
-use connect::volumes;
+use connect::snapshots::manage;
 use rustix::mm::{MlockAllFlags, mlockall};
 use serde_json::json;
 use std::path::PathBuf;
@@ -81,7 +81,7 @@ fn describe(mapping: &Mapping) -> Outcome {
 
 pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
     let cluster = at.name()?;
-    volume::check_name(&a.name)?;
+    manage::check_device_name(&a.name)?;
     ensure!(rustix::process::geteuid().is_root(), "only root can create block devices; run the command as root");
     if !a.foreground && !notify::is_in_background() {
         let logs = notify::log_dir()?;
@@ -97,7 +97,8 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
         return print_device(cluster, a);
     }
     let (cluster, volume) = (cluster.to_owned(), a.name.clone());
-    let config = Config { runtime_dir: runtime_dir(), cluster, volume, driver: a.driver, read_only: a.read_only };
+    let read_only = a.read_only || csnap::split_name(&a.name).is_some();
+    let config = Config { runtime_dir: runtime_dir(), cluster, volume, driver: a.driver, read_only };
     let mapper = match blockdev::map(config)? {
         Mapped::Serve(mapper) => *mapper,
         Mapped::Already(mapping) if a.foreground => {
@@ -117,7 +118,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
         tracing::warn!("failed to lock memory: {e}; the device may stall under memory pressure");
     }
     let mut link = a.gateway.connect(at, &format!("map {}", a.name))?;
-    volumes::get(&mut link, &a.name)?;
+    manage::get_device(&mut link, &a.name)?;
     let mut is_announced = false;
     a.gateway.serve_with_shutdown_limit(at, mapper, link, SHUTDOWN_TIMEOUT, |gateway| {
         gateway.server.take_error().map_or(Ok(()), Err)?;

@@ -4,7 +4,7 @@ use crate::cluster::{ClusterSpec, parse_address};
 use crate::serve::GatewayArgs;
 use crate::volume::Outcome;
 use anyhow::{Result, ensure};
-use connect::volumes;
+use connect::snapshots::manage;
 use gateway::Listener;
 use nbd::{ClientCertificates, Config, NbdServer, Tls};
 use serde_json::json;
@@ -71,7 +71,7 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     let socket = a.socket.as_deref().map(std::path::absolute).transpose()?.map(|path| path.display().to_string());
     let places = addresses.iter().chain(&socket).cloned().collect::<Vec<_>>().join(", ");
     let mut link = a.gateway.connect(at, &format!("nbd {places}"))?;
-    a.export.iter().try_for_each(|volume| volumes::get(&mut link, volume).map(drop))?;
+    a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;
     listeners.extend(a.socket.as_deref().map(Listener::unix).transpose()?);
     let text = format!("Serving the volumes of cluster `{name}` over NBD on {places}");
     let mut ready = Some(Outcome { text, json: json!({ "listen": addresses, "socket": socket }) });

@@ -7,6 +7,7 @@ pub use verdict::{Verdict, evaluate};
 
 use crate::cluster::ClusterSpec;
 use crate::compat;
+use crate::csnap::show::Stores;
 use crate::exit::UNHEALTHY;
 use crate::find;
 use crate::link::Link;
@@ -95,6 +96,7 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
         out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
         out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::node::show::to_json));
         out["ha"] = json!(crate::ha::show::status_of(&snapshot).as_ref().map(ha_cli::status_json));
+        out["snapshot_stores"] = json!(Stores::of(&snapshot));
         out["volumes"] = json!(Totals::of(&snapshot));
         println!("{}", compat::json("status", out));
     } else {
@@ -157,6 +159,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
         totals.line().iter().for_each(|line| println!("  volumes:   {line}"));
         totals.gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
     }
+    Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
         println!("  nodes:     {}", crate::node::show::summary(nodes));
     }

@@ -4,7 +4,7 @@ use crate::cluster::ClusterSpec;
 use crate::serve::GatewayArgs;
 use crate::volume::Outcome;
 use anyhow::{Result, ensure};
-use connect::volumes;
+use connect::snapshots::manage;
 use gateway::{Listener, Server};
 use serde_json::json;
 use std::path::PathBuf;
@@ -34,8 +34,8 @@ pub struct VhostUser {
 
 pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
     let mut link = a.gateway.connect(at, &format!("vhost-user {}", a.name))?;
-    volumes::get(&mut link, &a.name)?;
-    let config = Config { name: a.name.clone(), read_only: a.read_only };
+    manage::get_device(&mut link, &a.name)?;
+    let config = Config { name: a.name.clone(), read_only: a.read_only || csnap::split_name(&a.name).is_some() };
     let server = VhostUserServer::new(config, Listener::unix(&a.socket)?)?;
     let socket = a.socket.display().to_string();
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);

@@ -4,13 +4,18 @@ mod export;
 mod image;
 mod import;
 mod pipeline;
+mod receive;
+mod rollback;
+mod send;
 pub mod settings;
 pub mod show;
+pub mod snapshot;
 
 use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Result, bail, ensure};
+use connect::snapshots::manage;
 use connect::volumes::{self, VolumeFile};
 use serde_json::{Value, json};
 use settings::Settings;
@@ -25,6 +30,7 @@ const SECTOR: u64 = 512;
 #[command(after_help = "Examples:
   pstorage -c mycl volume create vm1 --size 10G
   pstorage -c mycl volume import debian debian-12-genericcloud-amd64.qcow2
+  pstorage -c mycl volume snapshot vm1@monday
   pstorage -c mycl volume list
 
 Guests and hosts reach a volume through a gateway: `pstorage nbd`, `vhost-user`, `iscsi serve` or `map`. A volume is the file
@@ -105,13 +111,41 @@ the background; see `pstorage jobs`.")]
         name: String,
         new_name: String,
     },
-    /// Delete a volume and its data, unless it is attached.
-    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl volume delete vm1")]
+    /// Delete a volume or a snapshot, unless it is in use.
+    #[command(
+        visible_alias = "rm",
+        after_help = "Examples:\n  pstorage -c mycl volume delete vm1@monday\n  pstorage -c mycl volume delete vm1"
+    )]
     Delete {
         name: String,
     },
     Import(import::Import),
     Export(export::Export),
+    Snapshot(snapshot::Take),
+    /// List the snapshots of a volume, with their clones and schedules.
+    #[command(after_help = "Example:
+  pstorage -c mycl volume snapshots vm1
+
+USED is the old content that was overwritten while a snapshot was the newest. Older snapshots may need it too.")]
+    Snapshots {
+        name: String,
+    },
+    Schedule(snapshot::SetSchedule),
+    Clone(snapshot::MakeClone),
+    /// Copy into a clone what it still reads from its snapshot.
+    #[command(after_help = "Example:
+  pstorage -c mycl volume flatten vm2
+
+The clone may be in use. An interrupted command can be run again.")]
+    Flatten {
+        name: String,
+        /// Do not show a progress bar.
+        #[arg(short, long)]
+        quiet: bool,
+    },
+    Rollback(rollback::Rollback),
+    Send(send::Send),
+    Receive(receive::Receive),
 }
 
 #[derive(Clone, Copy)]
@@ -172,6 +206,18 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::List => return show::list(at, a.json),
         Command::Info { name } => return show::info(at, name, a.json),
         Command::Export(export) => return export::export(at, export, a.json),
+        Command::Snapshots { name } => return snapshot::list(at, name, a.json),
+        Command::Send(send) => return send::send(at, send),
+        Command::Receive(receive) => receive::receive(at, receive)?,
+        Command::Rollback(rollback) => rollback::rollback(at, rollback)?,
+        Command::Flatten { name, quiet } => snapshot::flatten(at, name, *quiet)?,
+        Command::Snapshot(take) => with_link(at, |link| snapshot::take(link, take))?,
+        Command::Schedule(schedule) => with_link(at, |link| snapshot::schedule(link, schedule))?,
+        Command::Clone(clone) => with_link(at, |link| snapshot::clone(link, clone))?,
+        Command::Delete { name } if csnap::split_name(name).is_some() => with_link(at, |link| {
+            refuse_if_lun(link, name, "delete")?;
+            snapshot::delete(link, name)
+        })?,
         Command::Import(import) => import::import(at, import)?,
         Command::Create { name, size, settings } => with_link(at, |link| {
             let file = create(link, name, *size, settings)?;
@@ -221,6 +267,7 @@ pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink:
         return Ok(format!("Volume `{name}` already has {old}."));
     }
     if size < file.size {
+        manage::check_plain(link, file, "shrink")?;
         volumes::lock_detached(link, file, "shrink")?;
         ensure!(
             may_shrink,
@@ -235,7 +282,7 @@ pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink:
     Ok(text)
 }
 
-fn refuse_if_lun(link: &mut Link, name: &str, action: &str) -> Result<()> {
+pub fn refuse_if_lun(link: &mut Link, name: &str, action: &str) -> Result<()> {
     if let Some((target, lun)) = crate::iscsi::find_lun(link, name)? {
         bail!(
             "cannot {action} volume `{name}`: it is in use as LUN {lun} of iSCSI target `{target}`; remove it there first \

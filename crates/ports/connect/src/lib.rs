@@ -30,6 +30,7 @@ pub mod monitor;
 pub mod node;
 pub mod probe;
 pub mod quorum;
+pub mod snapshots;
 mod storage;
 pub mod volumes;
 

@@ -48,6 +48,8 @@ pub struct Link {
     /// Whether the session has been closed.
     closed: bool,
     pub cluster: ClusterId,
+    /// How the cluster was found.
+    pub at: ClusterSpec,
     /// The metadata servers at the time of connecting.
     pub group: ClusterInfo,
     /// This client's id in the cluster.
@@ -145,6 +147,7 @@ impl Link {
             closing: false,
             closed: false,
             cluster,
+            at: ClusterSpec { name: Some(name.into()), ..at.clone() },
             group,
             me,
         })

@@ -19,7 +19,7 @@ use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::status::ClusterReport;
-use wire::volume::{VolumeMsg, VolumeSummary};
+use wire::volume::{StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
 use wire::{FromMds, Msg, ToMds};
 
 /// A server that does not reply within this time counts as down. A poll takes at most three times as long, which is
@@ -35,6 +35,8 @@ pub struct Snapshot {
     pub metadata: Option<MetadataStatus>,
     /// Filled in by [`Monitor::poll_with_space`]. `None` without a leader, or if its release has no volumes.
     pub volumes: Option<Vec<VolumeSummary>>,
+    /// The snapshot stores. Filled in along with the volumes.
+    pub stores: Vec<StoreSummary>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
@@ -79,7 +81,7 @@ impl Connection {
             Some(Some(Answer::Overview(overview))) => Some(overview),
             _ => None,
         };
-        Ok(Snapshot { report, health, metadata, volumes: None, nodes, ha: None })
+        Ok(Snapshot { report, health, metadata, volumes: None, stores: Vec::new(), nodes, ha: None })
     }
 
     pub fn release(&self) -> wire::hello::Release {
@@ -139,6 +141,29 @@ impl Connection {
             };
             all.extend(volumes);
             position = next;
+        }
+        Ok(all)
+    }
+
+    pub fn serves_snapshots(&self) -> bool {
+        self.features.contains(Features::VOLUME_SNAPSHOTS)
+    }
+
+    /// Returns `None` if the server is not the leader.
+    pub fn query_stores(&mut self, query: StoreMsg) -> Result<Option<StoreMsg>> {
+        Ok(if let VolumeMsg::Store(reply) = self.query_volumes(VolumeMsg::Store(query))? { Some(reply) } else { None })
+    }
+
+    /// Lists all snapshot stores. Fails if the server is no longer the leader.
+    pub fn stores(&mut self) -> Result<Vec<StoreSummary>> {
+        let mut all: Vec<StoreSummary> = Vec::new();
+        while self.serves_snapshots() {
+            let after = all.last().map(|store| store.name.clone()).unwrap_or_default();
+            match self.query_stores(StoreMsg::List { after })? {
+                Some(StoreMsg::Stores(page)) if page.is_empty() => break,
+                Some(StoreMsg::Stores(page)) => all.extend(page),
+                _ => bail!("the metadata leader has changed; try again"),
+            }
         }
         Ok(all)
     }
@@ -263,7 +288,9 @@ impl Monitor {
     pub fn poll_with_space(&mut self) -> Result<Snapshot> {
         let mut snapshot = self.poll()?;
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_volumes()) {
-            snapshot.volumes = leader.volumes().ok();
+            if let Ok((volumes, stores)) = leader.volumes().and_then(|volumes| Ok((volumes, leader.stores()?))) {
+                (snapshot.volumes, snapshot.stores) = (Some(volumes), stores);
+            }
             // A reply that arrives after its timeout would be taken for the answer to the next query.
             self.leader.take_if(|_| snapshot.volumes.is_none());
         }

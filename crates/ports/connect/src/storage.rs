@@ -1,25 +1,44 @@
 //! Drives [`Volumes`] with a link's client, so that a protocol server can use the cluster's volumes.
 
 use crate::link::Link;
+use crate::snapshots::courier::Courier;
+use crate::snapshots::devices::Devices;
 use block::{Access, Backend, Event, Handle, Request, Tag};
-use gateway::Storage;
+use csnap_store::StoreId;
+use gateway::{LocalFiles, Storage};
 use host::node::Effects;
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 use types::Nanos;
 use volume::Volumes;
 
+/// The cluster's volumes, their clones, and under the names `VOLUME@NAME` their snapshots.
 pub struct ClusterStorage {
     link: Link,
-    volumes: Volumes,
+    client: csnap::Client<Devices>,
+    /// Started with the first call to a snapshot server.
+    courier: Option<Courier>,
     sessions_lost: u64,
 }
 
 impl ClusterStorage {
     pub fn new(mut link: Link) -> ClusterStorage {
         volume::configure(link.event_loop().node_mut());
-        ClusterStorage { volumes: Volumes::new(link.cluster, link.me), link, sessions_lost: 0 }
+        let description = format!("process {} on {}", std::process::id(), crate::host_name());
+        // A link can be used for several of these in turn, and each takes less than a number per microsecond.
+        let first_number = host::clock::now().0 / 1000;
+        let client =
+            csnap::Client::new(Devices::new(link.cluster, link.me), description, first_number, csnap::Rules::ALL);
+        ClusterStorage { link, client, courier: None, sessions_lost: 0 }
+    }
+
+    /// Serves local files or shared disks instead of the cluster's volumes. With `store`, they are that store's origin.
+    pub fn with_files(link: Link, files: LocalFiles, store: Option<StoreId>) -> io::Result<ClusterStorage> {
+        let mut storage = ClusterStorage::new(link);
+        storage.watch(files.as_fd())?;
+        storage.client.files().local = Some((files, store));
+        Ok(storage)
     }
 
     /// Gives access to the link for other operations.
@@ -28,7 +47,12 @@ impl ClusterStorage {
     }
 
     pub fn volumes(&mut self) -> &mut Volumes {
-        &mut self.volumes
+        &mut self.client.files().volumes
+    }
+
+    /// Makes reads from a clone copy their chunks into it.
+    pub fn copy_on_read(&mut self) {
+        self.client.copy_on_read();
     }
 
     /// How often the session has ended, and with it all locks.
@@ -43,7 +67,7 @@ impl ClusterStorage {
     fn submit_operations(&mut self) -> io::Result<Nanos> {
         let event_loop = self.link.event_loop();
         let (now, mut fx, mut has_submitted) = (event_loop.now(), Effects::default(), false);
-        for (ticket, op) in self.volumes.take_operations(now) {
+        for (ticket, op) in self.client.files().take_operations(now) {
             event_loop.node_mut().submit(now, ticket, op, &mut fx);
             has_submitted = true;
         }
@@ -58,33 +82,47 @@ impl ClusterStorage {
         self.link.collect_results();
         for event in self.link.event_loop().node_mut().events() {
             self.sessions_lost += u64::from(event == client::Event::SessionLost);
-            self.volumes.on_client_event(&event);
+            self.client.files().on_client_event(&event);
         }
         for (ticket, result) in self.link.volume_results.drain(..) {
-            self.volumes.on_finished(ticket, result);
+            self.client.files().on_finished(ticket, result);
         }
-        self.volumes.take_log().iter().for_each(|line| tracing::warn!("{line}"));
+        self.client.files().collect_local_results();
+        self.client.advance();
+    }
+
+    /// Sends the calls to snapshot servers and handles their answers. Returns how long the next wait may be.
+    fn exchange_calls(&mut self) -> io::Result<Duration> {
+        if self.courier.is_none() && self.client.awaited_stores().next().is_some() {
+            let courier = Courier::start(&self.link).map_err(|e| io::Error::other(format!("{e:#}")))?;
+            self.watch(courier.as_fd())?;
+            self.courier = Some(courier);
+        }
+        self.courier.as_mut().map_or(Ok(Duration::MAX), |courier| courier.exchange(&mut self.client))
     }
 }
 
 impl Backend for ClusterStorage {
     fn list(&mut self, tag: Tag) {
-        self.volumes.list(tag);
+        self.client.list(tag);
     }
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
-        self.volumes.open(tag, name, access);
+        self.client.open(tag, name, access);
+    }
+    fn access(&self, name: &str) -> Access {
+        self.client.access(name)
     }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
-        self.volumes.submit(tag, handle, request);
+        self.client.submit(tag, handle, request);
     }
     fn close(&mut self, handle: Handle) {
-        self.volumes.close(handle);
+        self.client.close(handle);
     }
     fn take_events(&mut self, events: &mut Vec<Event>) {
-        self.volumes.take_events(events);
+        self.client.take_events(events);
     }
     fn is_idle(&self) -> bool {
-        self.volumes.is_idle()
+        self.client.is_idle()
     }
 }
 
@@ -97,10 +135,11 @@ impl Storage for ClusterStorage {
         // A blocking call on the link may have received results, and the end of the session must be seen before anything
         // more is submitted.
         self.collect_results();
+        let limit = limit.min(self.exchange_calls()?);
         let now = self.submit_operations()?;
         self.collect_results();
-        let until_due = Duration::from_nanos(self.volumes.deadline().since(now).0);
-        let limit = if self.volumes.has_events() { Duration::ZERO } else { limit.min(until_due) };
+        let until_due = Duration::from_nanos(self.client.files().deadline().since(now).0);
+        let limit = if self.client.has_output() { Duration::ZERO } else { limit.min(until_due) };
         self.link.event_loop().turn(Some(limit)).map_err(io::Error::other)?;
         self.collect_results();
         Ok(())

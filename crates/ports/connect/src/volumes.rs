@@ -22,7 +22,7 @@ pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long a command waits for [`CHANGE_LOCK`].
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The owner key of the locks that commands take. Gateways count theirs up from 1.
-const LOCK_KEY: u64 = 0;
+pub(crate) const LOCK_KEY: u64 = 0;
 
 /// The file of a volume.
 #[derive(Clone, Debug)]
@@ -33,7 +33,7 @@ pub struct VolumeFile {
     pub layout: Layout,
 }
 
-fn new_inode(mode: u16) -> NewInode {
+pub(crate) fn new_inode(mode: u16) -> NewInode {
     NewInode { mode, uid: 0, gid: 0, mtime: None, exact: true }
 }
 
@@ -72,7 +72,7 @@ pub fn create_directory(link: &mut Link, name: &str) -> Result<InodeId> {
     }
 }
 
-fn creation_error(error: MetaError) -> anyhow::Error {
+pub(crate) fn creation_error(error: MetaError) -> anyhow::Error {
     match error {
         MetaError::NoSpace => anyhow::anyhow!("the cluster has no space for more metadata; see `pstorage status`"),
         other => other.into(),
@@ -221,16 +221,21 @@ pub fn get_for_change(link: &mut Link, name: &str) -> Result<VolumeFile> {
 /// A waiting lock request makes the leader end the session of a disconnected holder. That is right for a process on this
 /// host, which must have exited. A gateway elsewhere may only be cut off, so the request does not wait for it.
 pub fn lock_detached(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
+    lock_against_users(link, file, WHOLE_FILE, action)
+}
+
+/// Like [`lock_detached`], for the users whose locks are in a range.
+pub(crate) fn lock_against_users(link: &mut Link, file: &VolumeFile, range: Range<u64>, action: &str) -> Result<()> {
     let (deadline, this_host) = (Instant::now() + RELEASE_TIMEOUT, format!("{} ", crate::host_name()));
     let holders = loop {
-        let attempt = link.run(lock_operation(file.ino, WHOLE_FILE, false))??;
+        let attempt = link.run(lock_operation(file.ino, range.clone(), false))??;
         if attempt == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held)) {
             link.depend_on_session();
             return Ok(());
         }
         let holders = lock_holders(link, file.ino)?;
         if holders.iter().all(|holder| holder.starts_with(&this_host)) {
-            match lock(link, file.ino, WHOLE_FILE, RELEASE_TIMEOUT)? {
+            match lock(link, file.ino, range.clone(), RELEASE_TIMEOUT)? {
                 Ok(()) => return Ok(()),
                 Err(holders) => break holders,
             }
@@ -257,6 +262,10 @@ pub fn fence_gateways(link: &mut Link, file: &VolumeFile) -> Result<()> {
 /// Changes the size. The caller must have the volume to itself in order to shrink it.
 pub fn set_size(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
     check_size(size)?;
+    if size > file.size {
+        // Growth changes no snapshot.
+        crate::snapshots::registry::claim_direct_access(link, file.ino, true)?;
+    }
     link.run(ClientOp::Truncate { ino: file.ino, size })??;
     link.run(ClientOp::Close { ino: file.ino })??;
     file.size = size;
@@ -294,9 +303,12 @@ pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> 
 
 /// Deletes a volume from [`get_for_change`], unless it is attached.
 pub fn delete(link: &mut Link, file: &VolumeFile) -> Result<()> {
+    crate::snapshots::manage::check_no_snapshots(link, file, "delete")?;
     lock_detached(link, file, "delete")?;
+    let marks = crate::snapshots::manage::remove_empty_store(link, file)?;
     let parent = create_directory(link, DIRECTORY)?;
     link.meta(MetaOp::Unlink { parent, name: file.name.clone().into(), keep: false })??;
     link.report(VolumeEvent::Deleted { volume: file.name.clone() });
+    crate::snapshots::manage::forget_clone(link, &marks);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Local files and block devices as a backend. A few threads do the blocking I/O.
 
 mod device;
+mod direct;
 
 use crate::{Interest, Poller, Storage};
 use block::{Access, Backend, Error, Event, Handle, Info, RangeOrder, Reply, Request, Tag};
@@ -89,10 +90,19 @@ impl LocalFiles {
 
     /// Exports a file or block device under `name`.
     pub fn add(&mut self, name: &str, path: &Path, access: Access) -> io::Result<()> {
+        self.add_device(name, path, access, false)
+    }
+
+    /// Like [`Self::add`], for a device that other hosts write too. Its I/O bypasses the page cache.
+    pub fn add_shared(&mut self, name: &str, path: &Path, access: Access) -> io::Result<()> {
+        self.add_device(name, path, access, true)
+    }
+
+    fn add_device(&mut self, name: &str, path: &Path, access: Access, is_shared: bool) -> io::Result<()> {
         if self.exports.contains_key(name) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("the name `{name}` is already in use")));
         }
-        let (device, info) = Device::open(path, access)
+        let (device, info) = Device::open(path, access, is_shared)
             .map_err(|e| io::Error::new(e.kind(), format!("cannot open `{}`: {e}", path.display())))?;
         self.exports.insert(name.to_owned(), Export { device: Arc::new(device), info, order: RangeOrder::default() });
         Ok(())
@@ -194,6 +204,13 @@ impl Backend for LocalFiles {
 
     fn is_idle(&self) -> bool {
         self.handles.is_empty() && self.pending.is_empty() && self.unflushed.is_empty() && self.events.is_empty()
+    }
+}
+
+/// The descriptor is readable when [`Storage::wait`] has results, so that another loop can wait for them.
+impl std::os::fd::AsFd for LocalFiles {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.poller.as_fd()
     }
 }
 

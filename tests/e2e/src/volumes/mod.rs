@@ -8,6 +8,7 @@ mod libvirt;
 mod manual;
 pub mod multipath;
 pub mod power_loss;
+pub mod snapshots;
 
 use anyhow::Result;
 use testkit::arguments::Arguments;

@@ -7,6 +7,7 @@ mod fixture;
 mod iscsi;
 mod multipath;
 mod nbd;
+mod snapshots;
 
 use anyhow::Result;
 use testkit::manual_cluster::ManualCluster;

@@ -190,6 +190,13 @@ messages! {
     target_created(target, client): Target, "iSCSI target {target} was created from {client}";
     target_changed(target, command, client): Target, "iSCSI target {target} was changed with `{command}` from {client}";
     target_deleted(target, client): Target, "iSCSI target {target} was deleted from {client}";
+    snapshot_taken(volume, name, client): VolumeSnapshot, "snapshot {volume}@{name} was taken from {client}";
+    snapshot_deleted(volume, name, client): VolumeSnapshot, "snapshot {volume}@{name} was deleted from {client}";
+    snapshot_cloned(volume, name, clone, client): VolumeSnapshot, "snapshot {volume}@{name} was cloned as volume {clone} from {client}";
+    volume_rolled_back(volume, name, client): VolumeSnapshot, "volume {volume} was rolled back to its snapshot {name} from {client}";
+    volume_flattened(volume, client): VolumeSnapshot, "the clone {volume} was made independent from {client}";
+    snapshot_dropped(volume, name): SnapshotStore, "snapshot {volume}@{name} was dropped, because its store is full";
+    snapshot_problem(volume, problem): SnapshotStore, "the snapshot store of {volume} has a problem: {problem}";
     gateway_started(client): Gateway, "gateway {client} has started";
     gateway_stopped(client): Gateway, "gateway {client} has stopped";
     gateway_failed(client, reason): GatewayFailed, "gateway {client} has failed: {reason}";

@@ -29,7 +29,10 @@ struct Source {
     read: fn(&mut Link, node: &str) -> Result<Services>,
 }
 
-const SOURCES: &[Source] = &[Source { directory: iscsi::DIRECTORY, read: iscsi::services }];
+const SOURCES: &[Source] = &[
+    Source { directory: iscsi::DIRECTORY, read: iscsi::services },
+    Source { directory: connect::snapshots::registry::SERVICES_DIRECTORY, read: crate::csnap::services },
+];
 
 /// The services that are wanted now, or `None` once the agent is stopping.
 type Update = Option<Services>;
@@ -56,7 +59,7 @@ impl NodeServices {
 }
 
 /// Returns the start of a command that acts for the same cluster and node as this process.
-fn base_command(at: &ClusterSpec) -> Command {
+pub fn base_command(at: &ClusterSpec) -> Command {
     let mut command = notify::this_program();
     let methods = at.methods.iter().filter_map(|method| Some(method.to_possible_value()?.get_name().to_owned()));
     command.args(at.name.iter().map(|name| format!("--cluster={name}")));

@@ -5,7 +5,7 @@ use crate::leader::{self, Leader};
 use crate::link::Link;
 use crate::{escape, node};
 use anyhow::Result;
-use connect::volumes;
+use connect::snapshots::manage;
 use iscsi::config::{Lun, Target};
 use multipath::{LOCKSPACE_PREFIX, RECORD_RESOURCE};
 use scsi::{Nexus, Record, RecordError};
@@ -14,7 +14,7 @@ use wire::coordination::query::{Answer, Query, ResourceInfo};
 
 /// Returns `None` if the LUN has neither an id of its own nor a volume.
 pub fn t10_dev_id(link: &mut Link, lun: &Lun) -> Result<Option<String>> {
-    let device = volumes::find(link, &lun.volume)?.map(|file| volume::device_id(link.cluster, file.ino));
+    let device = manage::find_device(link, &lun.volume)?.map(|(id, _)| id);
     Ok(device.map(|device| lun.t10_dev_id_for(device)).or(lun.t10_dev_id.clone()))
 }
 

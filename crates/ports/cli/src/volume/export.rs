@@ -8,7 +8,8 @@ use crate::fs::progress;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, bail, ensure};
-use block::{Access, Reply, Request};
+use block::Access;
+use connect::snapshots::manage;
 use connect::{ClusterStorage, Volume, volumes};
 use net::SignalFlag;
 use rustix::fs::{OFlags, SeekFrom, seek};
@@ -23,11 +24,11 @@ use std::path::{Path, PathBuf};
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl volume export vm1 vm1.img
-  pstorage -c mycl volume export vm1 vm1.qcow2
+  pstorage -c mycl volume export vm1@monday vm1.qcow2
   pstorage -c mycl volume export vm1 - | zstd > vm1.img.zst
 
 Holes stay holes. An existing file is replaced only once the new one is complete. The format follows the file's extension, and
-is raw otherwise. Formats other than raw need qemu-img. Stop the volume's users first: the copy is not a snapshot.
+is raw otherwise. Formats other than raw need qemu-img. Export a snapshot of a volume that is in use.
 The volume's limits apply to the export too.")]
 pub struct Export {
     name: String,
@@ -80,18 +81,17 @@ impl Destination {
         Ok(destination)
     }
 
-    fn write(&mut self, reply: Option<(u64, Reply)>) -> io::Result<bool> {
-        let Some((offset, Reply::Data(data))) = reply else { return Ok(false) };
+    fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         if self.paths.is_some() {
-            for run in nonzero_runs(&data) {
+            for run in nonzero_runs(data) {
                 self.file.write_all_at(&data[run.clone()], offset + run.start as u64)?;
             }
         } else {
             self.extend_to(offset)?;
-            self.file.write_all(&data)?;
+            self.file.write_all(data)?;
             self.written += data.len() as u64;
         }
-        Ok(true)
+        Ok(())
     }
 
     fn extend_to(&mut self, size: u64) -> io::Result<()> {
@@ -132,9 +132,9 @@ fn is_stdout(path: &Path) -> bool {
 
 pub fn export(at: &ClusterSpec, a: &Export, as_json: bool) -> Result<()> {
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("export {}", a.name))?;
-    let file = volumes::get(&mut link, &a.name)?;
+    let file = manage::get_device(&mut link, &a.name)?;
     let users = volumes::lock_holders(&mut link, file.ino)?;
-    if !users.is_empty() {
+    if !users.is_empty() && csnap::split_name(&a.name).is_none() {
         eprintln!("pstorage: volume `{}` is in use by {}, so the image may be inconsistent", a.name, users.join(", "));
     }
     let to_stdout = is_stdout(&a.file);
@@ -177,23 +177,11 @@ fn write_image(link: Link, size: u64, a: &Export) -> Result<()> {
 }
 
 fn copy_raw(pipeline: &mut Pipeline<'_>, size: u64, destination: &mut Destination, quiet: bool) -> Result<()> {
-    let (bar, mut position) = (progress::bar(quiet, size, "exporting"), 0);
-    while position < size {
-        let Reply::Extents(extents) = pipeline.run(Request::Extents { offset: position, length: size - position })?
-        else {
-            bail!("unexpected reply from the cluster: expected extents");
-        };
-        for extent in extents {
-            position = extent.offset + extent.length;
-            for offset in (extent.offset..position).step_by(PIECE as usize).take_while(|_| extent.allocated) {
-                let length = PIECE.min(position - offset) as u32;
-                destination.write(pipeline.push(Request::Read { offset, length })?)?;
-                bar.set_position(offset);
-            }
-        }
-        bar.set_position(position);
-    }
-    while destination.write(pipeline.pop()?)? {}
+    let bar = progress::bar(quiet, size, "exporting");
+    pipeline.read_allocated(0..size, |offset, data| {
+        bar.set_position(offset);
+        Ok(destination.write(offset, &data)?)
+    })?;
     destination.extend_to(size)?;
     bar.finish_and_clear();
     Ok(())

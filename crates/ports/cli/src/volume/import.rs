@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use block::{Access, Request};
 use bytes::Bytes;
 use client::ClientOp;
+use connect::snapshots::{manage, registry};
 use connect::volumes::{self, SIZE_MAX, VolumeFile};
 use connect::{ClusterStorage, Volume};
 use net::SignalFlag;
@@ -158,6 +159,8 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     volumes::set_size(&mut link, &mut file, size.max(old_size))?;
     if is_new {
         volumes::publish(&mut link, &file)?;
+    } else {
+        registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = None)?;
     }
     link.close()?;
     if !file.size.is_multiple_of(SECTOR) {
@@ -177,6 +180,7 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
 fn open_existing(link: &mut Link, a: &Import) -> Result<VolumeFile> {
     volume::check_name(&a.name)?;
     let file = volumes::get_for_change(link, &a.name)?;
+    manage::check_plain(link, &file, "overwrite")?;
     volumes::lock_detached(link, &file, "overwrite")?;
     Ok(file)
 }

@@ -1,10 +1,12 @@
 //! Keeps several requests to a volume in flight, and returns their replies in order.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use block::{Reply, Request};
+use bytes::Bytes;
 use connect::{Completion, Volume};
 use net::SignalFlag;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 /// The bytes in one read or write.
@@ -37,6 +39,46 @@ impl<'a> Pipeline<'a> {
         Ok(Some((offset, self.wait(&completion)?)))
     }
 
+    /// Starts to read some bytes. `visit` gets the offset and data of earlier reads, in order.
+    pub fn read(&mut self, bytes: Range<u64>, visit: &mut dyn FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
+        for offset in bytes.clone().step_by(PIECE as usize) {
+            let length = PIECE.min(bytes.end - offset) as u32;
+            if let Some((offset, Reply::Data(data))) = self.push(Request::Read { offset, length })? {
+                visit(offset, data)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn finish_reads(&mut self, visit: &mut dyn FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
+        while let Some((offset, Reply::Data(data))) = self.pop()? {
+            visit(offset, data)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the parts of a range that are not holes.
+    pub fn read_allocated(
+        &mut self,
+        mut rest: Range<u64>,
+        mut visit: impl FnMut(u64, Bytes) -> Result<()>,
+    ) -> Result<()> {
+        while !rest.is_empty() {
+            let Reply::Extents(extents) =
+                self.run(Request::Extents { offset: rest.start, length: rest.end - rest.start })?
+            else {
+                bail!("unexpected reply from the cluster: expected extents");
+            };
+            for extent in extents {
+                rest.start = extent.offset + extent.length;
+                if extent.allocated {
+                    self.read(extent.offset..rest.start, &mut visit)?;
+                }
+            }
+        }
+        self.finish_reads(&mut visit)
+    }
+
     /// Runs one request beside those in flight.
     pub fn run(&self, request: Request) -> Result<Reply> {
         self.wait(&self.volume.start(request))
@@ -64,9 +106,9 @@ impl<'a> Pipeline<'a> {
 }
 
 /// Returns the ranges of `data` that consist of 4 KiB blocks with content, so that zeros can stay holes.
-pub fn nonzero_runs(data: &[u8]) -> Vec<std::ops::Range<usize>> {
+pub fn nonzero_runs(data: &[u8]) -> Vec<Range<usize>> {
     const ZEROS: [u8; types::BLOCK as usize] = [0; _];
-    let mut runs: Vec<std::ops::Range<usize>> = Vec::new();
+    let mut runs: Vec<Range<usize>> = Vec::new();
     for (index, block) in data.chunks(ZEROS.len()).enumerate().filter(|(_, block)| **block != ZEROS[..block.len()]) {
         let start = index * ZEROS.len();
         match runs.last_mut() {

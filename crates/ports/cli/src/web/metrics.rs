@@ -73,6 +73,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     metadata.iter().for_each(|status| add_metadata(&mut m, status));
     current.and_then(crate::ha::show::status_of).iter().for_each(|ha| crate::ha::show::add_metrics(&mut m, ha));
     current.iter().flat_map(|s| &s.nodes).for_each(|nodes| crate::node::show::add_metrics(&mut m, nodes));
+    current.iter().for_each(|snapshot| crate::csnap::show::Stores::of(snapshot).add_metrics(&mut m));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);

@@ -39,6 +39,11 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         out.push_str("<h2>Volumes</h2>");
         table(&mut out, &crate::volume::show::table(volumes));
     }
+    let stores = crate::csnap::show::Stores::of(snapshot);
+    if let Some(line) = stores.line() {
+        let _ = write!(out, "<h2>Snapshots</h2><div>{}</div>", markup(&line));
+        table(&mut out, &stores.table());
+    }
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
         let _ = write!(out, "<h2>Nodes</h2><div>{}</div>", markup(&crate::node::show::summary(nodes)));
         table(&mut out, &crate::node::show::table(nodes));

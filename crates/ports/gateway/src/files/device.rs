@@ -1,5 +1,6 @@
 //! Executes block requests on one local file or block device, with blocking system calls.
 
+use super::direct::Direct;
 use block::{Access, Error, Extent, Info, Reply, Request};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
@@ -15,12 +16,14 @@ const EXTENTS_MAX: usize = 1024;
 
 pub(super) struct Device {
     file: File,
+    /// Set if reads and writes bypass the page cache.
+    direct: Option<Direct>,
     /// The first failure of a sync. The lock is held during each sync.
     sync_failure: Mutex<Option<String>>,
 }
 
 impl Device {
-    pub(super) fn open(path: &Path, access: Access) -> io::Result<(Device, Info)> {
+    pub(super) fn open(path: &Path, access: Access, is_shared: bool) -> io::Result<(Device, Info)> {
         // Checked first, because opening a FIFO would block.
         let metadata = path.metadata()?;
         let identity = match metadata.file_type() {
@@ -29,7 +32,8 @@ impl Device {
             _ => return Err(io::Error::new(ErrorKind::InvalidInput, "not a regular file or a block device")),
         };
         let file = File::options().read(true).write(access == Access::ReadWrite).open(path)?;
-        let device = Device { file, sync_failure: Mutex::default() };
+        let direct = is_shared.then(|| Direct::enable(&file)).transpose()?.flatten();
+        let device = Device { file, direct, sync_failure: Mutex::default() };
         let id = (u128::from(identity.0) << 64 | u128::from(identity.1)).to_be_bytes();
         let info = Info { size: device.size()?, access, physical_block: 4096, fast_zero: false, id };
         Ok((device, info))
@@ -52,14 +56,14 @@ impl Device {
             Request::Read { .. } => return Ok(Reply::Data(self.read(range)?.into())),
             Request::Extents { .. } => return self.extents(range).map(Reply::Extents),
             Request::Flush => self.sync(File::sync_data)?,
-            Request::Write { offset, data, .. } => self.file.write_all_at(&data, offset)?,
+            Request::Write { offset, data, .. } => self.write(&data, offset)?,
             Request::Discard { .. } => self.zero(range, FallocateFlags::PUNCH_HOLE)?,
             Request::WriteZeroes { .. } => self.zero(range, FallocateFlags::ZERO_RANGE)?,
             Request::CompareAndWrite { offset, expected, data, .. } => {
                 if let Some(at) = self.read(range)?.iter().zip(&expected).position(|(a, b)| a != b) {
                     return Ok(Reply::Miscompare(at as u64));
                 }
-                self.file.write_all_at(&data, offset)?;
+                self.write(&data, offset)?;
             }
         }
         if fua {
@@ -80,7 +84,17 @@ impl Device {
         failure.clone().map_or(Ok(()), |text| Err(io::Error::other(text)))
     }
 
+    fn write(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        match &self.direct {
+            Some(direct) => direct.write(&self.file, data, offset),
+            None => self.file.write_all_at(data, offset),
+        }
+    }
+
     fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        if let Some(direct) = &self.direct {
+            return direct.read(&self.file, range);
+        }
         let mut data = vec![0; (range.end - range.start) as usize];
         self.file.read_exact_at(&mut data, range.start)?;
         Ok(data)
@@ -91,9 +105,10 @@ impl Device {
             // A block device also rejects a range that is not aligned to its sectors.
             Err(Errno::OPNOTSUPP | Errno::INVAL) => {
                 let zeros = vec![0; ZERO_BUFFER.min(range.end - range.start) as usize];
-                range.clone().step_by(ZERO_BUFFER as usize).try_for_each(|offset| {
-                    self.file.write_all_at(&zeros[..ZERO_BUFFER.min(range.end - offset) as usize], offset)
-                })
+                range
+                    .clone()
+                    .step_by(ZERO_BUFFER as usize)
+                    .try_for_each(|offset| self.write(&zeros[..ZERO_BUFFER.min(range.end - offset) as usize], offset))
             }
             result => Ok(result?),
         }
@@ -127,7 +142,7 @@ mod tests {
     fn no_flush_succeeds_after_one_has_failed() {
         let path = std::env::temp_dir().join(format!("gateway-device-{}", std::process::id()));
         std::fs::write(&path, [0]).unwrap();
-        let (device, _) = Device::open(&path, Access::ReadWrite).unwrap();
+        let (device, _) = Device::open(&path, Access::ReadWrite, false).unwrap();
         std::fs::remove_file(&path).unwrap();
         assert_eq!(device.execute(Request::Flush), Ok(Reply::Done));
         device.sync(|_| Err(Errno::NOSPC.into())).unwrap_err();

@@ -1,0 +1,295 @@
+//! The messages between clients and a server. Every request may be repeated, at the same server or at its successor.
+
+use bytes::Bytes;
+use csnap_store::{Catalog, CloneState, FullPolicy, Role, Schedule, Snapshot, Stamp, StoreId};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// The first byte of every message.
+pub const VERSION: u8 = 1;
+/// The most data in one message, in bytes.
+pub const DATA_MAX: u64 = 1 << 20;
+/// The most words of a map, or chunks of a mark, in one request.
+pub const RANGE_MAX: u64 = 1024;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message {
+    Call(Call),
+    Answer(Answer),
+}
+
+impl Message {
+    pub fn encode(&self) -> Bytes {
+        postcard::to_extend(self, vec![VERSION]).expect("postcard can encode every message").into()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Message> {
+        let (message, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        rest.is_empty().then_some(message)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Call {
+    pub store: StoreId,
+    /// Unique within the calling process.
+    pub id: u64,
+    pub request: Request,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Answer {
+    pub id: u64,
+    pub result: Result<Reply, Refusal>,
+}
+
+/// `party` is a number that the calling process chooses for one use of the store. A `snapshot` is an id from
+/// [`Reply::Opened`]. Maps have one bit per chunk, and word `n` covers the chunks from `64 * n` on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Registers a writer, and confirms that it obeys `seen`. The reply is the next [`Reply::Directive`] that differs, or the
+    /// same one after a second.
+    Poll {
+        party: u64,
+        role: Role,
+        description: String,
+        seen: Option<Directive>,
+        is_flushed: bool,
+    },
+    /// Marks a snapshot as in use for a few seconds. The reply comes after a second.
+    Use {
+        party: u64,
+        snapshot: u32,
+    },
+    /// Ends a party for good. None of its writes may be in flight.
+    Leave {
+        party: u64,
+    },
+    /// Asks which chunks of the origin may be overwritten.
+    Map {
+        generation: u32,
+        words: Range<u64>,
+    },
+    /// Supplies the content of consecutive chunks of the origin, with `None` for zeros. They may be overwritten afterwards.
+    Preserve {
+        generation: u32,
+        first: u64,
+        chunks: Vec<Option<Bytes>>,
+    },
+    Open {
+        name: String,
+    },
+    /// Returns the base of a clone, or `Done` if it needs none.
+    OpenClone {
+        clone: u32,
+    },
+    /// Returns [`Reply::Pieces`].
+    Read {
+        snapshot: u32,
+        bytes: Range<u64>,
+    },
+    /// Returns the [`Reply::Runs`] that a snapshot does not share with the origin.
+    Locate {
+        snapshot: u32,
+        chunks: Range<u64>,
+    },
+    /// Asks which chunks a clone has itself.
+    CloneMap {
+        clone: u32,
+        words: Range<u64>,
+    },
+    /// Records that a clone has these chunks itself.
+    Mark {
+        party: u64,
+        clone: u32,
+        chunks: Range<u64>,
+    },
+    Admin(Admin),
+}
+
+/// The requests of commands. They name snapshots by their uuids.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Admin {
+    Status,
+    /// Stops all writes to the origin, until `Create`, `Resume` or a timeout.
+    Pause,
+    Resume(PauseId),
+    /// Takes a snapshot, whose id the server assigns, and ends the pause.
+    Create {
+        pause: PauseId,
+        snapshot: Snapshot,
+    },
+    Delete(u128),
+    SetPriority(u128, i8),
+    /// Returns [`Reply::Clone`].
+    AddClone {
+        base: u128,
+        device: [u8; 16],
+    },
+    /// Advances the state of a clone, once no party is copying into it.
+    EndClone(u32, CloneState),
+    /// Returns the [`Reply::Runs`] of chunks from `first` on that were written between two snapshots, or without `to` since
+    /// one. Chunks beyond the size of `from` are not tracked.
+    Changes {
+        from: u128,
+        to: Option<u128>,
+        first: u64,
+    },
+    /// Replaces the schedule with the same interval. One that keeps nothing is removed.
+    SetSchedule(Schedule),
+    Configure {
+        size_limit: Option<u64>,
+        when_full: Option<FullPolicy>,
+    },
+    /// Writes a new [`Reply::Stamp`], by which the caller can tell the store from a copy.
+    RenewStamp,
+    /// Prepares the removal of a store that has no snapshots and no schedules.
+    Retire,
+}
+
+/// Unique among all servers of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PauseId {
+    pub epoch: u64,
+    pub count: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Directive {
+    pub order: Order,
+    /// Changes with each new snapshot, which ends all permissions to overwrite.
+    pub generation: u32,
+    pub chunk_size: u32,
+    /// The identity of an origin that is a cluster volume.
+    pub origin: Option<[u8; 16]>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Order {
+    /// The party is not registered yet.
+    Wait,
+    Run,
+    /// Complete and flush the writes in flight, and start no others.
+    Pause(PauseId),
+    /// Another party wants to copy into the clone. Finish and leave.
+    Yield,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reply {
+    Done,
+    Directive(Directive),
+    /// For the origin, `size` is the number of bytes that snapshots cover.
+    Map {
+        words: Vec<u64>,
+        size: u64,
+    },
+    Opened(Source),
+    /// What the store has of the requested bytes, in order. The rest is in the origin, as of the time of the reply.
+    Pieces(Vec<Piece>),
+    /// The answer covers the chunks before `end`.
+    Runs {
+        runs: Vec<Run>,
+        end: u64,
+    },
+    Status(Box<Status>),
+    /// Unless `is_flushed`, the caller must flush the origin.
+    Paused {
+        pause: PauseId,
+        is_flushed: bool,
+    },
+    Clone(u32),
+    Stamp(Stamp),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Source {
+    pub snapshot: Snapshot,
+    pub chunk_size: u32,
+    /// The identity of an origin that is a cluster volume.
+    pub origin: Option<[u8; 16]>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Piece {
+    pub bytes: Range<u64>,
+    /// `None` for zeros.
+    pub data: Option<Bytes>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Run {
+    pub chunks: Range<u64>,
+    pub is_zero: bool,
+}
+
+/// Sizes are in bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub epoch: u64,
+    pub chunk_size: u32,
+    pub origin: Option<[u8; 16]>,
+    pub catalog: Catalog,
+    pub size: u64,
+    pub used: u64,
+    /// For each snapshot in the catalog, the size of its own exceptions.
+    pub snapshot_bytes: Vec<u64>,
+    /// The ids of the snapshots that are open.
+    pub in_use: Vec<u32>,
+    /// Why writes to the origin have recently failed or waited.
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    #[error("the snapshot does not exist, or has been deleted; see `pstorage volume snapshots`")]
+    NoSnapshot,
+    #[error("a snapshot with this name or content already exists; choose another name, or delete it first")]
+    Exists,
+    #[error("the snapshot store is full; delete snapshots, or raise its limit with `pstorage csnap resize`")]
+    NoSpace,
+    #[error("the snapshot is open; stop its readers first")]
+    InUse,
+    #[error("the snapshot has clones; delete or flatten them first")]
+    HasClones,
+    #[error("the store has snapshots or schedules")]
+    NotEmpty,
+    #[error("the snapshot store is being removed; try again")]
+    Retired,
+    /// Repeating the request may succeed.
+    #[error("{0}")]
+    Busy(String),
+    #[error("the writes were not paused long enough; try again")]
+    PauseEnded,
+    #[error("the snapshot server no longer accepts this process's writes; start it again")]
+    Stale,
+    /// The request is invalid or exceeds a limit, or the store is damaged.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<Refusal> for block::Error {
+    fn from(refusal: Refusal) -> block::Error {
+        match refusal {
+            Refusal::NoSpace => block::Error::NoSpace,
+            other => block::Error::Io(other.to_string()),
+        }
+    }
+}
+
+/// The chunks that overlap a range of bytes.
+pub fn chunks_of(bytes: &Range<u64>, chunk_size: u32) -> Range<u64> {
+    let first = bytes.start / u64::from(chunk_size);
+    first..if bytes.is_empty() { first } else { bytes.end.div_ceil(chunk_size.into()) }
+}
+
+/// The bytes of some chunks.
+pub fn bytes_of(chunks: &Range<u64>, chunk_size: u32) -> Range<u64> {
+    chunks.start.saturating_mul(chunk_size.into())..chunks.end.saturating_mul(chunk_size.into())
+}
+
+/// The part that two ranges have in common, which may be empty.
+pub fn overlap(a: &Range<u64>, b: &Range<u64>) -> Range<u64> {
+    let start = a.start.max(b.start);
+    start..a.end.min(b.end).max(start)
+}

@@ -1,0 +1,131 @@
+//! Keeps space available: grows the store, reclaims deleted snapshots, and applies the policy for a full store.
+
+use super::parties::Parties;
+use super::{Incident, Output, Shared, Step, Stop};
+use crate::protocol::Refusal;
+use csnap_store::{CloneState, FullPolicy, Stall, Store};
+use types::Nanos;
+
+/// After this time, a device that could not grow is asked again, and a failure no longer counts as recent.
+const RETRY_INTERVAL: Nanos = Nanos::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    pub is_stopping: bool,
+    /// The size that the driver has been asked for.
+    growing_to: Option<u64>,
+    /// The limit under which growth last failed, and when.
+    growth_failure: Option<(u64, Nanos)>,
+    is_reclaim_stuck: bool,
+    /// A full device needs time to get the space of a dropped snapshot back.
+    next_drop: Nanos,
+    failure: Option<(String, Nanos)>,
+}
+
+impl Space {
+    /// Returns true if more can be done at once.
+    pub fn maintain(&mut self, shared: &mut Shared, budget: usize) -> bool {
+        if self.is_stopping {
+            return false;
+        }
+        let usage = shared.store.usage();
+        if usage.free < usage.size / 4 {
+            self.grow(shared);
+        }
+        for done in 0..budget {
+            let result = shared.store.reclaim();
+            self.is_reclaim_stuck = matches!(result, Err(Stall::Full | Stall::Damaged(_)));
+            if result != Ok(true) {
+                return done > 0;
+            }
+        }
+        true
+    }
+
+    /// Returns whether the store is growing.
+    fn grow(&mut self, shared: &mut Shared) -> bool {
+        let (size, limit) = (shared.store.usage().size, shared.store.catalog().size_limit);
+        let has_failed = self.growth_failure.is_some_and(|(old, at)| old == limit && shared.now < at + RETRY_INTERVAL);
+        let chunk_size = u64::from(shared.store.superblock().chunk_size);
+        let target = size.saturating_mul(2).min(limit) / chunk_size * chunk_size;
+        if self.growing_to.is_none() && target > size && !has_failed {
+            self.growing_to = Some(target);
+            shared.outputs.push(Output::Grow(target));
+        }
+        self.growing_to.is_some()
+    }
+
+    pub fn on_grown(&mut self, store: &mut Store, now: Nanos, size: u64) {
+        let Some(target) = self.growing_to.take() else { return };
+        self.growth_failure = (size < target).then_some((store.catalog().size_limit, now));
+        store.grow(size.min(target));
+    }
+
+    fn is_reclaiming(&self, store: &Store) -> bool {
+        let catalog = store.catalog();
+        let has_work = catalog.snapshots.iter().any(|snapshot| snapshot.is_deleted)
+            || catalog.clones.iter().any(|clone| clone.state == CloneState::Deleted);
+        has_work && !self.is_reclaim_stuck
+    }
+
+    /// Decides about a job for which the store has no free block.
+    pub fn make_room(&mut self, shared: &mut Shared, parties: &Parties) -> Stop {
+        if self.grow(shared) || shared.store.is_releasing() { Stop::Wait } else { self.apply_policy(shared, parties) }
+    }
+
+    /// Decides about a job whose write has found the device itself full.
+    pub fn on_device_full(&mut self, shared: &mut Shared, parties: &Parties) -> Stop {
+        if shared.now < self.next_drop {
+            return Stop::Wait;
+        }
+        let snapshots = shared.store.catalog().live().count();
+        let decision = self.apply_policy(shared, parties);
+        if shared.store.catalog().live().count() < snapshots {
+            self.next_drop = shared.now + RETRY_INTERVAL;
+        }
+        decision
+    }
+
+    fn apply_policy(&mut self, shared: &mut Shared, parties: &Parties) -> Stop {
+        let (catalog, now) = (shared.store.catalog(), shared.now);
+        if self.is_reclaiming(&shared.store) {
+            return Stop::Wait;
+        } else if catalog.when_full == FullPolicy::FailWrites {
+            return Refusal::NoSpace.into();
+        } else if !parties.are_readers_known(now) {
+            return Stop::Wait;
+        }
+        let unused =
+            catalog.live().filter(|s| !parties.is_in_use(now, s.id) && catalog.clones_of(s.id).next().is_none());
+        let Some(victim) = unused.min_by_key(|snapshot| (snapshot.priority, snapshot.id)).cloned() else {
+            return Refusal::NoSpace.into();
+        };
+        if let Err(stall) = super::admin::change_snapshot(&mut shared.store, victim.id, |s| s.is_deleted = true) {
+            return stall.into();
+        }
+        self.is_reclaim_stuck = false;
+        shared.outputs.push(Output::Incident(Incident::Dropped(victim.name)));
+        Stop::Wait
+    }
+
+    /// Records the outcome of a job that a write is waiting for.
+    pub fn note(&mut self, shared: &mut Shared, step: &Step) {
+        if let Err(Stop::Refuse(refusal @ (Refusal::NoSpace | Refusal::Failed(_)))) = step {
+            if self.recent_failure(shared.now).is_none() {
+                shared.outputs.push(Output::Incident(Incident::Failing(refusal.to_string())));
+            }
+            self.failure = Some((refusal.to_string(), shared.now));
+        }
+    }
+
+    fn recent_failure(&self, now: Nanos) -> Option<&str> {
+        self.failure.as_ref().filter(|(_, at)| now < *at + RETRY_INTERVAL + RETRY_INTERVAL).map(|(why, _)| why.as_str())
+    }
+
+    pub fn problem(&self, store: &Store, now: Nanos) -> Option<String> {
+        match store.is_device_full() {
+            true => Some("writes wait, because the store's device has no space for metadata; free space there".into()),
+            false => self.recent_failure(now).map(|why| format!("writes fail: {why}")),
+        }
+    }
+}

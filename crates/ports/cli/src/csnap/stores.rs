@@ -1,0 +1,264 @@
+//! `csnap mksnapstore`, `rmsnapstore` and `check`.
+
+use super::{Policy, as_path, parse_limit, resolve, shared};
+use crate::cluster::ClusterSpec;
+use crate::confirm::confirm;
+use crate::leader::Leader;
+use crate::link::Link;
+use crate::volume::{Outcome, with_link};
+use crate::{exit, units};
+use anyhow::{Context, Result, bail, ensure};
+use block::Access;
+use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
+use connect::snapshots::registry::{self, Report};
+use connect::snapshots::{manage, presence};
+use connect::{ClusterStorage, volumes};
+use csnap_store::{Catalog, Disk, StoreId, Superblock};
+use gateway::Storage;
+use serde_json::json;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+use types::InodeId;
+use wire::names::MetaOp;
+use wire::volume::{DIRECTORY, STORES_DIRECTORY};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often a check is started again because a server has changed the store.
+const CHECK_ATTEMPTS: usize = 3;
+/// A device with other bytes than zeros in this range is taken to be in use.
+const PROBED_BYTES: u64 = 1 << 20;
+
+/// Create a snapshot store for an origin.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl csnap mksnapstore --origin /dev/sdb --store /dev/sdc
+  pstorage -c mycl volume create db-snapshots --size 100G --tier 1
+  pstorage -c mycl csnap mksnapstore --origin db --store db-snapshots --chunk-size 16K
+
+Each device is a volume, or the path of a file or disk that the hosts share. A volume that becomes a store is no longer a volume.")]
+pub struct Make {
+    /// The device of which snapshots are taken.
+    #[arg(long, value_name = "DEV")]
+    origin: String,
+    /// The device that holds them.
+    #[arg(long, value_name = "DEV")]
+    store: String,
+    /// The unit of copying, a power of two from 4K to 1M.
+    #[arg(long, value_parser = units::parse_bytes, default_value = "64K")]
+    chunk_size: u64,
+    /// The size up to which the store grows, or `unlimited`. The default is its present size.
+    #[arg(long, value_parser = parse_limit)]
+    size: Option<u64>,
+    #[arg(long, value_name = "POLICY", default_value = "fail")]
+    when_full: Policy,
+    /// Overwrite a store device that is not empty.
+    #[arg(long)]
+    force: bool,
+}
+
+/// Remove a snapshot store with all its snapshots, even if it is damaged.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl csnap rmsnapstore vm1
+
+The origin keeps its content. Stop the servers and gateways of a shared disk first.")]
+pub struct Remove {
+    store: String,
+    /// Remove it even if it has clones, which become unreadable.
+    #[arg(long)]
+    force: bool,
+    /// Do not ask.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Check a snapshot store for inconsistencies.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl csnap check vm1
+  pstorage csnap check /dev/sdc --data
+
+The check changes nothing, and can run beside a server. The exit code is 3 if it finds a problem.")]
+pub struct Check {
+    store: String,
+    /// Also verify the checksum of every chunk.
+    #[arg(long)]
+    data: bool,
+}
+
+fn check_empty(disk: &mut BlockingDisk<'_>, a: &Make) -> Result<()> {
+    let start = disk.read(0, disk.size.min(PROBED_BYTES) as u32)?;
+    let is_empty = start.iter().all(|byte| *byte == 0);
+    ensure!(is_empty || a.force, "`{}` is not empty; to destroy its content, add --force", a.store);
+    Ok(())
+}
+
+pub fn make(at: &ClusterSpec, a: &Make) -> Result<Outcome> {
+    let same_file =
+        |origin: &Path, store: &Path| origin.canonicalize().is_ok_and(|path| store.canonicalize().ok() == Some(path));
+    let is_same =
+        a.origin == a.store || as_path(&a.origin).zip(as_path(&a.store)).is_some_and(|(o, s)| same_file(o, s));
+    ensure!(!is_same, "the origin and the store must be different devices");
+    manage::check_servers_can_run(at)?;
+    let store = StoreId(host::random::nonzero_u128()?);
+    with_link(at, |link| {
+        let (origin, origin_size) = match as_path(&a.origin) {
+            Some(path) => (None, shared::open_origin(path, 1)?.1),
+            None => {
+                let file = volumes::get_for_change(link, &a.origin)?;
+                ensure!(
+                    registry::marks(link, file.ino)?.origin.is_none(),
+                    "volume `{}` already has a snapshot store",
+                    a.origin
+                );
+                (Some(file.ino), file.size)
+            }
+        };
+        let chunk_size = u32::try_from(a.chunk_size).unwrap_or(0);
+        let superblock = Superblock::new(store, chunk_size, origin.map(|ino| volume::device_id(link.cluster, ino)));
+        let catalog = |size| Catalog {
+            origin_size,
+            size_limit: a.size.unwrap_or(size),
+            when_full: a.when_full.into(),
+            ..Catalog::default()
+        };
+        match as_path(&a.store) {
+            Some(path) => format_shared(link, path, a, &superblock, catalog)?,
+            None => format_volume(at, a, &superblock, catalog)?,
+        }
+        origin.map_or(Ok(()), |ino| registry::change_marks(link, ino, |marks| marks.origin = Some(store.0)))
+    })?;
+    let next =
+        if as_path(&a.store).is_some() { " Run `pstorage csnap agent` for it on the hosts that share it." } else { "" };
+    Ok(Outcome { text: format!("Created snapshot store {store}.{next}"), json: json!({ "id": store.to_string() }) })
+}
+
+fn format_shared(
+    link: &mut Link,
+    path: &Path,
+    a: &Make,
+    superblock: &Superblock,
+    catalog: impl Fn(u64) -> Catalog,
+) -> Result<()> {
+    if let Ok(old) = super::identify(path).map(|identity| identity.superblock.id)
+        && registry::store_file(link, old).is_ok()
+    {
+        bail!(
+            "`{}` is snapshot store {old} of this cluster; remove that with `pstorage csnap rmsnapstore` first",
+            a.store
+        );
+    }
+    let mut files = shared_device(STORE_DEVICE, path, Access::ReadWrite)?;
+    let mut disk = BlockingDisk::open(&mut files, Access::ReadWrite)?;
+    check_empty(&mut disk, a)?;
+    let catalog = catalog(disk.size);
+    csnap_store::format(&mut disk, superblock, &catalog)?;
+    let parent = volumes::create_directory(link, STORES_DIRECTORY)?;
+    let record = volumes::create_unnamed(link, parent, &superblock.id.to_string())?;
+    registry::register(link, superblock.id, record.ino, false)
+}
+
+fn format_volume(at: &ClusterSpec, a: &Make, superblock: &Superblock, catalog: impl Fn(u64) -> Catalog) -> Result<()> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let file = volumes::get_for_change(&mut link, &a.store)?;
+    manage::check_plain(&mut link, &file, "format")?;
+    crate::volume::refuse_if_lun(&mut link, &a.store, "format")?;
+    volumes::lock_detached(&mut link, &file, "format")?;
+    let mut storage = ClusterStorage::new(link);
+    storage.volumes().adopt(STORE_DEVICE, file.ino, file.size);
+    let mut disk = BlockingDisk::open(&mut storage, Access::ReadWrite)?;
+    check_empty(&mut disk, a)?;
+    disk.close()?;
+    let mut link = storage.into_link();
+    volumes::fence_gateways(&mut link, &file)?;
+    let mut link = manage::format_file(link, &file, superblock, &catalog(file.size))?;
+    let parent = volumes::create_directory(&mut link, DIRECTORY)?;
+    link.meta(MetaOp::Unlink { parent, name: file.name.into(), keep: false })??;
+    link.close()
+}
+
+pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
+    let (store, mut leader) = (resolve(link, &a.store)?, Leader::open(&link.at)?);
+    let summary = registry::summary(&mut leader, store)?;
+    let report = summary.as_ref().map(Report::of).unwrap_or_default();
+    ensure!(
+        report.clones == 0 || a.force,
+        "the store has clones; flatten or delete them, or add --force and lose them"
+    );
+    let volumes = leader.call(crate::monitor::Connection::serves_volumes, |leader| leader.volumes().map(Some))?;
+    // A store whose servers have never worked has not published its origin.
+    let candidates = volumes.into_iter().filter(|volume| report.origin.is_none_or(|ino| InodeId(ino) == volume.ino));
+    let mut origin = None;
+    for volume in candidates {
+        if registry::marks(link, volume.ino)?.origin == Some(store.0) {
+            origin = Some(String::from_utf8_lossy(&volume.name).into_owned());
+        }
+    }
+    ensure!(summary.is_some() || origin.is_some(), "the cluster has no snapshot store {store}");
+    if summary.is_some() {
+        let file = registry::store_file(link, store)?.ino;
+        for process in presence::processes(link, file)?.iter().filter(|process| process.node_epoch.is_some()) {
+            let is_gone = presence::try_to_exclude(link, &mut leader, file, process)?;
+            ensure!(
+                is_gone,
+                "process {} on node `{}` is using the shared disk; stop it first",
+                process.pid,
+                process.node
+            );
+        }
+    }
+    if report.snapshots > 0 {
+        confirm(&format!("Destroy the {} snapshots in store {store}?", report.snapshots), a.yes)?;
+    }
+    match origin {
+        Some(name) => volumes::get_for_change(link, &name).and_then(|file| manage::remove_store(link, &file, store))?,
+        None => registry::unregister(link, store)?,
+    }
+    Ok(Outcome { text: format!("Removed snapshot store {store}."), json: json!({ "id": store.to_string() }) })
+}
+
+pub fn check(at: &ClusterSpec, a: &Check, as_json: bool) -> Result<ExitCode> {
+    let report = match as_path(&a.store) {
+        Some(path) => check_device(&mut shared_device(STORE_DEVICE, path, Access::ReadOnly)?, a.data),
+        None => {
+            let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+            let store = resolve(&mut link, &a.store)?;
+            let file = registry::store_file(&mut link, store)?;
+            ensure!(file.size > 0, "store {store} is on a shared disk; give this host's path of it");
+            let mut storage = ClusterStorage::new(link);
+            storage.volumes().adopt(STORE_DEVICE, file.ino, volumes::SIZE_MAX);
+            check_device(&mut storage, a.data)
+        }
+    };
+    let report = report.with_context(|| format!("cannot check `{}`", a.store))?;
+    let problems: Vec<String> = report.problems.iter().map(ToString::to_string).collect();
+    let csnap_store::Report { snapshots, exceptions, unreplayed, .. } = report;
+    if as_json {
+        println!(
+            "{}",
+            json!({ "snapshots": snapshots, "exceptions": exceptions, "unreplayed": unreplayed, "problems": problems })
+        );
+    } else {
+        problems.iter().for_each(|problem| println!("{problem}"));
+        println!(
+            "Snapshots: {snapshots}, exceptions: {exceptions}, transactions in the journal: {unreplayed}, problems: {}.",
+            problems.len()
+        );
+    }
+    Ok(if problems.is_empty() { ExitCode::SUCCESS } else { exit::UNHEALTHY.into() })
+}
+
+/// A problem counts only if no server has changed the store during the check.
+fn check_device(storage: &mut dyn Storage, verifies_data: bool) -> Result<csnap_store::Report> {
+    let mut disk = BlockingDisk::open(storage, Access::ReadOnly)?;
+    let mut previous = None;
+    for _ in 0..=CHECK_ATTEMPTS {
+        let result = csnap_store::check(&mut disk, verifies_data);
+        if result.as_ref().is_ok_and(|report| report.problems.is_empty()) || previous.as_ref() == Some(&result) {
+            return Ok(result?);
+        }
+        previous = Some(result);
+    }
+    bail!("the store keeps changing; stop the writes to its origin, and check it again")
+}

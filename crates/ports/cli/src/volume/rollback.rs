@@ -1,0 +1,110 @@
+//! `volume rollback`: writes a snapshot's content back to its volume. These are ordinary writes, so newer snapshots stay.
+
+use super::pipeline::Pipeline;
+use super::{CONNECT_TIMEOUT, Outcome, snapshot};
+use crate::cluster::ClusterSpec;
+use crate::confirm::confirm;
+use crate::link::Link;
+use anyhow::{Context, Result};
+use block::{Access, Request};
+use connect::snapshots::admin::StoreAdmin;
+use connect::snapshots::manage::{self, Found};
+use connect::snapshots::registry;
+use connect::{ClusterStorage, Volume};
+use csnap::protocol::{bytes_of, overlap};
+use csnap_store::Snapshot;
+use net::SignalFlag;
+use std::ops::Range;
+use wire::volume::SnapshotEvent;
+
+/// Return a volume to the content of one of its snapshots.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl volume rollback vm1@before-upgrade
+
+The volume must not be attached. All its snapshots stay, including newer ones, but what was written since the last one is lost. A
+volume that has grown keeps its size. If the command is interrupted, the volume cannot be attached until it is run again.")]
+pub struct Rollback {
+    #[arg(value_name = "VOLUME@NAME")]
+    snapshot: String,
+    /// Do not ask.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Opens a snapshot in a session of its own.
+pub fn open_snapshot(at: &ClusterSpec, volume: &str, snapshot: &Snapshot, admin: &StoreAdmin) -> Result<Volume> {
+    let name = format!("{volume}@{}", snapshot.name);
+    let link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("read {name}"))?;
+    let opened = Volume::open_in(ClusterStorage::new(link), &name, Access::ReadOnly)?;
+    anyhow::ensure!(
+        opened.info().id == csnap::device_id(admin.store, snapshot),
+        "`{name}` was replaced in the meantime"
+    );
+    Ok(opened)
+}
+
+/// Opens a volume that may be incomplete, over the link that holds its change lock.
+pub fn open_for_rewrite(link: Link, name: &str) -> Result<Volume> {
+    let mut storage = ClusterStorage::new(link);
+    storage.volumes().open_incomplete();
+    Volume::open_in(storage, name, Access::ReadWrite)
+}
+
+/// Visits the ranges of `found`'s snapshot that were written before `to` was taken, or without it until now. The flag says
+/// that the snapshot has only zeros there.
+pub fn each_change(
+    found: &mut Found,
+    to: Option<u128>,
+    start: u64,
+    mut visit: impl FnMut(Range<u64>, bool) -> Result<()>,
+) -> Result<()> {
+    let (chunk_size, size) = (found.status.chunk_size, found.snapshot.size);
+    let mut next = start / u64::from(chunk_size);
+    while next < size.div_ceil(chunk_size.into()) {
+        let (runs, end) = found.admin.changes(found.snapshot.uuid, to, next)?;
+        let bytes = |chunks| overlap(&bytes_of(chunks, chunk_size), &(start..size));
+        runs.iter()
+            .filter(|run| !bytes(&run.chunks).is_empty())
+            .try_for_each(|run| visit(bytes(&run.chunks), run.is_zero))?;
+        next = end.max(next + 1);
+    }
+    Ok(())
+}
+
+pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {
+    let volume = manage::parse_name(&a.snapshot)?.0;
+    super::with_link(at, |link| manage::get_device(link, &a.snapshot))?;
+    confirm(&format!("Discard what volume `{volume}` holds now, and return it to `{}`?", a.snapshot), a.yes)?;
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let (file, mut found) = snapshot::get_for_change(&mut link, &a.snapshot)?;
+    // An open snapshot is not dropped if the store fills up.
+    let source = open_snapshot(at, volume, &found.snapshot, &found.admin)?;
+    manage::begin_rewrite(&mut link, &file, "roll back", format!("rollback:{}", found.snapshot.name))?;
+    let mut link = write_back(link, &source, &mut found, (volume, file.size)).with_context(|| {
+        format!("the rollback is incomplete, and volume `{volume}` cannot be attached until it is run again")
+    })?;
+    registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = None)?;
+    manage::report(&mut link, volume, SnapshotEvent::RolledBack(found.snapshot.name));
+    source.close()?.close()?;
+    link.close().map(|()| Outcome::of(&file, format!("Rolled volume `{volume}` back to `{}`.", a.snapshot)))
+}
+
+fn write_back(link: Link, source: &Volume, found: &mut Found, (name, size): (&str, u64)) -> Result<Link> {
+    let (target, stop) = (open_for_rewrite(link, name)?, SignalFlag::install()?);
+    let (mut reads, mut writes) = (Pipeline::new(source, &stop), Pipeline::new(&target, &stop));
+    let discard =
+        |bytes: Range<u64>| Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false };
+    each_change(found, None, 0, |bytes, is_zero| match is_zero {
+        true => writes.push(discard(bytes)).map(drop),
+        false => {
+            reads.read(bytes, &mut |offset, data| writes.push(Request::Write { offset, data, fua: false }).map(drop))
+        }
+    })?;
+    reads.finish_reads(&mut |offset, data| writes.push(Request::Write { offset, data, fua: false }).map(drop))?;
+    if size > found.snapshot.size {
+        writes.push(discard(found.snapshot.size..size))?;
+    }
+    while writes.pop()?.is_some() {}
+    target.close()
+}

@@ -1,0 +1,10 @@
+//! Connects the snapshot state machines to a cluster. See `docs/internals/protocols/snapshots.md`.
+
+pub mod admin;
+pub mod channel;
+pub(crate) mod courier;
+pub(crate) mod devices;
+pub mod disk;
+pub mod manage;
+pub mod presence;
+pub mod registry;

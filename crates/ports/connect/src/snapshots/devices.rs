@@ -1,0 +1,107 @@
+//! The backend below the snapshot client: the cluster's volumes, or local files.
+
+use block::{Access, Backend, Event, Handle, Request, Tag};
+use client::{ClientAnswer, ClientError, ClientOp};
+use csnap::{Files, Marks, OriginName, Remarked};
+use csnap_store::StoreId;
+use gateway::{LocalFiles, Storage};
+use std::time::Duration;
+use types::{ClusterId, Incarnation, Nanos};
+use volume::{FIRST_READER_NUMBER, FIRST_TICKET, Volumes};
+
+pub(crate) struct Devices {
+    pub volumes: Volumes,
+    /// The origins of open snapshots.
+    readers: Volumes,
+    /// Replaces the volumes. It has one file, which is the origin of the store if there is one.
+    pub local: Option<(LocalFiles, Option<StoreId>)>,
+}
+
+impl Devices {
+    pub fn new(cluster: ClusterId, me: Incarnation) -> Devices {
+        Devices { volumes: Volumes::new(cluster, me), readers: Volumes::for_snapshot_readers(cluster, me), local: None }
+    }
+
+    fn named(&mut self) -> &mut dyn Backend {
+        self.local.as_mut().map_or(&mut self.volumes, |(files, _)| files)
+    }
+
+    fn owner(&mut self, handle: Handle) -> &mut dyn Backend {
+        if handle.0 >= FIRST_READER_NUMBER { &mut self.readers } else { self.named() }
+    }
+
+    pub fn take_operations(&mut self, now: Nanos) -> impl Iterator<Item = (u64, ClientOp)> {
+        self.volumes.take_operations(now).chain(self.readers.take_operations(now))
+    }
+
+    pub fn deadline(&self) -> Nanos {
+        self.volumes.deadline().min(self.readers.deadline())
+    }
+
+    pub fn on_client_event(&mut self, event: &client::Event) {
+        self.volumes.on_client_event(event);
+        self.readers.on_client_event(event);
+    }
+
+    pub fn on_finished(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
+        let owner = if ticket >= FIRST_TICKET + FIRST_READER_NUMBER { &mut self.readers } else { &mut self.volumes };
+        owner.on_finished(ticket, result);
+    }
+
+    pub fn collect_local_results(&mut self) {
+        for line in self.volumes.take_log().into_iter().chain(self.readers.take_log()) {
+            tracing::warn!("{line}");
+        }
+        if let Some(Err(e)) = self.local.as_mut().map(|(files, _)| files.wait(Duration::ZERO)) {
+            tracing::warn!("cannot wait for local I/O: {e}");
+        }
+    }
+}
+
+impl Backend for Devices {
+    fn list(&mut self, tag: Tag) {
+        self.named().list(tag);
+    }
+    fn open(&mut self, tag: Tag, name: &str, access: Access) {
+        self.named().open(tag, name, access);
+    }
+    fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
+        self.owner(handle).submit(tag, handle, request);
+    }
+    fn close(&mut self, handle: Handle) {
+        self.owner(handle).close(handle);
+    }
+    fn take_events(&mut self, events: &mut Vec<Event>) {
+        self.named().take_events(events);
+        self.readers.take_events(events);
+    }
+    fn is_idle(&self) -> bool {
+        self.volumes.is_idle() && self.readers.is_idle() && self.local.as_ref().is_none_or(|(files, _)| files.is_idle())
+    }
+}
+
+impl Files for Devices {
+    fn open_origin(&mut self, tag: Tag, name: &OriginName) {
+        match (name, &mut self.local) {
+            (OriginName::Volume(name), Some((files, _))) => files.open(tag, name, Access::ReadOnly),
+            (OriginName::Volume(name), None) => self.readers.open(tag, name, Access::ReadOnly),
+            (OriginName::Device(id), _) => self.readers.open_device(tag, *id),
+        }
+    }
+
+    fn file(&self, handle: Handle) -> Option<(u64, Marks)> {
+        if let Some((_, origin)) = self.local {
+            return Some((0, Marks { origin, clone: None }));
+        }
+        let (number, marks) = self.volumes.marks(handle).or_else(|| self.readers.marks(handle))?;
+        Some((
+            number,
+            Marks { origin: marks.origin.map(StoreId), clone: marks.clone.map(|(store, id)| (StoreId(store), id)) },
+        ))
+    }
+
+    fn take_remarked(&mut self) -> Option<Remarked> {
+        let (file, requests) = self.volumes.take_remarked().or_else(|| self.readers.take_remarked())?;
+        Some(Remarked { file, requests })
+    }
+}

@@ -1,0 +1,166 @@
+//! Snapshots, clones and streams, and their servers on volumes and on shared files.
+
+use crate::{MIB, cluster};
+use anyhow::Result;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::time::Duration;
+use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
+use testkit::process::wait_until;
+use testkit::snapshots::{ActiveServer, NODES, Scene, start_agents};
+
+/// So long that a busy machine fails no node. Frozen servers are left to the soak test.
+const LONG_BUDGET_MS: u32 = 120_000;
+const WRITE_PAUSE: Duration = Duration::from_millis(10);
+
+fn with_agents(test: &str) -> Result<ManualCluster> {
+    let mut c = cluster(test, 1, 1, "1:1")?;
+    start_agents(&mut c, LONG_BUDGET_MS).map(|()| c)
+}
+
+fn io(c: &ManualCluster, export: &str, commands: &str) -> Result<String> {
+    let read_only = if export.contains('@') { "-r" } else { "" };
+    c.sh(&format!("qemu-io -f raw -d unmap {read_only} 'nbd+unix:///{export}?socket=nbd.sock' {commands} 2>&1"))
+}
+
+fn names(c: &ManualCluster, volume: &str) -> Result<Vec<Value>> {
+    Ok(c.json(&format!("volume snapshots {volume}"))?["snapshots"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|s| s["name"].clone())
+        .collect())
+}
+
+#[test]
+fn cs_7_and_defect_7_snapshots_stay_the_same_while_their_servers_are_killed() -> Result<()> {
+    let mut c = with_agents("snapshot-failover")?;
+    let mut scene = Scene::on_volume(&mut c, 4 * MIB, WRITE_PAUSE)?;
+    for signal in [Signal::SIGKILL, Signal::SIGTERM] {
+        scene.snapshot(&c, 2)?;
+        scene.fail_server(&c, signal)?;
+        scene.verify(&c)?;
+    }
+    // A writer that has died is fenced, and holds no snapshot up.
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    scene.finish(&c)?;
+    let write = "exec qemu-io -f raw 'nbd+unix:///disk?socket=nbd.sock' -c 'write -P 3 0 4k' -c 'sleep 600000'";
+    c.spawn_command("guest", c.shell(write))?;
+    wait_until("the write", TIMEOUT, || io(&c, "disk", "-c 'read -P 3 0 4k'").is_ok())?;
+    c.kill("nbd guest")?;
+    c.ok("volume snapshot disk@last")?;
+    c.sh("pstorage volume export -q disk@last last.img; qemu-io -f raw last.img -c 'read -P 3 0 4k'")?;
+    NODES.iter().try_for_each(|node| c.stop(node))?;
+    let status = c.json("status")?;
+    assert!(status["healthy"] == false && status["warnings"].to_string().contains("no server is active"), "{status}");
+    Ok(())
+}
+
+#[test]
+fn cs_1_shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<()> {
+    let mut c = with_agents("snapshot-files")?;
+    let mut scene = Scene::on_files(&mut c, 4 * MIB, WRITE_PAUSE)?;
+    scene.snapshot(&c, 2)?;
+    let id = c.json("csnap status")?["stores"][0]["id"].clone();
+    ActiveServer::find(&c, scene.store, 0, 3)?;
+    assert_eq!(c.json("group list")?["groups"][0]["name"], format!("csnap/{}", id.as_str().unwrap_or_default()));
+    c.refused("--node b csnap server ./store.img", "one member per node")?;
+    c.sh("cp store.img copy.img")?;
+    c.refused("--node b csnap server ./copy.img", "outdated copy")?;
+    c.refused("csnap mksnapstore --origin ./origin.img --store ./store.img --force", "rmsnapstore")?;
+    c.refused("csnap server ./origin.img", "not a snapshot store")?;
+    scene.fail_server(&c, Signal::SIGKILL)?;
+    scene.snapshot(&c, 2)?;
+    scene.finish(&c)?;
+    c.refused("csnap rmsnapstore ./store.img", "stop it first")?;
+    NODES.iter().try_for_each(|node| c.stop(&format!("nbd-{node}")).and_then(|()| c.stop(&format!("csnap-{node}"))))?;
+    assert_eq!(c.json("csnap check ./store.img")?["unreplayed"], 0);
+    c.ok("csnap rmsnapstore ./store.img").map(drop)
+}
+
+#[test]
+fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
+    let mut c = cluster("snapshot-life", 1, 1, "1:1")?;
+    c.ok("volume create a --size 1G")?;
+    c.refused("volume snapshot a@one", "agent")?;
+    start_agents(&mut c, LONG_BUDGET_MS)?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    io(&c, "a", "-c 'write -P 1 0 1M' -c 'write -P 1 900M 64k'")?;
+    c.refused("volume snapshot a", "VOLUME@NAME")?;
+    c.refused("volume snapshot a@x/y", "invalid snapshot name")?;
+    c.ok("volume snapshot a@one")?;
+    c.refused("volume snapshot a@one", "already exists")?;
+    c.ok("volume resize a --size 2G")?;
+    io(&c, "a", "-c 'write -P 2 4k 4k' -c 'discard 512k 1G' -c 'write -P 2 1536M 4k'")?;
+    c.ok("volume clone a@one b")?;
+    io(&c, "b", "-c 'write -P 3 8k 4k' -c 'discard 128k 128k'")?;
+    c.ok("volume snapshot a@two b@two")?;
+    io(&c, "b", "-c 'write -P 4 0 12k'")?;
+    let one = "-c 'read -P 1 0 1M' -c 'read -P 0 1M 1M' -c 'read -P 1 900M 64k'";
+    let clone = "-c 'read -P 1 12k 116k' -c 'read -P 0 128k 128k' -c 'read -P 1 900M 64k'";
+    io(&c, "a@one", one)?;
+    io(&c, "b@two", &format!("{clone} -c 'read -P 1 0 8k' -c 'read -P 3 8k 4k'"))?;
+    assert_eq!(c.json("volume snapshots a")?["snapshots"][0]["clones"], json!(["b"]));
+
+    c.refused("volume delete a", "it has snapshots")?;
+    c.refused("volume delete a@one", "has clones")?;
+    c.refused("volume resize a --size 1G --shrink", "it has snapshots")?;
+    c.refused("volume import a nbd.log --format raw", "it has snapshots")?;
+    c.mount("mnt")?;
+    for access in ["echo x >> mnt/.volumes/a", "truncate -s 0 mnt/.volumes/a", "head -c 1 mnt/.volumes/b"] {
+        assert!(c.sh(access).is_err_and(|e| e.to_string().contains("not supported")), "{access}");
+    }
+
+    c.ok("volume rollback a@one")?;
+    io(&c, "a", &format!("{one} -c 'read -P 0 1536M 4k'"))?;
+    io(&c, "a@two", "-c 'read -P 2 4k 4k' -c 'read -P 0 900M 64k' -c 'read -P 2 1536M 4k'")?;
+    c.ok("volume flatten -q b")?;
+    ["a@one", "a@two", "a"].iter().try_for_each(|name| c.ok(&format!("volume delete {name}")).map(drop))?;
+    io(&c, "b", &format!("{clone} -c 'read -P 4 0 12k'"))?;
+    io(&c, "b@two", clone)?;
+
+    c.ok("volume schedule b --every 1s --keep 1")?;
+    let has_replaced_one = |events: String| {
+        events.contains("snapshot b@auto-1s-") && events.lines().any(|e| e.contains("b@auto") && e.contains("deleted"))
+    };
+    wait_until("the schedule", TIMEOUT, || c.ok("get-event").is_ok_and(has_replaced_one))?;
+    c.ok("volume schedule b --every 1s --remove")?;
+    for name in names(&c, "b")? {
+        c.ok(&format!("volume delete b@{}", name.as_str().unwrap_or_default()))?;
+    }
+    assert_eq!(c.json("csnap status")?["stores"], json!([]));
+    io(&c, "b", "-c 'write -P 5 0 4k'").map(drop)
+}
+
+#[test]
+fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<()> {
+    let mut c = with_agents("snapshot-streams")?;
+    std::fs::write(c.path("source.img"), pattern(1, 4 * MIB))?;
+    c.ok("volume import -q a source.img")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    c.ok("volume snapshot a@one")?;
+    c.ok("volume resize a --size 8M")?;
+    io(&c, "a", "-c 'write -P 2 1M 64k' -c 'discard 2M 1M' -c 'write -P 3 7M 4k'")?;
+    c.ok("volume snapshot a@two")?;
+    c.sh("pstorage volume send a@one > full; pstorage volume send --from a@one a@two > changes")?;
+    assert!(c.path("changes").metadata()?.len() < 4096);
+    let refused =
+        |script: &str, text: &str| assert!(c.sh(script).is_err_and(|e| e.to_string().contains(text)), "{script}");
+    refused("pstorage volume receive b < source.img", "not a stream");
+    refused("head -c $(($(stat -c %s full) / 2)) full | pstorage volume receive b", "--resume");
+    assert!(io(&c, "b", "-c 'read 0 4k'").is_err());
+    refused("pstorage volume receive b < changes", "incomplete");
+    let offset = c.json("volume snapshots b")?["resume"].as_u64().unwrap_or_default();
+    assert!(offset > 0);
+    c.sh(&format!("pstorage volume send a@one --resume {offset} | pstorage volume receive b"))?;
+    io(&c, "b", "-c 'write -P 9 0 4k'")?;
+    refused("pstorage volume receive b < changes", "has changed");
+    c.ok("volume rollback b@one")?;
+    c.sh("pstorage volume receive b < changes")?;
+    c.sh("pstorage volume export a@two - > a.img; pstorage volume export b@two - | cmp - a.img")?;
+    c.sh("pstorage volume export b@one - | cmp - source.img")?;
+    c.ok("volume create other --size 4M")?;
+    refused("pstorage volume receive other < changes", "does not have the stream's base");
+    assert_eq!((names(&c, "b")?, names(&c, "other")?), (vec![json!("one"), json!("two")], vec![]));
+    Ok(())
+}
