@@ -72,7 +72,7 @@ impl CloneLayer {
     /// Starts an operation, or returns it if it has to wait for chunks.
     fn drive(&mut self, cx: &mut Context, base: Base, mut operation: Operation) -> Option<Operation> {
         let request = &operation.request;
-        if !request.modifies() && !(cx.copies_on_read && matches!(request, Request::Read { .. })) {
+        if !(request.modifies() || cx.copies_on_read && matches!(request, Request::Read { .. })) {
             let chunks = base.chunks(&examined(request, base));
             if chunks.clone().all(|chunk| self.copier.knows(chunk)) {
                 self.read(cx, base, operation);

@@ -149,7 +149,7 @@ fn run(seed: u64, rules: Rules) -> BTreeMap<&'static str, u64> {
         }
         match (round, kept[0].last(), clone) {
             (3..6, Some(base), None) => clone = make_clone(&mut world, *base),
-            (11, _, Some(id)) if seed % 2 == 0 => flatten(&mut world, id),
+            (11, _, Some(id)) if seed.is_multiple_of(2) => flatten(&mut world, id),
             _ => {}
         }
     }
