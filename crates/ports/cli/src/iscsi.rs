@@ -291,6 +291,7 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
                 removed.push(target.config.remove_lun(*lun)?);
                 Ok(())
             })?;
+            lockspace::wait_until_left(at, link, &removed[0])?;
             lockspace::purge(at, link, &removed[0])?;
             Ok((target, format!("Removed LUN {lun}. Its volume `{}` is kept.", removed[0].volume)))
         }),

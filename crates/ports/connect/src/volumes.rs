@@ -154,6 +154,19 @@ pub fn find(link: &mut Link, name: &str) -> Result<Option<VolumeFile>> {
     Ok(lookup(link, parent, name)?.filter(|(kind, _)| *kind == FileKind::File).map(|(_, file)| file))
 }
 
+/// Returns the file and the size of a volume. Unlike [`find`], it does not wait for a gateway whose writes are stalled.
+pub fn peek(link: &mut Link, name: &str) -> Result<Option<(InodeId, u64)>> {
+    let (Some(ino), Some((last, start))) = (directory(link, DIRECTORY)?, name.as_bytes().split_last()) else {
+        return Ok(None);
+    };
+    let after = [start, &[last.saturating_sub(1), u8::MAX]].concat();
+    let MetaOutcome::Names { entries, .. } = link.meta(MetaOp::Readdir { ino, after, limit: 8 })?? else {
+        bail!("unexpected reply from the cluster: expected a listing");
+    };
+    let entry = entries.iter().find(|entry| entry.name == name.as_bytes() && entry.attr.kind == FileKind::File);
+    Ok(entry.map(|entry| (entry.attr.ino, entry.attr.size)))
+}
+
 /// Like [`find`], but fails if there is no such volume.
 pub fn get(link: &mut Link, name: &str) -> Result<VolumeFile> {
     find(link, name)?.ok_or_else(|| not_found(name))

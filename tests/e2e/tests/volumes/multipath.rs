@@ -1,8 +1,9 @@
 //! Targets with gateways on two nodes: conformance, reservations, and the commands that let agents run gateways.
 
 use anyhow::{Result, anyhow};
+use nix::sys::signal::Signal;
 use std::time::Duration;
-use testkit::block_client::{IscsiClient, Outcome};
+use testkit::block_client::{BlockClient, IscsiClient, Outcome, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::multipath::{Action, Commands, IQN, NODES, Paths, start_agent, trials};
 use testkit::process::wait_until;
@@ -161,6 +162,19 @@ fn both_paths_share_the_data_and_the_state_of_a_lun() -> Result<()> {
     }
     let dump = paths.cluster.ok("--node b lock dump scst-quorum")?;
     assert_eq!(dump.matches("key 0xabc").count(), 2, "{dump}");
+
+    // The listing does not wait for stalled writes.
+    let mut host = paths.connect("first", 0)?;
+    host.write(0, &[1; 512])?;
+    paths.cluster.process("cs1")?.signal(Signal::SIGSTOP)?;
+    host.submit(1, Request::Write { offset: 0, data: &[2; 512], fua: true });
+    host.poll(Duration::from_millis(50))?;
+    assert_eq!(paths.record()?["registrations"][1]["key"], "0xabc");
+    paths.cluster.process("cs1")?.signal(Signal::SIGCONT)?;
+    host.receive()?;
+
+    paths.cluster.sh("pstorage iscsi lun-delete -t store -l 0; pstorage iscsi lun-add -t store -l 0 --volume store-lun0 --t10-dev-id quorum")?;
+    assert!(paths.connect("first", 0)?.status()?.keys.is_empty());
     Ok(())
 }
 
@@ -173,7 +187,12 @@ fn agents_run_gateways_and_only_aptpl_outlasts_a_stop() -> Result<()> {
     for (path, node) in NODES.iter().enumerate() {
         paths.cluster.ok(&format!("iscsi portal-add -t store --node {node} -a {}", paths.portal(path)))?;
     }
-    paths.cluster.ok("iscsi start -t store")?;
+    let squatter = std::net::TcpListener::bind(paths.portal(1))?;
+    paths.cluster.refused("iscsi start -t store", "in use")?;
+    let listing = paths.cluster.ok("iscsi list")?;
+    assert!(listing.lines().any(|line| line.contains("node b, DOWN") && line.contains("in use")), "{listing}");
+    drop(squatter);
+    paths.connect("host", 1)?;
     let listing = paths.cluster.sh(&format!("iscsi-ls iscsi://{}", paths.portal(0)))?;
     assert!(listing.contains(&format!("{IQN} Portal:{},2", paths.portal(1))), "{listing}");
     let mut host = paths.connect("host", 1)?;

@@ -142,7 +142,7 @@ pub enum FenceDelay {
 impl core::fmt::Display for FenceDelay {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            FenceDelay::Sessions => f.write_str("its storage sessions are being ended"),
+            FenceDelay::Sessions => f.write_str("its storage sessions are being ended, which can need chunk servers that `pstorage status` shows as down"),
             FenceDelay::ChunkServers(servers) => {
                 let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
                 write!(f, "none of the chunk servers {} has confirmed the fence", servers.join(", "))

@@ -10,7 +10,12 @@ use iscsi::config::{Lun, Target};
 use multipath::{LOCKSPACE_PREFIX, RECORD_RESOURCE};
 use scsi::{Nexus, Record, RecordError};
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 use wire::coordination::query::{Answer, Query, ResourceInfo};
+
+/// Gateways that have failed never leave.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns `None` if the LUN has neither an id of its own nor a volume.
 pub fn t10_dev_id(link: &mut Link, lun: &Lun) -> Result<Option<String>> {
@@ -52,6 +57,18 @@ pub fn is_needed(at: &ClusterSpec, link: &mut Link, target: &Target) -> Result<b
         }
     }
     Ok(false)
+}
+
+/// Waits for the gateways to leave the lockspace of a deleted LUN. They could otherwise miss that it was deleted and added again.
+pub fn wait_until_left(at: &ClusterSpec, link: &mut Link, lun: &Lun) -> Result<()> {
+    let (mut leader, Some(id), started) = (Leader::open(at)?, t10_dev_id(link, lun)?, Instant::now()) else {
+        return Ok(());
+    };
+    let has_gateways = |record: Result<Record, _>| record.is_ok_and(|record| !record.gateways.is_empty());
+    while read(&mut leader, &id)?.is_some_and(has_gateways) && started.elapsed() < LEAVE_TIMEOUT {
+        link.sleep(POLL_INTERVAL)?;
+    }
+    Ok(())
 }
 
 /// Drops the record that stopped gateways have left of a deleted LUN. Running ones drop theirs.

@@ -33,7 +33,7 @@ pub fn services(link: &mut Link, node: &str) -> Result<Services> {
     Ok(started.filter_map(service).chain(unreadable.iter().map(|name| (label(name), Vec::new()))).collect())
 }
 
-fn nodes(at: &ClusterSpec) -> Result<Vec<NodeInfo>> {
+pub fn nodes(at: &ClusterSpec) -> Result<Vec<NodeInfo>> {
     match Leader::open(at)?.query(&Query::Overview)? {
         Answer::Overview(overview) => Ok(overview.nodes),
         other => Err(node::unexpected(&other)),
@@ -46,10 +46,16 @@ pub fn add(at: &ClusterSpec, link: &mut Link, target: &mut StoredTarget, address
         nodes(at)?.iter().any(|other| other.name == node),
         "there is no node `{node}`; start `pstorage agent` on that host, or choose one of `pstorage node list` with --node"
     );
-    let (busy, config) = (store::busy_ports(link, target.ino)?, &mut target.config);
+    let has_portal = |other: &StoredTarget| other.config.ports().managed().any(|port| port.has_portal(&node, portal));
+    if let Some(other) = store::all(link)?.into_iter().filter(|other| other.ino != target.ino).find(has_portal) {
+        bail!("{portal} is a portal of iSCSI target `{}`; choose another address or port", other.config.name());
+    }
+    let (busy, config) = (store::busy_ports(link, target)?, &mut target.config);
     let port = config.ports_mut().add_portal(&node, portal, &busy)?;
     let next = match config.ports().is_started() {
-        true => config.check_portal(portal, config.ports().is_insecure()).map(|()| "Its gateway starts now.".into())?,
+        true => config
+            .check_portal(portal, config.ports().is_insecure())
+            .map(|()| "Its agent now starts the gateway; `pstorage iscsi list` shows whether that works.".into())?,
         false => format!("`pstorage iscsi start -t {}` starts the gateways.", config.name()),
     };
     Ok(format!("Added portal {portal} on node {node} to target port {port}. {next}"))
@@ -60,11 +66,25 @@ pub fn delete(at: &ClusterSpec, target: &mut Target, address: Option<&str>) -> R
     let mut owners = target.ports().all().iter().filter(|port| portal.is_some_and(|p| port.portals.contains(&p)));
     let node = match (&at.node, owners.next(), owners.next()) {
         (None, Some(only), None) => only.node.clone(),
+        (None, None, _) if portal.is_some() => {
+            bail!("the target has no portal {}; `pstorage iscsi list` shows its portals", list(portal.as_slice()))
+        }
         _ => connect::node::name(at)?,
     };
     target.ports_mut().remove_portals(&node, portal)?;
     let what = portal.map_or("all portals".into(), |portal| format!("portal {portal}"));
     Ok(format!("Removed {what} on node {}.", escape::text(&node)))
+}
+
+/// Returns why an agent does not run the gateway of a port, as far as the nodes and the events after `since` show it.
+pub fn obstacle(link: &mut Link, target: &str, port: &Port, nodes: &[NodeInfo], since: u64) -> Result<Option<String>> {
+    if !nodes.iter().any(|node| node.name == port.node && node.state == NodeState::Online) {
+        return Ok(Some("the node is not online; see `pstorage node list`".into()));
+    }
+    let gateway = format!(" iscsi {target} {} has ", list(&port.portals));
+    let last = link.events(since)?.into_iter().rfind(|event| event.text.contains(&gateway));
+    let failure = last.filter(|event| event.kind == Kind::GatewayFailed.name());
+    Ok(failure.and_then(|event| Some(event.text.split_once(" has failed: ")?.1.to_owned())))
 }
 
 pub fn start(at: &ClusterSpec, link: &mut Link, name: &str, insecure: bool) -> Result<(StoredTarget, String)> {
@@ -84,12 +104,7 @@ pub fn start(at: &ClusterSpec, link: &mut Link, name: &str, insecure: bool) -> R
     let (name, nodes) = (target.config.name(), nodes(at)?);
     let mut problems = Vec::new();
     wait(link, &target, PortState::Running, |link, port, is_overdue| {
-        let gateway = format!(" iscsi {name} {} has failed: ", list(&port.portals));
-        let failures = link.events(last_event)?.into_iter().filter(|event| event.kind == Kind::GatewayFailed.name());
-        let problem = match failures.filter_map(|event| Some(event.text.split_once(&gateway)?.1.to_owned())).next() {
-            _ if !nodes.iter().any(|node| node.name == port.node && node.state == NodeState::Online) => {
-                "the node is not online; see `pstorage node list`".into()
-            }
+        let problem = match obstacle(link, name, port, &nodes, last_event)? {
             Some(reason) => reason,
             None if is_overdue => "it is not ready yet; see the log of the node's agent".into(),
             None => return Ok(false),
@@ -122,7 +137,7 @@ pub fn stop(link: &mut Link, name: &str) -> Result<(StoredTarget, String)> {
         Ok(false)
     })?;
     let mut text = format!("Stopped iSCSI target `{}`.", target.config.name());
-    if !store::busy_ports(link, target.ino)?.is_empty() {
+    if !store::busy_ports(link, &target)?.is_empty() {
         text += " Gateways that were started with `iscsi serve` are still running.";
     }
     Ok((target, text))

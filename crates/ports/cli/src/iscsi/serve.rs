@@ -248,10 +248,13 @@ fn open_session(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Res
 /// Finds or assigns the gateway's port, and locks it.
 fn claim_port(link: &mut Link, name: &str, node: &str, portals: &[SocketAddr]) -> Result<(StoredTarget, u16)> {
     let mut target = store::get_for_change(link, name)?;
-    let (before, busy) = (target.config.clone(), store::busy_ports(link, target.ino)?);
+    let (before, busy) = (target.config.clone(), store::busy_ports(link, &target)?);
     let port = target.config.ports_mut().assign(node, portals, &busy)?;
     if volumes::lock(link, target.ino, store::port_lock(port, PortState::Starting), PORT_TIMEOUT)?.is_err() {
-        bail!("another gateway of iSCSI target `{name}` has one of these portals; see `pstorage iscsi list`");
+        bail!(
+            "another gateway of iSCSI target `{name}` has one of these portals, or had one and is not fenced yet; see \
+             `pstorage iscsi list` and `pstorage status`"
+        );
     }
     if target.config != before {
         store::write(link, target.ino, &target.config)?;

@@ -1,7 +1,7 @@
 //! Describes targets, with their gateways and the shared state of their LUNs.
 
-use super::store::{self, StoredTarget};
-use super::{lockspace, serve};
+use super::store::{self, PortState, StoredTarget};
+use super::{lockspace, portals, serve};
 use crate::cluster::ClusterSpec;
 use crate::leader::Leader;
 use crate::link::Link;
@@ -21,16 +21,28 @@ pub fn describe(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Res
     holders.retain(|holder| holder.contains(' '));
     json["gateways"] = json!(holders);
     for (index, port) in view.ports.iter().enumerate() {
-        let state = json!(store::port_state(link, target.ino, port.id)?);
-        let runner = match (port.managed, view.started) {
-            (true, true) => "started",
-            (true, false) => "not started",
-            (false, _) => "by `iscsi serve`",
+        let state = store::port_state(link, target.ino, port.id)?;
+        let mut problem = None;
+        let condition = match (state, port.managed) {
+            (PortState::Running, true) => "running".into(),
+            (PortState::Running, false) => "running, from `iscsi serve`".into(),
+            (PortState::Starting, _) => "starting".into(),
+            (PortState::Stopped, true) if view.started => {
+                let known = portals::obstacle(link, &view.name, port, &portals::nodes(at)?, 0)?;
+                format!(
+                    "DOWN: {}",
+                    escape::text(problem.insert(known.unwrap_or("see the log of the node's agent".into())))
+                )
+            }
+            (PortState::Stopped, true) => "stopped".into(),
+            (PortState::Stopped, false) => "stopped, from `iscsi serve`".into(),
         };
-        let (portals, node, word) =
-            (serve::list(&port.portals), escape::text(&port.node), state.as_str().unwrap_or_default());
-        add(&format!("port {}:", port.id), &format!("{portals} on node {node}, {word} ({runner})"));
-        json["ports"][index]["state"] = state;
+        add(
+            &format!("port {}:", port.id),
+            &format!("{} on node {}, {condition}", serve::list(&port.portals), escape::text(&port.node)),
+        );
+        json["ports"][index]["state"] = json!(state);
+        json["ports"][index]["problem"] = json!(problem);
     }
     if view.ports.is_empty() {
         add("gateway:", &escape::text(&holders.join(", ")));

@@ -4,7 +4,7 @@ use crate::link::{Link, OpResult};
 use anyhow::{Context, Result, anyhow, bail};
 use client::{ClientAnswer, ClientError, ClientOp, LockAction};
 use connect::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, RELEASE_TIMEOUT, WHOLE_FILE};
-use iscsi::config::{PORTS_MAX, Target};
+use iscsi::config::Target;
 use std::ops::Range;
 use types::InodeId;
 use wire::LeaseKind;
@@ -41,9 +41,9 @@ pub fn port_state(link: &mut Link, ino: InodeId, port: u16) -> Result<PortState>
     Ok(PortState::Stopped)
 }
 
-/// Returns the ids of the ports that have a gateway, including those that the configuration no longer lists.
-pub fn busy_ports(link: &mut Link, ino: InodeId) -> Result<Vec<u16>> {
-    let states = (1..=PORTS_MAX as u16).map(|port| Ok((port, port_state(link, ino, port)?)));
+/// Returns the ids of the ports that have a gateway.
+pub fn busy_ports(link: &mut Link, target: &StoredTarget) -> Result<Vec<u16>> {
+    let states = target.config.ports().all().iter().map(|port| Ok((port.id, port_state(link, target.ino, port.id)?)));
     let states = states.collect::<Result<Vec<_>>>()?;
     Ok(states.into_iter().filter(|(_, state)| *state != PortState::Stopped).map(|(port, _)| port).collect())
 }

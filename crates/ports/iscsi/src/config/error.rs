@@ -72,7 +72,7 @@ pub enum Error {
     TooManyInitiators,
     #[error(
         "the target `{target}` has no CHAP account and no ACL, so any host that reaches {portal} could use its volumes; \
-         add an account or an ACL entry, use a loopback portal, or pass --insecure"
+         add an account or an ACL entry, use a loopback portal, or pass --insecure to `serve` or `start`"
     )]
     UnprotectedPortal { target: String, portal: SocketAddr },
     #[error("the target's configuration has format version {0}, which this program cannot read; upgrade pstorage")]

@@ -2,7 +2,7 @@
 
 use super::Error;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 pub const PORTS_MAX: usize = 32;
 pub(super) const ADDRESSES_MAX: usize = 16;
@@ -19,9 +19,10 @@ pub struct Port {
 
 impl Port {
     /// An address that any host can have identifies a portal only together with its node.
-    fn has_portal(&self, node: &str, portal: SocketAddr) -> bool {
+    pub fn has_portal(&self, node: &str, portal: SocketAddr) -> bool {
         let ip = portal.ip().to_canonical();
-        self.portals.contains(&portal) && (self.node == node || !(ip.is_loopback() || ip.is_unspecified()))
+        self.portals.contains(&portal)
+            && (self.node == node || !(ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST || ip.is_unspecified()))
     }
 }
 
@@ -29,6 +30,9 @@ impl Port {
 pub struct Ports {
     /// The port that was assigned last is at the end.
     all: Vec<Port>,
+    /// The id that was assigned last. A new port must not inherit the registrations of a deleted one.
+    #[serde(default)]
+    last_id: u16,
     /// The agents run the managed ports.
     started: bool,
     /// They do so with `--insecure`.
@@ -110,15 +114,17 @@ impl Ports {
             let unused = self.all.iter().position(|port| !port.managed && !running.contains(&port.id));
             self.all.remove(unused.ok_or(Error::TooManyPorts)?);
         }
-        let is_free = |id: &u16| !running.contains(id) && self.all.iter().all(|port| port.id != *id);
-        let id = (1..=PORTS_MAX as u16).find(is_free).ok_or(Error::TooManyPorts)?;
+        let mut ids = (1..=u16::MAX).map(|step| self.last_id.wrapping_add(step));
+        let id = ids.find(|id| *id != 0 && self.all.iter().all(|port| port.id != *id)).ok_or(Error::TooManyPorts)?;
+        self.last_id = id;
         self.all.push(Port { id, node: node.into(), portals: portals.to_vec(), managed: false });
         Ok(id)
     }
 
     pub(super) fn validated(self) -> Result<Ports, Error> {
         let is_valid = |(at, port): (usize, &Port)| {
-            (1..=PORTS_MAX).contains(&port.id.into())
+            port.id != 0
+                && at < PORTS_MAX
                 && (1..=ADDRESSES_MAX).contains(&port.portals.len())
                 && self.all[..at].iter().all(|other| other.id != port.id)
         };

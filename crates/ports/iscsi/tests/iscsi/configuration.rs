@@ -18,7 +18,7 @@ const STORED: &str = concat!(
     r#"{"version":2,"name":"test","iqn":"iqn.2014-06.com.pstorage:test","#,
     r#""luns":[{"number":0,"volume":"disk","read_only":false,"cluster_mode":true,"t10_dev_id":null}],"#,
     r#""accounts":[{"user":"host","secret":"initiator-secret"}],"target_account":{"user":"storage","secret":"target-secret"},"#,
-    r#""acl":["iqn.2026-01.com.example:host"],"ports":{"all":[],"started":false,"insecure":false}}"#,
+    r#""acl":["iqn.2026-01.com.example:host"],"ports":{"all":[],"last_id":0,"started":false,"insecure":false}}"#,
 );
 
 #[test]
@@ -37,6 +37,19 @@ fn only_the_stored_form_has_the_secrets() {
         let error = serde_json::from_str::<Target>(&STORED.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains(cause) && !error.contains(to), "{error}");
     }
+}
+
+#[test]
+fn a_port_keeps_its_id_and_no_other_port_gets_it() {
+    let (mut target, portal) = (chap_target(), |text: &str| text.parse().unwrap());
+    let ports = target.ports_mut();
+    assert_eq!(ports.add_portal("a", portal("127.0.0.1:3260"), &[]), Ok(1));
+    assert_eq!(ports.add_portal("b", portal("127.0.0.1:3260"), &[]), Ok(2));
+    assert_eq!(ports.add_portal("b", portal("127.0.0.9:3260"), &[]), Ok(2));
+    assert!(matches!(ports.add_portal("a", portal("127.0.0.9:3260"), &[]), Err(Error::PortalExists { .. })));
+    assert_eq!(ports.assign("b", &[portal("127.0.0.9:3260")], &[]), Ok(2));
+    ports.remove_portals("b", None).unwrap();
+    assert_eq!(ports.add_portal("b", portal("127.0.0.9:3260"), &[]), Ok(3));
 }
 
 #[test]
