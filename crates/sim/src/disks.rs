@@ -81,7 +81,9 @@ impl Disk {
                 rng.range(20 * US, 120 * US) + data.iter().map(|d| d.len() as u64).sum::<u64>() / 2
             }
             DiskOp::Flush { .. } => rng.range(100 * US, 1_500 * US),
-            DiskOp::Create { .. } | DiskOp::Remove { .. } => rng.range(500 * US, 5_000 * US),
+            DiskOp::Create { .. } | DiskOp::Allocate { .. } | DiskOp::Deallocate { .. } | DiskOp::Remove { .. } => {
+                rng.range(500 * US, 5_000 * US)
+            }
         };
         self.next += 1;
         self.in_flight.insert(self.next, InFlight { tag, op, covers });

@@ -40,6 +40,14 @@ const POLLS_PER_TRIM: u32 = 30;
 #[cfg(target_env = "gnu")]
 const IDLE_CPU_TIME: types::Nanos = types::Nanos::from_millis(20);
 
+/// Returns the bytes that the process has allocated and not freed.
+#[cfg(target_env = "gnu")]
+pub fn allocated_bytes() -> usize {
+    // SAFETY: `mallinfo2` only reads the allocator's counters, under its own locks.
+    let info = unsafe { libc::mallinfo2() };
+    info.uordblks + info.hblkhd
+}
+
 /// Starts a thread that returns excess freed memory to the system. Fails if the thread cannot be spawned.
 ///
 /// On its own, the allocator only returns the top of its heap. If one small block remains there after a burst of large

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 const TEMP_SUFFIX: &str = ".creating";
@@ -31,12 +32,14 @@ pub enum ZeroFill {
     Allocated,
 }
 
-/// An open file. Its size never changes while it is open.
+/// An open file. Only [`Self::allocate`] changes its size.
 pub(crate) struct OpenFile {
     path: PathBuf,
     fd: OwnedFd,
     direct: bool,
-    size: u64,
+    size: AtomicU64,
+    /// The size that an unfinished or failed allocation may have reached.
+    size_limit: AtomicU64,
 }
 
 /// An open directory. Clones share its table of open files.
@@ -60,6 +63,12 @@ struct Table {
 }
 
 impl OpenFile {
+    fn new(path: PathBuf, fd: OwnedFd, direct: bool, size: u64) -> OpenFile {
+        OpenFile { path, fd, direct, size: size.into(), size_limit: size.into() }
+    }
+    fn size(&self) -> u64 {
+        self.size.load(Ordering::Acquire)
+    }
     /// Checks that `len` bytes at `offset` are block-aligned and within the file.
     pub(crate) fn check_blocks(&self, what: &str, offset: u64, len: u64) -> Result<(), DiskError> {
         let aligned = offset.is_multiple_of(ALIGN as u64) && len.is_multiple_of(ALIGN as u64);
@@ -70,8 +79,8 @@ impl OpenFile {
         self.check_bounds(what, offset, len)
     }
     fn check_bounds(&self, what: &str, offset: u64, len: u64) -> Result<(), DiskError> {
-        if offset.checked_add(len).is_none_or(|end| end > self.size) {
-            let why = format!("{len} bytes at offset {offset} extend past the end of the file at {}", self.size);
+        if offset.checked_add(len).is_none_or(|end| end > self.size()) {
+            let why = format!("{len} bytes at offset {offset} extend past the end of the file at {}", self.size());
             return Err(custom_error(DiskErrorKind::Io, what, &self.path, &why));
         }
         Ok(())
@@ -88,7 +97,7 @@ impl OpenFile {
             DiskErrorKind::Io,
             what,
             &self.path,
-            &format!("unexpected end of file at byte {offset} (it had {} bytes when opened)", self.size),
+            &format!("unexpected end of file at byte {offset} (it had {} bytes when opened)", self.size()),
         )
     }
     /// Aligns the buffers if the file uses direct I/O.
@@ -133,6 +142,40 @@ impl OpenFile {
             }
         }
         Ok(())
+    }
+
+    /// See [`crate::disk::DiskOp::Allocate`].
+    fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        let (error, end) = (|e| self.os_error("allocate space in", offset, e), offset + len);
+        self.size_limit.fetch_max(end, Ordering::AcqRel);
+        match retry(|| fs::fallocate(&self.fd, FallocateFlags::empty(), offset, len)) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+                let (zeros, mut at) = (AlignedBuf::zeroed(WRITE_SIZE), offset);
+                while at < end {
+                    let n = (end - at).min(WRITE_SIZE as u64) as usize;
+                    at += retry(|| pwrite(&self.fd, &zeros[..n], at)).map_err(error)? as u64;
+                }
+            }
+            other => other.map_err(error)?,
+        }
+        retry(|| fs::fsync(&self.fd)).map_err(|e| os_error("flush", &self.path, e)).map_err(|e| DiskError {
+            // A failed flush may have lost other writes, whatever its cause.
+            kind: DiskErrorKind::Io,
+            ..e
+        })?;
+        self.size.fetch_max(end, Ordering::AcqRel);
+        Ok(())
+    }
+
+    /// See [`crate::disk::DiskOp::Deallocate`].
+    pub(crate) fn deallocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        const WHAT: &str = "return space of";
+        match retry(|| fs::fallocate(&self.fd, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+                Err(custom_error(DiskErrorKind::Denied, WHAT, &self.path, "the file system cannot punch holes"))
+            }
+            other => other.map_err(|e| self.os_error(WHAT, offset, e)),
+        }
     }
 
     /// Makes completed writes durable.
@@ -207,12 +250,14 @@ impl RealDirectory {
         let files: Vec<Arc<OpenFile>> = self.table().files.iter().flatten().cloned().collect();
         for file in files {
             let open = fs::fstat(&file.fd).map_err(|e| os_error("stat", &file.path, e))?;
+            let least = file.size();
+            let is_expected = |size: u64| (least..=file.size_limit.load(Ordering::Acquire)).contains(&size);
             let what = match retry(|| fs::stat(&file.path)) {
                 Err(Errno::NOENT | Errno::NOTDIR) => "was deleted, moved or unmounted",
                 Err(Errno::NOMEM) => continue,
                 Err(e) => return Err(os_error("stat", &file.path, e)),
                 Ok(named) if (named.st_dev, named.st_ino) != (open.st_dev, open.st_ino) => "was replaced",
-                Ok(named) if u64::try_from(named.st_size) != Ok(file.size) => "was truncated or extended",
+                Ok(named) if !u64::try_from(named.st_size).is_ok_and(is_expected) => "was truncated or extended",
                 Ok(_) => continue,
             };
             let detail = format!("`{}` {what} while the server was running", file.path.display());
@@ -313,7 +358,7 @@ impl RealDirectory {
         let plain = retry(|| fs::openat(&self.0.fd, temp_name.as_str(), flags, Mode::RUSR | Mode::WUSR))
             .map_err(|e| os_error("create", &path, e))?;
         crate::cow::disable(&plain);
-        let made = self.allocate(&plain, &temp_name, &path, size, zeros).and_then(|()| {
+        let made = self.fill_new_file(&plain, &temp_name, &path, size, zeros).and_then(|()| {
             // Open before renaming, so that a file that cannot be opened never gets its final name.
             let opened = self.open_fd(&temp_name, &path)?;
             record_step("rename");
@@ -332,7 +377,7 @@ impl RealDirectory {
             let _ = self.unlink(&temp_name);
         })?;
         self.sync_directory()?;
-        Ok(self.insert(name, OpenFile { path, fd, direct, size }))
+        Ok(self.insert(name, OpenFile::new(path, fd, direct, size)))
     }
 
     /// Fails if a file of `size` bytes would use the reserved space. A Raft log on the same disk may need that space,
@@ -353,7 +398,13 @@ impl RealDirectory {
         Ok(())
     }
 
-    fn allocate(
+    /// Allocates a range for the disk threads, unless that would use the reserved space.
+    pub(crate) fn allocate_range(&self, file: &OpenFile, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.check_reserve(&file.path, len)?;
+        file.allocate(offset, len)
+    }
+
+    fn fill_new_file(
         &self,
         plain: &OwnedFd,
         temp_name: &str,
@@ -417,10 +468,10 @@ impl Directory for RealDirectory {
         let (fd, direct) = self.open_fd(name, &path)?;
         let stat = fs::fstat(&fd).map_err(|e| os_error("open", &path, e))?;
         let size = u64::try_from(stat.st_size).unwrap_or(0);
-        Ok(self.insert(name, OpenFile { path, fd, direct, size }))
+        Ok(self.insert(name, OpenFile::new(path, fd, direct, size)))
     }
     fn size(&mut self, file: FileId) -> Result<u64, DiskError> {
-        Ok(self.get(file)?.size)
+        Ok(self.get(file)?.size())
     }
     fn read(&mut self, file: FileId, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         self.get(file)?.read_at(offset, len)
@@ -437,6 +488,10 @@ impl Directory for RealDirectory {
     }
     fn flush(&mut self, file: FileId) -> Result<(), DiskError> {
         self.get(file)?.sync()
+    }
+    /// Recovery may use the reserved space, because the range may have been allocated already.
+    fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.get(file)?.allocate(offset, len)
     }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.remove_file(name)

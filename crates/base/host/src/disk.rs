@@ -37,6 +37,12 @@ pub enum DiskOp {
         name: String,
         size: u64,
     },
+    /// Durably allocates space for a range that is not in use, and extends the file to its end if necessary. Its content is
+    /// undefined. Completes with [`DiskDone::Ok`].
+    Allocate { file: FileId, offset: u64, len: u64 },
+    /// Returns the space of a range to the file system. It must be allocated again before it is written. Completes with
+    /// [`DiskDone::Ok`], or fails with [`DiskErrorKind::Denied`] if the file system cannot do this.
+    Deallocate { file: FileId, offset: u64, len: u64 },
     /// Durably removes a file, which must not be used afterwards. Completes with [`DiskDone::Ok`].
     Remove {
         /// The name within the directory.
@@ -93,6 +99,8 @@ pub trait Directory {
     fn write(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError>;
     /// As [`DiskOp::Flush`].
     fn flush(&mut self, file: FileId) -> Result<(), DiskError>;
+    /// As [`DiskOp::Allocate`].
+    fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError>;
     /// As [`DiskOp::Remove`].
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 }

@@ -26,7 +26,7 @@ impl DiskLoad {
             DiskOp::Read { len, .. } => Some((Work::Read, u64::from(*len))),
             DiskOp::Write { data, .. } => Some((Work::Write, data.iter().map(|d| d.len() as u64).sum())),
             DiskOp::Flush { .. } => Some((Work::Flush, 0)),
-            DiskOp::Create { .. } | DiskOp::Remove { .. } => None,
+            DiskOp::Create { .. } | DiskOp::Allocate { .. } | DiskOp::Deallocate { .. } | DiskOp::Remove { .. } => None,
         };
         self.in_flight.insert(tag, (now, work));
     }

@@ -4,10 +4,12 @@
 use crate::buffer::AlignedBuf;
 use crate::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Ring};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The granularity in bytes at which a power cut can tear a write.
 pub const SECTOR: usize = 512;
+const BLOCK: usize = 4096;
 
 #[derive(Clone, Default)]
 struct File {
@@ -19,6 +21,8 @@ struct File {
     /// The number of writes that have been removed from `pending`.
     retired: u64,
     removed: bool,
+    /// The offsets of the blocks whose space has been returned.
+    holes: BTreeSet<u64>,
 }
 impl File {
     /// Makes the oldest `n` pending writes durable.
@@ -64,6 +68,18 @@ struct Inner {
     capacity: Option<u64>,
 }
 
+impl Inner {
+    fn used(&self) -> u64 {
+        self.files.iter().map(|f| (f.durable.len() - f.holes.len() * BLOCK) as u64).sum()
+    }
+    fn check_space(&self, bytes: u64, what: &str) -> Result<(), DiskError> {
+        match self.capacity.is_some_and(|capacity| bytes > 0 && self.used() + bytes > capacity) {
+            true => Err(DiskError { kind: DiskErrorKind::Full, detail: format!("failed to {what}: no space left") }),
+            false => Ok(()),
+        }
+    }
+}
+
 /// An in-memory directory. Clones share the same contents; [`MemoryDisk::fork`] copies them.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<Inner>>);
@@ -90,6 +106,10 @@ impl MemoryDisk {
     /// Limits the total size of all files. A creation that would exceed it fails with [`DiskErrorKind::Full`].
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
+    }
+    /// The space that all files take.
+    pub fn used(&self) -> u64 {
+        self.lock().used()
     }
     /// The number of completed but unflushed writes, over all files.
     pub fn pending(&self) -> usize {
@@ -130,6 +150,13 @@ impl MemoryDisk {
             }
             DiskOp::Flush { file } => me.flush(file).map(|()| DiskDone::Ok),
             DiskOp::Create { name, size } => me.create(&name, size).map(DiskDone::Created),
+            DiskOp::Allocate { file, offset, len } => me.allocate(file, offset, len).map(|()| DiskDone::Ok),
+            DiskOp::Deallocate { file, offset, len } => {
+                let f = &mut self.lock().files[file.0 as usize];
+                f.durable[offset as usize..(offset + len) as usize].fill(0);
+                f.holes.extend((offset..offset + len).step_by(BLOCK));
+                Ok(DiskDone::Ok)
+            }
             DiskOp::Remove { name } => me.remove(&name).map(|()| DiskDone::Ok),
         };
         r.unwrap_or_else(DiskDone::Failed)
@@ -183,6 +210,7 @@ impl MemoryDisk {
         if offset + data.len() as u64 > f.durable.len() as u64 {
             return Err(DiskError { kind: DiskErrorKind::Io, detail: format!("write past the end of `{}`", f.name) });
         }
+        assert!(f.holes.range(offset..offset + data.len() as u64).next().is_none(), "write to a hole of `{}`", f.name);
         f.pending.push((offset, data));
         Ok(())
     }
@@ -204,13 +232,7 @@ impl Directory for MemoryDisk {
                 detail: format!("failed to create `{name}`: file exists"),
             });
         }
-        let used: u64 = inner.files.iter().filter(|f| !f.removed).map(|f| f.durable.len() as u64).sum();
-        if inner.capacity.is_some_and(|c| used + size > c) {
-            return Err(DiskError {
-                kind: DiskErrorKind::Full,
-                detail: format!("failed to create `{name}`: no space left"),
-            });
-        }
+        inner.check_space(size, &format!("create `{name}`"))?;
         inner.files.push(File { name: name.into(), durable: vec![0; size as usize], ..File::default() });
         Ok(FileId(inner.files.len() as u32 - 1))
     }
@@ -241,12 +263,24 @@ impl Directory for MemoryDisk {
         f.persist(f.pending.len());
         Ok(())
     }
+    fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError> {
+        let (mut inner, range) = (self.lock(), offset..offset + len);
+        let f = &inner.files[file.0 as usize];
+        let missing =
+            range.end.saturating_sub(f.durable.len() as u64) + (f.holes.range(range.clone()).count() * BLOCK) as u64;
+        inner.check_space(missing, &format!("allocate space in `{}`", f.name))?;
+        let f = &mut inner.files[file.0 as usize];
+        f.holes.retain(|hole| !range.contains(hole));
+        f.durable.resize(f.durable.len().max(range.end as usize), 0);
+        Ok(())
+    }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut inner = self.lock();
         let f = inner.files.iter_mut().find(|f| f.name == name && !f.removed).ok_or_else(|| missing(name))?;
         f.removed = true;
         f.durable = Vec::new();
         f.pending = Vec::new();
+        f.holes.clear();
         Ok(())
     }
 }

@@ -46,6 +46,12 @@ impl<F: Directory> Directory for Overlay<F> {
     fn flush(&mut self, _file: FileId) -> Result<(), DiskError> {
         Ok(())
     }
+    fn allocate(&mut self, _file: FileId, _offset: u64, _len: u64) -> Result<(), DiskError> {
+        Err(DiskError {
+            kind: DiskErrorKind::Full,
+            detail: "failed to allocate: the directory is opened read-only".into(),
+        })
+    }
     fn remove(&mut self, _name: &str) -> Result<(), DiskError> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A thread pool that executes disk operations with blocking calls. It always handles file creation and removal, and
+//! A thread pool that executes disk operations with blocking calls. It always handles files and their space, and
 //! handles everything else if io_uring is unavailable.
 
 use crate::directory::{OpenFile, RealDirectory, ZeroFill};
@@ -17,6 +17,8 @@ pub(crate) enum Work {
     Write { file: Arc<OpenFile>, offset: u64, data: Vec<Bytes> },
     Flush { file: Arc<OpenFile> },
     Create { name: String, size: u64, zeros: ZeroFill },
+    Allocate { file: Arc<OpenFile>, offset: u64, len: u64 },
+    Deallocate { file: Arc<OpenFile>, offset: u64, len: u64 },
     Remove { name: String },
 }
 
@@ -132,6 +134,10 @@ impl Shared {
             Work::Write { file, offset, data } => file.write_at(offset, data).map(|()| DiskDone::Ok),
             Work::Flush { file } => file.sync().map(|()| DiskDone::Ok),
             Work::Create { name, size, zeros } => self.directory.create_file(&name, size, zeros).map(DiskDone::Created),
+            Work::Allocate { file, offset, len } => {
+                self.directory.allocate_range(&file, offset, len).map(|()| DiskDone::Ok)
+            }
+            Work::Deallocate { file, offset, len } => file.deallocate(offset, len).map(|()| DiskDone::Ok),
             Work::Remove { name } => self.directory.remove_file(&name).map(|()| DiskDone::Ok),
         }
     }

@@ -137,6 +137,10 @@ impl RealDisk {
             DiskOp::Create { name, size } => {
                 Work::Create { name, size, zeros: if size > ZERO_FILL_MAX { ZeroFill::Allocated } else { self.zeros } }
             }
+            DiskOp::Allocate { file, offset, len } => Work::Allocate { file: self.directory.get(file)?, offset, len },
+            DiskOp::Deallocate { file, offset, len } => {
+                Work::Deallocate { file: self.directory.get(file)?, offset, len }
+            }
             DiskOp::Remove { name } => Work::Remove { name },
         };
         match (&mut self.ring, work) {

@@ -77,6 +77,13 @@ pub const TRASH_HOURS: Setting = Setting {
     description: "Hours for which a chunk server retains the chunks of deleted files, unless it needs the space. 0 \
          deletes them immediately.",
 };
+/// Whether chunk servers shrink.
+pub const RETURN_SPACE: Setting = Setting {
+    name: "cs.space.return",
+    default: 1,
+    range: (0, 1),
+    description: "1 lets a chunk server return the space of empty segments to its file system. 0 keeps it allocated.",
+};
 const fn pause_setting(name: &'static str) -> Setting {
     Setting {
         name,
@@ -185,12 +192,18 @@ pub const GROUP_LAST_PORT: Setting = Setting {
 /// Not a setting, but sent to clients along with theirs while [`INLINE_BUDGET`] is used up.
 pub const INLINE_IS_FULL: &str = "client.inline.full";
 
+/// Not a setting, but sent to chunk servers along with theirs from [`STORE_UPGRADE_LEVEL`] on. They then upgrade their stores.
+pub const STORE_UPGRADE: &str = "cs.store.upgrade";
+/// The feature level of the chunk store's format 2.
+pub const STORE_UPGRADE_LEVEL: u16 = 4;
+
 /// All settings, sorted by name.
-pub const ALL: [Setting; 25] = [
+pub const ALL: [Setting; 26] = [
     CLIENT_LOG,
     CS_LOG,
     PAUSED[5],
     SCRUB_DAYS,
+    RETURN_SPACE,
     TRASH_HOURS,
     FILL_MARGIN,
     FREE_MARGIN,

@@ -2,7 +2,10 @@
 
 use crate::durable::AckLevel;
 use crate::error::StoreError;
-use crate::leaf::STATE_MAX;
+use crate::growth::{Growth, MAP_FOR_WRITES};
+use crate::leaf::{FREE_PART, STATE_MAX, part_of};
+use crate::page::SMALL_UNITS;
+use crate::page_loads::clears_cold_page;
 use crate::record::{BLOCKS_MAX, Ext, Extent, Span, span_of, with_ops};
 use crate::store::{ChunkStore, Done, Effects, Pending, QueuedRecord, Ticket};
 use crate::table::{OverlayContent, OverlayEntry, Replica, Unit};
@@ -12,6 +15,9 @@ use journal::{RecordHead, head_bytes};
 use replica::state::{ReplicaState, ServerState};
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, UNIT};
 use wire::{WriteHeader, WriteKind, flags};
+
+/// A replica's state lists its recent writes.
+const STATE_GROWTH_PER_RECORD: usize = 32;
 
 /// A change, in the form in which a journal record stores it.
 struct Change {
@@ -174,7 +180,7 @@ impl ChunkStore {
         let chunk = c.header.chunk;
         let plain = c.header.kind != WriteKind::State && c.header.kind != WriteKind::Server;
         let state = match (&c.ext.state, &c.ext.server) {
-            (Some(s), _) => postcard::to_allocvec(s).map_or(usize::MAX, |v| with_ops(v, s).len()),
+            (Some(s), _) => state_size(s),
             (_, Some(s)) => postcard::to_allocvec(s).map_or(usize::MAX, |v| v.len()),
             _ => 0,
         };
@@ -195,18 +201,40 @@ impl ChunkStore {
             self.pump(fx);
             return Err(StoreError::Busy);
         }
+        if !self.may_change_cold_pages()
+            && self.replicas.get(&chunk).is_some_and(|replica| clears_cold_page(replica, c.ext.remove, &c.ext.spans))
+        {
+            return Err(StoreError::Busy);
+        }
         if self.disk_exhausted && data_blocks > 0 {
             return Err(StoreError::NoSpace { need: u64::from(data_blocks), free: 0, coming: 0 });
         }
         let growth = (state + 64 + 16 * data_blocks as usize) as u64;
-        let total = u64::from(self.geo.leaves()) * self.files.maps.len() as u64;
-        if !c.ext.remove && c.ext.server.is_none() && data_blocks > 0 && !self.leaves.has_space_for(growth, total) {
+        // Format 2 has few leaves to spare, so it counts what the next checkpoint will add for new replicas and small tables.
+        let is_new = self.is_paged() && chunk.is_some() && !self.replicas.contains_key(&chunk);
+        if (data_blocks > 0 || is_new) && !self.map_holds(growth, MAP_FOR_WRITES) {
             return Err(self.no_space_error(0, fx));
         }
-        c.ext.redirects = match self.reserve_space(chunk, &c.ext.spans) {
+        let pages = if self.is_paged() { self.reserve_pages(chunk, &c.ext.spans) } else { Ok(()) };
+        c.ext.redirects = match pages.and_then(|()| self.reserve_space(chunk, &c.ext.spans)) {
             Ok(r) => r,
             Err(need) => return Err(self.no_space_error(need, fx)),
         };
+        if self.is_paged() {
+            let small = c
+                .ext
+                .spans
+                .iter()
+                .filter(|s| s.data)
+                .map(|s| s.end().min(SMALL_UNITS * BLOCKS_PER_UNIT).saturating_sub(s.first));
+            let replaced = match (&c.ext.state, self.replicas.get(&chunk)) {
+                (Some(_), Some(old)) => state_size(&old.state),
+                _ if c.ext.server.is_some() => postcard::to_allocvec(&self.server).map_or(0, |v| v.len()),
+                _ => 0,
+            };
+            let added = state.saturating_sub(replaced) + if is_new { 64 } else { STATE_GROWTH_PER_RECORD };
+            self.area.unstored_bytes += 16 * u64::from(small.sum::<u32>()) + added as u64;
+        }
         let idx = self.next_idx;
         self.next_idx += 1;
         self.apply_state(chunk, &c.header, &c.ext);
@@ -252,14 +280,17 @@ impl ChunkStore {
     }
 
     fn no_space_error(&mut self, need: u64, fx: &mut Effects) -> StoreError {
-        let growing = (self.files.segs.len() as u32) < self.segment_limit()
-            && !matches!(self.growth, crate::store::Growth::Blocked)
-            && !self.withheld;
-        let coming = self.quarantined + if growing { u64::from(self.geo.data_blocks()) } else { 0 };
-        if self.quarantined > 0 {
+        let lacks_map = need == 0 && self.is_paged();
+        let can_grow = if lacks_map { self.can_add_map() } else { self.can_add_segment() };
+        let growing =
+            can_grow && (self.area.growth != Growth::Blocked || !self.area.to_return.is_empty()) && !self.withheld;
+        // The estimate for the leaves may be too high until the next checkpoint.
+        let freed = self.quarantined + u64::from(lacks_map && self.area.unstored_bytes > 0);
+        let coming = freed + if growing { u64::from(self.geo.data_blocks()) } else { 0 };
+        if freed > 0 {
             self.checkpoint_wanted = true;
-        } else if growing && matches!(self.growth, crate::store::Growth::Idle) {
-            self.growth_requested = true;
+        } else if growing && self.area.growth == Growth::Idle {
+            self.area.is_requested = true;
         }
         self.pump(fx);
         StoreError::NoSpace { need, free: self.alloc.free_blocks(), coming }
@@ -268,9 +299,10 @@ impl ChunkStore {
     /// Reserves space for `spans`: a new location for each whole unit, which is redirected there, and space for the
     /// later merge of each partial unit. Returns the redirects as (unit, location). On failure, undoes all reservations
     /// and returns the number of blocks that could not be allocated.
-    fn reserve_space(&mut self, chunk: ChunkId, spans: &[Span]) -> Result<Vec<(u32, u32)>, u64> {
-        let mut redirects: Vec<(u32, u32)> = Vec::new();
-        let mut undo: Vec<(u32, Option<(u32, u32)>)> = Vec::new();
+    fn reserve_space(&mut self, chunk: ChunkId, spans: &[Span]) -> Result<Vec<(u32, u64)>, u64> {
+        let mut redirects: Vec<(u32, u64)> = Vec::new();
+        let mut undo: Vec<(u32, Option<(u64, u32)>)> = Vec::new();
+        let may_change_cold = self.may_change_cold_pages();
         let mut shortfall = None;
         let mut empty = Replica::new(ReplicaState::new(chunk, types::ReplicaId::NONE));
         let replica = self.replicas.get_mut(&chunk).unwrap_or(&mut empty);
@@ -282,12 +314,12 @@ impl ChunkStore {
                 continue;
             }
             for u in s.units() {
-                if s.covers(u) && !self.withheld {
+                if s.covers(u) && !self.withheld && (may_change_cold || replica.cold_page(u).is_none()) {
                     if let Some(loc) = self.alloc.allocate(BLOCKS_PER_UNIT) {
                         redirects.push((u, loc));
                         continue;
                     }
-                    self.starved = true;
+                    self.area.is_starved = true;
                 }
                 // All spans that touch this unit are counted together, so visiting a unit twice is harmless.
                 let touched = spans.iter().filter(|x| x.data).fold(0u16, |m, x| {
@@ -380,9 +412,14 @@ impl ChunkStore {
 
     fn drop_replica(&mut self, chunk: ChunkId) {
         let Some(mut c) = self.replicas.remove(&chunk) else { return };
-        self.dirty_parts.extend(self.leaves.keys(chunk, 0..=u16::MAX));
-        for (_, u) in std::mem::take(&mut c.units) {
-            self.quarantine_extent(u.loc, u.len());
+        self.dirty_parts.extend(self.leaves.keys(chunk, 0..=FREE_PART - 1));
+        self.page_cache.remove_chunk(chunk);
+        std::mem::take(&mut c.units).values().for_each(|unit| self.unmap_unit(unit));
+        for page in std::mem::take(&mut c.pages) {
+            if page.is_cold() {
+                self.quarantined += self.page_loads.replace(chunk, &page, page.cold_units());
+            }
+            page.blocks.into_iter().for_each(|block| self.unmap_extent(block, 1));
         }
         for (_, (l, n)) in std::mem::take(&mut c.reserved) {
             self.alloc.release(l, n);
@@ -407,11 +444,12 @@ impl ChunkStore {
                 let redirect = if s.data && s.covers(u) { ext.redirect(u) } else { None };
                 if let Some(loc) = redirect {
                     self.clear_unit(c, u);
-                    let mut unit = Unit { loc, mask: u16::MAX, birth: 0, crcs: [0; BLOCKS_PER_UNIT as usize] };
+                    let mut unit = Unit { loc, mask: u16::MAX, crcs: [0; BLOCKS_PER_UNIT as usize] };
                     unit.crcs.copy_from_slice(&crcs[crc_at..crc_at + BLOCKS_PER_UNIT as usize]);
                     crc_at += BLOCKS_PER_UNIT as usize;
                     c.units.insert(u, unit);
-                    self.dirty_parts.insert((chunk, crate::leaf::part_of(u)));
+                    self.map_extent(loc, BLOCKS_PER_UNIT);
+                    self.mark_unit_changed(c, u);
                     continue;
                 }
                 for block in a..b {
@@ -447,10 +485,16 @@ impl ChunkStore {
         if let Some((l, n)) = c.reserved.remove(&unit) {
             self.alloc.release(l, n);
         }
+        let (chunk, cold_mask) = (c.state.chunk, c.cold_mask(unit));
         if let Some(u) = c.units.remove(&unit) {
-            self.quarantine_extent(u.loc, u.len());
-            self.dirty_parts.insert((c.state.chunk, crate::leaf::part_of(unit)));
+            self.unmap_unit(&u);
+        } else if let Some(page) = c.page_mut(part_of(unit)).filter(|_| cold_mask != 0) {
+            self.quarantined += self.page_loads.replace(chunk, page, [(unit, cold_mask)].into_iter());
+            page.cold = page.cold.with([(unit, 0)]);
+        } else {
+            return;
         }
+        self.mark_unit_changed(c, unit);
     }
 
     /// Frees the reservation of `unit` if no overlay block needs it any more.
@@ -469,12 +513,12 @@ impl ChunkStore {
         let mut left = 0;
         for (s, b) in c.ext.spans.iter().zip(&c.bytes) {
             let Some(b) = b else { continue };
-            let units: Vec<(u32, u32)> = c.ext.redirects.iter().copied().filter(|r| s.covers(r.0)).collect();
+            let units: Vec<(u32, u64)> = c.ext.redirects.iter().copied().filter(|r| s.covers(r.0)).collect();
             let mut i = 0;
             while i < units.len() {
                 let (u0, l0) = units[i];
                 let mut n = 1;
-                while units.get(i + n) == Some(&(u0 + n as u32, l0 + n as u32 * BLOCKS_PER_UNIT)) {
+                while units.get(i + n) == Some(&(u0 + n as u32, l0 + u64::from(n as u32 * BLOCKS_PER_UNIT))) {
                     n += 1;
                 }
                 let from = ((u0 * BLOCKS_PER_UNIT - s.first) * BLOCK) as usize;
@@ -501,7 +545,7 @@ impl ChunkStore {
     /// Returns the total length of [`Self::allocated`].
     pub fn allocated_bytes(&self, chunk: ChunkId) -> u64 {
         let Some(c) = self.replicas.get(&chunk) else { return 0 };
-        let mut blocks: u64 = c.units.values().map(|unit| u64::from(unit.len())).sum();
+        let mut blocks: u64 = c.masks_from(0).map(|(_, mask)| u64::from(mask.count_ones())).sum();
         for (block, overlay) in &c.overlay {
             blocks += u64::from(!matches!(overlay.held, OverlayContent::Zero));
             blocks -= u64::from(c.allocated_mask(block / BLOCKS_PER_UNIT) >> (block % BLOCKS_PER_UNIT) & 1);
@@ -513,12 +557,12 @@ impl ChunkStore {
     pub fn allocated(&self, chunk: ChunkId) -> Vec<(u32, u32)> {
         let Some(c) = self.replicas.get(&chunk) else { return Vec::new() };
         let mut out: Vec<(u32, u32)> = Vec::new();
-        let mut units: Vec<u32> = c.units.keys().copied().collect();
+        let mut units: Vec<u32> = c.masks_from(0).map(|(unit, _)| unit).collect();
         units.extend(c.overlay.keys().map(|b| b / BLOCKS_PER_UNIT));
         units.sort_unstable();
         units.dedup();
         for u in units {
-            let mut m = c.units.get(&u).map_or(0, |x| x.mask);
+            let mut m = c.allocated_mask(u);
             for (b, o) in c.unit_overlay(u) {
                 if matches!(o.held, OverlayContent::Zero) { m &= !(1 << b) } else { m |= 1 << b }
             }
@@ -536,6 +580,10 @@ impl ChunkStore {
     pub(crate) fn acknowledge(&self, ticket: Ticket, fx: &mut Effects) {
         fx.done.push((ticket, Done::Ok));
     }
+}
+
+fn state_size(state: &ReplicaState) -> usize {
+    postcard::to_allocvec(state).map_or(usize::MAX, |v| with_ops(v, state).len())
 }
 
 fn is_within_chunk(offset: u32, length: u32) -> bool {

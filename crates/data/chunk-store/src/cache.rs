@@ -23,10 +23,10 @@ pub(crate) struct Cache {
     limit: u64,
     cached: u64,
     offered: u64,
-    runs: BTreeMap<u32, Run>,
-    clock: VecDeque<u32>,
+    runs: BTreeMap<u64, Run>,
+    clock: VecDeque<u64>,
     /// Runs that were not admitted, indexed by a hash of their location: (location, value of `offered` at that time).
-    seen: Vec<(u32, u64)>,
+    seen: Vec<(u64, u64)>,
 }
 impl Cache {
     pub fn new(bytes: usize) -> Cache {
@@ -35,16 +35,16 @@ impl Cache {
         Cache { limit: limit as u64, cached: 0, offered: 0, runs: BTreeMap::new(), clock: VecDeque::new(), seen }
     }
     /// Returns `count` blocks starting at `loc` if a single cached run contains them all.
-    pub fn get(&mut self, loc: u32, count: u32) -> Option<Bytes> {
+    pub fn get(&mut self, loc: u64, count: u32) -> Option<Bytes> {
         let (first, run) = self.runs.range_mut(..=loc).next_back()?;
-        let skip = loc - first;
-        (skip + count <= blocks(&run.data)).then(|| {
+        (loc + u64::from(count) <= first + u64::from(blocks(&run.data))).then(|| {
+            let skip = (loc - first) as u32;
             run.used = true;
             run.data.slice((skip * BLOCK) as usize..((skip + count) * BLOCK) as usize)
         })
     }
     /// Offers `data`, just read from the blocks starting at `loc`, for admission to the cache.
-    pub fn offer(&mut self, loc: u32, data: &Bytes) {
+    pub fn offer(&mut self, loc: u64, data: &Bytes) {
         let count = blocks(data);
         if u64::from(count) * 4 > self.limit || !self.check_recently_seen(loc, count) {
             return;
@@ -66,10 +66,10 @@ impl Cache {
             self.clock = self.runs.keys().copied().collect();
         }
     }
-    fn check_recently_seen(&mut self, loc: u32, count: u32) -> bool {
+    fn check_recently_seen(&mut self, loc: u64, count: u32) -> bool {
         self.offered += u64::from(count);
         // Fibonacci hashing (Knuth, volume 3, 6.4): locations are often multiples of a power of two.
-        let slot = (u64::from(loc.wrapping_mul(0x9e37_79b9)) * self.seen.len() as u64) >> 32;
+        let slot = (u64::from((loc as u32).wrapping_mul(0x9e37_79b9)) * self.seen.len() as u64) >> 32;
         let seen = &mut self.seen[slot as usize];
         let lately = seen.0 != 0 && self.offered - seen.1 <= self.limit;
         // On a hash collision the earlier run keeps the slot. Otherwise two runs could displace each other forever.
@@ -82,9 +82,9 @@ impl Cache {
         false
     }
     /// Removes every run that overlaps the `len` blocks starting at `loc`.
-    pub fn invalidate(&mut self, loc: u32, len: u32) {
-        while let Some((&first, run)) = self.runs.range(..loc + len).next_back()
-            && first + blocks(&run.data) > loc
+    pub fn invalidate(&mut self, loc: u64, len: u32) {
+        while let Some((&first, run)) = self.runs.range(..loc + u64::from(len)).next_back()
+            && first + u64::from(blocks(&run.data)) > loc
         {
             self.cached -= u64::from(blocks(&run.data));
             self.runs.remove(&first);
@@ -96,7 +96,7 @@ impl Cache {
 mod tests {
     use super::*;
 
-    fn offer_twice(c: &mut Cache, loc: u32, count: u8) {
+    fn offer_twice(c: &mut Cache, loc: u64, count: u8) {
         let data: Bytes = (0..count).flat_map(|b| [b; BLOCK as usize]).collect();
         c.offer(loc, &data);
         c.offer(loc, &data);

@@ -5,9 +5,9 @@
 //! commits it is written only after all records up to A are durable. That superblock stores A (`covered`) and the
 //! replay start, which is the oldest record that still has blocks only in the journal.
 
-use crate::config::Geometry;
 use crate::error::StoreError;
-use crate::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART};
+use crate::leaf::{self, FREE_PART, Key, UNIT_PARTS};
+use crate::page::Page;
 use crate::record::{decode_trailing_ended, take_ops, with_ended, with_ops};
 use crate::store::{ChunkStore, Effects, Pending, Ticket};
 use crate::superblock::{SLOT, Superblock};
@@ -27,6 +27,10 @@ enum Phase {
     /// Waiting for records up to the target to become durable and for earlier reads to finish.
     Settle,
     Merge,
+    /// Changed pages are being written, up to this one so far.
+    WritePages(Key),
+    /// Waiting until the remaining changed pages are complete in memory and have no write in flight.
+    AwaitPages,
     /// Leaves and the bitmap are being written, and a flush round is making the data durable.
     Leaves,
     /// Map files and merged data are being flushed, separately from the flush rounds that writers wait for.
@@ -38,7 +42,7 @@ enum Phase {
 /// A checkpoint in progress.
 pub(crate) struct Checkpoint {
     phase: Phase,
-    target: u64,
+    pub target: u64,
     barrier: u64,
     /// The journal's end position when the checkpoint began.
     pub begun_at: u64,
@@ -62,6 +66,9 @@ impl Checkpoint {
     pub fn is_idle(&self) -> bool {
         self.phase == Phase::Idle
     }
+    pub fn is_waiting_for_pages(&self) -> bool {
+        self.phase == Phase::AwaitPages
+    }
     /// Returns the progress as a fraction of [`PROGRESS_COMPLETE`], or `None` if no checkpoint is in progress. The
     /// final flushes report no progress, so the last quarter is credited when they begin.
     pub fn progress(&self) -> Option<u64> {
@@ -71,6 +78,7 @@ impl Checkpoint {
             Phase::Idle => None,
             Phase::Settle => Some(0),
             Phase::Merge => Some(done(self.units.len() + self.merging) * 5 / 8),
+            Phase::WritePages(_) | Phase::AwaitPages => Some(PROGRESS_COMPLETE * 5 / 8),
             Phase::Leaves => Some((PROGRESS_COMPLETE * 5 + done(self.left as usize)) / 8),
             Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(PROGRESS_COMPLETE),
         }
@@ -105,19 +113,19 @@ impl Checkpoint {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StateItem {
     pub state: ReplicaState,
-    /// The parts of the unit table that exist. A part that is missing at startup indicates corruption.
+    /// The parts of the unit table that are in leaves. A part that is missing at startup indicates corruption.
     pub parts: Vec<u16>,
+    /// The other parts. If there are any, the stored `parts` end with [`HAS_PAGES`], and the pages follow.
+    #[serde(skip)]
+    pub pages: Vec<Page>,
 }
 
-pub(crate) fn parts_of(c: &Replica) -> Vec<u16> {
-    let mut v: Vec<u16> = Vec::new();
-    for u in c.units.keys() {
-        let p = leaf::part_of(*u);
-        if v.last() != Some(&p) {
-            v.push(p);
-        }
-    }
-    v
+const HAS_PAGES: u16 = 0;
+
+fn parts_of(c: &Replica) -> Vec<u16> {
+    let next = |unit: u32| c.units.range(unit..).next().map(|(unit, _)| leaf::part_of(*unit));
+    let parts = std::iter::successors(next(0), |part| next(leaf::units_of(*part).end));
+    parts.filter(|part| c.page(*part).is_none()).chain((!c.pages.is_empty()).then_some(HAS_PAGES)).collect()
 }
 
 impl ChunkStore {
@@ -128,7 +136,7 @@ impl ChunkStore {
             match before {
                 Phase::Idle => {
                     let requested = !self.checkpoint_tickets.is_empty() || (self.stopping.is_some() && !self.stopped);
-                    if !self.checkpoint_wanted && !requested {
+                    if !self.checkpoint_wanted && !requested && !self.can_migrate() {
                         return;
                     }
                     self.checkpoint_wanted = false;
@@ -152,7 +160,7 @@ impl ChunkStore {
                     self.checkpoint.phase = Phase::Merge;
                 }
                 Phase::Merge => {
-                    while self.checkpoint.merging < self.options.merge_depth.max(1) {
+                    while self.checkpoint.merging < self.options.merge_depth.max(1) && !self.page_cache.is_overfull() {
                         let Some((chunk, unit)) = self.checkpoint.units.pop_front() else { break };
                         self.checkpoint.merging += 1;
                         if !self.start_merge(chunk, unit, self.checkpoint.target, fx) {
@@ -160,6 +168,20 @@ impl ChunkStore {
                         }
                     }
                     if self.checkpoint.merging > 0 || !self.checkpoint.units.is_empty() || self.failed.is_some() {
+                        return;
+                    }
+                    self.move_tables();
+                    self.checkpoint.phase = Phase::WritePages((ChunkId::NONE, 0));
+                }
+                Phase::WritePages(mut cursor) => {
+                    let is_done = self.write_changed_pages(&mut cursor, fx);
+                    self.checkpoint.phase = if is_done { Phase::AwaitPages } else { Phase::WritePages(cursor) };
+                    if !is_done {
+                        return;
+                    }
+                }
+                Phase::AwaitPages => {
+                    if self.page_cache.has_writes() || !self.has_changed_pages() || self.is_adding_needed_map() {
                         return;
                     }
                     if let Err(e) = self.capture(fx) {
@@ -221,11 +243,12 @@ impl ChunkStore {
         }
     }
 
-    fn merge_location(&self, (chunk, unit): (ChunkId, u32)) -> u32 {
+    fn merge_location(&self, (chunk, unit): (ChunkId, u32)) -> u64 {
         let Some(c) = self.replicas.get(&chunk) else { return 0 };
         match c.reserved.get(&unit) {
             Some(r) => r.0,
-            None => c.units.get(&unit).map_or(0, |u| u.loc),
+            // A page is usually close to its units.
+            None => c.units.get(&unit).map(|u| u.loc).or(c.cold_page(unit).map(|page| page.blocks[0])).unwrap_or(0),
         }
     }
 
@@ -255,15 +278,21 @@ impl ChunkStore {
         // The next flush round covers the headers of new segments. Merged data is flushed together with the map files.
         self.checkpoint.round = self.rounds_started + 1;
         self.round_forced = true;
+        if self.is_paged() {
+            self.capture_pages(fx);
+        }
+        self.switch_format();
+        self.area.unstored_bytes = 0;
         self.committing.append(&mut self.quarantine);
 
         let mut dirty = std::mem::take(&mut self.dirty_parts);
         let mut states = std::mem::take(&mut self.dirty_states);
-        states.extend(dirty.iter().map(|k| k.0));
+        states.extend(dirty.iter().filter(|k| k.1 != FREE_PART).map(|k| k.0));
         let mut encoded: BTreeMap<ChunkId, Vec<Vec<u8>>> = BTreeMap::new();
         for chunk in states {
-            let all = if chunk.is_some() && !self.replicas.contains_key(&chunk) { u16::MAX } else { UNIT_PARTS - 1 };
-            dirty.extend(self.leaves.keys(chunk, 0..=all));
+            let is_in_leaf = |part| self.replicas.get(&chunk).is_some_and(|c| c.page(part).is_none());
+            let keys = self.leaves.keys(chunk, 0..=FREE_PART - 1).into_iter();
+            dirty.extend(keys.filter(|key| key.1 < UNIT_PARTS || !is_in_leaf(key.1)));
             let v = encode_state(&self.replicas, (&self.server, &self.lineage), chunk);
             dirty.extend((0..v.len() as u16).map(|i| (chunk, i)));
             encoded.insert(chunk, v);
@@ -274,9 +303,10 @@ impl ChunkStore {
                 let v = encoded.entry(key.0).or_insert_with(|| encode_state(replicas, server, key.0));
                 return v.get(usize::from(key.1)).cloned();
             }
-            let s = u32::from(key.1 - UNIT_PARTS) * UNITS_PER_PART;
-            let c = replicas.get(&key.0)?;
-            Some(leaf::encode_units(c.units.range(s..s + UNITS_PER_PART).map(|(n, u)| (*n, u))))
+            if key.1 == FREE_PART {
+                return self.unmapped.encode(key.0.0);
+            }
+            Some(leaf::encode_units(replicas.get(&key.0).filter(|c| c.page(key.1).is_none())?.units_in(key.1)))
         })?;
         let generation = self.superblock.generation + 1;
         for (number, items) in turn.write {
@@ -284,13 +314,15 @@ impl ChunkStore {
             let data = vec![leaf::encode(number, generation, &items).freeze()];
             self.write_map(n, offset, data, fx);
         }
-        let segments = self.files.segs.len() as u32;
-        let bitmap = self.leaves.bitmap(self.geo.bitmap_used(segments));
+        let maps = self.files.maps.len() as u32;
+        let bitmap = self.leaves.bitmap(self.geo.bitmap_used(maps));
         let aside = self.options.rules.bitmap_aside;
         let slot = if aside { 1 - self.superblock.bitmap_slot } else { self.superblock.bitmap_slot };
         let next = Superblock {
             generation,
-            segments,
+            segments: self.area.segments,
+            maps,
+            geometry: self.geo,
             bitmap_slot: slot,
             bitmap_len: bitmap.len() as u32,
             bitmap_crc: checksum::crc32c(&bitmap),
@@ -325,9 +357,8 @@ impl ChunkStore {
         let runs = std::mem::take(&mut self.committing);
         self.deferred_frees.push_back((self.next_gather, runs, self.superblock.replay.pos));
         self.release_deferred_frees();
-        if matches!(self.growth, crate::store::Growth::Blocked) {
-            self.growth = crate::store::Growth::Idle;
-        }
+        self.area.unblock();
+        self.page_cache.on_commit();
         for t in std::mem::take(&mut self.checkpoint.tickets) {
             self.acknowledge(t, fx);
         }
@@ -357,8 +388,14 @@ pub(crate) fn encode_state(
         return leaf::fragments(&with_ended(bytes.expect(WHY), server));
     }
     let Some(c) = replicas.get(&chunk) else { return Vec::new() };
-    let item = StateItem { state: c.state.clone(), parts: parts_of(c) };
-    leaf::fragments(&with_ops(postcard::to_allocvec(&item).expect(WHY), &c.state))
+    let item = StateItem { state: c.state.clone(), parts: parts_of(c), pages: Vec::new() };
+    let mut bytes = postcard::to_allocvec(&item).expect(WHY);
+    if !c.pages.is_empty() {
+        let pages: Vec<Page> =
+            c.pages.iter().map(|page| Page { cold: c.masks_of(page.part), ..page.clone() }).collect();
+        bytes = postcard::to_extend(&pages, bytes).expect(WHY);
+    }
+    leaf::fragments(&with_ops(bytes, &c.state))
 }
 
 /// Decodes the server's state as written by [`encode_state`]. Returns `None` if it is corrupt.
@@ -372,12 +409,10 @@ pub(crate) fn decode_server_state(bytes: &[u8]) -> Option<(ServerState, Lineage)
 
 /// Decodes a replica's state as written by [`encode_state`]. Returns `None` if it is corrupt.
 pub(crate) fn decode_state(bytes: &[u8]) -> Option<StateItem> {
-    let (mut item, rest) = postcard::take_from_bytes::<StateItem>(bytes).ok()?;
+    let (mut item, mut rest) = postcard::take_from_bytes::<StateItem>(bytes).ok()?;
+    if item.parts.pop_if(|part| *part == HAS_PAGES).is_some() {
+        (item.pages, rest) = postcard::take_from_bytes(rest).ok()?;
+    }
     item.state.ops = take_ops(rest)?;
     Some(item)
-}
-
-/// Returns the total number of leaves in all map files.
-pub(crate) fn leaf_count(geo: &Geometry, segments: u32) -> u32 {
-    geo.leaves() * segments
 }

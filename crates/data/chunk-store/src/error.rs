@@ -79,8 +79,9 @@ pub enum StoreError {
         /// Blocks that the next checkpoint will free or a new segment will add. A retry may succeed if this is not 0.
         coming: u64,
     },
-    /// The journal is full until the running checkpoint finishes. Nothing was applied; retry after further completions.
-    #[error("the journal is full; retry after the running checkpoint finishes")]
+    /// The journal is full, or pages of the block map have to be read first. Nothing was applied; retry after further
+    /// completions.
+    #[error("the store is busy; retry after the running checkpoint finishes")]
     Busy,
     /// The record exceeds the maximum size for this journal.
     #[error("record of {bytes} bytes exceeds the journal's limit of {limit} bytes; use a larger journal")]

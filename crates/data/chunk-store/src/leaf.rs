@@ -14,6 +14,10 @@ const ITEM_HEADER: usize = 12;
 pub(crate) const ITEM_MAX: usize = BLOCK as usize - HEADER - ITEM_HEADER;
 /// Part numbers below this one are fragments of the state. Higher ones are parts of the unit table.
 pub(crate) const UNIT_PARTS: u16 = 256;
+/// The part of an item that holds the free blocks of one region. The region's number stands in place of a chunk.
+pub(crate) const FREE_PART: u16 = u16::MAX;
+/// The bytes that a leaf has for items.
+pub(crate) const CAPACITY: u64 = BLOCK as u64 - HEADER as u64;
 /// The number of units in one part of the unit table.
 pub(crate) const UNITS_PER_PART: u32 = 48;
 /// Maximum size of an encoded state in bytes.
@@ -25,6 +29,17 @@ pub(crate) type Key = (ChunkId, u16);
 /// Returns the part of the unit table that contains `unit`.
 pub(crate) fn part_of(unit: u32) -> u16 {
     UNIT_PARTS + (unit / UNITS_PER_PART) as u16
+}
+
+/// Returns the units of a part of the unit table.
+pub(crate) fn units_of(part: u16) -> std::ops::Range<u32> {
+    let first = u32::from(part - UNIT_PARTS) * UNITS_PER_PART;
+    first..first + UNITS_PER_PART
+}
+
+/// Returns true if `part` is a part of a unit table.
+pub(crate) fn has_units(part: u16) -> bool {
+    (UNIT_PARTS..FREE_PART).contains(&part)
 }
 
 /// Splits an encoded state into items.
@@ -59,7 +74,6 @@ pub(crate) fn encode_units<'a>(units: impl Iterator<Item = (u32, &'a Unit)>) -> 
         v.push((n % UNITS_PER_PART) as u8);
         v.extend_from_slice(&u.mask.to_le_bytes());
         v.extend_from_slice(&u.loc.to_le_bytes());
-        v.extend_from_slice(&u.birth.to_le_bytes());
         for b in 0..BLOCKS_PER_UNIT {
             if u.mask >> b & 1 == 1 {
                 v.extend_from_slice(&u.crcs[b as usize].to_le_bytes());
@@ -75,12 +89,7 @@ pub(crate) fn decode_units(part: u16, mut b: &[u8]) -> Option<Vec<(u32, Unit)>> 
     while !b.is_empty() {
         let (h, rest) = b.split_at_checked(11)?;
         let mask = u16::from_le_bytes([h[1], h[2]]);
-        let mut u = Unit {
-            mask,
-            loc: u32::from_le_bytes([h[3], h[4], h[5], h[6]]),
-            birth: u32::from_le_bytes([h[7], h[8], h[9], h[10]]),
-            crcs: [0; BLOCKS_PER_UNIT as usize],
-        };
+        let mut u = Unit { mask, loc: u64::from_le_bytes(*h.last_chunk()?), crcs: [0; BLOCKS_PER_UNIT as usize] };
         let (crcs, rest) = rest.split_at_checked(4 * mask.count_ones() as usize)?;
         let mut at = crcs.chunks_exact(4);
         for i in 0..BLOCKS_PER_UNIT {
@@ -154,7 +163,10 @@ pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>)
 pub(crate) struct Leaves {
     leaf_of: BTreeMap<Key, u32>,
     live: BTreeMap<u32, Vec<(Key, u16)>>,
+    /// The free leaves below `unused`.
     free: BTreeSet<u32>,
+    /// Leaves that have not been used since startup.
+    unused: std::ops::Range<u32>,
     bytes: u64,
     /// Live leaves that could not be read. The next checkpoint frees them.
     corrupt: BTreeSet<u32>,
@@ -165,13 +177,18 @@ pub(crate) struct LeafUpdate {
     pub old: Vec<u32>,
 }
 impl Leaves {
-    /// Adds the leaves of a new map file to the free set.
-    pub fn grow(&mut self, leaves: std::ops::Range<u32>) {
-        self.free.extend(leaves);
+    /// Sets the number of leaves in all map files.
+    pub fn grow(&mut self, total: u32) {
+        self.unused.end = total;
+    }
+    /// Marks a leaf as used. Startup finds the leaves in ascending order.
+    fn claim(&mut self, leaf: u32) {
+        self.free.extend(self.unused.start..leaf);
+        self.unused.start = leaf + 1;
     }
     /// Registers a live leaf that was loaded at startup.
     pub fn add_loaded(&mut self, leaf: u32, items: Vec<(Key, u16)>) {
-        self.free.remove(&leaf);
+        self.claim(leaf);
         for (k, n) in &items {
             self.leaf_of.insert(*k, leaf);
             self.bytes += u64::from(*n) + ITEM_HEADER as u64;
@@ -180,17 +197,23 @@ impl Leaves {
     }
     /// Registers a live leaf that could not be read at startup.
     pub fn add_corrupt(&mut self, leaf: u32) {
-        self.free.remove(&leaf);
+        self.claim(leaf);
         self.corrupt.insert(leaf);
     }
     /// Returns true if any live leaf could not be read.
     pub fn has_corrupt(&self) -> bool {
         !self.corrupt.is_empty()
     }
-    /// Returns true if, after adding `more` bytes of items, `total` leaves are still enough to rewrite every leaf
-    /// copy-on-write.
-    pub fn has_space_for(&self, more: u64, total: u64) -> bool {
-        (self.bytes + more) * 3 / (BLOCK as u64 - HEADER as u64) < total
+    /// Returns true if, after adding `more` bytes of items, the leaves could hold all items this many `times`.
+    pub fn holds(&self, more: u64, times: u64) -> bool {
+        (self.bytes + more) * times / CAPACITY < u64::from(self.unused.end)
+    }
+    pub fn contains(&self, key: Key) -> bool {
+        self.leaf_of.contains_key(&key)
+    }
+    /// Returns the stored keys, starting at `from`.
+    pub fn keys_from(&self, from: Key) -> impl Iterator<Item = Key> {
+        self.leaf_of.range(from..).map(|(key, _)| *key)
     }
     /// Returns the numbers of the live leaves, starting at `from`.
     pub fn live_from(&self, from: u32) -> impl Iterator<Item = u32> {
@@ -235,7 +258,11 @@ impl Leaves {
         for k in keys {
             let Some(v) = encode(k).filter(|v| !v.is_empty()) else { continue };
             if fill + ITEM_HEADER + v.len() > BLOCK as usize {
-                let leaf = self.free.pop_first().ok_or(StoreError::NoSpace { need: 0, free: 0, coming: 0 })?;
+                let leaf = self.free.pop_first().or_else(|| self.unused.next()).ok_or(StoreError::NoSpace {
+                    need: 0,
+                    free: 0,
+                    coming: 0,
+                })?;
                 write.push((leaf, Vec::new()));
                 fill = HEADER;
             }

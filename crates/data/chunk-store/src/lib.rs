@@ -10,23 +10,32 @@
 //! A *unit* is an aligned 64 KiB range of a chunk. A write that covers a whole unit is *redirected*: its data goes
 //! straight to a new location in the data area instead of through the journal. The *overlay* indexes the
 //! *journal-resident* blocks, whose newest content has not been merged yet.
+//!
+//! In format 2 the locations and checksums of large replicas are in *pages*, which are read on demand and cached.
 #![forbid(unsafe_code)]
 
 mod accept;
 mod alloc;
+mod block_set;
 mod cache;
 mod checkpoint;
 mod config;
 pub mod crash;
 mod durable;
 mod error;
+mod growth;
 mod journal_file;
 mod leaf;
 mod limits;
 mod lineage;
+mod load;
 mod merge;
 mod metadata_scrub;
+mod migration;
 mod open;
+mod page;
+mod page_cache;
+mod page_loads;
 mod read;
 mod record;
 mod replay;
@@ -38,7 +47,7 @@ mod survey;
 mod table;
 mod throttle;
 
-pub use config::{OpenOptions, StoreConfig};
+pub use config::{MAP_CACHE_BYTES, OpenOptions, StoreConfig};
 pub use error::StoreError;
 pub use journal_file::{JournalFile, switch_journal};
 pub use metadata_scrub::Structure;

@@ -8,7 +8,8 @@
 //! from another server. If the journal space is needed sooner, the unit is merged with zeros in place of that block.
 //! The stored checksum then does not match, so the block is treated like any other corrupt block.
 
-use crate::leaf::part_of;
+use crate::leaf::{Key, part_of};
+use crate::page_loads::Waiter;
 use crate::read::Source;
 use crate::store::{ChunkStore, Effects, Pending};
 use crate::table::{Moving, OverlayContent, Unit};
@@ -21,7 +22,7 @@ pub(crate) struct Job {
     chunk: ChunkId,
     unit: u32,
     /// The destination: the unit's new location if it moves, otherwise its current one.
-    loc: u32,
+    loc: u64,
     /// Length of the extent at `loc`, in blocks.
     len: u32,
     moved: bool,
@@ -36,9 +37,27 @@ pub(crate) struct Job {
     left: u32,
 }
 
+impl Job {
+    /// Returns the part of the unit table that the merge changes.
+    pub fn key(&self) -> Key {
+        (self.chunk, part_of(self.unit))
+    }
+}
+
 impl ChunkStore {
+    /// Continues a merge whose page has been read.
+    pub(crate) fn resume_merge(&mut self, chunk: ChunkId, unit: u32, fx: &mut Effects) {
+        if !self.start_merge(chunk, unit, self.checkpoint.target, fx) {
+            self.checkpoint.merging -= 1;
+        }
+    }
+
     /// Starts merging a unit. Records up to `target` must be durable. Returns false if the merge needs no I/O.
     pub(crate) fn start_merge(&mut self, chunk: ChunkId, unit: u32, target: u64, fx: &mut Effects) -> bool {
+        if self.replicas.get(&chunk).is_some_and(|c| c.cold_page(unit).is_some()) {
+            self.wait_for_page(chunk, unit, Waiter::Merge(unit), fx);
+            return true;
+        }
         let Some(mut c) = self.replicas.remove(&chunk) else { return false };
         let started = self.plan_merge(&mut c, chunk, unit, target);
         self.replicas.insert(chunk, c);
@@ -71,22 +90,27 @@ impl ChunkStore {
         let grows = data & !base != 0;
         // A partly zeroed unit moves to a shorter extent, if one is free, to release the space of the zeroed blocks. A
         // unit with corruption at its location also moves.
-        let relocating = !grows && self.to_relocate.remove(&(chunk, unit));
+        let is_lost = old.is_some_and(|u| u.is_lost());
+        let relocating = !grows && (self.to_relocate.remove(&(chunk, unit)) || is_lost);
         let shrunk = if !grows && (rest != base || relocating) && rest != 0 {
             self.alloc.allocate(rest.count_ones())
         } else {
             None
         };
         let moved = grows || shrunk.is_some();
-        if rest == 0 {
+        if rest != 0 && is_lost && !moved && self.can_postpone_merge() {
+            return None;
+        }
+        if rest == 0 || (is_lost && !moved) {
             // Only zeros remain, so remove the unit in memory. The checkpoint commits only after the records are
-            // durable.
+            // durable. A lost unit that cannot move must not hold up a full journal, so its new blocks are lost too.
             self.over.drop_unit(c, unit);
             c.in_flight.remove(&unit);
             self.release_unused_reservation(c, unit);
             if let Some(u) = c.units.remove(&unit) {
-                self.quarantine_extent(u.loc, u.len());
-                self.dirty_parts.insert((chunk, part_of(unit)));
+                self.unmap_unit(&u);
+                c.units.extend((rest != 0).then_some((unit, Unit { mask: rest, ..u })));
+                self.mark_unit_changed(c, unit);
             }
             return None;
         }
@@ -119,7 +143,7 @@ impl ChunkStore {
             };
             assert!(job.len <= len, "the reservation covers all overlay blocks of the unit");
             if job.len < len {
-                self.alloc.release(loc + job.len, len - job.len);
+                self.alloc.release(loc + u64::from(job.len), len - job.len);
             }
             job.loc = loc;
             job.blocks = (0..BLOCKS_PER_UNIT).filter(|b| rest >> b & 1 == 1).collect();
@@ -167,13 +191,16 @@ impl ChunkStore {
         }
         self.unreadable_units.remove(&place);
         fx.suspect_units.push(place);
-        let waits = (self.space.used() + self.journal_reserved) * 2 <= self.space.size;
-        if waits && self.stopping.is_none() && self.durable_limit == u64::MAX {
+        if self.can_postpone_merge() {
             self.cancel_merge(id);
             return;
         }
         let zeros = self.zeros.slice(..BLOCK as usize);
         self.submit_merge_writes(id, pieces.into_iter().map(|p| p.unwrap_or_else(|| zeros.clone())).collect(), fx);
+    }
+    fn can_postpone_merge(&self) -> bool {
+        let has_space = (self.space.used() + self.journal_reserved) * 2 <= self.space.size;
+        has_space && self.stopping.is_none() && self.durable_limit == u64::MAX
     }
     /// Cancels a merge that has not written anything. Its blocks stay in the journal.
     fn cancel_merge(&mut self, id: u64) {
@@ -227,7 +254,7 @@ impl ChunkStore {
                 want -= p.len();
                 data.push(p);
             }
-            let (_, offset) = self.geo.locate(loc + rank);
+            let (_, offset) = self.geo.locate(loc + u64::from(rank));
             let op = DiskOp::Write { file: self.files.segs[seg], offset, data };
             self.submit(Pending::Merge { job: id, seg }, op, fx);
         }
@@ -256,12 +283,13 @@ impl ChunkStore {
             Some(c) => {
                 if job.moved {
                     c.moving.remove(&job.unit);
-                    let mut u = Unit { loc: job.loc, mask: job.mask, birth: 0, crcs: [0; BLOCKS_PER_UNIT as usize] };
+                    let mut u = Unit { loc: job.loc, mask: job.mask, crcs: [0; BLOCKS_PER_UNIT as usize] };
                     for (b, crc) in job.blocks.iter().zip(&job.crcs) {
                         u.crcs[*b as usize] = *crc;
                     }
+                    self.map_extent(job.loc, job.len);
                     if let Some(old) = c.units.insert(job.unit, u) {
-                        self.quarantine_extent(old.loc, old.len());
+                        self.unmap_unit(&old);
                     }
                 } else if let Some(u) = c.units.get_mut(&job.unit) {
                     for (b, _, crc) in &job.taken {
@@ -284,7 +312,7 @@ impl ChunkStore {
                 for b in idle {
                     self.over.drop(c, b);
                 }
-                self.dirty_parts.insert((job.chunk, part_of(job.unit)));
+                self.mark_unit_changed(c, job.unit);
             }
             None if job.moved => self.quarantine_extent(job.loc, job.len),
             None => {}
@@ -298,7 +326,7 @@ impl ChunkStore {
 /// Splits a disk or journal source into one source per block.
 fn split_into_blocks(s: Source) -> Vec<Source> {
     match s {
-        Source::Disk { loc, count } => (0..count).map(|i| Source::Disk { loc: loc + i, count: 1 }).collect(),
+        Source::Disk { loc, count } => (0..count).map(|i| Source::Disk { loc: loc + u64::from(i), count: 1 }).collect(),
         Source::Journal { pos, count } => {
             let at = |i: u32| pos + u64::from(i) * u64::from(BLOCK);
             (0..count).map(|i| Source::Journal { pos: at(i), count: 1 }).collect()

@@ -4,7 +4,7 @@
 use crate::checkpoint::encode_state;
 use crate::error::StoreError;
 use crate::journal_file;
-use crate::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART};
+use crate::leaf::{self, FREE_PART, Key, UNIT_PARTS};
 use crate::read::{Purpose, Source};
 use crate::store::{ChunkStore, Done, Effects, Ticket};
 use crate::superblock::{FileKind, SLOT, Superblock, file_header};
@@ -201,6 +201,9 @@ impl ChunkStore {
     /// Returns true if the item matches memory. Items that changed since the last checkpoint are not compared.
     fn is_leaf_item_valid(&self, key: Key, bytes: &[u8]) -> bool {
         let (chunk, part) = key;
+        if part == FREE_PART {
+            return self.dirty_parts.contains(&key) || self.unmapped.encode(chunk.0).is_some_and(|now| now == bytes);
+        }
         let changed = self.dirty_states.contains(&chunk)
             || self.dirty_parts.range((chunk, 0)..=(chunk, u16::MAX)).next().is_some();
         if changed || chunk.is_some() && !self.replicas.contains_key(&chunk) {
@@ -210,9 +213,8 @@ impl ChunkStore {
             let now = encode_state(&self.replicas, (&self.server, &self.lineage), chunk);
             return now.get(usize::from(part)).is_some_and(|v| v == bytes);
         }
-        let first = u32::from(part - UNIT_PARTS) * UNITS_PER_PART;
         let Some(c) = self.replicas.get(&chunk) else { return true };
-        leaf::encode_units(c.units.range(first..first + UNITS_PER_PART).map(|(n, u)| (*n, u))) == bytes
+        leaf::encode_units(c.units_in(part)) == bytes
     }
 
     fn verify_batches(&mut self, numbers: &[u64], pieces: &[Option<Bytes>]) -> Vec<String> {

@@ -2,22 +2,26 @@
 //! checkpoint and then marks the store as in use.
 
 use crate::alloc::Alloc;
+use crate::block_set::BlockSet;
 use crate::cache::Cache;
-use crate::checkpoint::{Checkpoint, StateItem, decode_server_state, decode_state, leaf_count, superblock_offset};
-use crate::config::{Geometry, OpenOptions, StoreConfig, map_name, segment_name};
+use crate::checkpoint::{Checkpoint, encode_state, superblock_offset};
+use crate::config::{Geometry, OpenOptions, SHARED_PREFIX, StoreConfig, map_name};
 use crate::error::StoreError;
+use crate::growth::{DataArea, Growth};
 use crate::journal_file;
-use crate::leaf::{self, Key, Leaves, UNIT_PARTS};
-use crate::store::{ChunkStore, Done, Effects, Files, Growth, Ticket};
+use crate::leaf::{Key, Leaves, has_units, part_of};
+use crate::page::SMALL_TABLE_MAX;
+use crate::page_cache::PageCache;
+use crate::store::{ChunkStore, Done, Effects, Files, Ticket};
 use crate::superblock::{BadSuper, FileKind, SLOT, ScrubProgress, Superblock, file_header};
-use crate::table::{OverlayIndex, Replica};
+use crate::table::OverlayIndex;
 use host::buffer::AlignedBuf;
 use host::disk::{Directory, DiskDone, DiskError, DiskOp, FileId, Ring};
 use journal::{JOURNAL_DATA_START, RingEntry, SharedLog, Space, Start};
 use replica::lineage::{Lineage, is_tracked};
-use replica::state::{ReplicaState, ServerState};
+use replica::state::ServerState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use types::{BLOCK, BootVerifier, ChunkId, ReplicaId, UNIT};
+use types::{BLOCK, BootVerifier, ChunkId, UNIT};
 
 /// The results of recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,7 +49,7 @@ pub struct OpenReport {
     pub events: Vec<String>,
 }
 
-/// Creates a store in an empty directory. Errors: `NotEmpty`, `Config`, `Disk`.
+/// Creates a store of format 1 in an empty directory. Errors: `NotEmpty`, `Config`, `Disk`.
 pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), StoreError> {
     let geometry = Geometry::new(config)?;
     let existing: Vec<String> = dir.list()?.into_iter().map(|f| f.0).collect();
@@ -56,7 +60,7 @@ pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), Store
     let files = [
         ("journal".to_string(), JOURNAL_DATA_START + geometry.journal_bytes, head(FileKind::Journal, 0)),
         (map_name(0), geometry.map_bytes(0), head(FileKind::Map, 0)),
-        (segment_name(0), geometry.segment_bytes(), head(FileKind::Segment, 0)),
+        (geometry.data_file_name(0), geometry.segment_bytes(), head(FileKind::Segment, 0)),
     ];
     for (name, size, head) in files {
         let f = dir.create(&name, size)?;
@@ -75,6 +79,7 @@ pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), Store
         clean: true,
         open_count: 0,
         segments: 1,
+        maps: 1,
         bitmap_slot: 0,
         bitmap_len: bitmap.len() as u32,
         bitmap_crc: checksum::crc32c(&bitmap),
@@ -147,6 +152,50 @@ fn open_file(
     Ok(f)
 }
 
+/// Opens the map files and the data files, and returns them with the number of segments. Files that the superblock does not
+/// count yet are adopted if they are complete, and removed otherwise.
+fn open_data_area(
+    dir: &mut dyn Directory,
+    sb: &Superblock,
+    events: &mut Vec<String>,
+) -> Result<(Vec<FileId>, Vec<FileId>, u32), StoreError> {
+    let (geo, mut maps, mut segs) = (sb.geometry, Vec::new(), Vec::new());
+    let mut listed: BTreeMap<String, u64> = dir.list()?.into_iter().collect();
+    for n in 0..geo.max_segments {
+        let mut files = vec![(map_name(n), geo.map_bytes(n), FileKind::Map, &mut maps)];
+        if geo.own_files.is_none_or(|own| n < own) {
+            files.push((geo.data_file_name(n as usize), geo.segment_bytes(), FileKind::Segment, &mut segs));
+        }
+        if n >= sb.maps && files.iter().any(|(name, size, ..)| listed.get(name) != Some(size)) {
+            files.iter().filter(|file| listed.contains_key(&file.0)).try_for_each(|file| dir.remove(&file.0))?;
+            break;
+        }
+        for (name, size, kind, list) in files {
+            list.push(open_file(dir, &name, size, kind, n, sb, events)?);
+        }
+    }
+    let (mut segments, per_file) = (segs.len() as u32, geo.segments_per_file());
+    while geo.own_files.is_some() && segments < geo.segment_limit() {
+        let (name, needed) = (geo.data_file_name(segs.len()), sb.segments.saturating_sub(segments).min(per_file));
+        let size = listed.get(&name).copied().unwrap_or(0).max(u64::from(needed) * geo.segment_bytes());
+        let count = (size / geo.segment_bytes()).min(per_file.min(geo.segment_limit() - segments).into()) as u32;
+        if count > 0 {
+            segs.push(open_file(dir, &name, size, FileKind::Segment, segs.len() as u32, sb, events)?);
+            listed.remove(&name);
+            segments += count;
+        }
+        if count < per_file {
+            break;
+        }
+    }
+    // In format 1 these exist only if the superblock of the upgrade was lost.
+    listed
+        .keys()
+        .filter(|name| name.starts_with(SHARED_PREFIX) && name[SHARED_PREFIX.len()..].parse::<u32>().is_ok())
+        .try_for_each(|name| dir.remove(name))?;
+    Ok((maps, segs, segments))
+}
+
 /// Writes and flushes a superblock. Rejects one that would not decode, so that a store that opens now also opens next
 /// time.
 pub(crate) fn write_super(dir: &mut dyn Directory, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
@@ -182,23 +231,7 @@ pub fn open(
         0 => open_file(dir, "journal", size, FileKind::Journal, 0, &found, events)?,
         _ => journal_file::open(dir, &found)?,
     };
-    let (mut maps, mut segs) = (Vec::new(), Vec::new());
-    let listed: BTreeMap<String, u64> = dir.list()?.into_iter().collect();
-    for n in 0..geo.max_segments {
-        let (m, s) = (map_name(n), segment_name(n));
-        let complete = listed.get(&m) == Some(&geo.map_bytes(n)) && listed.get(&s) == Some(&geo.segment_bytes());
-        if n >= found.segments && !complete {
-            // Remove the files of a segment that the previous process did not finish creating.
-            for name in [m, s] {
-                if listed.contains_key(&name) {
-                    dir.remove(&name)?;
-                }
-            }
-            break;
-        }
-        maps.push(open_file(dir, &m, geo.map_bytes(n), FileKind::Map, n, &found, events)?);
-        segs.push(open_file(dir, &s, geo.segment_bytes(), FileKind::Segment, n, &found, events)?);
-    }
+    let (maps, segs, segments) = open_data_area(dir, &found, events)?;
     // Increment the open count before any other write, so that new journal batches can be distinguished from existing
     // ones.
     let sb = Superblock { generation: found.generation + 1, open_count: found.open_count + 1, ..found };
@@ -226,7 +259,6 @@ pub fn open(
         report.events.push(format!("{why} without a clean shutdown of the store; marking all replicas unclean"));
     }
 
-    let segments = segs.len() as u32;
     let mut store = ChunkStore {
         options,
         geo,
@@ -236,7 +268,12 @@ pub fn open(
         server: ServerState::default(),
         lineage: Lineage::default(),
         alloc: Alloc::default(),
+        unmapped: BlockSet::default(),
+        area: DataArea::new(segments),
         leaves: Leaves::default(),
+        page_cache: PageCache::new(options.map_cache_bytes),
+        page_loads: Default::default(),
+        migration: Default::default(),
         over: OverlayIndex::default(),
         cache: Cache::new(options.cache_bytes),
         zeros: AlignedBuf::zeroed(UNIT as usize).freeze(),
@@ -279,16 +316,13 @@ pub fn open(
         checkpoint_tickets: Vec::new(),
         stopping: None,
         stopped: false,
+        is_recovering: true,
         quarantine: Vec::new(),
         committing: Vec::new(),
         quarantined: 0,
-        starved: false,
-        growth_requested: false,
         withheld: false,
         disk_exhausted: false,
         deferred_frees: VecDeque::new(),
-        growth: Growth::Idle,
-        spare_map: None,
         to_relocate: BTreeSet::new(),
         unreadable_units: BTreeSet::new(),
         scrub: sb.scrub,
@@ -296,12 +330,12 @@ pub fn open(
         next_tag: 1,
         failed: None,
     };
-    store.leaves.grow(0..leaf_count(&geo, segments));
-    for n in 0..segments {
-        store.alloc.release(n * geo.segment_blocks + 1, geo.data_blocks());
-    }
     store.load_leaves(dir, &mut report)?;
     store.replay(dir, entries, written, &mut report)?;
+    if store.is_paged() {
+        // The space of any empty segment may have been returned.
+        (0..segments).for_each(|n| _ = store.withdraw_segment(n));
+    }
     if report.memory_lost || report.replicas_lost {
         let all: Vec<ChunkId> = store.replicas.keys().copied().collect();
         for c in all {
@@ -319,7 +353,7 @@ pub fn open(
         store.dirty_states.insert(ChunkId::NONE);
     }
     store.checkpoint_after_replay(dir, &mut report)?;
-    store.durable_limit = u64::MAX;
+    (store.durable_limit, store.is_recovering) = (u64::MAX, false);
 
     // The unclean marks, truncations and replayed records are now durable. Only now may the superblock record the new
     // boot verifier and ring.
@@ -362,6 +396,9 @@ pub fn open(
         write_super(dir, super_file, &sb)?;
         store.superblock = sb;
     }
+    if store.is_paged() {
+        store.find_tables_to_move();
+    }
     report.replicas = store.replicas.len();
     report.unclean = store.replicas.values().filter(|c| c.state.unclean).count();
     Ok((store, report))
@@ -397,110 +434,18 @@ impl ChunkStore {
         self.mark_unclean(chunk, true);
     }
 
-    fn load_leaves(&mut self, dir: &mut dyn Directory, report: &mut OpenReport) -> Result<(), StoreError> {
-        let sb = self.superblock;
-        let bitmap = dir.read(self.files.maps[0], self.geo.bitmap_at(sb.bitmap_slot), sb.bitmap_len as usize)?;
-        if checksum::crc32c(&bitmap) != sb.bitmap_crc {
-            return Err(StoreError::CorruptMetadata("the bitmap of live leaves does not match its checksum".into()));
-        }
-        let count = leaf_count(&self.geo, self.files.segs.len() as u32);
-        let live = |n: u32| bitmap.get(n as usize / 8).is_some_and(|b| b >> (n % 8) & 1 == 1);
-        let mut items: BTreeMap<Key, Vec<u8>> = BTreeMap::new();
-        for n in (0..count).filter(|n| live(*n)) {
-            let (map, offset) = self.geo.leaf_at(n);
-            let read = dir.read(self.files.maps[map], offset, BLOCK as usize);
-            let decoded = match &read {
-                Ok(b) => leaf::decode(n, b).map_err(str::to_string),
-                Err(e) => Err(e.to_string()),
-            };
-            match decoded {
-                Ok((generation, found)) if generation <= sb.generation => {
-                    self.leaves.add_loaded(n, found.iter().map(|(k, v)| (*k, v.len() as u16)).collect());
-                    items.extend(found);
-                }
-                other => {
-                    let why = other.err().unwrap_or_else(|| "its generation is newer than the superblock's".into());
-                    report.events.push(format!(
-                        "map leaf {n} is corrupt ({why}); the replicas it describes are unclean or lost"
-                    ));
-                    report.replicas_lost = true;
-                    self.leaves.add_corrupt(n);
-                }
-            }
-        }
-        let mut chunks: BTreeMap<ChunkId, BTreeMap<u16, Vec<u8>>> = BTreeMap::new();
-        for ((c, p), v) in items {
-            chunks.entry(c).or_default().insert(p, v);
-        }
-        for (chunk, mut parts) in chunks {
-            let units = parts.split_off(&UNIT_PARTS);
-            let state = leaf::join(&parts);
-            if !chunk.is_some() {
-                match state.as_deref().and_then(decode_server_state) {
-                    Some(stored) => (self.server, self.lineage) = stored,
-                    None => {
-                        report.events.push("the stored server state is corrupt".into());
-                        report.replicas_lost = true;
-                    }
-                }
-                continue;
-            }
-            let item: Option<StateItem> = state.and_then(|b| decode_state(&b));
-            let item = item.filter(|i| i.state.chunk == chunk);
-            let mut bad = None;
-            let expected = match item {
-                Some(i) => {
-                    self.replicas.insert(chunk, Replica::new(i.state));
-                    i.parts
-                }
-                None => {
-                    bad = Some("the replica state is missing or corrupt");
-                    self.replicas.insert(chunk, Replica::new(ReplicaState::new(chunk, ReplicaId::NONE)));
-                    Vec::new()
-                }
-            };
-            if bad.is_none() && !expected.iter().eq(units.keys()) {
-                bad = Some("part of the block map is missing");
-            }
-            for (part, v) in &units {
-                match leaf::decode_units(*part, v) {
-                    Some(list) => {
-                        for (n, u) in list {
-                            let ok = self.geo.is_valid_extent(u.loc, u.len(), self.files.segs.len() as u32);
-                            if !ok || !self.alloc.allocate_at(u.loc, u.len()) {
-                                bad = Some("the block map refers to invalid or overlapping extents");
-                                continue;
-                            }
-                            let c = self.replicas.get_mut(&chunk).expect("the replica was inserted above");
-                            c.units.insert(n, u);
-                        }
-                    }
-                    None => bad = Some("part of the block map is corrupt"),
-                }
-            }
-            if let Some(why) = bad {
-                self.mark_corrupt(chunk, why.into(), report);
-                self.dirty_states.insert(chunk);
-                self.dirty_parts.extend(units.keys().map(|p| (chunk, *p)));
-            }
-        }
-        Ok(())
-    }
-
     /// Merges all replayed blocks into the data area and commits a checkpoint, using blocking I/O.
     fn checkpoint_after_replay(&mut self, dir: &mut dyn Directory, report: &mut OpenReport) -> Result<(), StoreError> {
         let files = [&self.files.maps[..], &self.files.segs[..], &[self.files.journal]].concat();
         for f in files {
             dir.flush(f)?;
         }
-        for grown in 0..2 {
+        for grown in 0.. {
             let stuck = self.reserve_replayed();
             if stuck == 0 {
                 break;
             }
-            let n = self.files.segs.len() as u32;
-            let may_grow = grown == 0 && n < self.segment_limit();
-            if !may_grow || !self.add_segment(dir)? {
+            if !((grown == 0 || self.is_paged()) && self.add_segment(dir)?) {
                 // Blocks for which no free extent exists stay in the journal, and later checkpoints retry them. That is
                 // unsafe after a truncation, because the next replay would treat the dropped records as valid.
                 if report.truncated.is_empty() {
@@ -510,12 +455,20 @@ impl ChunkStore {
                 return Err(StoreError::NoSpace { need: u64::from(stuck), free: self.alloc.free_blocks(), coming: 0 });
             }
         }
+        while self.is_paged() && self.alloc.available() < 2 * self.parts_without_pages() && self.add_segment(dir)? {}
         let idle = self.batches.is_empty() && self.queue.is_empty();
         if idle && self.dirty_states.is_empty() && self.dirty_parts.is_empty() && !self.leaves.has_corrupt() {
             return Ok(());
         }
-        // Defer growth until the store is serving requests, so that a full disk cannot prevent it from opening.
-        let growth = std::mem::replace(&mut self.growth, Growth::Blocked);
+        if self.is_paged() {
+            let states =
+                self.dirty_states.iter().flat_map(|c| encode_state(&self.replicas, (&self.server, &self.lineage), *c));
+            let small_tables = self.parts_without_pages() * SMALL_TABLE_MAX;
+            self.area.unstored_bytes = states.map(|fragment| fragment.len() as u64).sum::<u64>() + small_tables;
+        } else {
+            // Format 1 has all the leaves it needs, so growth waits until the store is serving requests.
+            self.area.growth = Growth::Blocked;
+        }
         let mut fx = Effects::default();
         self.checkpoint_tickets.push(Ticket(0));
         self.pump(&mut fx);
@@ -525,7 +478,7 @@ impl ChunkStore {
                 self.complete(tag, done, &mut fx);
             }
         }
-        self.growth = growth;
+        self.area.unblock();
         match fx.done.first() {
             Some((_, Done::Ok)) => Ok(()),
             _ => Err(StoreError::Disk(DiskError {
@@ -535,25 +488,13 @@ impl ChunkStore {
         }
     }
 
-    /// Adds one segment to the data area, using blocking I/O. Returns false if the disk is full, which must not prevent
-    /// startup.
-    fn add_segment(&mut self, dir: &mut dyn Directory) -> Result<bool, StoreError> {
-        let n = self.files.segs.len() as u32;
-        let mut create = |name: &str, size| match dir.create(name, size) {
-            Err(e) if e.kind == host::disk::DiskErrorKind::Full => Ok(None),
-            made => made.map(Some),
-        };
-        let Some(map) = create(&map_name(n), self.geo.map_bytes(n))? else { return Ok(false) };
-        let Some(seg) = create(&segment_name(n), self.geo.segment_bytes())? else {
-            self.spare_map = Some(map);
-            return Ok(false);
-        };
-        for (f, kind) in [(map, FileKind::Map), (seg, FileKind::Segment)] {
-            dir.write(f, 0, &file_header(kind, n, self.superblock.cluster, self.superblock.cs))?;
-            dir.flush(f)?;
-        }
-        self.adopt(map, seg);
-        Ok(true)
+    /// Returns the number of parts that replayed records have changed and that may need a new page.
+    fn parts_without_pages(&self) -> u64 {
+        let journaled = self.over.units.iter().map(|(chunk, unit)| (*chunk, part_of(*unit)));
+        let keys: BTreeSet<Key> =
+            journaled.chain(self.dirty_parts.iter().copied().filter(|key| has_units(key.1))).collect();
+        keys.iter().filter(|(chunk, part)| self.replicas.get(chunk).is_some_and(|c| c.page(*part).is_none())).count()
+            as u64
     }
 
     /// Reserves space for the units that replayed blocks enlarge, longest first. Returns the length in blocks of the
@@ -592,6 +533,8 @@ fn run(dir: &mut dyn Directory, op: DiskOp) -> DiskDone {
             .map(|()| DiskDone::Ok),
         DiskOp::Flush { file } => dir.flush(file).map(|()| DiskDone::Ok),
         DiskOp::Create { name, size } => dir.create(&name, size).map(DiskDone::Created),
+        DiskOp::Allocate { file, offset, len } => dir.allocate(file, offset, len).map(|()| DiskDone::Ok),
+        DiskOp::Deallocate { .. } => unreachable!("no space is returned during recovery"),
         DiskOp::Remove { name } => dir.remove(&name).map(|()| DiskDone::Ok),
     };
     done.unwrap_or_else(DiskDone::Failed)

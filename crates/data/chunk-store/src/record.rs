@@ -61,7 +61,7 @@ pub(crate) struct Ext {
     /// The ranges of a patch. Stored empty for a write, whose header holds its range.
     pub spans: Vec<Span>,
     /// Whole units that were written directly to the data area, as (unit, location).
-    pub redirects: Vec<(u32, u32)>,
+    pub redirects: Vec<(u32, u64)>,
 }
 
 /// Appends the shared-writer operations recorded in `state`, if any, to `bytes`. Versions that predate these operations
@@ -161,7 +161,7 @@ impl Ext {
         self.spans.iter().filter(|s| s.data).map(|s| s.count).sum()
     }
     /// Returns the new location of `unit` if the record redirects it.
-    pub fn redirect(&self, unit: u32) -> Option<u32> {
+    pub fn redirect(&self, unit: u32) -> Option<u64> {
         self.redirects.binary_search_by_key(&unit, |r| r.0).ok().map(|i| self.redirects[i].1)
     }
 }

@@ -22,7 +22,7 @@ use wire::WriteKind;
 type Truncations = BTreeMap<ChunkId, Seq>;
 
 /// Splits a record's checksums into those of its inline blocks and those of each redirected unit.
-fn split_crcs(ext: &Ext, crcs: &[u32]) -> (Vec<u32>, Vec<(u32, Vec<u32>)>) {
+fn split_crcs(ext: &Ext, crcs: &[u32]) -> (Vec<u32>, Vec<(u64, Vec<u32>)>) {
     let (mut inline, mut units, mut at) = (Vec::new(), Vec::new(), 0);
     for s in ext.spans.iter().filter(|s| s.data) {
         for u in s.units() {
@@ -242,7 +242,7 @@ impl ChunkStore {
         }
         if idx > self.superblock.covered {
             for ((unit, _), (loc, crcs)) in ext.redirects.iter().zip(&units) {
-                if !self.geo.is_valid_extent(*loc, BLOCKS_PER_UNIT, self.files.segs.len() as u32) {
+                if !self.geo.is_valid_extent(*loc, BLOCKS_PER_UNIT, self.area.segments) {
                     item.fault = Some(format!("record {idx} refers to a location outside the data area"));
                     break;
                 }

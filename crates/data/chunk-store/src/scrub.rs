@@ -1,5 +1,5 @@
 //! Online scrubbing and repair of data blocks. Blocks are read from disk, bypassing all caches, and compared with the
-//! checksums in memory.
+//! checksums in the block map.
 //!
 //! Merges and writes continue during a scrub, so a block counts as corrupt only if its location and checksum are the
 //! same after the read as before it. A repair is journaled like any other record. The next merge then relocates the
@@ -7,11 +7,14 @@
 
 use crate::Extent;
 use crate::error::StoreError;
+use crate::leaf::{UNITS_PER_PART, part_of};
+use crate::page_loads::MapRequest;
 use crate::read::{Purpose, Source};
 use crate::store::{ChunkStore, Done, Effects, Ticket};
 use crate::superblock::ScrubProgress;
 use crate::table::{OverlayContent, Replica};
 use bytes::Bytes;
+use std::ops::Range;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
 /// A block that is unreadable or does not match its checksum.
@@ -41,7 +44,9 @@ pub struct UnitRange {
 /// Where a block was read from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BlockLocation {
-    Data(u32),
+    Data(u64),
+    /// The unit's page is lost.
+    Lost,
     /// Inline block `nth` of record `idx`. `in_memory` is true if the block is also held in memory.
     Journal {
         idx: u64,
@@ -76,19 +81,17 @@ impl ChunkStore {
         for (id, c) in self.replicas.range(chunk..).filter(|(_, c)| c.state.copy != replica::state::TRASHED) {
             let start = if *id == chunk { std::mem::take(&mut from) } else { 0 };
             let next = |u: u32| {
-                let a = c.units.range(u..).next().map(|x| x.0);
-                let b = c.overlay.range(u.saturating_mul(BLOCKS_PER_UNIT)..).next().map(|x| x.0 / BLOCKS_PER_UNIT);
-                match (a, b) {
-                    (Some(a), Some(b)) => Some((*a).min(b)),
-                    (a, b) => a.copied().or(b),
-                }
+                let stored = c.masks_from(u).next().map(|x| x.0);
+                let journaled =
+                    c.overlay.range(u.saturating_mul(BLOCKS_PER_UNIT)..).next().map(|x| x.0 / BLOCKS_PER_UNIT);
+                stored.into_iter().chain(journaled).min()
             };
             let Some(first) = next(start) else { continue };
             let mut units = 1;
             while units < max_units.max(1) && next(first + units) == Some(first + units) {
                 units += 1;
             }
-            let blocks = c.units.range(first..first + units).map(|(_, u)| u.len()).sum();
+            let blocks = (first..first + units).map(|unit| c.allocated_mask(unit).count_ones()).sum();
             return Some(UnitRange { chunk: *id, unit: first, units, blocks });
         }
         None
@@ -99,6 +102,8 @@ impl ChunkStore {
     ///
     /// With `per_block`, each block is read separately, so that an unreadable block does not fail its neighbours. If a
     /// block is corrupt in the journal but still in memory, a checkpoint is started to rewrite it.
+    ///
+    /// The map of these units stays in memory until [`Self::retain_maps`] releases it.
     ///
     /// Errors: `NoReplica`, `Stopped`, `Failed`.
     pub fn scrub_units(
@@ -112,14 +117,33 @@ impl ChunkStore {
     ) -> Result<(), StoreError> {
         self.check_usable()?;
         let replica = self.replicas.get(&chunk).ok_or(StoreError::NoReplica(chunk))?;
+        let units = unit..unit.saturating_add(units);
+        // A page that is in memory is checked along with its first unit. Reading a cold one checks it.
+        let is_first = |n: &u32| replica.units.range(n - n % UNITS_PER_PART..*n).next().is_none();
+        let firsts: Vec<u32> = replica.units.range(units.clone()).map(|(n, _)| *n).filter(is_first).collect();
+        firsts.into_iter().for_each(|first| self.verify_page((chunk, part_of(first)), fx));
+        self.run_map_request(MapRequest { ticket, chunk, units, scrub: Some(per_block) }, fx);
+        Ok(())
+    }
+
+    /// Starts the reads of a scrub whose units are in memory.
+    pub(crate) fn start_scrub(
+        &mut self,
+        ticket: Ticket,
+        chunk: ChunkId,
+        units: Range<u32>,
+        per_block: bool,
+        fx: &mut Effects,
+    ) {
         let mut checks = Vec::new();
-        for u in unit..unit.saturating_add(units) {
-            self.plan_checks(replica, u, &mut checks);
+        if let Some(replica) = self.replicas.get(&chunk) {
+            units.for_each(|unit| self.plan_checks(replica, unit, &mut checks));
         }
         let (mut sources, mut starts): (Vec<Source>, Vec<usize>) = (Vec::new(), Vec::new());
         for (i, l) in checks.iter().enumerate() {
             let s = match l.at {
                 BlockLocation::Data(loc) => Source::Disk { loc, count: 1 },
+                BlockLocation::Lost => Source::Mem(self.zeros.slice(..BLOCK as usize)),
                 BlockLocation::Journal { idx, nth, .. } => {
                     let pos = self.journal_pos(idx, nth).expect("`plan_checks` found this journal position");
                     Source::Journal { pos, count: 1 }
@@ -131,7 +155,6 @@ impl ChunkStore {
             }
         }
         self.gather(sources, Purpose::Scrub(ScrubRequest { ticket, chunk, checks, starts }), fx);
-        Ok(())
     }
 
     /// Appends a check for each block of `unit` that is on disk.
@@ -150,7 +173,9 @@ impl ChunkStore {
                     }
                 }
                 (None, Some((loc, crc))) if !c.in_flight.contains_key(&unit) => {
-                    out.push(BlockCheck { block, crc, at: BlockLocation::Data(loc) });
+                    let at =
+                        if u.is_some_and(|u| u.is_lost()) { BlockLocation::Lost } else { BlockLocation::Data(loc) };
+                    out.push(BlockCheck { block, crc, at });
                 }
                 _ => {}
             }
@@ -186,6 +211,7 @@ impl ChunkStore {
         let (unit, b) = (l.block / BLOCKS_PER_UNIT, l.block % BLOCKS_PER_UNIT);
         match (l.at, c.overlay.get(&l.block)) {
             (BlockLocation::Journal { idx, .. }, Some(o)) => o.idx == idx,
+            (BlockLocation::Lost, None) => c.units.get(&unit).is_some_and(|u| u.is_lost()),
             (BlockLocation::Data(loc), None) => {
                 let same = |u: &crate::table::Unit| u.at(b) == Some(loc) && u.crcs[b as usize] == l.crc;
                 c.units.get(&unit).is_some_and(same) && !c.in_flight.contains_key(&unit)
@@ -194,7 +220,8 @@ impl ChunkStore {
         }
     }
 
-    /// Returns the expected checksum of `block` of `chunk`, or `None` if no data is stored there.
+    /// Returns the expected checksum of `block` of `chunk`, or `None` if no data is stored there. Its part of the map must be
+    /// in memory; see [`Self::load_map`].
     pub fn stored_crc(&self, chunk: ChunkId, block: u32) -> Option<u32> {
         let c = self.replicas.get(&chunk)?;
         match c.overlay.get(&block).map(|o| &o.held) {
@@ -207,7 +234,8 @@ impl ChunkStore {
         }
     }
 
-    /// Returns (block, checksum) for every block of `chunk` that is not all zeros, in ascending order.
+    /// Returns (block, checksum) for every block of `chunk` that is not all zeros, in ascending order. Its map must be
+    /// in memory; see [`Self::load_map`].
     pub fn blocks(&self, chunk: ChunkId) -> Vec<(u32, u32)> {
         let mut out = Vec::new();
         let Some(c) = self.replicas.get(&chunk) else { return out };

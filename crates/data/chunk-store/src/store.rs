@@ -1,17 +1,22 @@
-//! The `ChunkStore` type: its state, the dispatch of I/O completions, and growth of the data area.
+//! The `ChunkStore` type: its state, the dispatch of I/O completions, and the freeing of space.
 
 use crate::alloc::Alloc;
+use crate::block_set::{BlockSet, regions_of};
 use crate::cache::Cache;
 use crate::checkpoint::Checkpoint;
-use crate::config::{Geometry, OpenOptions};
+use crate::config::{FILES_MAX, Geometry, OpenOptions};
 use crate::error::StoreError;
-use crate::leaf::{Key, Leaves};
+use crate::growth::DataArea;
+use crate::leaf::{FREE_PART, Key, Leaves};
 use crate::merge::Job;
 use crate::metadata_scrub::Structure;
+use crate::migration::Migration;
+use crate::page_cache::PageCache;
+use crate::page_loads::PageLoads;
 use crate::read::Gather;
 use crate::scrub::BadBlock;
 use crate::superblock::{ScrubProgress, Superblock};
-use crate::table::{OverlayIndex, Replica};
+use crate::table::{OverlayIndex, Replica, Unit};
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskOp, FileId, Tag};
 use journal::{RecordHead, SharedLog, Space};
@@ -65,14 +70,14 @@ pub struct Effects {
     pub ops: Vec<(Tag, DiskOp)>,
     /// Completed requests.
     pub done: Vec<(Ticket, Done)>,
-    /// Units in which a merge hit an unreadable block, as (chunk, unit). The caller should scrub them.
+    /// Units in which a merge hit an unreadable block or whose page is lost, as (chunk, unit). The caller should scrub them.
     pub suspect_units: Vec<(ChunkId, u32)>,
 }
 
 /// Capacity and space usage, as accounted by the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Data blocks in the existing segments.
+    /// Data blocks in the existing segments, except those whose space was returned.
     pub capacity_blocks: u64,
     /// Blocks in use for data or reservations, or waiting for a checkpoint to free them.
     pub allocated_blocks: u64,
@@ -95,6 +100,7 @@ pub(crate) struct Files {
     pub superblock: FileId,
     pub journal: FileId,
     pub maps: Vec<FileId>,
+    /// The data files, as [`Geometry::locate`] numbers them.
     pub segs: Vec<FileId>,
 }
 
@@ -141,26 +147,15 @@ pub(crate) enum Pending {
     MapFlush,
     Super,
     SuperFlush,
-    Create {
-        map: bool,
+    /// The write of a page. A checkpoint waits for those of its capture.
+    Page {
+        key: Key,
+        block: u64,
+        is_captured: bool,
     },
-    Header,
+    Growth,
     /// The rewrite of a corrupt file header.
     Rewrite,
-}
-
-/// The state of adding a segment to the data area.
-pub(crate) enum Growth {
-    Idle,
-    Map,
-    Segment(FileId),
-    Headers {
-        map: FileId,
-        seg: FileId,
-        left: u32,
-    },
-    /// The disk was full. Growth is retried after the next checkpoint.
-    Blocked,
 }
 
 /// All replicas on one disk. See the crate documentation for an overview.
@@ -174,7 +169,13 @@ pub struct ChunkStore {
     /// Checkpoints store this after `server`. It is never journaled.
     pub(crate) lineage: replica::lineage::Lineage,
     pub(crate) alloc: Alloc,
+    /// The blocks that no unit and no page occupies. A checkpoint of format 2 stores them as free.
+    pub(crate) unmapped: BlockSet,
+    pub(crate) area: DataArea,
     pub(crate) leaves: Leaves,
+    pub(crate) page_cache: PageCache,
+    pub(crate) page_loads: PageLoads,
+    pub(crate) migration: Migration,
     pub(crate) over: OverlayIndex,
     pub(crate) cache: Cache,
     pub(crate) zeros: Bytes,
@@ -228,30 +229,25 @@ pub struct ChunkStore {
 
     // Checkpoints.
     pub(crate) dirty_states: BTreeSet<ChunkId>,
+    /// The changed parts of unit tables and of the free map, and any other item that must be rewritten.
     pub(crate) dirty_parts: BTreeSet<Key>,
     pub(crate) checkpoint: Checkpoint,
     pub(crate) checkpoint_wanted: bool,
     pub(crate) checkpoint_tickets: Vec<Ticket>,
     pub(crate) stopping: Option<Ticket>,
     pub(crate) stopped: bool,
+    pub(crate) is_recovering: bool,
     /// Extents freed since the last capture (`quarantine`) and before it (`committing`), as (location, blocks).
-    pub(crate) quarantine: Vec<(u32, u32)>,
-    pub(crate) committing: Vec<(u32, u32)>,
+    pub(crate) quarantine: Vec<(u64, u32)>,
+    pub(crate) committing: Vec<(u64, u32)>,
+    /// The blocks of those extents, of the deferred ones, and of cold units that were replaced.
     pub(crate) quarantined: u64,
-    /// A whole-unit write found no contiguous extent and went through the journal instead.
-    pub(crate) starved: bool,
-    /// A write was rejected with the prospect of a new segment. There may still be much free space, but in extents that
-    /// are too short.
-    pub(crate) growth_requested: bool,
     pub(crate) withheld: bool,
     /// See [`Self::set_disk_exhausted`].
     pub(crate) disk_exhausted: bool,
     /// Space freed by a committed checkpoint, which gathers numbered below n may still read: (n, extents, new journal
     /// tail).
-    pub(crate) deferred_frees: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
-    pub(crate) growth: Growth,
-    /// The map file of a segment that could not be created because the disk was full. The next attempt reuses it.
-    pub(crate) spare_map: Option<FileId>,
+    pub(crate) deferred_frees: VecDeque<(u64, Vec<(u64, u32)>, u64)>,
     /// Units whose location is no longer trusted. Their next merge moves them.
     pub(crate) to_relocate: BTreeSet<(ChunkId, u32)>,
     /// Units whose merge hit an unreadable block.
@@ -288,16 +284,16 @@ impl ChunkStore {
     }
     /// Returns the capacity and space usage.
     pub fn usage(&self) -> Usage {
-        let segs = self.files.segs.len() as u64;
+        let segs = u64::from(self.area.segments) - self.area.returned.len() as u64;
         let capacity = segs * u64::from(self.geo.data_blocks());
         let (free, more) =
-            if self.withheld { (0, 0) } else { (self.alloc.free_blocks(), u64::from(self.geo.max_segments) - segs) };
+            if self.withheld { (0, 0) } else { (self.alloc.free_blocks(), u64::from(self.geo.segment_limit()) - segs) };
         Usage {
             capacity_blocks: capacity,
             allocated_blocks: capacity - free,
             free_blocks: free,
             quarantined_blocks: self.quarantined,
-            growable_blocks: (self.geo.max_segments < 4096).then(|| more * u64::from(self.geo.data_blocks())),
+            growable_blocks: (self.geo.max_segments < FILES_MAX).then(|| more * u64::from(self.geo.data_blocks())),
             journal_used: self.space.used() + self.journal_reserved,
             journal_size: self.space.size,
             journal_blocks: self.over.blocks(),
@@ -322,9 +318,8 @@ impl ChunkStore {
     }
     /// Reports that the disk has `bytes` free. If that is enough for a segment, blocked growth is retried.
     pub fn report_disk_free(&mut self, bytes: u64) {
-        let next = self.geo.segment_bytes() + self.geo.map_bytes(self.files.segs.len() as u32);
-        if matches!(self.growth, Growth::Blocked) && bytes >= next {
-            self.growth = Growth::Idle;
+        if self.segments_in(bytes) > 0 {
+            self.area.unblock();
         }
     }
     /// Makes the store behave as if no block were free. For the simulator, whose files are too small to fill a store.
@@ -372,17 +367,9 @@ impl ChunkStore {
         match (p, done) {
             (Pending::Read { gather, slot }, DiskDone::Data(b)) => self.gather_part(gather, slot, Ok(b), fx),
             (Pending::Read { gather, slot }, DiskDone::Failed(e)) => self.gather_part(gather, slot, Err(e), fx),
-            (Pending::Create { map }, DiskDone::Created(id)) => self.file_created(map, id, fx),
-            (Pending::Create { .. }, DiskDone::Failed(e)) => match e.kind {
-                host::disk::DiskErrorKind::Full => {
-                    if let Growth::Segment(map) = std::mem::replace(&mut self.growth, Growth::Blocked) {
-                        self.spare_map = Some(map);
-                    }
-                }
-                _ => self.fail(format!("{e}"), fx),
-            },
+            (Pending::Growth, done) => self.on_growth_step(done, fx),
             (_, DiskDone::Failed(e)) => self.fail(format!("{e}"), fx),
-            (_, DiskDone::Data(_) | DiskDone::Created(_)) | (Pending::Read { .. } | Pending::Create { .. }, _) => {
+            (_, DiskDone::Data(_) | DiskDone::Created(_)) | (Pending::Read { .. }, _) => {
                 self.fail("the disk returned a result of the wrong type for the operation".into(), fx)
             }
             (Pending::Journal { seq }, DiskDone::Ok) => self.journal_written(seq, fx),
@@ -392,7 +379,7 @@ impl ChunkStore {
             (Pending::Leaf | Pending::MapFlush | Pending::Super | Pending::SuperFlush, DiskDone::Ok) => {
                 self.checkpoint.left -= 1
             }
-            (Pending::Header, DiskDone::Ok) => self.header_written(),
+            (Pending::Page { key, block, is_captured }, DiskDone::Ok) => self.on_page_written(key, block, is_captured),
             (Pending::Rewrite, DiskDone::Ok) => {}
         }
         self.pump(fx);
@@ -416,6 +403,8 @@ impl ChunkStore {
         }
         self.reclaim();
         self.step_checkpoint(fx);
+        self.start_queued_loads(fx);
+        self.trim_pages(fx);
         self.step_throttle(fx);
         self.step_flush_rounds(fx);
         self.grow(fx);
@@ -433,6 +422,7 @@ impl ChunkStore {
         tickets.extend(self.throttled.drain(..).map(|p| p.ticket));
         tickets.append(&mut self.checkpoint_tickets);
         tickets.append(&mut self.checkpoint.tickets);
+        tickets.extend(self.page_loads.requests.drain(..).map(|request| request.ticket));
         tickets.extend(self.stopping);
         tickets.extend(std::mem::take(&mut self.gathers).into_values().filter_map(|g| g.ticket()));
         fx.done.extend(tickets.into_iter().map(|t| (t, failed.clone())));
@@ -447,62 +437,34 @@ impl ChunkStore {
         }
     }
 
-    fn grow(&mut self, fx: &mut Effects) {
-        let n = self.files.segs.len() as u32;
-        // Count quarantined space as available, unless writes have already run short. In that case, more is freed
-        // between two checkpoints than the data area has to spare.
-        let coming = if self.starved { 0 } else { self.quarantined };
-        let low = self.growth_requested || self.alloc.free_blocks() + coming < u64::from(self.geo.segment_blocks) / 2;
-        if matches!(self.growth, Growth::Idle) && low && n < self.segment_limit() && !self.stopped {
-            (self.starved, self.growth_requested) = (false, false);
-            self.growth = Growth::Map;
-            if let Some(map) = self.spare_map.take() {
-                return self.file_created(true, map, fx);
-            }
-            let op = DiskOp::Create { name: crate::config::map_name(n), size: self.geo.map_bytes(n) };
-            self.submit(Pending::Create { map: true }, op, fx);
+    pub(crate) fn mark_regions_changed(&mut self, blocks: &std::ops::Range<u64>) {
+        if self.is_paged() {
+            self.dirty_parts.extend(regions_of(blocks).map(|region| (ChunkId(region), FREE_PART)));
         }
     }
-    fn file_created(&mut self, is_map: bool, id: FileId, fx: &mut Effects) {
-        use crate::superblock::{FileKind, file_header};
-        let n = self.files.segs.len() as u32;
-        let (cluster, cs) = (self.superblock.cluster, self.superblock.cs);
-        if is_map {
-            self.growth = Growth::Segment(id);
-            let op = DiskOp::Create { name: crate::config::segment_name(n), size: self.geo.segment_bytes() };
-            self.submit(Pending::Create { map: false }, op, fx);
-        } else if let Growth::Segment(map) = self.growth {
-            self.growth = Growth::Headers { map, seg: id, left: 2 };
-            for (file, kind) in [(map, FileKind::Map), (id, FileKind::Segment)] {
-                let b = host::buffer::AlignedBuf::from_slice(&file_header(kind, n, cluster, cs)).freeze();
-                self.submit(Pending::Header, DiskOp::Write { file, offset: 0, data: vec![b] }, fx);
-            }
+    /// Records that a unit or a page now occupies an allocated extent.
+    pub(crate) fn map_extent(&mut self, loc: u64, len: u32) {
+        let blocks = loc..loc + u64::from(len);
+        self.mark_regions_changed(&blocks);
+        self.unmapped.remove(blocks);
+    }
+    /// Quarantines the extent of a unit or a page. One that an inconsistent map lists twice is freed once.
+    pub(crate) fn unmap_extent(&mut self, loc: u64, len: u32) {
+        let blocks = loc..loc + u64::from(len);
+        if !self.unmapped.contains_any(blocks.clone()) {
+            self.mark_regions_changed(&blocks);
+            self.unmapped.insert(blocks);
+            self.quarantine_extent(loc, len);
         }
     }
-    fn header_written(&mut self) {
-        if let Growth::Headers { map, seg, left } = &mut self.growth {
-            *left -= 1;
-            if *left == 0 {
-                let (map, seg) = (*map, *seg);
-                self.adopt(map, seg);
-                self.growth = Growth::Idle;
-            }
+    pub(crate) fn unmap_unit(&mut self, unit: &Unit) {
+        if !unit.is_lost() {
+            self.unmap_extent(unit.loc, unit.len());
         }
-    }
-    /// Adds a new segment and its map file to the store.
-    pub(crate) fn adopt(&mut self, map: FileId, seg: FileId) {
-        let n = self.files.segs.len() as u32;
-        self.files.maps.push(map);
-        self.files.segs.push(seg);
-        self.leaves.grow(n * self.geo.leaves()..(n + 1) * self.geo.leaves());
-        self.alloc.release(n * self.geo.segment_blocks + 1, self.geo.data_blocks());
-        // Have the next flush round and checkpoint flush the headers.
-        self.dirty_segs.insert(n as usize);
-        self.checkpoint.dirty_maps.insert(n as usize);
     }
 
     /// Quarantines an extent until no committed leaf refers to it.
-    pub(crate) fn quarantine_extent(&mut self, loc: u32, len: u32) {
+    pub(crate) fn quarantine_extent(&mut self, loc: u64, len: u32) {
         if !self.options.rules.named_space_kept {
             self.cache.invalidate(loc, len);
             return self.alloc.release(loc, len);

@@ -1,6 +1,6 @@
 //! The superblock: two 4 KiB slots that are written alternately. The valid slot with the higher generation is current.
 
-use crate::config::Geometry;
+use crate::config::{FILES_MAX, Geometry};
 use journal::{COUNTER_LIMIT, Start};
 use types::{BootVerifier, ChunkId, ClusterId, CsId};
 use zerocopy::little_endian::{U16, U32, U64, U128};
@@ -10,8 +10,10 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub(crate) const SLOT: usize = 4096;
 const MAGIC: u32 = 0x5553_5350; // "PSSU"
 const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
-/// The format version that this build writes.
-pub(crate) const FORMAT: u16 = 1;
+/// The format version of a store with a paged block map.
+pub(crate) const FORMAT: u16 = 2;
+/// The format version of a store that has not been upgraded, and of all file headers.
+pub(crate) const FIRST_FORMAT: u16 = 1;
 /// Feature bit: the journal created at format time has been replaced.
 const FEATURE_REPLACED_JOURNAL: u64 = 1;
 /// The incompatible feature bits that this build supports.
@@ -55,6 +57,8 @@ struct Raw {
     scrub_requested: U64,
     journal_number: U32,
     journal_open_count: U32,
+    own_files: U32,
+    maps: U32,
 }
 
 /// The progress of the scrubber on this disk.
@@ -88,6 +92,8 @@ pub(crate) struct Superblock {
     pub clean: bool,
     pub open_count: u32,
     pub segments: u32,
+    /// The number of map files. In format 1 each segment has one.
+    pub maps: u32,
     pub bitmap_slot: u8,
     pub bitmap_len: u32,
     pub bitmap_crc: u32,
@@ -113,7 +119,7 @@ impl Superblock {
         let mut raw = Raw {
             magic: MAGIC.into(),
             crc: 0.into(),
-            format: FORMAT.into(),
+            format: if self.geometry.own_files.is_some() { FORMAT } else { FIRST_FORMAT }.into(),
             bitmap_slot: self.bitmap_slot,
             clean: self.clean.into(),
             cs: self.cs.0.into(),
@@ -145,6 +151,8 @@ impl Superblock {
             scrub_requested: self.scrub.requested.into(),
             journal_number: self.journal_number.into(),
             journal_open_count: self.journal_open_count.into(),
+            own_files: self.geometry.own_files.unwrap_or(0).into(),
+            maps: self.geometry.own_files.map_or(0, |_| self.maps).into(),
         };
         let mut b = vec![0; SLOT];
         b[..size_of::<Raw>()].copy_from_slice(raw.as_bytes());
@@ -161,13 +169,20 @@ impl Superblock {
             return Err(BadSuper::Corrupt);
         }
         let unknown = raw.incompat.get() & !KNOWN_INCOMPAT | raw.ro_compat.get() & !KNOWN_RO;
-        if unknown != 0 || raw.format.get() != FORMAT {
+        if unknown != 0 || !(FIRST_FORMAT..=FORMAT).contains(&raw.format.get()) {
             return Err(BadSuper::Incompatible(unknown));
         }
         let geometry = Geometry {
             journal_bytes: raw.journal_bytes.get(),
             segment_blocks: raw.segment_blocks.get(),
             max_segments: raw.max_segments.get(),
+            own_files: (raw.format.get() == FORMAT).then_some(raw.own_files.get()),
+        };
+        let has_valid_files = match geometry.own_files {
+            Some(own) => {
+                (1..=raw.segments.get()).contains(&own) && (own..=geometry.max_segments).contains(&raw.maps.get())
+            }
+            None => raw.own_files.get() == 0 && raw.maps.get() == 0,
         };
         let sane = rest.iter().all(|x| *x == 0)
             && raw.refcount_start.get() == 0
@@ -177,8 +192,9 @@ impl Superblock {
             && (raw.incompat.get() & FEATURE_REPLACED_JOURNAL != 0) == (raw.journal_number.get() != 0)
             && raw.journal_open_count.get() <= if raw.journal_number.get() == 0 { 0 } else { raw.open_count.get() }
             && (64..=1 << 18).contains(&geometry.segment_blocks)
-            && (1..=4096).contains(&geometry.max_segments)
-            && (1..=geometry.max_segments).contains(&raw.segments.get())
+            && (1..=FILES_MAX).contains(&geometry.max_segments)
+            && (1..=geometry.segment_limit()).contains(&raw.segments.get())
+            && has_valid_files
             && geometry.journal_bytes >= 256 << 10
             && geometry.journal_bytes.is_multiple_of(4096)
             && raw.replay_pos.get() < COUNTER_LIMIT
@@ -209,6 +225,7 @@ impl Superblock {
             clean: raw.clean == 1,
             open_count: raw.open_count.get(),
             segments: raw.segments.get(),
+            maps: geometry.own_files.map_or(raw.segments, |_| raw.maps).get(),
             bitmap_slot: raw.bitmap_slot,
             bitmap_len: raw.bitmap_len.get(),
             bitmap_crc: raw.bitmap_crc.get(),
@@ -238,7 +255,7 @@ pub(crate) enum FileKind {
 pub(crate) fn file_header(kind: FileKind, number: u32, cluster: ClusterId, cs: CsId) -> Vec<u8> {
     let mut b = vec![0; SLOT];
     b[0..4].copy_from_slice(&FILE_MAGIC.to_le_bytes());
-    b[8..10].copy_from_slice(&FORMAT.to_le_bytes());
+    b[8..10].copy_from_slice(&FIRST_FORMAT.to_le_bytes());
     b[10] = kind as u8;
     b[12..16].copy_from_slice(&number.to_le_bytes());
     b[16..20].copy_from_slice(&cs.0.to_le_bytes());

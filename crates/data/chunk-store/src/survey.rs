@@ -1,10 +1,13 @@
 //! Read-only listing of a store's on-disk layout, for tools and tests that inspect or corrupt a server's disk.
 
+use crate::checkpoint::decode_state;
 use crate::config::map_name;
 use crate::error::StoreError;
 use crate::journal_file::JournalFile;
 use crate::leaf::{self, UNIT_PARTS};
+use crate::load::live_leaves;
 use crate::open::read_super;
+use crate::page;
 use crate::record::Ext;
 use crate::superblock::Superblock;
 use host::disk::Directory;
@@ -15,9 +18,9 @@ use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 /// A data-area block that the last checkpoint refers to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LiveBlock {
-    /// The segment number, as in the file name `seg-NNNNN`.
-    pub segment: u32,
-    /// The byte offset in the segment.
+    /// The name of the data file.
+    pub file: String,
+    /// The byte offset in that file.
     pub offset: u64,
     /// The chunk that the block belongs to.
     pub chunk: ChunkId,
@@ -34,6 +37,10 @@ pub struct Survey {
     pub blocks: Vec<LiveBlock>,
     /// The live leaves as (file name, byte offset). Each is 4096 bytes long.
     pub leaves: Vec<(String, u64)>,
+    /// The pages of the block map, in the same form.
+    pub pages: Vec<(String, u64)>,
+    /// The chunks that have a corrupt page. Its blocks are not listed.
+    pub corrupt_maps: Vec<ChunkId>,
     /// The byte offset of the current superblock slot in `super`.
     pub superblock: u64,
     /// The head of each batch that recovery would read, as (byte offset in the journal file, length).
@@ -58,25 +65,51 @@ pub fn survey(dir: &mut dyn Directory) -> Result<Survey, StoreError> {
         return Err(corrupt("the bitmap of live leaves does not match its checksum"));
     }
     let mut out = Survey { superblock: crate::checkpoint::superblock_offset(sb.generation), ..Survey::default() };
-    for n in (0..geo.leaves() * sb.segments).filter(|n| bitmap[*n as usize / 8] >> (n % 8) & 1 == 1) {
+    let place = |loc| {
+        let (file, offset) = geo.locate(loc);
+        (geo.data_file_name(file), offset)
+    };
+    let mut read =
+        |(name, offset): &(String, u64)| dir.open(name).and_then(|file| dir.read(file, *offset, BLOCK as usize));
+    let (mut states, mut tables) = (BTreeMap::<ChunkId, BTreeMap<u16, Vec<u8>>>::new(), Vec::new());
+    for n in live_leaves(&bitmap) {
         let (file, offset) = geo.leaf_at(n);
-        let name = map_name(file as u32);
-        let id = dir.open(&name)?;
-        let bytes = dir.read(id, offset, BLOCK as usize)?;
-        let (_, items) = leaf::decode(n, &bytes).map_err(corrupt)?;
-        for ((chunk, part), v) in items.iter().filter(|i| i.0.1 >= UNIT_PARTS && i.0.0.is_some()) {
-            let units =
-                leaf::decode_units(*part, v).ok_or_else(|| corrupt("a map leaf contains a corrupt unit table"))?;
-            for (unit, u) in units {
-                for b in 0..BLOCKS_PER_UNIT {
-                    let Some(loc) = u.at(b) else { continue };
-                    let (segment, offset) = geo.locate(loc);
-                    let (segment, block) = (segment as u32, unit * BLOCKS_PER_UNIT + b);
-                    out.blocks.push(LiveBlock { segment, offset, chunk: *chunk, block, crc: u.crcs[b as usize] });
-                }
+        let at = (map_name(file as u32), offset);
+        for ((chunk, part), v) in
+            leaf::decode(n, &read(&at)?).map_err(corrupt)?.1.into_iter().filter(|i| i.0.0.is_some())
+        {
+            if part < UNIT_PARTS {
+                states.entry(chunk).or_default().insert(part, v);
+            } else if leaf::has_units(part) {
+                tables.push((chunk, leaf::decode_units(part, &v)));
             }
         }
-        out.leaves.push((name, offset));
+        out.leaves.push(at);
+    }
+    for (chunk, fragments) in states {
+        let state = leaf::join(&fragments).and_then(|bytes| decode_state(&bytes));
+        for page in state.ok_or_else(|| corrupt("a map leaf contains a corrupt state"))?.pages {
+            let at = place(page.blocks[0]);
+            match page::decode((chunk, page.part), page.crc, &read(&at)?, &geo, sb.segments) {
+                None => out.corrupt_maps.push(chunk),
+                units => tables.push((chunk, units)),
+            }
+            out.pages.push(at);
+        }
+    }
+    for (chunk, units) in tables {
+        let units = units.ok_or_else(|| corrupt("a unit table is corrupt"))?;
+        for (unit, u) in units.into_iter().filter(|(_, u)| !u.is_lost()) {
+            for (b, (file, offset)) in (0..BLOCKS_PER_UNIT).filter_map(|b| Some((b, place(u.at(b)?)))) {
+                out.blocks.push(LiveBlock {
+                    file,
+                    offset,
+                    chunk,
+                    block: unit * BLOCKS_PER_UNIT + b,
+                    crc: u.crcs[b as usize],
+                });
+            }
+        }
     }
     out.blocks.sort_by_key(|b| (b.chunk, b.block));
     survey_journal(dir, &sb, &mut out)?;

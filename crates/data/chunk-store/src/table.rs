@@ -1,5 +1,7 @@
 //! The in-memory representation of a replica: its state, its unit table and the overlay of journal-resident blocks.
 
+use crate::leaf::{part_of, units_of};
+use crate::page::{Masks, Page};
 use bytes::Bytes;
 use replica::state::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,18 +11,24 @@ use types::{BLOCKS_PER_UNIT, ChunkId};
 /// lower set bits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unit {
-    pub loc: u32,
+    pub loc: u64,
     pub mask: u16,
-    pub birth: u32,
     pub crcs: [u32; BLOCKS_PER_UNIT as usize],
 }
 impl Unit {
+    /// Stands for a unit whose page cannot be read. It reads as zeros that fail their checksums, like any corrupt data.
+    pub fn lost(mask: u16, zero_crc: u32) -> Unit {
+        Unit { loc: 0, mask, crcs: [!zero_crc; BLOCKS_PER_UNIT as usize] }
+    }
+    pub fn is_lost(&self) -> bool {
+        self.loc == 0
+    }
     pub fn len(&self) -> u32 {
         self.mask.count_ones()
     }
     /// Returns the location of block `b` of the unit, if it is allocated.
-    pub fn at(&self, b: u32) -> Option<u32> {
-        (self.mask >> b & 1 == 1).then(|| self.loc + (self.mask & ((1 << b) - 1)).count_ones())
+    pub fn at(&self, b: u32) -> Option<u64> {
+        (self.mask >> b & 1 == 1).then(|| self.loc + u64::from((self.mask & ((1 << b) - 1)).count_ones()))
     }
 }
 
@@ -51,12 +59,15 @@ pub(crate) struct Moving {
 #[derive(Clone, Debug)]
 pub(crate) struct Replica {
     pub state: ReplicaState,
+    /// The units that are in memory. The others are *cold*: their page has only their masks in memory.
     pub units: BTreeMap<u32, Unit>,
+    /// Sorted by part.
+    pub pages: Vec<Page>,
     pub overlay: BTreeMap<u32, OverlayEntry>,
     /// Redirected units whose write is in flight, with their record number and data.
     pub in_flight: BTreeMap<u32, (u64, Bytes)>,
     /// Space reserved for the next merge of each unit, as (location, blocks).
-    pub reserved: BTreeMap<u32, (u32, u32)>,
+    pub reserved: BTreeMap<u32, (u64, u32)>,
     pub moving: BTreeMap<u32, Moving>,
 }
 impl Replica {
@@ -64,6 +75,7 @@ impl Replica {
         Replica {
             state,
             units: BTreeMap::new(),
+            pages: Vec::new(),
             overlay: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             reserved: BTreeMap::new(),
@@ -80,7 +92,41 @@ impl Replica {
     /// Returns the mask of the blocks of `unit` that are in the data area. Reads use it until a merge that moves the
     /// unit finishes.
     pub fn allocated_mask(&self, unit: u32) -> u16 {
-        self.units.get(&unit).map_or(0, |u| u.mask)
+        self.units.get(&unit).map_or_else(|| self.cold_mask(unit), |u| u.mask)
+    }
+    /// Returns the mask of `unit` if it is cold, and otherwise 0.
+    pub fn cold_mask(&self, unit: u32) -> u16 {
+        self.page(part_of(unit)).map_or(0, |page| page.cold.get(unit))
+    }
+    pub fn page(&self, part: u16) -> Option<&Page> {
+        self.pages.binary_search_by_key(&part, |page| page.part).ok().map(|at| &self.pages[at])
+    }
+    pub fn page_mut(&mut self, part: u16) -> Option<&mut Page> {
+        self.pages.binary_search_by_key(&part, |page| page.part).ok().map(|at| &mut self.pages[at])
+    }
+    /// Returns the page of `unit` if any of its units is cold.
+    pub fn cold_page(&self, unit: u32) -> Option<&Page> {
+        self.page(part_of(unit)).filter(|page| page.is_cold())
+    }
+    /// Returns the units of a part that are in memory.
+    pub fn units_in(&self, part: u16) -> impl Iterator<Item = (u32, &Unit)> {
+        self.units.range(units_of(part)).map(|(n, u)| (*n, u))
+    }
+    /// Returns the masks of all units of a part.
+    pub fn masks_of(&self, part: u16) -> Masks {
+        let cold = self.page(part).map(|page| page.cold.clone()).unwrap_or_default();
+        cold.with(self.units_in(part).map(|(n, u)| (n, u.mask)))
+    }
+    /// Returns the number and mask of each unit from `first` on, whether it is cold or not.
+    pub fn masks_from(&self, first: u32) -> impl Iterator<Item = (u32, u16)> {
+        let pages = self.pages[self.pages.partition_point(|page| page.part < part_of(first))..].iter();
+        let cold =
+            pages.filter(|page| page.is_cold()).flat_map(|page| page.cold_units()).filter(move |(n, _)| *n >= first);
+        let (mut cold, mut resident) =
+            (cold.peekable(), self.units.range(first..).map(|(n, u)| (*n, u.mask)).peekable());
+        std::iter::from_fn(move || {
+            resident.next_if(|next| cold.peek().is_none_or(|other| next < other)).or_else(|| cold.next())
+        })
     }
     /// Returns the overlay entries of `unit` as (block within the unit, entry).
     pub fn unit_overlay(&self, unit: u32) -> impl Iterator<Item = (u32, &OverlayEntry)> {

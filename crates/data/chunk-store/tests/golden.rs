@@ -1,5 +1,5 @@
-//! Golden images of format version 1, which must always stay readable. `GOLDEN=write cargo test -p chunk-store --test
-//! golden` regenerates them; that requires an entry in the version history of `docs/internals/formats/chunk-store.md`.
+//! Golden images of both format versions, which must always stay readable. `GOLDEN=write cargo test -p chunk-store --test
+//! golden` regenerates them, which only a new format may need.
 
 use chunk_store::{ChunkStore, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::buffer::AlignedBuf;
@@ -8,6 +8,9 @@ use host::memory::MemoryDisk;
 use replica::state::ReplicaState;
 use types::{BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
 use wire::{WriteHeader, WriteKind};
+
+/// The first of 17 blocks that only the images of version 2 have. They are in a page.
+const FAR: u32 = 1600;
 
 fn path(name: &str) -> String {
     format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"))
@@ -78,7 +81,7 @@ fn data(x: u8, blocks: u32) -> (Vec<u32>, bytes::Bytes) {
     let b = AlignedBuf::from_slice(&vec![x; blocks as usize * 4096]).freeze();
     (b.chunks(4096).map(checksum::crc32c).collect(), b)
 }
-fn make() -> (Vec<u8>, Vec<u8>) {
+fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
     let d = MemoryDisk::new();
     let config = StoreConfig {
         cluster: ClusterId(0x1234_5678_9abc_def0_0fed_cba9_8765_4321),
@@ -108,6 +111,13 @@ fn make() -> (Vec<u8>, Vec<u8>) {
     let (crcs, payload) = data(9, 2);
     let e = Extent { offset: 40 * 4096, length: 8192, crcs, payload: Some(payload) };
     s.patch(Ticket(0), ChunkId(5), Some(state), vec![e], true, &mut fx).unwrap();
+    if version == 2 {
+        s.upgrade(&mut fx);
+        drain(&mut s, &d, &mut fx);
+        let (crcs, payload) = data(31, 17);
+        let e = Extent { offset: FAR * 4096, length: 17 * 4096, crcs, payload: Some(payload) };
+        s.patch(Ticket(89), ChunkId(5), None, vec![e], true, &mut fx).unwrap();
+    }
     write(&mut s, &mut fx, 1, WriteKind::Data, 16, 16, 21);
     write(&mut s, &mut fx, 2, WriteKind::Data, 3, 2, 22);
     s.checkpoint(Ticket(90), &mut fx).unwrap();
@@ -124,21 +134,33 @@ fn make() -> (Vec<u8>, Vec<u8>) {
     (running, pack(&mut d.clone()))
 }
 
+fn names(version: u16) -> [String; 2] {
+    ["running", "stopped"].map(|state| format!("v{version}-{state}.img"))
+}
+
 #[test]
-fn version_1_is_read() {
+fn all_versions_are_read_before_and_after_an_upgrade() {
     if std::env::var("GOLDEN").is_ok_and(|v| v == "write") {
-        let (running, stopped) = make();
-        std::fs::write(path("v1-running.img"), running).unwrap();
-        std::fs::write(path("v1-stopped.img"), stopped).unwrap();
+        let (running, stopped) = make(2);
+        names(2).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
     }
-    for (name, replayed, boot) in [("v1-running.img", true, 77), ("v1-stopped.img", false, 78)] {
+    for (version, is_running, upgrades) in (0..8u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
+        let (name, replayed, boot) =
+            (&names(version)[usize::from(!is_running)], is_running, 78 - u64::from(is_running));
         let d = unpack(&std::fs::read(path(name)).unwrap());
-        let (s, r) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap();
+        let (mut s, r) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap();
         assert!(r.events.is_empty() && r.unclean == 0 && (r.replayed > 0) == replayed, "{name}: {r:?}");
+        if upgrades {
+            let mut fx = Effects::default();
+            s.upgrade(&mut fx);
+            drain(&mut s, &d, &mut fx);
+            s = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap().0;
+        }
+        assert_eq!(s.format_version(), if upgrades { 2 } else { version });
         let c = s.replica(ChunkId(5)).unwrap();
         assert_eq!((c.copy, c.last, c.promised), (ReplicaId(2), Seq(4), LeaseEpoch(3)), "{name}");
         assert_eq!(s.server().absent_mark, ChunkId(99));
-        let (bytes, crcs) = s.read_blocking(&mut d.clone(), ChunkId(5), 0, 48 * 4096).unwrap();
+        let (bytes, crcs) = s.read_blocking(&mut d.clone(), ChunkId(5), 0, (FAR + 32) * 4096).unwrap();
         for (i, b) in bytes.chunks(4096).enumerate() {
             let want = match i {
                 3 => 22,
@@ -146,6 +168,7 @@ fn version_1_is_read() {
                 17 | 18 => 0,
                 16..=31 => 21,
                 40 | 41 => 9,
+                _ if version == 2 && (FAR..FAR + 17).contains(&(i as u32)) => 31,
                 _ => 0,
             };
             assert!(b.iter().all(|x| *x == want) && checksum::crc32c(b) == crcs[i], "{name}: block {i}");
@@ -154,9 +177,11 @@ fn version_1_is_read() {
 }
 
 #[test]
-fn this_build_writes_version_1() {
-    let (running, stopped) = make();
-    for (name, now) in [("v1-running.img", running), ("v1-stopped.img", stopped)] {
-        assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now produce different bytes");
+fn this_build_writes_the_same_bytes() {
+    for version in [1, 2] {
+        let (running, stopped) = make(version);
+        for (name, now) in names(version).iter().zip([running, stopped]) {
+            assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now produce different bytes");
+        }
     }
 }

@@ -41,6 +41,9 @@ impl Directory for CrashingDisk {
     fn flush(&mut self, file: FileId) -> Result<(), DiskError> {
         self.step()?.flush(file)
     }
+    fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.step()?.allocate(file, offset, len)
+    }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.step()?.remove(name)
     }

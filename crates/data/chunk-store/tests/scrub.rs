@@ -317,7 +317,7 @@ fn a_survey_lists_the_on_disk_layout() {
     assert_eq!(blocks, (0..16).chain(20..22).collect::<Vec<_>>());
     let mut d = b.disk.clone();
     for x in &s.blocks {
-        let f = d.open(&format!("seg-{:05}", x.segment)).unwrap();
+        let f = d.open(&x.file).unwrap();
         assert_eq!(checksum::crc32c(&d.read(f, x.offset, 4096).unwrap()), x.crc);
     }
     assert_eq!(s.leaves.len(), 1);

@@ -34,6 +34,8 @@ pub struct ChunkConfig {
     pub overlay_bytes: usize,
     /// Size of the read cache in bytes; 0 disables it.
     pub cache_bytes: usize,
+    /// Bytes of the block map to hold in memory.
+    pub map_cache_bytes: usize,
     /// Bytes by which the store may still grow, unless its format sets a lower limit. `None` if not measured.
     pub disk_free: Option<u64>,
     /// How many files the store may keep open.
@@ -63,6 +65,7 @@ impl ChunkConfig {
             rules: Rules::ALL,
             overlay_bytes: 32 << 20,
             cache_bytes: 32 << 20,
+            map_cache_bytes: chunk_store::MAP_CACHE_BYTES,
             disk_free: None,
             max_files: u32::MAX,
             credit: 32 << 20,

@@ -21,6 +21,7 @@ mod rollback;
 mod scrub;
 mod serve;
 mod server;
+mod store_upkeep;
 mod tails;
 mod takeover;
 mod trash;

@@ -370,6 +370,7 @@ impl ChunkServer {
                     self.mds_link.has_settings = true;
                     self.rate_limit.set(rate_limit);
                     self.scrubber.paused = wire::jobs::Job::Scrub.pause_setting().value_in(&settings) == 1;
+                    self.store_upkeep.on_settings(now, &settings, &mut self.store, &mut self.sfx);
                     self.settings = settings;
                     self.update_addresses(servers, fx);
                     self.update_server(|s| store_watermarks(s, &[], low_water, ChunkId::NONE));

@@ -142,6 +142,7 @@ pub struct ChunkServer {
     pub(crate) load: Load,
     /// The non-default cluster settings for chunk servers, as last sent by the leader.
     pub(crate) settings: Vec<(String, String)>,
+    pub(crate) store_upkeep: crate::store_upkeep::StoreUpkeep,
     /// Bytes fetched from other servers by this incarnation.
     pub(crate) fetched: u64,
     failed: Option<String>,
@@ -167,6 +168,7 @@ impl ChunkServer {
             max_files: cfg.max_files,
             overlay_bytes: cfg.overlay_bytes,
             cache_bytes: cfg.cache_bytes,
+            map_cache_bytes: cfg.map_cache_bytes,
             ..OpenOptions::new(cfg.boot)
         };
         let (store, report) = chunk_store::open(dir, ring, options)?;
@@ -201,6 +203,7 @@ impl ChunkServer {
             disk_reporter: Default::default(),
             load: Load::default(),
             settings: Vec::new(),
+            store_upkeep: Default::default(),
             fetched: 0,
             failed: None,
             failure_reported: false,

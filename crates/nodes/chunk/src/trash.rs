@@ -100,7 +100,9 @@ impl ChunkServer {
     /// Purges chunks that have expired or whose space is needed, oldest first.
     pub(crate) fn step_trash(&mut self, now: Nanos) {
         for _ in 0..PURGE_BATCH {
-            let Some(&(time, chunk)) = self.trash.by_age.first() else { return };
+            let Some(&(time, chunk)) = self.trash.by_age.first().filter(|_| !self.store.has_page_backlog()) else {
+                return;
+            };
             // The retention time is unknown until a leader has sent the settings.
             let old = self.mds_link.has_settings
                 && (self.wall(now).saturating_sub(time) / HOUR) >= TRASH_HOURS.value_in(&self.settings) as i64;

@@ -15,6 +15,7 @@ use meta_state::{AdminState, Command, Outcome, RegisterResult};
 use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId};
 use wire::load::Load;
 use wire::server::Space;
+use wire::settings::{STORE_UPGRADE, STORE_UPGRADE_LEVEL};
 use wire::{CsToMds, FromMds, MdsToCs, Msg};
 
 /// Creates the entry for a server that is known only from the replicated state.
@@ -125,7 +126,10 @@ impl MetaServer {
                 self.record_resync_progress(cs, resyncing);
                 let (replicas, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
                 let is_slow = self.has_high_latency(cs, &load);
-                let settings = self.state.settings().filter(|(name, _)| name.starts_with("cs.")).collect();
+                let upgrade =
+                    (self.state.feature_level() >= STORE_UPGRADE_LEVEL).then(|| (STORE_UPGRADE.into(), "1".into()));
+                let settings =
+                    self.state.settings().filter(|(name, _)| name.starts_with("cs.")).chain(upgrade).collect();
                 if let Some(s) = self.servers.get_mut(&cs) {
                     (s.space, s.reserved, s.load) = (space, reserved, load);
                     s.slow_since = is_slow.then(|| s.slow_since.unwrap_or(now));

@@ -18,6 +18,7 @@ use crate::vitals::VitalsSampler;
 use crate::{find, keys, link, logging, notify, probe, trust_setup};
 use anyhow::{Context, Result, anyhow, bail};
 use chunk::{ChunkConfig, ChunkServer, Pace};
+use chunk_store::MAP_CACHE_BYTES;
 use client::{Client, ClientConfig};
 use discovery::zeroconf::{Announcement, responder::Service};
 use file_watch::FileWatch;
@@ -371,6 +372,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         wall_base: link::wall_base(),
         mds: mds.iter().map(|m| m.0).collect(),
         cache_bytes: desc.cache_bytes as usize,
+        map_cache_bytes: desc.map_cache_bytes.map_or(MAP_CACHE_BYTES, |bytes| bytes as usize),
         pace: own_pace,
         disk_free: space.free(),
         max_files: store_files(),

@@ -166,6 +166,7 @@ pub fn dev(a: Dev) -> Result<()> {
         let addr = host_address(base, (i - 1) % 6 + 1, 2600 + i as u16);
         let host = format!("{}-host{i}", a.name);
         let new = NewCs {
+            map_cache: None,
             name: &a.name,
             cluster: link.cluster,
             id,

@@ -97,6 +97,9 @@ pub struct MakeCs {
     /// Size of the read cache, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 128)]
     cache: u64,
+    /// Size of the cache of block locations and checksums, in MiB. Each MiB covers 384 MiB of data. [default: 512]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+    map_cache: Option<u64>,
 }
 
 /// Parses `NORM[:MIN]`. MIN defaults to NORM - 1, but is at least 1.
@@ -444,6 +447,7 @@ pub struct NewCs<'a> {
     pub segment: u64,
     pub ring: u64,
     pub cache: u64,
+    pub map_cache: Option<u64>,
     /// Whether the cluster has a password.
     pub secured: bool,
 }
@@ -477,6 +481,7 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
         secured: new.secured,
         ring_bytes: new.ring,
         cache_bytes: new.cache,
+        map_cache_bytes: new.map_cache,
         scrub_days: None,
     };
     repo::write(dir, "cs.json", &desc)
@@ -531,6 +536,7 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
             segment,
             ring,
             cache,
+            map_cache: a.map_cache.map(|mib| mib << 20),
             secured,
         };
         new_cs(&a.repository, &new)?;

@@ -77,6 +77,9 @@ pub struct CsRepo {
     pub ring_bytes: u64,
     /// Size of the read cache, in bytes.
     pub cache_bytes: u64,
+    /// Size of the cache of the block map, in bytes. Defaults to 512 MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub map_cache_bytes: Option<u64>,
     /// Days that one background scrub of all stored data takes. Defaults to 30.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub_days: Option<f64>,

@@ -83,12 +83,12 @@ impl Survey {
         let store = s.0.store();
         self.chunks().iter().all(|c| {
             let here = |m: &&types::Member| self.slot(**m) == Some(slot) && self.has_clean_replica(c.id, **m);
-            let whole = |(block, crc): (u32, u32)| {
-                store
-                    .read_blocking(&mut disk.clone(), c.id, block * BLOCK, BLOCK)
-                    .is_ok_and(|(b, _)| checksum::crc32c(&b) == crc)
+            let is_whole = |(offset, length)| {
+                let read = store.read_blocking(&mut disk.clone(), c.id, offset, length);
+                read.is_ok_and(|(data, crcs)| data.chunks(BLOCK as usize).map(checksum::crc32c).eq(crcs))
             };
-            c.members.iter().find(here).is_none() || store.blocks(c.id).into_iter().all(whole)
+            let is_intact = || !found.corrupt_maps.contains(&c.id) && store.allocated(c.id).into_iter().all(is_whole);
+            c.members.iter().find(here).is_none() || is_intact()
         })
     }
 }
@@ -105,7 +105,7 @@ fn inject(world: &mut World, slot: SlotId, found: &Disk, rng: &mut Rng) -> bool 
         0..=2 => {
             for _ in 0..1 + rng.below(3) {
                 let Some(b) = rng.pick(&found.blocks) else { return false };
-                flip(&format!("seg-{:05}", b.segment), b.offset, rng);
+                flip(&b.file, b.offset, rng);
                 world.note(|| {
                     format!(
                         "flipped a bit in chunk {} block {} at offset {} of slot {}",
@@ -123,7 +123,8 @@ fn inject(world: &mut World, slot: SlotId, found: &Disk, rng: &mut Rng) -> bool 
             flip("journal", *offset, rng);
         }
         5 => {
-            let Some((name, offset)) = rng.pick(&found.leaves) else { return false };
+            let structures = [&found.leaves[..], &found.pages].concat();
+            let Some((name, offset)) = rng.pick(&structures) else { return false };
             flip(name, *offset, rng);
         }
         _ => {

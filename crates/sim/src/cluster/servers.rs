@@ -170,6 +170,7 @@ pub fn start_chunk_server(
         rules,
         overlay_bytes: 1 << 20,
         cache_bytes: if cluster_config.caches { 256 << 10 } else { 0 },
+        map_cache_bytes: if cluster_config.caches { 16 << 10 } else { 0 },
         pace: if cluster_config.corruption { FAST_SCRUB } else { Pace::default() },
         write_proxy: (proxy, String::new()),
         ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)

@@ -60,7 +60,7 @@ pub fn run(a: &Arguments) -> Result<String> {
         {
             let e = e?;
             let name = e.file_name().to_string_lossy().into_owned();
-            let kind = ["journal", "map", "seg"].into_iter().find(|k| name.starts_with(k)).unwrap_or("other");
+            let kind = ["journal", "map", "seg", "data"].into_iter().find(|k| name.starts_with(k)).unwrap_or("other");
             *taken.entry(kind).or_default() += e.metadata()?.blocks() * 512;
         }
     }

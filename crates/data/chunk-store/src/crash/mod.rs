@@ -142,6 +142,10 @@ impl Directory for CrashingDirectory {
         self.step()?;
         self.disk.flush(file)
     }
+    fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.step()?;
+        self.disk.allocate(file, offset, len)
+    }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.step()?;
         self.disk.remove(name)

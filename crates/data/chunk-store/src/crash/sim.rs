@@ -3,13 +3,14 @@
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
 use super::{CrashingDirectory, Report, Rng};
+use crate::leaf::UNITS_PER_PART;
 use crate::rules::StoreRules;
 use crate::{
     ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket, format, open,
 };
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
-use host::disk::{Directory, DiskDone, DiskOp, Ring, Tag};
+use host::disk::{Directory, DiskDone, DiskOp, FileId, Ring, Tag};
 use host::memory::{MemoryDisk, MemoryRing};
 use replica::state::ReplicaState;
 use std::collections::BTreeMap;
@@ -58,6 +59,8 @@ fn options(boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
         cs: None,
         overlay_bytes: if rng.percent(50) { 64 << 10 } else { 4 << 20 },
         cache_bytes: if rng.percent(50) { 0 } else { 128 << 10 },
+        // No page or two, without a further random number.
+        map_cache_bytes: (rng.clone().below(2) as usize) << 14,
         merge_depth: 1 + rng.below(8) as usize,
         rules,
     }
@@ -129,6 +132,9 @@ impl Sim<'_> {
     fn take_effects(&mut self) -> Res<()> {
         let mut fx = std::mem::take(&mut self.fx);
         for (tag, op) in fx.ops.drain(..) {
+            if let Some(other) = self.flight.iter().find(|other| conflicts(&op, &other.op)) {
+                return Err(format!("{:?} and {:?} overlap", extent(&op), extent(&other.op)));
+            }
             let at_once = matches!(op, DiskOp::Flush { .. }) && self.rng.percent(50);
             let done = at_once.then(|| self.disk.run(op.clone()));
             self.flight.push(InFlightOp { tag, op, done });
@@ -175,6 +181,10 @@ impl Sim<'_> {
         Ok(flush)
     }
 
+    /// Returns the block at which the model's range starts in a chunk. For format 2, it spans two pages in most chunks.
+    fn base(&self, chunk: ChunkId) -> u32 {
+        if self.w.upgrade > 0 && !chunk.0.is_multiple_of(4) { UNITS_PER_PART * BLOCKS_PER_UNIT - BLOCKS / 2 } else { 0 }
+    }
     fn ticket(&mut self) -> Ticket {
         self.next += 1;
         Ticket(self.next)
@@ -211,6 +221,10 @@ impl Sim<'_> {
 
     fn request(&mut self, report: &mut Report) -> Res<()> {
         let w = *self.w;
+        if w.upgrade > 0 && self.rng.percent(w.upgrade) {
+            self.store.upgrade(&mut self.fx);
+            self.store.return_free_space(&mut self.fx);
+        }
         let weights = [
             w.small,
             w.units,
@@ -273,7 +287,7 @@ impl Sim<'_> {
                 let verify = self.rng.percent(50);
                 let version = self.model.newest(chunk);
                 self.waiting.insert(t, Waiting::Read { version, first, count });
-                self.store.read(t, chunk, first * BLOCK, count * BLOCK, verify, &mut self.fx)
+                self.store.read(t, chunk, (self.base(chunk) + first) * BLOCK, count * BLOCK, verify, &mut self.fx)
             }
             11 => {
                 self.waiting.insert(t, Waiting::Other);
@@ -328,7 +342,7 @@ impl Sim<'_> {
             epoch: c.promised,
             seq: c.last.next(),
             stable: Seq(c.last.0.saturating_sub(3)),
-            offset: first * BLOCK,
+            offset: (self.base(chunk) + first) * BLOCK,
             length: count * BLOCK,
             ..WriteHeader::default()
         };
@@ -373,7 +387,7 @@ impl Sim<'_> {
                 }
             };
             Rc::make_mut(&mut v.blocks)[first as usize..at as usize].copy_from_slice(&stamps);
-            extents.push(Extent { offset: first * BLOCK, length: count * BLOCK, crcs, payload });
+            extents.push(Extent { offset: (self.base(chunk) + first) * BLOCK, length: count * BLOCK, crcs, payload });
         }
         let r = self.store.patch(t, chunk, state, extents, durable, &mut self.fx);
         self.record_change(r, t, chunk, v, durable)
@@ -401,6 +415,11 @@ impl Sim<'_> {
                     let part = if self.rng.percent(30) { size / 2 } else { *size };
                     disk.clone().create(name, part).map_err(|e| e.to_string())?;
                 }
+                DiskOp::Allocate { file, offset, len } if self.rng.percent(60) => {
+                    let part = if self.rng.percent(30) { u64::from(BLOCK) } else { *len };
+                    disk.clone().allocate(*file, *offset, part).map_err(|e| e.to_string())?;
+                }
+                DiskOp::Deallocate { .. } if self.rng.percent(60) => _ = disk.run(f.op.clone()),
                 _ => {}
             }
         }
@@ -495,6 +514,9 @@ impl Sim<'_> {
         if !found.corrupt.is_empty() || found.replicas_lost {
             return Err(format!("recovery reported corruption: {:?}", found.corrupt));
         }
+        if !store.has_consistent_free_map(&mut disk.clone()) {
+            return Err("the free blocks differ from those that the tables leave".into());
+        }
         let mut picked = Vec::new();
         for (chunk, h) in &self.model.chunks {
             let oldest = if lost { h.durable } else { h.acknowledged };
@@ -506,9 +528,11 @@ impl Sim<'_> {
                 true => (store.replica(*chunk).map(key_of), store.replica(*chunk).is_some_and(|c| c.unclean)),
             };
             let content = match (chunk.is_some(), key) {
-                (true, Some(_)) => {
-                    Some(store.read_blocking(&mut disk.clone(), *chunk, 0, BLOCKS * BLOCK).map_err(|e| e.to_string())?)
-                }
+                (true, Some(_)) => Some(
+                    store
+                        .read_blocking(&mut disk.clone(), *chunk, self.base(*chunk) * BLOCK, BLOCKS * BLOCK)
+                        .map_err(|e| e.to_string())?,
+                ),
                 _ => None,
             };
             let mut why = String::new();
@@ -574,6 +598,27 @@ impl Sim<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the file and the bytes that an operation accesses, and whether it changes them.
+fn extent(op: &DiskOp) -> Option<(FileId, std::ops::Range<u64>, bool)> {
+    match *op {
+        DiskOp::Read { file, offset, len } => Some((file, offset..offset + u64::from(len), false)),
+        DiskOp::Write { file, offset, ref data } => {
+            Some((file, offset..offset + data.iter().map(|piece| piece.len() as u64).sum::<u64>(), true))
+        }
+        DiskOp::Allocate { file, offset, len } | DiskOp::Deallocate { file, offset, len } => {
+            Some((file, offset..offset + len, true))
+        }
+        _ => None,
+    }
+}
+
+/// Returns true if the disk interface forbids these operations to be in flight together.
+fn conflicts(a: &DiskOp, b: &DiskOp) -> bool {
+    extent(a)
+        .zip(extent(b))
+        .is_some_and(|(a, b)| a.0 == b.0 && a.1.start < b.1.end && b.1.start < a.1.end && (a.2 || b.2))
 }
 
 fn compare(v: &Version, first: u32, count: u32, data: &[u8], crcs: &[u32]) -> Res<()> {

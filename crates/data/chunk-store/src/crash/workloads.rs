@@ -41,6 +41,9 @@ pub struct Workload {
     pub journal: u64,
     /// Maximum number of 1 MiB segments.
     pub segments: u32,
+    /// Percentage of requests before which the store is upgraded to format 2 and returns its free space. With 0 it stays in
+    /// format 1.
+    pub upgrade: u64,
 }
 
 const BASE: Workload = Workload {
@@ -63,10 +66,14 @@ const BASE: Workload = Workload {
     ring: 512,
     journal: 2048,
     segments: 6,
+    upgrade: 0,
 };
 
 /// Returns all workloads.
 pub fn all() -> Vec<Workload> {
+    let paged = Workload { upgrade: 100, chunks: 5, read: 10, checkpoint: 2, ..BASE };
+    let everything =
+        Workload { small: 30, units: 15, mixed: 15, zero: 8, discard: 8, patch: 8, join: 8, remove: 3, ..paged };
     vec![
         Workload { name: "small", small: 60, ..BASE },
         Workload { name: "whole-units", units: 40, ..BASE },
@@ -102,5 +109,13 @@ pub fn all() -> Vec<Workload> {
             journal: 1024,
             ..BASE
         },
+        Workload { name: "paged-small", small: 60, journal: 512, ..paged },
+        Workload { name: "paged-units", units: 40, discard: 10, ..paged },
+        Workload { name: "paged-space-tight", small: 20, units: 30, discard: 10, remove: 3, segments: 2, ..paged },
+        Workload { name: "paged-returning", units: 60, patch: 15, remove: 4, chunks: 24, segments: 16, ..paged },
+        Workload { name: "paged-checkpoint-storm", checkpoint: 15, ..everything },
+        Workload { name: "paged-everything", journal: 1024, ..everything },
+        Workload { name: "upgrade", upgrade: 1, ..everything },
+        Workload { name: "upgrade-space-tight", upgrade: 1, segments: 2, ..everything },
     ]
 }

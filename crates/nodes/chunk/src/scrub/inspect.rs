@@ -46,6 +46,9 @@ pub(crate) struct Inspections {
     reading: Option<(NodeId, u64)>,
 }
 impl Inspections {
+    pub fn has_bad_blocks(&self, chunk: ChunkId) -> bool {
+        self.all.values().any(|inspection| inspection.chunk == chunk && !inspection.bad.is_empty())
+    }
     pub fn deadline(&self) -> Nanos {
         let one = |l: &Inspection| match (l.unit, l.compared) {
             (Some(_), _) => self.next,

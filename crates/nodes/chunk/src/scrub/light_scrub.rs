@@ -13,6 +13,8 @@ use wire::integrity::{IntegrityMsg, ReplicaComparison, ReplicaPosition};
 
 /// Number of chunks per batch.
 const BATCH: usize = 64;
+/// A batch ends once its block maps have this many pages, which a hard disk reads well within the timeout.
+const BATCH_PAGES: usize = 96;
 /// Timeout for a reply from the leader or another member.
 pub(crate) const REPLY_TIMEOUT: Nanos = Nanos::from_secs(3);
 /// Maximum pause between batches.
@@ -125,7 +127,9 @@ impl ChunkServer {
     /// Returns the replica's position and digest if it is complete, clean and not being written. A tail or the flag of
     /// a finished join is allowed, because on an idle chunk no request arrives to clear them.
     pub(crate) fn digest(&self, chunk: ChunkId) -> (Option<ReplicaPosition>, u64) {
-        let quiet = self.volatile.get(&chunk).is_none_or(|l| l.is_idle());
+        let quiet = self.volatile.get(&chunk).is_none_or(|l| l.is_idle())
+            && self.store.has_map(chunk)
+            && !self.store.has_lost_units(chunk);
         match self.store.replica(chunk).filter(|c| quiet && !c.unclean && c.joining.is_none_or(|j| j.copied)) {
             Some(c) => {
                 let stands = ReplicaPosition { replica: c.copy, written: c.written, last: c.last };
@@ -153,8 +157,16 @@ impl ChunkServer {
             l.next = now + REPLY_TIMEOUT;
             return;
         }
-        let chunks: Vec<ChunkId> = self.store.replicas_after(l.cursor).map(|c| c.chunk).take(BATCH).collect();
-        let end = chunks.len() < BATCH;
+        let mut pages = 0;
+        let fits = |chunk: &ChunkId| {
+            let before = pages;
+            pages += self.store.pages(*chunk);
+            before < BATCH_PAGES
+        };
+        let chunks: Vec<ChunkId> =
+            self.store.replicas_after(l.cursor).map(|c| c.chunk).take(BATCH).take_while(fits).collect();
+        let end =
+            chunks.len() < BATCH && chunks.last().is_none_or(|last| self.store.replicas_after(*last).next().is_none());
         l.cursor = if end { ChunkId::NONE } else { chunks.last().copied().unwrap_or(ChunkId::NONE) };
         if end && l.manual {
             l.manual = false;

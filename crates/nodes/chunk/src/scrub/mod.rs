@@ -14,7 +14,7 @@ mod repair_source;
 mod repair_state;
 
 use crate::server::{ChunkServer, Work, as_cs};
-use chunk_store::{Done, OpenReport, Structure};
+use chunk_store::{Done, OpenReport, Structure, Ticket};
 use events::EventQueue;
 use host::node::Effects;
 use inspect::Inspections;
@@ -35,6 +35,8 @@ const REPORT_INTERVAL: Nanos = Nanos::from_millis(1000);
 const EVENT_REPORT_INTERVAL: Nanos = Nanos::from_millis(200);
 /// Maximum number of queued suspect units. Corruption in any others is found by the next scrub.
 const SUSPECTS_MAX: usize = 4096;
+/// Maximum number of messages that wait for block maps. Further ones are dropped, like lost ones.
+const MAP_LOADS_MAX: usize = 256;
 
 /// The scrubber operation that a store ticket belongs to.
 #[derive(Debug)]
@@ -59,6 +61,11 @@ pub(crate) enum Task {
     },
     /// A checkpoint that makes the scrub position durable.
     SavePosition,
+    /// The loading of a block map, after which this message is handled.
+    LoadMap {
+        from: NodeId,
+        message: IntegrityMsg,
+    },
 }
 
 /// The stage of the full scrub.
@@ -96,6 +103,8 @@ pub(crate) struct Scrubber {
     repairs_due: Nanos,
     next_id: u64,
     repair_replies: BTreeMap<u64, PendingRepairReply>,
+    /// The chunk of each [`Task::LoadMap`].
+    map_loads: Vec<ChunkId>,
     pub light: LightScrub,
     pub inspections: Inspections,
     pub events: EventQueue,
@@ -121,6 +130,7 @@ impl Scrubber {
             repairs_due: Nanos::NEVER,
             next_id: 0,
             repair_replies: BTreeMap::new(),
+            map_loads: Vec::new(),
             light: LightScrub::new(now),
             inspections: Inspections::default(),
             events: EventQueue::default(),
@@ -165,11 +175,28 @@ impl Scrubber {
     }
 }
 
+/// Returns the chunk whose checksums are needed to handle a message.
+fn chunk_to_compare(message: &IntegrityMsg) -> Option<ChunkId> {
+    match message {
+        IntegrityMsg::FetchBlocks { chunk, .. }
+        | IntegrityMsg::GetDigest { chunk, .. }
+        | IntegrityMsg::DigestReply { chunk, .. }
+        | IntegrityMsg::Outvoted { chunk, .. } => Some(*chunk),
+        _ => None,
+    }
+}
+
 impl ChunkServer {
     /// Runs the scrubber's timers.
     pub(crate) fn step_scrubber(&mut self, now: Nanos, fx: &mut Effects) {
+        self.store_upkeep.tick(now, &mut self.store, &mut self.sfx);
         if !self.is_ready() {
             return;
+        }
+        let Scrubber { reading, repairs, inspections, map_loads, .. } = &self.scrubber;
+        if !reading {
+            self.store
+                .retain_maps(|c| repairs.contains_key(&c) || inspections.has_bad_blocks(c) || map_loads.contains(&c));
         }
         self.step_deep_scrub(now);
         self.step_repairs(now, fx);
@@ -184,6 +211,16 @@ impl ChunkServer {
             return;
         }
         let cs = as_cs(from);
+        if let Some(chunk) = chunk_to_compare(&m).filter(|chunk| cs.is_some() && !self.store.has_map(*chunk)) {
+            let t = self.ticket();
+            if self.scrubber.map_loads.len() < MAP_LOADS_MAX
+                && self.store.load_map(Ticket(t), chunk, &mut self.sfx).is_ok()
+            {
+                self.scrubber.map_loads.push(chunk);
+                self.track_scrub_task(t, Task::LoadMap { from, message: m });
+            }
+            return;
+        }
         match (m, cs) {
             (IntegrityMsg::ReportAck { incarnation, last_event: events, run }, None)
                 if self.is_from_leader(from, incarnation) =>
@@ -241,6 +278,13 @@ impl ChunkServer {
             Task::WriteRepair { chunk, first, blocks } => self.on_repair_written(now, chunk, first, blocks, &done),
             Task::ReadForRepair { id, block } => self.on_repair_block_read(id, block, done, fx),
             Task::SavePosition => {}
+            Task::LoadMap { from, message } => {
+                let loads = &mut self.scrubber.map_loads;
+                loads.iter().position(|c| Some(*c) == chunk_to_compare(&message)).map(|at| loads.swap_remove(at));
+                if done == Done::Ok {
+                    self.on_scrub_message(now, from, message, fx);
+                }
+            }
         }
     }
     pub(crate) fn track_scrub_task(&mut self, t: u64, task: Task) {

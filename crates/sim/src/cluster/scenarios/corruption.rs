@@ -63,7 +63,7 @@ impl Fixture {
             .iter()
             .find(|b| (b.chunk, b.block) == (chunk, 0))
             .ok_or("the block is not in the data area")?;
-        memory.flip_bits(&format!("seg-{:05}", b.segment), b.offset + 77, 4);
+        memory.flip_bits(&b.file, b.offset + 77, 4);
         Ok(())
     }
 }

@@ -117,7 +117,7 @@ fn corrupt_chunk_server(dev: &DevCluster, n: u64, rng: &Rng, all: &mut OfflineCo
         let b = &survey.journaled[rng.below(survey.journaled.len() as u64) as usize];
         flip(&journal, b.2 + rng.below(BLOCK), rng)?;
         let b = &survey.blocks[rng.below(survey.blocks.len() as u64) as usize];
-        flip(&store.path(&format!("seg-{:05}", b.segment)), b.offset + rng.below(BLOCK), rng)?;
+        flip(&store.path(&b.file), b.offset + rng.below(BLOCK), rng)?;
     }
     (all.journal, all.data) = (all.journal + FLIPS, all.data + FLIPS);
     if n == 3 {

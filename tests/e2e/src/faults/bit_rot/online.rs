@@ -75,18 +75,18 @@ impl Store {
     }
     fn content(&self, b: &LiveBlock) -> Result<Vec<u8>> {
         let mut bytes = vec![0; BLOCK];
-        self.open(&segment(b))?.read_exact_at(&mut bytes, b.offset)?;
+        self.open(&b.file)?.read_exact_at(&mut bytes, b.offset)?;
         Ok(bytes)
     }
     fn put(&self, b: &LiveBlock, content: &[u8]) -> Result<()> {
-        self.change(&segment(b), b.offset, |x| x.copy_from_slice(content))
+        self.change(&b.file, b.offset, |x| x.copy_from_slice(content))
     }
     /// Counts the blocks that fail checksum verification.
     pub fn count_corrupt_blocks(&self) -> Result<usize> {
         let mut files: BTreeMap<String, File> = BTreeMap::new();
         let (mut n, mut bytes) = (0, vec![0; BLOCK]);
         for b in &self.survey.blocks {
-            let name = segment(b);
+            let name = b.file.clone();
             if !files.contains_key(&name) {
                 files.insert(name.clone(), self.open(&name)?);
             }
@@ -106,9 +106,6 @@ pub fn flip(path: &Path, offset: u64, rng: &Rng) -> Result<()> {
     file.write_all_at(&byte, offset)?;
     file.sync_data()?;
     Ok(())
-}
-fn segment(b: &LiveBlock) -> String {
-    format!("seg-{:05}", b.segment)
 }
 
 /// How much corruption to inject.
@@ -173,7 +170,7 @@ pub fn corrupt(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng
         let s = i % stores.len();
         let b = pick(s, &mut hit)?;
         let (at, bit) = (rng.below(BLOCK as u64) as usize, rng.below(8));
-        stores[s].change(&segment(&b), b.offset, |x| x[at] ^= 1 << bit)?;
+        stores[s].change(&b.file, b.offset, |x| x[at] ^= 1 << bit)?;
         done[s].flipped += 1;
     }
     Ok(done)
