@@ -82,6 +82,7 @@ const TESTS: &[(&str, Run)] = &[
     ("tree-copy", EndToEnd("tree-copy")),
     ("virtualization", EndToEnd("virtualization")),
     // Volumes.
+    ("large-disk", EndToEnd("large-disk")),
     ("multipath", EndToEnd("multipath")),
     ("volume-examples", EndToEnd("volume-examples")),
     ("volume-faults", EndToEnd("volume-faults --seconds 600")),

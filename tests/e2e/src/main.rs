@@ -104,6 +104,9 @@ enum Command {
     /// Virtual machines, containers and block devices run on a mount and move between hosts.
     #[command(name = "virtualization")]
     Virtualization(Flags),
+    /// A chunk server grows beyond 4,096 segments, and returns its space.
+    #[command(name = "large-disk")]
+    LargeDisk(Flags),
     /// Reservations hold across frozen and killed gateways and a power loss, and a second gateway costs little.
     #[command(name = "multipath")]
     Multipath(Flags),
@@ -237,6 +240,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::TransferResume(flags) => run_test(name, flags, filesystem::transfer_resume::run),
         Command::TreeCopy(flags) => run_test(name, flags, filesystem::tree_copy::run),
         Command::Virtualization(flags) => run_test(name, flags, filesystem::virtualization::run),
+        Command::LargeDisk(flags) => run_test(name, flags, volumes::large_disk::run),
         Command::Multipath(flags) => run_test(name, flags, volumes::multipath::run),
         Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),

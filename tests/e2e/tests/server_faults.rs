@@ -176,17 +176,18 @@ fn servers_exit_when_their_files_are_deleted_or_replaced() {
 }
 
 #[test]
-fn capacity_follows_the_hard_open_files_limit() {
+fn an_upgraded_store_needs_few_open_files() {
     let fx = create_servers(Fixture::new("files"), "1", &["a"]);
     let mut limited = Command::new("prlimit");
     limited.arg("--nofile=24:64").arg(fixture::program()).args(["csd", "-r", "a"]).current_dir(fx.path(""));
     limited.envs(fx.command(&[]).get_envs().filter_map(|(k, v)| Some((k, v?))));
     let mut server = Process::start("a", limited, &fx.path("a.log")).unwrap();
     fx.wait_servers(NAME, 0, 1);
-    // The store may use half of the 64 descriptors, which allows 15 segments of 8 MiB.
+    // The store may use half of the 64 descriptors, which in format 1 allows 15 segments of 8 MiB.
     assert!(server.output().unwrap().contains("64 open files caps its capacity at 119 MiB"), "{:?}", server.output());
     put(&fx, "/fits", &"x".repeat((64 << 20) / REPEAT)).assert_success();
-    assert_eq!(put(&fx, "/too-much", &"x".repeat((64 << 20) / REPEAT)).code, Some(1));
+    let fits = || put(&fx, "/more", &"x".repeat((64 << 20) / REPEAT)).code == Some(0);
+    testkit::process::wait_until("the store to grow", std::time::Duration::from_secs(120), fits).unwrap();
     assert_eq!(server.try_wait().unwrap(), None);
     run_on_cluster(&fx, &["fs", "get", "-q", "/fits", "back"]).assert_success();
 }

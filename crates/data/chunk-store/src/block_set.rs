@@ -161,8 +161,8 @@ mod tests {
                 let mut copy = BlockSet::default();
                 set.regions().for_each(|region| copy.insert_encoded(region, &set.encode(region).unwrap()).unwrap());
                 assert!(copy == set && set.count() == members.len() as u64);
+                assert!(round != 8500 || set.encode(1).unwrap()[0] == BITMAP);
             }
         }
-        assert_eq!(set.encode(1).unwrap()[0], BITMAP);
     }
 }

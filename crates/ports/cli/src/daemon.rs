@@ -613,10 +613,11 @@ const CONNECTION_FILES: u64 = 4096;
 fn explain_limits(cs: CsId, node: &ChunkServer, space: &Space) {
     if space.free().is_some_and(|free| node.store().is_limited_by_files(free)) {
         eprintln!(
-            "chunk server {cs}: the hard limit of {} open files caps its capacity at {} MiB; raise it \
+            "chunk server {cs}: the hard limit of {} open files caps its capacity at {} MiB{}; raise it \
              (`ulimit -Hn`, or LimitNOFILE for a service) to use the whole disk",
             host::open_files::limit(),
-            node.space().capacity >> 20
+            node.space().capacity >> 20,
+            if node.store().format_version() == 1 { " until its store is upgraded at feature level 4" } else { "" }
         );
     }
     if space.is_copy_on_write() {

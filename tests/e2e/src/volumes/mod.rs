@@ -4,6 +4,7 @@ mod boot_sector;
 pub mod examples;
 pub mod faults;
 pub mod guests;
+pub mod large_disk;
 mod libvirt;
 mod manual;
 pub mod multipath;

@@ -125,6 +125,8 @@ impl IscsiClient {
     /// Returns the unit attentions that are pending or have been reported to [`Self::command`] since the last call.
     pub fn take_attentions(&mut self) -> Result<Vec<u32>> {
         self.command(&TEST_UNIT_READY, &[], 0)?;
+        // A command that a reset aborts reports it too.
+        self.attentions.dedup();
         Ok(std::mem::take(&mut self.attentions))
     }
 

@@ -6,7 +6,6 @@ use chunk_store::crash::Rng;
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::disk::Directory;
 use replica::state::ReplicaState;
-use std::time::Instant;
 use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CsId, ReplicaId};
 
 const MIB: u64 = 1 << 20;
@@ -104,7 +103,7 @@ fn small_segments_share_files_and_a_miss_costs_one_more_read() {
     f.exercise(2 * GIB, 2000);
     let mut f = Fixture::open(f.stop());
     assert!(f.disk.list().unwrap().len() < 100);
-    f.exercise(2 * GIB, 100);
+    f.exercise(2 * GIB, 1000);
     (1..=2 * GIB / CHUNK_SIZE)
         .for_each(|n| _ = f.run(|store, fx| store.remove(Ticket(5), ChunkId(n), true, fx).unwrap()));
     assert_eq!(Fixture::open(f.stop()).store.usage().allocated_blocks, 0);
@@ -145,10 +144,12 @@ fn memory_and_startup_stay_small_up_to_terabytes() {
         drop(store);
         let memory = with_store - host::allocator::allocated_bytes();
         (disk.reads, disk.bytes_read) = (0, 0);
-        let started = Instant::now();
+        let started = host::clock::now();
         f = Fixture::open(disk);
-        let (time, per_tib) =
-            (started.elapsed(), memory.saturating_sub(CACHE) as u64 * (TIB / GIB) / (size / GIB) / MIB);
+        let (time, per_tib) = (
+            std::time::Duration::from_nanos(host::clock::now().since(started).0),
+            memory.saturating_sub(CACHE) as u64 * (TIB / GIB) / (size / GIB) / MIB,
+        );
         let (reads, read, files) = (f.disk.reads, f.disk.bytes_read >> 10, f.disk.list().unwrap().len());
         println!(
             "{} GiB: {per_tib} MiB per TiB, {files} files; started in {time:.1?} with {reads} reads of {read} KiB",

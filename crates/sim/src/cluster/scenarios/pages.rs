@@ -178,7 +178,8 @@ fn three_take_turns(mutant: Option<&str>) -> Result<(), String> {
     let writers = [c.clients[1], c.clients[3], c.clients[5]];
     for round in 0..30 {
         let index = c.driver.begin_write(writers[round % 3], 0, 7)?.0;
-        write_continuously(&mut c, &writers, index, 120 * MS)?;
+        // A lost turn costs about 100 ms.
+        write_continuously(&mut c, &writers, index, 100 * MS)?;
     }
     c.driver.finish()
 }
