@@ -155,6 +155,7 @@ fn memory_and_startup_stay_small_up_to_terabytes() {
             "{} GiB: {per_tib} MiB per TiB, {files} files; started in {time:.1?} with {reads} reads of {read} KiB",
             size / GIB
         );
-        assert!(per_tib <= 128 && reads < 100);
+        // Each file has a header. The leaves and the journal are read in large pieces.
+        assert!(per_tib <= 128 && reads < files as u64 + 100);
     }
 }
