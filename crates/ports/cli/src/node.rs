@@ -90,7 +90,7 @@ pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
     Ok(())
 }
 
-fn overview(leader: &mut Leader) -> Result<Overview> {
+pub fn overview(leader: &mut Leader) -> Result<Overview> {
     match leader.query(&Query::Overview)? {
         Answer::Overview(overview) => Ok(overview),
         other => Err(unexpected(&other)),

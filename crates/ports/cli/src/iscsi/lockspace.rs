@@ -20,7 +20,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Returns `None` if the LUN has neither an id of its own nor a volume.
 pub fn t10_dev_id(link: &mut Link, lun: &Lun) -> Result<Option<String>> {
     let device = manage::find_device(link, &lun.volume)?.map(|(id, _)| id);
-    Ok(device.map(|device| lun.t10_dev_id_for(device)).or(lun.t10_dev_id.clone()))
+    Ok(t10_dev_id_on(device, lun))
+}
+
+/// Like [`t10_dev_id`], for a caller that has looked up the device.
+pub fn t10_dev_id_on(device: Option<[u8; 16]>, lun: &Lun) -> Option<String> {
+    device.map(|device| lun.t10_dev_id_for(device)).or(lun.t10_dev_id.clone())
 }
 
 /// Decodes a resource's value block if it is the record of a LUN.

@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 use iscsi::config::{Port, Target};
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
-use wire::coordination::query::{Answer, NodeInfo, NodeState, Query};
+use wire::coordination::query::{NodeInfo, NodeState};
 use wire::events::Kind;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -34,10 +34,7 @@ pub fn services(link: &mut Link, node: &str) -> Result<Services> {
 }
 
 pub fn nodes(at: &ClusterSpec) -> Result<Vec<NodeInfo>> {
-    match Leader::open(at)?.query(&Query::Overview)? {
-        Answer::Overview(overview) => Ok(overview.nodes),
-        other => Err(node::unexpected(&other)),
-    }
+    Ok(node::overview(&mut Leader::open(at)?)?.nodes)
 }
 
 pub fn add(at: &ClusterSpec, link: &mut Link, target: &mut StoredTarget, address: &str) -> Result<String> {

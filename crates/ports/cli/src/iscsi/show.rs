@@ -51,10 +51,8 @@ pub fn describe(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Res
     add("mutual CHAP:", view.target_account.as_deref().unwrap_or_default());
     add("ACL:", &view.acl.join(", "));
     for (index, lun) in view.luns.iter().enumerate() {
-        let (size, id) = (
-            connect::snapshots::manage::find_device(link, &lun.volume)?.map(|(_, size)| size),
-            lockspace::t10_dev_id(link, lun)?,
-        );
+        let (device, size) = connect::snapshots::manage::find_device(link, &lun.volume)?.unzip();
+        let id = lockspace::t10_dev_id_on(device, lun);
         let record = id.as_ref().map(|id| lockspace::read(&mut leader, id)).transpose()?.flatten();
         let (shown_size, access) =
             (size.map_or("missing".into(), units::bytes), if lun.read_only { ", read-only" } else { "" });
