@@ -181,7 +181,7 @@ impl ChunkStore {
                     }
                 }
                 Phase::AwaitPages => {
-                    if self.page_cache.has_writes() || !self.has_changed_pages() || self.is_adding_needed_map() {
+                    if self.page_cache.has_writes() || !self.are_changed_pages_loaded() || self.is_adding_needed_map() {
                         return;
                     }
                     if let Err(e) = self.capture(fx) {

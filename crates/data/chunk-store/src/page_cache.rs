@@ -133,7 +133,7 @@ impl ChunkStore {
         // The capture waits until no page is being written.
         let may_write = |store: &ChunkStore| {
             store.page_cache.writing.len() < WRITES_MAX
-                && !(store.checkpoint.is_waiting_for_pages() && store.has_changed_pages())
+                && !(store.checkpoint.is_waiting_for_pages() && store.are_changed_pages_loaded())
         };
         for _ in 0..SCAN_MAX.min(2 * self.page_cache.resident.len()) {
             if self.page_cache.resident.len() <= self.page_cache.limit + self.page_cache.writing.len() {

@@ -273,7 +273,7 @@ impl ChunkStore {
     }
 
     /// Returns true if a checkpoint has every page that it must write or take extents from.
-    pub(crate) fn has_changed_pages(&self) -> bool {
+    pub(crate) fn are_changed_pages_loaded(&self) -> bool {
         self.page_loads.changed == 0 && self.page_loads.loads.values().all(|load| !self.dirty_parts.contains(&load.key))
     }
 
