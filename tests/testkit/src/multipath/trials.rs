@@ -3,6 +3,8 @@
 
 use super::{Action, Commands, Paths, Status};
 use crate::block_client::{BlockClient, IscsiClient, Outcome, Request};
+use crate::manual_cluster::TIMEOUT;
+use crate::process::wait_until;
 use crate::rng::Rng;
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
@@ -91,8 +93,8 @@ pub fn frozen_gateway(paths: &mut Paths<'_>, round: u64, rng: &Rng) -> Result<&'
     }
     paths.gateway(0)?.signal(Signal::SIGSTOP)?;
     signal_chunk_server(paths, Signal::SIGCONT)?;
-    // The signal takes effect a moment later.
-    sleep(SILENCE);
+    let stat = format!("/proc/{}/stat", paths.gateway(0)?.pid());
+    wait_until("the gateway to stop", TIMEOUT, || std::fs::read_to_string(&stat).is_ok_and(|s| s.contains(") T ")))?;
     area.submit(&mut victim, DEPTH, 512, 2);
     victim.send_queued()?;
 
