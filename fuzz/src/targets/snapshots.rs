@@ -51,10 +51,10 @@ fn stream(b: &[u8]) -> Result<(), String> {
 }
 
 fn messages() -> Vec<Vec<u8>> {
-    let pieces = Reply::Pieces(vec![Piece { bytes: 1..3, data: Some("xy".into()) }]);
+    let pieces = Reply::Pieces { pieces: vec![Piece { bytes: 1..3, data: Some("xy".into()) }], can_relay: true };
     let answer = Message::Answer(Answer { id: 1, result: Ok(pieces) }).encode().to_vec();
     // A call of each kind, whose fields are all 1.
-    (0..12).map(|kind| [&[csnap::protocol::VERSION, 0, 1, 1, kind][..], &[1; 3]].concat()).chain([answer]).collect()
+    (0..16).map(|kind| [&[csnap::protocol::VERSION, 0, 1, 1, kind][..], &[1; 3]].concat()).chain([answer]).collect()
 }
 
 fn message(b: &[u8]) -> Result<(), String> {

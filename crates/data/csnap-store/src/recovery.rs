@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// The largest store, in blocks.
 pub(crate) const BLOCKS_MAX: u64 = 1 << 40;
+/// The most bytes in one write while formatting.
+const FORMAT_PIECE: usize = 8 << 20;
 
 /// Creates an empty store on the whole device. It exists once its superblock is durable.
 pub fn format(disk: &mut dyn Disk, superblock: &Superblock, catalog: &Catalog) -> Result<(), Error> {
@@ -23,7 +25,13 @@ pub fn format(disk: &mut dyn Disk, superblock: &Superblock, catalog: &Catalog) -
     pages.extend(ANCHOR_PAGES.map(|number| anchor.encode(id, number)));
     pages.push(Header { blocks, ..Header::default() }.encode(id));
     pages.extend(catalog.encode(id).ok_or_else(|| corrupt("the catalog is too large"))?);
-    disk.write(0, pages.concat().into())?;
+    let mut start = pages.concat();
+    // If the catalog and the journal were holes, a full device could not commit the deletion that frees space.
+    start.resize(((JOURNAL_START + u64::from(superblock.journal_pages)) * PAGE) as usize, 0);
+    let start = Bytes::from(start);
+    for (offset, piece) in (0..).step_by(FORMAT_PIECE).zip(start.chunks(FORMAT_PIECE)) {
+        disk.write(offset, start.slice_ref(piece))?;
+    }
     disk.flush()?;
     disk.write(0, superblock.encode())?;
     Ok(disk.flush()?)

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 
-pub const CHUNK_SIZE_DEFAULT: u32 = 64 << 10;
+/// A small write copies a whole chunk, so its latency and its space grow with this.
+pub const CHUNK_SIZE_DEFAULT: u32 = 16 << 10;
 const MAGIC: &[u8; 8] = b"PSCSNAP\0";
 pub(crate) const ANCHOR_PAGES: [u64; 2] = [1, 2];
 pub(crate) const HEADER_PAGE: u64 = 3;

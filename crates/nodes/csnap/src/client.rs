@@ -7,6 +7,7 @@ mod calls;
 mod chunk_map;
 mod clone;
 mod copier;
+mod errands;
 mod gather;
 mod layer;
 mod ordered;
@@ -116,6 +117,11 @@ impl<F: Files> Client<F> {
     /// Makes reads from a clone copy their chunks into it, as writes do.
     pub fn copy_on_read(&mut self) {
         self.cx.copies_on_read = true;
+    }
+
+    /// Makes writes fail on a full store, whatever its policy.
+    pub fn keep_snapshots(&mut self) {
+        self.cx.may_drop_snapshots = false;
     }
 
     /// Whether there are events or new calls to take.
@@ -245,6 +251,11 @@ impl<F: Files> Client<F> {
     }
 
     fn dispatch(&mut self, tag: Tag, handle: Handle, request: Request) {
+        if request == Request::Flush
+            && let Some(error) = self.cx.take_flush_error(handle)
+        {
+            return self.completed(tag, Err(error));
+        }
         match self.handles.get(&handle) {
             Some(OpenHandle { stack: None, .. }) => self.files.submit(tag, handle, request),
             Some(OpenHandle { access: Access::ReadOnly, .. }) if request.modifies() => {
@@ -353,6 +364,7 @@ impl<F: Files> Backend for Client<F> {
 
     fn close(&mut self, handle: Handle) {
         self.cx.own_handles.remove(&handle);
+        self.cx.take_flush_error(handle);
         let Some(OpenHandle { stack: top, .. }) = self.handles.remove(&handle) else { return };
         let stack = top.and_then(|top| self.stacks.get(&top));
         if stack.is_none_or(|stack| stack.file.is_some()) {

@@ -51,5 +51,7 @@ marks::switches! {
         copiers_are_exclusive,
         /// A chunk is durable in the clone before the store records it.
         copies_are_flushed,
+        /// The store records discarded chunks of a clone only if none has been read since the discard was announced.
+        discards_are_announced,
     }
 }

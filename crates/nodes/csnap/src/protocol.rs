@@ -75,6 +75,8 @@ pub enum Request {
         generation: u32,
         first: u64,
         chunks: Vec<Option<Bytes>>,
+        /// Whether the policy for a full store applies. Otherwise the request fails.
+        may_drop: bool,
     },
     Open {
         name: String,
@@ -98,13 +100,90 @@ pub enum Request {
         clone: u32,
         words: Range<u64>,
     },
-    /// Records that a clone has these chunks itself.
+    /// Records that a clone has these chunks itself. If that changes their content, it needs an announcement.
     Mark {
         party: u64,
         clone: u32,
         chunks: Range<u64>,
+        announcement: Option<Announcement>,
     },
     Admin(Admin),
+    /// Returns [`Reply::Announced`].
+    Announce {
+        clone: u32,
+        chunks: Range<u64>,
+    },
+    /// Has a writer query the origin, so that its lease need not move. Returns [`Reply::Relayed`].
+    Relay(OriginQuery),
+    /// A writer's request for [`Reply::Errands`], which are none after a second.
+    Offer,
+    /// The result of an errand, or `None` if it has failed.
+    Deliver(ErrandId, Option<OriginData>),
+}
+
+/// Valid at the server that issued it, until someone asks whether the clone has one of the announced chunks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Announcement {
+    pub epoch: u64,
+    pub count: u64,
+}
+
+/// The client and the id of a [`Request::Relay`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ErrandId(pub u64, pub u64);
+
+/// Each has a range of bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum OriginQuery {
+    Read(Range<u64>),
+    Extents(Range<u64>),
+}
+
+impl OriginQuery {
+    pub fn is_valid(&self) -> bool {
+        match self {
+            OriginQuery::Read(bytes) => !bytes.is_empty() && bytes.end - bytes.start <= DATA_MAX,
+            OriginQuery::Extents(bytes) => !bytes.is_empty(),
+        }
+    }
+
+    /// The query must be valid.
+    pub(crate) fn request(&self) -> block::Request {
+        match *self {
+            OriginQuery::Read(Range { start, end }) => {
+                block::Request::Read { offset: start, length: (end - start) as u32 }
+            }
+            OriginQuery::Extents(Range { start, end }) => {
+                block::Request::Extents { offset: start, length: end - start }
+            }
+        }
+    }
+
+    /// Returns `None` unless the data answers this query.
+    pub(crate) fn reply(&self, data: OriginData) -> Option<block::Reply> {
+        match (self, data) {
+            (OriginQuery::Read(bytes), OriginData::Bytes(data)) if data.len() as u64 == bytes.end - bytes.start => {
+                Some(block::Reply::Data(data))
+            }
+            (OriginQuery::Extents(bytes), OriginData::Extents(extents)) if !extents.is_empty() => {
+                let mut end = bytes.start;
+                let place = |(length, allocated)| {
+                    let offset = end;
+                    end = offset.checked_add(length).filter(|end| (offset + 1..=bytes.end).contains(end))?;
+                    Some(block::Extent { offset, length, allocated })
+                };
+                extents.into_iter().map(place).collect::<Option<_>>().map(block::Reply::Extents)
+            }
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum OriginData {
+    Bytes(Bytes),
+    /// The length of each consecutive extent, and whether it is allocated.
+    Extents(Vec<(u64, bool)>),
 }
 
 /// The requests of commands. They name snapshots by their uuids.
@@ -145,6 +224,8 @@ pub enum Admin {
     RenewStamp,
     /// Prepares the removal of a store that has no snapshots and no schedules.
     Retire,
+    /// Prepares the removal of a store with its snapshots, which can no longer be read.
+    Abandon,
 }
 
 /// Unique among all servers of a store.
@@ -186,7 +267,11 @@ pub enum Reply {
     },
     Opened(Source),
     /// What the store has of the requested bytes, in order. The rest is in the origin, as of the time of the reply.
-    Pieces(Vec<Piece>),
+    Pieces {
+        pieces: Vec<Piece>,
+        /// Another client is writing the origin, and runs errands.
+        can_relay: bool,
+    },
     /// The answer covers the chunks before `end`.
     Runs {
         runs: Vec<Run>,
@@ -200,6 +285,10 @@ pub enum Reply {
     },
     Clone(u32),
     Stamp(Stamp),
+    Announced(Announcement),
+    /// With `None`, the caller has to query the origin itself.
+    Relayed(Option<OriginData>),
+    Errands(Vec<(ErrandId, OriginQuery)>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -266,6 +355,8 @@ pub enum Refusal {
     /// The request is invalid or exceeds a limit, or the store is damaged.
     #[error("{0}")]
     Failed(String),
+    #[error("the chunks have been read since they were announced")]
+    Overtaken,
 }
 
 impl From<Refusal> for block::Error {

@@ -1,18 +1,25 @@
 //! The server of one store. Each call is a job, which is tried in every round until it has an answer.
 
 mod admin;
+mod announcements;
 mod lookup;
 mod parties;
+mod relay;
 mod space;
 mod transfer;
 
 use crate::Rules;
-use crate::protocol::{Admin, Answer, Call, Refusal, Reply, Request, Status};
+use crate::protocol::{
+    Admin, Answer, Call, DATA_MAX, ErrandId, OriginQuery, Refusal, Reply, Request, Status, bytes_of, chunks_of,
+};
+use announcements::Announcements;
 use block::Tag;
 use csnap_store::{Party, Stall, Stamp, Store};
 use parties::Parties;
+use relay::Relay;
 use space::Space;
 use std::collections::VecDeque;
+use std::ops::Range;
 use transfer::{DataIo, Fetch, Preservation};
 use types::Nanos;
 
@@ -20,6 +27,8 @@ use types::Nanos;
 const TICK: Nanos = Nanos::from_millis(100);
 /// Further calls are dropped. Their senders repeat them.
 const JOBS_MAX: usize = 8192;
+/// The same for the data that the jobs hold or fetch.
+const JOB_BYTES_MAX: u64 = 256 << 20;
 /// The most entries of deleted snapshots that one round removes.
 const RECLAIM_PER_ROUND: usize = 128;
 
@@ -43,12 +52,15 @@ pub enum Incident {
     Dropped(String),
     /// Writes have begun to fail for this reason.
     Failing(String),
+    /// A part of the store has turned out to be damaged.
+    Damaged(String),
 }
 
 /// Why a job has no reply.
 enum Stop {
     Wait,
     Refuse(Refusal),
+    Damaged(String),
 }
 
 impl From<Refusal> for Stop {
@@ -62,7 +74,7 @@ impl From<Stall> for Stop {
         match stall {
             Stall::Busy => Stop::Wait,
             Stall::Full => Refusal::NoSpace.into(),
-            Stall::Damaged(why) => failed(format!("the snapshot store is damaged: {why}; run `pstorage csnap check`")),
+            Stall::Damaged(why) => Stop::Damaged(why),
         }
     }
 }
@@ -85,10 +97,22 @@ struct Job {
     client: u64,
     id: u64,
     arrived: Nanos,
+    bytes: u64,
     request: Request,
     copy: Preservation,
     fetch: Fetch,
     stamp: Option<Stamp>,
+}
+
+/// The most data that a job needs in memory. The result of an errand counts for the job that waits for it.
+fn data_bytes(request: &Request, chunk_size: u32) -> u64 {
+    let length = |bytes: Range<u64>| bytes.end.saturating_sub(bytes.start).min(2 * DATA_MAX);
+    match request {
+        Request::Preserve { chunks, .. } => chunks.iter().flatten().map(|chunk| chunk.len() as u64).sum(),
+        Request::Read { bytes, .. } => length(bytes_of(&chunks_of(bytes, chunk_size), chunk_size)),
+        Request::Relay(OriginQuery::Read(bytes)) => length(bytes.clone()),
+        _ => 0,
+    }
 }
 
 pub struct Server {
@@ -97,8 +121,11 @@ pub struct Server {
     parties: Parties,
     space: Space,
     data: DataIo,
+    announcements: Announcements,
+    relay: Relay,
     /// In order of arrival.
     jobs: VecDeque<Job>,
+    job_bytes: u64,
     /// Each with the transaction that it waits for, and its client.
     answers: VecDeque<(u64, u64, Answer)>,
     stamps: u64,
@@ -114,7 +141,10 @@ impl Server {
             epoch,
             space: Space::default(),
             data: DataIo::default(),
+            announcements: Announcements::new(epoch),
+            relay: Relay::default(),
             jobs: VecDeque::new(),
+            job_bytes: 0,
             answers: VecDeque::new(),
             stamps: 0,
             due: now,
@@ -127,9 +157,12 @@ impl Server {
 
     pub fn on_call(&mut self, now: Nanos, client: u64, Call { store, id, request }: Call) {
         let is_known = self.jobs.iter().any(|job| (job.client, job.id) == (client, id));
-        if store == self.store().superblock().id && !is_known && self.jobs.len() < JOBS_MAX {
+        let bytes = data_bytes(&request, self.store().superblock().chunk_size);
+        let has_room = self.jobs.len() < JOBS_MAX && self.job_bytes + bytes <= JOB_BYTES_MAX;
+        if store == self.store().superblock().id && !is_known && has_room {
+            self.job_bytes += bytes;
             let (copy, fetch) = Default::default();
-            self.jobs.push_back(Job { client, id, arrived: now, request, copy, fetch, stamp: None });
+            self.jobs.push_back(Job { client, id, arrived: now, bytes, request, copy, fetch, stamp: None });
             self.due = now;
         }
     }
@@ -202,6 +235,7 @@ impl Server {
     pub fn advance(&mut self, now: Nanos) -> Vec<Output> {
         self.shared.now = now;
         self.parties.expire(now);
+        self.relay.expire(now);
         let mut has_progress = false;
         for _ in 0..self.jobs.len() {
             let Some(mut job) = self.jobs.pop_front() else { break };
@@ -211,21 +245,33 @@ impl Server {
                     continue;
                 }
                 Err(Stop::Refuse(refusal)) => Err(refusal),
+                Err(Stop::Damaged(why)) => {
+                    self.space.on_damage(&mut self.shared, &why);
+                    Err(Refusal::Failed(format!("the snapshot store is damaged: {why}; run `pstorage csnap check`")))
+                }
                 Ok(reply) => Ok(reply),
             };
-            has_progress = true;
+            (has_progress, self.job_bytes) = (true, self.job_bytes - job.bytes);
             let answer = Answer { id: job.id, result };
             // These reveal nothing that a crash could make untrue.
             let is_exempt = matches!(
                 job.request,
-                Request::Read { .. } | Request::Locate { .. } | Request::Use { .. } | Request::Admin(Admin::Status)
+                Request::Read { .. }
+                    | Request::Locate { .. }
+                    | Request::Use { .. }
+                    | Request::Admin(Admin::Status)
+                    | Request::Announce { .. }
+                    | Request::Relay(_)
+                    | Request::Offer
+                    | Request::Deliver(..)
             );
             match is_exempt || !self.shared.rules.answers_wait_for_commits {
                 true => self.shared.outputs.push(Output::Answer(job.client, answer)),
                 false => self.answers.push_back((self.store().ticket(), job.client, answer)),
             }
         }
-        has_progress |= self.space.maintain(&mut self.shared, RECLAIM_PER_ROUND) | self.parties.take_changed();
+        has_progress |= self.space.maintain(&mut self.shared, RECLAIM_PER_ROUND);
+        has_progress |= self.parties.take_changed() | self.relay.take_changed();
         let Shared { store, outputs, .. } = &mut self.shared;
         while let Some((_, client, answer)) = self.answers.pop_front_if(|(ticket, ..)| *ticket <= store.durable()) {
             outputs.push(Output::Answer(client, answer));
@@ -237,9 +283,13 @@ impl Server {
     }
 
     fn step(&mut self, job: &mut Job) -> Step {
-        let Server { shared, parties, space, data, .. } = self;
+        let Server { shared, parties, space, data, announcements, relay, .. } = self;
         let party = |number: &u64| Party { client: job.client, number: *number };
         match &job.request {
+            // The origin is about to be written without the store.
+            Request::Read { .. } | Request::Locate { .. } if shared.store.catalog().is_retired => {
+                Err(Refusal::NoSnapshot.into())
+            }
             Request::Poll { party: number, role, description, seen, is_flushed } => {
                 parties.poll(shared, job.arrived, (party(number), *role, description), *seen, *is_flushed)
             }
@@ -251,19 +301,37 @@ impl Server {
                 Ok(Reply::Done)
             }
             Request::Map { generation, words } => lookup::origin_map(shared, *generation, words),
-            Request::Preserve { generation, first, chunks } => {
-                let step = job.copy.step(shared, (data, space, parties), *generation, *first, chunks);
+            Request::Preserve { generation, first, chunks, may_drop } => {
+                let step =
+                    job.copy.step(shared, (data, space, may_drop.then_some(parties)), *generation, *first, chunks);
                 space.note(shared, &step);
                 step
             }
             Request::Open { name } => lookup::open(&shared.store, name),
             Request::OpenClone { clone } => lookup::open_clone(&shared.store, *clone),
-            Request::Read { snapshot, bytes } => job.fetch.step(shared, data, *snapshot, bytes),
+            Request::Read { snapshot, bytes } => {
+                let pieces = job.fetch.step(shared, data, *snapshot, bytes)?;
+                Ok(Reply::Pieces { pieces, can_relay: relay.is_available_to(job.client) })
+            }
+            Request::Relay(query) => relay.ask(shared.now, ErrandId(job.client, job.id), query),
+            Request::Offer => relay.offer(shared.now, job.arrived, job.client),
+            Request::Deliver(errand, result) => {
+                relay.deliver(*errand, result);
+                Ok(Reply::Done)
+            }
             Request::Locate { snapshot, chunks } => lookup::locate(&mut shared.store, *snapshot, chunks),
-            Request::CloneMap { clone, words } => lookup::clone_map(&mut shared.store, *clone, words),
-            Request::Mark { party: number, clone, chunks } => {
+            Request::CloneMap { clone, words } => {
+                announcements.on_asked(*clone, words);
+                lookup::clone_map(&mut shared.store, *clone, words)
+            }
+            Request::Announce { clone, chunks } => Ok(Reply::Announced(announcements.add(*clone, chunks))),
+            Request::Mark { party: number, clone, chunks, announcement } => {
+                let is_overtaken = announcement.is_some_and(|issued| !announcements.is_valid(issued, *clone, chunks));
+                if is_overtaken && shared.rules.discards_are_announced {
+                    return Err(Refusal::Overtaken.into());
+                }
                 let step = match lookup::mark(&mut shared.store, party(number), *clone, chunks) {
-                    Err(Stop::Refuse(Refusal::NoSpace)) => Err(space.make_room(shared, parties)),
+                    Err(Stop::Refuse(Refusal::NoSpace)) => Err(space.make_room(shared, Some(parties))),
                     step => step,
                 };
                 space.note(shared, &step);

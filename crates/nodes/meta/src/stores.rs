@@ -8,7 +8,9 @@ use wire::LeaseKind;
 use wire::coordination::query::NodeState;
 use wire::locks::LockFamily;
 use wire::names::{MetaOp, MetaOutcome};
-use wire::volume::{MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary};
+use wire::volume::{
+    ATTACHED_BYTE, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
+};
 
 const STORES_PER_PAGE: u32 = 256;
 const STATUS_MAX: usize = 4096;
@@ -20,12 +22,22 @@ fn xattr(state: &State, ino: InodeId, name: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// Whether a lease would let a session overwrite what a snapshot needs, or misread a clone.
+/// Whether a lease would let a session overwrite what a snapshot or an unfinished stream needs, or misread a clone.
 pub(crate) fn bypasses_snapshots(state: &State, ino: InodeId, session: SessionId, want: LeaseKind) -> bool {
     let Some(marks) = xattr(state, ino, MARKS_XATTR).map(|value| Marks::decode(&value)) else { return false };
     let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
     // A lock on the whole file proves nothing.
     let has_lock = |byte| held.iter().any(|lock| (lock.owner.session, lock.start) == (session, byte));
+    // A resumed stream relies on what it has written so far. Its command has one of these locks.
+    let is_rewriting = || {
+        has_lock(ATTACHED_BYTE)
+            || held
+                .iter()
+                .any(|lock| lock.owner.session == session && (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)))
+    };
+    if marks.incomplete.is_some() && want != LeaseKind::Read && !is_rewriting() {
+        return true;
+    }
     let is_aware = |is_writer| marks.tracking_byte(is_writer).is_none_or(has_lock);
     !(is_aware(true) || want == LeaseKind::Read && (marks.clone.is_none() || is_aware(false)))
 }

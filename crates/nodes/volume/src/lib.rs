@@ -275,7 +275,8 @@ impl Volumes {
             };
             let id = device_id(self.cluster, ino);
             let info = Info { size: 0, access: Access::ReadWrite, physical_block: BLOCK, fast_zero: true, id };
-            let (handles, requests, deadline) = (Handles::default(), Requests::new(ino), Nanos::NEVER);
+            let (handles, requests, deadline) =
+                (Handles::default(), Requests::new(ino, adopted_size.is_some()), Nanos::NEVER);
             let (number, tracking) = (self.out.unique(), Tracking::new(ino, self.byte == ATTACHED_BYTE));
             OpenVolume { number, info, attachment, tracking, openings: Vec::new(), handles, requests, deadline }
         });

@@ -68,12 +68,17 @@ pub(crate) struct Requests {
     runnable: VecDeque<u64>,
     /// The number of requests that the client is executing.
     running: usize,
+    /// The file is this client's alone, so only its first flush has another client's writes to cover.
+    is_exclusive: bool,
+    has_taken_lease: bool,
+    /// The compare-and-writes that were taken back after an attempt that may have been applied.
+    in_doubt: Vec<(Handle, Request)>,
     counters: Counters,
     last_logged: Option<Error>,
 }
 
 impl Requests {
-    pub fn new(ino: InodeId) -> Requests {
+    pub fn new(ino: InodeId, is_exclusive: bool) -> Requests {
         Requests {
             ino,
             name: String::new(),
@@ -85,6 +90,9 @@ impl Requests {
             order: RangeOrder::default(),
             runnable: VecDeque::new(),
             running: 0,
+            is_exclusive,
+            has_taken_lease: false,
+            in_doubt: Vec::new(),
             counters: Counters::default(),
             last_logged: None,
         }
@@ -111,12 +119,20 @@ impl Requests {
             return None;
         }
         (self.arrived, self.runnable, self.order, self.size_check) = Default::default();
+        let is_in_doubt =
+            |p: &&Pending| matches!(p.request, Request::CompareAndWrite { .. }) && p.stage != Stage::First;
+        self.in_doubt.extend(self.pending.values().filter(is_in_doubt).map(|p| (p.handle, p.request.clone())));
         Some(std::mem::take(&mut self.pending).into_values().map(|p| (p.tag, p.handle, p.request)).collect())
     }
 
     pub fn push(&mut self, tag: Tag, handle: Handle, request: Request, out: &mut Outbox) {
         let id = out.unique();
-        let stage = if request == Request::Flush { Stage::TakingLease } else { Stage::First };
+        let earlier = self.in_doubt.iter().position(|(other, same)| (*other, same) == (handle, &request));
+        let stage = match earlier.map(|at| self.in_doubt.swap_remove(at)) {
+            Some(_) => Stage::Repeated,
+            None if request == Request::Flush && !(self.is_exclusive && self.has_taken_lease) => Stage::TakingLease,
+            None => Stage::First,
+        };
         self.pending.insert(id, Pending { tag, handle, request, stage });
         self.arrived.push_back(id);
     }
@@ -229,7 +245,7 @@ impl Requests {
             }
             (Err(error), ..) => Err(convert(error)),
             (Ok(_), Stage::TakingLease, _) => {
-                pending.stage = Stage::First;
+                (pending.stage, self.has_taken_lease) = (Stage::First, true);
                 return self.runnable.push_back(id);
             }
             (Ok(ClientAnswer::Differs(at)), Stage::Repeated, _) => {

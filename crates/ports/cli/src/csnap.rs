@@ -78,7 +78,7 @@ enum Command {
   pstorage -c mycl csnap status
   pstorage -c mycl csnap status vm1
 
-The exit code is 3 if writes to an origin wait or fail.")]
+The exit code is 3 if writes to an origin wait or fail, or if a store is damaged.")]
     Status {
         store: Option<String>,
     },
@@ -156,7 +156,7 @@ fn resolve(link: &mut Link, text: &str) -> Result<StoreId> {
     }
     match (volumes::find(link, text)?, StoreId::parse(text)) {
         (Some(file), _) => {
-            let store = registry::marks(link, file.ino)?.origin.map(StoreId);
+            let store = manage::store_of(link, &file)?.map(|admin| admin.store);
             store.with_context(|| {
                 format!("volume `{text}` has no snapshot store; `pstorage volume snapshot` creates one")
             })

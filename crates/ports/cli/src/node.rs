@@ -6,9 +6,10 @@ use crate::cluster::ClusterSpec;
 use crate::leader::{self, Leader};
 use crate::volume::Outcome;
 use anyhow::{Context, Result, bail};
+use connect::snapshots::presence;
 use serde_json::json;
 use std::time::{Duration, Instant};
-use wire::coordination::query::{Answer, FenceDelay, Overview, Query};
+use wire::coordination::query::{Answer, FenceDelay, Query};
 
 /// A fence that takes longer than this reports what it is waiting for.
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
@@ -73,7 +74,7 @@ Mounts and gateways that ran on the node when it was fenced stay out. Start them
 pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
     let mut leader = Leader::open(at)?;
     let (name, action, state, query, timeout) = match &a.command {
-        Command::List => return overview(&mut leader).map(|overview| show::list(&overview, a.json)),
+        Command::List => return leader.overview().map(|overview| show::list(&overview, a.json)),
         Command::Fence { name, powered_off, timeout } => {
             (name, "fence", "fenced", Query::Fence { node: name.clone(), is_powered_off: *powered_off }, *timeout)
         }
@@ -81,20 +82,30 @@ pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
         Command::Remove { name } => (name, "remove", "removed", Query::Remove { node: name.clone() }, None),
     };
     leader::require_server_key(at.name()?)?;
-    let nodes = overview(&mut leader)?.nodes;
+    let nodes = leader.overview()?.nodes;
     if !nodes.iter().any(|node| node.name == *name) {
         bail!("there is no node `{name}`; `pstorage node list` shows the hosts that have run an agent");
     }
-    complete(&mut leader, &query, timeout).with_context(|| format!("cannot {action} node `{name}`"))?;
+    let failed = || format!("cannot {action} node `{name}`");
+    if matches!(query, Query::Remove { .. })
+        && let Some((store, process)) = presence::release_node(at, &mut leader, name).with_context(failed)?.first()
+    {
+        bail!(
+            "{}: its process {} may still write a shared disk of snapshot store {store}; if the host is off, run `pstorage \
+             node fence {name} --powered-off` and `node unfence` first",
+            failed(),
+            process.pid
+        );
+    }
+    complete(&mut leader, &query, timeout).with_context(failed)?;
+    // The proof lasts only as long as the fence.
+    if matches!(query, Query::Fence { is_powered_off: true, .. })
+        && let Err(e) = presence::release_node(at, &mut leader, name)
+    {
+        tracing::warn!("cannot release the node's snapshot stores: {e:#}");
+    }
     Outcome { text: format!("Node `{name}` is {state}."), json: json!({ "name": name, "state": state }) }.print(a.json);
     Ok(())
-}
-
-pub fn overview(leader: &mut Leader) -> Result<Overview> {
-    match leader.query(&Query::Overview)? {
-        Answer::Overview(overview) => Ok(overview),
-        other => Err(unexpected(&other)),
-    }
 }
 
 pub fn unexpected(answer: &Answer) -> anyhow::Error {

@@ -268,6 +268,7 @@ pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink:
     }
     if size < file.size {
         manage::check_plain(link, file, "shrink")?;
+        snapshot::check_complete(link, file)?;
         volumes::lock_detached(link, file, "shrink")?;
         ensure!(
             may_shrink,

@@ -6,7 +6,7 @@ use crate::quorum::NoQuorum;
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 use wire::admin::{MetadataStatus, Reply, Request};
-use wire::coordination::query::{Answer, Query};
+use wire::coordination::query::{Answer, Overview, Query};
 
 /// How long a request is retried while there is no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +39,13 @@ impl Leader {
         match self.call(Connection::serves_nodes, |c| c.query_nodes(query.clone()))? {
             Answer::Refused(why) => bail!("{why}"),
             answer => Ok(answer),
+        }
+    }
+    /// Returns the nodes, and the totals of their groups and locks.
+    pub fn overview(&mut self) -> Result<Overview> {
+        match self.query(&Query::Overview)? {
+            Answer::Overview(overview) => Ok(overview),
+            other => bail!("unexpected reply from the cluster: {other:?}"),
         }
     }
     /// Runs `ask` on the leader's connection until it has a result. `None` means that the server no longer leads.

@@ -55,6 +55,11 @@ impl ClusterStorage {
         self.client.copy_on_read();
     }
 
+    /// Makes writes fail on a full snapshot store, whatever its policy.
+    pub fn keep_snapshots(&mut self) {
+        self.client.keep_snapshots();
+    }
+
     /// How often the session has ended, and with it all locks.
     pub fn sessions_lost(&self) -> u64 {
         self.sessions_lost

@@ -265,9 +265,14 @@ pub(crate) fn lock_against_users(link: &mut Link, file: &VolumeFile, range: Rang
     )
 }
 
+/// The value of the opener attribute after [`fence_gateways`]. A gateway's first write replaces it.
+pub(crate) fn opener_token(link: &Link) -> Vec<u8> {
+    format!("{:016x}", link.me.0).into_bytes()
+}
+
 /// Makes a gateway that has lost its session, and does not know yet, fail instead of resuming on changed content.
 pub fn fence_gateways(link: &mut Link, file: &VolumeFile) -> Result<()> {
-    let value = format!("{:016x}", link.me.0).into_bytes();
+    let value = opener_token(link);
     link.meta(MetaOp::Setxattr { ino: file.ino, name: OPENER_XATTR.into(), value, mode: XattrMode::Either })??;
     Ok(())
 }

@@ -65,6 +65,10 @@ fn cs_1_shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<
     ActiveServer::find(&c, scene.store, 0, 3)?;
     assert_eq!(c.json("group list")?["groups"][0]["name"], format!("csnap/{}", id.as_str().unwrap_or_default()));
     c.refused("--node b csnap server ./store.img", "one member per node")?;
+    let stamp = || Ok::<_, anyhow::Error>(std::fs::read(c.path("store.img"))?[4096 + 48..4096 + 64].to_vec());
+    let before = stamp()?;
+    scene.snapshot(&c, 2)?;
+    wait_until("the use of the store to change its stamp", TIMEOUT, || stamp().is_ok_and(|now| now != before))?;
     c.sh("cp store.img copy.img")?;
     c.refused("--node b csnap server ./copy.img", "outdated copy")?;
     c.refused("csnap mksnapstore --origin ./origin.img --store ./store.img --force", "rmsnapstore")?;
@@ -73,6 +77,7 @@ fn cs_1_shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<
     scene.snapshot(&c, 2)?;
     scene.finish(&c)?;
     c.refused("csnap rmsnapstore ./store.img", "stop it first")?;
+    c.refused("node remove c", "may still write a shared disk")?;
     NODES.iter().try_for_each(|node| c.stop(&format!("nbd-{node}")).and_then(|()| c.stop(&format!("csnap-{node}"))))?;
     assert_eq!(c.json("csnap check ./store.img")?["unreplayed"], 0);
     c.ok("csnap rmsnapstore ./store.img").map(drop)
@@ -111,9 +116,15 @@ fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
         assert!(c.sh(access).is_err_and(|e| e.to_string().contains("not supported")), "{access}");
     }
 
+    c.sh("touch mnt/.volumes/copy; cp --attributes-only --preserve=xattr mnt/.volumes/a mnt/.volumes/copy")?;
+    c.refused("csnap rmsnapstore copy --yes --force", "copied with the marks of another")?;
+
     c.ok("volume rollback a@one")?;
     io(&c, "a", &format!("{one} -c 'read -P 0 1536M 4k'"))?;
     io(&c, "a@two", "-c 'read -P 2 4k 4k' -c 'read -P 0 900M 64k' -c 'read -P 2 1536M 4k'")?;
+    c.sh("pstorage volume clone b@two c; pstorage volume flatten -q c")?;
+    io(&c, "c", clone)?;
+    c.refused("csnap rmsnapstore a --yes", "has clones, such as `b`")?;
     c.ok("volume flatten -q b")?;
     ["a@one", "a@two", "a"].iter().try_for_each(|name| c.ok(&format!("volume delete {name}")).map(drop))?;
     io(&c, "b", &format!("{clone} -c 'read -P 4 0 12k'"))?;
@@ -137,6 +148,7 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     let mut c = with_agents("snapshot-streams")?;
     std::fs::write(c.path("source.img"), pattern(1, 4 * MIB))?;
     c.ok("volume import -q a source.img")?;
+    c.mount("mnt")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     c.ok("volume snapshot a@one")?;
     c.ok("volume resize a --size 8M")?;
@@ -152,6 +164,8 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     refused("pstorage volume receive b < changes", "incomplete");
     let offset = c.json("volume snapshots b")?["resume"].as_u64().unwrap_or_default();
     assert!(offset > 0);
+    c.refused("volume resize b --size 1M --shrink", "incomplete")?;
+    refused("truncate -s 0 mnt/.volumes/b", "not supported");
     c.sh(&format!("pstorage volume send a@one --resume {offset} | pstorage volume receive b"))?;
     io(&c, "b", "-c 'write -P 9 0 4k'")?;
     refused("pstorage volume receive b < changes", "has changed");
@@ -162,5 +176,12 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     c.ok("volume create other --size 4M")?;
     refused("pstorage volume receive other < changes", "does not have the stream's base");
     assert_eq!((names(&c, "b")?, names(&c, "other")?), (vec![json!("one"), json!("two")], vec![]));
+
+    c.sh("pstorage volume create store --size 8M; pstorage volume import -q other source.img")?;
+    c.ok("csnap mksnapstore --origin other --store store --when-full drop")?;
+    c.ok("volume snapshot other@old")?;
+    io(&c, "other", "-c 'write -P 2 0 2M'")?;
+    c.ok("volume snapshot other@new")?;
+    c.refused("volume rollback other@old", "above its limit")?;
     Ok(())
 }

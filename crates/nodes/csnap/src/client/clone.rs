@@ -33,6 +33,10 @@ struct Operation {
 enum Step {
     Open,
     Pass(Tag),
+    /// Like `Pass`, for a request that can report lost writes.
+    Flush(Tag),
+    /// Finds out whether a modification is within the file, before any chunk is changed for it.
+    CheckSize(Operation),
     /// A read or an extent query, and the copier's party at the time.
     Map(Operation, Option<u64>),
     /// A part of the read with this number.
@@ -43,6 +47,8 @@ pub(super) struct CloneLayer {
     store: StoreId,
     id: u32,
     state: State,
+    /// The file has at least this size. A clone never shrinks.
+    known_size: u64,
     copier: Copier,
     /// In order of arrival.
     waiting: Vec<Operation>,
@@ -57,6 +63,7 @@ impl CloneLayer {
             store,
             id,
             state: State::Closed,
+            known_size: 0,
             copier: Copier::new(store, id),
             waiting: Vec::new(),
             reads: Gather::default(),
@@ -66,13 +73,16 @@ impl CloneLayer {
     }
 
     fn pass(&mut self, cx: &mut Context, Operation { tag, handle, request, .. }: Operation) {
-        self.steps.insert(cx.below(handle, request), Step::Pass(tag));
+        let step = if request == Request::Flush || request.is_fua() { Step::Flush(tag) } else { Step::Pass(tag) };
+        self.steps.insert(cx.below(handle, request), step);
     }
 
     /// Starts an operation, or returns it if it has to wait for chunks.
     fn drive(&mut self, cx: &mut Context, base: Base, mut operation: Operation) -> Option<Operation> {
         let request = &operation.request;
-        if !(request.modifies() || cx.copies_on_read && matches!(request, Request::Read { .. })) {
+        // The base of the clone that is being flattened may be the snapshot of another.
+        let copies_on_read = cx.copies_on_read && !cx.own_handles.contains(&operation.handle);
+        if !(request.modifies() || copies_on_read && matches!(request, Request::Read { .. })) {
             let chunks = base.chunks(&examined(request, base));
             if chunks.clone().all(|chunk| self.copier.knows(chunk)) {
                 self.read(cx, base, operation);
@@ -88,6 +98,11 @@ impl CloneLayer {
             self.pass(cx, operation);
             return None;
         };
+        if request.range().end > base.size.max(self.known_size) {
+            let last_byte = Request::Extents { offset: request.range().end - 1, length: 1 };
+            self.steps.insert(cx.below(operation.handle, last_byte), Step::CheckSize(operation));
+            return None;
+        }
         let discarded = if matches!(request, Request::Discard { .. }) { request.range() } else { 0..0 };
         self.copier.acquire(cx, base, operation.handle, first..chunks.end, &discarded);
         operation.checked = first;
@@ -200,6 +215,19 @@ impl Layer for CloneLayer {
     fn on_result(&mut self, cx: &mut Context, tag: Tag, result: Result<Reply, Error>) {
         match (self.steps.remove(&tag), self.state) {
             (Some(Step::Pass(tag)), _) => cx.done(tag, result),
+            (Some(Step::Flush(tag)), _) => {
+                if let Err(error @ Error::Io(_)) = &result {
+                    self.copier.on_flush_failed(error);
+                }
+                cx.done(tag, result);
+            }
+            (Some(Step::CheckSize(Operation { tag, handle, request, .. })), _) => match result {
+                Ok(_) => {
+                    self.known_size = self.known_size.max(request.range().end);
+                    self.submit(cx, tag, handle, request);
+                }
+                Err(error) => cx.done(tag, Err(error)),
+            },
             (Some(Step::Part(read, bytes)), _) => {
                 let result = self.reads.put_reply(read, &bytes, result);
                 self.reads.settle(cx, read, result.map(|()| bytes.end - bytes.start));
@@ -232,7 +260,7 @@ impl Layer for CloneLayer {
                 }
             }
             (_, State::Linked(base), result) => {
-                let failure = self.copier.on_answer(cx, id, result);
+                let failure = self.copier.on_answer(cx, base, id, result);
                 self.on_failure(cx, base, failure);
             }
             _ => {}

@@ -2,10 +2,16 @@
 //!
 //! Two writers that copied the same chunk could overwrite each other's data, so only the party that the server has
 //! registered as the clone's copier does it. Writes to chunks that the clone already has need no permission.
+//!
+//! Discarded chunks are recorded without a copy, so the record itself changes their content, and no fence of the cluster can
+//! stop it. The copier therefore announces them, and then proves with a write that it is not fenced yet. The server refuses
+//! the record if anyone has seen the old content since the announcement, and the chunks are then copied like others.
 
 use super::chunk_map::{ChunkMap, REGION_CHUNKS, words_of};
-use super::layer::{Context, is_zero, read_of, unexpected};
-use crate::protocol::{self, DATA_MAX, Directive, Order, RANGE_MAX, Refusal, bytes_of, chunks_of, overlap};
+use super::layer::{Context, closed, is_zero, read_of, unexpected};
+use crate::protocol::{
+    self, Announcement, DATA_MAX, Directive, Order, RANGE_MAX, Refusal, bytes_of, chunks_of, overlap,
+};
 use block::{Error, Handle, Reply, Request};
 use csnap_store::{Role, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +19,8 @@ use std::ops::Range;
 
 /// The most runs of chunks that are being copied at a time.
 const JOBS_MAX: usize = 32;
+/// The length of the write that precedes a discard. Discarding a hole reaches no server, and so would prove nothing.
+const PROBE_LENGTH: u64 = 4096;
 
 /// The snapshot from which a clone reads.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +53,7 @@ struct Tenure {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    Announcing,
     Reading,
     Writing,
     Flushing,
@@ -55,6 +64,7 @@ struct Job {
     handle: Handle,
     chunks: Range<u64>,
     stage: Stage,
+    announcement: Option<Announcement>,
     outstanding: usize,
     error: Option<Error>,
 }
@@ -79,6 +89,8 @@ pub(super) struct Copier {
     clone: u32,
     pub own: ChunkMap,
     loading: BTreeSet<u64>,
+    /// The regions in which a reader has overtaken a discard.
+    contended: BTreeSet<u64>,
     tenure: Option<Tenure>,
     jobs: BTreeMap<u64, Job>,
     steps: BTreeMap<u64, Step>,
@@ -86,8 +98,8 @@ pub(super) struct Copier {
 
 impl Copier {
     pub fn new(store: StoreId, clone: u32) -> Copier {
-        let (loading, jobs, steps) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
-        Copier { store, clone, own: ChunkMap::default(), loading, tenure: None, jobs, steps }
+        let (loading, contended, jobs, steps) = Default::default();
+        Copier { store, clone, own: ChunkMap::default(), loading, contended, tenure: None, jobs, steps }
     }
 
     /// The party under which this process is the copier now.
@@ -143,20 +155,21 @@ impl Copier {
             }
             let is_discarded = |chunk: u64| {
                 let bytes = base.bytes(&(chunk..chunk + 1));
-                overlap(&bytes, discarded) == bytes
+                overlap(&bytes, discarded) == bytes && !self.contended.contains(&(chunk / REGION_CHUNKS))
             };
             let longest = if is_discarded(first) { RANGE_MAX } else { DATA_MAX / u64::from(base.chunk_size) };
             let is_alike = |c: &u64| self.knows(*c) && !self.own.is_set(*c) && is_discarded(*c) == is_discarded(first);
             chunks.start += chunks.clone().take(longest as usize).take_while(is_alike).count() as u64;
-            let bytes = base.bytes(&(first..chunks.start));
+            let run = first..chunks.start;
             let (stage, tag) = if is_discarded(first) {
-                let discard = Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false };
-                (Stage::Writing, cx.below(handle, discard))
+                let announce = protocol::Request::Announce { clone: self.clone, chunks: run.clone() };
+                (Stage::Announcing, cx.call(self.store, announce))
             } else {
-                (Stage::Reading, cx.through(base.handle, read_of(&bytes)))
+                (Stage::Reading, cx.through(base.handle, read_of(&base.bytes(&run))))
             };
             self.steps.insert(tag, Step::Job(first));
-            self.jobs.insert(first, Job { handle, chunks: first..chunks.start, stage, outstanding: 1, error: None });
+            self.jobs
+                .insert(first, Job { handle, chunks: run, stage, announcement: None, outstanding: 1, error: None });
         }
     }
 
@@ -194,6 +207,14 @@ impl Copier {
         }
     }
 
+    /// Lost writes are reported only once, so the flushes of the jobs that have written would no longer prove anything.
+    pub fn on_flush_failed(&mut self, error: &Error) {
+        let has_written = |job: &&mut Job| matches!(job.stage, Stage::Writing | Stage::Flushing);
+        if *error != closed() {
+            self.jobs.values_mut().filter(has_written).for_each(|job| job.error = Some(error.clone()));
+        }
+    }
+
     pub fn on_result(
         &mut self,
         cx: &mut Context,
@@ -202,6 +223,10 @@ impl Copier {
         result: Result<Reply, Error>,
     ) -> Option<Failure> {
         let Some(Step::Job(first)) = self.steps.remove(&tag) else { return None };
+        if let (Err(error), Some(&Job { handle, stage: Stage::Flushing, .. })) = (&result, self.jobs.get(&first)) {
+            cx.keep_flush_error(handle, error);
+            self.on_flush_failed(error);
+        }
         let job = self.jobs.get_mut(&first)?;
         job.outstanding -= 1;
         let mut requests = Vec::new();
@@ -228,7 +253,8 @@ impl Copier {
         }
         if let (None, Some(Tenure { party, .. })) = (&job.error, &self.tenure) {
             job.stage = Stage::Marking;
-            let mark = protocol::Request::Mark { party: *party, clone: self.clone, chunks: job.chunks.clone() };
+            let (chunks, announcement) = (job.chunks.clone(), job.announcement);
+            let mark = protocol::Request::Mark { party: *party, clone: self.clone, chunks, announcement };
             self.steps.insert(cx.call(self.store, mark), Step::Job(first));
             return None;
         }
@@ -236,13 +262,26 @@ impl Copier {
         Some(Failure { handle: Some(handle), chunks, error: error? })
     }
 
+    /// Removes from the file whatever an interrupted copy has left of the announced chunks.
+    fn clear(&mut self, cx: &mut Context, base: Base, first: u64, announcement: Announcement) {
+        let Some(job) = self.jobs.get_mut(&first).filter(|job| job.stage == Stage::Announcing) else { return };
+        let Range { start: offset, end } = base.bytes(&job.chunks);
+        let probe =
+            Request::Write { offset, data: vec![0; PROBE_LENGTH.min(end - offset) as usize].into(), fua: false };
+        (job.stage, job.announcement, job.outstanding) = (Stage::Writing, Some(announcement), 2);
+        for request in [probe, Request::Discard { offset, length: end - offset, fua: false }] {
+            self.steps.insert(cx.below(job.handle, request), Step::Job(first));
+        }
+    }
+
     pub fn on_answer(
         &mut self,
         cx: &mut Context,
+        base: Base,
         id: u64,
         result: Result<protocol::Reply, Refusal>,
     ) -> Option<Failure> {
-        use protocol::Reply::{Directive, Done, Map};
+        use protocol::Reply::{Announced, Directive, Done, Map};
         let (handle, chunks, result) = match (self.steps.remove(&id)?, result) {
             (Step::Poll(party), _) if self.tenure.as_ref().is_none_or(|tenure| tenure.party != party) => return None,
             (Step::Poll(party), Ok(Directive(directive))) => {
@@ -270,13 +309,22 @@ impl Copier {
                 }
                 (None, chunks, result)
             }
+            (Step::Job(first), Ok(Announced(announcement))) => {
+                self.clear(cx, base, first, announcement);
+                return None;
+            }
             (Step::Job(first), result) => {
-                let Job { handle, chunks, .. } = self.jobs.remove(&first)?;
-                if result == Ok(Done) {
+                let Job { handle, chunks, stage, .. } = self.jobs.remove(&first)?;
+                if result == Ok(Done) && stage == Stage::Marking {
                     self.own.set(chunks);
                     return None;
                 }
+                // An earlier attempt may have recorded some of the chunks.
                 self.distrust();
+                if result == Err(Refusal::Overtaken) {
+                    self.contended.extend(chunks.start / REGION_CHUNKS..chunks.end.div_ceil(REGION_CHUNKS));
+                    return None;
+                }
                 (Some(handle), chunks, result)
             }
         };

@@ -56,6 +56,9 @@ pub(super) struct Context {
     pub rules: Rules,
     pub description: String,
     pub copies_on_read: bool,
+    pub may_drop_snapshots: bool,
+    /// Lost writes are reported only once, so the error of a layer's own flush belongs to its handle's next one too.
+    flush_errors: BTreeMap<Handle, Error>,
     /// The layer that is running.
     pub layer: LayerId,
     pub effects: VecDeque<(LayerId, Effect)>,
@@ -72,6 +75,8 @@ impl Context {
             rules,
             description,
             copies_on_read: false,
+            may_drop_snapshots: true,
+            flush_errors: BTreeMap::new(),
             layer: LayerId(0),
             effects: VecDeque::new(),
             calls: Calls::default(),
@@ -126,6 +131,16 @@ impl Context {
 
     pub fn done(&mut self, tag: Tag, result: Result<Reply, Error>) {
         self.emit(Effect::Done(tag, result));
+    }
+
+    pub fn keep_flush_error(&mut self, handle: Handle, error: &Error) {
+        if *error != closed() {
+            self.flush_errors.insert(handle, error.clone());
+        }
+    }
+
+    pub fn take_flush_error(&mut self, handle: Handle) -> Option<Error> {
+        self.flush_errors.remove(&handle)
     }
 
     pub fn call(&mut self, store: StoreId, request: protocol::Request) -> u64 {

@@ -32,10 +32,13 @@ impl Layer for Ordered {
     }
 
     fn on_result(&mut self, cx: &mut Context, tag: Tag, result: Result<Reply, Error>) {
-        let Some((id, (tag, ..))) = self.running.remove(&tag).and_then(|id| self.requests.remove_entry(&id)) else {
+        let Some((id, (tag, handle, request))) =
+            self.running.remove(&tag).and_then(|id| self.requests.remove_entry(&id))
+        else {
             return;
         };
-        cx.done(tag, result);
+        let kept_error = if request == Request::Flush { cx.take_flush_error(handle) } else { None };
+        cx.done(tag, kept_error.map_or(result, Err));
         self.order.finish(id).into_iter().for_each(|id| self.start(cx, id));
     }
 

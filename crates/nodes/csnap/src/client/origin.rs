@@ -3,10 +3,12 @@
 //! The writer reads the old content itself and sends it to the server, because it already holds the file's lease. The
 //! content cannot change meanwhile: no writer may touch a chunk that is not preserved.
 
+use super::Marks;
 use super::chunk_map::{ChunkMap, REGION_CHUNKS, words_of};
+use super::errands::Errands;
 use super::layer::{Context, Layer, closed, is_zero, not_the_origin, read_of, unexpected};
 use crate::protocol::{self, DATA_MAX, Directive, Order, Refusal, bytes_of, chunks_of, overlap};
-use block::{Error, Extent, Handle, Reply, Request, Tag};
+use block::{Error, Extent, Handle, Info, Reply, Request, Tag};
 use bytes::Bytes;
 use csnap_store::{Role, StoreId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,7 +34,7 @@ struct Operation {
 enum Step {
     Pass(Tag),
     Poll,
-    PauseFlush,
+    PauseFlush(Handle),
     Map(u64),
     ReadOld(Handle, Range<u64>),
     Preserve(Handle, Range<u64>),
@@ -68,9 +70,8 @@ pub(super) struct OriginLayer {
     /// The open handles that have written since the last pause.
     writers: BTreeSet<Handle>,
     is_flushed: bool,
-    /// The error of a pause's flush, which belongs to the user's next one.
-    flush_error: Option<Error>,
     closed: BTreeSet<Handle>,
+    errands: Errands,
 }
 
 impl OriginLayer {
@@ -88,8 +89,8 @@ impl OriginLayer {
             running: 0,
             writers: BTreeSet::new(),
             is_flushed: true,
-            flush_error: None,
             closed: BTreeSet::new(),
+            errands: Errands::new(store, device),
         }
     }
 
@@ -109,7 +110,7 @@ impl OriginLayer {
             self.is_flushed |= !cx.rules.pauses_flush;
             if let Some(handle) = std::mem::take(&mut self.writers).first().filter(|_| !self.is_flushed) {
                 self.is_polling = true;
-                self.steps.insert(cx.below(*handle, Request::Flush), Step::PauseFlush);
+                self.steps.insert(cx.below(*handle, Request::Flush), Step::PauseFlush(*handle));
                 return;
             }
         }
@@ -170,6 +171,10 @@ impl OriginLayer {
         };
         (self.running, self.is_flushed) = (self.running + 1, false);
         self.writers.insert(handle);
+        // A shared disk has no lease.
+        if directive.origin.is_some() {
+            self.errands.on_write(cx);
+        }
         self.steps.insert(cx.below(handle, request), Step::Modify(id, operation));
         None
     }
@@ -210,7 +215,8 @@ impl OriginLayer {
             (!is_zero(&part)).then(|| if part.len() == size { part.clone() } else { pad() })
         };
         let chunks = (0..run.clone().count()).map(content).collect();
-        let request = protocol::Request::Preserve { generation, first: run.start, chunks };
+        let request =
+            protocol::Request::Preserve { generation, first: run.start, chunks, may_drop: cx.may_drop_snapshots };
         self.steps.insert(cx.call(self.store, request), Step::Preserve(handle, run));
     }
 
@@ -276,9 +282,7 @@ impl OriginLayer {
 impl Layer for OriginLayer {
     fn submit(&mut self, cx: &mut Context, tag: Tag, handle: Handle, request: Request) {
         let rest = request.range();
-        if let Some(error) = self.flush_error.take_if(|_| request == Request::Flush) {
-            cx.done(tag, Err(error));
-        } else if request.modifies() && !rest.is_empty() {
+        if request.modifies() && !rest.is_empty() {
             let (id, pieces) = (cx.unique(), VecDeque::new());
             self.proceed(cx, id, Operation { tag, handle, request, pieces, rest, checked: 0 });
         } else {
@@ -300,13 +304,19 @@ impl Layer for OriginLayer {
         }
     }
 
+    fn on_opened(&mut self, cx: &mut Context, result: Result<(Handle, Info), Error>, _: Marks) {
+        self.errands.on_opened(cx, result.ok().map(|(handle, _)| handle));
+    }
+
     fn on_result(&mut self, cx: &mut Context, tag: Tag, result: Result<Reply, Error>) {
-        let Some(step) = self.steps.remove(&tag) else { return };
+        let Some(step) = self.steps.remove(&tag) else { return self.errands.on_result(cx, tag, result) };
         self.running -= usize::from(matches!(step, Step::Modify(..)));
         match (step, result) {
-            (Step::PauseFlush, result) => {
+            (Step::PauseFlush(handle), result) => {
                 (self.is_polling, self.is_flushed) = (false, result.is_ok());
-                self.flush_error = result.err().filter(|error| *error != closed()).or(self.flush_error.take());
+                if let Err(error) = result {
+                    cx.keep_flush_error(handle, &error);
+                }
             }
             (Step::ReadOld(handle, run), Ok(Reply::Data(data))) => self.send_old(cx, handle, run, &data),
             (Step::ReadOld(handle, run), result) => {
@@ -328,13 +338,14 @@ impl Layer for OriginLayer {
 
     fn on_answer(&mut self, cx: &mut Context, id: u64, result: Result<protocol::Reply, Refusal>) {
         use protocol::Reply::{Directive, Done, Map};
-        let Some(step) = self.steps.remove(&id) else { return };
+        let Some(step) = self.steps.remove(&id) else { return self.errands.on_answer(cx, id, result) };
         // The directive that announces the new generation is on its way.
         let is_early = result == Err(Refusal::Stale) && !self.is_running();
         match (step, result) {
             (Step::Poll, Ok(Directive(new))) if (1..=DATA_MAX).contains(&new.chunk_size.into()) => {
                 self.is_polling = false;
                 self.on_directive(cx, Some(new));
+                self.errands.on_heartbeat(cx);
             }
             (Step::Poll, other) => {
                 self.is_polling = false;
@@ -368,10 +379,12 @@ impl Layer for OriginLayer {
     fn on_close(&mut self, cx: &mut Context, handle: Handle) {
         self.closed.insert(handle);
         self.writers.remove(&handle);
+        self.errands.stop(cx);
         self.fail(cx, &closed(), |operation| operation.handle == handle);
     }
 
     fn finish(&mut self, cx: &mut Context) -> Vec<(Tag, Handle, Request)> {
+        self.errands.stop(cx);
         if self.has_polled {
             cx.leave(self.store, self.party);
         }

@@ -2,11 +2,13 @@
 //!
 //! What the store lacks is read from the origin, and then the server is asked again. A chunk is overwritten only after it is
 //! in the store, so the second answer either confirms the data or replaces it. No writer ever waits for a reader.
+//!
+//! While another client writes the origin, that client does the reads, so that it keeps its lease.
 
 use super::gather::Gather;
-use super::layer::{Context, Effect, Layer, closed, not_the_origin, read_of, unexpected};
+use super::layer::{Context, Effect, Layer, closed, not_the_origin, unexpected};
 use super::{Marks, OriginName};
-use crate::protocol::{self, DATA_MAX, Piece, Refusal, Run, Source, bytes_of, chunks_of};
+use crate::protocol::{self, DATA_MAX, OriginQuery, Piece, Refusal, Run, Source, bytes_of, chunks_of};
 use block::{Access, Error, Extent, Handle, Info, Reply, Request, Tag};
 use csnap_store::StoreId;
 use std::collections::BTreeMap;
@@ -21,6 +23,8 @@ enum Step {
     Confirm(u64, Range<u64>),
     OriginExtents(Tag),
     Locate(Tag, Vec<Extent>),
+    /// A writer has been asked to run the query of this step.
+    Relay(OriginQuery, Box<Step>),
 }
 
 #[derive(Default)]
@@ -36,6 +40,8 @@ pub(super) struct SnapshotLayer {
     store: Option<StoreId>,
     source: Option<Source>,
     party: Option<u64>,
+    /// The server has last said that no writer runs errands.
+    reads_directly: bool,
     reads: Gather,
     steps: BTreeMap<u64, Step>,
 }
@@ -64,9 +70,32 @@ impl SnapshotLayer {
         }
     }
 
-    fn read_origin(&mut self, cx: &mut Context, step: Step, request: Request) {
-        if let Some(origin) = self.origin {
-            self.steps.insert(cx.through(origin, request), step);
+    fn read_origin(&mut self, cx: &mut Context, step: Step, query: OriginQuery) {
+        match self.origin {
+            Some(origin) if self.reads_directly => _ = self.steps.insert(cx.through(origin, query.request()), step),
+            Some(_) => self.call(cx, Step::Relay(query.clone(), step.into()), |_| protocol::Request::Relay(query)),
+            None => {}
+        }
+    }
+
+    fn on_origin_result(&mut self, cx: &mut Context, step: Step, result: Result<Reply, Error>) {
+        match (step, result) {
+            (Step::ReadOrigin(read, bytes), result) => match self.reads.put_reply(read, &bytes, result) {
+                Ok(()) if cx.rules.origin_reads_are_confirmed => {
+                    self.call(cx, Step::Confirm(read, bytes.clone()), |snapshot| protocol::Request::Read {
+                        snapshot,
+                        bytes,
+                    });
+                }
+                result => self.reads.settle(cx, read, result.map(|()| length(&bytes))),
+            },
+            (Step::OriginExtents(tag), Ok(Reply::Extents(extents))) => {
+                let bytes = extents.first().map_or(0, |e| e.offset)..extents.last().map_or(0, |e| e.offset + e.length);
+                let chunks = chunks_of(&bytes, self.source.as_ref().map_or(1, |source| source.chunk_size));
+                self.call(cx, Step::Locate(tag, extents), |snapshot| protocol::Request::Locate { snapshot, chunks });
+            }
+            (Step::OriginExtents(tag), result) => cx.done(tag, result),
+            _ => {}
         }
     }
 
@@ -166,34 +195,23 @@ impl Layer for SnapshotLayer {
                     });
                 }
             }
-            (_, Request::Extents { .. }) => self.read_origin(cx, Step::OriginExtents(tag), request),
+            (_, Request::Extents { .. }) => {
+                // These queries are rare, so what the last read has learned may be long out of date.
+                self.reads_directly = false;
+                self.read_origin(cx, Step::OriginExtents(tag), OriginQuery::Extents(bytes));
+            }
             _ => cx.done(tag, Ok(Reply::Done)),
         }
     }
 
     fn on_result(&mut self, cx: &mut Context, tag: Tag, result: Result<Reply, Error>) {
-        match (self.steps.remove(&tag), result) {
-            (Some(Step::ReadOrigin(read, bytes)), result) => match self.reads.put_reply(read, &bytes, result) {
-                Ok(()) if cx.rules.origin_reads_are_confirmed => {
-                    self.call(cx, Step::Confirm(read, bytes.clone()), |snapshot| protocol::Request::Read {
-                        snapshot,
-                        bytes,
-                    });
-                }
-                result => self.reads.settle(cx, read, result.map(|()| length(&bytes))),
-            },
-            (Some(Step::OriginExtents(tag)), Ok(Reply::Extents(extents))) => {
-                let bytes = extents.first().map_or(0, |e| e.offset)..extents.last().map_or(0, |e| e.offset + e.length);
-                let chunks = chunks_of(&bytes, self.source.as_ref().map_or(1, |source| source.chunk_size));
-                self.call(cx, Step::Locate(tag, extents), |snapshot| protocol::Request::Locate { snapshot, chunks });
-            }
-            (Some(Step::OriginExtents(tag)), result) => cx.done(tag, result),
-            _ => {}
+        if let Some(step) = self.steps.remove(&tag) {
+            self.on_origin_result(cx, step, result);
         }
     }
 
     fn on_answer(&mut self, cx: &mut Context, id: u64, result: Result<protocol::Reply, Refusal>) {
-        use protocol::Reply::{Done, Opened, Pieces, Runs};
+        use protocol::Reply::{Done, Opened, Pieces, Relayed, Runs};
         let Some(step) = self.steps.remove(&id) else { return };
         match (step, result) {
             (Step::Open, Ok(Opened(source))) if source.origin.is_some_and(|origin| Some(origin) != self.device) => {
@@ -206,14 +224,25 @@ impl Layer for SnapshotLayer {
             (Step::Open, Err(Refusal::NoSnapshot)) => self.finish_open(cx, Some(Error::NotFound)),
             (Step::Open, other) => self.finish_open(cx, Some(unexpected(other))),
             (Step::Use, Ok(Done)) => self.keep_open(cx),
-            (Step::Ask(read, bytes), Ok(Pieces(pieces))) => {
+            (Step::Relay(query, step), result) => {
+                let data = if let Ok(Relayed(data)) = result { data } else { None };
+                match data.and_then(|data| query.reply(data)) {
+                    Some(reply) => self.on_origin_result(cx, *step, Ok(reply)),
+                    None => {
+                        self.reads_directly = true;
+                        self.read_origin(cx, *step, query);
+                    }
+                }
+            }
+            (Step::Ask(read, bytes), Ok(Pieces { pieces, can_relay })) => {
+                self.reads_directly = !can_relay;
                 let gaps = self.put_pieces(read, &bytes, &pieces);
                 for gap in gaps.iter().flatten() {
-                    self.read_origin(cx, Step::ReadOrigin(read, gap.clone()), read_of(gap));
+                    self.read_origin(cx, Step::ReadOrigin(read, gap.clone()), OriginQuery::Read(gap.clone()));
                 }
                 self.reads.settle(cx, read, gaps.map(|gaps| length(&bytes) - gaps.iter().map(length).sum::<u64>()));
             }
-            (Step::Confirm(read, bytes), Ok(Pieces(pieces))) => {
+            (Step::Confirm(read, bytes), Ok(Pieces { pieces, .. })) => {
                 let result = self.put_pieces(read, &bytes, &pieces).map(|_| length(&bytes));
                 self.reads.settle(cx, read, result);
             }
@@ -231,6 +260,7 @@ impl Layer for SnapshotLayer {
     fn on_close(&mut self, cx: &mut Context, _: Handle) {
         self.reads.fail_all(cx, &closed());
         for step in std::mem::take(&mut self.steps).into_values() {
+            let step = if let Step::Relay(_, step) = step { *step } else { step };
             if let Step::OriginExtents(tag) | Step::Locate(tag, _) = step {
                 cx.done(tag, Err(closed()));
             }

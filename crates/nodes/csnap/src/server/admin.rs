@@ -47,7 +47,7 @@ pub(super) fn step(shared: &mut Shared, parties: &mut Parties, client: u64, requ
         Admin::Retire if store.catalog().live().next().is_some() || !store.catalog().schedules.is_empty() => {
             return Err(Refusal::NotEmpty.into());
         }
-        Admin::Retire => store.update_catalog(|catalog| catalog.is_retired = true)?,
+        Admin::Retire | Admin::Abandon => store.update_catalog(|catalog| catalog.is_retired = true)?,
     }
     Ok(Reply::Done)
 }

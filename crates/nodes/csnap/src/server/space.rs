@@ -16,7 +16,9 @@ pub(super) struct Space {
     growing_to: Option<u64>,
     /// The limit under which growth last failed, and when.
     growth_failure: Option<(u64, Nanos)>,
-    is_reclaim_stuck: bool,
+    reclaim_stall: Option<Stall>,
+    /// What was last found damaged. It is forgotten once a deletion has completed, which may have removed it.
+    damage: Option<String>,
     /// A full device needs time to get the space of a dropped snapshot back.
     next_drop: Nanos,
     failure: Option<(String, Nanos)>,
@@ -32,14 +34,31 @@ impl Space {
         if usage.free < usage.size / 4 {
             self.grow(shared);
         }
-        for done in 0..budget {
-            let result = shared.store.reclaim();
-            self.is_reclaim_stuck = matches!(result, Err(Stall::Full | Stall::Damaged(_)));
-            if result != Ok(true) {
-                return done > 0;
+        let snapshots = shared.store.catalog().snapshots.len();
+        let (mut done, mut result) = (0, Ok(true));
+        while done < budget && result == Ok(true) {
+            result = shared.store.reclaim();
+            done += usize::from(result == Ok(true));
+        }
+        self.damage.take_if(|_| shared.store.catalog().snapshots.len() < snapshots);
+        match result {
+            // A damaged page is read again and again.
+            Err(Stall::Busy) if done == 0 && matches!(self.reclaim_stall, Some(Stall::Damaged(_))) => {}
+            Ok(_) | Err(Stall::Busy) => self.reclaim_stall = None,
+            Err(stall) => {
+                if let Stall::Damaged(why) = &stall {
+                    self.on_damage(shared, why);
+                }
+                self.reclaim_stall = Some(stall);
             }
         }
-        true
+        done > 0
+    }
+
+    pub fn on_damage(&mut self, shared: &mut Shared, why: &str) {
+        if self.damage.replace(why.into()).is_none() {
+            shared.outputs.push(Output::Incident(Incident::Damaged(why.into())));
+        }
     }
 
     /// Returns whether the store is growing.
@@ -65,16 +84,16 @@ impl Space {
         let catalog = store.catalog();
         let has_work = catalog.snapshots.iter().any(|snapshot| snapshot.is_deleted)
             || catalog.clones.iter().any(|clone| clone.state == CloneState::Deleted);
-        has_work && !self.is_reclaim_stuck
+        has_work && self.reclaim_stall.is_none()
     }
 
-    /// Decides about a job for which the store has no free block.
-    pub fn make_room(&mut self, shared: &mut Shared, parties: &Parties) -> Stop {
+    /// Decides about a job for which the store has no free block. Without `parties`, no snapshot is dropped for it.
+    pub fn make_room(&mut self, shared: &mut Shared, parties: Option<&Parties>) -> Stop {
         if self.grow(shared) || shared.store.is_releasing() { Stop::Wait } else { self.apply_policy(shared, parties) }
     }
 
     /// Decides about a job whose write has found the device itself full.
-    pub fn on_device_full(&mut self, shared: &mut Shared, parties: &Parties) -> Stop {
+    pub fn on_device_full(&mut self, shared: &mut Shared, parties: Option<&Parties>) -> Stop {
         if shared.now < self.next_drop {
             return Stop::Wait;
         }
@@ -86,13 +105,16 @@ impl Space {
         decision
     }
 
-    fn apply_policy(&mut self, shared: &mut Shared, parties: &Parties) -> Stop {
+    fn apply_policy(&mut self, shared: &mut Shared, parties: Option<&Parties>) -> Stop {
         let (catalog, now) = (shared.store.catalog(), shared.now);
         if self.is_reclaiming(&shared.store) {
             return Stop::Wait;
-        } else if catalog.when_full == FullPolicy::FailWrites {
-            return Refusal::NoSpace.into();
-        } else if !parties.are_readers_known(now) {
+        }
+        // Snapshots are reclaimed in order, so behind a damaged one no other would free anything.
+        let may_drop =
+            catalog.when_full == FullPolicy::DropSnapshot && !matches!(self.reclaim_stall, Some(Stall::Damaged(_)));
+        let Some(parties) = parties.filter(|_| may_drop) else { return Refusal::NoSpace.into() };
+        if !parties.are_readers_known(now) {
             return Stop::Wait;
         }
         let unused =
@@ -103,7 +125,7 @@ impl Space {
         if let Err(stall) = super::admin::change_snapshot(&mut shared.store, victim.id, |s| s.is_deleted = true) {
             return stall.into();
         }
-        self.is_reclaim_stuck = false;
+        self.reclaim_stall = None;
         shared.outputs.push(Output::Incident(Incident::Dropped(victim.name)));
         Stop::Wait
     }
@@ -122,10 +144,23 @@ impl Space {
         self.failure.as_ref().filter(|(_, at)| now < *at + RETRY_INTERVAL + RETRY_INTERVAL).map(|(why, _)| why.as_str())
     }
 
+    /// Whether the next copy would fail, even if no guest tries because it has paused on the last error.
+    fn is_exhausted(&self, store: &Store) -> bool {
+        let (usage, catalog) = (store.usage(), store.catalog());
+        let can_grow = self.growth_failure.is_none_or(|(limit, _)| limit != catalog.size_limit)
+            && catalog.size_limit.saturating_sub(usage.size) >= store.superblock().chunk_size.into();
+        let gets_space = can_grow || store.is_releasing() || self.is_reclaiming(store);
+        usage.free == 0 && !gets_space && catalog.when_full == FullPolicy::FailWrites
+    }
+
+    /// Each text continues "its …".
     pub fn problem(&self, store: &Store, now: Nanos) -> Option<String> {
-        match store.is_device_full() {
-            true => Some("writes wait, because the store's device has no space for metadata; free space there".into()),
-            false => self.recent_failure(now).map(|why| format!("writes fail: {why}")),
+        if store.is_device_full() {
+            return Some("writes wait, because the store's device has no space for metadata; free space there".into());
         }
+        let failure = self.recent_failure(now).map(String::from);
+        let failure = failure.or_else(|| self.is_exhausted(store).then(|| Refusal::NoSpace.to_string()));
+        let damage = self.damage.as_ref().map(|why| format!("data is damaged: {why}; run `pstorage csnap check`"));
+        damage.or(failure.map(|why| format!("writes fail: {why}")))
     }
 }

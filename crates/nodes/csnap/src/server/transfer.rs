@@ -48,8 +48,8 @@ impl DataIo {
 /// The state of a `Preserve` job. The tree shows which of its chunks are done.
 #[derive(Debug, Default)]
 pub(super) struct Preservation {
-    /// The chunk and the block of each write.
-    writing: BTreeMap<Tag, (u64, u64)>,
+    /// The chunks of each write, with their blocks.
+    writing: BTreeMap<Tag, Vec<(u64, u64)>>,
     /// The block of each chunk that has been written and is not in the tree yet.
     written: BTreeMap<u64, u64>,
     error: Option<Error>,
@@ -60,7 +60,7 @@ impl Preservation {
     pub fn step(
         &mut self,
         shared: &mut Shared,
-        (data, space, parties): (&mut DataIo, &mut Space, &Parties),
+        (data, space, parties): (&mut DataIo, &mut Space, Option<&Parties>),
         generation: u32,
         first: u64,
         chunks: &[Option<Bytes>],
@@ -76,7 +76,7 @@ impl Preservation {
             }
             Some(error) => Err(failed(format!("cannot write to the snapshot store: {error}"))),
             None => match self.store_chunks(shared, data, generation, first, chunks) {
-                Err(Stop::Refuse(_)) | Ok(_) if !self.writing.is_empty() => Err(Stop::Wait),
+                _ if !self.writing.is_empty() => Err(Stop::Wait),
                 Err(Stop::Refuse(Refusal::NoSpace)) => Err(space.make_room(shared, parties)),
                 step => step,
             },
@@ -88,12 +88,12 @@ impl Preservation {
     }
 
     fn collect(&mut self, shared: &mut Shared, data: &mut DataIo) {
-        self.writing.retain(|tag, (chunk, block)| {
+        self.writing.retain(|tag, run| {
             match data.results.remove(tag) {
                 None => return true,
-                Some(Ok(_)) => _ = self.written.insert(*chunk, *block),
+                Some(Ok(_)) => self.written.extend(run.drain(..)),
                 Some(Err(error)) => {
-                    shared.store.release(*block);
+                    run.iter().for_each(|(_, block)| shared.store.release(*block));
                     self.error = Some(error);
                 }
             }
@@ -135,71 +135,97 @@ impl Preservation {
                 }
             }
         }
-        for (chunk, content) in (first..).zip(chunks).filter(|(chunk, _)| is_needed(chunk)) {
-            let Some(content) = content else {
-                shared.store.add_exception(snapshot, chunk, Exception::Zeros)?;
-                continue;
+        let mut reserved = Vec::new();
+        let result =
+            (first..).zip(chunks).filter(|(chunk, _)| is_needed(chunk)).try_for_each(
+                |(chunk, content)| match content {
+                    Some(content) => shared.store.reserve().map(|block| reserved.push((chunk, block, content))),
+                    None => shared.store.add_exception(snapshot, chunk, Exception::Zeros),
+                },
+            );
+        for run in reserved.chunk_by(|a, b| a.1 + 1 == b.1) {
+            let content = match run {
+                [(.., only)] => Bytes::clone(only),
+                _ => run.iter().map(|(.., content)| &content[..]).collect::<Vec<_>>().concat().into(),
             };
-            let block = shared.store.reserve()?;
-            let write = Request::Write { offset: superblock.offset_of(block), data: content.clone(), fua: false };
-            self.writing.insert(data.start(shared, write), (chunk, block));
+            let write = Request::Write { offset: superblock.offset_of(run[0].1), data: content, fua: false };
+            self.writing
+                .insert(data.start(shared, write), run.iter().map(|(chunk, block, _)| (*chunk, *block)).collect());
         }
-        Ok(Reply::Done)
+        Ok(result.map(|()| Reply::Done)?)
     }
 }
 
-/// The state of a `Read` job: each chunk with its exception, and the tag of its read.
+/// Chunks in adjacent blocks with the tag of their read, or a chunk of zeros.
+type Run = (Vec<(u64, Exception)>, Option<Tag>);
+
+/// The state of a `Read` job.
 #[derive(Debug, Default)]
-pub(super) struct Fetch(Option<Vec<(u64, Exception, Option<Tag>)>>);
+pub(super) struct Fetch(Option<Vec<Run>>);
 
 impl Fetch {
-    pub fn step(&mut self, shared: &mut Shared, data: &mut DataIo, snapshot: u32, bytes: &Range<u64>) -> Step {
-        let reads = match self.0.take() {
-            Some(reads) => reads,
+    pub fn step(
+        &mut self,
+        shared: &mut Shared,
+        data: &mut DataIo,
+        snapshot: u32,
+        bytes: &Range<u64>,
+    ) -> Result<Vec<Piece>, Stop> {
+        let runs = match self.0.take() {
+            Some(runs) => runs,
             None => start_reads(shared, data, snapshot, bytes)?,
         };
-        if reads.iter().filter_map(|(.., tag)| *tag).any(|tag| !data.results.contains_key(&tag)) {
-            self.0 = Some(reads);
+        if runs.iter().filter_map(|(_, tag)| *tag).any(|tag| !data.results.contains_key(&tag)) {
+            self.0 = Some(runs);
             return Err(Stop::Wait);
         }
-        let chunk_size = shared.store.superblock().chunk_size;
-        let piece = |(chunk, exception, tag): (u64, Exception, Option<Tag>)| {
-            let whole = bytes_of(&(chunk..chunk + 1), chunk_size);
-            let part = overlap(&whole, bytes);
-            let Exception::Block { block, crc } = exception else { return Ok(Piece { bytes: part, data: None }) };
-            shared.store.unpin(block);
-            match tag.and_then(|tag| data.results.remove(&tag)) {
-                Some(Ok(block::Reply::Data(content))) if checksum::crc32c(&content) == crc => {
-                    let data = content.slice((part.start - whole.start) as usize..(part.end - whole.start) as usize);
-                    Ok(Piece { bytes: part, data: Some(data) })
-                }
-                Some(Err(error)) => Err(failed(format!("cannot read from the snapshot store: {error}"))),
-                _ => Err(Stall::Damaged(format!("chunk {chunk} fails its checksum")).into()),
-            }
-        };
         // Every block is unpinned, even after a failure.
-        let pieces: Vec<Result<Piece, Stop>> = reads.into_iter().map(piece).collect();
-        pieces.into_iter().collect::<Result<_, _>>().map(Reply::Pieces)
+        let (chunk_size, mut pieces) = (shared.store.superblock().chunk_size, Vec::new());
+        for (run, tag) in runs {
+            let result = tag.and_then(|tag| data.results.remove(&tag));
+            for (start, (chunk, exception)) in (0..).step_by(chunk_size as usize).zip(run) {
+                let whole = bytes_of(&(chunk..chunk + 1), chunk_size);
+                let part = overlap(&whole, bytes);
+                let Exception::Block { block, crc } = exception else {
+                    pieces.push(Ok(Piece { bytes: part, data: None }));
+                    continue;
+                };
+                shared.store.unpin(block);
+                let index = |offset: u64| start + (offset - whole.start) as usize;
+                let is_intact = |read: &Bytes| read.get(start..index(whole.end)).map(checksum::crc32c) == Some(crc);
+                pieces.push(match &result {
+                    Some(Ok(block::Reply::Data(read))) if is_intact(read) => {
+                        Ok(Piece { data: Some(read.slice(index(part.start)..index(part.end))), bytes: part })
+                    }
+                    Some(Err(error)) => Err(failed(format!("cannot read from the snapshot store: {error}"))),
+                    _ => Err(Stop::Damaged(format!("chunk {chunk} fails its checksum"))),
+                });
+            }
+        }
+        pieces.into_iter().collect()
     }
 }
 
-fn start_reads(
-    shared: &mut Shared,
-    data: &mut DataIo,
-    snapshot: u32,
-    bytes: &Range<u64>,
-) -> Result<Vec<(u64, Exception, Option<Tag>)>, Stop> {
+fn start_reads(shared: &mut Shared, data: &mut DataIo, snapshot: u32, bytes: &Range<u64>) -> Result<Vec<Run>, Stop> {
     let size = shared.store.catalog().snapshot(snapshot).ok_or(Refusal::NoSnapshot)?.size;
     if bytes.is_empty() || bytes.end > size || bytes.end - bytes.start > DATA_MAX {
         return Err(failed("invalid range of bytes"));
     }
     let superblock = *shared.store.superblock();
     let scan = shared.store.scan(snapshot..u32::MAX, chunks_of(bytes, superblock.chunk_size), usize::MAX)?;
-    let start = |(chunk, exception)| {
-        let Exception::Block { block, .. } = exception else { return (chunk, exception, None) };
-        shared.store.pin(block);
-        let read = Request::Read { offset: superblock.offset_of(block), length: superblock.chunk_size };
-        (chunk, exception, Some(data.start(shared, read)))
+    let block_of = |(_, exception): &(u64, Exception)| match exception {
+        Exception::Block { block, .. } => Some(*block),
+        Exception::Zeros => None,
     };
-    Ok(scan.exceptions.into_iter().map(start).collect())
+    let start = |run: &[(u64, Exception)]| {
+        run.iter().filter_map(block_of).for_each(|block| shared.store.pin(block));
+        let read = |first| Request::Read {
+            offset: superblock.offset_of(first),
+            length: superblock.chunk_size * run.len() as u32,
+        };
+        (run.to_vec(), block_of(&run[0]).map(|first| data.start(shared, read(first))))
+    };
+    let exceptions: Vec<_> = scan.exceptions.into_iter().collect();
+    let are_adjacent = |a: &_, b: &_| block_of(a).zip(block_of(b)).is_some_and(|(a, b)| a.checked_add(1) == Some(b));
+    Ok(exceptions.chunk_by(are_adjacent).map(start).collect())
 }

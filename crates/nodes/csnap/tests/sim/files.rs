@@ -32,6 +32,10 @@ pub struct SimFiles {
     openings: Vec<(Tag, usize, Access)>,
     events: Vec<Event>,
     current: [Marks; 2],
+    /// Fails all writes of data. Like a discard of holes in the cluster, other requests still succeed.
+    pub write_error: Option<Error>,
+    /// Replaces the result of the next flush.
+    pub flush_error: Option<Error>,
 }
 
 impl SimFiles {
@@ -77,12 +81,20 @@ impl SimFiles {
             }
             file.pending.entry(id).and_modify(|pending| pending.3 = false);
             let is_closed = request.modifies() && !self.handles.contains_key(&handle);
-            let result = if is_closed { Err(Error::Invalid("the handle is closed")) } else { volume.disk.run(request) };
+            let result = match (&request, &self.write_error) {
+                _ if is_closed => Err(Error::Invalid("the handle is closed")),
+                (Request::Write { .. }, Some(error)) => Err(error.clone()),
+                _ => volume.disk.run(request),
+            };
             self.completions.push((index, id, Event::Completed { tag, result }));
         } else if !self.completions.is_empty() {
-            let (index, id, event) = self.completions.remove(choice - runnable.len());
+            let (index, id, mut event) = self.completions.remove(choice - runnable.len());
             let file = &mut self.files[index];
-            file.pending.remove(&id);
+            if let Some((tag, _, Request::Flush, _)) = file.pending.remove(&id)
+                && let Some(error) = self.flush_error.take()
+            {
+                event = Event::Completed { tag, result: Err(error) };
+            }
             file.order
                 .finish(id)
                 .into_iter()

@@ -1,10 +1,13 @@
 //! Runs the real server and clients on simulated disks and a simulated network, and compares every read with a model.
 
+mod clones;
 mod files;
 mod messages;
 mod model;
+mod relay;
 mod requirements;
 mod seeds;
+mod space;
 mod world;
 
 /// A small chunk makes a few dozen of them exercise every path.

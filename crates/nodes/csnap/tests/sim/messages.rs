@@ -30,7 +30,9 @@ fn samples() -> Vec<Message> {
         Admin::Configure { size_limit: Some(1), when_full: Some(FullPolicy::DropSnapshot) },
         Admin::RenewStamp,
         Admin::Retire,
+        Admin::Abandon,
     ];
+    let announcement = Announcement { epoch: 5, count: 6 };
     let requests = [
         Request::Poll {
             party: 1,
@@ -42,13 +44,17 @@ fn samples() -> Vec<Message> {
         Request::Use { party: 1, snapshot: 2 },
         Request::Leave { party: 1 },
         Request::Map { generation: 1, words: 2..3 },
-        Request::Preserve { generation: 1, first: 2, chunks: vec![None, Some("xy".into())] },
+        Request::Preserve { generation: 1, first: 2, chunks: vec![None, Some("xy".into())], may_drop: true },
         Request::Open { name: name() },
         Request::OpenClone { clone: 1 },
         Request::Read { snapshot: 1, bytes: 2..3 },
         Request::Locate { snapshot: 1, chunks: 2..3 },
         Request::CloneMap { clone: 1, words: 2..3 },
-        Request::Mark { party: 1, clone: 2, chunks: 3..4 },
+        Request::Mark { party: 1, clone: 2, chunks: 3..4, announcement: Some(announcement) },
+        Request::Announce { clone: 1, chunks: 2..3 },
+        Request::Relay(OriginQuery::Read(1..2)),
+        Request::Offer,
+        Request::Deliver(ErrandId(1, 2), Some(OriginData::Bytes("x".into()))),
     ];
     let (catalog, snapshot_bytes, in_use) = (Catalog::default(), vec![5], vec![6]);
     let status = Status {
@@ -66,12 +72,15 @@ fn samples() -> Vec<Message> {
         Reply::Done,
         Reply::Map { words: vec![1], size: 2 },
         Reply::Opened(Source { snapshot, chunk_size: 1, origin: None }),
-        Reply::Pieces(vec![Piece { bytes: 1..2, data: Some("x".into()) }]),
+        Reply::Pieces { pieces: vec![Piece { bytes: 1..2, data: Some("x".into()) }], can_relay: true },
         Reply::Runs { runs: vec![Run { chunks: 1..2, is_zero: true }], end: 3 },
         Reply::Status(Box::new(status)),
         Reply::Paused { pause, is_flushed: true },
         Reply::Clone(1),
         Reply::Stamp(Stamp { epoch: 1, count: 2 }),
+        Reply::Announced(announcement),
+        Reply::Relayed(Some(OriginData::Extents(vec![(1, true)]))),
+        Reply::Errands(vec![(ErrandId(1, 2), OriginQuery::Extents(3..4))]),
     ];
     let directives = [Order::Wait, Order::Pause(pause), Order::Yield].map(|order| Reply::Directive(directive(order)));
     use Refusal::*;
@@ -87,6 +96,7 @@ fn samples() -> Vec<Message> {
         PauseEnded,
         Stale,
         Failed(name()),
+        Overtaken,
     ];
     let calls = requests
         .into_iter()

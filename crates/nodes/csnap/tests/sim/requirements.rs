@@ -1,7 +1,6 @@
 //! One scenario for each requirement of the protocol (`cs_`), and for each defect that earlier designs had (`defect_`).
 //! `docs/internals/protocols/snapshots.md` lists them.
 
-use crate::seeds::make_clone;
 use crate::world::{Device, World};
 use crate::{CELL, CELLS};
 use block::{Error, Request};
@@ -10,18 +9,18 @@ use csnap::{Incident, Rules};
 use csnap_store::{Disk, FullPolicy};
 use types::Nanos;
 
-const WRITER: usize = 0;
-const READER: usize = 1;
+pub const WRITER: usize = 0;
+pub const READER: usize = 1;
 
 /// A volume that is full of data, and the device of its snapshot.
-fn world_with(rules: Rules, blocks_max: u64, when_full: FullPolicy) -> (World, Device) {
+pub fn world_with(rules: Rules, blocks_max: u64, when_full: FullPolicy) -> (World, Device) {
     let mut world = World::new(7, rules, blocks_max, when_full);
     world.write(WRITER, 0, 0..CELLS);
     let snapshot = Device::Snapshot(0, world.snapshot(0));
     (world, snapshot)
 }
 
-fn world() -> (World, Device) {
+pub fn world() -> (World, Device) {
     world_with(Rules::ALL, 4000, FullPolicy::FailWrites)
 }
 
@@ -32,6 +31,8 @@ fn fail_over(world: &mut World) {
 
 /// Leaves the reader with the server's word that chunk 0 is in the origin, and its read of the origin not yet done.
 fn stall_reader(world: &mut World, snapshot: Device) {
+    // An idle writer runs no errands.
+    world.run_for(Nanos::from_secs(10));
     world.open(READER, snapshot);
     world.hosts[READER].is_disk_stalled = true;
     world.start_read(READER, snapshot, 0..2, false);
@@ -172,6 +173,19 @@ fn cs_9_the_memory_of_a_server_does_not_grow_with_its_store() {
 }
 
 #[test]
+fn cs_9_a_server_drops_calls_beyond_its_memory_limit() {
+    let (mut world, _) = world();
+    let (now, server) = (world.now, world.sites[0].server.as_mut().unwrap());
+    let chunks = vec![Some(bytes::Bytes::from(vec![1; 1 << 20]))];
+    for id in 0..300 {
+        let request = protocol::Request::Preserve { generation: 1, first: 0, chunks: chunks.clone(), may_drop: true };
+        server.on_call(now, 99, protocol::Call { store: crate::world::store_id(0), id, request });
+    }
+    let answers = server.advance(now).into_iter().filter(|output| matches!(output, csnap::Output::Answer(99, _)));
+    assert_eq!(answers.count(), 256);
+}
+
+#[test]
 fn cs_10_a_standby_reads_only_the_superblock_and_the_anchors() {
     struct Watched(csnap_store::memory::MemoryDisk);
     impl Disk for Watched {
@@ -215,12 +229,13 @@ fn defect_5_requests_without_their_counterpart_change_nothing() {
         let (id, far, backwards) = (number as u32, number..u64::MAX, u64::MAX..number);
         assert_eq!(world.call(0, Leave { party: number }), Ok(Reply::Done));
         for request in [
-            Mark { party: number, clone: id, chunks: 0..4 },
+            Mark { party: number, clone: id, chunks: 0..4, announcement: None },
             Map { generation: 1, words: far.start.min(5)..far.end },
             Map { generation: 9, words: 0..1 },
-            Preserve { generation: 1, first: number, chunks: vec![Some(vec![1; 5].into())] },
-            Preserve { generation: 0, first: 5, chunks: vec![None] },
+            Preserve { generation: 1, first: number, chunks: vec![Some(vec![1; 5].into())], may_drop: true },
+            Preserve { generation: 0, first: 5, chunks: vec![None], may_drop: true },
             Read { snapshot: id, bytes: far.clone() },
+            Relay(protocol::OriginQuery::Read(far.clone())),
             CloneMap { clone: id, words: backwards.clone() },
             Locate { snapshot: 99, chunks: backwards },
         ] {
@@ -292,26 +307,6 @@ fn defect_11_concurrent_first_writes_share_commits() {
     world.sites[0].io = held;
     world.drain(WRITER);
     assert!(durable(&world) - before <= 8, "{} commits for 23 writes", durable(&world) - before);
-}
-
-#[test]
-fn a_full_store_drops_the_lowest_priority_that_is_not_in_use() {
-    let (mut world, open) = world_with(Rules::ALL, 150, FullPolicy::DropSnapshot);
-    world.open(READER, open);
-    let mut uuids = Vec::new();
-    for priority in [0, 5, -5, -9] {
-        world.write(WRITER, 0, 0..CELLS);
-        if world.sites[0].incidents.is_empty() {
-            uuids.push(world.snapshot(0));
-            world.admin(0, Admin::SetPriority(*uuids.last().unwrap(), priority)).unwrap();
-        }
-        if priority == 0 {
-            make_clone(&mut world, uuids[0]).unwrap();
-        }
-    }
-    assert_eq!(world.sites[0].incidents[0], Incident::Dropped(format!("s{}", uuids[2])));
-    assert!(world.verify(READER, open) && world.verify(READER, Device::Volume(1)));
-    assert!(!world.verify(READER, Device::Snapshot(0, uuids[2])));
 }
 
 #[test]

@@ -190,6 +190,7 @@ fn run_seeds(seeds: std::ops::Range<u64>) {
         "dropped snapshots",
         "flattened clones",
         "deletions",
+        "relayed queries",
     ];
     rare.iter().for_each(|what| assert!(total.get(what).is_some_and(|count| *count > 0), "no {what}"));
 }
@@ -211,7 +212,9 @@ fn every_rule_is_needed() {
     let fails = |name: &str| {
         (0..2000).find(|seed| std::panic::catch_unwind(|| run(*seed, Rules::without(name).unwrap())).is_err())
     };
-    let found: Vec<_> = Rules::NAMES.iter().map(|name| (name, fails(name))).collect();
+    // The model lets an interrupted write take effect at any time, so this rule has a scenario in `clones` instead.
+    let names = Rules::NAMES.iter().filter(|name| **name != "discards_are_announced");
+    let found: Vec<_> = names.map(|name| (name, fails(name))).collect();
     println!("the first seed that fails without each rule: {found:?}");
     assert!(found.iter().all(|(_, seed)| seed.is_some()));
 }

@@ -69,6 +69,7 @@ pub struct World {
     /// Each message with its store and its client.
     pub network: Vec<(usize, u64, Message)>,
     pub is_lossy: bool,
+    pub expects_damage: bool,
     /// Runs before each step.
     pub background: fn(&mut World),
     pub last_number: u64,
@@ -112,6 +113,7 @@ impl World {
             model: Model::new(),
             network: Vec::new(),
             is_lossy: false,
+            expects_damage: false,
             background: |_| {},
             last_number: ADMIN,
             last_reply: None,
@@ -218,6 +220,11 @@ impl World {
     }
 
     fn deliver(&mut self, (site, client, message): (usize, u64, Message)) {
+        if let Message::Answer(Answer { result: Ok(protocol::Reply::Relayed(Some(_))), .. }) = message {
+            self.count("relayed queries");
+        } else if let Message::Answer(Answer { result: Err(Refusal::Overtaken), .. }) = message {
+            self.count("overtaken discards");
+        }
         match message {
             Message::Call(call) => {
                 _ = self.sites[site].server.as_mut().map(|server| server.on_call(self.now, client, call))
@@ -289,7 +296,9 @@ impl World {
                         self.model.cells(*volume, cells).iter_mut().for_each(|cell| cell.is_being_written = false);
                     }
                     let is_expected = match (&error, operation) {
-                        (Error::Invalid("the handle is closed") | Error::NoSpace, _) => true,
+                        (Error::Invalid("the handle is closed") | Error::NoSpace, _)
+                        | (Error::OutOfRange, Operation::Other) => true,
+                        (Error::Io(why), _) if why.contains("fails its checksum") => self.expects_damage,
                         (_, Operation::Open(device) | Operation::Read(device, ..) | Operation::Extents(device, ..)) => {
                             matches!(device, Device::Snapshot(..)) && matches!(&error, Error::NotFound)
                                 || error == Refusal::NoSnapshot.into()

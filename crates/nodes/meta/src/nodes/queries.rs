@@ -108,7 +108,11 @@ fn change_node(m: &mut MetaServer, name: &str, change: NodeChange) -> Result<Ans
     let state = m.state.coordination();
     let (host, node) = state.nodes.by_name(name).ok_or(Refusal::NoNode.to_string())?;
     match (change, node.state) {
-        (NodeChange::Fence { .. }, NodeState::Fenced) if node.is_fenced_by_operator => return Ok(Answer::Done),
+        (NodeChange::Fence { is_powered_off }, NodeState::Fenced)
+            if node.is_fenced_by_operator && is_powered_off <= node.is_powered_off =>
+        {
+            return Ok(Answer::Done);
+        }
         (NodeChange::Fence { is_powered_off }, NodeState::Fencing)
             if node.is_fenced_by_operator && is_powered_off <= node.is_powered_off =>
         {

@@ -34,6 +34,8 @@ const EXCLUSION_INTERVAL: Duration = Duration::from_millis(20);
 /// A wait for an earlier server is published after this time, and checked less often.
 const EXCLUSION_NOTICE: Duration = Duration::from_secs(1);
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
+/// A shared disk that changes gets a new stamp this often, so that its copies fall behind even if the server crashes.
+const STAMP_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that gets no new stamp in this time compares the published one.
 const STAMP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A local file's new size is seen within this time, if it has one.
@@ -99,6 +101,7 @@ pub fn serve(at: &ClusterSpec, a: &ServerArgs) -> Result<()> {
     };
     storage.watch(channel.as_fd())?;
     let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    lock_memory();
     notify::ready(&format!("standing by for store {store}"));
     let mut standby = Standby { store, file: file.ino, shared, storage, leader, membership, channel, stop };
     if let Some((process, active)) = standby.wait()? {
@@ -111,6 +114,16 @@ pub fn serve(at: &ClusterSpec, a: &ServerArgs) -> Result<()> {
     _ = shared.map(|(_, presence)| presence.withdraw(&mut link, file));
     membership.leave();
     link.close()
+}
+
+/// The origin may hold this host's swap space or file systems, so neither a takeover nor a copy may wait for paging. Other
+/// users than root could lock too little.
+fn lock_memory() {
+    if rustix::process::geteuid().is_root()
+        && let Err(e) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
+    {
+        tracing::warn!("cannot lock the server's memory: {e}");
+    }
 }
 
 fn copy_error(store: StoreId) -> anyhow::Error {
@@ -188,10 +201,6 @@ impl Standby<'_> {
         let (store, handle, size) = opened?;
         let mut server = Server::new(store, epoch, host::clock::now(), Rules::ALL);
         server.renew_stamp();
-        // The origin may hold this host's swap space or file systems.
-        if rustix::process::geteuid().is_root() {
-            _ = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
-        }
         tracing::info!(
             "serving store {} in epoch {epoch}; the takeover took {} ms",
             self.store,
@@ -267,6 +276,7 @@ struct Active {
 impl Active {
     fn run(mut self, host: &mut Standby<'_>) -> Result<()> {
         let mut next_status = Instant::now();
+        let (mut stamped, mut next_stamp) = (self.server.store().durable(), Instant::now());
         while !host.must_stop() {
             let now = host::clock::now();
             for delivery in host.channel.receive(Duration::ZERO)? {
@@ -275,6 +285,10 @@ impl Active {
                 }
             }
             self.warden.fenced().for_each(|party| self.server.on_fenced(party));
+            if host.shared.is_some() && self.server.store().durable() != stamped && Instant::now() >= next_stamp {
+                (stamped, next_stamp) = (self.server.store().durable(), Instant::now() + STAMP_INTERVAL);
+                self.server.renew_stamp();
+            }
             if Instant::now() >= next_status {
                 next_status = Instant::now() + STATUS_INTERVAL;
                 self.warden.send(Task::Status(Box::new(self.server.status()), self.server.store().stamp()));

@@ -5,14 +5,17 @@ use crate::cluster::ClusterSpec;
 use crate::confirm::confirm;
 use crate::leader::Leader;
 use crate::link::Link;
+use crate::monitor::Connection;
 use crate::volume::{Outcome, with_link};
 use crate::{exit, units};
 use anyhow::{Context, Result, bail, ensure};
 use block::Access;
+use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
 use connect::snapshots::registry::{self, Report};
 use connect::snapshots::{manage, presence};
 use connect::{ClusterStorage, volumes};
+use csnap::protocol::Admin;
 use csnap_store::{Catalog, Disk, StoreId, Superblock};
 use gateway::Storage;
 use serde_json::json;
@@ -21,9 +24,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 use types::InodeId;
 use wire::names::MetaOp;
-use wire::volume::{DIRECTORY, STORES_DIRECTORY};
+use wire::volume::{DIRECTORY, Marks, STORES_DIRECTORY, VolumeSummary};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a check is started again because a server has changed the store.
 const CHECK_ATTEMPTS: usize = 3;
 /// A device with other bytes than zeros in this range is taken to be in use.
@@ -34,7 +38,7 @@ const PROBED_BYTES: u64 = 1 << 20;
 #[command(after_help = "Examples:
   pstorage -c mycl csnap mksnapstore --origin /dev/sdb --store /dev/sdc
   pstorage -c mycl volume create db-snapshots --size 100G --tier 1
-  pstorage -c mycl csnap mksnapstore --origin db --store db-snapshots --chunk-size 16K
+  pstorage -c mycl csnap mksnapstore --origin db --store db-snapshots --chunk-size 64K
 
 Each device is a volume, or the path of a file or disk that the hosts share. A volume that becomes a store is no longer a volume.")]
 pub struct Make {
@@ -45,7 +49,7 @@ pub struct Make {
     #[arg(long, value_name = "DEV")]
     store: String,
     /// The unit of copying, a power of two from 4K to 1M.
-    #[arg(long, value_parser = units::parse_bytes, default_value = "64K")]
+    #[arg(long, value_parser = units::parse_bytes, default_value = "16K")]
     chunk_size: u64,
     /// The size up to which the store grows, or `unlimited`. The default is its present size.
     #[arg(long, value_parser = parse_limit)]
@@ -65,7 +69,7 @@ pub struct Make {
 The origin keeps its content. Stop the servers and gateways of a shared disk first.")]
 pub struct Remove {
     store: String,
-    /// Remove it even if it has clones, which become unreadable.
+    /// Remove it even if it has clones or open snapshots, which become unreadable.
     #[arg(long)]
     force: bool,
     /// Do not ask.
@@ -127,7 +131,13 @@ pub fn make(at: &ClusterSpec, a: &Make) -> Result<Outcome> {
             Some(path) => format_shared(link, path, a, &superblock, catalog)?,
             None => format_volume(at, a, &superblock, catalog)?,
         }
-        origin.map_or(Ok(()), |ino| registry::change_marks(link, ino, |marks| marks.origin = Some(store.0)))
+        let Some(ino) = origin else { return Ok(()) };
+        // No agent serves a shared disk by itself, and `status` has to say which volume waits for it.
+        if as_path(&a.store).is_some() {
+            let file = registry::store_file(link, store)?.ino;
+            Report { origin: Some(ino.0), ..Report::default() }.publish(link, file)?;
+        }
+        registry::change_marks(link, ino, |marks| marks.origin = Some(store.0))
     })?;
     let next =
         if as_path(&a.store).is_some() { " Run `pstorage csnap agent` for it on the hosts that share it." } else { "" };
@@ -178,23 +188,47 @@ fn format_volume(at: &ClusterSpec, a: &Make, superblock: &Superblock, catalog: i
     link.close()
 }
 
+/// Returns the name and the marks of every volume.
+fn marked_volumes(link: &mut Link, leader: &mut Leader) -> Result<Vec<(String, InodeId, Marks)>> {
+    let volumes = leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))?;
+    let describe =
+        |v: VolumeSummary| Ok((String::from_utf8_lossy(&v.name).into(), v.ino, registry::marks(link, v.ino)?));
+    volumes.into_iter().map(describe).collect()
+}
+
+fn check_no_clones(volumes: &[(String, InodeId, Marks)], store: StoreId, a: &Remove) -> Result<()> {
+    let is_clone = |(.., marks): &&(_, _, Marks)| marks.clone.is_some_and(|(base, _)| base == store.0);
+    match volumes.iter().find(is_clone).filter(|_| !a.force) {
+        Some((name, ..)) => {
+            bail!("the store has clones, such as `{name}`; flatten or delete them, or add --force and lose them")
+        }
+        None => Ok(()),
+    }
+}
+
+/// Makes the server refuse all reads. They would return new data once the origin is written without it.
+fn abandon(link: &mut Link, store: StoreId, a: &Remove) -> Result<()> {
+    let mut admin = StoreAdmin::open(&link.at, store)?;
+    admin.timeout = SERVER_TIMEOUT;
+    // The server of a damaged store may not answer.
+    let Ok(status) = admin.status(Some(link)) else { return Ok(()) };
+    if let Some(open) = status.catalog.live().find(|snapshot| status.in_use.contains(&snapshot.id) && !a.force) {
+        bail!("snapshot `{}` is open; stop its readers first, or add --force", open.name);
+    }
+    _ = admin.call(Some(link), Admin::Abandon);
+    Ok(())
+}
+
 pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
     let (store, mut leader) = (resolve(link, &a.store)?, Leader::open(&link.at)?);
     let summary = registry::summary(&mut leader, store)?;
-    let report = summary.as_ref().map(Report::of).unwrap_or_default();
-    ensure!(
-        report.clones == 0 || a.force,
-        "the store has clones; flatten or delete them, or add --force and lose them"
-    );
-    let volumes = leader.call(crate::monitor::Connection::serves_volumes, |leader| leader.volumes().map(Some))?;
+    let (report, volumes) = (summary.as_ref().map(Report::of).unwrap_or_default(), marked_volumes(link, &mut leader)?);
+    check_no_clones(&volumes, store, a)?;
     // A store whose servers have never worked has not published its origin.
-    let candidates = volumes.into_iter().filter(|volume| report.origin.is_none_or(|ino| InodeId(ino) == volume.ino));
-    let mut origin = None;
-    for volume in candidates {
-        if registry::marks(link, volume.ino)?.origin == Some(store.0) {
-            origin = Some(String::from_utf8_lossy(&volume.name).into_owned());
-        }
-    }
+    let is_origin = |(_, ino, marks): &(_, InodeId, Marks)| {
+        marks.origin == Some(store.0) && report.origin.is_none_or(|origin| origin == ino.0)
+    };
+    let origin = volumes.into_iter().find(is_origin).map(|(name, ..)| name);
     ensure!(summary.is_some() || origin.is_some(), "the cluster has no snapshot store {store}");
     if summary.is_some() {
         let file = registry::store_file(link, store)?.ino;
@@ -209,10 +243,17 @@ pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
         }
     }
     if report.snapshots > 0 {
-        confirm(&format!("Destroy the {} snapshots in store {store}?", report.snapshots), a.yes)?;
+        let place = origin.as_ref().map_or_else(|| format!("in store {store}"), |name| format!("of volume `{name}`"));
+        confirm(&format!("Destroy the {} snapshots {place}?", report.snapshots), a.yes)?;
+    }
+    // The lock keeps new clones away.
+    let origin = origin.map(|name| volumes::get_for_change(link, &name)).transpose()?;
+    check_no_clones(&marked_volumes(link, &mut leader)?, store, a)?;
+    if summary.is_some_and(|summary| registry::server_node(&summary).is_ok()) {
+        abandon(link, store, a)?;
     }
     match origin {
-        Some(name) => volumes::get_for_change(link, &name).and_then(|file| manage::remove_store(link, &file, store))?,
+        Some(file) => manage::remove_store(link, &file, store)?,
         None => registry::unregister(link, store)?,
     }
     Ok(Outcome { text: format!("Removed snapshot store {store}."), json: json!({ "id": store.to_string() }) })

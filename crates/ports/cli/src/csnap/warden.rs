@@ -110,6 +110,9 @@ impl Worker {
                 Ok(Task::Incident(Incident::Failing(why))) => {
                     self.log(SnapshotEvent::Problem(format!("writes fail: {why}")))
                 }
+                Ok(Task::Incident(Incident::Damaged(why))) => {
+                    self.log(SnapshotEvent::Problem(format!("the store is damaged: {why}")))
+                }
                 Err(RecvTimeoutError::Timeout) => Ok(()),
                 Err(RecvTimeoutError::Disconnected) => return,
             };

@@ -3,9 +3,9 @@
 use super::serve::list;
 use super::store::{self, PortState, StoredTarget};
 use crate::cluster::{ClusterSpec, parse_address};
+use crate::escape;
 use crate::leader::Leader;
 use crate::link::Link;
-use crate::{escape, node};
 use agentd::Services;
 use anyhow::{Result, bail, ensure};
 use iscsi::config::{Port, Target};
@@ -34,7 +34,7 @@ pub fn services(link: &mut Link, node: &str) -> Result<Services> {
 }
 
 pub fn nodes(at: &ClusterSpec) -> Result<Vec<NodeInfo>> {
-    Ok(node::overview(&mut Leader::open(at)?)?.nodes)
+    Ok(Leader::open(at)?.overview()?.nodes)
 }
 
 pub fn add(at: &ClusterSpec, link: &mut Link, target: &mut StoredTarget, address: &str) -> Result<String> {

@@ -150,6 +150,10 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     if !is_new {
         link.report(VolumeEvent::Overwritten { volume: a.name.clone() });
         volumes::fence_gateways(&mut link, &file)?;
+        // An interrupted stream cannot be resumed from here on.
+        registry::change_marks(&mut link, file.ino, |marks| {
+            marks.incomplete = marks.incomplete.take().map(|_| "import".into())
+        })?;
         link.run(ClientOp::Truncate { ino: file.ino, size: 0 })??;
         volumes::set_size(&mut link, &mut file, source.size.unwrap_or(1).max(old_size))?;
     }

@@ -9,7 +9,8 @@ use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, bail, ensure};
 use block::Request;
-use connect::snapshots::manage::{self, Found, Member};
+use connect::ClusterStorage;
+use connect::snapshots::manage::{self, Found, Member, Untouched};
 use connect::snapshots::registry;
 use connect::volumes::{self, VolumeFile};
 use csnap_store::Snapshot;
@@ -21,8 +22,6 @@ use wire::volume::SnapshotEvent;
 
 /// The progress is recorded after this many bytes of data.
 const CHECKPOINT_BYTES: u64 = 256 << 20;
-/// The mark of a volume that is being compared with the base, and has not been changed yet.
-const COMPARING: &str = "compare";
 
 /// Read a stream of `volume send` from standard input.
 #[derive(clap::Args)]
@@ -104,17 +103,17 @@ fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> R
     }
     let mut file = volumes::get_for_change(&mut link, &a.name)?;
     let mut progress = start;
-    if let Some(operation) = registry::marks(&mut link, file.ino)?.incomplete.filter(|operation| operation != COMPARING)
-    {
+    if let Some(operation) = registry::marks(&mut link, file.ino)?.incomplete {
         let is_same = |old: &Progress| Progress { offset: 0, ..*old } == start;
         progress = Progress::parse(&operation).filter(is_same).context(
-            "another stream or a rollback has left it incomplete; finish that, roll the volume back, or delete it",
+            "another stream, a rollback or an import has left it incomplete; finish that, roll the volume back, or delete it",
         )?;
         ensure!(
             header.start <= progress.offset,
             "the stream starts too late; send it with --resume {}",
             progress.offset
         );
+        manage::begin_rewrite(&mut link, &file, "change", progress.text())?;
     } else {
         let Some((base, base_name)) = &header.base else {
             bail!("it already exists; send only the changes with --from, or choose another name")
@@ -134,21 +133,17 @@ fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> R
         let snapshot = status.catalog.live().find(|snapshot| snapshot.uuid == *base).with_context(no_base)?.clone();
         ensure!(file.size <= header.size, "it is larger than the stream's snapshot");
         let mut base = Found { admin, status, snapshot };
-        // No gateway may write between the comparison and the first record.
-        manage::begin_rewrite(&mut link, &file, "change", COMPARING.into())?;
         let is_unchanged;
+        let untouched = Untouched::watch(&mut link, &file, "change")?;
         (link, is_unchanged) = equals_snapshot(link, &file, &mut base, stop)?;
-        if !is_unchanged.as_ref().is_ok_and(|is_unchanged| *is_unchanged) {
-            registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = None)?;
-            is_unchanged?;
-            bail!(
-                "it has changed since the stream's base; run `pstorage volume rollback {}@{}` first",
-                a.name,
-                base.snapshot.name
-            );
-        }
+        ensure!(
+            is_unchanged?,
+            "it has changed since the stream's base; run `pstorage volume rollback {}@{}` first",
+            a.name,
+            base.snapshot.name
+        );
+        untouched.begin_rewrite(&mut link, &file, "change", progress.text())?;
     }
-    manage::begin_rewrite(&mut link, &file, "change", progress.text())?;
     a.settings.apply(&mut link, &file)?;
     if file.size < header.size {
         link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(header.size), ..SetAttr::default() } })??;
@@ -161,7 +156,7 @@ fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> R
 /// Compares the chunks that were written since a snapshot, because a rollback writes them too.
 fn equals_snapshot(link: Link, file: &VolumeFile, base: &mut Found, stop: &SignalFlag) -> Result<(Link, Result<bool>)> {
     let (at, mut is_equal) = (link.at.clone(), true);
-    let volume = open_for_rewrite(link, &file.name)?;
+    let volume = open_for_rewrite(ClusterStorage::new(link), &file.name)?;
     let mut compare = || {
         let snapshot = open_snapshot(&at, &file.name, &base.snapshot, &base.admin)?;
         each_change(base, None, 0, |bytes, _| {
@@ -197,7 +192,7 @@ fn apply(
     mut offset: u64,
     stop: &SignalFlag,
 ) -> Result<(Link, Applied)> {
-    let volume = open_for_rewrite(link, &file.name)?;
+    let volume = open_for_rewrite(ClusterStorage::new(link), &file.name)?;
     let (mut writes, mut written) = (Pipeline::new(&volume, stop), 0);
     let end = loop {
         let record = match decoder.next_record() {

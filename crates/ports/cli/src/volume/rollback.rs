@@ -5,10 +5,11 @@ use super::{CONNECT_TIMEOUT, Outcome, snapshot};
 use crate::cluster::ClusterSpec;
 use crate::confirm::confirm;
 use crate::link::Link;
-use anyhow::{Context, Result};
+use crate::units;
+use anyhow::{Context, Result, ensure};
 use block::{Access, Request};
 use connect::snapshots::admin::StoreAdmin;
-use connect::snapshots::manage::{self, Found};
+use connect::snapshots::manage::{self, Found, UNLIMITED};
 use connect::snapshots::registry;
 use connect::{ClusterStorage, Volume};
 use csnap::protocol::{bytes_of, overlap};
@@ -37,16 +38,12 @@ pub fn open_snapshot(at: &ClusterSpec, volume: &str, snapshot: &Snapshot, admin:
     let name = format!("{volume}@{}", snapshot.name);
     let link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("read {name}"))?;
     let opened = Volume::open_in(ClusterStorage::new(link), &name, Access::ReadOnly)?;
-    anyhow::ensure!(
-        opened.info().id == csnap::device_id(admin.store, snapshot),
-        "`{name}` was replaced in the meantime"
-    );
+    ensure!(opened.info().id == csnap::device_id(admin.store, snapshot), "`{name}` was replaced in the meantime");
     Ok(opened)
 }
 
 /// Opens a volume that may be incomplete, over the link that holds its change lock.
-pub fn open_for_rewrite(link: Link, name: &str) -> Result<Volume> {
-    let mut storage = ClusterStorage::new(link);
+pub fn open_for_rewrite(mut storage: ClusterStorage, name: &str) -> Result<Volume> {
     storage.volumes().open_incomplete();
     Volume::open_in(storage, name, Access::ReadWrite)
 }
@@ -72,15 +69,44 @@ pub fn each_change(
     Ok(())
 }
 
+/// Fails unless the store's limit leaves room for the chunks that the newest snapshot still shares with the volume, and that
+/// the rollback overwrites.
+fn check_room(found: &mut Found, volume: &str) -> Result<()> {
+    let (status, size) = (found.status.clone(), found.snapshot.size);
+    let newest = status.catalog.live().next_back().filter(|_| status.catalog.size_limit != UNLIMITED);
+    let Some(newest) = newest.filter(|newest| newest.id != found.snapshot.id) else { return Ok(()) };
+    let target = std::mem::replace(&mut found.snapshot, Snapshot { size, ..newest.clone() });
+    let changed_bytes = |found: &mut Found| {
+        let mut sum = 0;
+        each_change(found, None, 0, |bytes, _| {
+            sum += bytes.end - bytes.start;
+            Ok(())
+        })?;
+        anyhow::Ok(sum)
+    };
+    let preserved = changed_bytes(found)?;
+    found.snapshot = target;
+    let copies = changed_bytes(found)?.saturating_sub(preserved);
+    // The tree and the journal need some space too.
+    let needed = status.used + copies + (status.used + copies) / 16 + (8 << 20);
+    ensure!(
+        copies == 0 || needed <= status.catalog.size_limit.max(status.size),
+        "keeping the newer snapshots may take a store of {}, which is above its limit; raise that with `pstorage csnap resize \
+         {volume}`, or delete them",
+        units::bytes(needed)
+    );
+    Ok(())
+}
+
 pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {
     let volume = manage::parse_name(&a.snapshot)?.0;
     super::with_link(at, |link| manage::get_device(link, &a.snapshot))?;
     confirm(&format!("Discard what volume `{volume}` holds now, and return it to `{}`?", a.snapshot), a.yes)?;
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let (file, mut found) = snapshot::get_for_change(&mut link, &a.snapshot)?;
-    // An open snapshot is not dropped if the store fills up.
+    check_room(&mut found, volume)?;
     let source = open_snapshot(at, volume, &found.snapshot, &found.admin)?;
-    manage::begin_rewrite(&mut link, &file, "roll back", format!("rollback:{}", found.snapshot.name))?;
+    manage::begin_rewrite(&mut link, &file, "roll back", manage::rollback_mark(&found.snapshot.name))?;
     let mut link = write_back(link, &source, &mut found, (volume, file.size)).with_context(|| {
         format!("the rollback is incomplete, and volume `{volume}` cannot be attached until it is run again")
     })?;
@@ -91,7 +117,9 @@ pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {
 }
 
 fn write_back(link: Link, source: &Volume, found: &mut Found, (name, size): (&str, u64)) -> Result<Link> {
-    let (target, stop) = (open_for_rewrite(link, name)?, SignalFlag::install()?);
+    let mut storage = ClusterStorage::new(link);
+    storage.keep_snapshots();
+    let (target, stop) = (open_for_rewrite(storage, name)?, SignalFlag::install()?);
     let (mut reads, mut writes) = (Pipeline::new(source, &stop), Pipeline::new(&target, &stop));
     let discard =
         |bytes: Range<u64>| Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false };

@@ -16,10 +16,10 @@ use client::ClientOp;
 use csnap::protocol::{Admin, PauseId, Refusal, Reply, Status};
 use csnap_store::{CHUNK_SIZE_DEFAULT, Catalog, CloneState, FullPolicy, Snapshot, StoreId, Superblock};
 use std::time::{Duration, Instant};
-use types::InodeId;
-use wire::coordination::query::{Answer, NodeState, Query};
+use types::{Durability, InodeId, Layout};
+use wire::coordination::query::NodeState;
 use wire::names::{MetaOp, MetaOutcome, SetAttr};
-use wire::volume::{ATTACHED_BYTE, MARKS_XATTR, Marks, STORES_DIRECTORY, SnapshotEvent, VolumeEvent};
+use wire::volume::{ATTACHED_BYTE, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, VolumeEvent};
 
 /// The size limit of a store that grows as long as the cluster has space.
 pub const UNLIMITED: u64 = u64::MAX;
@@ -119,11 +119,8 @@ pub fn find_device(link: &mut Link, name: &str) -> Result<Option<([u8; 16], u64)
 pub fn check_servers_can_run(at: &ClusterSpec) -> Result<()> {
     let mut leader = Leader::open(at)?;
     leader.call(crate::monitor::Connection::serves_snapshots, |_| Ok(Some(())))?;
-    let Answer::Overview(overview) = leader.query(&Query::Overview)? else {
-        bail!("unexpected reply from the cluster")
-    };
     ensure!(
-        overview.nodes.iter().any(|node| node.state == NodeState::Online),
+        leader.overview()?.nodes.iter().any(|node| node.state == NodeState::Online),
         "snapshots are served by the agents, and none is running; start one on at least two hosts with `service \
          pstorage-agent start`"
     );
@@ -145,7 +142,9 @@ pub fn format_file(link: Link, file: &VolumeFile, superblock: &Superblock, catal
 fn create_store(at: &ClusterSpec, origin: &VolumeFile) -> Result<StoreId> {
     check_servers_can_run(at)?;
     let (mut link, id) = (Link::open(at, CONNECT_TIMEOUT)?, StoreId(host::random::nonzero_u128()?));
-    let (parent, layout) = (volumes::create_directory(&mut link, STORES_DIRECTORY)?, Some(origin.layout));
+    let parent = volumes::create_directory(&mut link, STORES_DIRECTORY)?;
+    // The server flushes once per transaction, so its writes need not be durable one by one.
+    let layout = Some(Layout { durability: Durability::Flush, ..origin.layout });
     let created = link.meta(MetaOp::Tmpfile { parent, new: new_inode(0o600), layout })?.map_err(creation_error)?;
     let MetaOutcome::Attr { attr, layout, .. } = created else {
         bail!("unexpected reply from the cluster: {created:?}")
@@ -326,6 +325,13 @@ fn try_to_take(
 /// Deletes a snapshot. With `is_patient` it waits a few seconds for its readers to go.
 pub fn delete(link: &mut Link, found: &mut Found, is_patient: bool) -> Result<()> {
     let Found { admin, status, snapshot } = found;
+    if let Some(origin) = status.origin {
+        let operation = registry::marks(link, volume::inode_of(link.cluster, origin))?.incomplete;
+        ensure!(
+            operation != Some(rollback_mark(&snapshot.name)),
+            "a rollback to it is incomplete; run that again first, or roll back to another snapshot"
+        );
+    }
     // A command that was interrupted may have left the record of a clone that does not exist.
     for clone in status.catalog.clones_of(snapshot.id) {
         if registry::marks(link, volume::inode_of(link.cluster, clone.device))?.clone != Some((admin.store.0, clone.id))
@@ -342,10 +348,46 @@ pub fn delete(link: &mut Link, found: &mut Found, is_patient: bool) -> Result<()
     }
 }
 
+/// The operation in the marks of a volume that is being rolled back.
+pub fn rollback_mark(snapshot: &str) -> String {
+    format!("rollback:{snapshot}")
+}
+
+/// Runs `work` while no gateway can open a volume. Fails if one has it open.
+fn while_detached(
+    link: &mut Link,
+    file: &VolumeFile,
+    action: &str,
+    work: impl FnOnce(&mut Link) -> Result<()>,
+) -> Result<()> {
+    volumes::lock_against_users(link, file, ATTACHED_BYTE..ATTACHED_BYTE + 1, action)?;
+    work(link)?;
+    registry::set_byte_lock(link, file.ino, ATTACHED_BYTE, false)
+}
+
 /// Marks a volume as incomplete, so that no gateway opens it. Fails if one has it open.
 pub fn begin_rewrite(link: &mut Link, file: &VolumeFile, action: &str, operation: String) -> Result<()> {
-    volumes::lock_against_users(link, file, ATTACHED_BYTE..ATTACHED_BYTE + 1, action)?;
-    volumes::fence_gateways(link, file)?;
-    registry::change_marks(link, file.ino, |marks| marks.incomplete = Some(operation))?;
-    registry::set_byte_lock(link, file.ino, ATTACHED_BYTE, false)
+    while_detached(link, file, action, |link| {
+        volumes::fence_gateways(link, file)?;
+        registry::change_marks(link, file.ino, |marks| marks.incomplete = Some(operation))
+    })
+}
+
+/// Tells whether a volume is written while a command examines it. It leaves no mark, so the command may be interrupted.
+pub struct Untouched(Vec<u8>);
+
+impl Untouched {
+    /// Fails if the volume is attached.
+    pub fn watch(link: &mut Link, file: &VolumeFile, action: &str) -> Result<Untouched> {
+        while_detached(link, file, action, |link| volumes::fence_gateways(link, file))?;
+        Ok(Untouched(volumes::opener_token(link)))
+    }
+
+    /// Like [`begin_rewrite`], but also fails if a gateway has written in the meantime.
+    pub fn begin_rewrite(self, link: &mut Link, file: &VolumeFile, action: &str, operation: String) -> Result<()> {
+        while_detached(link, file, action, |link| {
+            ensure!(registry::xattr(link, file.ino, OPENER_XATTR)? == Some(self.0), "it was written in the meantime");
+            registry::change_marks(link, file.ino, |marks| marks.incomplete = Some(operation))
+        })
+    }
 }

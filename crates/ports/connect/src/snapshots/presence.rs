@@ -8,8 +8,10 @@ use crate::agent::{Error, Event, Flags, Mode, Refusal, Session};
 use crate::cluster::ClusterSpec;
 use crate::leader::Leader;
 use crate::link::Link;
+use crate::monitor::Connection;
 use crate::node;
 use anyhow::{Context, Result, bail};
+use csnap_store::StoreId;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::mem::ManuallyDrop;
@@ -88,10 +90,7 @@ pub fn processes(link: &mut Link, file: InodeId) -> Result<Vec<Process>> {
 }
 
 fn node_info(leader: &mut Leader, name: &str) -> Result<Option<NodeInfo>> {
-    match leader.query(&Query::Overview)? {
-        Answer::Overview(overview) => Ok(overview.nodes.into_iter().find(|node| node.name == name)),
-        other => bail!("unexpected reply from the cluster: {other:?}"),
-    }
+    Ok(leader.overview()?.nodes.into_iter().find(|node| node.name == name))
 }
 
 /// The locks that show a user of a shared disk to be alive. They are never dropped, because only the end of the process
@@ -147,7 +146,7 @@ fn has_ended_here(at: &ClusterSpec, process: &Process) -> Result<bool> {
 }
 
 /// Whether a process has closed its connection to an agent that is still a member. Its lock is also released when its node
-/// is fenced, which proves nothing.
+/// is fenced, which proves nothing. A node that is offline may have been fenced and unfenced.
 fn has_exited(at: &ClusterSpec, leader: &mut Leader, process: &Process) -> Result<bool> {
     let mut session = Session::open_at(at, AGENT_TIMEOUT)?;
     let space = session.open_space(LOCKSPACE, None)?;
@@ -155,9 +154,7 @@ fn has_exited(at: &ClusterSpec, leader: &mut Leader, process: &Process) -> Resul
         Err(Error::Refused(Refusal::WouldBlock)) => return Ok(false),
         result => result?,
     };
-    let is_unchanged = |node: NodeInfo| {
-        Some(node.epoch.0) == process.node_epoch && matches!(node.state, NodeState::Online | NodeState::Offline)
-    };
+    let is_unchanged = |node: NodeInfo| Some(node.epoch.0) == process.node_epoch && node.state == NodeState::Online;
     Ok(node_info(leader, &process.node)?.is_some_and(is_unchanged))
 }
 
@@ -181,13 +178,39 @@ pub fn try_to_exclude(link: &mut Link, leader: &mut Leader, file: InodeId, proce
     let is_excluded = match process.node_epoch {
         None => fence_client(leader, process.client)?,
         Some(_) => {
-            has_ended_here(&link.at, process)?
+            is_powered_off(leader, process)?
+                || has_ended_here(&link.at, process)?
                 || has_exited(&link.at, leader, process)?
-                || registry::holds(leader, &StoreMsg::IsPoweredOff { node: process.node.clone() })?
         }
     };
     if is_excluded {
         process.forget(link, file)?;
     }
     Ok(is_excluded)
+}
+
+/// Removes the records of a node's users of shared disks that can no longer write, and returns the others with their stores.
+pub fn release_node(at: &ClusterSpec, leader: &mut Leader, node: &str) -> Result<Vec<(StoreId, Process)>> {
+    let list = |c: &mut Connection| if c.serves_snapshots() { c.stores().map(Some) } else { Ok(Some(Vec::new())) };
+    let names = leader.call(|_| true, list)?.into_iter().filter_map(|summary| String::from_utf8(summary.name).ok());
+    let stores: Vec<StoreId> = names.filter_map(|name| StoreId::parse(&name)).collect();
+    let mut remaining = Vec::new();
+    if stores.is_empty() {
+        return Ok(remaining);
+    }
+    let mut link = Link::open(at, AGENT_TIMEOUT)?;
+    for store in stores {
+        let file = registry::store_file(&mut link, store)?.ino;
+        for process in processes(&mut link, file)?.into_iter().filter(|p| p.node == node && p.node_epoch.is_some()) {
+            match is_powered_off(leader, &process)? {
+                true => process.forget(&mut link, file)?,
+                false => remaining.push((store, process)),
+            }
+        }
+    }
+    link.close().map(|()| remaining)
+}
+
+fn is_powered_off(leader: &mut Leader, process: &Process) -> Result<bool> {
+    registry::holds(leader, &StoreMsg::IsPoweredOff { node: process.node.clone() })
 }
