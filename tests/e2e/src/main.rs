@@ -116,7 +116,10 @@ enum Command {
     /// NBD and iSCSI clients see no error and no wrong data while servers are killed.
     #[command(name = "volume-faults")]
     VolumeFaults(Flags),
-    /// Snapshots never change while their servers fail, streams resume, and snapshots meet their performance targets.
+    /// Three hosts write ext4 and compare its snapshots while the snapshot server is killed, frozen and partitioned.
+    #[command(name = "snapshot-hosts")]
+    SnapshotHosts(Flags),
+    /// No block of a snapshot changes while its servers and writers fail, streams resume, and gateways serve snapshots.
     #[command(name = "volume-snapshots")]
     VolumeSnapshots(Flags),
     /// Debian guests boot from volumes, log in to them, map them, migrate, and pause on a full cluster.
@@ -244,6 +247,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Multipath(flags) => run_test(name, flags, volumes::multipath::run),
         Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
+        Command::SnapshotHosts(flags) => run_test(name, flags, volumes::snapshot_hosts::run),
         Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),
         Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),

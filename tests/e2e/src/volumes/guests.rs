@@ -24,6 +24,7 @@ pub fn run(a: &Arguments) -> Result<String> {
         &[
             ("nbd", nbd),
             ("vhost-user", vhost_user),
+            ("snapshots", snapshots),
             ("iscsi", iscsi),
             ("multipath", multipath),
             ("map", map),
@@ -64,6 +65,39 @@ fn vhost_user(cluster: &mut ManualCluster) -> Result<String> {
     machine.run_ok("until [ $(blockdev --getsize64 /dev/vda) = $((2 << 30)) ]; do sleep 0.2; done", TIMEOUT)?;
     finish_load(machine, cluster)?;
     Ok("booted; fio and fsck clean after a killed gateway and online growth".into())
+}
+
+/// Boots from a clone, takes its first snapshot under load, and reads that in a second guest, all over vhost-user.
+fn snapshots(cluster: &mut ManualCluster) -> Result<String> {
+    cluster.create(1, 2, "2:2")?;
+    testkit::snapshots::start_agents(cluster, 60_000)?;
+    let image = import_root(cluster)?;
+    cluster.sh("pstorage volume rename vm1 template; pstorage volume snapshot template@new; pstorage volume clone template@new vm1")?;
+    cluster.start_gateway("gateway", "vhost-user vm1 --socket disk.sock")?;
+    let options = Options { shared_memory: true, ..root_options("-chardev", &cluster.path("disk.sock"))? };
+    let mut machine = Machine::start(&image, &options)?;
+    start_load(&mut machine)?;
+    machine.run_ok("echo before >/witness; sync /witness", TIMEOUT)?;
+    cluster.ok("volume snapshot vm1@busy")?;
+    machine.run_ok("echo after >/witness; sync /witness", TIMEOUT)?;
+    finish_load(machine, cluster)?;
+
+    cluster.start_gateway("snapshot", "vhost-user vm1@busy --socket snapshot.sock")?;
+    let mut options = options;
+    let second = format!(
+        "-chardev socket,id=old,path={} -device vhost-user-blk-pci,chardev=old",
+        cluster.path("snapshot.sock").display()
+    );
+    options.qemu_arguments.extend(second.split(' ').map(String::from));
+    let mut machine = Machine::start(&image, &options)?;
+    let script = "test $(blockdev --getro /dev/vdb) = 1; grep -x after /witness; head -c 64M /dev/vdb | sha1sum";
+    let read = machine.run_ok(script, TIMEOUT)?;
+    let exported = cluster.sh("pstorage volume export -q vm1@busy busy.raw >&2; head -c 64M busy.raw | sha1sum")?;
+    ensure!(read.contains(exported.trim()), "the guest has read other data than the export: {read}");
+    // Exit code 1 means that the journal was replayed.
+    cluster.sh("PATH=$PATH:/sbin; e2fsck -p -E journal_only busy.raw || test $? = 1; debugfs -R 'cat /witness' busy.raw | grep -x before")?;
+    power_off(machine)?;
+    Ok("booted from a clone; fio and fsck clean across its first snapshot, which a guest then read".into())
 }
 
 /// Follows the iSCSI guide on both sides.

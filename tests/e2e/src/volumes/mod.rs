@@ -9,6 +9,7 @@ mod libvirt;
 mod manual;
 pub mod multipath;
 pub mod power_loss;
+pub mod snapshot_hosts;
 pub mod snapshots;
 
 use anyhow::Result;

@@ -1,20 +1,18 @@
-//! Snapshots under failing servers, streams between two clusters, and the performance of snapshots.
+//! Snapshots whose every block is checked while their servers and writers fail, and streams between two clusters.
 
-use super::{Part, run_parts};
+use super::{IQN_PREFIX, ISCSI_PORT, Part, run_parts};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::block_client::{BlockClient, NbdClient, Request};
-use testkit::manual_cluster::{ManualCluster, TIMEOUT};
-use testkit::process::wait_until;
+use testkit::block_client::{BlockClient, IscsiClient, NbdClient, Request};
+use testkit::manual_cluster::ManualCluster;
 use testkit::rng::Rng;
-use testkit::snapshots::{ActiveServer, Scene, start_agents};
+use testkit::snapshots::{Scene, start_agents};
 
 const MIB: u64 = 1 << 20;
-const CHUNK: u64 = 64 << 10;
+const CHUNK: u64 = 16 << 10;
 const BUDGET_MS: u32 = 5000;
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 /// The server fails once in this many intervals.
@@ -32,18 +30,17 @@ fn scale() -> (Duration, u64, u64) {
 
 pub fn run(a: &Arguments) -> Result<String> {
     _ = SCALE.set((
-        Duration::from_secs(a.seconds.unwrap_or(300)),
+        Duration::from_secs(a.seconds.unwrap_or(60)),
         a.size.unwrap_or(2048) * MIB,
         a.rounds.unwrap_or(100),
     ));
-    let parts: [Part; 7] = [
+    let parts: [Part; 6] = [
         ("volume", |c| under_faults(c, Scene::on_volume)),
         ("files", |c| under_faults(c, Scene::on_files)),
-        ("ext4", ext4),
         ("kills", kills),
         ("frozen-writer", frozen_writer),
         ("send", send),
-        ("speed", speed),
+        ("gateways", gateways),
     ];
     run_parts(a, &parts)
 }
@@ -80,51 +77,6 @@ fn under_faults(
     })?;
     let taken = scene.taken;
     Ok(format!("{taken} snapshots and {} writes are intact after {faults} faults", scene.finish(c)?))
-}
-
-fn ext4(c: &mut ManualCluster) -> Result<String> {
-    create(c)?;
-    c.ok("volume create disk --size 128M")?;
-    let device = c.ok("map disk")?.trim().to_owned();
-    let result = c.sh(&format!("mkfs.ext4 -q {device}; mkdir mnt; mount {device} mnt")).and_then(|_| write_ext4(c));
-    _ = c.sh("touch stop; for try in $(seq 300); do umount mnt && break; sleep 0.2; done");
-    let checked = result.and_then(|line| c.sh(&format!("e2fsck -fn {device}")).map(|_| line));
-    c.ok("unmap disk --force").and(checked)
-}
-
-fn write_ext4(c: &mut ManualCluster) -> Result<String> {
-    let fio = "fio --name=v --directory=mnt --size=16M --rw=randwrite --bs=16k --direct=1 --fsync=64 --rate_iops=200 \
-               --verify=crc32c --verify_fatal=1 --verify_state_save=0";
-    c.spawn_command("fio", c.shell(&format!("while ! test -e stop; do {fio} > fio.out; done")))?;
-    let mut hashes = VecDeque::new();
-    let faults = each_round(|round, fault| {
-        let hash = |node: &str, round: u64| {
-            c.sh(&format!("pstorage --node {node} volume export -q disk@s{round} {node}.img >&2; sha1sum < {node}.img"))
-        };
-        c.ok(&format!("volume snapshot disk@s{round}"))?;
-        hashes.push_back((round, hash("b", round)?));
-        // Exit code 1 means that the journal was replayed.
-        c.sh("e2fsck -p -E journal_only b.img || test $? = 1; e2fsck -fn b.img")?;
-        if let Some(signal) = fault {
-            let old = ActiveServer::find(c, "disk", 0, 2)?;
-            old.signal(signal)?;
-            let successor = ActiveServer::find(c, "disk", old.epoch, 1);
-            _ = old.signal(Signal::SIGCONT);
-            successor?;
-        }
-        for ((round, recorded), node) in hashes.iter().zip(["c", "b"].iter().cycle()) {
-            ensure!(hash(node, *round)? == *recorded, "snapshot s{round} has changed");
-        }
-        hashes
-            .pop_front_if(|(old, _)| *old + KEEP as u64 <= round)
-            .map(|(old, _)| c.ok(&format!("volume delete disk@s{old}")))
-            .transpose()
-            .map(drop)
-    })?;
-    c.sh("touch stop")?;
-    ensure!(c.process("fio")?.wait(TIMEOUT)?.success(), "fio has failed; see fio.out");
-    c.ok("csnap check disk --data")?;
-    Ok(format!("fio verified its writes, and every snapshot kept its hash and passed e2fsck, through {faults} faults"))
 }
 
 fn kills(c: &mut ManualCluster) -> Result<String> {
@@ -194,70 +146,26 @@ fn send(c: &mut ManualCluster) -> Result<String> {
     ))
 }
 
-/// Writes 4 KiB at each offset, and returns the writes per second.
-fn write_rate(client: &mut NbdClient, offsets: impl Iterator<Item = u64>, depth: u16) -> Result<f64> {
-    let (started, mut free, mut count) = (Instant::now(), (0..depth).collect::<Vec<_>>(), 0);
-    for offset in offsets {
-        let tag = free.pop().map_or_else(|| client.receive().map(|(tag, _)| tag), Ok)?;
-        client.submit(tag, Request::Write { offset, data: &[7; 4096], fua: false });
-        count += 1;
-    }
-    (free.len()..depth.into()).try_for_each(|_| client.receive().map(drop))?;
-    Ok(f64::from(count) / started.elapsed().as_secs_f64())
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
-/// Each comparison alternates between its two sides, so that other load affects both alike.
-fn speed(c: &mut ManualCluster) -> Result<String> {
-    const SIZE: u64 = 32 * MIB;
+/// Reads a snapshot through iSCSI and as a local device. The guest test covers vhost-user.
+fn gateways(c: &mut ManualCluster) -> Result<String> {
     create(c)?;
+    let data = random_bytes(&Rng::seeded(1), MIB);
+    std::fs::write(c.path("data"), &data)?;
+    c.ok("volume import -q disk data --format raw")?;
+    c.ok("volume snapshot disk@one")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
-    c.sh(&format!("head -c {SIZE} /dev/urandom > data"))?;
-    let mut clients = Vec::new();
-    for (name, size) in [("plain", "1G"), ("small", "1G"), ("large", "100G")] {
-        c.sh(&format!(
-            "pstorage volume import -q {name} data --format raw; pstorage volume resize {name} --size {size}"
-        ))?;
-        clients.push(NbdClient::connect(&c.path("nbd.sock"), name)?);
-    }
-    let (mut creation, mut first, mut steady, rng) =
-        ([vec![], vec![]], [vec![], vec![]], [vec![], vec![]], Rng::seeded(1));
-    let chunks = || (0..SIZE / CHUNK).map(|index| index * 181 % (SIZE / CHUNK) * CHUNK);
-    for round in 0..64 {
-        for (index, name) in ["small", "large"].iter().enumerate() {
-            write_rate(&mut clients[index + 1], [0].into_iter(), 1)?;
-            creation[index].push(c.run(&format!("volume snapshot {name}@s{round}"))?.elapsed.as_secs_f64() * 1000.0);
-        }
-        if round >= 58 {
-            first[round % 2].push(write_rate(&mut clients[1], chunks(), [1, 16][round % 2])?);
-        }
-    }
-    ensure!(c.json("csnap status small")?["stores"][0]["snapshots"] == 64, "a snapshot has failed");
-    for round in 0..30 {
-        let offsets = (0..3000).map(|_| rng.below(SIZE / 4096) * 4096);
-        steady[round % 2].push(write_rate(&mut clients[round % 2], offsets, 16)?);
-    }
-    let mut failovers = Vec::new();
-    for round in 0..5 {
-        c.ok(&format!("volume snapshot small@f{round}"))?;
-        let old = ActiveServer::find(c, "small", 0, 3)?;
-        wait_until("writes", TIMEOUT, || write_rate(&mut clients[1], [0].into_iter(), 1).is_ok())?;
-        old.signal(Signal::SIGKILL)?;
-        failovers.push(1000.0 / write_rate(&mut clients[1], [CHUNK].into_iter(), 1)?);
-    }
-    let ([small, large], [one, sixteen], [without, with]) =
-        (creation.map(median), first.map(median), steady.map(median));
-    let failover = median(failovers);
-    let line = format!(
-        "a snapshot takes {small:.0} ms on 1 GiB and {large:.0} ms on 100 GiB; 4K writes reach {without:.0}/s without snapshots \
-         and {with:.0}/s with 64; first writes reach {one:.0}/s at depth 1 and {sixteen:.0}/s at depth 16; a first write \
-         completes {failover:.0} ms after its server was killed"
+    let write = Request::Write { offset: 4096, data: &[7; 4096], fua: false };
+    NbdClient::connect(&c.path("nbd.sock"), "disk")?.run(write)?;
+    c.sh("pstorage iscsi create -n old; pstorage iscsi lun-add -t old -l 0 --volume disk@one")?;
+    c.start_gateway("iscsi", &format!("--node a iscsi serve -t old --portal {}", c.address(1)))?;
+    let mut lun = IscsiClient::connect((c.address(1), ISCSI_PORT).into(), &format!("{IQN_PREFIX}old"), 0)?;
+    ensure!(
+        lun.run(Request::Read { offset: 0, length: 2 * CHUNK as u32 })? == data[..2 * CHUNK as usize],
+        "the LUN differs"
     );
-    // Commands poll, so their times vary by a few milliseconds.
-    ensure!(large <= small * 1.2 + 10.0 && with >= without * 0.9 && failover <= 1000.0, "a target was missed: {line}");
-    Ok(line)
+    ensure!(lun.run(write).is_err(), "the LUN accepts writes");
+    let device = c.ok("map disk@one")?.trim().to_owned();
+    let compared = c.sh(&format!("cmp {device} data; test $(blockdev --getro {device}) = 1"));
+    c.ok("unmap disk@one --force").and(compared)?;
+    Ok("a snapshot is a read-only LUN and local device with its content".into())
 }
