@@ -38,6 +38,9 @@ enum Command {
     /// Small-file and metadata performance, compared with the local disk.
     #[command(name = "small-files")]
     SmallFiles(Flags),
+    /// Snapshots: their creation, first writes compared with Ceph RBD, steady writes, backups and failover.
+    #[command(name = "snapshots")]
+    Snapshots(Flags),
     /// Time until `pstorage dev` is ready.
     #[command(name = "startup-time")]
     StartupTime(Flags),
@@ -69,6 +72,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::ScrubOverhead(flags) => run_test(name, flags, scrub_overhead::run),
         Command::SmallFiles(flags) => run_test(name, flags, small_files::run),
+        Command::Snapshots(flags) => run_test(name, flags, compare::snapshots::run),
         Command::StartupTime(flags) => run_test(name, flags, startup_time::run),
         Command::Throughput(flags) => run_test(name, flags, throughput::run),
         Command::Compare(flags) => compare::run(flags).context("compare").map(|()| ExitCode::SUCCESS),

@@ -52,12 +52,27 @@ pub enum FileAccess<'a> {
     Directory(PathBuf, &'static str),
     /// fio runs in this sandbox with these arguments.
     Sandboxed(&'a Sandbox, Vec<String>),
+    /// The export with this NBD URI.
+    Nbd(String),
 }
 
 /// Writes the whole file. `scratch` is a directory outside the system under test.
 pub fn fill(access: &FileAccess<'_>, e: &RunParams, scratch: &Path) -> Result<()> {
     let fill = ["--rw=write", "--bs=1m", "--iodepth=8", "--direct=1", "--end_fsync=1", "--fallocate=none"];
     fio(access, e, &fill.map(String::from), scratch).context("failed to fill the test file").map(drop)
+}
+
+/// Writes `count` random blocks of 4 KiB, none of them twice.
+pub fn write_blocks(
+    access: &FileAccess<'_>,
+    e: &RunParams,
+    count: u32,
+    depth: u32,
+    scratch: &Path,
+) -> Result<LoadResult> {
+    let args = format!("--rw=randwrite --bs=4k --direct=1 --iodepth={depth} --number_ios={count}");
+    let output = fio(access, e, &args.split(' ').map(String::from).collect::<Vec<_>>(), scratch)?;
+    parse_result(&output, false, false).with_context(|| format!("unexpected fio output: {output}"))
 }
 
 impl BlockLoad {
@@ -85,7 +100,7 @@ impl BlockLoad {
 
 fn fio(access: &FileAccess<'_>, e: &RunParams, args: &[String], scratch: &Path) -> Result<Value> {
     let mut command = match access {
-        FileAccess::Directory(..) => Command::new("fio"),
+        FileAccess::Directory(..) | FileAccess::Nbd(_) => Command::new("fio"),
         FileAccess::Sandboxed(sandbox, _) => sandbox.command("fio"),
     };
     // fio's default clock source needs a calibration that busy-loops on a CPU.
@@ -96,6 +111,7 @@ fn fio(access: &FileAccess<'_>, e: &RunParams, args: &[String], scratch: &Path) 
             command.current_dir(directory).args(["--filename", FILE, "--ioengine", engine])
         }
         FileAccess::Sandboxed(_, words) => command.args(words),
+        FileAccess::Nbd(uri) => command.args(["--ioengine=nbd", "--uri", uri]),
     };
     command.args([format!("--size={}m", e.mib), format!("--randseed={}", e.seed)]).args(args);
     let output = run(command, "fio", scratch, TIMEOUT)?;

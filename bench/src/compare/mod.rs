@@ -4,7 +4,7 @@
 //! `workloads` defines what is compared, and `blocks`, `library`, `protocols` and `metadata_load` generate the load.
 //! `systems` starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`,
 //! `chart` and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
-//! reference system `memory`.
+//! reference system `memory`. `snapshots` is a benchmark of its own, which shares the Ceph cluster.
 
 mod blocks;
 mod chart;
@@ -19,6 +19,7 @@ mod profile;
 pub mod protocols;
 mod publish;
 mod sandbox;
+pub mod snapshots;
 mod systems;
 mod table;
 mod targets;

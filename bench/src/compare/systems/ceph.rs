@@ -75,13 +75,16 @@ impl Ceph {
         sandbox.run_ok(&["ceph-fuse", &sandbox.point()])?;
         Ok(Ceph { sandbox, library: false, image_filled: false })
     }
-    fn file_access(&self) -> FileAccess<'_> {
+    /// Returns how fio reaches the RBD image.
+    pub fn image(&self) -> FileAccess<'_> {
         let image = ["--ioengine=rbd", "--pool=rbd", "--rbdname=versus", "--clientname=admin"];
-        if self.library {
-            FileAccess::Sandboxed(&self.sandbox, image.map(String::from).to_vec())
-        } else {
-            mounted_access(self.directory())
-        }
+        FileAccess::Sandboxed(&self.sandbox, image.map(String::from).to_vec())
+    }
+    pub fn snapshot_image(&self, name: &str) -> Result<()> {
+        self.sandbox.run_line(&format!("rbd snap create rbd/versus@{name}")).map(drop)
+    }
+    fn file_access(&self) -> FileAccess<'_> {
+        if self.library { self.image() } else { mounted_access(self.directory()) }
     }
 }
 

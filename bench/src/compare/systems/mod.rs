@@ -1,7 +1,7 @@
 //! The systems under comparison. Each installs its packages, starts, and stops when dropped.
 
 mod block_servers;
-mod ceph;
+pub mod ceph;
 mod gigabit;
 mod gluster;
 mod local;
