@@ -53,7 +53,9 @@ impl Client {
             f.chunks.insert(g.index, Box::new(c));
             // Only the replicas know which shared-writer operations were applied, so query them if that is needed.
             if let Some(last) = g.last.filter(|_| !needs_ops) {
-                start_sequencer(f, g.index, &l, last, self.link.session, self.cfg.rules, now);
+                start_sequencer(f, g.index, &l, last, self.link.session, self.cfg.rules, now)
+                    .into_iter()
+                    .for_each(|s| self.peers.prime(s, now));
             }
             f.update_busy(g.index);
         }
@@ -179,7 +181,7 @@ impl Client {
         let mut ops = Ops::from_list(&c.reported_ops);
         ops.truncate(last);
         c.ops = Some(ops);
-        start_sequencer(f, index, &l, last, session, rules, now);
+        start_sequencer(f, index, &l, last, session, rules, now).into_iter().for_each(|s| self.peers.prime(s, now));
         let continued = f.continued;
         self.resolve_in_doubt(ino, continued);
         self.dirty.insert(ino);
@@ -322,17 +324,17 @@ fn view_for_lease(l: &Lease, view: View) -> View {
 }
 
 /// Creates the sequencer of a chunk whose members all end at `last`.
-fn start_sequencer(
-    f: &mut File,
+fn start_sequencer<'f>(
+    f: &'f mut File,
     index: u32,
     lease: &Lease,
     last: Seq,
     session: types::SessionId,
     rules: replica::rules::Rules,
     now: Nanos,
-) {
+) -> Option<&'f mut Sequencer> {
     let (ino, norm) = (f.ino, usize::from(f.layout.norm));
-    let Some(c) = f.chunks.get_mut(&index) else { return };
+    let c = f.chunks.get_mut(&index)?;
     // The layout may require more replicas than the chunk has yet. A lower `min` is safe: reads then need more read
     // leases.
     let min = usize::from(f.layout.min).min(c.view.members.len());
@@ -346,4 +348,5 @@ fn start_sequencer(
     }
     c.seq = Some(Sequencer::new(rules, c.id, ino, session, lease.epoch, norm, min, c.view.clone(), last, now));
     f.update_busy(index);
+    f.chunks.get_mut(&index)?.seq.as_mut()
 }

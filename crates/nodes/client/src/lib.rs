@@ -498,6 +498,11 @@ impl Client {
         self.flush_reset(cs, fx);
     }
 
+    /// Takes note of a chunk server that was declared dead before this client attached. The leader announces only later ones.
+    pub fn note_server_down(&mut self, cs: CsId) {
+        self.peers.note_down(cs, self.now);
+    }
+
     /// Runs all work that has become possible.
     fn pump(&mut self, fx: &mut Effects) {
         for _ in 0..64 {

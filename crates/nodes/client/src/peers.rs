@@ -1,5 +1,6 @@
 //! Tracks the client's connections to chunk servers: their responsiveness, their backlog and whether relaying works.
 
+use replica::sequencer::{SeqOut, Sequencer};
 use std::collections::BTreeMap;
 use types::{CsId, Member, Nanos};
 
@@ -15,12 +16,17 @@ const QUEUED_THRESHOLD: Nanos = Nanos::from_millis(50);
 /// A server that sends no reply for this long is stalled rather than busy.
 const STALLED_THRESHOLD: Nanos = Nanos::from_millis(500);
 
+/// How long a server counts as down after the front end has said so, unless it replies.
+const DOWN_TTL: Nanos = Nanos::from_secs(30);
+
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     /// For each connected server, the send and reply times of the newest request that it has answered.
     newest: BTreeMap<CsId, (Nanos, Nanos)>,
     /// When each server last reported a backlog.
     backlogged: BTreeMap<CsId, Nanos>,
+    /// When the front end reported each server as down.
+    down: BTreeMap<CsId, Nanos>,
     pause: Nanos,
     paused_until: Nanos,
 }
@@ -28,6 +34,7 @@ pub(crate) struct Peers {
 impl Peers {
     /// Records a server's reply to a request sent at `sent`.
     pub fn note_reply(&mut self, cs: CsId, sent: Nanos, now: Nanos) {
+        self.down.remove(&cs);
         let newest = self.newest.entry(cs).or_default();
         if sent >= newest.0 {
             *newest = (sent, now);
@@ -37,6 +44,16 @@ impl Peers {
     pub fn reset(&mut self, cs: CsId) {
         self.newest.remove(&cs);
         self.backlogged.remove(&cs);
+    }
+    pub fn note_down(&mut self, cs: CsId, now: Nanos) {
+        self.down.insert(cs, now);
+    }
+    /// Lets a new sequencer report the servers that are down with its first write, instead of after a timeout.
+    pub fn prime(&self, sequencer: &mut Sequencer, now: Nanos) {
+        for (cs, _) in self.down.iter().filter(|(_, since)| now.since(**since) < DOWN_TTL) {
+            // It has issued no record yet, so it has nothing to send.
+            sequencer.on_server_down(*cs, now, &mut SeqOut::default());
+        }
     }
     pub fn note_backlog(&mut self, cs: CsId, now: Nanos) {
         self.backlogged.insert(cs, now);

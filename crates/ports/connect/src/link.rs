@@ -79,7 +79,14 @@ impl Link {
     /// Like [`Self::open`], for a process that serves volumes. `purpose` follows the host name in listings.
     pub fn open_gateway(at: &ClusterSpec, timeout: Duration, purpose: &str) -> Result<Link> {
         let options = MountOptions { shared_writes: true, ..MountOptions::default() };
-        Self::open_as(at, timeout, options, &format!("{} {purpose}", host_name()))
+        let mut link = Self::open_as(at, timeout, options, &format!("{} {purpose}", host_name()))?;
+        // A gateway often starts because a host has failed, and would wait a second for that host's chunk servers.
+        for server in
+            link.status().iter().filter(|report| report.current).flat_map(|report| &report.cs).filter(|cs| !cs.alive)
+        {
+            link.event_loop().node_mut().note_server_down(server.id);
+        }
+        Ok(link)
     }
     fn open_as(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
         let started = Instant::now();
@@ -112,7 +119,9 @@ impl Link {
             return Err(keys::missing_key_error(name));
         }
         let trust = keys::keeper(name)?;
-        let ids: Vec<MdsId> = group.mds.iter().map(|m| m.0).collect();
+        let mut ids: Vec<MdsId> = group.mds.iter().map(|m| m.0).collect();
+        // The client tries them in order, and waits for each that is down.
+        ids.sort_by_key(|id| Some(*id) != group.leader);
         let MountOptions { page_cache: pages, shared_writes: shares, wait_for_space } = options;
         let default = ClientConfig::new(ids, me, wall_base());
         let about = about.to_owned();
