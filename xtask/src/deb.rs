@@ -60,6 +60,7 @@ const CRM_TOOLS: &[&str] = &[
     "crm_attribute",
     "crm_master",
     "crm_mon",
+    "crm_node",
     "crm_resource",
     "crm_standby",
     "crm_verify",

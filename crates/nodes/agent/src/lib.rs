@@ -99,6 +99,8 @@ pub struct Agent {
     is_join_pending: bool,
     /// Why the node is not a member.
     obstacle: Option<String>,
+    /// Why the node must not join.
+    veto: Option<String>,
     stats: AgentStats,
 }
 
@@ -114,6 +116,7 @@ impl Agent {
             stop_by: None,
             is_join_pending: false,
             obstacle: None,
+            veto: None,
             stats: AgentStats::default(),
         }
     }
@@ -138,6 +141,11 @@ impl Agent {
     /// Why the node is not a member, if that is known.
     pub fn obstacle(&self) -> Option<&str> {
         self.obstacle.as_deref()
+    }
+
+    /// Keeps the node from joining, and so from regaining the storage after a fence, until this is called with `None`.
+    pub fn set_veto(&mut self, reason: Option<String>) {
+        self.veto = reason;
     }
 
     pub fn stats(&self) -> AgentStats {
@@ -366,6 +374,10 @@ impl Node for Agent {
                 self.phase = Phase::Stopped { has_left: false };
             }
             Phase::Member(_) => self.run_membership(fx),
+            Phase::Joining { .. } if self.veto.is_some() => {
+                self.leader.slow_down(now);
+                self.report(self.veto.clone().unwrap_or_default(), fx);
+            }
             Phase::Joining { since } => {
                 let (identity, after, sent) = (&self.config.identity, self.ended, fx.send.len());
                 self.leader.send_if_due(

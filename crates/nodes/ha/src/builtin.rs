@@ -5,16 +5,23 @@ use ha_policy::model::{Agent, AgentClass};
 /// The OCF provider of the built-in agents.
 pub const PROVIDER: &str = "pstorage";
 
+/// The socket of a virtual machine's NBD gateway. A live migration needs the same path on all nodes.
+pub fn gateway_socket(uuid: &str) -> String {
+    format!("/run/pstorage/nbd/ha-{uuid}.sock")
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Builtin {
     Address,
     Filesystem,
     Process,
     IscsiPortal,
+    VirtualMachine,
 }
 
 impl Builtin {
-    pub const ALL: [Builtin; 4] = [Builtin::Address, Builtin::Filesystem, Builtin::Process, Builtin::IscsiPortal];
+    pub const ALL: [Builtin; 5] =
+        [Builtin::Address, Builtin::Filesystem, Builtin::Process, Builtin::IscsiPortal, Builtin::VirtualMachine];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -22,6 +29,7 @@ impl Builtin {
             Builtin::Filesystem => "Filesystem",
             Builtin::Process => "Process",
             Builtin::IscsiPortal => "IscsiPortal",
+            Builtin::VirtualMachine => "VirtualMachine",
         }
     }
 

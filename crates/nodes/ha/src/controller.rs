@@ -14,6 +14,7 @@ use crate::manager::Time;
 use crate::situation::{Situation, Standing};
 use crate::view::View;
 use fencing::Fencing;
+pub use fencing::is_target;
 use ha_policy::{Operation, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 use transition::{Split, Transition};
@@ -30,6 +31,11 @@ const TRANSITION_COST: Nanos = Nanos::from_secs(1);
 /// Keeps the plan within its size limit.
 const OPEN_ORDERS_MAX: usize = 256;
 const ORDER_BYTES_MAX: usize = 256 << 10;
+
+/// Whether the orders for a cleanup of these primitives on this many nodes stay within the size limit of the plan.
+pub fn fits_into_plan(primitives: &[String], nodes: usize) -> bool {
+    encode(&primitives).len().saturating_mul(nodes) <= ORDER_BYTES_MAX
+}
 
 pub struct Controller {
     rules: HaRules,
@@ -175,6 +181,7 @@ impl Controller {
             if let Request::Cleanup { primitives, node } = request
                 && !is_busy
                 && draft.orders.finished_requests.insert(*id)
+                && fits_into_plan(primitives, if node.is_some() { 1 } else { view.nodes.len() })
             {
                 self.abort(|id| primitives.iter().any(|other| other == id));
                 let active = view.nodes.iter().filter(|(_, other)| other.row.state == NodeState::Active);

@@ -5,6 +5,8 @@ mod jobs;
 mod monitors;
 
 use crate::HaRules;
+use crate::builtin::Builtin;
+use crate::components::Components;
 use crate::documents::{OrderId, Outcome, Report};
 use crate::manager::Time;
 use crate::view::View;
@@ -147,7 +149,7 @@ impl Executor {
             }
         }
         self.probe_lost_orphans(view, &mut busy);
-        self.stop_unordered(time.now, &mut busy);
+        self.stop_unordered(time.now, view, &mut busy);
         for monitor in self.monitors.take_due(time.now, &mut busy) {
             self.invoke(None, monitor);
         }
@@ -188,10 +190,16 @@ impl Executor {
     }
 
     /// Stops the next resource of a leaving node that the controller does not move away.
-    fn stop_unordered(&mut self, now: Nanos, busy: &mut BTreeSet<String>) {
+    fn stop_unordered(&mut self, now: Nanos, view: &View, busy: &mut BTreeSet<String>) {
         let is_idle = self.is_idle();
         let Some(leaving) = &mut self.leaving else { return };
-        if !is_idle && leaving.tried.is_empty() {
+        // What depends on a resource here may take long to stop on another node.
+        let is_in_transition = || {
+            let components = Components::new(&view.configuration.expanded());
+            let held: BTreeSet<_> = self.held.keys().map(|name| components.of(primitive_of(name))).collect();
+            view.orders.open.iter().flat_map(|order| order.job.primitives()).any(|id| held.contains(&components.of(id)))
+        };
+        if leaving.tried.is_empty() && (!is_idle || is_in_transition()) {
             leaving.idle_since = now;
         }
         let untried = self.held.iter().filter(|(name, _)| !leaving.tried.contains(*name));
@@ -240,6 +248,11 @@ impl Executor {
                 self.hold(&resource, None, false);
                 self.monitors.cancel_all(&resource.name);
                 self.history.forget_state(&resource.name);
+                // The guest's disks must be there before it arrives.
+                if Builtin::of(&resource.agent) == Some(Builtin::VirtualMachine) {
+                    let notice = Call { task: Task::Notify, ..Call::stop(*resource) };
+                    return self.invoke(Some(order), Invocation::new(notice, ReturnCode::OK, None));
+                }
                 Outcome::AsExpected
             }
             Prepared::ClearFailures(instance) => {

@@ -17,6 +17,7 @@ pub mod status;
 mod view;
 pub mod work;
 
+pub use controller::fits_into_plan;
 pub use manager::{End, Manager, ManagerConfig};
 pub use situation::{Situation, add_move};
 pub use view::{Node, Parser, View, add_nodes};

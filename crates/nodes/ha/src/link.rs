@@ -45,9 +45,13 @@ impl Link {
     pub fn on_not_leader(&mut self, from: MdsId, servers: Vec<(MdsId, String)>, fx: &mut Effects) {
         self.on_reset(from);
         for (id, address) in servers {
-            self.servers.extend((!self.servers.contains(&id)).then_some(id));
+            self.add_server(id);
             fx.address.push((NodeId::Mds(id), address));
         }
+    }
+
+    pub fn add_server(&mut self, id: MdsId) {
+        self.servers.extend((!self.servers.contains(&id)).then_some(id));
     }
 
     pub fn on_reset(&mut self, server: MdsId) {

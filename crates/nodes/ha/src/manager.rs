@@ -97,6 +97,11 @@ impl Manager {
         self.executor.finish(self.time(), call, result);
     }
 
+    /// Adds a metadata server, whose address the caller knows. The leader does not tell a manager of new ones.
+    pub fn add_server(&mut self, id: MdsId) {
+        self.link.add_server(id);
+    }
+
     /// Runs the monitors of a resource whose agent has noticed a change.
     pub fn check(&mut self, resource: &str) {
         self.executor.check(resource);

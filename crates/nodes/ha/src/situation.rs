@@ -8,10 +8,10 @@ use ha_policy::Plan;
 use ha_policy::model::value::parse_bool;
 use ha_policy::model::{
     AgentClass, AttributeSet, Cloned, Cluster, Configuration, JoinState, Keyword, Location, LocationSubject, Millis,
-    NodeState, OnFail, Operation, Preference, Primitive, Resource, Score, State, Task, Timestamp, first_value,
-    set_value,
+    NodeState, OnFail, Operation, Preference, Primitive, Resource, ResourceHistory, Score, State, Task, Timestamp,
+    first_value, set_value,
 };
-use ha_policy::recorder::primitive_of;
+use ha_policy::recorder::{has_failed, primitive_of};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::ha::NodeState as RowState;
 
@@ -42,13 +42,15 @@ impl Standing {
     pub fn of(node: &Node, orders: &Orders) -> Standing {
         let loss = orders.losses.get(&node.row.manager);
         let is_target = |job: &Job| matches!(job, Job::Fence { target, .. } if *target == node.row.name);
+        // A device may only have cut the host off from a SAN, so its success never replaces the fence in the storage.
+        let is_cut_off = loss.is_some_and(|loss| loss.is_powered_off);
         match node.row.state {
             _ if loss.is_some_and(|loss| loss.is_recovered()) => Standing::Down,
             RowState::Left => Standing::Down,
-            _ if loss.is_some_and(|loss| loss.is_powered_off) => Standing::Lost(Proof::Power),
-            RowState::Fenced { is_powered_off: true } => Standing::Lost(Proof::Power),
-            RowState::Fenced { is_powered_off: false } => Standing::Lost(Proof::Storage),
+            RowState::Fenced { is_powered_off } if is_powered_off || is_cut_off => Standing::Lost(Proof::Power),
+            RowState::Fenced { .. } => Standing::Lost(Proof::Storage),
             RowState::Lost => Standing::Lost(Proof::None),
+            RowState::Active if is_cut_off => Standing::Lost(Proof::None),
             // It is about to be cut off, even if it has returned since the fence was ordered.
             RowState::Active if orders.open.iter().any(|order| is_target(&order.job)) => Standing::Lost(Proof::None),
             RowState::Active => Standing::Online,
@@ -66,6 +68,8 @@ pub struct Situation {
     pub(crate) has_devices: bool,
     pub(crate) is_fencing_enabled: bool,
     needs_power: BTreeSet<Component>,
+    /// The configured nodes that have never had a manager. They may run anything that was started by other means.
+    pub(crate) unseen: Vec<String>,
 }
 
 impl Situation {
@@ -103,10 +107,24 @@ impl Situation {
 
         let standings: BTreeMap<String, Standing> =
             view.nodes.iter().map(|(name, node)| (name.clone(), Standing::of(node, orders))).collect();
-        let state_of = |name: &String| match view.nodes.get(name).zip(standings.get(name)) {
-            Some((node, &standing)) => node_state(node, standing, orders),
-            None => down(name, JoinState::Down),
+        let configured: BTreeSet<&str> = configuration.primitives().map(|primitive| primitive.id.as_str()).collect();
+        // An orphan has no operations in which `forbid_fencing` could act, so the planner must not see its failed stop.
+        let is_visible = |history: &ResourceHistory| {
+            let id = primitive_of(&history.id);
+            let is_stuck = history.operations.iter().any(|record| record.task == Task::Stop && has_failed(record));
+            configured.contains(id) || !is_stuck || is_fencing_enabled && !never_ran.iter().any(|other| *other == id)
         };
+        let state_of = |name: &String| {
+            let mut state = match view.nodes.get(name).zip(standings.get(name)) {
+                Some((node, &standing)) => node_state(node, standing, orders, &configured),
+                None => down(name, JoinState::Down),
+            };
+            state.resources.retain(is_visible);
+            state
+        };
+        let distrusts = first_value(&configuration.properties, "startup-fencing").and_then(parse_bool).unwrap_or(true);
+        let names = configuration.nodes.iter().map(|node| &node.name);
+        let unseen = names.filter(|name| distrusts && !view.nodes.contains_key(*name)).cloned().collect();
         let state = State {
             has_quorum: true,
             dc: view.controller().map(|node| node.row.name.clone()),
@@ -114,7 +132,7 @@ impl Situation {
             ..State::default()
         };
         let cluster = Cluster { configuration, state };
-        Situation { cluster, components, standings, has_devices, is_fencing_enabled, needs_power }
+        Situation { cluster, components, standings, has_devices, is_fencing_enabled, needs_power, unseen }
     }
 
     pub fn plan(&self, now: Timestamp) -> Plan {
@@ -125,10 +143,28 @@ impl Situation {
         if self.needs_power.contains(&component) { Proof::Power } else { Proof::Storage }
     }
 
+    /// Whether the resource with this ID is recovered only after a fence device has acted.
+    pub fn needs_power(&self, id: &str) -> bool {
+        self.proof_for(self.components.of(id)) == Proof::Power
+    }
+
+    /// A node that may be running the resource out of control, and so keeps it from starting anywhere.
+    pub fn awaited_node(&self, id: &str) -> Option<&String> {
+        let needed = self.proof_for(self.components.of(id));
+        let lost =
+            self.standings.iter().find(|(_, standing)| matches!(standing, Standing::Lost(proof) if *proof < needed));
+        lost.map(|(name, _)| name).or(self.unseen.first().filter(|_| self.needs_power(id)))
+    }
+
+    /// Whether the node is fenced in the storage, but may still be using other storage.
+    pub fn awaits_power_fence(&self, node: &str) -> bool {
+        matches!(self.standings.get(node), Some(Standing::Lost(Proof::Storage)))
+    }
+
     /// The primitives for which the storage's fence is not enough.
     pub(crate) fn powered_primitives(&self) -> impl Iterator<Item = &String> {
         let ids = self.cluster.configuration.primitives().map(|primitive| &primitive.id);
-        ids.filter(|id| self.proof_for(self.components.of(id)) == Proof::Power)
+        ids.filter(|id| self.needs_power(id))
     }
 
     pub(crate) fn is_online(&self, node: &str) -> bool {
@@ -194,7 +230,12 @@ fn down(name: &str, expected: JoinState) -> NodeState {
     NodeState { name: name.into(), member, join, expected, ..NodeState::default() }
 }
 
-fn node_state(Node { row, report }: &Node, standing: Standing, orders: &Orders) -> NodeState {
+fn node_state(
+    Node { row, report }: &Node,
+    standing: Standing,
+    orders: &Orders,
+    configured: &BTreeSet<&str>,
+) -> NodeState {
     match standing {
         Standing::Down => down(&row.name, JoinState::Down),
         Standing::Online => NodeState {
@@ -206,7 +247,8 @@ fn node_state(Node { row, report }: &Node, standing: Standing, orders: &Orders) 
         Standing::Lost(_) => {
             let remaining = orders.losses.get(&row.manager).and_then(|loss| loss.remaining.as_ref());
             let mut resources = report.resources.clone();
-            resources.retain(|history| remaining.is_none_or(|ids| ids.contains(primitive_of(&history.id))));
+            let counts = |id: &str| remaining.is_none_or(|ids| ids.contains(id) && configured.contains(id));
+            resources.retain(|history| counts(primitive_of(&history.id)));
             NodeState { resources, ..down(&row.name, JoinState::Member) }
         }
     }

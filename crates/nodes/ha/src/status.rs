@@ -1,12 +1,13 @@
 //! The state of the resources and nodes, in the terms that commands show.
 
 use crate::components::Component;
+use crate::controller::is_target;
 use crate::documents::{Job, Request};
-use crate::situation::{Proof, Situation, Standing};
+use crate::situation::{Situation, Standing};
 use crate::view::View;
 use crate::work::CallResult;
 use ha_policy::model::value::is_true;
-use ha_policy::model::{Agent, AgentClass, Resource, Role, Score, Task, Timestamp, first_value};
+use ha_policy::model::{Agent, Resource, Role, Score, Task, Timestamp, first_value};
 use ha_policy::recorder::primitive_of;
 use ha_policy::{Operation, Plan, ResourcePlan, Warning};
 use std::collections::BTreeSet;
@@ -153,7 +154,7 @@ impl Status {
         services.iter_mut().for_each(summarize);
         Status {
             controller: situation.cluster.state.dc.clone(),
-            nodes: nodes(view, &situation),
+            nodes: nodes(view, &situation, &plan),
             services,
             failures: failures(view, &situation),
             warnings: warnings(view, &situation, &plan),
@@ -166,9 +167,18 @@ impl Status {
     }
 }
 
+/// Whether the resource cannot start because of a node whose manager is not about to enrol.
+fn awaits_unseen(view: &View, situation: &Situation, id: &str) -> bool {
+    !situation.unseen.is_empty() && view.nodes.len() >= view.agents as usize && situation.needs_power(id)
+}
+
 fn unsettled(view: &View, situation: &Situation, plan: &Plan) -> BTreeSet<Component> {
     let planned = plan.runnable().filter_map(|action| match &action.task {
-        ha_policy::Task::Resource { instance, .. } => Some(&instance.resource),
+        ha_policy::Task::Resource { instance, operation, .. }
+            if *operation == Operation::Probe || !awaits_unseen(view, situation, &instance.resource) =>
+        {
+            Some(&instance.resource)
+        }
         _ => None,
     });
     let open = view.requests.open.iter().filter(|(id, _)| !view.orders.finished_requests.contains(id));
@@ -191,6 +201,7 @@ fn member(view: &View, situation: &Situation, plan: &Plan, resource: &ResourcePl
         _ if resource.failed => State::Failed,
         ([_, ..], _) if is_stopping && resource.instance.unique => State::Stopping,
         ([_, ..], _) => State::Running,
+        ([], Some(_)) if awaits_unseen(view, situation, &resource.instance.resource) => State::Blocked,
         ([], Some(_)) if !resource.expected.is_empty() => State::Starting,
         ([], Some(_)) if resource.managed => State::Blocked,
         ([], None) if has_no_node => State::Failed,
@@ -225,7 +236,7 @@ fn summarize(service: &mut Service) {
     }
 }
 
-fn nodes(view: &View, situation: &Situation) -> Vec<Node> {
+fn nodes(view: &View, situation: &Situation, plan: &Plan) -> Vec<Node> {
     let describe = |node: &ha_policy::model::Node| {
         let transient = |name| situation.cluster.state.node(&node.name)?.attributes.get(name).map(String::as_str);
         let is_set = |name| transient(name).or(first_value(&node.attributes, name)).is_some_and(is_true);
@@ -233,7 +244,8 @@ fn nodes(view: &View, situation: &Situation) -> Vec<Node> {
             name: node.name.clone(),
             id: node.id.clone(),
             is_online: situation.is_online(&node.name),
-            is_unclean: matches!(situation.standings.get(&node.name), Some(Standing::Lost(_))),
+            is_unclean: matches!(situation.standings.get(&node.name), Some(Standing::Lost(_)))
+                || is_target(plan, &node.name),
             is_standby: is_set("standby"),
             is_spare: is_set("spare"),
             is_in_maintenance: is_set("maintenance"),
@@ -290,15 +302,22 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
                     or set the meta attribute fence-with=storage if its data is on pstorage";
         warnings.push(("ha-no-fence-device", format!("{primitive} {text}")));
     }
-    let is_service = |resource: &&Resource| resource.primitives().iter().any(|p| p.agent.class != AgentClass::Stonith);
-    let has_services = configuration.resources.iter().any(|resource| is_service(&resource));
-    for (name, _) in situation.standings.iter().filter(|(_, standing)| **standing == Standing::Lost(Proof::Storage)) {
+    if situation.powered_primitives().next().is_some_and(|id| awaits_unseen(view, situation, id)) {
+        let text = format!(
+            "resources that need power fencing do not start, because they may be running on {}; start the agent there, \
+             or remove such nodes from the configuration, or set the property startup-fencing=false",
+            situation.unseen.join(", ")
+        );
+        warnings.push(("ha-unseen-node", text));
+    }
+    for name in situation.standings.keys().filter(|name| situation.awaits_power_fence(name)) {
         let text = format!(
             "resources wait until {name} is powered off; check the fence devices with `pstorage ha history`, or switch it \
              off and run `pstorage node fence {name} --powered-off`"
         );
-        warnings
-            .extend((has_services && situation.powered_primitives().next().is_some()).then_some(("ha-fencing", text)));
+        let is_recorded =
+            |node: &crate::Node| view.orders.losses.get(&node.row.manager).is_some_and(|l| l.remaining.is_some());
+        warnings.extend(view.nodes.get(name).is_some_and(is_recorded).then_some(("ha-fencing", text)));
     }
     warnings.extend(plan.warnings.iter().map(|warning| (warning.code(), warning.to_string())));
     warnings

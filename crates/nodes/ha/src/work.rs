@@ -31,6 +31,9 @@ pub struct Resource {
     pub name: String,
     /// The outermost group or clone, or the primitive itself.
     pub service: String,
+    /// Its index in a group, which is the order of the starts.
+    #[serde(default)]
+    pub position: usize,
     pub agent: Agent,
     pub parameters: BTreeMap<String, String>,
     pub meta: BTreeMap<String, String>,

@@ -95,6 +95,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let identity = identity(cluster, name, &a.address, &found)?;
     let manager = ["ha-manager"].into_iter().chain(a.simulated.then_some("--simulated")).map(Into::into);
     let services = NodeServices::start(at, &identity.name, (!a.no_ha).then(|| manager.collect()))?;
+    let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
     let mds = found.mds.iter().map(|(id, _)| *id).collect();
     let agent = Agent::new(AgentConfig { incarnation, identity, mds, rules: AgentRules::ALL }, host::clock::now());
     let mut config = LoopConfig::new(Hello::new(found.cluster, cluster, NodeId::Client(incarnation), incarnation));
@@ -106,6 +107,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let mut observer = Observer::new(&mut server.event_loop, cluster, logging::DEFAULT_LEVEL, a.metrics.as_ref());
     let (mut reported, mut watchdog) = (None, notify::Watchdog::new());
     loop {
+        server.event_loop.node_mut().set_veto(leftovers.describe());
         server.turn(TURN_LIMIT)?;
         watchdog.tick();
         observer.tick(&mut server.event_loop);

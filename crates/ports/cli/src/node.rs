@@ -87,6 +87,9 @@ pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
         bail!("there is no node `{name}`; `pstorage node list` shows the hosts that have run an agent");
     }
     let failed = || format!("cannot {action} node `{name}`");
+    if matches!(query, Query::Remove { .. }) && leader.has_ha_configuration()? {
+        crate::ha::check_removal(at, name).with_context(failed)?;
+    }
     if matches!(query, Query::Remove { .. })
         && let Some((store, process)) = presence::release_node(at, &mut leader, name).with_context(failed)?.first()
     {

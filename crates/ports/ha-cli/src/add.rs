@@ -1,14 +1,17 @@
 //! `pstorage ha add`: makes a group of built-in agents from a command line.
 
-use crate::Console;
 use crate::manage::Waiting;
 use crate::store::Store;
+use crate::{Console, edits};
 use anyhow::{Context, Result, ensure};
 use ha::builtin::Builtin;
 use ha::status::State;
-use ha_policy::model::{AttributeSet, Group, Millis, Operation, Primitive, Resource, Task, first_value};
+use ha_policy::model::{AttributeSet, Group, Millis, Operation, Primitive, Resource, Task};
 use std::net::IpAddr;
 use std::path::Path;
+
+/// The meta attributes with which a service moves after three failures within a minute.
+pub const FAILURE_POLICY: [(&str, &str); 2] = [("migration-threshold", "3"), ("failure-timeout", "60s")];
 
 /// Keep a command, a virtual address or a file system running on one node.
 #[derive(clap::Args)]
@@ -38,7 +41,7 @@ pub struct Add {
     command: Vec<String>,
 }
 
-fn parse_name(text: &str) -> Result<String, &'static str> {
+pub fn parse_name(text: &str) -> Result<String, &'static str> {
     let is_valid = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.len() <= 63
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
@@ -65,24 +68,10 @@ impl Add {
         let (name, group) = (&self.name, self.group()?);
         let mut store = Store::open(console)?;
         self.volume.iter().try_for_each(|(volume, _)| store.check_volume(volume))?;
-        store.edit(&format!("{name} was added"), |draft| {
-            let resource = Resource::Group(group.clone());
-            for id in draft.configuration.resources.iter().flat_map(Resource::ids) {
-                ensure!(resource.ids().all(|own| own != id), "`{id}` exists; remove it, or choose another name");
-            }
-            // Two services could otherwise use it on different nodes.
-            for (index, own) in group.members.iter().enumerate() {
-                let others = draft.configuration.primitives().chain(&group.members[..index]);
-                for (other, key) in others.flat_map(|other| [(other, "ip"), (other, "volume")]) {
-                    if let Some(value) = first_value(&own.parameters, key) {
-                        let is_taken = first_value(&other.parameters, key) == Some(value);
-                        ensure!(!is_taken, "{} already uses {value}; choose another one", other.id);
-                    }
-                }
-            }
-            draft.configuration.resources.push(resource);
-            Ok(())
-        })?;
+        let volumes = self.volume.iter().map(|(volume, _)| volume.clone());
+        let claims = Vec::from_iter(volumes.chain(self.vip.iter().map(|(ip, _)| ip.to_string())));
+        let resource = Resource::Group(group);
+        store.edit(&format!("{name} was added"), |draft| edits::add(&mut draft.configuration, &resource, &claims))?;
         self.waiting.report(console, &mut store, name, Some(State::Running))
     }
 
@@ -119,7 +108,7 @@ impl Add {
             values.all(|attribute| !attribute.value.contains(char::is_control)),
             "an argument contains a line break or another control character; put the command into a script"
         );
-        let meta = vec![AttributeSet::of([("migration-threshold", "3"), ("failure-timeout", "60s")])];
+        let meta = vec![AttributeSet::of(FAILURE_POLICY)];
         Ok(Group { id: self.name.clone(), meta, members, ..Group::default() })
     }
 }

@@ -2,6 +2,7 @@
 
 mod attribute;
 mod monitor;
+mod node;
 
 use crate::store::Store;
 use crate::{Console, edits, files};
@@ -19,6 +20,7 @@ const EXIT_NO_SUCH: u8 = 105;
 pub enum CrmTool {
     Cibadmin(Cibadmin),
     CrmMon(monitor::CrmMon),
+    CrmNode(node::CrmNode),
     CrmResource(CrmResource),
     Crmadmin(Crmadmin),
     /// Query or change a cluster property or a node attribute.
@@ -41,6 +43,7 @@ impl CrmTool {
         match self {
             CrmTool::Cibadmin(tool) => tool.run(console).map(|()| 0),
             CrmTool::CrmMon(tool) => tool.run(console).map(|()| 0),
+            CrmTool::CrmNode(tool) => tool.run(console).map(|()| 0),
             CrmTool::CrmResource(tool) => tool.run(console),
             CrmTool::Crmadmin(tool) => tool.run(console).map(|()| 0),
             CrmTool::CrmAttribute(tool) => tool.run(console),

@@ -9,7 +9,7 @@ use ha::Situation;
 use ha::documents::Request;
 use ha_policy::model::{
     AttributeSet, CloneSet, Cloned, Cluster, ColocationSubject, Configuration, LocationSubject, Node, OrderSubject,
-    Resource, ResourceSet, Role, Score,
+    Primitive, Resource, ResourceSet, Role, Score, first_value,
 };
 use ha_policy::scenario::Simulation;
 
@@ -48,6 +48,29 @@ pub fn attributes<'a>(configuration: &'a mut Configuration, id: &str) -> Result<
     Ok([&mut primitive.meta, &mut primitive.parameters])
 }
 
+/// Whether the parameter is `value`, or a list that contains it.
+pub fn has_parameter(primitive: &Primitive, name: &str, value: &str) -> bool {
+    first_value(&primitive.parameters, name).is_some_and(|all| all == value || all.split(' ').any(|one| one == value))
+}
+
+/// Adds a resource. `claims` are the addresses, volumes and guests that no other may use, perhaps on another node.
+pub fn add(configuration: &mut Configuration, resource: &Resource, claims: &[String]) -> Result<()> {
+    for id in configuration.resources.iter().flat_map(Resource::ids) {
+        ensure!(resource.ids().all(|own| own != id), "`{id}` exists; remove it, or choose another name");
+    }
+    for (index, claim) in claims.iter().enumerate() {
+        ensure!(!claims[..index].contains(claim), "{claim} is given twice; remove one");
+        let uses = |other: &&Primitive| {
+            ["ip", "volume", "volumes", "uuid"].iter().any(|name| has_parameter(other, name, claim))
+        };
+        if let Some(other) = configuration.primitives().find(uses) {
+            bail!("{} already uses {claim}; choose another one", other.id);
+        }
+    }
+    configuration.resources.push(resource.clone());
+    Ok(())
+}
+
 pub fn unset(sets: &mut [AttributeSet], name: &str) {
     sets.iter_mut().for_each(|set| set.attributes.retain(|attribute| attribute.name != name));
 }
@@ -72,7 +95,11 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
     let mut view = draft.view.clone();
     view.requests = draft.requests.clone();
 
-    let mut simulation = Simulation::new(Situation::new(&view, &view.orders).cluster, present(), None);
+    let situation = Situation::new(&view, &view.orders);
+    if let Some(node) = situation.awaited_node(&id) {
+        bail!("{id} could not start again, because the state of {node} is unknown; see `pstorage ha status`");
+    }
+    let mut simulation = Simulation::new(situation.cluster, present(), None);
     simulation.set_quorum(true);
     let place = |simulation: &Simulation| {
         let plan = simulation.plan().resources.into_iter().find(|r| Some(&r.instance.resource) == first.as_ref())?;
@@ -103,13 +130,19 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
 
 pub fn request_cleanup(draft: &mut Draft, id: Option<&str>, node: Option<&str>) -> Result<()> {
     let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
-    let primitives: Vec<String> = match id {
+    let mut primitives: Vec<String> = match id {
         Some(id) => find(&draft.configuration, id)?.primitives().iter().map(|primitive| primitive.id.clone()).collect(),
         None => {
             let failures = ha::status::Status::new(draft.view, present()).failures;
             failures.iter().map(|failure| ha_policy::recorder::primitive_of(&failure.resource).to_owned()).collect()
         }
     };
+    primitives.sort();
+    primitives.dedup();
+    ensure!(
+        ha::fits_into_plan(&primitives, if node.is_some() { 1 } else { draft.view.nodes.len() }),
+        "that is too much for one cleanup; name a resource or a node"
+    );
     draft.requests.add(Request::Cleanup { primitives, node });
     Ok(())
 }
@@ -149,6 +182,21 @@ pub fn read_document(console: &mut dyn Console, name: &str, bytes: &[u8]) -> Res
     findings.iter().for_each(|finding| console.warn(&format!("{}: {name}: {finding}", finding.severity)));
     let is_valid = findings.iter().all(|finding| finding.severity != Severity::Error);
     ensure!(is_valid, "{name} has errors; correct the lines listed above");
+    let is_secret = |name: &str| {
+        ["passw", "secret", "community"].iter().any(|word| name.contains(word)) && !name.ends_with("script")
+    };
+    let has_secret = |primitive: &&Primitive| {
+        primitive.parameters.iter().flat_map(|set| &set.attributes).any(|a| is_secret(&a.name))
+    };
+    if let Some(primitive) = cluster.configuration.primitives().find(has_secret)
+        && connect::keys::find(console.cluster()?.name()?)?.is_none()
+    {
+        console.warn(&format!(
+            "warning: {} has a password, which anyone who reaches this cluster can read, because the cluster has none; \
+             give a fence agent `password_script` instead",
+            primitive.id
+        ));
+    }
     Ok(cluster.configuration)
 }
 

@@ -1,4 +1,4 @@
-//! Reads and saves CIB files.
+//! Reads input files, and saves CIB files.
 
 use anyhow::{Result, anyhow};
 use cib::limits::MAX_BYTES;
@@ -32,6 +32,15 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
         let limit = MAX_BYTES >> 20;
         return Err(anyhow!("{name} is larger than the limit of {limit} MiB; remove its <status> section"));
     }
+    Ok(bytes)
+}
+
+/// Reads at most `limit` bytes of a file, or of standard input for `-`.
+pub fn read_start(path: &Path, limit: usize) -> Result<Vec<u8>> {
+    let source: Box<dyn Read> =
+        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let mut bytes = Vec::new();
+    source.take(limit as u64).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

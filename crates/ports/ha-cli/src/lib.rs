@@ -4,8 +4,10 @@
 #![forbid(unsafe_code)]
 
 mod add;
+mod add_vm;
 mod columns;
 mod crm;
+mod domain;
 mod edits;
 mod explain;
 mod files;
@@ -18,6 +20,7 @@ mod verify;
 mod what_if;
 
 pub use crm::CrmTool;
+pub use manage::check_removal;
 pub use scenario::present;
 pub use status::status_json;
 pub use store::parse;
@@ -53,6 +56,7 @@ pub struct Ha {
 
 const EXAMPLES: &str = "Examples:
   pstorage ha add web --vip 10.0.0.50/24 -- ./server      keep a command and its address on one node
+  pstorage ha add-vm vm1.xml                              keep a libvirt guest running
   pstorage ha status                                      show what runs where
   pstorage ha import cib.xml                              run a configuration of Pacemaker or Heartbeat
   pstorage ha verify --cib cib.xml                        check the file
@@ -66,6 +70,7 @@ server key, or in a cluster without a password root on the host of a metadata se
 #[derive(clap::Subcommand)]
 enum Command {
     Add(add::Add),
+    AddVm(add_vm::AddVm),
     Status(status::ShowStatus),
     /// Let a resource run.
     #[command(after_help = "Example:\n  pstorage ha start web")]
@@ -95,6 +100,7 @@ impl Ha {
     pub fn run(&self, console: &mut dyn Console) -> anyhow::Result<u8> {
         match &self.command {
             Command::Add(command) => command.run(console),
+            Command::AddVm(command) => command.run(console),
             Command::Status(command) => command.run(console),
             Command::Start(target) => target.set_running(console, true),
             Command::Stop(target) => target.set_running(console, false),

@@ -4,6 +4,7 @@ use crate::columns::count;
 use crate::store::Store;
 use crate::{Console, edits, files, status};
 use anyhow::{Context, Result, bail, ensure};
+use ha::Situation;
 use ha::status::{State, Status};
 use ha_policy::model::{Role, set_value};
 use serde_json::json;
@@ -48,7 +49,9 @@ impl Waiting {
         if expected.is_some_and(|expected| expected != state) && !self.no_wait {
             let failure =
                 status.failures.iter().find(|f| service.members.iter().any(|member| member.name == f.resource));
-            let cause = failure.map_or(format!("see `pstorage ha explain {name}`"), |failure| {
+            let unseen =
+                status.warnings.iter().find(|(code, _)| *code == "ha-unseen-node").map(|(_, text)| text.clone());
+            let cause = failure.map_or(unseen.unwrap_or(format!("see `pstorage ha explain {name}`")), |failure| {
                 format!("{}; correct that, and run `pstorage ha cleanup {name}`", status::describe_failure(failure))
             });
             bail!("the change is saved, but the state of {id} is `{}`: {cause}", state.name());
@@ -240,5 +243,23 @@ pub fn export(console: &mut dyn Console) -> Result<()> {
     let store = Store::open(console)?;
     ensure!(store.view.is_configured(), "the cluster has no HA configuration; create one with `pstorage ha add`");
     store.view.stored.xml.lines().for_each(|line| console.print(line));
+    Ok(())
+}
+
+/// Fails if removing the node would let resources start that it may still run, or keep them from ever starting.
+pub fn check_removal(console: &dyn Console, node: &str) -> Result<()> {
+    let view = Store::open_configured(console)?.view;
+    let situation = Situation::new(&view, &view.orders);
+    ensure!(
+        !situation.awaits_power_fence(node),
+        "HA resources wait until it is powered off; switch it off, and run `pstorage node fence {node} --powered-off`"
+    );
+    let stored = crate::parse(&view.stored.xml, &[]).map_err(anyhow::Error::msg)?;
+    let is_listed = stored.nodes.iter().any(|listed| listed.name.eq_ignore_ascii_case(node));
+    ensure!(
+        !is_listed || !view.configuration.resources.iter().any(|resource| situation.needs_power(resource.id())),
+        "the HA configuration lists it, and would wait for it; delete it from the output of `pstorage ha export`, and load \
+         that with `pstorage ha import --replace`"
+    );
     Ok(())
 }

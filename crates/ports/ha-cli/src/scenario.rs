@@ -141,6 +141,12 @@ impl Scenario {
         Ok(simulation)
     }
 
+    /// The manager's view of the running cluster, unless a file is used.
+    pub fn situation(&self, console: &dyn Console) -> Result<Option<ha::Situation>> {
+        let view = self.cib.is_none().then(|| Store::open_configured(console)).transpose()?.map(|store| store.view);
+        Ok(view.map(|view| ha::Situation::new(&view, &view.orders)))
+    }
+
     fn open(&self, console: &mut dyn Console) -> Result<Simulation> {
         let Some(path) = &self.cib else {
             let view = Store::open_configured(console).context("without --cib FILE, the running cluster is used")?.view;

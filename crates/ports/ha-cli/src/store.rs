@@ -12,7 +12,7 @@ use ha::documents::{Requests, encode};
 use ha::status::{Service, State, Status};
 use ha::{Situation, View};
 use ha_policy::model::{AgentClass, Cluster, Configuration, Node, first_value, set_value};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::NodeId;
@@ -160,8 +160,7 @@ impl Store {
                      password; run the command as root on the host of a metadata server"
                 ));
                 // A server on another host must not learn the token of one on this host.
-                let is_local = UdpSocket::bind((address.ip(), 0)).is_ok();
-                let Some(token) = read_token(Path::new(directory)).filter(|_| is_local) else { continue };
+                let Some(token) = read_token(Path::new(directory)).filter(|_| is_local(address)) else { continue };
                 reply = submit(token);
             }
             match reply {
@@ -199,6 +198,19 @@ impl Store {
             }
         }
     }
+}
+
+fn is_local(address: SocketAddr) -> bool {
+    let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+    let setting = std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind"));
+    if !setting.is_ok_and(|value| value.trim() != "0") || address.ip().is_loopback() {
+        return UdpSocket::bind((address.ip(), 0)).is_ok();
+    }
+    // Any address can be bound. Connecting sends nothing, and shows from which address this host would send.
+    let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let source =
+        UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(address).and_then(|()| socket.local_addr()));
+    source.is_ok_and(|source| source.ip() == address.ip())
 }
 
 fn read_token(directory: &Path) -> Option<BackupToken> {

@@ -4,8 +4,8 @@ use crate::Console;
 use crate::columns::{self, count};
 use crate::scenario::{Scenario, print_warnings, warnings_json};
 use anyhow::{Result, bail};
-use ha_policy::Warning;
-use ha_policy::scenario::{Baseline, Survival};
+use ha_policy::scenario::{Baseline, Simulation, Survival};
+use ha_policy::{Task, Warning};
 use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -49,7 +49,7 @@ impl WhatIf {
             }
             _ => {}
         }
-        let baseline = Baseline::new(simulation);
+        let baseline = Baseline::new(simulation.clone());
         print_warnings(console, &baseline.warnings);
         if baseline.services.is_empty() {
             bail!("no service runs even without a failure; `pstorage ha simulate` shows why");
@@ -58,7 +58,10 @@ impl WhatIf {
         for (index, first) in baseline.online.iter().enumerate().filter(|_| self.failures == 2) {
             failures.extend(baseline.online[index + 1..].iter().map(|second| vec![first.as_str(), second]));
         }
-        let results = try_all(&baseline, &failures, console)?;
+        let mut results = try_all(&baseline, &failures, console)?;
+        if let Some(situation) = self.scenario.situation(console)? {
+            account_for_power_fences(&situation, &simulation, &baseline, &mut results);
+        }
         if self.json {
             console.print(&to_json(&baseline, &results).to_string());
         } else {
@@ -129,6 +132,30 @@ fn to_json(baseline: &Baseline, results: &[Survival]) -> Value {
         "failures": results.iter().map(failure).collect::<Value>(),
         "warnings": warnings_json(&baseline.warnings),
     })
+}
+
+/// The planner counts on the fence in the storage, but the manager does not start every service after that.
+fn account_for_power_fences(
+    situation: &ha::Situation,
+    simulation: &Simulation,
+    baseline: &Baseline,
+    results: &mut [Survival],
+) {
+    if !baseline.services.iter().any(|service| situation.needs_power(&service.id)) {
+        return;
+    }
+    let lacks_device = |node: &&String| {
+        let mut simulation = simulation.clone();
+        let has_levels = |task: &Task| matches!(task, Task::Fence { node: target, levels, .. } if target == *node && !levels.is_empty());
+        simulation.node_fail(node).is_ok() && !simulation.plan().actions.iter().any(|action| has_levels(&action.task))
+    };
+    for node in baseline.online.iter().filter(lacks_device) {
+        for result in results.iter_mut().filter(|result| result.failed.contains(node)) {
+            let stuck: Vec<_> = result.moved.extract_if(.., |(id, _)| situation.needs_power(id)).collect();
+            result.warnings.extend((!stuck.is_empty()).then(|| Warning::NoDeviceForNode { node: node.clone() }));
+            result.lost.extend(stuck.into_iter().map(|(id, _)| id));
+        }
+    }
 }
 
 fn first_of_each_kind(warnings: &[Warning]) -> impl Iterator<Item = &Warning> {

@@ -5,10 +5,12 @@ mod alert;
 mod announce;
 mod fence;
 mod filesystem;
+mod machine;
 mod mounts;
 mod netlink;
 mod process;
 mod script;
+mod systemd;
 
 use crate::Site;
 use address::Addresses;
@@ -16,6 +18,7 @@ use filesystem::Filesystems;
 use ha::builtin::Builtin;
 use ha::work::{Alert, Call, CallResult, Fence};
 use ha_policy::model::{AgentClass, ExecutionStatus, Millis, ReturnCode, Task};
+use machine::Machines;
 use process::Processes;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -32,6 +35,7 @@ pub struct Agents {
     processes: Processes,
     addresses: Addresses,
     filesystems: Filesystems,
+    machines: Machines,
 }
 
 fn duration(time: Millis) -> Duration {
@@ -56,7 +60,8 @@ impl Agents {
             site,
             processes: Processes::new(on_change.clone()),
             addresses: Addresses::new(on_change.clone()),
-            filesystems: Filesystems::new(on_change),
+            filesystems: Filesystems::new(on_change.clone()),
+            machines: Machines::new(on_change),
         }
     }
 
@@ -76,8 +81,9 @@ impl Agents {
             (Some(builtin), _) => self.call_builtin(builtin, call),
             (None, AgentClass::Ocf) => script::ocf(site, call),
             (None, AgentClass::Lsb) => script::lsb(site, call),
-            (None, AgentClass::Systemd) => script::systemd(site, call),
-            (None, AgentClass::Service) => script::service(site, call),
+            (None, AgentClass::Systemd) => systemd::call(site, call),
+            (None, AgentClass::Service) if systemd::is_running() => systemd::call(site, call),
+            (None, AgentClass::Service) => script::lsb(site, call),
             (None, AgentClass::Stonith) => fence::manage(site, call),
             (None, class @ (AgentClass::Heartbeat | AgentClass::Upstart | AgentClass::Nagios)) => {
                 Err(CallResult::aborted(
@@ -89,9 +95,21 @@ impl Agents {
         outcome.unwrap_or_else(|failure| failure)
     }
 
+    /// Ends a resource at once whose processes do not descend from the manager. Its stop must follow.
+    pub fn kill(&self, call: &Call) {
+        match (Builtin::of(&call.resource.agent), call.resource.agent.class) {
+            (Some(Builtin::VirtualMachine), _) => machine::kill(&self.site, call),
+            (None, AgentClass::Systemd | AgentClass::Service) if systemd::is_running() => {
+                systemd::kill(&self.site, call)
+            }
+            _ => {}
+        }
+    }
+
     fn call_builtin(&self, builtin: Builtin, call: &Call) -> Outcome {
         let outcome = match (&call.task, builtin) {
             (Task::Monitor, _) if self.site.is_simulated && !call.is_held => Ok(CallResult::NOT_RUNNING),
+            (_, Builtin::VirtualMachine) => self.machines.call(&self.site, &self.processes, call),
             (Task::Notify, _) => Ok(CallResult::OK),
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Address) => self.addresses.call(call),
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Filesystem) => self.filesystems.call(&self.site, call),

@@ -4,11 +4,13 @@ use agentd::children::kill_with_parent;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The end of each stream that is kept.
@@ -17,6 +19,34 @@ const KEPT_BYTES: usize = 64 << 10;
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// A killed process that waits for a device may not exit for a long time.
 const KILL_WAIT: Duration = Duration::from_secs(1);
+
+/// The most streams that the processes left behind by one call, and by its repetitions, may keep open.
+const LINGERING_MAX: usize = 16;
+
+/// For each kind of call, a token of which each open stream of a finished call holds a clone.
+static LINGERING: Mutex<BTreeMap<String, Arc<()>>> = Mutex::new(BTreeMap::new());
+
+/// Names a call so that its repetitions have the same name.
+fn describe_call(command: &Command) -> String {
+    let resource = command.get_envs().find(|(name, _)| *name == "OCF_RESOURCE_INSTANCE").and_then(|(_, value)| value);
+    // A script that is part of this program is an argument.
+    let words = command.get_args().filter(|word| !word.as_encoded_bytes().contains(&b'\n')).chain(resource);
+    [command.get_program()].into_iter().chain(words).map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the call's token, and the number of its open streams.
+fn lingering(command: &Command) -> (Arc<()>, usize) {
+    let mut all = LINGERING.lock().unwrap_or_else(PoisonError::into_inner);
+    all.retain(|_, token| Arc::strong_count(token) > 1);
+    let token = all.entry(describe_call(command)).or_default();
+    let count = Arc::strong_count(token) - 1;
+    (token.clone(), count)
+}
+
+/// Whether a process from an earlier run of this command is left, such as one that waits for a device.
+pub fn is_lingering(command: &Command) -> bool {
+    lingering(command).1 > 0
+}
 
 #[derive(Debug)]
 pub struct Output {
@@ -97,14 +127,15 @@ impl Stream {
     }
 
     /// A daemon that the program has left behind would die of SIGPIPE if the pipe were closed.
-    fn finish(mut self) -> String {
+    fn finish(mut self, token: Option<Arc<()>>) -> String {
         self.read();
-        if let Some(mut pipe) = self.pipe.filter(|pipe| ioctl_fionbio(pipe, false).is_ok()) {
+        if let Some((mut pipe, token)) = self.pipe.filter(|pipe| ioctl_fionbio(pipe, false).is_ok()).zip(token) {
             let discard = move || {
                 let mut buffer = vec![0; KEPT_BYTES];
                 while pipe.read(&mut buffer).map_or_else(|e| e.kind() == ErrorKind::Interrupted, |count| count > 0) {
                     std::thread::sleep(Duration::from_millis(1));
                 }
+                drop(token);
             };
             let _ = std::thread::Builder::new().name("discard".into()).spawn(discard);
         }
@@ -140,7 +171,14 @@ pub fn run(command: &mut Command, input: &str, timeout: Duration) -> io::Result<
         wait_readable(&exit, KILL_WAIT);
         let _ = std::thread::Builder::new().name("reap".into()).spawn(move || child.wait());
     }
-    let [stdout, stderr] = streams.map(Stream::finish);
+    streams.iter_mut().for_each(Stream::read);
+    let (token, count) = lingering(command);
+    let is_excessive = count >= LINGERING_MAX && streams.iter().any(|stream| stream.pipe.is_some());
+    if is_excessive {
+        tracing::warn!("`{}` keeps leaving processes behind; killing the latest", describe_call(command));
+        let _ = kill_process_group(pid, Signal::KILL);
+    }
+    let [stdout, stderr] = streams.map(|stream| stream.finish((!is_excessive).then(|| token.clone())));
     Ok(Output { status, stdout, stderr })
 }
 
@@ -173,5 +211,15 @@ mod tests {
         let forked = sh("sleep 600 & echo $!", 120_000);
         let daemon = Pid::from_raw(forked.stdout.trim().parse().unwrap()).unwrap();
         assert_eq!((forked.code(), rustix::process::kill_process(daemon, Signal::KILL)), (Some(0), Ok(())));
+    }
+
+    #[test]
+    fn a_call_that_always_leaves_a_process_behind_is_bounded() {
+        let fork = || Pid::from_raw(sh("sleep 601 & echo $!", 120_000).stdout.trim().parse().unwrap()).unwrap();
+        let tolerated: Vec<Pid> = (0..LINGERING_MAX / 2).map(|_| fork()).collect();
+        // It may already have been reaped.
+        let latest = pidfd_open(fork(), PidfdFlags::empty());
+        assert!(latest.ok().is_none_or(|latest| wait_readable(latest, Duration::from_secs(120))));
+        tolerated.iter().for_each(|pid| rustix::process::kill_process(*pid, Signal::KILL).unwrap());
     }
 }

@@ -2,9 +2,9 @@
 //! node's resources when the worker exits or stops passing on the lease.
 
 use crate::command::wait_readable;
-use crate::teardown::{self, DEFAULT_GRACE};
+use crate::teardown::{self, DEFAULT_GRACE, Stopped};
 use crate::watchdog::Watchdog;
-use crate::{Site, worker};
+use crate::{Site, resignation, worker};
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, ensure};
 use host::clock;
@@ -49,8 +49,13 @@ pub fn run(site: &Site, watchdog: Option<PathBuf>) -> Result<()> {
     }
     let (mut expires, mut next_start) = (clock::now() + DEFAULT_GRACE, Nanos::ZERO);
     loop {
-        if teardown::run(site, expires, || guard.watchdog.feed())? {
+        let stopped = teardown::run(site, expires, || guard.watchdog.feed())?;
+        if stopped != Stopped::All {
+            resignation::forget(site);
+        }
+        if stopped != Stopped::NotAll {
             guard.watchdog.disarm();
+            resignation::attempt(site);
             if !guard.pause(next_start) {
                 return Ok(());
             }
@@ -59,7 +64,7 @@ pub fn run(site: &Site, watchdog: Option<PathBuf>) -> Result<()> {
             expires = guard.supervise(site)?.map_or(clock::now() + DEFAULT_GRACE, |lease| lease.expires);
         } else {
             ensure!(guard.pause(clock::now() + RETRY_INTERVAL), "exiting although a resource could not be stopped");
-            expires = Nanos::NEVER;
+            expires = clock::now();
         }
     }
 }
@@ -69,7 +74,9 @@ pub fn clean_up(site: &Site) -> Result<()> {
     let lock = site.lock_file(LOCK)?;
     if lock.try_lock().is_ok() {
         set_child_subreaper(Some(getpid()))?;
-        ensure!(teardown::run(site, clock::now() + DEFAULT_GRACE, || ())?, "a resource could not be stopped");
+        resignation::forget(site);
+        let stopped = teardown::run(site, clock::now() + DEFAULT_GRACE, || ())?;
+        ensure!(stopped != Stopped::NotAll, "a resource could not be stopped");
     }
     Ok(())
 }
@@ -101,7 +108,7 @@ impl Guard {
 
     /// Runs a worker until it has exited or its lease has lapsed. Returns that lease.
     fn supervise(&mut self, site: &Site) -> Result<Option<Lease>> {
-        let mut command = site.manager(&format!("--worker={}", std::process::id()));
+        let mut command = site.protected_manager(&format!("--worker={}", std::process::id()));
         #[allow(clippy::zombie_processes, reason = "all children are reaped below")]
         let mut worker =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("failed to start a process")?;

@@ -9,6 +9,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use types::Nanos;
 
+const DIRECTORY: &str = "held";
+const SCAN_INTERVAL: Nanos = Nanos::from_millis(100);
+
 /// A manager of another release may read this, so fields are only added, with defaults.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Entry {
@@ -27,7 +30,7 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn open(site: &Site) -> io::Result<Ledger> {
-        let dir = site.dir.join("held");
+        let dir = site.dir.join(DIRECTORY);
         // Parameters may be secret.
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         Ok(Ledger { dir, boot: connect::node::boot_id().map(|boot| format!("{:032x}", boot.0)) })
@@ -65,5 +68,34 @@ impl Ledger {
         }
         entries.sort_by_key(|entry: &Entry| std::cmp::Reverse(entry.since));
         Ok(entries)
+    }
+}
+
+/// Tells the node's agent whether resources may be active. A node that has been fenced must not rejoin while they are.
+pub struct Leftovers {
+    dir: PathBuf,
+    next_scan: Nanos,
+    first: Option<PathBuf>,
+}
+
+impl Leftovers {
+    pub fn new(cluster: &str, node: &str) -> anyhow::Result<Leftovers> {
+        Ok(Leftovers {
+            dir: connect::node::ha_dir(cluster, node)?.join(DIRECTORY),
+            next_scan: Nanos::ZERO,
+            first: None,
+        })
+    }
+
+    pub fn describe(&mut self) -> Option<String> {
+        let now = host::clock::now();
+        if now >= self.next_scan {
+            let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+            self.first = files.filter(|file| file.file_name() != ".new").map(|file| file.path()).min();
+            self.next_scan = now + SCAN_INTERVAL;
+        }
+        let path = self.first.as_ref()?;
+        let (name, path) = (path.file_name()?.display(), path.display());
+        Some(format!("the HA resource {name} has not stopped; if that lasts, stop it yourself and remove `{path}`"))
     }
 }

@@ -10,9 +10,11 @@ mod command;
 pub mod guard;
 pub mod keeper;
 mod ledger;
+pub mod resignation;
 mod site;
 mod teardown;
 mod watchdog;
 pub mod worker;
 
+pub use ledger::Leftovers;
 pub use site::Site;

@@ -2,14 +2,20 @@
 
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{geteuid, getpriority_process, setpriority_process};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The tools with which resource agents set node attributes. They get this program under these names.
-const AGENT_TOOLS: [&str; 3] = ["crm_attribute", "crm_master", "attrd_updater"];
+/// The tools that resource agents call. They get this program under these names.
+const AGENT_TOOLS: [&str; 7] =
+    ["attrd_updater", "cibadmin", "crm_attribute", "crm_master", "crm_mon", "crm_node", "crm_resource"];
+/// Where OCF agents keep their state by default, and so where they find what another cluster manager has started.
+const AGENT_STATE: &str = "/run/resource-agents";
+const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 /// Variables that are meant for the manager alone.
 const PRIVATE_VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"];
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -61,8 +67,18 @@ impl Site {
         prepare().with_context(|| format!("failed to prepare `{}`", self.dir.display()))
     }
 
+    pub(crate) fn agent_state_dir(&self) -> PathBuf {
+        let is_shared = !self.is_simulated && geteuid().is_root() && fs::create_dir_all(AGENT_STATE).is_ok();
+        if is_shared { AGENT_STATE.into() } else { self.dir.join("tmp") }
+    }
+
     /// A command in which `pstorage` acts for this cluster and node.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        without_protection(self.protected_command(program))
+    }
+
+    /// Like [`Self::command`], but it inherits the manager's priority and its protection from the OOM killer.
+    fn protected_command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         let mut path = OsString::from(self.dir.join("bin"));
         std::env::var_os("PATH").into_iter().for_each(|own| path.extend([":".as_ref(), own.as_os_str()]));
@@ -78,7 +94,11 @@ impl Site {
 
     /// This program, with the options that find the cluster.
     pub(crate) fn pstorage(&self) -> Command {
-        let mut command = self.command("/proc/self/exe");
+        without_protection(self.protected_pstorage())
+    }
+
+    fn protected_pstorage(&self) -> Command {
+        let mut command = self.protected_command("/proc/self/exe");
         command.arg0("pstorage").args(self.global_options());
         command
     }
@@ -90,8 +110,34 @@ impl Site {
 
     /// This program as one of the manager's processes.
     pub(crate) fn manager(&self, role: &str) -> Command {
-        let mut command = self.pstorage();
+        without_protection(self.protected_manager(role))
+    }
+
+    /// For a process on whose timeliness the lease depends.
+    pub(crate) fn protected_manager(&self, role: &str) -> Command {
+        let mut command = self.protected_pstorage();
         command.args(["ha-manager", role]).args(self.is_simulated.then_some("--simulated"));
         command
     }
+}
+
+/// A busy or leaking service must not share the advantages that the manager's unit has.
+fn without_protection(mut command: Command) -> Command {
+    let is_favoured = getpriority_process(None).is_ok_and(|nice| nice < 0);
+    let is_spared = fs::read(OOM_SCORE).is_ok_and(|score| score.starts_with(b"-"));
+    let reset = move || {
+        if is_favoured {
+            let _ = setpriority_process(None, 0);
+        }
+        if is_spared && let Ok(score) = rustix::fs::open(OOM_SCORE, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty()) {
+            let _ = rustix::io::write(score, b"0");
+        }
+        Ok(())
+    };
+    // SAFETY: the closure only makes system calls. A path as short as this one is converted on the stack.
+    #[allow(unsafe_code)]
+    unsafe {
+        command.pre_exec(reset);
+    }
+    command
 }

@@ -6,11 +6,13 @@ use crate::ledger::{Entry, Ledger};
 use agentd::children::running_descendants;
 use anyhow::{Context, Result};
 use ha::builtin::Builtin;
-use ha::work::Call;
+use ha::work::{Call, CallResult, Resource};
 use ha_policy::model::ReturnCode;
 use host::clock;
 use rustix::process::{Signal, kill_process};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use types::Nanos;
 
@@ -20,64 +22,161 @@ const KILL_MARGIN: Nanos = Nanos::from_millis(150);
 pub const DEFAULT_GRACE: Nanos = Nanos::from_millis(650);
 /// A process that waits for a device stays until that answers, but runs no further instruction of its own.
 const KILL_PASSES: usize = 20;
-const PAUSE: Duration = Duration::from_millis(5);
+/// The longest time between two calls of `tick`.
+const TICK: Nanos = Nanos::from_millis(100);
 
-/// Removes the addresses, and runs each service's stops in the reverse order of its starts. All descendants of this
-/// process are killed before `expires`, and the stops that this interrupts are repeated. `tick` is called meanwhile.
-///
-/// Returns false if a resource that has run could not be stopped. It then stays in the ledger.
-pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<bool> {
-    let read = || Ledger::open(site).and_then(|ledger| Ok((ledger.entries()?, ledger)));
-    let (entries, ledger) = read().with_context(|| format!("failed to read `{}`", site.dir.display()))?;
-    if entries.is_empty() {
-        return Ok(true);
-    }
-    let names: Vec<&str> = entries.iter().map(|entry| entry.resource.name.as_str()).collect();
-    tracing::warn!("stopping {} without the cluster", names.join(", "));
-    let mut chains: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
-    for entry in &entries {
-        let is_address = Builtin::of(&entry.resource.agent) == Some(Builtin::Address);
-        chains.entry(if is_address { "" } else { &entry.resource.service }).or_default().push(entry);
-    }
-    let agents = Agents::for_teardown(site.clone());
-    // What a resource depends on is stopped even if the resource itself cannot be.
-    let stop_chain = |chain: &[&Entry]| chain.iter().filter(|entry| !stop(&agents, &ledger, entry)).count() == 0;
-    let is_clean = std::thread::scope(|scope| {
-        let threads: Vec<_> = chains.values().map(|chain| scope.spawn(|| stop_chain(chain))).collect();
-        let mut has_killed = false;
-        while !threads.iter().all(|thread| thread.is_finished()) {
-            if clock::now() + KILL_MARGIN >= expires && !std::mem::replace(&mut has_killed, true) {
-                kill_descendants();
-            }
-            tick();
-            std::thread::sleep(PAUSE);
-        }
-        threads.into_iter().all(|thread| thread.join().unwrap_or(false))
-    });
-    kill_descendants();
-    Ok(is_clean)
+/// A teardown has the worst result of its resources.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stopped {
+    All,
+    /// A stop has failed, but its resource was never seen running.
+    Presumably,
+    /// A resource that has run could not be stopped. It stays in the ledger.
+    NotAll,
 }
 
-fn stop(agents: &Agents, ledger: &Ledger, Entry { resource, has_run, .. }: &Entry) -> bool {
-    let (name, call) = (&resource.name, Call::stop(resource.clone()));
-    let mut result = agents.call(&call);
-    // The killing may take several passes, each of which can hit an attempt.
-    for _ in 0..2 {
-        if !result.is(ReturnCode::OK) {
-            std::thread::sleep(2 * PAUSE * KILL_PASSES as u32);
-            result = agents.call(&call);
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Each stop waits for the one before it in its service.
+    InOrder,
+    /// A stop that began now would be killed as well.
+    Killing,
+    /// The lease is about to expire, and no first attempt waits.
+    Hurried,
+}
+
+struct Progress {
+    phase: Phase,
+    results: BTreeMap<String, Stopped>,
+}
+
+struct Teardown {
+    agents: Agents,
+    ledger: Ledger,
+    progress: Mutex<Progress>,
+    changed: Condvar,
+}
+
+/// Removes the addresses, and runs each service's stops in the reverse order of its starts. All descendants of this
+/// process are killed before `expires`, and the stops that this interrupts are repeated.
+///
+/// `tick` is called meanwhile, but after `expires` only while all that may still be running was killed for certain.
+pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<Stopped> {
+    let read = || Ledger::open(site).and_then(|ledger| Ok((ledger.entries()?, ledger)));
+    let (mut entries, ledger) = read().with_context(|| format!("failed to read `{}`", site.dir.display()))?;
+    if entries.is_empty() {
+        return Ok(Stopped::All);
+    }
+    // Resources that were found running are recorded in the order in which their probes ended.
+    entries.sort_by_key(|entry| Reverse(entry.resource.position));
+    let names: Vec<&str> = entries.iter().map(|entry| entry.resource.name.as_str()).collect();
+    tracing::warn!("stopping {} without the cluster", names.join(", "));
+    let progress = Mutex::new(Progress { phase: Phase::InOrder, results: BTreeMap::new() });
+    let teardown = &Teardown { agents: Agents::for_teardown(site.clone()), ledger, progress, changed: Condvar::new() };
+    std::thread::scope(|scope| {
+        let mut latest: BTreeMap<&str, &str> = BTreeMap::new();
+        for entry @ Entry { resource, .. } in &entries {
+            let is_address = Builtin::of(&resource.agent) == Some(Builtin::Address);
+            let before = if is_address { None } else { latest.insert(&resource.service, &resource.name) };
+            scope.spawn(move || teardown.stop(entry, before));
+        }
+        teardown.supervise(&entries, expires, &mut tick);
+    });
+    kill_descendants();
+    Ok(teardown.lock().results.values().copied().max().unwrap_or(Stopped::All))
+}
+
+/// Whether killing the descendants of this process ends all activity of the resource.
+fn ends_with_descendants(resource: &Resource) -> bool {
+    match Builtin::of(&resource.agent) {
+        Some(Builtin::Address | Builtin::Process | Builtin::IscsiPortal) => true,
+        Some(Builtin::Filesystem) => resource.parameter("volume").is_some(),
+        Some(Builtin::VirtualMachine) | None => false,
+    }
+}
+
+impl Teardown {
+    fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.lock());
+        self.changed.notify_all();
+    }
+
+    fn wait_until(&self, is_ready: impl Fn(&Progress) -> bool) -> Phase {
+        let is_waiting = |progress: &mut Progress| progress.phase == Phase::Killing || !is_ready(progress);
+        self.changed.wait_while(self.lock(), is_waiting).unwrap_or_else(PoisonError::into_inner).phase
+    }
+
+    /// Returns when each entry has a result.
+    fn supervise(&self, entries: &[Entry], expires: Nanos, tick: &mut impl FnMut()) {
+        loop {
+            let (progress, now) = (self.lock(), clock::now());
+            if progress.results.len() == entries.len() {
+                return;
+            }
+            let is_harmless = |entry: &Entry| {
+                let is_stopped = progress.results.get(&entry.resource.name).is_some_and(|r| *r != Stopped::NotAll);
+                is_stopped || !entry.has_run || ends_with_descendants(&entry.resource)
+            };
+            if now < expires || entries.iter().all(is_harmless) {
+                tick();
+            }
+            let left = if progress.phase == Phase::InOrder { expires.since(now + KILL_MARGIN) } else { TICK };
+            if left == Nanos::ZERO {
+                drop(progress);
+                self.update(|progress| progress.phase = Phase::Killing);
+                kill_descendants();
+                self.update(|progress| progress.phase = Phase::Hurried);
+            } else {
+                drop(self.changed.wait_timeout(progress, Duration::from_nanos(left.min(TICK).0)));
+            }
         }
     }
-    if !result.is(ReturnCode::OK) && *has_run {
-        let (reason, path) = (result.describe(), ledger.path(name));
-        tracing::warn!(
-            "failed to stop {name}: {reason}; this node runs no resources until that succeeds, or until you stop it \
-             yourself and remove `{}`",
-            path.display()
-        );
-        return false;
+
+    /// What a resource depends on is stopped even if the resource itself cannot be.
+    fn stop(&self, entry: &Entry, before: Option<&str>) {
+        let call = Call::stop(entry.resource.clone());
+        let is_next = |progress: &Progress| before.is_none_or(|name| progress.results.contains_key(name));
+        let attempt = |phase| {
+            if phase == Phase::Hurried {
+                self.agents.kill(&call);
+            }
+            self.agents.call(&call)
+        };
+        let mut phase = self.wait_until(|progress| is_next(progress) || progress.phase == Phase::Hurried);
+        let (mut result, mut is_repeated) = (attempt(phase), false);
+        while !result.is(ReturnCode::OK) {
+            let earlier = std::mem::replace(&mut phase, self.wait_until(is_next));
+            // An attempt that the killing may have hit does not count.
+            if phase == earlier && std::mem::replace(&mut is_repeated, true) {
+                break;
+            }
+            result = attempt(phase);
+        }
+        let stopped = self.record(entry, &result);
+        self.update(|progress| _ = progress.results.insert(entry.resource.name.clone(), stopped));
     }
-    ledger.release(name).inspect_err(|e| tracing::warn!("failed to record the stop of {name}: {e}")).is_ok()
+
+    fn record(&self, Entry { resource, has_run, .. }: &Entry, result: &CallResult) -> Stopped {
+        let name = &resource.name;
+        if !result.is(ReturnCode::OK) && *has_run {
+            tracing::warn!(
+                "failed to stop {name}: {}; this node runs no resources until that succeeds, or until you stop it \
+                 yourself and remove `{}`",
+                result.describe(),
+                self.ledger.path(name).display()
+            );
+            return Stopped::NotAll;
+        }
+        match self.ledger.release(name).inspect_err(|e| tracing::warn!("failed to record the stop of {name}: {e}")) {
+            Ok(()) if result.is(ReturnCode::OK) => Stopped::All,
+            Ok(()) => Stopped::Presumably,
+            Err(_) => Stopped::NotAll,
+        }
+    }
 }
 
 fn kill_descendants() {

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const DEVICE: &str = "/dev/watchdog";
+/// The major and minor number of that device.
+const FIRST_DEVICE_ALIAS: (u32, u32) = (10, 130);
 /// The inode number of the initial PID namespace. A manager in a container must not reset the machine.
 const INITIAL_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// `_IOWR('W', 6, int)`.
@@ -18,6 +20,8 @@ pub struct Watchdog {
     path: Option<PathBuf>,
     /// With the time at which it was last fed.
     armed: Option<(File, Instant)>,
+    /// The timeout that was last asked for.
+    seconds: u64,
 }
 
 /// The device to use unless the operator names one.
@@ -26,29 +30,47 @@ pub fn default_device() -> Option<PathBuf> {
     (is_host && Path::new(DEVICE).exists()).then(|| DEVICE.into())
 }
 
+/// Opening starts the timer. One that cannot be stopped would reset the host whenever its manager pauses or exits.
+fn open(path: &Path) -> std::io::Result<File> {
+    let number = std::fs::metadata(path)?.rdev();
+    let attributes = match (rustix::fs::major(number), rustix::fs::minor(number)) {
+        FIRST_DEVICE_ALIAS => "/sys/class/watchdog/watchdog0".into(),
+        (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
+    };
+    if std::fs::read_to_string(format!("{attributes}/nowayout")).is_ok_and(|value| value.trim() == "1") {
+        return Err(std::io::Error::other("it cannot be stopped; load its driver with nowayout=0"));
+    }
+    File::options().write(true).open(path)
+}
+
 impl Watchdog {
     pub fn new(path: Option<PathBuf>) -> Watchdog {
-        Watchdog { path, armed: None }
+        Watchdog { path, armed: None, seconds: 0 }
     }
 
-    /// Starts the timer, unless it runs.
+    /// Starts the timer, or changes its timeout.
     pub fn arm(&mut self, seconds: u64) {
-        let Some(path) = self.path.as_ref().filter(|_| self.armed.is_none()) else { return };
-        match File::options().write(true).open(path) {
-            Ok(device) => {
-                let mut timeout = libc::c_int::try_from(seconds).unwrap_or(libc::c_int::MAX);
-                // SAFETY: the request reads and writes one int, which outlives the call.
-                #[allow(unsafe_code)]
-                let result = unsafe { libc::ioctl(device.as_raw_fd(), WDIOC_SETTIMEOUT as _, &raw mut timeout) };
-                match result {
-                    0 => tracing::info!("using the watchdog `{}` with a timeout of {timeout} s", path.display()),
-                    _ => tracing::warn!("the watchdog `{}` keeps its own timeout", path.display()),
+        let Some(path) = &self.path else { return };
+        if self.armed.is_none() {
+            match open(path) {
+                Ok(device) => (self.armed, self.seconds) = (Some((device, Instant::now())), 0),
+                Err(e) => {
+                    tracing::warn!("not using the watchdog `{}`: {e}", path.display());
+                    self.path = None;
+                    return;
                 }
-                self.armed = Some((device, Instant::now()));
             }
-            Err(e) => {
-                tracing::warn!("not using the watchdog `{}`: {e}", path.display());
-                self.path = None;
+        }
+        if let Some((device, _)) =
+            self.armed.as_ref().filter(|_| std::mem::replace(&mut self.seconds, seconds) != seconds)
+        {
+            let mut timeout = libc::c_int::try_from(seconds).unwrap_or(libc::c_int::MAX);
+            // SAFETY: the request reads and writes one int, which outlives the call.
+            #[allow(unsafe_code)]
+            let result = unsafe { libc::ioctl(device.as_raw_fd(), WDIOC_SETTIMEOUT as _, &raw mut timeout) };
+            match result {
+                0 => tracing::info!("using the watchdog `{}` with a timeout of {timeout} s", path.display()),
+                _ => tracing::warn!("the watchdog `{}` keeps its own timeout", path.display()),
             }
         }
     }

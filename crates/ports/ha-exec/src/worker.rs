@@ -1,14 +1,14 @@
 //! The process that drives the manager for one enrolment. It never cleans up after a fault: it exits, and its guard does.
 
-use crate::Site;
 use crate::agents::Agents;
 use crate::ledger::Ledger;
+use crate::{Site, resignation};
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use connect::agent::{Event, Lease, Session};
 use connect::leader::Leader;
 use connect::probe::{ClusterInfo, ProbeIdentity};
-use connect::{find, keys};
+use connect::{find, keys, known};
 use ha::work::{CallId, CallResult};
 use ha::{End, HaRules, Manager, ManagerConfig, Work};
 use host::clock;
@@ -30,6 +30,7 @@ pub(crate) const LOCK: &str = "worker.lock";
 pub(crate) const LEASE_RECORD: usize = 16;
 const TURN_LIMIT: Duration = Duration::from_millis(250);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
+const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
 /// Alerts beyond this many running ones are dropped.
 const CONCURRENT_ALERTS: usize = 64;
 /// The limits on the transient attributes of a node.
@@ -49,6 +50,8 @@ pub(crate) fn decode_lease(record: [u8; LEASE_RECORD]) -> Lease {
 enum Notice {
     Finished(CallId, CallResult),
     Changed(String),
+    /// The metadata servers may have changed.
+    Servers(Box<ClusterInfo>),
 }
 
 #[derive(Clone)]
@@ -75,12 +78,14 @@ pub fn run(site: &Site, guard: i32) -> Result<()> {
     let has_guard = || getppid() == Some(guard);
     let incarnation = keys::client_id(&site.cluster)?;
     let Some((found, session)) = connect(site, incarnation, || signals.take() || !has_guard()) else { return Ok(()) };
+    resignation::remember(site, incarnation)?;
     let result = serve(site, incarnation, &found, session, guard, &signals);
     if has_guard() {
         return result;
     }
     // This also ends the threads, and with them the agents that are running.
-    Err(site.manager("--clean-up").exec()).context("the guard has exited, and its resources could not be stopped")
+    Err(site.protected_manager("--clean-up").exec())
+        .context("the guard has exited, and its resources could not be stopped")
 }
 
 /// Waits for the cluster, and for the node to be a member. Returns `None` if it is cancelled first.
@@ -140,6 +145,9 @@ fn serve(
     event_loop.watch(guard_exit.as_fd())?;
     let (sender, notices) = channel();
     let inbox = Inbox { sender, waker: event_loop.stop_handle() };
+    let (own, servers) = (site.clone(), inbox.clone());
+    let follower = std::thread::Builder::new().name("servers".into());
+    follower.spawn(move || follow_servers(&own, incarnation, &servers)).context("failed to start a thread")?;
     let changes = inbox.clone();
     let agents = Agents::new(site.clone(), Arc::new(move |name: &str| changes.send(Notice::Changed(name.into()))));
     let runner = Runner { agents: Arc::new(agents), ledger: Ledger::open(site)?, inbox, alerts: Arc::default() };
@@ -170,22 +178,47 @@ fn serve(
             manager.set_attributes(read_attributes(site));
             attributes_due = now + Nanos::from_millis(500);
         }
+        let mut fx = Effects::default();
         for notice in notices {
             match notice {
                 Notice::Finished(call, result) => manager.finish(now, call, result),
                 Notice::Changed(resource) => manager.check(&resource),
+                Notice::Servers(found) => {
+                    found.mds.iter().for_each(|(id, _)| manager.add_server(*id));
+                    fx.address.extend(found.mds.iter().map(|(id, address)| (NodeId::Mds(*id), address.to_string())));
+                }
             }
         }
-        event_loop.apply(Effects::default());
+        event_loop.apply(fx);
         event_loop.settle()?;
         event_loop.node_mut().take_work().into_iter().try_for_each(|work| runner.begin(work, lease))?;
         match event_loop.node().end() {
-            Some(End::Left) => return Ok(()),
+            Some(End::Left) => {
+                resignation::forget(site);
+                return Ok(());
+            }
             Some(end) => return Err(end.into()),
             None => event_loop.turn(Some(session.poll_timeout().min(TURN_LIMIT)))?,
         }
     }
     bail!("the guard has exited")
+}
+
+/// The agent gets the metadata servers with each lease, and stores their addresses.
+fn follow_servers(site: &Site, incarnation: Incarnation, inbox: &Inbox) {
+    let mut followed = None;
+    loop {
+        let stored = known::read(&site.cluster).map(|known| known.mds);
+        if stored != followed
+            && let Ok(found) = find::find(&site.at, ProbeIdentity::with_key(incarnation), Duration::ZERO)
+        {
+            // The server that has answered may not know of a new one yet.
+            let is_complete = stored.iter().flatten().all(|address| found.all_peer_addresses().contains(address));
+            followed = if is_complete { stored } else { followed };
+            inbox.send(Notice::Servers(Box::new(found)));
+        }
+        std::thread::sleep(SERVERS_INTERVAL);
+    }
 }
 
 /// Each attribute is a file, which `crm_attribute` writes.

@@ -1,6 +1,7 @@
 //! Orders the use of fence devices, and records which resources of a lost node may be recovered.
 
 use super::Draft;
+use crate::components::Component;
 use crate::documents::{Job, Order, Orders, Outcome};
 use crate::situation::{Proof, Situation, Standing};
 use crate::view::View;
@@ -71,13 +72,14 @@ impl Fencing {
             };
             let manager = target.row.manager;
             let failures = self.failures.get(&manager).copied().unwrap_or_default();
+            let is_cut_off = draft.orders.losses.get(&manager).is_some_and(|loss| loss.is_powered_off);
             let is_open = draft.orders.open.iter().any(|order| match &order.job {
                 Job::Fence { target, .. } => target == node,
                 Job::Unfence { .. } => order.manager == manager,
                 _ => false,
             });
             match &action.task {
-                _ if is_open || now < failures.retry_at => {}
+                _ if is_open || is_cut_off || now < failures.retry_at => {}
                 Task::Unfence { devices, .. } if !self.is_unfenced(view, node) => {
                     draft.add(node, Job::Unfence { devices: devices.clone() });
                 }
@@ -87,7 +89,10 @@ impl Fencing {
                         |other: &&String| *other != node && situation.is_online(other) && !is_target(plan, other);
                     let others: Vec<&String> = view.nodes.keys().filter(is_usable).collect();
                     let executor = others.get(failures.count as usize % others.len().max(1)).copied();
-                    let levels = if situation.has_devices { levels.clone() } else { Vec::new() };
+                    // An online node holds up all starts, so the storage stands in for a device that has failed.
+                    let uses_storage =
+                        !situation.has_devices || standing == Standing::Online && failures.count % 2 == 1;
+                    let levels = if uses_storage { Vec::new() } else { levels.clone() };
                     if let Some(executor) = executor {
                         draft.add(executor, Job::Fence { target: node.clone(), manager, action: *action, levels });
                         hits_online_node |= standing == Standing::Online;
@@ -107,7 +112,6 @@ pub fn is_target(plan: &Plan, name: &str) -> bool {
 
 fn needs_order(situation: &Situation, standing: Standing, levels: &[Vec<String>]) -> bool {
     match standing {
-        Standing::Online if situation.has_devices => !levels.is_empty(),
         Standing::Online => situation.is_fencing_enabled,
         // The metadata leader fences it in the storage.
         Standing::Lost(Proof::None | Proof::Storage) => {
@@ -126,7 +130,12 @@ pub fn record_recovery(situation: &Situation, draft: &mut Draft) {
             _ => continue,
         };
         let loss = draft.orders.losses.entry(node.row.manager).or_default();
-        remaining.retain(|id| loss.remaining.as_ref().is_none_or(|before| before.contains(id)));
+        if let Some(before) = &loss.remaining {
+            remaining.retain(|id| before.contains(id));
+            // A resource that has been removed may return under another name.
+            let is_removed = |id: &&String| situation.components.of(id) == Component::ORPHANS;
+            remaining.extend(before.iter().filter(|_| situation.awaits_power_fence(name)).filter(is_removed).cloned());
+        }
         loss.remaining = Some(remaining);
     }
 }

@@ -196,6 +196,9 @@ impl Split {
                 Task::Resource { instance, node, operation, digest, .. } => {
                     own.follows_fence |= may_activate(operation);
                     own.is_deferred |= may_activate(operation) && has_orphans || !situation.is_online(node);
+                    own.is_deferred |= may_activate(operation)
+                        && !situation.unseen.is_empty()
+                        && situation.needs_power(&instance.resource);
                     let peers = peers.get(instance.resource.as_str()).cloned().unwrap_or_default();
                     let (instance, operation) = (instance.clone(), operation.clone());
                     Some((node.clone(), Job::Operate { instance, operation, digest: *digest, peers }))

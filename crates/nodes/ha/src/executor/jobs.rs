@@ -4,7 +4,9 @@ use crate::HaRules;
 use crate::documents::{Job, Order};
 use crate::view::View;
 use crate::work::{Call, CallResult, Fence, Power, Resource};
-use ha_policy::model::{AgentClass, Digest, Millis, NodeState, ReturnCode, Role, State, Task, Timestamp, first_value};
+use ha_policy::model::{
+    AgentClass, Digest, Keyword, Millis, NodeState, ReturnCode, Role, State, Task, Timestamp, first_value,
+};
 use ha_policy::recorder::primitive_of;
 use ha_policy::{Definition, Definitions, Instance, NotifyPhase, Operation, with_definitions};
 use std::collections::BTreeMap;
@@ -165,7 +167,10 @@ impl Preparer<'_> {
         let Definition { agent, service, parameters, mut meta, .. } = definition.clone();
         let stop_timeout = self.definitions.get(&instance.resource, self.node, &Task::Stop, Millis::ZERO)?.timeout;
         meta.extend(instance.number.map(|number| ("clone".into(), number.to_string())));
-        Some((Resource { name: instance.name(), service, agent, parameters, meta, stop_timeout }, definition))
+        let members =
+            self.view.configuration.resources.iter().find(|top| top.id() == service).map(|top| top.primitives());
+        let position = members.and_then(|all| all.iter().position(|p| p.id == instance.resource)).unwrap_or(0);
+        Some((Resource { name: instance.name(), service, position, agent, parameters, meta, stop_timeout }, definition))
     }
 
     fn operation(
@@ -223,10 +228,21 @@ impl Preparer<'_> {
         let Some((mut resource, definition)) = self.resource(instance, &task, interval) else {
             return (task == Task::Stop).then(|| Prepared::StopOrphan(instance.history_id()));
         };
+        resource
+            .meta
+            .extend(self.on_fail(&instance.resource, &task, interval).map(|policy| ("on-fail".into(), policy)));
         resource.meta.extend(meta.into_iter().chain(self.peer_lists(instance, peers)));
         let call = Call { resource, task, interval, timeout: definition.timeout, is_held: false };
         let start_delay = definition.start_delay;
         Some(Prepared::Invoke(Box::new(Invocation { start_delay, ..Invocation::new(call, expected, digest) })))
+    }
+
+    fn on_fail(&self, primitive: &str, task: &Task, interval: Millis) -> Option<String> {
+        let configuration = self.view.configuration.expanded();
+        let mut operations = configuration.primitives().filter(|p| p.id == primitive).flat_map(|p| &p.operations);
+        let own = operations.find(|operation| (&operation.task, operation.interval) == (task, interval));
+        let own = own.and_then(|own| own.on_fail.map(Keyword::as_str).or(first_value(&own.meta, "on-fail")));
+        own.or(first_value(&configuration.operation_defaults, "on-fail")).map(String::from)
     }
 
     fn is_configured(&self, primitive: &str, task: &Task, interval: Millis) -> bool {

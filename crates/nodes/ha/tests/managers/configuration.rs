@@ -6,7 +6,7 @@ use ha_policy::model::{
 
 pub const SERVICES: [(&str, &[&str]); 3] = [("db", &["disk", "daemon"]), ("vm", &["guest"]), ("web", &["address"])];
 
-/// The words are `power`, and `stop:`, `remove:`, `change:` or `standby:` with a name.
+/// The words are `power`, and `stop:`, `remove:`, `change:`, `standby:` or `listed:` with a name.
 pub fn parse(text: &str, nodes: &[&str]) -> Result<Configuration, String> {
     let has = |kind: &str, name: &str| text.split(' ').any(|word| word == format!("{kind}:{name}"));
     let mut configuration = Configuration::default();
@@ -27,6 +27,7 @@ pub fn parse(text: &str, nodes: &[&str]) -> Result<Configuration, String> {
     }
     set_value(&mut configuration.resource_defaults, "failure-timeout", "10s");
     ha::add_nodes(&mut configuration, nodes);
+    ha::add_nodes(&mut configuration, &Vec::from_iter(text.split(' ').filter_map(|word| word.strip_prefix("listed:"))));
     for node in configuration.nodes.iter_mut().filter(|node| has("standby", &node.name)) {
         set_value(&mut node.attributes, "standby", "on");
     }

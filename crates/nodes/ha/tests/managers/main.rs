@@ -2,6 +2,7 @@
 
 mod configuration;
 mod format;
+mod proofs;
 mod simulation;
 
 use ha::HaRules;

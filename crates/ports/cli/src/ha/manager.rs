@@ -4,7 +4,7 @@ use crate::cluster::ClusterSpec;
 use crate::leader::{Leader, require_server_key};
 use crate::{daemon, logging, map};
 use anyhow::Result;
-use ha_exec::{Site, guard, keeper, worker};
+use ha_exec::{Site, guard, keeper, resignation, worker};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -35,6 +35,8 @@ pub struct HaManager {
     #[arg(long, hide = true)]
     clean_up: bool,
     #[arg(long, hide = true)]
+    resign: bool,
+    #[arg(long, hide = true)]
     keeper: Option<i32>,
     #[arg(long, hide = true, default_value = "0")]
     grace: u64,
@@ -55,6 +57,7 @@ pub fn run(at: &ClusterSpec, a: &HaManager) -> Result<ExitCode> {
     match a.worker {
         Some(guard) => worker::run(&site, guard),
         None if a.clean_up => guard::clean_up(&site),
+        None if a.resign => resignation::send(&site),
         None => guard::run(&site, a.watchdog.clone().or_else(default_watchdog)),
     }?;
     Ok(ExitCode::SUCCESS)

@@ -43,6 +43,9 @@ pub struct Access {
     /// The value to print if there is none.
     #[arg(long, short = 'd', value_name = "VALUE", allow_hyphen_values = true)]
     default: Option<String>,
+    /// Ignored: each section has one set of attributes.
+    #[arg(long, short = 's', value_name = "NAME")]
+    set_name: Option<String>,
     /// Print only the value.
     #[arg(long, short = 'q', short_alias = 'Q')]
     quiet: bool,
@@ -91,6 +94,12 @@ pub struct AttrdUpdater {
     delay: Option<String>,
     #[arg(long, short = 'q', hide = true)]
     quiet: bool,
+    #[arg(long, short = 'p', hide = true)]
+    private: bool,
+    #[arg(long, short = 'S', hide = true)]
+    section: Option<String>,
+    #[arg(long, short = 's', hide = true)]
+    set: Option<String>,
 }
 
 impl CrmAttribute {

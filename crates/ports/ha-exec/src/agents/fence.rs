@@ -108,9 +108,17 @@ impl Device<'_> {
     fn switch(&self, action: &str, target: &str) -> Result<(), String> {
         match self.call(action, Some(target)) {
             Ok((0, _)) => Ok(()),
+            Ok(_) if action == "reboot" && self.lacks_reboot() => self.switch("off", target),
             Ok((_, output)) => Err(self.failure(output.describe())),
             Err(failure) => Err(self.failure(failure.describe())),
         }
+    }
+
+    /// Devices that cut a host off from a SAN have no such action.
+    fn lacks_reboot(&self) -> bool {
+        let lists = |metadata: &str, action| metadata.contains(&format!("<action name=\"{action}\""));
+        let metadata = (!self.is_plugin()).then(|| self.call("metadata", None).ok()).flatten();
+        metadata.is_some_and(|(_, output)| lists(&output.stdout, "off") && !lists(&output.stdout, "reboot"))
     }
 
     fn failure(&self, reason: String) -> String {

@@ -5,15 +5,17 @@ use super::{OnChange, Outcome, duration, lock, misconfigured, required};
 use crate::Site;
 use crate::command::{self, time_until, wait_readable};
 use blockdev::{Mapping, State, Target};
-use connect::monitor::Monitor;
+use connect::monitor::{Connection, Monitor};
 use ha::work::{Call, CallResult};
+use ha_policy::model::value::{is_true, parse_bool};
 use ha_policy::model::{ExecutionStatus, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
+use types::NodeId;
 
 /// The processes that keep a mount busy get SIGTERM, and SIGKILL after this long.
 const USER_GRACE: Duration = Duration::from_secs(1);
@@ -21,8 +23,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A volume is formatted only if this many bytes at its start are zero.
 const BLANK_BYTES: &str = "1048576";
 
+/// The most chunk servers that are tried to find out whether this host is cut off.
+const SAMPLED_SERVERS: usize = 64;
+
 pub struct Filesystems {
     mounted: Arc<Mutex<BTreeSet<String>>>,
+    /// Failures of the path to the storage. A later, milder result would get the resource restarted on this node.
+    cut_off: Mutex<BTreeMap<String, CallResult>>,
     on_change: OnChange,
     watcher: Once,
 }
@@ -62,7 +69,7 @@ fn resolve(point: &Path) -> PathBuf {
 
 impl Filesystems {
     pub fn new(on_change: OnChange) -> Filesystems {
-        Filesystems { mounted: Arc::default(), on_change, watcher: Once::new() }
+        Filesystems { mounted: Arc::default(), cut_off: Mutex::default(), on_change, watcher: Once::new() }
     }
 
     pub fn call(&self, site: &Site, call: &Call) -> Outcome {
@@ -82,13 +89,30 @@ impl Filesystems {
         let filesystem = Filesystem { site, call, source, point, until: command::deadline(duration(call.timeout)) };
         if call.task == Task::Stop {
             lock(&self.mounted).remove(&call.resource.name);
-            return filesystem.stop();
+            lock(&self.cut_off).remove(&call.resource.name);
+            return filesystem.stop().inspect(|_| _ = std::fs::remove_file(filesystem.record()));
         }
-        let result = if call.task == Task::Start { filesystem.start()? } else { filesystem.monitor()? };
+        let result = if call.task == Task::Start { filesystem.start()? } else { self.monitor(&filesystem)? };
         if result.is(ReturnCode::OK) && lock(&self.mounted).insert(call.resource.name.clone()) {
+            if let Some(mount) = filesystem.mount()? {
+                std::fs::write(filesystem.record(), mount.number).map_err(error)?;
+            }
             self.watch(&call.resource.name, filesystem.mapping().ok().flatten());
         }
         Ok(result)
+    }
+
+    fn monitor(&self, filesystem: &Filesystem) -> Outcome {
+        let (name, outcome) = (&filesystem.call.resource.name, filesystem.monitor());
+        let mut cut_off = lock(&self.cut_off);
+        match &outcome {
+            Ok(result) if result.is(ReturnCode::OK) => _ = cut_off.remove(name),
+            Err(result) if result.status == ExecutionStatus::HardError => {
+                _ = cut_off.insert(name.clone(), result.clone())
+            }
+            _ => {}
+        }
+        cut_off.get(name).cloned().map_or(outcome, Err)
     }
 
     /// Without these threads the monitor still finds a failure, only later.
@@ -126,13 +150,18 @@ impl Filesystem<'_> {
         Ok(path.map(|path| PathBuf::from(path.trim_end_matches('\n'))).filter(|path| device_number(path).is_some()))
     }
 
+    /// The file that identifies the mount, because a label or a link stops resolving when the path to a device fails.
+    fn record(&self) -> PathBuf {
+        self.site.dir.join("tmp").join(format!("{}.mount", self.call.resource.name.replace('/', "_")))
+    }
+
     /// Another file system on the directory is never taken for this one, and so never unmounted.
     fn mount(&self) -> Result<Option<Mount>, CallResult> {
         let number = self.device()?.and_then(|device| device_number(&device));
-        let has_vanished = number.is_none() && self.call.is_held && matches!(self.source, Source::Device(_));
+        let is_recorded = self.call.is_held && matches!(self.source, Source::Device(_));
+        let recorded = std::fs::read_to_string(self.record()).ok().filter(|_| is_recorded);
         let is_own = |mount: &Mount| {
-            device_number(&mount.source) == number
-                && (number.is_some() || has_vanished && mount.source.starts_with("/dev"))
+            number.is_some() && device_number(&mount.source) == number || recorded.as_ref() == Some(&mount.number)
         };
         Ok(mounts::at(&self.point).map_err(error)?.into_iter().rfind(is_own))
     }
@@ -154,17 +183,45 @@ impl Filesystem<'_> {
             "count=1",
             "status=none",
         ]);
-        match command::check(&mut read, self.until) {
-            Err(_) if time_until(self.until).is_zero() && self.is_cluster_blocked() => Ok(CallResult::OK),
-            Err(reason) => Err(hard(format!("cannot read from the storage: {reason}"))),
-            Ok(_) => Ok(CallResult::OK),
+        let is_stuck = command::is_lingering(&read);
+        let result =
+            if is_stuck { Err("an earlier read has not ended".into()) } else { command::check(&mut read, self.until) };
+        let Err(reason) = result else { return Ok(CallResult::OK) };
+        if matches!(self.source, Source::Volume(_)) && (is_stuck || time_until(self.until).is_zero()) {
+            if self.is_cluster_blocked() {
+                return Ok(CallResult::OK);
+            } else if self.is_recovered_after_failure() {
+                // The processes that wait for the volume could not be stopped otherwise.
+                self.mapping()?.iter().filter_map(daemon_of).for_each(|pid| _ = kill_process(pid, Signal::KILL));
+            }
         }
+        Err(hard(format!("cannot read from the storage: {reason}")))
     }
 
-    /// Whether I/O waits on all hosts, so that the file system is better left where it is.
+    fn is_recovered_after_failure(&self) -> bool {
+        let meta = |name| self.call.resource.meta.get(name).map(String::as_str);
+        let is_managed =
+            meta("is-managed").and_then(parse_bool) != Some(false) && !meta("maintenance").is_some_and(is_true);
+        is_managed && self.call.interval.0 > 0 && !matches!(meta("on-fail"), Some("ignore" | "nothing" | "block"))
+    }
+
+    /// Whether I/O waits for servers that are down, while this host reaches the others. No host would do better then.
     fn is_cluster_blocked(&self) -> bool {
-        let snapshot = || Monitor::open(&self.site.at, Duration::ZERO)?.poll();
-        matches!(self.source, Source::Volume(_)) && snapshot().is_ok_and(|s| s.report.current && s.report.blocked > 0)
+        let Ok(mut monitor) = Monitor::open(&self.site.at, Duration::ZERO) else { return false };
+        let report = monitor.poll().ok().map(|snapshot| snapshot.report).filter(|r| r.current && r.blocked > 0);
+        let Some((report, cluster)) = report.zip(monitor.cluster()) else { return false };
+        std::thread::scope(|scope| {
+            let alive = report.cs.iter().filter(|server| server.alive).take(SAMPLED_SERVERS);
+            let connect =
+                |server: &wire::status::CsReport| {
+                    let (id, addresses) =
+                        (server.id, monitor.addresses_of(NodeId::Cs(server.id), server.addr.parse().ok()?));
+                    Some(scope.spawn(move || {
+                        Connection::open_chunk_server(&self.site.cluster, &addresses, cluster, id).is_ok()
+                    }))
+                };
+            Vec::from_iter(alive.filter_map(connect)).into_iter().all(|attempt| attempt.join().unwrap_or(false))
+        })
     }
 
     fn start(&self) -> Outcome {

@@ -12,6 +12,8 @@ const TABLE: &str = "/proc/self/mountinfo";
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Mount {
+    /// The major and minor number of the file system, as `MAJOR:MINOR`.
+    pub number: String,
     pub point: PathBuf,
     pub source: PathBuf,
     /// The file system itself is read-only, as it becomes after an error.
@@ -31,11 +33,12 @@ fn unescape(field: &[u8]) -> PathBuf {
 
 fn parse(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let point = unescape(fields.nth(4)?);
+    let number = String::from_utf8_lossy(fields.nth(2)?).into_owned();
+    let point = unescape(fields.nth(1)?);
     let mut rest = fields.skip_while(|field| *field != b"-").skip(2);
     let source = unescape(rest.next()?);
     let is_read_only = rest.next()?.split(|byte| *byte == b',').any(|option| matches!(option, b"ro" | b"emergency_ro"));
-    Some(Mount { point, source, is_read_only })
+    Some(Mount { number, point, source, is_read_only })
 }
 
 /// Returns the mounts on a directory, the uppermost last.
@@ -87,7 +90,15 @@ mod tests {
     fn a_line_with_escapes_and_optional_fields_is_parsed() {
         let mount =
             parse(br"36 35 7:0 / /srv/a\040b rw,noatime shared:1 master:2 - ext4 /dev/loop0 ro,errors=remount-ro");
-        assert_eq!(mount, Some(Mount { point: "/srv/a b".into(), source: "/dev/loop0".into(), is_read_only: true }));
+        assert_eq!(
+            mount,
+            Some(Mount {
+                number: "7:0".into(),
+                point: "/srv/a b".into(),
+                source: "/dev/loop0".into(),
+                is_read_only: true
+            })
+        );
         assert!(!parse(b"1 2 7:0 / /a rw - ext4 /dev/loop0 rw,errors=remount-ro").unwrap().is_read_only);
     }
 }

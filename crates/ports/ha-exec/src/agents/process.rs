@@ -1,9 +1,9 @@
-//! The built-in agents for a command that stays in the foreground, and for an iSCSI portal.
+//! The built-in agents for a command that stays in the foreground, for an iSCSI portal, and for a guest's gateway.
 
 use super::{OnChange, Outcome, duration, lock, misconfigured, required};
 use crate::command::{self, time_until, wait_readable};
 use crate::{Site, keeper};
-use ha::builtin::Builtin;
+use ha::builtin::{Builtin, gateway_socket};
 use ha::work::{Call, CallResult};
 use ha_policy::model::{ExecutionStatus, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
@@ -122,10 +122,23 @@ impl Processes {
 }
 
 fn words(site: &Site, builtin: Builtin, call: &Call, until: Instant) -> Result<Vec<String>, CallResult> {
-    if builtin == Builtin::IscsiPortal {
-        let serve = ["iscsi", "serve", "-t", required(call, "target")?, "--portal", required(call, "portal")?];
+    let pstorage = |args: Vec<&str>| {
         let program = format!("/proc/{}/exe", std::process::id());
-        return Ok([program].into_iter().chain(site.global_options()).chain(serve.map(String::from)).collect());
+        Ok([program].into_iter().chain(site.global_options()).chain(args.into_iter().map(String::from)).collect())
+    };
+    if builtin == Builtin::IscsiPortal {
+        return pstorage(vec![
+            "iscsi",
+            "serve",
+            "-t",
+            required(call, "target")?,
+            "--portal",
+            required(call, "portal")?,
+        ]);
+    } else if builtin == Builtin::VirtualMachine {
+        let socket = gateway_socket(required(call, "uuid")?);
+        let exports = required(call, "volumes")?.split_whitespace().flat_map(|volume| ["--export", volume]);
+        return pstorage(["nbd", "--socket", &socket].into_iter().chain(exports).collect());
     }
     let words = shlex::split(required(call, "command")?).filter(|words| !words.is_empty());
     let words = words.ok_or_else(|| misconfigured("the parameter `command` is empty or has an unclosed quote"))?;

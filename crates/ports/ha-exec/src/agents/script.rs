@@ -1,4 +1,4 @@
-//! Agents that are programs of their own: OCF agents, LSB init scripts and systemd units.
+//! Agents that are programs of their own: OCF agents and LSB init scripts.
 
 use super::{Outcome, duration};
 use crate::Site;
@@ -89,7 +89,7 @@ pub fn ocf(site: &Site, call: &Call) -> Outcome {
         ("OCF_RESKEY_crm_feature_set", FEATURE_SET),
         ("OCF_EXIT_REASON_PREFIX", EXIT_REASON_PREFIX),
     ]);
-    command.env("OCF_ROOT", root).env("HA_RSCTMP", site.dir.join("tmp")).env("HA_SBIN_DIR", site.dir.join("bin"));
+    command.env("OCF_ROOT", root).env("HA_RSCTMP", site.agent_state_dir()).env("HA_SBIN_DIR", site.dir.join("bin"));
     let (code, output) = run(command.arg(call.task.as_str()), "", call.timeout)?;
     let stated = output.stderr.lines().rev().find_map(|line| line.strip_prefix(EXIT_REASON_PREFIX));
     let result = CallResult::of(ReturnCode(code));
@@ -115,34 +115,4 @@ pub fn lsb(site: &Site, call: &Call) -> Outcome {
         (Task::Start | Task::Stop, 2..=7) => CallResult::failure(ReturnCode(code), output.describe()),
         _ => CallResult::error(output.describe()),
     })
-}
-
-pub fn systemd(site: &Site, call: &Call) -> Outcome {
-    let (unit, until) = (&call.resource.agent.kind, command::deadline(duration(call.timeout)));
-    let systemctl = |args: &[&str]| {
-        let left = Millis(command::time_until(until).as_millis() as u64);
-        let (code, output) = run(site.command("systemctl").args(args).arg("--").arg(unit), "", left)?;
-        if code == 0 { Ok(output.stdout) } else { Err(CallResult::error(output.describe())) }
-    };
-    let state = || {
-        let shown = systemctl(&["show", "--property=LoadState,ActiveState"])?;
-        let value = |name| shown.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-        Ok(match (value("LoadState="), value("ActiveState=")) {
-            (_, "active" | "reloading" | "refreshing" | "activating" | "deactivating") => CallResult::OK,
-            ("not-found", _) => CallResult::failure(ReturnCode::NOT_INSTALLED, format!("there is no unit `{unit}`")),
-            (_, state) => CallResult::failure(ReturnCode::NOT_RUNNING, format!("the unit is {state}")),
-        })
-    };
-    match call.task {
-        Task::Monitor => state(),
-        Task::Start => systemctl(&["start"]).and_then(|_| state()),
-        Task::Stop if state()?.code == ReturnCode::NOT_INSTALLED => Ok(CallResult::OK),
-        Task::Stop => systemctl(&["stop"]).map(|_| CallResult::OK),
-        _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
-    }
-}
-
-/// Whichever the host has.
-pub fn service(site: &Site, call: &Call) -> Outcome {
-    if Path::new("/run/systemd/system").exists() { systemd(site, call) } else { lsb(site, call) }
 }
