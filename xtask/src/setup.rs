@@ -52,6 +52,9 @@ const END_TO_END: &[Requirement] = &[
     ("snmpd", "snmpd", "HA tests"),
     ("snmpset", "snmp", "HA tests"),
     ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
+    ("corosync", "corosync", "comparing HA outages"),
+    ("pacemakerd", "pacemaker", "comparing HA outages"),
+    ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),
     ("tmux", "tmux", "terminal tests"),
     ("curl", "curl", "fetching metrics"),
 ];

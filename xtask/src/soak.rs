@@ -67,8 +67,12 @@ const TESTS: &[(&str, Run)] = &[
     ("node-fencing", EndToEnd("node-fencing")),
     ("node-outages", EndToEnd("node-outages")),
     ("node-witness", EndToEnd("node-witness")),
-    ("ha-failover", EndToEnd("ha-failover --rounds 20")),
+    ("ha-failover", EndToEnd("ha-failover --rounds 24")),
     ("ha-pvfs2", EndToEnd("ha-pvfs2 --rounds 20")),
+    ("ha-vm", EndToEnd("ha-vm")),
+    ("ha-comparison", EndToEnd("ha-comparison")),
+    ("ha-load", EndToEnd("ha-load")),
+    ("ha-watchdog", EndToEnd("ha-watchdog")),
     // The file system.
     ("databases", EndToEnd("databases")),
     ("memory-limits", EndToEnd("memory-limits")),

@@ -77,9 +77,21 @@ enum Command {
     /// A service with an address and a volume moves between three hosts, fenced by the storage alone.
     #[command(name = "ha-failover")]
     HaFailover(Flags),
-    /// Four PVFS2 server groups on five hosts with a switched power strip survive the loss of any two.
+    /// Four groups with PostgreSQL on five hosts survive the loss of any two, with and without a switched power strip.
     #[command(name = "ha-pvfs2")]
     HaPvfs2(Flags),
+    /// A libvirt guest on a volume migrates live, and restarts on another host with a clean file system.
+    #[command(name = "ha-vm")]
+    HaVm(Flags),
+    /// The outages that a client sees, beside those under corosync and Pacemaker.
+    #[command(name = "ha-comparison")]
+    HaComparison(Flags),
+    /// Full CPU load fails no node and restarts no service.
+    #[command(name = "ha-load")]
+    HaLoad(Flags),
+    /// The watchdog resets a guest whose HA manager hangs, and no other.
+    #[command(name = "ha-watchdog")]
+    HaWatchdog(Flags),
     /// PostgreSQL and SQLite survive server failures and power loss.
     #[command(name = "databases")]
     Databases(Flags),
@@ -186,6 +198,8 @@ enum Command {
     // Worker processes, which are started by re-executing this binary.
     #[command(name = "disk-full-writer", hide = true)]
     DiskFullWriter { file: PathBuf },
+    #[command(name = "ha-echo", hide = true)]
+    HaEcho,
     #[command(name = "linearizability-worker", hide = true)]
     LinearizabilityWorker(linearizability::worker::WorkerArgs),
     #[command(name = "membership-load", hide = true)]
@@ -234,6 +248,10 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::NodeOutages(flags) => run_test(name, flags, nodes::outages::run),
         Command::HaFailover(flags) => run_test(name, flags, nodes::ha::failover::run),
         Command::HaPvfs2(flags) => run_test(name, flags, nodes::ha::pvfs2::run),
+        Command::HaVm(flags) => run_test(name, flags, nodes::ha::vm::run),
+        Command::HaComparison(flags) => run_test(name, flags, nodes::ha::comparison::run),
+        Command::HaLoad(flags) => run_test(name, flags, nodes::ha::load::run),
+        Command::HaWatchdog(flags) => run_test(name, flags, nodes::ha::watchdog::run),
         Command::NodeWitness(flags) => run_test(name, flags, nodes::witness::run),
         Command::Databases(flags) => run_test(name, flags, filesystem::databases::run),
         Command::MemoryLimits(flags) => run_test(name, flags, filesystem::memory_limits::run),
@@ -270,6 +288,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Command::DiskFullWriter { file } => faults::disk_full::run_writer(&file),
+        Command::HaEcho => nodes::ha::echo::serve(),
         Command::LinearizabilityWorker(arguments) => linearizability::worker::run_worker(arguments),
         Command::MembershipLoad { dir } => operations::mds_membership::run_namespace_load(&dir),
         Command::PartitionContender { dir, files, plain: _ } => client_partition::run_contender(&dir, files),

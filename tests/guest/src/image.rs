@@ -29,24 +29,39 @@ impl Image {
     /// Builds an image in `dir`, whose path must be short enough for Unix sockets. The guest gets stripped copies of
     /// `programs` in `/usr/local/bin`, with their libraries.
     pub fn build(dir: &Path, programs: &[&Path]) -> Result<Image> {
-        Image::assemble(dir, &format!("flavor=cloud-amd64\n{PREPARE}"), programs)
+        Image::assemble(dir, &format!("flavor=cloud-amd64\n{PREPARE}"), INIT, programs)
+    }
+
+    /// Like [`Self::build`], with the modules `button`, `evdev` and `softdog`. `init` replaces the first process, which a
+    /// [`Machine`](crate::Machine) depends on.
+    pub fn with_power_control(dir: &Path, init: Option<&str>, programs: &[&Path]) -> Result<Image> {
+        let kernel = "flavor=cloud-amd64 more_modules='button evdev softdog'";
+        Image::assemble(dir, &format!("{kernel}\n{PREPARE}"), init.unwrap_or(INIT), programs)
     }
 
     /// Builds an image that also has udev, multipath-tools, sg3-utils and fence_scsi. `start-multipath` starts the daemons.
     pub fn with_multipath(dir: &Path) -> Result<Image> {
         // The smaller kernel for virtual machines lacks the ALUA handler.
         let kernel = "flavor=amd64 more_modules='dm_multipath dm_service_time scsi_dh_alua'";
-        Image::assemble(dir, &format!("{kernel}\n{PREPARE}{MULTIPATH}"), &[])
+        Image::assemble(dir, &format!("{kernel}\n{PREPARE}{MULTIPATH}"), INIT, &[])
     }
 
-    fn assemble(dir: &Path, preparation: &str, programs: &[&Path]) -> Result<Image> {
+    fn assemble(dir: &Path, preparation: &str, init: &str, programs: &[&Path]) -> Result<Image> {
         fs::create_dir_all(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let image = Image { cache: prepare_cache(preparation)?, dir: dir.canonicalize()? };
         let programs = programs.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
-        let mut arguments = vec![image.cache.as_os_str(), INIT.as_ref()];
+        let mut arguments = vec![image.cache.as_os_str(), init.as_ref()];
         arguments.extend(programs.iter().map(|program| program.as_os_str()));
         run_script(&image.dir, MAKE_DISK, &arguments).context("failed to build the guest's disk")?;
         Ok(image)
+    }
+
+    pub fn kernel(&self) -> PathBuf {
+        self.cache.join("kernel")
+    }
+
+    pub fn initrd(&self) -> PathBuf {
+        self.cache.join("initrd")
     }
 
     /// A sparse raw image of 1 GiB with the root file system, and no partition table.

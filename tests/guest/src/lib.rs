@@ -20,7 +20,7 @@ mod qmp;
 mod shell;
 
 pub use image::Image;
-pub use machine::{HOST_ADDRESS, Machine, Options, QEMU};
+pub use machine::{HOST_ADDRESS, KERNEL_ARGUMENTS, Machine, Options, QEMU};
 pub use shell::Output;
 
 /// A timeout for one step. It is generous because CPU emulation is slow.

@@ -18,7 +18,7 @@ pub const HOST_ADDRESS: &str = "10.0.2.100";
 
 /// The emulator does not notice when a vhost-user server overwrites code that it has translated. With `init_on_alloc`, the
 /// guest itself writes to each page before reusing it, which drops those translations.
-const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests nokaslr \
+pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests nokaslr \
                                 init_on_alloc=1 nosoftlockup rcupdate.rcu_cpu_stall_suppress=1";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -190,7 +190,7 @@ fn add_hardware(qemu: &mut Command, image: &Image, options: &Options) {
         qemu.args(["-object", &format!("memory-backend-memfd,id=memory,size={memory},share=on")]);
         qemu.args(["-machine", "memory-backend=memory"]);
     }
-    qemu.arg("-kernel").arg(image.cache.join("kernel")).arg("-initrd").arg(image.cache.join("initrd"));
+    qemu.arg("-kernel").arg(image.kernel()).arg("-initrd").arg(image.initrd());
     qemu.args(["-append", KERNEL_ARGUMENTS]);
     if options.attach_root {
         qemu.args(["-drive", &format!("id=root,if=none,format=raw,cache=unsafe,file={}", escape(&image.disk()))]);

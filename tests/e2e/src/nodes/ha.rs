@@ -1,17 +1,27 @@
 //! HA services lose their hosts. Each service appends numbered lines to a journal on its volume, and acknowledges them in
 //! a file outside the cluster. No acknowledged line may be lost, and no instance may write after its successor has.
 
+pub mod comparison;
+pub mod echo;
 pub mod failover;
+mod libvirt;
+pub mod load;
+mod pacemaker;
 pub mod pvfs2;
+pub mod vm;
+pub mod watchdog;
 
-use super::{Fixture, POLL_INTERVAL, TIMEOUT};
+use super::{Fixture, POLL_INTERVAL, TIMEOUT, cluster_name};
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::process::wait_until;
+use testkit::product::Product;
 
 /// The arguments are the mount point and the file of acknowledgements.
 const WRITER: &str = r#"#!/bin/sh
@@ -31,9 +41,15 @@ enum Fault {
     Freeze,
     /// The process that serves the volume's block device dies.
     StorageLoss,
+    /// The host reaches everything but the chunk servers.
+    StorageCut,
+    AgentKill,
 }
 
-const FAULTS: [Fault; 4] = [Fault::PowerCut, Fault::Partition, Fault::Freeze, Fault::StorageLoss];
+const FAULTS: [Fault; 6] =
+    [Fault::PowerCut, Fault::Partition, Fault::Freeze, Fault::StorageLoss, Fault::AgentKill, Fault::StorageCut];
+/// Reverts [`Fault::StorageCut`].
+const RECONNECT_STORAGE: &str = "nft delete table ip storage";
 
 /// The host and the start time of the instance that wrote a line.
 fn instance_of(line: &str) -> &str {
@@ -48,6 +64,25 @@ fn ensure_sequential(what: &str, text: &str) -> Result<()> {
 }
 
 impl Fixture {
+    /// Starts three hosts with a metadata server, a chunk server and an agent each.
+    fn with_three_nodes(dir: &Path) -> Result<Fixture> {
+        let product = Product::install(dir)?;
+        let mut hosts = Hosts::new(&dir.join("hosts"), 3, &HostOptions::default())?;
+        let cluster = Cluster::create_three_hosts(&mut hosts, &product, &cluster_name(), "flush")?;
+        let mut fx = Fixture { hosts, cluster };
+        fx.install("writer", WRITER)?;
+        (1..=3).try_for_each(|host| fx.start_ha_agent(host))?;
+        Ok(fx)
+    }
+
+    /// Adds the service `db`, which runs [`WRITER`], and returns its host.
+    fn add_writer(&mut self, address: &str) -> Result<usize> {
+        self.run(1, "volume create db --size 32M")?;
+        let acknowledgements = self.file("db.acked").display().to_string();
+        self.run(1, &format!("ha add db --vip {address}/24 --volume db:/mnt/db -- writer /mnt/db {acknowledgements}"))?;
+        self.wait_for_new_instance("db", "")
+    }
+
     fn file(&self, name: &str) -> PathBuf {
         self.hosts.dir().join(name)
     }
@@ -60,9 +95,13 @@ impl Fixture {
         Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
     }
 
-    /// Gives the host a `/run` of its own, and starts its agent.
+    /// Gives the host a `/run` and a `/var/log` of its own, and starts its agent.
     fn start_ha_agent(&mut self, host: usize) -> Result<()> {
-        self.sh(host, "mount -t tmpfs tmpfs /run")?;
+        self.sh(host, "mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /var/log")?;
+        self.restart_ha_agent(host)
+    }
+
+    fn restart_ha_agent(&mut self, host: usize) -> Result<()> {
         let (joined, bin) = (self.log(host, "agent").matches("has joined").count(), self.file("bin"));
         let mut command = self.cluster.command(self.hosts.host(host), &["agent"])?;
         command.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH")?));
@@ -115,11 +154,25 @@ impl Fixture {
     /// Returns the time at which the fault began.
     fn inject(&mut self, fault: Fault, host: usize, volume: &str) -> Result<Instant> {
         let mapped: Value = self.run(host, "showmapped --json")?.parse()?;
+        let status = self.cluster.status(&mut self.hosts, host)?;
         let started = Instant::now();
         match fault {
             Fault::PowerCut => self.hosts.power_cut(host)?,
             Fault::Partition => self.hosts.isolate(host)?,
             Fault::Freeze => self.hosts.freeze(host)?,
+            Fault::StorageCut => {
+                let servers = status["report"]["cs"].as_array().into_iter().flatten();
+                let ports: Vec<&str> =
+                    servers.filter_map(|server| server["addr"].as_str()?.rsplit(':').next()).collect();
+                let chain = format!("type filter hook output priority 0; tcp dport {{ {} }} drop;", ports.join(", "));
+                self.sh(host, &format!("echo 'table ip storage {{ chain out {{ {chain} }}; }}' | nft -f -"))?;
+            }
+            Fault::AgentKill => {
+                let agent = self.hosts.host(host).namespaces()?.processes().into_iter().find(|pid| {
+                    std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(b"\0agent\0"))
+                });
+                kill(agent.context("the host has no agent")?, Signal::SIGKILL)?;
+            }
             Fault::StorageLoss => {
                 let list = mapped.as_array().or(mapped["mappings"].as_array());
                 let mapping = list.into_iter().flatten().find(|mapping| mapping["volume"] == volume);
@@ -133,13 +186,17 @@ impl Fixture {
     /// Checks the journal of a service that runs on `host`, and returns the number of acknowledged lines.
     fn check_journal(&mut self, host: usize, service: &str) -> Result<usize> {
         let acknowledged = self.acknowledged(service);
-        let journal = self.sh(host, &format!("cat /mnt/{service}/journal"))?;
-        ensure_sequential(&format!("the journal of {service}"), &journal)?;
-        let stored = BTreeSet::from_iter(journal.lines());
-        let lost: Vec<&str> = acknowledged.lines().filter(|line| !stored.contains(line)).collect();
-        ensure!(lost.is_empty(), "{service} has lost acknowledged writes: {lost:?}");
-        Ok(acknowledged.lines().count())
+        compare_journal(service, &self.sh(host, &format!("cat /mnt/{service}/journal"))?, &acknowledged)
     }
+}
+
+/// The journal must have been read after the acknowledgements. Returns their number.
+fn compare_journal(service: &str, journal: &str, acknowledged: &str) -> Result<usize> {
+    ensure_sequential(&format!("the journal of {service}"), journal)?;
+    let stored = BTreeSet::from_iter(journal.lines());
+    let lost: Vec<&str> = acknowledged.lines().filter(|line| !stored.contains(line)).collect();
+    ensure!(lost.is_empty(), "{service} has lost acknowledged writes: {lost:?}");
+    Ok(acknowledged.lines().count())
 }
 
 fn describe_outages(outages: &[(Fault, Duration)]) -> String {

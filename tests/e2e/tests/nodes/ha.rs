@@ -5,8 +5,17 @@ use anyhow::ensure;
 use std::os::unix::fs::PermissionsExt;
 use testkit::manual_cluster::NAME;
 
-const TOOLS: [&str; 7] =
-    ["cibadmin", "crm_mon", "crm_resource", "crm_standby", "crm_verify", "crm_attribute", "crmadmin"];
+const TOOLS: [&str; 9] = [
+    "attrd_updater",
+    "crm_node",
+    "cibadmin",
+    "crm_mon",
+    "crm_resource",
+    "crm_standby",
+    "crm_verify",
+    "crm_attribute",
+    "crmadmin",
+];
 
 fn node_of(c: &ManualCluster, resource: usize) -> Result<String> {
     let is_running = |status: &Value| status["resources"][resource]["state"] == "running";
@@ -50,6 +59,7 @@ fn a_command_is_added_restarted_moved_stopped_and_removed() -> Result<()> {
     c.refused("ha move web", "cannot run on another node")?;
     c.ok(&format!("ha node online {second}"))?;
     ensure!(c.ok("ha what-if")?.contains("survive 2 of 2 single") && c.ok("ha explain web")?.contains("winner"));
+    ensure!(c.json(&format!("ha node spare {second}"))?["nodes"].to_string().contains(r#""spare":true"#));
     ensure!(c.json("status")?["ha"]["resources"][0]["node"] == first);
 
     ensure!(c.json("ha stop web")?["state"] == "stopped" && !is_running(&c, "pid")?);
@@ -58,9 +68,54 @@ fn a_command_is_added_restarted_moved_stopped_and_removed() -> Result<()> {
     let third = node_of(&c, 0)?;
     c.stop(&third)?;
     wait_json(&c, "ha status", |s| s["resources"][0]["state"] == "running" && s["resources"][0]["node"] != third)?;
+    // So does one that is killed, without a fence and long before its lease ends.
+    let fourth = node_of(&c, 0)?;
+    start_agent(&mut c, &third)?;
+    let agent = c.process(&fourth)?.pid();
+    c.sh(&format!("kill -9 {agent}"))?;
+    wait_json(&c, "ha status", |s| s["resources"][0]["state"] == "running" && s["resources"][0]["node"] == third)?;
+    ensure!(!c.ok("get-event --kind node-failed,node-fenced")?.contains("node "));
     c.ok("ha remove web")?;
     ensure!(!is_running(&c, "pid")? && !c.path("pid.twice").exists());
     ensure!(c.ok("ha history")?.contains("stop of web-process on"));
+    Ok(())
+}
+
+#[test]
+fn the_definition_of_a_guest_is_checked_and_made_the_same_for_all_nodes() -> Result<()> {
+    let dir = std::env::temp_dir().join(format!("pstorage-test-ha-vm-{}", std::process::id()));
+    let mut c = ManualCluster::new(&dir, fixture::program())?;
+    c.create(1, 1, "1:1")?;
+    let domain = |name: &str, devices: &str| {
+        format!(
+            "<domain type='kvm'>\n<name>{name}</name><title>a\n&amp; b</title><devices>{devices}</devices></domain>"
+        )
+    };
+    let volume =
+        "<disk type='network'><source protocol='nbd' name='root'><host transport='unix' socket='/x'/></source></disk>";
+    let file = "<disk type='file'><source file='/a.img'/><target dev='vdb'/></disk>";
+    for (text, reason) in [
+        (String::new(), "not one XML document"),
+        ("<domain type='kvm'>\n<name>".into(), "line 2: the XML is not well-formed"),
+        ("<a>".repeat(100), "nested"),
+        ("<cib/>".into(), "instead of <domain>"),
+        (domain("a b", ""), "add --name"),
+        (domain("vm", file), "the disk vdb is not a volume"),
+        (domain("vm", volume), "there is no volume `root`"),
+    ] {
+        std::fs::write(c.path("vm.xml"), text)?;
+        c.refused("ha add-vm vm.xml", reason)?;
+    }
+    c.ok("volume create root --size 1M")?;
+    std::fs::write(c.path("vm.xml"), domain("vm", &format!("{volume}{file}<interface type='user'/>")))?;
+    c.ok("ha add-vm vm.xml --fence-with power --no-wait")?;
+    c.refused("ha add-vm vm.xml --fence-with power --name other", "already runs the domain")?;
+    c.refused("ha add web --volume root:/srv", "vm already uses root")?;
+    let (uuid, xml) = (crm(&c, "crm_resource -r vm -g uuid")?, crm(&c, "crm_resource -r vm -g xml")?);
+    let socket = format!("socket='/run/pstorage/nbd/ha-{}.sock'", uuid.trim());
+    for part in [&*socket, &format!("<uuid>{}<", uuid.trim()), "<mac address='52:54:00:", ">a&#10;&amp; b<"] {
+        ensure!(xml.contains(part), "{part} is missing in {xml}");
+    }
     Ok(())
 }
 
@@ -118,6 +173,8 @@ fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<
     };
     expect("crm_verify -L; crm_mon -r -1", &format!("daemon (ocf:test:State): Started {node}"))?;
     expect("crm_mon --output-as=xml", r#"<resource id="daemon" resource_agent="ocf:test:State" role="Started""#)?;
+    expect("crm_node -p; crm_node -q", "a b\n1")?;
+    expect("attrd_updater -n pingd -U 7 -S status; attrd_updater -n pingd -Q", r#"value="7""#)?;
     expect("crmadmin -S $(crmadmin -qD)", "in state S_")?;
     expect(&format!("crm_standby -N {node} -v on; crm_standby -N {node} -G"), "name=standby value=on")?;
     ensure!(node_of(&c, 0)? != node);

@@ -7,7 +7,7 @@
 mod fixture;
 mod pgbench;
 mod postgres;
-mod server;
+pub mod server;
 mod sqlite;
 mod writers;
 

@@ -145,7 +145,7 @@ impl Drop for Server {
 }
 
 /// Returns the `bin` directory of the newest installed version.
-fn newest_bin_dir() -> Result<PathBuf> {
+pub fn newest_bin_dir() -> Result<PathBuf> {
     let entries = std::fs::read_dir(INSTALL_DIR).into_iter().flatten().flatten();
     let versions = entries.filter_map(|e| e.file_name().to_str()?.parse::<u32>().ok());
     let newest = versions.filter(|v| Path::new(INSTALL_DIR).join(v.to_string()).join("bin/postgres").exists()).max();

@@ -1,13 +1,11 @@
 //! One `ha add` on three hosts without a fence device.
 
-use super::{FAULTS, Fault, WRITER, describe_outages};
-use crate::nodes::{Fixture, TIMEOUT, cluster_name};
+use super::{FAULTS, Fault, RECONNECT_STORAGE, describe_outages};
+use crate::nodes::{Fixture, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::process::wait_until;
-use testkit::product::Product;
 use testkit::work_dir::WorkDir;
 
 const HOSTS: usize = 3;
@@ -16,20 +14,9 @@ const ADDRESS: &str = "192.168.0.100";
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     let work_dir = WorkDir::create(a)?;
-    let product = Product::install(work_dir.dir())?;
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), HOSTS, &HostOptions::default())?;
-    let cluster = Cluster::create_three_hosts(&mut hosts, &product, &cluster_name(), "flush")?;
-    let mut fx = Fixture { hosts, cluster };
-    fx.install("writer", WRITER)?;
-    (1..=HOSTS).try_for_each(|host| fx.start_ha_agent(host))?;
-    fx.run(1, "volume create db --size 32M")?;
-    let acknowledgements = fx.file("db.acked");
-    fx.run(
-        1,
-        &format!("ha add db --vip {ADDRESS}/24 --volume db:/mnt/db -- writer /mnt/db {}", acknowledgements.display()),
-    )?;
-    let (mut host, mut outages) = (fx.wait_for_new_instance("db", "")?, Vec::new());
-    for fault in FAULTS.into_iter().cycle().take(a.rounds.unwrap_or(4) as usize) {
+    let mut fx = Fixture::with_three_nodes(work_dir.dir())?;
+    let (mut host, mut outages) = (fx.add_writer(ADDRESS)?, Vec::new());
+    for fault in FAULTS.into_iter().cycle().take(a.rounds.map_or(FAULTS.len(), |rounds| rounds as usize)) {
         let (lost, before) = (host, fx.acknowledged("db"));
         let started = fx.inject(fault, lost, "db")?;
         host = fx.wait_for_new_instance("db", &before).with_context(|| format!("after {fault:?} on host{lost}"))?;
@@ -43,6 +30,8 @@ pub fn run(a: &Arguments) -> Result<String> {
             }
             Fault::Freeze => fx.hosts.thaw(lost)?,
             Fault::StorageLoss => {}
+            Fault::StorageCut => _ = fx.sh(lost, RECONNECT_STORAGE)?,
+            Fault::AgentKill => fx.restart_ha_agent(lost)?,
         }
         fx.wait_all_running(host, HOSTS)?;
         fx.cluster.wait_healthy(&mut fx.hosts, host)?;

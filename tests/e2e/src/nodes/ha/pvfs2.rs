@@ -1,112 +1,66 @@
-//! Five hosts run four PVFS2 server groups from a configuration in Heartbeat's dialect. The fifth is a spare.
+//! Five hosts run the four server groups of a PVFS2 cluster, from a configuration in Heartbeat's dialect. The fifth is a
+//! spare. The daemon of each group is PostgreSQL, on which a client commits transactions.
 //!
-//! The real `fence_apc_snmp` switches a power strip that is simulated behind `snmpd`. `pvfs2-server` is a stand-in.
+//! In the part `power`, the real `fence_apc_snmp` switches a power strip that is simulated behind `snmpd`.
 
-use super::{FAULTS, Fault, WRITER, describe_outages, ensure_sequential};
-use crate::nodes::{Fixture, TIMEOUT, cluster_name};
+mod commands;
+mod setup;
+
+use super::{Fault, RECONNECT_STORAGE, compare_journal, describe_outages, ensure_sequential, instance_of};
+use crate::nodes::{Fixture, POLL_INTERVAL, TIMEOUT};
 use anyhow::{Context, Result, ensure};
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use testkit::hosts::{Cluster, HostOptions, Hosts};
-use testkit::process::{Process, wait_until};
-use testkit::product::Product;
-use testkit::tools::require_program;
+use testkit::process::wait_until;
 use testkit::work_dir::WorkDir;
 
+const PARTS: [&str; 2] = ["power", "storage"];
+/// The last one is the spare, and each other is the home of the group before its number.
 const HOSTS: usize = 5;
 const GROUPS: [&str; 4] = ["server0", "server1", "server2", "server3"];
-/// Exceeds the failover budget.
-const OBSERVATION: Duration = Duration::from_secs(10);
-
-/// The arguments are `-p PIDFILE`, the file of acknowledgements, and the mount point.
-const SERVER: &str = r#"#!/bin/sh
-case $1 in
--p) "$0" --run "$4" "$3" </dev/null >/dev/null 2>&1 & echo $! >"$2" ;;
---run) shift; . "${0%/*}/writer" ;;
-esac
-"#;
-
-/// An APC MasterSwitch for the `pass` directive. An outlet is off once the test has renamed `cut-N` to `off-N`.
-const POWER_STRIP: &str = r#"#!/bin/sh
-cd "${0%/*}/.."
-table=.1.3.6.1.4.1.318.1.1.4.4.2.1 n=${2##*.}
-case "$1 $2" in
-"-n $table.4") printf '%s\n' $table.4.1 string host1 ;;
-"-n $table.4."[1-4]) printf '%s\n' $table.4.$((n + 1)) string host$((n + 1)) ;;
-"-g $table.3."?) printf '%s\n' "$2" integer $([ -e off-$n ] && echo 2 || echo 1) ;;
-"-s $table.3."?) if [ "$4" = 2 ]; then touch cut-$n; else rm -f off-$n; fi ;;
-esac
-"#;
-
-fn pairs(id: &str, pairs: &[(&str, &str)]) -> String {
-    let pair = |(name, value): &(&str, &str)| format!(r#"<nvpair id="{id}_{name}" name="{name}" value="{value}"/>"#);
-    let pairs: String = pairs.iter().map(pair).collect();
-    format!(r#"<instance_attributes id="{id}_iattr"><attributes>{pairs}</attributes></instance_attributes>"#)
-}
-
-fn configuration(fx: &Fixture) -> String {
-    let (mut resources, mut constraints) = (String::new(), String::new());
-    for (index, name) in GROUPS.into_iter().enumerate() {
-        let (host, ip) = (format!("host{}", index + 1), format!("192.168.0.10{index}"));
-        let (point, pidfile) = (format!("/mnt/{name}"), format!("/run/{name}.pid"));
-        let acknowledgements = fx.file(&format!("{name}.acked")).display().to_string();
-        let primitive = |suffix: &str, provider: &str, kind: &str, parameters: &[(&str, &str)]| {
-            let id = format!("{name}_{suffix}");
-            let monitor = format!(
-                r#"<operations><op id="{id}_monitor" name="monitor" interval="2s" timeout="30s"/></operations>"#
-            );
-            let monitor = if ["fs", "daemon"].contains(&suffix) { &monitor } else { "" };
-            let parameters = pairs(&id, parameters);
-            format!(
-                r#"<primitive id="{id}" class="ocf" provider="{provider}" type="{kind}">{parameters}{monitor}</primitive>"#
-            )
-        };
-        let daemon = [
-            ("fsconfig", &*acknowledgements),
-            ("serverconfig", &point),
-            ("port", "3334"),
-            ("pidfile", &pidfile),
-            ("ip", &ip),
-        ];
-        let members = [
-            primitive(
-                "notify",
-                "external",
-                "PVFS2-notify",
-                &[("firsthost", &host), ("fsname", "pvfs2-ha"), ("title", name)],
-            ),
-            primitive("address", "heartbeat", "IPaddr2", &[("ip", &ip), ("cidr_netmask", "24")]),
-            primitive("fs", "external", "Filesystem", &[("volume", name), ("directory", &point), ("format", "ext4")]),
-            primitive("daemon", "external", "PVFS2", &daemon),
-        ];
-        resources += &format!(r#"<group id="{name}">{}</group>"#, members.concat());
-        constraints += &format!(r#"<rsc_location id="{name}_home" rsc="{name}" node="{host}" score="100"/>"#);
-    }
-    let ports = "host1:1;host2:2;host3:3;host4:4;host5:5";
-    let device = [("ip", "192.168.0.254"), ("community", "private"), ("snmp_version", "1"), ("pcmk_host_map", ports)];
-    format!(
-        r#"<cib><configuration><crm_config><cluster_property_set id="options"><attributes>
-        <nvpair id="quorum" name="no-quorum-policy" value="freeze"/>
-        <nvpair id="stickiness" name="default-resource-stickiness" value="200"/>
-        <nvpair id="timeout" name="default-action-timeout" value="90s"/>
-        </attributes></cluster_property_set></crm_config><nodes/><resources>{resources}
-        <primitive id="strip" class="stonith" type="fence_apc_snmp">{}</primitive>
-        </resources><constraints>{constraints}</constraints></configuration></cib>"#,
-        pairs("strip", &device)
-    )
-}
+const FAULTS: [Fault; 4] = [Fault::PowerCut, Fault::Freeze, Fault::Partition, Fault::StorageCut];
+/// How long nothing may start without a majority. It is several failover budgets.
+const OBSERVATION: Duration = Duration::from_secs(15);
 
 struct Test {
     fx: Fixture,
+    has_strip: bool,
     is_on: [bool; HOSTS + 1],
     fences: usize,
 }
 
+/// Runs the test and returns its result line.
+pub fn run(a: &Arguments) -> Result<String> {
+    a.validate_parts(&PARTS)?;
+    let work_dir = WorkDir::create(a)?;
+    let run = |part| (part, run_part(&work_dir.dir().join(part), part == "power", a.rounds.unwrap_or(4) as usize));
+    let results = Vec::from_iter(PARTS.into_iter().filter(|part| a.is_selected(part)).map(run));
+    work_dir.finish(&results)
+}
+
+fn run_part(dir: &Path, has_strip: bool, rounds: usize) -> Result<String> {
+    let (fx, _outside) = setup::start(dir, has_strip)?;
+    let (mut test, mut outages) = (Test { fx, has_strip, is_on: [true; HOSTS + 1], fences: 0 }, Vec::new());
+    // Twenty rounds give each host each fault.
+    for (fault, host) in FAULTS.into_iter().cycle().zip((1..=HOSTS).cycle()).take(rounds) {
+        outages.push((fault, test.survive(fault, host).with_context(|| format!("{fault:?} on host{host}"))?));
+    }
+    test.lose_several()?;
+    test.send_home()?;
+    commands::run(&mut test).context("the commands")?;
+    let (lines, fences) = (test.check()?, test.fences);
+    Ok(format!(
+        "outages: {}; {fences} power fences; {lines} committed transactions survived",
+        describe_outages(&outages)
+    ))
+}
+
 impl Test {
     /// Acts as the power strip until `is_done`.
-    fn serve_until(&mut self, what: &str, mut is_done: impl FnMut(&Test) -> bool) -> Result<()> {
+    fn serve_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Test) -> bool) -> Result<()> {
         wait_until(what, TIMEOUT, || {
+            std::thread::sleep(POLL_INTERVAL / 10);
             for host in 1..=HOSTS {
                 let request = self.fx.file(&format!("cut-{host}"));
                 if request.exists() && self.cut(host).is_ok() {
@@ -122,113 +76,107 @@ impl Test {
         if std::mem::take(&mut self.is_on[host]) { self.fx.hosts.power_cut(host) } else { Ok(()) }
     }
 
-    fn host_of(&self, group: &str) -> Result<usize> {
+    fn instance(&self, group: &str) -> Option<String> {
+        self.fx.acknowledged(group).lines().last().map(|line| instance_of(line).to_owned())
+    }
+
+    /// Waits for a further commit, and returns its host.
+    fn host_of(&mut self, group: &str) -> Result<usize> {
+        let before = self.fx.acknowledged(group);
+        self.serve_until(&format!("{group} to commit"), |test| test.fx.acknowledged(group) != before)?;
         self.fx.wait_for_new_instance(group, "")
     }
 
-    /// Waits until a group writes again on a host that is on.
-    fn await_recovery(&mut self, group: &str, before: &str) -> Result<()> {
-        let instance = |text: &str| text.lines().last().map(|line| super::instance_of(line).to_owned());
-        self.serve_until(&format!("{group} to recover"), |test| {
-            instance(&test.fx.acknowledged(group)) != instance(before)
-        })
+    fn send_home(&mut self) -> Result<()> {
+        for (index, group) in GROUPS.into_iter().enumerate() {
+            if self.host_of(group)? != index + 1 {
+                self.fx.run(1, &format!("ha move {group} host{}", index + 1))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the time until the group of the host commits again.
+    fn survive(&mut self, fault: Fault, lost: usize) -> Result<Duration> {
+        self.send_home()?;
+        let (group, free) = GROUPS.get(lost - 1).map_or((GROUPS[0], 1), |group| (*group, HOSTS));
+        if lost == HOSTS {
+            self.fx.run(1, &format!("ha move {group} host{HOSTS}"))?;
+        }
+        ensure!(self.host_of(group)? == lost, "{group} is not on host{lost}");
+        let (before, fences) = (self.instance(group), self.fences);
+        let started = self.fx.inject(fault, lost, group)?;
+        self.is_on[lost] = fault != Fault::PowerCut;
+        self.serve_until(&format!("{group} to recover"), |test| test.instance(group) != before)?;
+        let outage = started.elapsed();
+        let needs_fence = self.has_strip && fault != Fault::StorageCut;
+        ensure!(!needs_fence || self.fences > fences, "{group} was recovered without a power fence");
+        let host = self.host_of(group)?;
+        ensure!(host == free, "{group} went to host{host}, although host{free} was free");
+        match fault {
+            Fault::Freeze if self.is_on[lost] => {
+                // The frozen instance still exists. The journal shows whether it has written anything.
+                std::fs::remove_file(self.fx.file(&format!("{group}.twice")))
+                    .context("the frozen instance had no lock")?;
+                self.fx.hosts.thaw(lost)?;
+            }
+            Fault::Partition if self.is_on[lost] => self.fx.hosts.reconnect(lost)?,
+            Fault::StorageCut if self.is_on[lost] => _ = self.fx.sh(lost, RECONNECT_STORAGE)?,
+            _ => {}
+        }
+        self.restart_hosts()?;
+        self.fx.run(1, "ha cleanup")?;
+        self.check()?;
+        Ok(outage)
+    }
+
+    fn restart_host(&mut self, host: usize) -> Result<()> {
+        self.is_on[host] = true;
+        self.fx.restart_ha_host(host)
     }
 
     fn restart_hosts(&mut self) -> Result<()> {
-        let off: Vec<usize> = (1..=HOSTS).filter(|host| !self.is_on[*host]).collect();
-        for &host in &off {
-            self.fx.hosts.start(host)?;
-            self.fx.cluster.start_all(&mut self.fx.hosts, host)?;
-        }
-        for host in off {
-            self.fx.start_ha_agent(host)?;
-            self.is_on[host] = true;
+        while let Some(host) = (1..=HOSTS).find(|host| !self.is_on[*host]) {
+            self.restart_host(host)?;
         }
         self.fx.wait_all_running(1, HOSTS)?;
         self.fx.cluster.wait_healthy(&mut self.fx.hosts, 1).map(drop)
     }
 
+    /// Checks that all groups run once and have lost nothing. Returns the number of acknowledged commits.
     fn check(&mut self) -> Result<usize> {
         let mut lines = 0;
-        for group in GROUPS {
-            let before = self.fx.acknowledged(group);
-            self.serve_until(&format!("{group} to write"), |test| test.fx.acknowledged(group) != before)?;
-            ensure_sequential(&format!("the acknowledgements of {group}"), &self.fx.acknowledged(group))?;
-            lines += self.fx.check_journal(self.host_of(group)?, group)?;
+        for (index, group) in GROUPS.into_iter().enumerate() {
+            let host = self.host_of(group)?;
+            ensure!(!self.fx.file(&format!("{group}.twice")).exists(), "two instances of {group} have run at once");
+            let (acknowledged, sql) = (self.fx.acknowledged(group), self.fx.file("bin/sql"));
+            ensure_sequential(&format!("the acknowledgements of {group}"), &acknowledged)?;
+            let query = "select instance || ' ' || n from journal order by n";
+            let journal =
+                self.fx.sh(host, &format!("{} {} -c \"{query}\"", sql.display(), setup::address_of(index)))?;
+            lines += compare_journal(group, &journal, &acknowledged)?;
         }
         Ok(lines)
     }
-}
 
-/// Runs the test and returns its result line.
-pub fn run(a: &Arguments) -> Result<String> {
-    for (program, package) in [("fence_apc_snmp", "fence-agents"), ("snmpd", "snmpd"), ("snmpset", "snmp")] {
-        require_program(program, package)?;
-    }
-    let work_dir = WorkDir::create(a)?;
-    let product = Product::install(work_dir.dir())?;
-    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), HOSTS, &HostOptions::default())?;
-    let cluster = Cluster::create(&mut hosts, &product, &cluster_name(), "3:1")?;
-    cluster.write_bootstrap_list(&mut hosts, &[1, 2, 3, 4, 5])?;
-    for host in 2..=HOSTS {
-        cluster.make_mds_only(&mut hosts, host, "mds", 2510)?;
-        cluster.start(&mut hosts, host, "mds")?;
-    }
-    cluster.wait_voters(&mut hosts, 1, HOSTS)?;
-    let mut fx = Fixture { hosts, cluster };
-    for (name, script) in [("writer", WRITER), ("pvfs2-server", SERVER), ("strip", POWER_STRIP)] {
-        fx.install(name, script)?;
-    }
-    let pass = format!("pass .1.3.6.1.4.1.318 {}", fx.file("bin/strip").display());
-    std::fs::write(fx.file("snmpd.conf"), format!("rwcommunity private\n{pass}\n"))?;
-    let mut snmpd = fx.hosts.bridge().command("snmpd");
-    snmpd.args(["-f", "-Lo", "-C", "-m", "", "-c"]).arg(fx.file("snmpd.conf")).arg("192.168.0.254");
-    snmpd.env("SNMP_PERSISTENT_DIR", fx.file("snmp"));
-    let mut strip = Process::start("snmpd", snmpd, &fx.file("snmpd.log"))?;
-    strip.wait_for("NET-SNMP version", 0, TIMEOUT)?;
-    (1..=HOSTS).try_for_each(|host| fx.start_ha_agent(host))?;
-    GROUPS.iter().try_for_each(|group| fx.run(1, &format!("volume create {group} --size 32M")).map(drop))?;
-    std::fs::write(fx.file("cib.xml"), configuration(&fx))?;
-    fx.run(1, &format!("ha import {}", fx.file("cib.xml").display()))?;
-    fx.wait_all_running(1, HOSTS)?;
+    /// Everything runs without two hosts, and nothing without three.
+    fn lose_several(&mut self) -> Result<()> {
+        self.send_home()?;
+        let before = GROUPS.map(|group| self.instance(group));
+        [1, 2].into_iter().try_for_each(|host| self.cut(host))?;
+        self.serve_until("two groups to recover", |test| (0..2).all(|i| test.instance(GROUPS[i]) != before[i]))?;
+        self.check()?;
 
-    let (mut test, mut outages) = (Test { fx, is_on: [true; HOSTS + 1], fences: 0 }, Vec::new());
-    for round in 0..a.rounds.unwrap_or(4) as usize {
-        let (fault, group) = (FAULTS[round % 4], GROUPS[(round + round / 4) % 4]);
-        let (lost, before, fences) = (test.host_of(group)?, test.fx.acknowledged(group), test.fences);
-        let started = test.fx.inject(fault, lost, group)?;
-        test.is_on[lost] = fault != Fault::PowerCut;
-        test.await_recovery(group, &before).with_context(|| format!("after {fault:?} on host{lost}"))?;
-        outages.push((fault, started.elapsed()));
-        ensure!(fault == Fault::StorageLoss || test.fences > fences, "{group} was recovered without a power fence");
-        let host = test.host_of(group)?;
-        let is_alone = GROUPS.iter().filter(|other| test.host_of(other).ok() == Some(host)).count() == 1;
-        let is_expected = is_alone || host == lost || GROUPS.get(host - 1) == Some(&group);
-        ensure!(is_expected, "{group} shares host{host}, which it does not prefer, although another is free");
-        if fault == Fault::Partition {
-            test.fx.hosts.reconnect(lost)?;
-        }
-        test.restart_hosts()?;
-        test.check()?;
+        self.cut(3)?;
+        let locks = GROUPS.map(|group| self.fx.file(&format!("{group}.lock")));
+        let is_stopped =
+            || locks.iter().all(|lock| std::fs::File::open(lock).is_ok_and(|file| file.try_lock().is_ok()));
+        self.serve_until("all groups to stop", |_| is_stopped())?;
+        let started = Instant::now();
+        self.serve_until("the end of the observation", |_| started.elapsed() > OBSERVATION || !is_stopped())?;
+        ensure!(is_stopped(), "a group has started without a majority");
+        self.restart_host(3)?;
+        self.check().context("after the return of one host")?;
+        self.restart_hosts()
     }
-    lose_several(&mut test)?;
-    let (lines, fences) = (test.check()?, test.fences);
-    drop((strip, test));
-    work_dir.remove()?;
-    Ok(format!("outages: {}; {fences} power fences; {lines} acknowledged writes survived", describe_outages(&outages)))
-}
-
-/// Everything runs without two hosts, and nothing without three.
-fn lose_several(test: &mut Test) -> Result<()> {
-    let busy = GROUPS.iter().map(|group| test.host_of(group)).collect::<Result<BTreeSet<usize>>>()?;
-    ensure!(busy.len() >= 2, "all groups run on one host");
-    busy.into_iter().take(2).try_for_each(|host| test.cut(host))?;
-    test.check()?;
-
-    test.cut(test.host_of(GROUPS[0])?)?;
-    std::thread::sleep(OBSERVATION);
-    let stopped = GROUPS.map(|group| test.fx.acknowledged(group));
-    std::thread::sleep(OBSERVATION);
-    ensure!(GROUPS.map(|group| test.fx.acknowledged(group)) == stopped, "a group runs without a majority");
-    test.restart_hosts()
 }

@@ -62,6 +62,47 @@ for gateway in $gateways pstorage-agent; do
 done
 gateways_serve
 
+# The HA manager runs in its own unit, and takes over a unit and an init script.
+cat >/etc/systemd/system/clock.service <<END
+[Service]
+ExecStart=/bin/sleep infinity
+Restart=always
+END
+cat >/etc/init.d/marker <<'END'
+#!/bin/sh
+case $1 in start) touch /run/marker ;; stop) rm -f /run/marker ;; status) test -e /run/marker || exit 3 ;; esac
+END
+chmod +x /etc/init.d/marker
+cat >cib.xml <<END
+<cib validate-with="pacemaker-3.9"><configuration><crm_config/><nodes/><resources><group id="both">
+<primitive id="marker" class="lsb" type="marker"/><primitive id="clock" class="systemd" type="clock">
+<operations><op id="m" name="monitor" interval="1s"/></operations></primitive>
+</group></resources><constraints/></configuration></cib>
+END
+must 0 "Setting up pstorage-crm" dpkg -i pstorage-crm.deb
+must 0 "" systemctl daemon-reload
+must 0 "running" pstorage ha import cib.xml
+must 0 "clock (systemd:clock): Started" crm_mon -r -1
+must 0 "" test -e /run/marker
+old=$(server clock)
+kill -9 "$old"
+expect_restart clock "$old"
+must 0 "monitor of clock" pstorage ha history clock
+# A service has neither the priority of the manager nor its protection from the OOM killer.
+must 0 "running" pstorage ha add plain -- sh -c 'echo $(nice) $(cat /proc/self/oom_score_adj) >/run/plain; exec sleep infinity'
+must 0 "" grep -x "0 0" /run/plain
+must 0 "removed" pstorage ha remove plain
+must 0 "" systemctl stop pstorage-ha
+must 3 "inactive" systemctl is-active clock
+must 1 "" test -e /run/marker
+must 0 "" systemctl start pstorage-ha
+expect_restart clock 0
+# The resources end with a killed agent, and return with the next one.
+old=$(server clock)
+kill -9 "$(server pstorage-agent)"
+expect_restart clock "$old"
+must 0 "" sh -c '! pstorage get-event --kind node-fenced | grep .'
+
 # The unit must be allowed to write to its journal directory, both now and after the next boot.
 mkdir "/srv/fast disk"
 must 0 "" pstorage service csd stop /var/lib/pstorage/cs

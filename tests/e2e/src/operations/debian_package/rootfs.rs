@@ -10,7 +10,7 @@ pub struct Rootfs {
     pub mount_point: PathBuf,
 }
 impl Rootfs {
-    /// Mounts an overlay on the base system in `debian` and copies the package to its `/opt`.
+    /// Mounts an overlay on the base system in `debian` and copies the packages to its `/opt`.
     pub fn new(debian: &Path, dir: &Path, package: &Path) -> Result<Rootfs> {
         let [changes, work, mount_point] = ["changes", "work", "root"].map(|d| dir.join(d));
         for d in [&changes, &work, &mount_point] {
@@ -22,6 +22,8 @@ impl Rootfs {
             .context("failed to mount the overlay")?;
         let tree = Rootfs { mount_point };
         std::fs::copy(package, tree.mount_point.join("opt/pstorage.deb")).context("failed to copy the package")?;
+        let tools = package.with_file_name(format!("pstorage-crm_{}_all.deb", env!("CARGO_PKG_VERSION")));
+        std::fs::copy(tools, tree.mount_point.join("opt/pstorage-crm.deb")).context("failed to copy pstorage-crm")?;
         Ok(tree)
     }
 }

@@ -12,6 +12,9 @@ must 0 "" systemctl is-active $gateways
 gateways_serve
 must 0 "" pstorage lock run backup -- true
 must 0 "has left: its agent was stopped" pstorage get-event --kind node
+must 0 "both: running" pstorage ha start both
+must 0 "" systemctl is-active clock
+must 0 "Removing pstorage-crm" dpkg -P pstorage-crm
 
 must 1 "systemctl stop pstorage-iscsi@store.service" dpkg -r pstorage
 must 0 "" systemctl stop $gateways
@@ -19,6 +22,7 @@ exec 8</mnt/testcl/test
 must 1 "fuser -vm /mnt/testcl" dpkg -r pstorage
 exec 8<&-
 must 0 "Removing pstorage" dpkg -r pstorage
+must 3 "inactive" systemctl is-active clock
 must 3 "inactive" systemctl is-active pstorage-csd@var-lib-pstorage-cs
 rm -rf /var/lib/pstorage/cs /var/lib/pstorage/mds
 must 0 "Purging" dpkg -P pstorage

@@ -1,0 +1,162 @@
+//! `ha add-vm` with libvirt and QEMU on three hosts. The guest's root file system is on a volume.
+
+use super::libvirt::MIGRATION_URI;
+use super::{compare_journal, instance_of};
+use crate::nodes::{Fixture, POLL_INTERVAL};
+use anyhow::{Context, Result, ensure};
+use guest::{Image, KERNEL_ARGUMENTS};
+use std::os::unix::fs::PermissionsExt;
+use std::time::Instant;
+use testkit::arguments::Arguments;
+use testkit::process::wait_until;
+use testkit::work_dir::WorkDir;
+
+const HOSTS: usize = 3;
+/// Appends lines to a journal, and acknowledges them on the console. It also keeps changing directories.
+const INIT: &str = r#"#!/bin/sh
+export PATH=/usr/local/bin:/bin
+mount -t devtmpfs dev /dev; mount -t proc proc /proc; mount -t sysfs sys /sys
+exec >/dev/console 2>&1
+modprobe -a button evdev
+trap 'stop=1' USR1
+for input in /dev/input/event*; do (dd if=$input of=/dev/null bs=24 count=1 2>/dev/null && kill -USR1 1) & done
+boot=$(cat /proc/sys/kernel/random/boot_id) n=1
+while [ -z "$stop" ]; do
+	rm -rf /mnt/$((n % 5)); cp -a /etc /mnt/$((n % 5))
+	echo "$boot $n" >>/journal && sync /journal && echo "acknowledged $boot $n end"
+	n=$((n + 1))
+	sleep 0.3
+done
+mount -o remount,ro / && echo "shut down"
+poweroff -f
+"#;
+
+fn domain(fx: &Fixture, image: &Image) -> Result<String> {
+    // QEMU runs as another user.
+    let [kernel, initrd, console] = ["kernel", "initrd", "console"].map(|name| fx.file(name));
+    std::fs::copy(image.kernel(), &kernel)?;
+    std::fs::copy(image.initrd(), &initrd)?;
+    std::fs::File::create(&console)?.set_permissions(std::fs::Permissions::from_mode(0o666))?;
+    let [kernel, initrd, console] = [kernel.display(), initrd.display(), console.display()];
+    Ok(format!(
+        "<domain type='qemu'>
+          <name>vm1</name>
+          <description>Two lines
+            &amp; an entity</description>
+          <memory unit='MiB'>160</memory>
+          <os>
+            <type arch='x86_64'>hvm</type>
+            <kernel>{kernel}</kernel><initrd>{initrd}</initrd><cmdline>{KERNEL_ARGUMENTS}</cmdline>
+          </os>
+          <features><acpi/></features>
+          <devices>
+            <disk type='network' device='disk'>
+              <driver name='qemu' type='raw' discard='unmap' error_policy='stop' rerror_policy='stop'/>
+              <source protocol='nbd' name='vm1'><host transport='unix' socket='/run/pstorage/nbd/mycl.sock'/></source>
+              <target dev='vda' bus='virtio'/>
+            </disk>
+            <serial type='file'><source path='{console}' append='on'/></serial>
+            <controller type='usb' model='none'/><memballoon model='none'/>
+          </devices>
+        </domain>"
+    ))
+}
+
+fn console(fx: &Fixture) -> String {
+    String::from_utf8_lossy(&std::fs::read(fx.file("console")).unwrap_or_default()).into_owned()
+}
+
+fn acknowledged(fx: &Fixture) -> Vec<String> {
+    let line = |line: &str| Some(line.rsplit_once("acknowledged ")?.1.trim_end().strip_suffix(" end")?.to_owned());
+    console(fx).lines().filter_map(line).collect()
+}
+
+/// Waits for further writes from another boot than `ended`, and returns that boot.
+fn wait_for_writes(fx: &Fixture, ended: &str) -> Result<String> {
+    let (known, mut boot) = (acknowledged(fx).len(), None);
+    let waited = wait_until("the guest to write", guest::TIMEOUT, || {
+        std::thread::sleep(POLL_INTERVAL);
+        boot = acknowledged(fx)
+            .iter()
+            .skip(known + 2)
+            .map(|line| instance_of(line).to_owned())
+            .rfind(|boot| boot != ended);
+        boot.is_some()
+    });
+    waited.with_context(|| console(fx))?;
+    boot.context("the boot was found")
+}
+
+fn host_of_guest(fx: &mut Fixture) -> Result<usize> {
+    let hosts = fx.hosts_with_guest(HOSTS, "vm1");
+    ensure!(hosts.len() == 1, "the guest is on the hosts {hosts:?}");
+    Ok(hosts[0])
+}
+
+/// Runs the test and returns its result line.
+pub fn run(a: &Arguments) -> Result<String> {
+    let work_dir = WorkDir::create(a)?;
+    let image = Image::with_power_control(&work_dir.dir().join("guest"), Some(INIT), &[])?;
+    let mut fx = Fixture::with_three_nodes(work_dir.dir())?;
+    (1..=HOSTS).try_for_each(|host| fx.start_libvirt(host))?;
+    fx.run(1, &format!("volume import vm1 {}", image.disk().display()))?;
+    std::fs::write(fx.file("vm1.xml"), domain(&fx, &image)?)?;
+    fx.run(1, &format!("ha add-vm {} --migration-uri {MIGRATION_URI}", fx.file("vm1.xml").display()))?;
+    let mut boot = wait_for_writes(&fx, "")?;
+
+    fx.wait_all_running(1, HOSTS)?;
+    let (first, started) = (host_of_guest(&mut fx)?, Instant::now());
+    fx.run(1, "ha move vm1")?;
+    let (second, migration) = (host_of_guest(&mut fx)?, started.elapsed().as_secs_f64());
+    fx.run(1, &format!("ha node standby host{second}"))?;
+    ensure!(second != first && host_of_guest(&mut fx)? != second, "the guest has not moved");
+    fx.run(1, &format!("ha node online host{second}"))?;
+    ensure!(wait_for_writes(&fx, "")? == boot, "a planned move has restarted the guest: {}", fx.run(1, "ha history")?);
+
+    let (lost, started) = (host_of_guest(&mut fx)?, Instant::now());
+    fx.hosts.power_cut(lost)?;
+    let is_recovered = |status: &serde_json::Value| {
+        status["resources"][0]["state"] == "running" && status["resources"][0]["node"] != format!("host{lost}")
+    };
+    fx.wait_ha(lost % HOSTS + 1, "the guest to restart", is_recovered)?;
+    let restart = started.elapsed().as_secs_f64();
+    boot = wait_for_writes(&fx, &boot)?;
+    fx.restart_ha_host(lost)?;
+    fx.start_libvirt(lost)?;
+    fx.wait_all_running(lost, HOSTS)?;
+    fx.cluster.wait_healthy(&mut fx.hosts, lost)?;
+
+    // The guest of a host that is cut off must have ended before the next one starts.
+    let lost = host_of_guest(&mut fx)?;
+    fx.hosts.isolate(lost)?;
+    let is_moving = |status: &serde_json::Value| {
+        status["resources"][0]["node"].as_str().is_some_and(|n| n != format!("host{lost}"))
+    };
+    fx.wait_ha(lost % HOSTS + 1, "the guest to restart", is_moving)?;
+    ensure!(host_of_guest(&mut fx)? != lost, "host{lost} has kept the guest");
+    boot = wait_for_writes(&fx, &boot)?;
+    fx.hosts.reconnect(lost)?;
+    fx.wait_all_running(lost, HOSTS)?;
+
+    let host = host_of_guest(&mut fx)?;
+    fx.sh(host, "kill -9 $(cat /run/libvirt/qemu/vm1.pid)")?;
+    wait_for_writes(&fx, &boot)?;
+
+    fx.run(1, "ha remove vm1")?;
+    ensure!(fx.hosts_with_guest(HOSTS, "vm1").is_empty(), "the guest has outlived its resource");
+    ensure!(
+        console(&fx).trim_end().lines().rev().take(3).any(|line| line.contains("shut down")),
+        "it was switched off"
+    );
+    let disk = fx.file("after.raw").display().to_string();
+    fx.run(1, &format!("volume export vm1 {disk}"))?;
+    fx.sh(1, &format!("e2fsck -fn {disk}"))?;
+    let journal = fx.sh(1, &format!("debugfs -R 'cat /journal' {disk}"))?;
+    let lines = compare_journal("the guest", &journal, &acknowledged(&fx).join("\n"))?;
+    drop(fx);
+    work_dir.remove()?;
+    Ok(format!(
+        "two live migrations, the first in {migration:.1} s; started {restart:.1} s after a power cut, and after a partition \
+         and a killed QEMU; fsck clean; {lines} acknowledged writes survived"
+    ))
+}
