@@ -6,8 +6,8 @@ use crate::{Console, edits};
 use anyhow::{Context, Result, ensure};
 use ha::builtin::Builtin;
 use ha::status::State;
-use ha_policy::model::{AttributeSet, Group, Millis, Operation, Primitive, Resource, Task};
-use std::net::IpAddr;
+use ha_policy::model::{AttributeSet, Configuration, Group, Millis, Operation, Primitive, Resource, Task, first_value};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 /// The meta attributes with which a service moves after three failures within a minute.
@@ -51,7 +51,11 @@ pub fn parse_name(text: &str) -> Result<String, &'static str> {
 fn parse_address(text: &str) -> Result<(IpAddr, u8), &'static str> {
     let parsed = text.split_once('/').and_then(|(ip, len)| Some((ip.parse::<IpAddr>().ok()?, len.parse().ok()?)));
     let is_valid = |(ip, len): &(IpAddr, u8)| {
-        (1..=if ip.is_ipv4() { 32 } else { 128 }).contains(len) && !ip.is_unspecified() && !ip.is_multicast()
+        let is_reserved = |ip: &Ipv4Addr| *len < 31 && [0, u32::MAX << len].contains(&(ip.to_bits() << len));
+        !matches!(ip, IpAddr::V4(ip) if is_reserved(ip))
+            && (1..=if ip.is_ipv4() { 32 } else { 128 }).contains(len)
+            && !ip.is_unspecified()
+            && !ip.is_multicast()
     };
     parsed.filter(is_valid).ok_or("expected a host address with the length of its prefix, such as 10.0.0.50/24")
 }
@@ -71,8 +75,25 @@ impl Add {
         let volumes = self.volume.iter().map(|(volume, _)| volume.clone());
         let claims = Vec::from_iter(volumes.chain(self.vip.iter().map(|(ip, _)| ip.to_string())));
         let resource = Resource::Group(group);
-        store.edit(&format!("{name} was added"), |draft| edits::add(&mut draft.configuration, &resource, &claims))?;
+        store.edit(&format!("{name} was added"), |draft| {
+            self.check_directories(&draft.configuration)?;
+            edits::add(&mut draft.configuration, &resource, &claims)
+        })?;
         self.waiting.report(console, &mut store, name, Some(State::Running))
+    }
+
+    /// Two services may end up on one node, where one mount would hide the other.
+    fn check_directories(&self, configuration: &Configuration) -> Result<()> {
+        let others =
+            configuration.resources.iter().filter(|other| other.id() != self.name).flat_map(Resource::primitives);
+        for other in others.filter(|other| other.agent.kind.starts_with("Filesystem")) {
+            let Some(taken) = first_value(&other.parameters, "directory") else { continue };
+            for (_, own) in &self.volume {
+                let overlaps = Path::new(own).starts_with(taken) || Path::new(taken).starts_with(own);
+                ensure!(!overlaps, "{own} overlaps {taken}, which {} mounts; choose another directory", other.id);
+            }
+        }
+        Ok(())
     }
 
     fn group(&self) -> Result<Group> {

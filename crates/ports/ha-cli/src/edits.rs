@@ -90,6 +90,10 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
     ensure!(!matches!(resource, Resource::Clone(_)), "{id} is a clone, which cannot be moved; put the node in standby");
     let (id, first) = (resource.id().to_owned(), resource.primitives().first().map(|primitive| primitive.id.clone()));
     let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
+    let nodes = ha::status::Status::new(draft.view, present()).nodes;
+    if let Some(target) = nodes.iter().find(|other| Some(&other.name) == node.as_ref() && other.state() != "online") {
+        bail!("the state of {} is `{}`; choose a node that is online", target.name, target.state());
+    }
     let is_own = |request: &Request| matches!(request, Request::Move { resource, .. } if *resource == id);
     draft.requests.open.retain(|_, request| !is_own(request));
     let mut view = draft.view.clone();

@@ -52,13 +52,17 @@ impl Waiting {
             let unseen =
                 status.warnings.iter().find(|(code, _)| *code == "ha-unseen-node").map(|(_, text)| text.clone());
             let cause = failure.map_or(unseen.unwrap_or(format!("see `pstorage ha explain {name}`")), |failure| {
-                format!("{}; correct that, and run `pstorage ha cleanup {name}`", status::describe_failure(failure))
+                format!(
+                    "{}; see the HA manager's log on that node, and run `pstorage ha cleanup {name}` once that is corrected",
+                    status::describe_failure(failure)
+                )
             });
             bail!("the change is saved, but the state of {id} is `{}`: {cause}", state.name());
         }
         let place = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
         match self.json {
             true => console.print(&status::service_json(service).to_string()),
+            false if self.no_wait => console.print(&format!("{id}: the change is saved")),
             false => console.print(&format!("{id}: {}{place}", state.name())),
         }
         Ok(())
@@ -104,6 +108,7 @@ impl Target {
         store.edit(&format!("{name} was removed"), |draft| edits::remove(&mut draft.configuration, name))?;
         match self.waiting.json {
             true => console.print(&json!({"name": name, "state": "removed", "node": null}).to_string()),
+            false if is_active(store.status()) => console.print(&format!("{name}: removed, and still stopping")),
             false => console.print(&format!("{name}: removed")),
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! `pstorage ha status` and `history`.
 
 use crate::store::Store;
-use crate::{Console, columns};
+use crate::{Console, columns, edits};
 use anyhow::Result;
 use connect::link::Link;
 use ha::status::{Failure, Member, Node, Service, State, Status};
@@ -83,7 +83,9 @@ pub fn print(console: &mut dyn Console, status: &Status, as_json: bool) {
     let mut rows = Vec::new();
     for service in &status.services {
         rows.push([service.name.clone(), service.state.name().into(), service.nodes.join(", ")]);
-        let is_notable = |member: &&Member| member.state != service.state && member.state != State::Running;
+        let is_notable = |member: &&Member| {
+            member.state != service.state && (member.state != State::Running || service.state == State::Stopped)
+        };
         for member in service.members.iter().filter(is_notable) {
             rows.push([format!("  {}", member.name), member.state.name().into(), member.nodes.join(", ")]);
         }
@@ -137,6 +139,11 @@ impl History {
         events
             .retain(|event| [Kind::Ha, Kind::HaFailed, Kind::NodeFailed].iter().any(|kind| kind.name() == event.kind));
         events.retain(|event| names.is_empty() || names.contains(&primitive_of(&event.about)));
+        if let Some(name) =
+            self.name.as_deref().filter(|name| events.is_empty() && !store.view.nodes.contains_key(*name))
+        {
+            edits::find(&store.view.configuration, name)?;
+        }
         if self.json {
             let events =
                 events.iter().map(|e| json!({"time_ns": e.time, "kind": e.kind, "about": e.about, "text": e.text}));

@@ -11,7 +11,7 @@ use connect::monitor::Connection;
 use ha::documents::{Requests, encode};
 use ha::status::{Service, State, Status};
 use ha::{Situation, View};
-use ha_policy::model::{AgentClass, Cluster, Configuration, Node, first_value, set_value};
+use ha_policy::model::{self, AgentClass, Cluster, Configuration, Node, first_value, set_value};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -238,7 +238,7 @@ fn to_xml(mut configuration: Configuration, old: &Configuration) -> Result<Strin
     }
     let instances = cib::limits::instances(&configuration);
     ensure!(instances <= INSTANCES_MAX, "{} exceed the limit of {INSTANCES_MAX}", count(instances, "resource"));
-    let xml = cib::write(&Cluster { configuration, state: Default::default() });
+    let xml = cib::write(&Cluster { configuration, state: model::State { has_quorum: true, ..Default::default() } });
     parse(&xml, &[]).map_err(|error| anyhow!("the configuration would be invalid: {error}"))?;
     Ok(xml)
 }

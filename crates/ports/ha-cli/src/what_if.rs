@@ -61,6 +61,10 @@ impl WhatIf {
         let mut results = try_all(&baseline, &failures, console)?;
         if let Some(situation) = self.scenario.situation(console)? {
             account_for_power_fences(&situation, &simulation, &baseline, &mut results);
+            results.sort_by(|a, b| (a.failed.len(), &a.failed).cmp(&(b.failed.len(), &b.failed)));
+            console.warn(
+                "note: this assumes that a majority of the metadata servers survives; without one, everything stops",
+            );
         }
         if self.json {
             console.print(&to_json(&baseline, &results).to_string());

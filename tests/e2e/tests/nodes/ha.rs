@@ -110,7 +110,12 @@ fn the_definition_of_a_guest_is_checked_and_made_the_same_for_all_nodes() -> Res
     std::fs::write(c.path("vm.xml"), domain("vm", &format!("{volume}{file}<interface type='user'/>")))?;
     c.ok("ha add-vm vm.xml --fence-with power --no-wait")?;
     c.refused("ha add-vm vm.xml --fence-with power --name other", "already runs the domain")?;
-    c.refused("ha add web --volume root:/srv", "vm already uses root")?;
+    c.refused("ha add www --volume root:/srv", "vm already uses root")?;
+    c.ok("volume create a --size 1M")?;
+    c.ok("ha add web --volume a:/srv/a --no-wait")?;
+    c.refused("ha add inner --volume root:/srv/a/b", "overlaps /srv/a")?;
+    c.refused("ha add all --vip 10.0.0.255/24", "expected a host address")?;
+    c.refused("ha history none", "there is no resource")?;
     let (uuid, xml) = (crm(&c, "crm_resource -r vm -g uuid")?, crm(&c, "crm_resource -r vm -g xml")?);
     let socket = format!("socket='/run/pstorage/nbd/ha-{}.sock'", uuid.trim());
     for part in [&*socket, &format!("<uuid>{}<", uuid.trim()), "<mac address='52:54:00:", ">a&#10;&amp; b<"] {

@@ -7,6 +7,8 @@ use crate::components::Component;
 use crate::documents::{Job, OrderId, Outcome};
 use crate::situation::{Proof, Situation, Standing};
 use crate::view::View;
+use ha_policy::model::{self, Digest};
+use ha_policy::recorder::primitive_of;
 use ha_policy::{Operation, Plan, Task};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,6 +161,18 @@ fn weakest_proof(situation: &Situation, plan: &Plan) -> Proof {
     situation.standings.iter().map(proof).min().unwrap_or(Proof::Power)
 }
 
+/// Whether a start only brings back, after a failure, what has already run with the same parameters.
+fn is_recovery(situation: &Situation, view: &View, primitive: &str, digest: Option<Digest>) -> bool {
+    let is_related = |id: &str| situation.components.of(primitive_of(id)) == situation.components.of(primitive);
+    view.nodes.iter().any(|(name, node)| {
+        let histories = node.report.resources.iter().filter(|history| primitive_of(&history.id) == primitive);
+        let mut records = histories.flat_map(|history| &history.operations);
+        let has_run = records.any(|r| matches!(r.task, model::Task::Start | model::Task::Stop) && r.digest == digest);
+        has_run
+            && (!situation.is_online(name) || node.report.fail_counts.iter().any(|count| is_related(&count.resource)))
+    })
+}
+
 impl Split {
     pub fn new(
         situation: &Situation,
@@ -195,7 +209,8 @@ impl Split {
             let job = match &action.task {
                 Task::Resource { instance, node, operation, digest, .. } => {
                     own.follows_fence |= may_activate(operation);
-                    own.is_deferred |= may_activate(operation) && has_orphans || !situation.is_online(node);
+                    let awaits_orphans = || has_orphans && !is_recovery(situation, view, &instance.resource, *digest);
+                    own.is_deferred |= may_activate(operation) && awaits_orphans() || !situation.is_online(node);
                     own.is_deferred |= may_activate(operation)
                         && !situation.unseen.is_empty()
                         && situation.needs_power(&instance.resource);

@@ -163,6 +163,26 @@ fn replacing_the_resources_does_not_end_the_wait_for_a_power_fence() {
 }
 
 #[test]
+fn only_recoveries_start_while_a_removed_resource_stops() {
+    let starts_after = |operations: &[(Task, ReturnCode)]| {
+        // The digest with which the controller would start `address`.
+        let fresh = Store::new("remove:db remove:vm", NodeState::Active, report(&[]));
+        let digest_of = |job: &Job| if let Job::Operate { digest, .. } = job { *digest } else { None };
+        let digest = fresh.orders.open.iter().find_map(|order| digest_of(&order.job));
+        let mut own = report(operations);
+        own.resources.iter_mut().flat_map(|history| &mut history.operations).for_each(|record| record.digest = digest);
+        let running = new_record(Task::Start, Millis::ZERO, ReturnCode::OK, NOW);
+        own.resources
+            .iter_mut()
+            .filter(|history| history.id == "guest")
+            .for_each(|h| h.operations = vec![running.clone()]);
+        Store::new("remove:db remove:vm", NodeState::Active, own).starts()
+    };
+    assert!(!starts_after(&[]) && !starts_after(&[(Task::Start, ReturnCode::OK), (Task::Stop, ReturnCode::OK)]));
+    assert!(starts_after(&[(Task::Start, ReturnCode::ERROR), (Task::Stop, ReturnCode::OK)]));
+}
+
+#[test]
 fn removing_a_resource_that_never_ran_and_cannot_stop_fences_nothing() {
     let store =
         Store::new("remove:web", NodeState::Active, Report { never_ran: ["address".into()].into(), ..failed_stop() });

@@ -156,9 +156,9 @@ fn choose(call: &Call, ip: IpAddr) -> Result<(Assignment, Link), CallResult> {
             .iter()
             .find(|link| link.name == nic)
             .ok_or_else(|| unusable(format!("there is no interface {nic}")))?,
-        None => subnet
-            .and_then(|subnet| link_of(subnet.link))
-            .ok_or_else(|| unusable(format!("no interface is in the subnet of {ip}; name one")))?,
+        None => subnet.and_then(|subnet| link_of(subnet.link)).ok_or_else(|| {
+            unusable(format!("no interface is in the subnet of {ip}, and the parameter `nic` is not set"))
+        })?,
     };
     check(link)?;
     let longest = if ip.is_ipv4() { 32 } else { 128 };

@@ -227,8 +227,8 @@ impl Filesystem<'_> {
     fn start(&self) -> Outcome {
         if self.mount()?.is_some() {
             return self.monitor();
-        } else if !mounts::at(&self.point).map_err(error)?.is_empty() {
-            return Err(hard(format!("another file system is mounted on {}", self.point.display())));
+        } else if let Some(other) = mounts::within(&self.point).map_err(error)?.first() {
+            return Err(hard(format!("another file system is mounted on {}", other.point.display())));
         }
         if let Source::Volume(volume) = self.source {
             // A device that is left over may have cached data, and writes that must never arrive.

@@ -43,7 +43,16 @@ fn parse(line: &[u8]) -> Option<Mount> {
 
 /// Returns the mounts on a directory, the uppermost last.
 pub fn at(point: &Path) -> io::Result<Vec<Mount>> {
-    Ok(fs::read(TABLE)?.split(|byte| *byte == b'\n').filter_map(parse).filter(|mount| mount.point == point).collect())
+    Ok(within(point)?.into_iter().filter(|mount| mount.point == point).collect())
+}
+
+/// Returns the mounts on a directory and below it.
+pub fn within(point: &Path) -> io::Result<Vec<Mount>> {
+    Ok(fs::read(TABLE)?
+        .split(|byte| *byte == b'\n')
+        .filter_map(parse)
+        .filter(|mount| mount.point.starts_with(point))
+        .collect())
 }
 
 /// Calls `on_change` whenever the table has changed, for ever.

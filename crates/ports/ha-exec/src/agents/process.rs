@@ -143,12 +143,17 @@ fn words(site: &Site, builtin: Builtin, call: &Call, until: Instant) -> Result<V
     let words = shlex::split(required(call, "command")?).filter(|words| !words.is_empty());
     let words = words.ok_or_else(|| misconfigured("the parameter `command` is empty or has an unclosed quote"))?;
     let Some(user) = call.resource.parameter("user") else { return Ok(words) };
-    let group = command::check(site.command("id").args(["-g", "--", user]), until);
-    let group = group.map_err(|reason| CallResult::failure(ReturnCode::NOT_INSTALLED, reason))?;
+    let unknown = || CallResult::failure(ReturnCode::NOT_INSTALLED, format!("this host has no user `{user}`"));
+    let entry = command::check(site.command("getent").args(["--", "passwd", user]), until).map_err(|_| unknown())?;
+    let [name, _, uid, gid, _, home, shell] = entry.trim_end_matches('\n').split(':').collect::<Vec<_>>()[..] else {
+        return Err(unknown());
+    };
+    let variables = [("USER", name), ("LOGNAME", name), ("HOME", home), ("SHELL", shell)];
+    let environment = ["env".into()].into_iter().chain(variables.map(|(name, value)| format!("{name}={value}")));
+    let identity = ["setpriv".into(), format!("--reuid={uid}"), format!("--regid={gid}")];
     // A change of user clears the signal that the keeper has asked for.
-    let options = [format!("--reuid={user}"), format!("--regid={}", group.trim())];
     let fixed = ["--init-groups", "--pdeathsig=KILL", "--"].map(String::from);
-    Ok(["setpriv".into()].into_iter().chain(options).chain(fixed).chain(words).collect())
+    Ok(environment.chain(identity).chain(fixed).chain(words).collect())
 }
 
 /// Ends the processes that have `variable` in their environment. Returns false if some remain.
