@@ -73,7 +73,14 @@ pub enum Error {
     #[error("the chunk size must be a power of two from 4K to 1M")]
     ChunkSize,
     #[error("I/O to the snapshot store failed: {0}")]
-    Disk(#[from] block::Error),
+    Disk(block::Error),
+}
+
+/// With `#[from]`, the cause would be printed twice.
+impl From<block::Error> for Error {
+    fn from(error: block::Error) -> Error {
+        Error::Disk(error)
+    }
 }
 
 /// Why an operation on an open store was not carried out. It has changed nothing.

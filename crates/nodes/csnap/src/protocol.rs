@@ -333,7 +333,7 @@ pub struct Status {
 pub enum Refusal {
     #[error("the snapshot does not exist, or has been deleted; see `pstorage volume snapshots`")]
     NoSnapshot,
-    #[error("a snapshot with this name or content already exists; choose another name, or delete it first")]
+    #[error("a snapshot with this name already exists; choose another name, or delete it first")]
     Exists,
     #[error("the snapshot store is full; delete snapshots, or raise its limit with `pstorage csnap resize`")]
     NoSpace,
@@ -357,12 +357,14 @@ pub enum Refusal {
     Failed(String),
     #[error("the chunks have been read since they were announced")]
     Overtaken,
+    #[error("the cluster or the disk that holds the snapshot store is full; add space there, or delete snapshots")]
+    DeviceFull,
 }
 
 impl From<Refusal> for block::Error {
     fn from(refusal: Refusal) -> block::Error {
         match refusal {
-            Refusal::NoSpace => block::Error::NoSpace,
+            Refusal::NoSpace | Refusal::DeviceFull => block::Error::NoSpace,
             other => block::Error::Io(other.to_string()),
         }
     }

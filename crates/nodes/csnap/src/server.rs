@@ -182,6 +182,13 @@ impl Server {
         Ok(())
     }
 
+    /// A command that has died must not keep the writers paused. One that is alive starts over.
+    pub fn on_disconnected(&mut self, client: u64) {
+        self.jobs.retain(|job| job.client != client || job.request != Request::Admin(Admin::Pause));
+        self.parties.end_pause_of(client);
+        self.due = Nanos::ZERO;
+    }
+
     /// No write of this party can take effect any more.
     pub fn on_fenced(&mut self, party: Party) {
         self.parties.remove(&mut self.shared, party);
@@ -247,7 +254,9 @@ impl Server {
                 Err(Stop::Refuse(refusal)) => Err(refusal),
                 Err(Stop::Damaged(why)) => {
                     self.space.on_damage(&mut self.shared, &why);
-                    Err(Refusal::Failed(format!("the snapshot store is damaged: {why}; run `pstorage csnap check`")))
+                    Err(Refusal::Failed(format!(
+                        "the snapshot store is damaged: {why}; run `pstorage csnap check --data`"
+                    )))
                 }
                 Ok(reply) => Ok(reply),
             };

@@ -18,7 +18,7 @@ use block::Access;
 use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
 use connect::snapshots::manage::{self, Found, Member, UNLIMITED};
-use connect::snapshots::registry;
+use connect::snapshots::{registry, rewrite};
 use connect::volumes::{self, VolumeFile};
 use csnap::protocol::Admin;
 use csnap_store::{FullPolicy, Identity, StoreId};
@@ -78,7 +78,7 @@ enum Command {
   pstorage -c mycl csnap status
   pstorage -c mycl csnap status vm1
 
-The exit code is 3 if writes to an origin wait or fail, or if a store is damaged.")]
+The exit code is 3 if writes to an origin wait or fail, a store is damaged, or a scheduled snapshot has failed.")]
     Status {
         store: Option<String>,
     },
@@ -232,6 +232,7 @@ pub fn csnap(at: &ClusterSpec, a: &Csnap) -> Result<ExitCode> {
         })?,
         Command::Resize { store, size, when_full } => with_link(at, |link| {
             let mut admin = Opened::new(link, store)?.admin;
+            stores::check_limit(*size, admin.status(Some(link))?.size)?;
             admin.call(Some(link), Admin::Configure { size_limit: *size, when_full: when_full.map(Into::into) })?;
             let status = admin.status(Some(link))?;
             let text = format!("The store has {}. {}.", units::bytes(status.size), show::growth(&status.catalog));
@@ -248,7 +249,7 @@ fn create(link: &mut Link, store: &str, name: &str, origin: Option<&Path>) -> Re
     let label = opened.label();
     let member = match (&opened.origin, origin) {
         (Some(file), None) => {
-            crate::volume::snapshot::check_complete(link, file)?;
+            rewrite::check_complete(link, file)?;
             Member::of_volume(&mut opened.admin, file, manage::new_snapshot(name, file.size)?)
         }
         (Some(file), Some(_)) => bail!("the store's origin is volume `{}`; leave out --origin", file.name),

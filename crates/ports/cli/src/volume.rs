@@ -15,7 +15,7 @@ use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Result, bail, ensure};
-use connect::snapshots::manage;
+use connect::snapshots::{manage, rewrite};
 use connect::volumes::{self, VolumeFile};
 use serde_json::{Value, json};
 use settings::Settings;
@@ -208,7 +208,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Export(export) => return export::export(at, export, a.json),
         Command::Snapshots { name } => return snapshot::list(at, name, a.json),
         Command::Send(send) => return send::send(at, send),
-        Command::Receive(receive) => receive::receive(at, receive)?,
+        Command::Receive(receive) => return receive::receive(at, receive, a.json),
         Command::Rollback(rollback) => rollback::rollback(at, rollback)?,
         Command::Flatten { name, quiet } => snapshot::flatten(at, name, *quiet)?,
         Command::Snapshot(take) => with_link(at, |link| snapshot::take(link, take))?,
@@ -268,7 +268,7 @@ pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink:
     }
     if size < file.size {
         manage::check_plain(link, file, "shrink")?;
-        snapshot::check_complete(link, file)?;
+        rewrite::check_complete(link, file)?;
         volumes::lock_detached(link, file, "shrink")?;
         ensure!(
             may_shrink,

@@ -8,3 +8,4 @@ pub mod disk;
 pub mod manage;
 pub mod presence;
 pub mod registry;
+pub mod rewrite;

@@ -173,7 +173,13 @@ pub fn get(link: &mut Link, name: &str) -> Result<VolumeFile> {
 }
 
 pub fn not_found(name: &str) -> anyhow::Error {
-    anyhow::anyhow!("volume `{name}` does not exist; `pstorage volume list` shows the existing ones")
+    match csnap::split_name(name) {
+        Some((volume, _)) => anyhow::anyhow!(
+            "`{name}` is the name of a snapshot, but this command needs a volume; `pstorage volume snapshots {volume}` \
+             shows snapshots"
+        ),
+        None => anyhow::anyhow!("volume `{name}` does not exist; `pstorage volume list` shows the existing ones"),
+    }
 }
 
 fn exists(name: &str) -> anyhow::Error {

@@ -80,7 +80,8 @@ fn cs_1_shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<
     c.refused("node remove c", "may still write a shared disk")?;
     NODES.iter().try_for_each(|node| c.stop(&format!("nbd-{node}")).and_then(|()| c.stop(&format!("csnap-{node}"))))?;
     assert_eq!(c.json("csnap check ./store.img")?["unreplayed"], 0);
-    c.ok("csnap rmsnapstore ./store.img").map(drop)
+    c.refused("csnap rmsnapstore ./store.img", "add --yes")?;
+    c.ok("csnap rmsnapstore ./store.img --yes").map(drop)
 }
 
 #[test]
@@ -106,7 +107,9 @@ fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
     io(&c, "a@one", one)?;
     io(&c, "b@two", &format!("{clone} -c 'read -P 1 0 8k' -c 'read -P 3 8k 4k'"))?;
     assert_eq!(c.json("volume snapshots a")?["snapshots"][0]["clones"], json!(["b"]));
+    assert_eq!(c.json("volume info b")?["clone_of"], "a@one");
 
+    c.refused("csnap resize a --size 1M", "never shrinks")?;
     c.refused("volume delete a", "it has snapshots")?;
     c.refused("volume delete a@one", "has clones")?;
     c.refused("volume resize a --size 1G --shrink", "it has snapshots")?;
@@ -170,9 +173,15 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     io(&c, "b", "-c 'write -P 9 0 4k'")?;
     refused("pstorage volume receive b < changes", "has changed");
     c.ok("volume rollback b@one")?;
+    refused("head -c -1 changes | pstorage volume receive b", "--resume");
+    c.refused("volume delete b@one", "incremental stream of `two`")?;
     c.sh("pstorage volume receive b < changes")?;
     c.sh("pstorage volume export a@two - > a.img; pstorage volume export b@two - | cmp - a.img")?;
     c.sh("pstorage volume export b@one - | cmp - source.img")?;
+    c.sh("pstorage volume receive c < full; pstorage volume resize c --size 9M; pstorage volume receive c < changes")?;
+    c.sh("pstorage volume export c@two - | cmp -n 8M - a.img")?;
+    refused("cat full changes full | pstorage volume receive d", "already exists");
+    assert_eq!(names(&c, "d")?, [json!("one"), json!("two")]);
     c.ok("volume create other --size 4M")?;
     refused("pstorage volume receive other < changes", "does not have the stream's base");
     assert_eq!((names(&c, "b")?, names(&c, "other")?), (vec![json!("one"), json!("two")], vec![]));

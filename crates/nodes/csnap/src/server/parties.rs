@@ -221,6 +221,10 @@ impl Parties {
         }
     }
 
+    pub fn end_pause_of(&mut self, client: u64) {
+        self.pause.take_if(|pause| pause.owner == client);
+    }
+
     /// Ends a pause, and returns whether all writers were stopped in it.
     pub fn resume(&mut self, id: PauseId) -> bool {
         self.pause.take_if(|pause| pause.id == id).is_some_and(|pause| pause.is_complete)

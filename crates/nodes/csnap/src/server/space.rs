@@ -89,7 +89,11 @@ impl Space {
 
     /// Decides about a job for which the store has no free block. Without `parties`, no snapshot is dropped for it.
     pub fn make_room(&mut self, shared: &mut Shared, parties: Option<&Parties>) -> Stop {
-        if self.grow(shared) || shared.store.is_releasing() { Stop::Wait } else { self.apply_policy(shared, parties) }
+        if self.grow(shared) || shared.store.is_releasing() {
+            Stop::Wait
+        } else {
+            self.apply_policy(shared, parties, self.cause(&shared.store))
+        }
     }
 
     /// Decides about a job whose write has found the device itself full.
@@ -98,14 +102,20 @@ impl Space {
             return Stop::Wait;
         }
         let snapshots = shared.store.catalog().live().count();
-        let decision = self.apply_policy(shared, parties);
+        let decision = self.apply_policy(shared, parties, Refusal::DeviceFull);
         if shared.store.catalog().live().count() < snapshots {
             self.next_drop = shared.now + RETRY_INTERVAL;
         }
         decision
     }
 
-    fn apply_policy(&mut self, shared: &mut Shared, parties: Option<&Parties>) -> Stop {
+    /// Why a store without a free block does not grow.
+    fn cause(&self, store: &Store) -> Refusal {
+        let has_failed = self.growth_failure.is_some_and(|(limit, _)| limit == store.catalog().size_limit);
+        if has_failed { Refusal::DeviceFull } else { Refusal::NoSpace }
+    }
+
+    fn apply_policy(&mut self, shared: &mut Shared, parties: Option<&Parties>, refusal: Refusal) -> Stop {
         let (catalog, now) = (shared.store.catalog(), shared.now);
         if self.is_reclaiming(&shared.store) {
             return Stop::Wait;
@@ -113,14 +123,16 @@ impl Space {
         // Snapshots are reclaimed in order, so behind a damaged one no other would free anything.
         let may_drop =
             catalog.when_full == FullPolicy::DropSnapshot && !matches!(self.reclaim_stall, Some(Stall::Damaged(_)));
-        let Some(parties) = parties.filter(|_| may_drop) else { return Refusal::NoSpace.into() };
+        let Some(parties) = parties.filter(|_| may_drop) else { return refusal.into() };
         if !parties.are_readers_known(now) {
             return Stop::Wait;
         }
         let unused =
             catalog.live().filter(|s| !parties.is_in_use(now, s.id) && catalog.clones_of(s.id).next().is_none());
+        // Other volumes have filled the device, so a snapshot that takes none of it is not worth giving up.
+        let unused = unused.filter(|s| refusal != Refusal::DeviceFull || shared.store.bytes_of(s.id) > 0);
         let Some(victim) = unused.min_by_key(|snapshot| (snapshot.priority, snapshot.id)).cloned() else {
-            return Refusal::NoSpace.into();
+            return refusal.into();
         };
         if let Err(stall) = super::admin::change_snapshot(&mut shared.store, victim.id, |s| s.is_deleted = true) {
             return stall.into();
@@ -132,7 +144,7 @@ impl Space {
 
     /// Records the outcome of a job that a write is waiting for.
     pub fn note(&mut self, shared: &mut Shared, step: &Step) {
-        if let Err(Stop::Refuse(refusal @ (Refusal::NoSpace | Refusal::Failed(_)))) = step {
+        if let Err(Stop::Refuse(refusal @ (Refusal::NoSpace | Refusal::DeviceFull | Refusal::Failed(_)))) = step {
             if self.recent_failure(shared.now).is_none() {
                 shared.outputs.push(Output::Incident(Incident::Failing(refusal.to_string())));
             }
@@ -147,7 +159,7 @@ impl Space {
     /// Whether the next copy would fail, even if no guest tries because it has paused on the last error.
     fn is_exhausted(&self, store: &Store) -> bool {
         let (usage, catalog) = (store.usage(), store.catalog());
-        let can_grow = self.growth_failure.is_none_or(|(limit, _)| limit != catalog.size_limit)
+        let can_grow = self.cause(store) == Refusal::NoSpace
             && catalog.size_limit.saturating_sub(usage.size) >= store.superblock().chunk_size.into();
         let gets_space = can_grow || store.is_releasing() || self.is_reclaiming(store);
         usage.free == 0 && !gets_space && catalog.when_full == FullPolicy::FailWrites
@@ -159,8 +171,9 @@ impl Space {
             return Some("writes wait, because the store's device has no space for metadata; free space there".into());
         }
         let failure = self.recent_failure(now).map(String::from);
-        let failure = failure.or_else(|| self.is_exhausted(store).then(|| Refusal::NoSpace.to_string()));
-        let damage = self.damage.as_ref().map(|why| format!("data is damaged: {why}; run `pstorage csnap check`"));
+        let failure = failure.or_else(|| self.is_exhausted(store).then(|| self.cause(store).to_string()));
+        let damage =
+            self.damage.as_ref().map(|why| format!("data is damaged: {why}; run `pstorage csnap check --data`"));
         damage.or(failure.map(|why| format!("writes fail: {why}")))
     }
 }

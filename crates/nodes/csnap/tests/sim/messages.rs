@@ -97,6 +97,7 @@ fn samples() -> Vec<Message> {
         Stale,
         Failed(name()),
         Overtaken,
+        DeviceFull,
     ];
     let calls = requests
         .into_iter()

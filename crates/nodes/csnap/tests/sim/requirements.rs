@@ -146,6 +146,17 @@ fn cs_6_a_snapshot_ends_cached_permissions_and_waits_for_a_silent_writer_or_its_
 }
 
 #[test]
+fn a_pause_ends_with_the_connection_of_its_command() {
+    let (mut world, _) = world();
+    world.write(WRITER, 0, 0..2);
+    assert!(matches!(world.admin(0, Admin::Pause), Ok(Reply::Paused { .. })));
+    let paused = world.now;
+    world.sites[0].server.as_mut().unwrap().on_disconnected(crate::world::ADMIN);
+    world.write(WRITER, 0, 0..2);
+    assert!(world.now < paused + Nanos::from_secs(1));
+}
+
+#[test]
 fn cs_8_an_orderly_shutdown_leaves_nothing_to_recover_or_to_wait_for() {
     let (mut world, snapshot) = world();
     world.write(WRITER, 0, 0..8);

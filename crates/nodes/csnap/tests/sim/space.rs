@@ -51,6 +51,15 @@ fn a_full_store_drops_the_lowest_priority_that_is_not_in_use() {
 }
 
 #[test]
+fn a_full_device_costs_no_snapshot_that_takes_no_space() {
+    let (mut world, _) = world_with(Rules::ALL, 4000, FullPolicy::DropSnapshot);
+    world.sites[0].data_error = Some(Error::NoSpace);
+    world.write(WRITER, 0, 0..2);
+    assert!(world.hosts[WRITER].errors == [Error::NoSpace] && !has_dropped(&world));
+    assert!(problem(&world).contains("the cluster or the disk"));
+}
+
+#[test]
 fn a_writer_can_forbid_dropping_snapshots() {
     let (mut world, _) = world_with(Rules::ALL, 150, FullPolicy::DropSnapshot);
     world.hosts[WRITER].client.keep_snapshots();

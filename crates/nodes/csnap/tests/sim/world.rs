@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use types::Nanos;
 
-const ADMIN: u64 = 1;
+pub const ADMIN: u64 = 1;
 const STEP: Nanos = Nanos(200_000);
 const IDLE_STEP: Nanos = Nanos::from_millis(40);
 /// No wait of a correct run is this long.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use connect::keys::unix_time;
 use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::manage::{self, Found, Member};
-use connect::snapshots::registry;
+use connect::snapshots::{registry, rewrite};
 use connect::volumes;
 use csnap::protocol::Refusal;
 use csnap_store::{Catalog, Schedule, Snapshot, StoreId};
@@ -55,11 +55,13 @@ pub struct Scheduler {
     running: Option<JoinHandle<Result<()>>>,
     next_run: Instant,
     last_needed: Instant,
+    /// Set if the last run has failed. It continues "its …".
+    pub failure: Option<String>,
 }
 
 impl Scheduler {
     pub fn new(at: ClusterSpec, store: StoreId) -> Scheduler {
-        Scheduler { at, store, running: None, next_run: Instant::now(), last_needed: Instant::now() }
+        Scheduler { at, store, running: None, next_run: Instant::now(), last_needed: Instant::now(), failure: None }
     }
 
     /// Starts a run in the background if one is due, and returns the failure of the previous one.
@@ -68,8 +70,10 @@ impl Scheduler {
         if let Some(finished) = self.running.take_if(|thread| thread.is_finished()) {
             let error = finished.join().ok()?.err();
             self.next_run = now + if error.is_some() { RETRY_INTERVAL } else { SETTLE_TIME };
-            return error.map(|e| format!("a scheduled snapshot has failed: {e:#}"));
+            self.failure = error.map(|e| format!("scheduled snapshot has failed: {e:#}"));
+            return self.failure.as_ref().map(|failure| format!("a {failure}"));
         }
+        self.failure.take_if(|_| catalog.schedules.is_empty());
         if !manage::is_unneeded(catalog) {
             self.last_needed = now;
         }
@@ -94,7 +98,7 @@ fn run(link: &mut Link, store: StoreId, origin: InodeId) -> Result<()> {
         return manage::tidy_store(link, &file, &mut admin);
     }
     anyhow::ensure!(is_current, "the volume no longer uses this store");
-    crate::volume::snapshot::check_complete(link, &file)?;
+    rewrite::check_complete(link, &file)?;
     for schedule in status.catalog.schedules.iter().copied().filter(|s| is_due(&status.catalog, *s, unix_time())) {
         let mut snapshot = Snapshot { schedule: Some(schedule.interval), ..manage::new_snapshot("", file.size)? };
         snapshot.name = format!("auto-{}-{}", interval_text(schedule.interval), units::compact_utc(snapshot.created));

@@ -280,8 +280,10 @@ impl Active {
         while !host.must_stop() {
             let now = host::clock::now();
             for delivery in host.channel.receive(Duration::ZERO)? {
-                if let Delivery::Message(client, Message::Call(call)) = delivery {
-                    self.server.on_call(now, client, call);
+                match delivery {
+                    Delivery::Message(client, Message::Call(call)) => self.server.on_call(now, client, call),
+                    Delivery::Message(..) => {}
+                    Delivery::Broken(client) => self.server.on_disconnected(client),
                 }
             }
             self.warden.fenced().for_each(|party| self.server.on_fenced(party));

@@ -117,7 +117,7 @@ impl Stores {
         };
         m.gauge(
             "snapshot_store_up",
-            "Whether the store is served and accepts writes.",
+            "Whether the store is served and has no problem.",
             each(|row| row.problem.is_none().into()),
         );
         m.gauge("snapshot_store_snapshots", "Snapshots in the store.", each(|row| row.snapshots));

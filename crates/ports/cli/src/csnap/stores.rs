@@ -19,6 +19,7 @@ use csnap::protocol::Admin;
 use csnap_store::{Catalog, Disk, StoreId, Superblock};
 use gateway::Storage;
 use serde_json::json;
+use std::io::IsTerminal;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -72,7 +73,7 @@ pub struct Remove {
     /// Remove it even if it has clones or open snapshots, which become unreadable.
     #[arg(long)]
     force: bool,
-    /// Do not ask.
+    /// Do not ask. Required without a terminal.
     #[arg(short, long)]
     yes: bool,
 }
@@ -91,7 +92,17 @@ pub struct Check {
     data: bool,
 }
 
-fn check_empty(disk: &mut BlockingDisk<'_>, a: &Make) -> Result<()> {
+pub fn check_limit(limit: Option<u64>, size: u64) -> Result<()> {
+    ensure!(
+        limit.is_none_or(|limit| limit >= size),
+        "the store already has {}, and never shrinks; choose a limit of at least {size} bytes",
+        units::bytes(size)
+    );
+    Ok(())
+}
+
+fn check_usable(disk: &mut BlockingDisk<'_>, a: &Make) -> Result<()> {
+    check_limit(a.size, disk.size)?;
     let start = disk.read(0, disk.size.min(PROBED_BYTES) as u32)?;
     let is_empty = start.iter().all(|byte| *byte == 0);
     ensure!(is_empty || a.force, "`{}` is not empty; to destroy its content, add --force", a.store);
@@ -161,7 +172,7 @@ fn format_shared(
     }
     let mut files = shared_device(STORE_DEVICE, path, Access::ReadWrite)?;
     let mut disk = BlockingDisk::open(&mut files, Access::ReadWrite)?;
-    check_empty(&mut disk, a)?;
+    check_usable(&mut disk, a)?;
     let catalog = catalog(disk.size);
     csnap_store::format(&mut disk, superblock, &catalog)?;
     let parent = volumes::create_directory(link, STORES_DIRECTORY)?;
@@ -178,7 +189,7 @@ fn format_volume(at: &ClusterSpec, a: &Make, superblock: &Superblock, catalog: i
     let mut storage = ClusterStorage::new(link);
     storage.volumes().adopt(STORE_DEVICE, file.ino, file.size);
     let mut disk = BlockingDisk::open(&mut storage, Access::ReadWrite)?;
-    check_empty(&mut disk, a)?;
+    check_usable(&mut disk, a)?;
     disk.close()?;
     let mut link = storage.into_link();
     volumes::fence_gateways(&mut link, &file)?;
@@ -196,13 +207,15 @@ fn marked_volumes(link: &mut Link, leader: &mut Leader) -> Result<Vec<(String, I
     volumes.into_iter().map(describe).collect()
 }
 
-fn check_no_clones(volumes: &[(String, InodeId, Marks)], store: StoreId, a: &Remove) -> Result<()> {
+/// Returns the names of a store's clones, of which there may be none without `--force`.
+fn lost_clones(volumes: &[(String, InodeId, Marks)], store: StoreId, a: &Remove) -> Result<Vec<String>> {
     let is_clone = |(.., marks): &&(_, _, Marks)| marks.clone.is_some_and(|(base, _)| base == store.0);
-    match volumes.iter().find(is_clone).filter(|_| !a.force) {
-        Some((name, ..)) => {
+    let clones: Vec<String> = volumes.iter().filter(is_clone).map(|(name, ..)| name.clone()).collect();
+    match clones.first().filter(|_| !a.force) {
+        Some(name) => {
             bail!("the store has clones, such as `{name}`; flatten or delete them, or add --force and lose them")
         }
-        None => Ok(()),
+        None => Ok(clones),
     }
 }
 
@@ -223,7 +236,7 @@ pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
     let (store, mut leader) = (resolve(link, &a.store)?, Leader::open(&link.at)?);
     let summary = registry::summary(&mut leader, store)?;
     let (report, volumes) = (summary.as_ref().map(Report::of).unwrap_or_default(), marked_volumes(link, &mut leader)?);
-    check_no_clones(&volumes, store, a)?;
+    lost_clones(&volumes, store, a)?;
     // A store whose servers have never worked has not published its origin.
     let is_origin = |(_, ino, marks): &(_, InodeId, Marks)| {
         marks.origin == Some(store.0) && report.origin.is_none_or(|origin| origin == ino.0)
@@ -244,11 +257,16 @@ pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
     }
     if report.snapshots > 0 {
         let place = origin.as_ref().map_or_else(|| format!("in store {store}"), |name| format!("of volume `{name}`"));
+        ensure!(
+            a.yes || std::io::stdin().is_terminal(),
+            "this would destroy the {} snapshots {place}; add --yes",
+            report.snapshots
+        );
         confirm(&format!("Destroy the {} snapshots {place}?", report.snapshots), a.yes)?;
     }
     // The lock keeps new clones away.
     let origin = origin.map(|name| volumes::get_for_change(link, &name)).transpose()?;
-    check_no_clones(&marked_volumes(link, &mut leader)?, store, a)?;
+    let lost = lost_clones(&marked_volumes(link, &mut leader)?, store, a)?;
     if summary.is_some_and(|summary| registry::server_node(&summary).is_ok()) {
         abandon(link, store, a)?;
     }
@@ -256,7 +274,11 @@ pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
         Some(file) => manage::remove_store(link, &file, store)?,
         None => registry::unregister(link, store)?,
     }
-    Ok(Outcome { text: format!("Removed snapshot store {store}."), json: json!({ "id": store.to_string() }) })
+    let mut text = format!("Removed snapshot store {store} with {} snapshots.", report.snapshots);
+    if !lost.is_empty() {
+        text += &format!(" Delete its clones, which can no longer be read: {}.", lost.join(", "));
+    }
+    Ok(Outcome { text, json: json!({ "id": store.to_string(), "snapshots": report.snapshots, "lost_clones": lost }) })
 }
 
 pub fn check(at: &ClusterSpec, a: &Check, as_json: bool) -> Result<ExitCode> {

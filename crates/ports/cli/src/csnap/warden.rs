@@ -131,7 +131,7 @@ impl Worker {
         let report = Report {
             stamp: stamp.max(self.published.stamp),
             origin: origin.map(|ino| ino.0),
-            problem: status.problem.clone(),
+            problem: status.problem.clone().or_else(|| self.scheduler.failure.clone()),
             snapshots: status.catalog.live().count() as u64,
             clones: status.catalog.clones.iter().filter(|clone| clone.state == CloneState::Linked).count() as u64,
             size: status.size,

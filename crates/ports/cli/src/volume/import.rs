@@ -12,7 +12,8 @@ use anyhow::{Context, Result, ensure};
 use block::{Access, Request};
 use bytes::Bytes;
 use client::ClientOp;
-use connect::snapshots::{manage, registry};
+use connect::snapshots::manage;
+use connect::snapshots::rewrite::{self, Rewrite};
 use connect::volumes::{self, SIZE_MAX, VolumeFile};
 use connect::{ClusterStorage, Volume};
 use net::SignalFlag;
@@ -151,9 +152,9 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
         link.report(VolumeEvent::Overwritten { volume: a.name.clone() });
         volumes::fence_gateways(&mut link, &file)?;
         // An interrupted stream cannot be resumed from here on.
-        registry::change_marks(&mut link, file.ino, |marks| {
-            marks.incomplete = marks.incomplete.take().map(|_| "import".into())
-        })?;
+        if Rewrite::of(&mut link, file.ino)?.is_some() {
+            Rewrite::Import.record(&mut link, file.ino)?;
+        }
         link.run(ClientOp::Truncate { ino: file.ino, size: 0 })??;
         volumes::set_size(&mut link, &mut file, source.size.unwrap_or(1).max(old_size))?;
     }
@@ -164,7 +165,7 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     if is_new {
         volumes::publish(&mut link, &file)?;
     } else {
-        registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = None)?;
+        rewrite::finish(&mut link, file.ino)?;
     }
     link.close()?;
     if !file.size.is_multiple_of(SECTOR) {

@@ -10,13 +10,13 @@ use crate::units;
 use anyhow::{Context, Result, bail, ensure};
 use block::Request;
 use connect::ClusterStorage;
-use connect::snapshots::manage::{self, Found, Member, Untouched};
-use connect::snapshots::registry;
+use connect::snapshots::manage::{self, Found, Member};
+use connect::snapshots::rewrite::{self, Progress, Rewrite, Untouched};
 use connect::volumes::{self, VolumeFile};
 use csnap_store::Snapshot;
 use csnap_stream::{Decoder, Header, Record};
 use net::SignalFlag;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal, Read};
 use wire::names::{MetaOp, SetAttr};
 use wire::volume::SnapshotEvent;
 
@@ -29,60 +29,55 @@ const CHECKPOINT_BYTES: u64 = 256 << 20;
   pstorage -c backup volume receive vm1 < vm1-monday.stream
 
 A full stream creates the volume. An incremental one needs a volume that is not attached, and whose content is that of the stream's
-base. Either ends with a snapshot of the same name as the one that was sent. Until then the volume cannot be attached.")]
+base. Either ends with a snapshot of the same name as the one that was sent. Until then the volume cannot be attached.
+Several streams may follow each other.")]
 pub struct Receive {
     name: String,
     #[command(flatten)]
     settings: Settings,
 }
 
-/// How much of a stream a volume has. It is kept in the volume's marks.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
-    uuid: u128,
-    /// 0 for a full stream.
-    base: u128,
-    pub offset: u64,
-}
-
-impl Progress {
-    pub fn parse(text: &str) -> Option<Progress> {
-        let ["receive", uuid, base, offset] = text.split(':').collect::<Vec<_>>()[..] else { return None };
-        let id = |text| u128::from_str_radix(text, 16).ok();
-        Some(Progress { uuid: id(uuid)?, base: id(base)?, offset: offset.parse().ok()? })
-    }
-
-    fn text(self) -> String {
-        format!("receive:{:x}:{:x}:{}", self.uuid, self.base, self.offset)
-    }
-}
-
-pub fn receive(at: &ClusterSpec, a: &Receive) -> Result<Outcome> {
+pub fn receive(at: &ClusterSpec, a: &Receive, as_json: bool) -> Result<()> {
     volume::check_name(&a.name)?;
     at.name()?;
     ensure!(!io::stdin().is_terminal(), "standard input is a terminal; pipe `pstorage volume send` into it");
-    let (mut decoder, header) = Decoder::new(io::stdin().lock())?;
+    let mut input = io::stdin().lock();
+    let first = Decoder::new(&mut input)?;
+    let stop = SignalFlag::install()?;
+    receive_one(at, a, first, &stop)?.print(as_json);
+    while !input.fill_buf().context("cannot read standard input")?.is_empty() {
+        let next = Decoder::new(&mut input).context("cannot receive what follows the end of the stream")?;
+        receive_one(at, a, next, &stop)?.print(as_json);
+    }
+    Ok(())
+}
+
+fn receive_one(
+    at: &ClusterSpec,
+    a: &Receive,
+    (mut decoder, header): (Decoder<impl Read>, Header),
+    stop: &SignalFlag,
+) -> Result<Outcome> {
     manage::check_name(&header.name)?;
-    let (link, stop) = (Link::open(at, CONNECT_TIMEOUT)?, SignalFlag::install()?);
+    let link = Link::open(at, CONNECT_TIMEOUT)?;
     let (mut link, file, mut progress) =
-        prepare(link, a, &header, &stop).with_context(|| format!("cannot receive into volume `{}`", a.name))?;
+        prepare(link, a, &header, stop).with_context(|| format!("cannot receive into volume `{}`", a.name))?;
     let resumable = |offset| {
         format!("volume `{}` is incomplete; to continue, send the stream again with --resume {offset}", a.name)
     };
     loop {
         let (recorded, result);
         (link, result) =
-            apply(link, &file, &mut decoder, progress.offset, &stop).with_context(|| resumable(progress.offset))?;
+            apply(link, &file, &mut decoder, progress.offset, stop).with_context(|| resumable(progress.offset))?;
         (recorded, progress.offset) =
             (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
-        registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = Some(progress.text()))
-            .with_context(|| resumable(recorded))?;
+        Rewrite::Receive(progress.clone()).record(&mut link, file.ino).with_context(|| resumable(recorded))?;
         if result.end.with_context(|| resumable(progress.offset))? {
             break;
         }
     }
     finish(&mut link, &file, &header).with_context(|| resumable(header.size))?;
-    let text = format!("Received snapshot `{}@{}` of {}.", a.name, header.name, units::bytes(header.size));
+    let text = format!("Received snapshot `{}@{}` of {}.", a.name, header.name, units::bytes(file.size));
     let mut outcome = Outcome::of(&file, text);
     outcome.json["snapshot"] = header.name.into();
     link.close().map(|()| outcome)
@@ -90,30 +85,34 @@ pub fn receive(at: &ClusterSpec, a: &Receive) -> Result<Outcome> {
 
 /// Returns the volume, marked as incomplete. Nothing is changed unless the stream applies to it.
 fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> Result<(Link, VolumeFile, Progress)> {
-    let start = Progress { uuid: header.uuid, base: header.base.as_ref().map_or(0, |(uuid, _)| *uuid), offset: 0 };
+    let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
+    let start = Progress { uuid: header.uuid, name: header.name.clone(), base, offset: 0 };
     let not_started = "the stream is a resumed one, but its start has not been received; send it without --resume";
     manage::check_servers_can_run(&link.at)?;
-    if header.base.is_none() && volumes::find(&mut link, &a.name)?.is_none() {
+    if volumes::find(&mut link, &a.name)?.is_none() {
+        if let Some((_, base)) = &header.base {
+            bail!("it does not exist, and the stream has only the changes since `{base}`; send that snapshot first");
+        }
         ensure!(header.start == 0, not_started);
         let file = volumes::prepare(&mut link, &a.name, header.size)?;
         a.settings.apply(&mut link, &file)?;
-        registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = Some(start.text()))?;
+        Rewrite::Receive(start.clone()).record(&mut link, file.ino)?;
         volumes::publish(&mut link, &file)?;
         return volumes::get_for_change(&mut link, &a.name).map(|file| (link, file, start));
     }
     let mut file = volumes::get_for_change(&mut link, &a.name)?;
     let mut progress = start;
-    if let Some(operation) = registry::marks(&mut link, file.ino)?.incomplete {
-        let is_same = |old: &Progress| Progress { offset: 0, ..*old } == start;
-        progress = Progress::parse(&operation).filter(is_same).context(
-            "another stream, a rollback or an import has left it incomplete; finish that, roll the volume back, or delete it",
-        )?;
+    if let Some(rewrite) = Rewrite::of(&mut link, file.ino)? {
+        progress = match &rewrite {
+            Rewrite::Receive(old) if (old.uuid, old.base) == (progress.uuid, progress.base) => old.clone(),
+            _ => bail!("{}", rewrite.explain()),
+        };
         ensure!(
             header.start <= progress.offset,
             "the stream starts too late; send it with --resume {}",
             progress.offset
         );
-        manage::begin_rewrite(&mut link, &file, "change", progress.text())?;
+        rewrite.begin(&mut link, &file, "change")?;
     } else {
         let Some((base, base_name)) = &header.base else {
             bail!("it already exists; send only the changes with --from, or choose another name")
@@ -131,7 +130,6 @@ fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> R
             bail!("it already has the snapshot `{}`", other.name);
         }
         let snapshot = status.catalog.live().find(|snapshot| snapshot.uuid == *base).with_context(no_base)?.clone();
-        ensure!(file.size <= header.size, "it is larger than the stream's snapshot");
         let mut base = Found { admin, status, snapshot };
         let is_unchanged;
         let untouched = Untouched::watch(&mut link, &file, "change")?;
@@ -142,14 +140,14 @@ fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> R
             a.name,
             base.snapshot.name
         );
-        untouched.begin_rewrite(&mut link, &file, "change", progress.text())?;
+        untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
     }
     a.settings.apply(&mut link, &file)?;
+    // A larger volume keeps its size, as after a rollback. The rest of it has only zeros.
     if file.size < header.size {
         link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(header.size), ..SetAttr::default() } })??;
         file.size = header.size;
     }
-    ensure!(file.size == header.size, "it has been resized");
     Ok((link, file, progress))
 }
 
@@ -223,9 +221,9 @@ fn finish(link: &mut Link, file: &VolumeFile, header: &Header) -> Result<()> {
     // An earlier attempt may have got this far.
     if !admin.status(Some(link))?.catalog.live().any(|snapshot| snapshot.uuid == header.uuid) {
         let snapshot =
-            Snapshot { uuid: header.uuid, created: header.created, ..manage::new_snapshot(&header.name, header.size)? };
+            Snapshot { uuid: header.uuid, created: header.created, ..manage::new_snapshot(&header.name, file.size)? };
         manage::take(link, &mut [Member::of_volume(&mut admin, file, snapshot)])?;
         manage::report(link, &file.name, SnapshotEvent::Taken(header.name.clone()));
     }
-    registry::change_marks(link, file.ino, |marks| marks.incomplete = None)
+    rewrite::finish(link, file.ino)
 }

@@ -6,16 +6,18 @@ use crate::cluster::ClusterSpec;
 use crate::confirm::confirm;
 use crate::link::Link;
 use crate::units;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use block::{Access, Request};
 use connect::snapshots::admin::StoreAdmin;
-use connect::snapshots::manage::{self, Found, UNLIMITED};
-use connect::snapshots::registry;
+use connect::snapshots::manage::{self, Found};
+use connect::snapshots::rewrite::{self, Rewrite, Untouched};
+use connect::volumes::VolumeFile;
 use connect::{ClusterStorage, Volume};
 use csnap::protocol::{bytes_of, overlap};
 use csnap_store::Snapshot;
 use net::SignalFlag;
 use std::ops::Range;
+use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::SnapshotEvent;
 
 /// Return a volume to the content of one of its snapshots.
@@ -28,7 +30,7 @@ volume that has grown keeps its size. If the command is interrupted, the volume 
 pub struct Rollback {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
-    /// Do not ask.
+    /// Do not ask. Without a terminal, the command never does.
     #[arg(short, long)]
     yes: bool,
 }
@@ -69,13 +71,13 @@ pub fn each_change(
     Ok(())
 }
 
-/// Fails unless the store's limit leaves room for the chunks that the newest snapshot still shares with the volume, and that
-/// the rollback overwrites.
-fn check_room(found: &mut Found, volume: &str) -> Result<()> {
-    let (status, size) = (found.status.clone(), found.snapshot.size);
-    let newest = status.catalog.live().next_back().filter(|_| status.catalog.size_limit != UNLIMITED);
-    let Some(newest) = newest.filter(|newest| newest.id != found.snapshot.id) else { return Ok(()) };
-    let target = std::mem::replace(&mut found.snapshot, Snapshot { size, ..newest.clone() });
+/// Returns an upper bound of what the store has to copy: the bytes that the rollback overwrites, and that the newest snapshot
+/// still shares with the volume.
+fn bytes_to_copy(found: &mut Found) -> Result<u64> {
+    let newest = found.status.catalog.live().next_back().filter(|newest| newest.id != found.snapshot.id);
+    let Some(newest) = newest.map(|newest| Snapshot { size: found.snapshot.size, ..newest.clone() }) else {
+        return Ok(0);
+    };
     let changed_bytes = |found: &mut Found| {
         let mut sum = 0;
         each_change(found, None, 0, |bytes, _| {
@@ -84,17 +86,40 @@ fn check_room(found: &mut Found, volume: &str) -> Result<()> {
         })?;
         anyhow::Ok(sum)
     };
-    let preserved = changed_bytes(found)?;
+    let target = std::mem::replace(&mut found.snapshot, newest);
+    let preserved = changed_bytes(found);
     found.snapshot = target;
-    let copies = changed_bytes(found)?.saturating_sub(preserved);
+    Ok(changed_bytes(found)?.saturating_sub(preserved?))
+}
+
+/// Returns the space for a volume's new data, if the cluster reports it for that tier.
+fn free_space(link: &mut Link, file: &VolumeFile) -> Result<Option<u64>> {
+    Ok(match (link.meta(MetaOp::Statfs)??, link.meta(MetaOp::Getattr { ino: volume::ROOT })??) {
+        (MetaOutcome::Statfs { free, .. }, MetaOutcome::Attr { layout, .. }) if layout.tier == file.layout.tier => {
+            free.saturating_mul(layout.norm.into()).checked_div(file.layout.norm.into())
+        }
+        _ => None,
+    })
+}
+
+/// A rollback that ran out of space would leave the volume out of service.
+fn check_room(link: &mut Link, file: &VolumeFile, found: &mut Found) -> Result<()> {
+    let (copies, status) = (bytes_to_copy(found)?, &found.status);
     // The tree and the journal need some space too.
-    let needed = status.used + copies + (status.used + copies) / 16 + (8 << 20);
+    let needed = status.used + copies + (status.used + copies) / 16 + (5 << 20);
     ensure!(
         copies == 0 || needed <= status.catalog.size_limit.max(status.size),
         "keeping the newer snapshots may take a store of {}, which is above its limit; raise that with `pstorage csnap resize \
-         {volume}`, or delete them",
-        units::bytes(needed)
+         {}`, or delete them",
+        units::bytes(needed),
+        file.name
     );
+    if let Some(free) = free_space(link, file)?.filter(|free| *free <= copies) {
+        bail!(
+            "the cluster has only {} free, which may be too little; add space, or delete newer snapshots",
+            units::bytes(free)
+        );
+    }
     Ok(())
 }
 
@@ -104,13 +129,15 @@ pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {
     confirm(&format!("Discard what volume `{volume}` holds now, and return it to `{}`?", a.snapshot), a.yes)?;
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let (file, mut found) = snapshot::get_for_change(&mut link, &a.snapshot)?;
-    check_room(&mut found, volume)?;
+    check_room(&mut link, &file, &mut found).with_context(|| format!("cannot roll back volume `{volume}`"))?;
+    // Once the snapshot is open, this command would be listed among the users.
+    let untouched = Untouched::watch(&mut link, &file, "roll back")?;
     let source = open_snapshot(at, volume, &found.snapshot, &found.admin)?;
-    manage::begin_rewrite(&mut link, &file, "roll back", manage::rollback_mark(&found.snapshot.name))?;
+    untouched.begin(&Rewrite::Rollback(found.snapshot.name.clone()), &mut link, &file, "roll back")?;
     let mut link = write_back(link, &source, &mut found, (volume, file.size)).with_context(|| {
         format!("the rollback is incomplete, and volume `{volume}` cannot be attached until it is run again")
     })?;
-    registry::change_marks(&mut link, file.ino, |marks| marks.incomplete = None)?;
+    rewrite::finish(&mut link, file.ino)?;
     manage::report(&mut link, volume, SnapshotEvent::RolledBack(found.snapshot.name));
     source.close()?.close()?;
     link.close().map(|()| Outcome::of(&file, format!("Rolled volume `{volume}` back to `{}`.", a.snapshot)))

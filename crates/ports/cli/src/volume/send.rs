@@ -26,7 +26,7 @@ Streams are compressed and checksummed. If one is interrupted, `volume receive` 
 pub struct Send {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
-    /// Send only the chunks that were written since this snapshot, which the receiver must have.
+    /// Send only the chunks that were written since this snapshot, which the receiver must have. `@OLD` is enough.
     #[arg(long, value_name = "VOLUME@OLD")]
     from: Option<String>,
     /// Leave out what the receiver already has.
@@ -52,7 +52,8 @@ fn encode(encoder: &mut Encoder<impl Write>, offset: u64, data: &Bytes, clears: 
 
 pub fn send(at: &ClusterSpec, a: &Send) -> Result<()> {
     let (volume, name) = manage::parse_name(&a.snapshot)?;
-    let from = a.from.as_deref().map(manage::parse_name).transpose()?;
+    let from = a.from.as_ref().map(|old| if old.starts_with('@') { format!("{volume}{old}") } else { old.clone() });
+    let from = from.as_deref().map(manage::parse_name).transpose()?;
     ensure!(from.is_none_or(|(other, _)| other == volume), "--from must name a snapshot of the same volume");
     ensure!(!io::stdout().is_terminal(), "standard output is a terminal; redirect it");
     let (found, mut base) = with_link(at, |link| {

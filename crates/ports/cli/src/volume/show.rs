@@ -7,6 +7,8 @@ use crate::table::{Cell, Table};
 use crate::{serve, units};
 use anyhow::Result;
 use connect::inventory::{Inventory, Usage};
+use connect::snapshots::rewrite::Rewrite;
+use connect::snapshots::{manage, registry};
 use serde_json::{Value, json};
 use volume::Limits;
 use wire::volume::{DIRECTORY, VolumeSummary, VolumeUser};
@@ -94,7 +96,15 @@ pub fn info(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
     let found = inventory.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes());
     let volume = found.ok_or_else(|| connect::volumes::not_found(name))?;
     let usage = inventory.usage(&volume)?;
-    let json = to_json(&volume, usage);
+    let mut json = to_json(&volume, usage);
+    // A fenced node gets no session, but may still look at volumes.
+    let (base, rewrite) = super::with_link(at, |link| {
+        let marks = registry::marks(link, volume.ino)?;
+        let base = marks.clone.map(|clone| manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into()));
+        Ok((base, marks.incomplete.map(|text| Rewrite::parse(&text).explain())))
+    })
+    .unwrap_or_default();
+    (json["clone_of"], json["incomplete"]) = (json!(base), json!(rewrite));
     if as_json {
         println!("{json}");
         return Ok(());
@@ -114,7 +124,9 @@ pub fn info(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
         ("created", text("created")),
         ("open by", users(&volume)),
     ];
-    lines.iter().for_each(|(label, value)| println!("{:<17}{value}", format!("{label}:")));
+    let optional =
+        [("clone of", base), ("incomplete", rewrite)].into_iter().filter_map(|(label, value)| Some((label, value?)));
+    lines.into_iter().chain(optional).for_each(|(label, value)| println!("{:<17}{value}", format!("{label}:")));
     Ok(())
 }
 

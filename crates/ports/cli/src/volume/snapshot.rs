@@ -2,7 +2,7 @@
 
 use super::pipeline::Pipeline;
 use super::settings::Settings;
-use super::{CONNECT_TIMEOUT, Outcome, receive, with_link};
+use super::{CONNECT_TIMEOUT, Outcome, with_link};
 use crate::cluster::ClusterSpec;
 use crate::csnap::schedule::{interval_text, parse_interval};
 use crate::csnap::show;
@@ -14,6 +14,7 @@ use block::Access;
 use connect::snapshots::admin::{StoreAdmin, unexpected};
 use connect::snapshots::manage::{self, Found, Member};
 use connect::snapshots::registry;
+use connect::snapshots::rewrite::{self, Rewrite};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume};
 use csnap::protocol::{Admin, Reply};
@@ -33,7 +34,8 @@ const GROUP_MAX: usize = 64;
   pstorage -c mycl volume snapshot db-data@monday db-log@monday
 
 The volumes may be in use. A snapshot holds what a power failure at that instant would have left, and every acknowledged write.
-VOLUME@NAME can be used like a read-only volume. Snapshots need a running agent, and agents on two hosts to survive a failure.")]
+Gateways and `export` take VOLUME@NAME as a read-only volume.
+Snapshots need a running agent, and agents on two hosts to survive a failure.")]
 pub struct Take {
     #[arg(required = true, value_name = "VOLUME@NAME")]
     names: Vec<String>,
@@ -76,20 +78,13 @@ pub struct MakeClone {
     settings: Settings,
 }
 
-/// Fails if a rollback or a stream is unfinished.
-pub fn check_complete(link: &mut Link, file: &VolumeFile) -> Result<()> {
-    let is_complete = registry::marks(link, file.ino)?.incomplete.is_none();
-    ensure!(is_complete, "a rollback or `volume receive` has left volume `{}` incomplete; run it again", file.name);
-    Ok(())
-}
-
 pub fn take(link: &mut Link, a: &Take) -> Result<Outcome> {
     // The order of the names is also that of the locks, so that two commands cannot wait for each other.
     let names = a.names.iter().map(|text| manage::parse_name(text)).collect::<Result<BTreeMap<_, _>>>()?;
     ensure!(names.len() == a.names.len(), "a volume is named twice; take one snapshot of each");
     ensure!(names.len() <= GROUP_MAX, "at most {GROUP_MAX} volumes can be named at once");
     let files = names.keys().map(|volume| volumes::get_for_change(link, volume)).collect::<Result<Vec<_>>>()?;
-    files.iter().try_for_each(|file| check_complete(link, file))?;
+    files.iter().try_for_each(|file| rewrite::check_complete(link, file))?;
     let mut admins = files.iter().map(|file| manage::ensure_store(link, file)).collect::<Result<Vec<_>>>()?;
     let mut members = Vec::new();
     for ((admin, file), name) in admins.iter_mut().zip(&files).zip(names.values()) {
@@ -112,14 +107,13 @@ pub fn list(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
         let file = volumes::get(link, name)?;
         Ok((registry::marks(link, file.ino)?, manage::store_of(link, &file)?))
     })?;
-    let resume = marks.incomplete.as_deref().and_then(receive::Progress::parse).map(|progress| progress.offset);
+    let rewrite = marks.incomplete.as_deref().map(Rewrite::parse);
+    let resume = if let Some(Rewrite::Receive(progress)) = &rewrite { Some(progress.offset) } else { None };
     let json = json!({ "volume": name, "is_clone": marks.clone.is_some(), "incomplete": marks.incomplete.is_some(), "resume": resume });
     show::snapshots(admin, json, as_json)?;
-    match resume {
-        _ if as_json || marks.incomplete.is_none() => {}
-        Some(offset) => println!("A stream is incomplete. Send it again with --resume {offset}."),
-        None => println!("A rollback or `volume receive` is incomplete. Run it again."),
-    }
+    rewrite.iter().filter(|_| !as_json).for_each(|rewrite| {
+        println!("The volume cannot be attached. Unless a command is still at work, {}.", rewrite.explain())
+    });
     Ok(())
 }
 
@@ -190,10 +184,12 @@ pub fn flatten(at: &ClusterSpec, name: &str, quiet: bool) -> Result<Outcome> {
     let (volume, stop) = (Volume::open_in(storage, name, Access::ReadWrite)?, SignalFlag::install()?);
     ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");
     let bar = progress::bar(quiet, file.size, "flattening");
-    Pipeline::new(&volume, &stop).read_allocated(0..file.size, |offset, _| {
-        bar.set_position(offset);
-        Ok(())
-    })?;
+    Pipeline::new(&volume, &stop)
+        .read_allocated(0..file.size, |offset, _| {
+            bar.set_position(offset);
+            Ok(())
+        })
+        .with_context(|| format!("cannot flatten volume `{name}`, which is intact and still a clone"))?;
     bar.finish_and_clear();
     let mut link = volume.close()?;
     // The base's holes need no copy, because the clone's file reads as zeros there.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 /// Long enough for a failover with a large budget.
 const TIMEOUT: Duration = Duration::from_secs(45);
+const NOTICE_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the cluster is asked for a successor while an answer is awaited.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +44,11 @@ impl StoreAdmin {
         let (store, started) = (self.store, Instant::now());
         let call = Message::Call(Call { store, id: self.last_id, request: Request::Admin(request) });
         let (mut sent, mut located, mut obstacle): (Option<Instant>, _, _) = (None, started, String::new());
+        let mut notice = Some(started + NOTICE_AFTER);
         while started.elapsed() < self.timeout {
+            if notice.take_if(|due| self.server.is_none() && *due <= Instant::now()).is_some() {
+                tracing::warn!("waiting for snapshot store {store}: {obstacle}");
+            }
             if self.server.is_none() || located.elapsed() >= LOOKUP_INTERVAL {
                 located = Instant::now();
                 obstacle = match registry::locate(&mut self.leader, store)? {

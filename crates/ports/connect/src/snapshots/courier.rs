@@ -118,7 +118,12 @@ impl Courier {
                 client.repeat_calls(store);
             }
             Location::Missing if route.missing_since.is_some_and(|since| now >= since + MISSING_TIMEOUT) => {
-                client.fail_calls(store, &format!("the snapshot store {store} has been removed"));
+                client.fail_calls(
+                    store,
+                    &format!(
+                        "the snapshot store {store} has been removed, with its snapshots and the content of its clones"
+                    ),
+                );
             }
             Location::Unserved(why) if now >= route.heard + SILENCE && why != route.logged => {
                 tracing::warn!("waiting for the server of snapshot store {store}: {why}");

@@ -5,6 +5,7 @@
 use super::admin::{StoreAdmin, unexpected};
 use super::disk::{BlockingDisk, STORE_DEVICE};
 use super::registry::{self, Report};
+use super::rewrite::Rewrite;
 use crate::ClusterStorage;
 use crate::cluster::ClusterSpec;
 use crate::leader::Leader;
@@ -19,16 +20,17 @@ use std::time::{Duration, Instant};
 use types::{Durability, InodeId, Layout};
 use wire::coordination::query::NodeState;
 use wire::names::{MetaOp, MetaOutcome, SetAttr};
-use wire::volume::{ATTACHED_BYTE, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, VolumeEvent};
+use wire::volume::{ATTACHED_BYTE, MARKS_XATTR, Marks, STORES_DIRECTORY, SnapshotEvent, VolumeEvent};
 
 /// The size limit of a store that grows as long as the cluster has space.
 pub const UNLIMITED: u64 = u64::MAX;
-const FIRST_SIZE: u64 = 256 << 20;
+const FIRST_SIZE: u64 = 16 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longer than a writer that has failed keeps its session.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than a reader that has failed counts as a user.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(6);
+const INFO_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Splits `VOLUME@NAME`, and checks both parts.
@@ -181,6 +183,17 @@ pub fn remove_store(link: &mut Link, origin: &VolumeFile, store: StoreId) -> Res
     registry::unregister(link, store)
 }
 
+/// Returns `VOLUME@NAME` of the snapshot from which a clone reads.
+pub fn base_of(link: &mut Link, (store, id): (u128, u32)) -> Result<String> {
+    let mut admin = StoreAdmin::open(&link.at, StoreId(store))?;
+    admin.timeout = INFO_TIMEOUT;
+    let Status { catalog, origin, .. } = admin.status(Some(link))?;
+    let base = catalog.clones.iter().find(|clone| clone.id == id).and_then(|clone| catalog.snapshot(clone.base));
+    let (base, origin) = base.zip(origin).context("the store does not know the clone")?;
+    let volume = registry::volume_name(&mut admin.leader, volume::inode_of(link.cluster, origin))?;
+    Ok(format!("{}@{}", volume.context("the base's volume no longer exists")?, base.name))
+}
+
 /// Whether a store has nothing in it, not even settings.
 pub fn is_unneeded(catalog: &Catalog) -> bool {
     let has_defaults = (catalog.size_limit, catalog.when_full) == (UNLIMITED, FullPolicy::default());
@@ -198,10 +211,15 @@ pub fn tidy_store(link: &mut Link, file: &VolumeFile, admin: &mut StoreAdmin) ->
 /// `action` completes "cannot …".
 pub fn check_no_snapshots(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
     let Some(mut admin) = store_of(link, file)? else { return Ok(()) };
-    let (name, count) = (&file.name, admin.status(Some(link))?.catalog.live().count());
+    let (name, catalog) = (&file.name, admin.status(Some(link))?.catalog);
+    let first = if catalog.schedules.is_empty() {
+        ""
+    } else {
+        "end its schedules with `pstorage volume schedule --remove`, and "
+    };
     ensure!(
-        count == 0,
-        "cannot {action} volume `{name}`: it has snapshots; delete them first. `pstorage volume snapshots {name}` lists them"
+        catalog.live().next().is_none(),
+        "cannot {action} volume `{name}`: it has snapshots; {first}delete them first. `pstorage volume snapshots {name}` lists them"
     );
     Ok(())
 }
@@ -325,18 +343,18 @@ fn try_to_take(
 /// Deletes a snapshot. With `is_patient` it waits a few seconds for its readers to go.
 pub fn delete(link: &mut Link, found: &mut Found, is_patient: bool) -> Result<()> {
     let Found { admin, status, snapshot } = found;
-    if let Some(origin) = status.origin {
-        let operation = registry::marks(link, volume::inode_of(link.cluster, origin))?.incomplete;
-        ensure!(
-            operation != Some(rollback_mark(&snapshot.name)),
-            "a rollback to it is incomplete; run that again first, or roll back to another snapshot"
-        );
+    if let Some(origin) = status.origin
+        && let Some(rewrite) = Rewrite::of(link, volume::inode_of(link.cluster, origin))?
+    {
+        ensure!(!rewrite.depends_on(snapshot), "the volume still needs it: {}", rewrite.explain());
     }
     // A command that was interrupted may have left the record of a clone that does not exist.
     for clone in status.catalog.clones_of(snapshot.id) {
-        if registry::marks(link, volume::inode_of(link.cluster, clone.device))?.clone != Some((admin.store.0, clone.id))
-        {
+        let ino = volume::inode_of(link.cluster, clone.device);
+        if registry::marks(link, ino)?.clone != Some((admin.store.0, clone.id)) {
             admin.call(Some(link), Admin::EndClone(clone.id, CloneState::Deleted))?;
+        } else if let Some(name) = registry::volume_name(&mut admin.leader, ino)? {
+            return Err(anyhow::Error::from(Refusal::HasClones).context(format!("volume `{name}` reads from it")));
         }
     }
     let started = Instant::now();
@@ -345,49 +363,5 @@ pub fn delete(link: &mut Link, found: &mut Found, is_patient: bool) -> Result<()
             Err(Refusal::InUse) if is_patient && started.elapsed() < DELETE_TIMEOUT => link.sleep(RETRY_INTERVAL)?,
             result => return Ok(result.map(drop)?),
         }
-    }
-}
-
-/// The operation in the marks of a volume that is being rolled back.
-pub fn rollback_mark(snapshot: &str) -> String {
-    format!("rollback:{snapshot}")
-}
-
-/// Runs `work` while no gateway can open a volume. Fails if one has it open.
-fn while_detached(
-    link: &mut Link,
-    file: &VolumeFile,
-    action: &str,
-    work: impl FnOnce(&mut Link) -> Result<()>,
-) -> Result<()> {
-    volumes::lock_against_users(link, file, ATTACHED_BYTE..ATTACHED_BYTE + 1, action)?;
-    work(link)?;
-    registry::set_byte_lock(link, file.ino, ATTACHED_BYTE, false)
-}
-
-/// Marks a volume as incomplete, so that no gateway opens it. Fails if one has it open.
-pub fn begin_rewrite(link: &mut Link, file: &VolumeFile, action: &str, operation: String) -> Result<()> {
-    while_detached(link, file, action, |link| {
-        volumes::fence_gateways(link, file)?;
-        registry::change_marks(link, file.ino, |marks| marks.incomplete = Some(operation))
-    })
-}
-
-/// Tells whether a volume is written while a command examines it. It leaves no mark, so the command may be interrupted.
-pub struct Untouched(Vec<u8>);
-
-impl Untouched {
-    /// Fails if the volume is attached.
-    pub fn watch(link: &mut Link, file: &VolumeFile, action: &str) -> Result<Untouched> {
-        while_detached(link, file, action, |link| volumes::fence_gateways(link, file))?;
-        Ok(Untouched(volumes::opener_token(link)))
-    }
-
-    /// Like [`begin_rewrite`], but also fails if a gateway has written in the meantime.
-    pub fn begin_rewrite(self, link: &mut Link, file: &VolumeFile, action: &str, operation: String) -> Result<()> {
-        while_detached(link, file, action, |link| {
-            ensure!(registry::xattr(link, file.ino, OPENER_XATTR)? == Some(self.0), "it was written in the meantime");
-            registry::change_marks(link, file.ino, |marks| marks.incomplete = Some(operation))
-        })
     }
 }
