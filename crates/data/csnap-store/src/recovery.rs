@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 /// The largest store, in blocks.
 pub(crate) const BLOCKS_MAX: u64 = 1 << 40;
-/// The most bytes in one write while formatting.
-const FORMAT_PIECE: usize = 8 << 20;
+/// The most bytes in one request. After a restart of the cluster, all servers read their journals at once.
+const PIECE: usize = 512 << 10;
 
 /// Creates an empty store on the whole device. It exists once its superblock is durable.
 pub fn format(disk: &mut dyn Disk, superblock: &Superblock, catalog: &Catalog) -> Result<(), Error> {
@@ -29,7 +29,7 @@ pub fn format(disk: &mut dyn Disk, superblock: &Superblock, catalog: &Catalog) -
     // If the catalog and the journal were holes, a full device could not commit the deletion that frees space.
     start.resize(((JOURNAL_START + u64::from(superblock.journal_pages)) * PAGE) as usize, 0);
     let start = Bytes::from(start);
-    for (offset, piece) in (0..).step_by(FORMAT_PIECE).zip(start.chunks(FORMAT_PIECE)) {
+    for (offset, piece) in (0..).step_by(PIECE).zip(start.chunks(PIECE)) {
         disk.write(offset, start.slice_ref(piece))?;
     }
     disk.flush()?;
@@ -92,7 +92,9 @@ pub(crate) fn recover(disk: &mut dyn Disk) -> Result<Recovered, Error> {
     }
     let stale = ANCHOR_PAGES.into_iter().zip(anchors).filter(|(_, found)| *found != Some(anchor));
     let mut repairs: Vec<_> = stale.map(|(number, _)| (number, anchor.encode(id, number))).collect();
-    let start = disk.read(0, ((JOURNAL_START + u64::from(superblock.journal_pages)) * PAGE) as u32)?;
+    let length = (JOURNAL_START + u64::from(superblock.journal_pages)) * PAGE;
+    let read = |offset| disk.read(offset, (length - offset).min(PIECE as u64) as u32);
+    let start = Bytes::from((0..length).step_by(PIECE).map(read).collect::<Result<Vec<_>, _>>()?.concat());
     let mut transactions = scan(&superblock, anchor, &start)?;
     if let Some(last) = transactions.last()
         && !has_chunks(disk, &superblock, &last.head)?

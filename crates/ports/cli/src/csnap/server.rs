@@ -20,7 +20,8 @@ use csnap::protocol::{Admin, Answer, Message, Reply};
 use csnap::{Output, Rules, Server};
 use csnap_store::{Stamp, Store, StoreId, Tuning};
 use gateway::Storage;
-use net::SignalFlag;
+use net::{Loop, SignalFlag};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mm::{MlockAllFlags, mlockall};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -95,11 +96,10 @@ pub fn serve(at: &ClusterSpec, a: &ServerArgs) -> Result<()> {
         .map(|path| anyhow::Ok((path, prepare_shared(&mut link, &mut leader, (store, file.ino), path)?)))
         .transpose()?;
     let (membership, channel) = Membership::join(at, link.cluster, link.me, store)?;
-    let mut storage = match path {
+    let storage = match path {
         Some(path) => ClusterStorage::with_files(link, shared_device(STORE_DEVICE, path, Access::ReadWrite)?, None)?,
         None => ClusterStorage::new(link),
     };
-    storage.watch(channel.as_fd())?;
     let stop = SignalFlag::install().context("failed to install signal handlers")?;
     lock_memory();
     notify::ready(&format!("standing by for store {store}"));
@@ -160,7 +160,11 @@ impl Standby<'_> {
 
     /// Keeps the connections alive. Calls are dropped, because clients send none before a server has said that it serves.
     fn idle(&mut self, limit: Duration) -> Result<()> {
-        self.storage.wait(limit)?;
+        let (channel, cluster) = (self.channel.as_fd(), Loop::as_fd(self.storage.link().event_loop()));
+        let mut sources = [channel, cluster].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        // An interruption only ends the wait early.
+        _ = poll(&mut sources, Timespec::try_from(limit).ok().as_ref());
+        self.storage.wait(Duration::ZERO)?;
         self.channel.receive(Duration::ZERO)?;
         self.membership.check()
     }
@@ -275,6 +279,8 @@ struct Active {
 
 impl Active {
     fn run(mut self, host: &mut Standby<'_>) -> Result<()> {
+        // During the takeover nothing reads the channel, so watching it would have turned every wait into a busy loop.
+        host.storage.watch(host.channel.as_fd())?;
         let mut next_status = Instant::now();
         let (mut stamped, mut next_stamp) = (self.server.store().durable(), Instant::now());
         while !host.must_stop() {

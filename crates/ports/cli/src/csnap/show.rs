@@ -5,6 +5,7 @@ use crate::cluster::ClusterSpec;
 use crate::leader::Leader;
 use crate::monitor::{self, Connection};
 use crate::prometheus::Metrics;
+use crate::status::Verdict;
 use crate::table::{Cell, Table};
 use crate::volume::with_link;
 use crate::{exit, units};
@@ -83,11 +84,17 @@ impl Stores {
     }
 
     /// A store that has never been served is probably just being created.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let warning = |row: &Row| {
-            Some(format!("[snapshot-store] `{}` has a snapshot store, and its {}", row.label(), row.problem.as_ref()?))
-        };
-        self.0.iter().filter(|row| row.snapshots > 0 || row.volume.is_some()).filter_map(warning).take(WARNINGS_MAX)
+    pub fn evaluate(&self, verdict: &mut Verdict) {
+        let used = self.0.iter().filter(|row| row.snapshots > 0 || row.volume.is_some());
+        let problems: Vec<_> = used.filter_map(|row| Some((row.label(), row.problem.as_deref()?))).collect();
+        for (label, problem) in problems.iter().take(WARNINGS_MAX) {
+            verdict.healthy = false;
+            verdict.next.push(format!("[snapshot-store] `{label}` has a snapshot store, and its {problem}"));
+        }
+        let blocked = problems.iter().filter(|(_, problem)| problem.starts_with("writes ")).count();
+        if blocked > 0 {
+            verdict.limit(&format!("writes to {blocked} origins of snapshots wait or fail"));
+        }
     }
 
     pub fn table(&self) -> Table {

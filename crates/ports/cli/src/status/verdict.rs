@@ -49,10 +49,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health);
     snapshot.nodes.iter().for_each(|nodes| crate::node::show::evaluate(name, &snapshot.report, nodes, &mut verdict));
     crate::ha::show::status_of(snapshot).iter().for_each(|ha| crate::ha::show::evaluate(name, ha, &mut verdict));
-    for warning in crate::csnap::show::Stores::of(snapshot).warnings() {
-        verdict.healthy = false;
-        verdict.next.push(warning);
-    }
+    crate::csnap::show::Stores::of(snapshot).evaluate(&mut verdict);
     if let Some(status) = &snapshot.metadata {
         super::metadata::evaluate(name, &snapshot.report, status, &mut verdict);
     }
