@@ -33,6 +33,16 @@ impl Builtin {
         }
     }
 
+    pub fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Builtin::Address => &["ip", "cidr_netmask", "nic"],
+            Builtin::Filesystem => &["volume", "device", "directory", "fstype", "options", "format"],
+            Builtin::Process => &["command", "user", "directory"],
+            Builtin::IscsiPortal => &["target", "portal"],
+            Builtin::VirtualMachine => &["domain", "uuid", "xml", "volumes", "migration_uri"],
+        }
+    }
+
     pub fn agent(self) -> Agent {
         Agent::ocf(PROVIDER, self.name())
     }

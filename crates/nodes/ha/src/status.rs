@@ -8,7 +8,7 @@ use crate::view::View;
 use crate::work::CallResult;
 use ha_policy::model::value::is_true;
 use ha_policy::model::{Agent, Resource, Role, Score, Task, Timestamp, first_value};
-use ha_policy::recorder::primitive_of;
+use ha_policy::recorder::{has_failed, primitive_of};
 use ha_policy::{Operation, Plan, ResourcePlan, Warning};
 use std::collections::BTreeSet;
 
@@ -261,7 +261,11 @@ fn failures(view: &View, situation: &Situation) -> Vec<Failure> {
     let mut failures = Vec::new();
     for (name, node) in view.nodes.iter().filter(|(name, _)| situation.is_online(name)) {
         for history in &node.report.resources {
-            let Some(record) = history.operations.iter().find(|record| record.is_last_failure()) else { continue };
+            // A failed stop decides what happens next, whatever has led to it.
+            let stop = history.operations.iter().find(|record| record.task == Task::Stop && has_failed(record));
+            let Some(record) = stop.or(history.operations.iter().find(|record| record.is_last_failure())) else {
+                continue;
+            };
             let result =
                 CallResult { code: record.return_code, status: record.status, reason: record.exit_reason.clone() };
             let counts = node.report.fail_counts.iter().filter(|failures| failures.resource == history.id);

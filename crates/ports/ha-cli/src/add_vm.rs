@@ -5,7 +5,7 @@ use crate::domain::{BYTES_MAX, Domain};
 use crate::manage::Waiting;
 use crate::store::Store;
 use crate::{Console, edits, files};
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use ha::builtin::Builtin;
 use ha::status::State;
 use ha_policy::model::{AttributeSet, Millis, Operation, Primitive, Resource, Task};
@@ -55,6 +55,23 @@ fn parse_uri(text: &str) -> Result<String, &'static str> {
     is_valid.then(|| text.into()).ok_or("expected a libvirt URI with %n for the node, such as qemu+tls://%n/system")
 }
 
+fn warn_of_surprises(console: &mut dyn Console, domain: &Domain) -> Result<()> {
+    for part in &domain.local_parts {
+        console.warn(&format!(
+            "warning: {part} does not move with the guest, and may prevent a live migration; provide it on every node"
+        ));
+    }
+    let cluster = console.cluster()?.name()?.to_owned();
+    for socket in &domain.sockets {
+        let owner = socket.strip_prefix("/run/pstorage/nbd/").and_then(|file| file.strip_suffix(".sock"));
+        if owner.is_some_and(|owner| owner != cluster && !owner.starts_with("ha-")) {
+            console
+                .warn(&format!("warning: {socket} is replaced, and the guest gets the volume of cluster `{cluster}`"));
+        }
+    }
+    Ok(())
+}
+
 impl AddVm {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
         let domain = files::read_start(&self.file, BYTES_MAX + 1).and_then(|bytes| Domain::read(&bytes));
@@ -75,14 +92,19 @@ impl AddVm {
             store.check_volume(volume.split_once('@').map_or(volume, |(origin, _snapshot)| origin))?;
         }
         let resource = Resource::Primitive(self.primitive(&name, &domain));
-        let claims = [&domain.exclusive_volumes[..], std::slice::from_ref(&domain.uuid)].concat();
+        warn_of_surprises(console, &domain)?;
         store.edit(&format!("{name} was added"), |draft| {
-            let mut others = draft.configuration.primitives();
-            if let Some(other) = others.find(|other| edits::has_parameter(other, "domain", &domain.name)) {
-                bail!("{} already runs the domain {}; remove it first", other.id, domain.name);
+            for other in draft.configuration.primitives() {
+                let has = |name, value| edits::has_parameter(other, name, value);
+                ensure!(
+                    !has("domain", &domain.name),
+                    "{} already runs the domain {}; remove it first",
+                    other.id,
+                    domain.name
+                );
+                ensure!(!has("uuid", &domain.uuid), "{} has the same UUID; remove <uuid> from the file", other.id);
             }
-            drop(others);
-            edits::add(&mut draft.configuration, &resource, &claims)
+            edits::add(&mut draft.configuration, &resource, &domain.exclusive_volumes)
         })?;
         self.waiting.report(console, &mut store, &name, Some(State::Running))
     }

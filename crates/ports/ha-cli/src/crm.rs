@@ -124,6 +124,9 @@ pub struct CrmResource {
     /// Move the resource, without leaving a constraint.
     #[arg(long = "move", short = 'M', alias = "migrate", group = "action")]
     relocate: bool,
+    /// Do nothing: a move leaves no constraint to clear.
+    #[arg(long, short = 'U', aliases = ["un-move", "un-migrate"], group = "action")]
+    clear: bool,
     /// The new value.
     #[arg(long, short = 'v', value_name = "VALUE", alias = "property-value", allow_hyphen_values = true)]
     parameter_value: Option<String>,
@@ -147,6 +150,8 @@ impl CrmResource {
             return self.access(console, &mut store, id, name);
         } else if self.list {
             monitor::print_resources(console, &store.status(), true);
+        } else if self.clear {
+            edits::find(&store.view.configuration, id)?;
         } else if self.cleanup {
             let (id, node) = (self.resource.as_deref(), self.node.as_deref());
             store.edit("a cleanup was requested", |draft| edits::request_cleanup(draft, id, node))?;

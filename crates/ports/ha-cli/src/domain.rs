@@ -17,6 +17,10 @@ pub struct Domain {
     pub exclusive_volumes: Vec<String>,
     /// The targets of the writable disks that are not volumes.
     pub foreign_disks: Vec<String>,
+    /// What every node must have, and what does not move with the guest.
+    pub local_parts: Vec<String>,
+    /// The sockets that the volumes had.
+    pub sockets: Vec<String>,
     /// On one line, with a UUID, MAC addresses, and the socket of the guest's own gateway.
     pub xml: String,
 }
@@ -59,11 +63,13 @@ impl Domain {
         root.children.retain(|child| child.name != "uuid");
         root.children.insert(0, Element { name: "uuid".into(), text: uuid.clone(), ..Element::default() });
 
-        let (volumes, exclusive_volumes, foreign_disks, xml) = Default::default();
-        let mut domain = Domain { name, uuid, volumes, exclusive_volumes, foreign_disks, xml };
+        let local_parts = Vec::from_iter(root.child("os").and_then(|os| os.child("nvram")).map(|_| "<nvram>".into()));
+        let (volumes, exclusive_volumes, foreign_disks, sockets, xml) = Default::default();
+        let mut domain = Domain { name, uuid, volumes, exclusive_volumes, foreign_disks, local_parts, sockets, xml };
         for device in root.children.iter_mut().filter(|child| child.name == "devices").flat_map(|d| &mut d.children) {
             match device.name.as_str() {
                 "disk" => domain.adopt_disk(device)?,
+                "tpm" | "hostdev" | "filesystem" => domain.local_parts.push(format!("<{}>", device.name)),
                 // libvirt would choose another address at each start.
                 "interface" if device.child("mac").is_none() => {
                     let [a, b, c, ..] = host::random::nonzero_u64()?.to_le_bytes();
@@ -92,10 +98,12 @@ impl Domain {
         let host =
             source.children.iter_mut().find(|host| host.name == "host" && host.attribute("transport") == Some("unix"));
         let Some((volume, host)) = volume.zip(host) else {
+            self.local_parts.extend((!is_writable).then(|| format!("the image in {target}")));
             self.foreign_disks.extend(is_writable.then_some(target));
             return Ok(());
         };
         ensure!(!volume.contains(char::is_whitespace), "the disk {target} has no valid volume name; correct it");
+        self.sockets.extend(host.attribute("socket").map(String::from));
         host.attributes.retain(|(name, _)| name != "socket");
         host.attributes.push(("socket".into(), gateway_socket(&self.uuid)));
         self.exclusive_volumes.extend((is_writable && !is_shared).then(|| volume.clone()));

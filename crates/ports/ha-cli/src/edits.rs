@@ -53,16 +53,15 @@ pub fn has_parameter(primitive: &Primitive, name: &str, value: &str) -> bool {
     first_value(&primitive.parameters, name).is_some_and(|all| all == value || all.split(' ').any(|one| one == value))
 }
 
-/// Adds a resource. `claims` are the addresses, volumes and guests that no other may use, perhaps on another node.
+/// Adds a resource. `claims` are the addresses and volumes that no other may use, perhaps on another node.
 pub fn add(configuration: &mut Configuration, resource: &Resource, claims: &[String]) -> Result<()> {
     for id in configuration.resources.iter().flat_map(Resource::ids) {
         ensure!(resource.ids().all(|own| own != id), "`{id}` exists; remove it, or choose another name");
     }
     for (index, claim) in claims.iter().enumerate() {
         ensure!(!claims[..index].contains(claim), "{claim} is given twice; remove one");
-        let uses = |other: &&Primitive| {
-            ["ip", "volume", "volumes", "uuid"].iter().any(|name| has_parameter(other, name, claim))
-        };
+        let uses =
+            |other: &&Primitive| ["ip", "volume", "volumes"].iter().any(|name| has_parameter(other, name, claim));
         if let Some(other) = configuration.primitives().find(uses) {
             bail!("{} already uses {claim}; choose another one", other.id);
         }
@@ -90,7 +89,9 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
     ensure!(!matches!(resource, Resource::Clone(_)), "{id} is a clone, which cannot be moved; put the node in standby");
     let (id, first) = (resource.id().to_owned(), resource.primitives().first().map(|primitive| primitive.id.clone()));
     let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
-    let nodes = ha::status::Status::new(draft.view, present()).nodes;
+    let status = ha::status::Status::new(draft.view, present());
+    status.service_of(&id).map_or(Ok(()), crate::status::ensure_managed)?;
+    let nodes = status.nodes;
     if let Some(target) = nodes.iter().find(|other| Some(&other.name) == node.as_ref() && other.state() != "online") {
         bail!("the state of {} is `{}`; choose a node that is online", target.name, target.state());
     }

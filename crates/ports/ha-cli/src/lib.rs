@@ -5,6 +5,7 @@
 
 mod add;
 mod add_vm;
+mod builtin;
 mod columns;
 mod crm;
 mod domain;

@@ -5,8 +5,8 @@ use crate::store::Store;
 use crate::{Console, edits, files, status};
 use anyhow::{Context, Result, bail, ensure};
 use ha::Situation;
-use ha::status::{State, Status};
-use ha_policy::model::{Role, set_value};
+use ha::status::{Service, State, Status};
+use ha_policy::model::{Configuration, Role, first_value, set_value};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,10 +26,11 @@ pub struct Waiting {
 
 impl Waiting {
     fn settle(&self, store: &mut Store, name: Option<&str>) -> Result<Status> {
-        if self.no_wait {
-            return Ok(store.status());
-        }
-        store.settle(Duration::from_secs(self.timeout.into()), |service| name.is_none_or(|name| service.name == name))
+        let is_concerned = |service: &Service| name.is_none_or(|name| service.name == name);
+        let timeout = Duration::from_secs(self.timeout.into());
+        let mut status = if self.no_wait { store.status() } else { store.settle(timeout, is_concerned)? };
+        status.warnings.extend(store.node_warnings());
+        Ok(status)
     }
 
     /// Prints the state in which a resource ends up, and fails if it is not the expected one.
@@ -46,7 +47,10 @@ impl Waiting {
             status.service_of(&name).with_context(|| format!("{name} has no members, or has been removed"))?;
         let member = service.members.iter().find(|member| member.name == id);
         let (state, nodes) = member.map_or((service.state, &service.nodes), |member| (member.state, &member.nodes));
+        let fenced = status.warnings.iter().filter(|(code, _)| *code == "ha-fenced-node");
+        fenced.for_each(|(_, message)| console.warn(&format!("warning: {message}")));
         if expected.is_some_and(|expected| expected != state) && !self.no_wait {
+            status::ensure_managed(service).context("the change is saved, but has no effect yet")?;
             let failure =
                 status.failures.iter().find(|f| service.members.iter().any(|member| member.name == f.resource));
             let unseen =
@@ -98,6 +102,7 @@ impl Target {
         let is_active = |status: Status| status.service_of(name).is_some_and(|service| !service.nodes.is_empty());
         // While it is configured, it stops in the order of its constraints.
         if !self.waiting.no_wait && is_active(store.status()) {
+            store.status().service_of(name).map_or(Ok(()), status::ensure_managed)?;
             store
                 .edit(&format!("{name} is about to be removed"), |draft| edits::set_role(draft, name, Role::Stopped))?;
             ensure!(
@@ -227,6 +232,9 @@ pub struct Import {
     /// Replace a configuration that has resources. Those that the file lacks are stopped.
     #[arg(long)]
     replace: bool,
+    /// Load an export of this cluster although the configuration has changed since.
+    #[arg(long, requires = "replace")]
+    force: bool,
     #[command(flatten)]
     waiting: Waiting,
 }
@@ -238,6 +246,17 @@ impl Import {
         edits::replace(&mut store, &configuration, |old| {
             let resources = count(old.resources.len(), "resource");
             ensure!(self.replace || old.resources.is_empty(), "the cluster has {resources}; add --replace");
+            let name = |configuration: &Configuration| {
+                first_value(&configuration.properties, "cluster-name").map(String::from)
+            };
+            let is_stale = name(&configuration).is_some()
+                && name(&configuration) == name(old)
+                && configuration.version.epoch < old.version.epoch;
+            ensure!(
+                self.force || !is_stale || old.resources.is_empty(),
+                "the configuration has changed since this file was exported, and those changes would be lost; export it again, \
+                 or add --force"
+            );
             Ok(())
         })?;
         self.waiting.report_all(console, &mut store)

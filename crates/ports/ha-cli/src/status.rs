@@ -2,7 +2,7 @@
 
 use crate::store::Store;
 use crate::{Console, columns, edits};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use connect::link::Link;
 use ha::status::{Failure, Member, Node, Service, State, Status};
 use ha_policy::model::{Resource, Timestamp};
@@ -22,7 +22,9 @@ pub struct ShowStatus {
 
 impl ShowStatus {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let status = Store::open(console)?.status();
+        let mut store = Store::open(console)?;
+        let mut status = store.status();
+        status.warnings.extend(store.node_warnings());
         print(console, &status, self.json);
         Ok(())
     }
@@ -72,6 +74,20 @@ pub fn status_json(status: &Status) -> Value {
     })
 }
 
+/// A resource whose stop has failed is not managed either, but its failure says more.
+fn is_unmanaged(service: &Service) -> bool {
+    service.members.iter().any(|member| !member.is_managed && member.state != State::Blocked)
+}
+
+pub fn ensure_managed(service: &Service) -> Result<()> {
+    ensure!(
+        !is_unmanaged(service),
+        "{} is not managed; see the attributes is-managed, maintenance and maintenance-mode",
+        service.name
+    );
+    Ok(())
+}
+
 pub fn describe_failure(Failure { resource, node, operation, reason, .. }: &Failure) -> String {
     format!("{operation} of {resource} on {node} failed: {reason}")
 }
@@ -82,7 +98,8 @@ pub fn print(console: &mut dyn Console, status: &Status, as_json: bool) {
     }
     let mut rows = Vec::new();
     for service in &status.services {
-        rows.push([service.name.clone(), service.state.name().into(), service.nodes.join(", ")]);
+        let state = format!("{}{}", service.state.name(), if is_unmanaged(service) { " (unmanaged)" } else { "" });
+        rows.push([service.name.clone(), state, service.nodes.join(", ")]);
         let is_notable = |member: &&Member| {
             member.state != service.state && (member.state != State::Running || service.state == State::Stopped)
         };
@@ -138,7 +155,14 @@ impl History {
         }
         events
             .retain(|event| [Kind::Ha, Kind::HaFailed, Kind::NodeFailed].iter().any(|kind| kind.name() == event.kind));
-        events.retain(|event| names.is_empty() || names.contains(&primitive_of(&event.about)));
+        // `ha add` names the members after their service, which may have been removed since.
+        let was_member = |id: &str| {
+            let is_named = |name: &str| id.strip_prefix(name).is_some_and(|rest| rest.starts_with('-'));
+            self.name.as_deref().is_some_and(is_named) && edits::find(&store.view.configuration, id).is_err()
+        };
+        events.retain(|event| {
+            names.is_empty() || names.contains(&primitive_of(&event.about)) || was_member(&event.about)
+        });
         if let Some(name) =
             self.name.as_deref().filter(|name| events.is_empty() && !store.view.nodes.contains_key(*name))
         {

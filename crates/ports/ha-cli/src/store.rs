@@ -84,6 +84,19 @@ impl Store {
         Status::new(&self.view, present())
     }
 
+    /// What the HA store does not show about the nodes. Returns codes and messages.
+    pub fn node_warnings(&mut self) -> Vec<(&'static str, String)> {
+        let nodes = self.leader.overview().into_iter().flat_map(|overview| overview.nodes);
+        let fenced = nodes.filter(|node| node.fenced_by_operator && self.view.nodes.contains_key(&node.name));
+        let describe = |name: String| {
+            format!(
+                "{name} was fenced by an operator or after a failed stop (see `pstorage ha history`); once it is in order, run \
+                 `pstorage node unfence {name}`"
+            )
+        };
+        fenced.map(|node| ("ha-fenced-node", describe(node.name))).collect()
+    }
+
     /// The configuration as it was written, with the observed state.
     pub fn cluster(&self) -> Cluster {
         let state = Situation::new(&self.view, &self.view.orders).cluster.state;
@@ -118,7 +131,7 @@ impl Store {
                 parent: view.stored.revision,
                 id: host::random::nonzero_u64().context("failed to get random bytes")?,
                 requests: encode(&draft.requests),
-                xml: to_xml(draft.configuration, &view.configuration)?,
+                xml: to_xml(draft.configuration, &view.configuration, &self.name)?,
                 summary: summary.into(),
             };
             let mut next_send = Instant::now();
@@ -219,7 +232,12 @@ fn read_token(directory: &Path) -> Option<BackupToken> {
 }
 
 /// Writes the successor of the configuration `old`, and checks that the managers can run it.
-fn to_xml(mut configuration: Configuration, old: &Configuration) -> Result<String> {
+fn to_xml(mut configuration: Configuration, old: &Configuration, cluster: &str) -> Result<String> {
+    crate::builtin::check(&configuration, old)?;
+    // By this an import knows that the epoch of a file is that of this cluster.
+    if first_value(&configuration.properties, "cluster-name").is_none() {
+        set_value(&mut configuration.properties, "cluster-name", cluster);
+    }
     let version = &mut configuration.version;
     version.admin_epoch = version.admin_epoch.max(old.version.admin_epoch);
     (version.epoch, version.num_updates) = (version.epoch.max(old.version.epoch).saturating_add(1), 0);

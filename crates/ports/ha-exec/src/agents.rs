@@ -50,6 +50,11 @@ fn misconfigured(reason: impl Into<String>) -> CallResult {
     CallResult::failure(ReturnCode::NOT_CONFIGURED, reason)
 }
 
+/// Whether the operator wants nothing done about a failure of this call.
+fn is_left_after_failure(call: &Call) -> bool {
+    matches!(call.resource.meta.get("on-fail").map(String::as_str), Some("ignore" | "nothing" | "block"))
+}
+
 fn required<'a>(call: &'a Call, name: &str) -> Result<&'a str, CallResult> {
     call.resource.parameter(name).ok_or_else(|| misconfigured(format!("the parameter `{name}` is missing")))
 }
@@ -76,6 +81,18 @@ impl Agents {
     }
 
     pub fn call(&self, call: &Call) -> CallResult {
+        let result = self.call_once(call);
+        // A process cannot be killed while it waits for a volume, as on a full cluster. That is no reason to fence the node.
+        let is_stuck =
+            call.task == Task::Stop && result.status == ExecutionStatus::Timeout && !is_left_after_failure(call);
+        if is_stuck && self.filesystems.detach_volumes_of(&self.site, &call.resource.service) {
+            self.call_once(call)
+        } else {
+            result
+        }
+    }
+
+    fn call_once(&self, call: &Call) -> CallResult {
         let site = &self.site;
         let outcome = match (Builtin::of(&call.resource.agent), call.resource.agent.class) {
             (Some(builtin), _) => self.call_builtin(builtin, call),

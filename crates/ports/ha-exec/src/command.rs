@@ -62,8 +62,9 @@ impl Output {
     }
 
     pub fn last_error(&self) -> Option<&str> {
-        // Fence agents end with this advice, after the cause.
-        self.stderr.lines().map(str::trim).rfind(|line| !line.is_empty() && !line.ends_with("use '-h' for usage"))
+        // Fence agents and `mount` end with this advice, after the cause.
+        let is_advice = |line: &str| line.ends_with("use '-h' for usage") || line.starts_with("dmesg(1) may have");
+        self.stderr.lines().map(str::trim).rfind(|line| !line.is_empty() && !is_advice(line))
     }
 
     /// Describes a failure.

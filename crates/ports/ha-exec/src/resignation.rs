@@ -21,9 +21,11 @@ fn path(site: &Site) -> PathBuf {
     site.dir.join("worker")
 }
 
-pub(crate) fn remember(site: &Site, worker: Incarnation) -> Result<()> {
-    std::fs::write(path(site), worker.0.to_string())
-        .with_context(|| format!("failed to write `{}`", path(site).display()))
+/// If this fails, the node's lease expires instead.
+pub(crate) fn remember(site: &Site, worker: Incarnation) {
+    if std::fs::write(path(site), worker.0.to_string()).is_err() {
+        forget(site);
+    }
 }
 
 pub(crate) fn forget(site: &Site) {

@@ -9,8 +9,9 @@ use connect::agent::{Event, Lease, Session};
 use connect::leader::Leader;
 use connect::probe::{ClusterInfo, ProbeIdentity};
 use connect::{find, keys, known};
-use ha::work::{CallId, CallResult};
+use ha::work::{CallId, CallResult, Resource};
 use ha::{End, HaRules, Manager, ManagerConfig, Work};
+use ha_policy::model::Task;
 use host::clock;
 use host::node::Effects;
 use net::{Loop, LoopConfig, Stop};
@@ -78,7 +79,7 @@ pub fn run(site: &Site, guard: i32) -> Result<()> {
     let has_guard = || getppid() == Some(guard);
     let incarnation = keys::client_id(&site.cluster)?;
     let Some((found, session)) = connect(site, incarnation, || signals.take() || !has_guard()) else { return Ok(()) };
-    resignation::remember(site, incarnation)?;
+    resignation::remember(site, incarnation);
     let result = serve(site, incarnation, &found, session, guard, &signals);
     if has_guard() {
         return result;
@@ -150,7 +151,8 @@ fn serve(
     follower.spawn(move || follow_servers(&own, incarnation, &servers)).context("failed to start a thread")?;
     let changes = inbox.clone();
     let agents = Agents::new(site.clone(), Arc::new(move |name: &str| changes.send(Notice::Changed(name.into()))));
-    let runner = Runner { agents: Arc::new(agents), ledger: Ledger::open(site)?, inbox, alerts: Arc::default() };
+    let (agents, ledger) = (Arc::new(agents), Ledger::open(site)?);
+    let mut runner = Runner { agents, ledger, unrecorded: BTreeMap::new(), inbox, alerts: Arc::default() };
     let (mut relayed, mut attributes_due) = (None, Nanos::ZERO);
     while getppid() == Some(guard) {
         let (now, manager) = (clock::now(), event_loop.node_mut());
@@ -234,20 +236,40 @@ fn read_attributes(site: &Site) -> BTreeMap<String, String> {
 struct Runner {
     agents: Arc<Agents>,
     ledger: Ledger,
+    /// The resources that must not start because the ledger lacks them, with the reasons.
+    unrecorded: BTreeMap<String, String>,
     inbox: Inbox,
     /// The number of running alerts.
     alerts: Arc<AtomicUsize>,
 }
 
 impl Runner {
-    fn begin(&self, work: Work, lease: Lease) -> Result<()> {
+    /// A full file system fails one start, and leaves the other resources running.
+    fn hold(&mut self, resource: Resource, has_run: bool) -> Result<()> {
+        let (name, path) = (resource.name.clone(), self.ledger.path(&resource.name));
+        self.unrecorded.remove(&name);
+        if let Err(e) = self.ledger.hold(resource, has_run) {
+            let reason = format!("cannot write `{}`: {e}", path.display());
+            ensure!(path.exists() || !has_run, "{reason}");
+            tracing::warn!("{reason}");
+            self.unrecorded.extend((!path.exists()).then_some((name, reason)));
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, work: Work, lease: Lease) -> Result<()> {
         let (agents, inbox, alerts) = (self.agents.clone(), self.inbox.clone(), self.alerts.clone());
         let task: Box<dyn FnOnce() + Send> = match work {
-            Work::Hold { resource, has_run } => {
-                return self.ledger.hold(resource, has_run).context("failed to write the ledger");
-            }
+            Work::Hold { resource, has_run } => return self.hold(resource, has_run),
             Work::Release(name) => return self.ledger.release(&name).context("failed to write the ledger"),
             _ if clock::now() >= lease.stop_at => return Err(connect::agent::Error::Suspended.into()),
+            Work::Call(id, call)
+                if matches!(call.task, Task::Start | Task::MigrateFrom)
+                    && self.unrecorded.contains_key(&call.resource.name) =>
+            {
+                inbox.send(Notice::Finished(id, CallResult::error(&self.unrecorded[&call.resource.name])));
+                return Ok(());
+            }
             Work::Call(id, call) => Box::new(move || inbox.send(Notice::Finished(id, agents.call(&call)))),
             Work::Fence(id, fence) => Box::new(move || inbox.send(Notice::Finished(id, agents.fence(&fence)))),
             Work::Alert(alert) if alerts.load(Ordering::Relaxed) >= CONCURRENT_ALERTS => {

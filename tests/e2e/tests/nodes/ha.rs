@@ -114,8 +114,13 @@ fn the_definition_of_a_guest_is_checked_and_made_the_same_for_all_nodes() -> Res
     c.ok("volume create a --size 1M")?;
     c.ok("ha add web --volume a:/srv/a --no-wait")?;
     c.refused("ha add inner --volume root:/srv/a/b", "overlaps /srv/a")?;
-    c.refused("ha add all --vip 10.0.0.255/24", "expected a host address")?;
+    ensure!(c.run("ha add all --vip 10.0.0.255/24")?.stderr.contains("expected a host address"));
     c.refused("ha history none", "there is no resource")?;
+    c.sh("pstorage ha export >old.xml; sed 's/name=\"format\"/name=\"fromat\"/' old.xml >typo.xml")?;
+    c.refused("ha import --replace typo.xml", "unknown parameter `fromat`")?;
+    c.ok("ha stop web --no-wait")?;
+    c.refused("ha import --replace old.xml", "has changed since")?;
+    c.ok("ha import --replace --force old.xml --no-wait")?;
     let (uuid, xml) = (crm(&c, "crm_resource -r vm -g uuid")?, crm(&c, "crm_resource -r vm -g xml")?);
     let socket = format!("socket='/run/pstorage/nbd/ha-{}.sock'", uuid.trim());
     for part in [&*socket, &format!("<uuid>{}<", uuid.trim()), "<mac address='52:54:00:", ">a&#10;&amp; b<"] {

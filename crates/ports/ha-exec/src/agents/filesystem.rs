@@ -1,25 +1,28 @@
 //! The built-in agent for a file system on a volume or on any block device. Its monitor also reads from the device.
 
 use super::mounts::{self, Mount};
-use super::{OnChange, Outcome, duration, lock, misconfigured, required};
+use super::{OnChange, Outcome, duration, is_left_after_failure, lock, misconfigured, required};
 use crate::Site;
 use crate::command::{self, time_until, wait_readable};
 use blockdev::{Mapping, State, Target};
+use connect::leader::Leader;
 use connect::monitor::{Connection, Monitor};
 use ha::work::{Call, CallResult};
 use ha_policy::model::value::{is_true, parse_bool};
 use ha_policy::model::{ExecutionStatus, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 use types::NodeId;
+use wire::volume::VolumeMsg;
 
 /// The processes that keep a mount busy get SIGTERM, and SIGKILL after this long.
 const USER_GRACE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A volume is formatted only if this many bytes at its start are zero.
 const BLANK_BYTES: &str = "1048576";
 
@@ -27,13 +30,15 @@ const BLANK_BYTES: &str = "1048576";
 const SAMPLED_SERVERS: usize = 64;
 
 pub struct Filesystems {
-    mounted: Arc<Mutex<BTreeSet<String>>>,
+    /// With the call that found each mounted.
+    mounted: Arc<Mutex<BTreeMap<String, Call>>>,
     /// Failures of the path to the storage. A later, milder result would get the resource restarted on this node.
     cut_off: Mutex<BTreeMap<String, CallResult>>,
     on_change: OnChange,
     watcher: Once,
 }
 
+#[derive(Clone, Copy)]
 enum Source<'a> {
     Volume(&'a str),
     Device(&'a str),
@@ -93,13 +98,27 @@ impl Filesystems {
             return filesystem.stop().inspect(|_| _ = std::fs::remove_file(filesystem.record()));
         }
         let result = if call.task == Task::Start { filesystem.start()? } else { self.monitor(&filesystem)? };
-        if result.is(ReturnCode::OK) && lock(&self.mounted).insert(call.resource.name.clone()) {
+        if result.is(ReturnCode::OK) && lock(&self.mounted).insert(call.resource.name.clone(), call.clone()).is_none() {
             if let Some(mount) = filesystem.mount()? {
                 std::fs::write(filesystem.record(), mount.number).map_err(error)?;
             }
             self.watch(&call.resource.name, filesystem.mapping().ok().flatten());
         }
         Ok(result)
+    }
+
+    /// Cuts off the volumes of a service, which fails the requests that its processes wait for. Returns whether it has any.
+    pub fn detach_volumes_of(&self, site: &Site, service: &str) -> bool {
+        let calls =
+            Vec::from_iter(lock(&self.mounted).values().filter(|call| call.resource.service == service).cloned());
+        let detach = |call: &&Call| {
+            let Some(volume) = call.resource.parameter("volume") else { return false };
+            let (source, until) = (Source::Volume(volume), command::deadline(DETACH_TIMEOUT));
+            Filesystem { site, call, source, point: PathBuf::new(), until }
+                .detach("a process of its service cannot exit")
+                .is_ok()
+        };
+        calls.iter().filter(detach).count() > 0
     }
 
     fn monitor(&self, filesystem: &Filesystem) -> Outcome {
@@ -118,7 +137,7 @@ impl Filesystems {
     /// Without these threads the monitor still finds a failure, only later.
     fn watch(&self, name: &str, mapping: Option<Mapping>) {
         let (mounted, on_change) = (self.mounted.clone(), self.on_change.clone());
-        let watch = move || mounts::watch(|| lock(&mounted).iter().for_each(|name| on_change(name)));
+        let watch = move || mounts::watch(|| lock(&mounted).keys().for_each(|name| on_change(name)));
         self.watcher.call_once(|| _ = std::thread::Builder::new().name("mounts".into()).spawn(watch));
         if let Some(Ok(daemon)) = mapping.as_ref().and_then(daemon_of).map(|pid| pidfd_open(pid, PidfdFlags::empty())) {
             let (name, on_change) = (name.to_owned(), self.on_change.clone());
@@ -126,6 +145,19 @@ impl Filesystems {
             let _ = std::thread::Builder::new().name("mapping".into()).spawn(watch);
         }
     }
+}
+
+/// Whether anything was ever written to the volume.
+fn has_chunks(site: &Site, name: &str) -> anyhow::Result<bool> {
+    Leader::open(&site.at)?.call(Connection::serves_volumes, |leader| {
+        let Some(volume) = leader.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes()) else {
+            return Ok(Some(true));
+        };
+        Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: volume.ino, first: 0 })? {
+            VolumeMsg::Chunks { chunks, next } => Some(!chunks.is_empty() || next.is_some()),
+            _ => None,
+        })
+    })
 }
 
 fn daemon_of(mapping: &Mapping) -> Option<Pid> {
@@ -158,8 +190,7 @@ impl Filesystem<'_> {
     /// Another file system on the directory is never taken for this one, and so never unmounted.
     fn mount(&self) -> Result<Option<Mount>, CallResult> {
         let number = self.device()?.and_then(|device| device_number(&device));
-        let is_recorded = self.call.is_held && matches!(self.source, Source::Device(_));
-        let recorded = std::fs::read_to_string(self.record()).ok().filter(|_| is_recorded);
+        let recorded = std::fs::read_to_string(self.record()).ok().filter(|_| self.call.is_held);
         let is_own = |mount: &Mount| {
             number.is_some() && device_number(&mount.source) == number || recorded.as_ref() == Some(&mount.number)
         };
@@ -170,7 +201,7 @@ impl Filesystem<'_> {
         let Some(mount) = self.mount()? else { return Ok(CallResult::NOT_RUNNING) };
         let wants_read_only =
             self.call.resource.parameter("options").is_some_and(|all| all.split(',').any(|o| o == "ro"));
-        if self.mapping()?.is_some_and(|mapping| mapping.state != State::Running) {
+        if !self.is_served()? {
             return Err(error("the process that maps the volume has exited"));
         } else if mount.is_read_only && !wants_read_only {
             return Err(error("the file system has become read-only"));
@@ -192,7 +223,8 @@ impl Filesystem<'_> {
                 return Ok(CallResult::OK);
             } else if self.is_recovered_after_failure() {
                 // The processes that wait for the volume could not be stopped otherwise.
-                self.mapping()?.iter().filter_map(daemon_of).for_each(|pid| _ = kill_process(pid, Signal::KILL));
+                let until = command::deadline(DETACH_TIMEOUT);
+                let _ = Filesystem { until, point: PathBuf::new(), ..*self }.detach("it cannot be read");
             }
         }
         Err(hard(format!("cannot read from the storage: {reason}")))
@@ -202,7 +234,7 @@ impl Filesystem<'_> {
         let meta = |name| self.call.resource.meta.get(name).map(String::as_str);
         let is_managed =
             meta("is-managed").and_then(parse_bool) != Some(false) && !meta("maintenance").is_some_and(is_true);
-        is_managed && self.call.interval.0 > 0 && !matches!(meta("on-fail"), Some("ignore" | "nothing" | "block"))
+        is_managed && self.call.interval.0 > 0 && !is_left_after_failure(self.call)
     }
 
     /// Whether I/O waits for servers that are down, while this host reaches the others. No host would do better then.
@@ -248,7 +280,7 @@ impl Filesystem<'_> {
     }
 
     fn format_if_blank(&self, device: &Path) -> Result<(), CallResult> {
-        let (Source::Volume(_), Some(kind)) = (&self.source, self.call.resource.parameter("format")) else {
+        let (Source::Volume(volume), Some(kind)) = (&self.source, self.call.resource.parameter("format")) else {
             return Ok(());
         };
         let code = |command: &mut std::process::Command| {
@@ -258,6 +290,12 @@ impl Filesystem<'_> {
             code(self.site.command("cmp").args(["-s", "-n", BLANK_BYTES, "/dev/zero"]).arg(device)) == Some(0);
         // Some signatures are at the end of a device. Exit code 2 means that there is none.
         if is_zero && code(self.site.command("blkid").arg("-p").arg(device)) == Some(2) {
+            if has_chunks(self.site, volume).map_err(error)? {
+                return Err(error(format!(
+                    "volume `{volume}` has data but no file system; check it, or format it yourself"
+                )));
+            }
+            tracing::info!("formatting the blank volume `{volume}` with {kind}");
             let mut mkfs = self.site.command(format!("mkfs.{kind}"));
             mkfs.args(kind.starts_with("ext").then_some(["-q", "-b", "4096"]).into_iter().flatten());
             command::check(mkfs.arg(device), self.until).map_err(error)?;
@@ -267,20 +305,22 @@ impl Filesystem<'_> {
 
     fn stop(&self) -> Outcome {
         let (is_mounted, mapping) = (self.mount()?.is_some(), self.mapping()?);
-        let is_served = mapping.as_ref().is_none_or(|mapping| mapping.state == State::Running);
+        let is_served = self.is_served()?;
         if !is_mounted {
             return if self.call.is_held { self.unmap(false).map(|()| CallResult::OK) } else { Ok(CallResult::OK) };
         }
         // The rest of the time is for cutting the volume off.
         let patience = if mapping.is_some() { time_until(self.until) / 2 } else { time_until(self.until) };
         let reason = match is_served.then(|| self.unmount(command::deadline(patience))) {
-            Some(Ok(())) => return self.unmap(false).or_else(|_| self.unmap(true)).map(|()| CallResult::OK),
+            Some(Ok(())) => {
+                let detach = |_| self.detach("it is synced, but still mounted elsewhere on this host");
+                return self.unmap(false).or_else(detach).map(|()| CallResult::OK);
+            }
             Some(Err(reason)) if mapping.is_none() => return Err(error(reason)),
             Some(Err(reason)) => reason,
             None => "the process that maps the volume has exited".into(),
         };
-        tracing::warn!("detaching the volume of {} as in a power cut: {reason}", self.call.resource.name);
-        self.unmap(true)?;
+        self.detach(&reason)?;
         if !mounts::at(&self.point).map_err(error)?.is_empty() {
             mounts::signal_users(&self.point, Signal::KILL);
             command::check(self.site.command("umount").arg("-l").arg(&self.point), self.until).map_err(error)?;
@@ -291,6 +331,8 @@ impl Filesystem<'_> {
     fn unmount(&self, until: Instant) -> Result<(), String> {
         let (kill_at, mut has_warned) = (command::deadline(USER_GRACE), false);
         loop {
+            // Only the last unmount writes back, and a bind mount or another mount namespace may have the file system too.
+            let _ = command::check(self.site.command("sync").arg("--file-system").arg(&self.point), until);
             let result = command::check(self.site.command("umount").arg(&self.point), until);
             if time_until(until).is_zero() || self.mount().is_ok_and(|mount| mount.is_none()) {
                 return result.map(drop);
@@ -301,6 +343,16 @@ impl Filesystem<'_> {
             }
             std::thread::sleep(RETRY_INTERVAL);
         }
+    }
+
+    fn is_served(&self) -> Result<bool, CallResult> {
+        Ok(matches!(self.source, Source::Device(_))
+            || self.mapping()?.is_some_and(|mapping| mapping.state == State::Running))
+    }
+
+    fn detach(&self, reason: &str) -> Result<(), CallResult> {
+        tracing::warn!("detaching the volume of {} as in a power cut: {reason}", self.call.resource.name);
+        self.unmap(true)
     }
 
     /// Afterwards this host cannot write to the volume. Without `force`, a device that works and is in use is refused.

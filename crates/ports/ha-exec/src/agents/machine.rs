@@ -24,6 +24,8 @@ const MIGRATION_URI: &str = "qemu+ssh://%n/system?no_tty=1";
 const QEMU_GROUPS: [&str; 2] = ["libvirt-qemu", "qemu"];
 /// The end of a stop's timeout is for ending a guest that has not shut down.
 const DESTROY_TIME: Duration = Duration::from_secs(30);
+/// A gateway tries for 20 s to flush its volumes.
+const GATEWAY_EXIT_TIME: Duration = Duration::from_secs(25);
 /// A guest that is still booting misses the request.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -130,7 +132,7 @@ impl<'a> Machine<'a> {
     }
 
     fn gateway(&self, gateways: &Processes, task: Task) -> Outcome {
-        let timeout = Millis(time_until(self.until).as_millis() as u64);
+        let timeout = Millis(time_until(self.until).max(GATEWAY_EXIT_TIME).as_millis() as u64);
         gateways.call(self.site, Builtin::VirtualMachine, &Call { task, timeout, ..self.call.clone() })
     }
 

@@ -3,6 +3,7 @@
 use super::{FAULTS, Fault, RECONNECT_STORAGE, describe_outages};
 use crate::nodes::{Fixture, TIMEOUT};
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use std::time::Instant;
 use testkit::arguments::Arguments;
 use testkit::process::wait_until;
@@ -39,6 +40,20 @@ pub fn run(a: &Arguments) -> Result<String> {
         fx.check_journal(host, "db")?;
     }
 
+    // With another mount of the file system, the unmount writes nothing back.
+    fx.sh(host, "mkdir /mnt/bound && mount --bind /mnt/db /mnt/bound")?;
+    fx.run(host, "ha stop db-process")?;
+    fx.sh(host, "echo unsynced >/mnt/db/last")?;
+    fx.run(host, "ha stop db")?;
+    fx.sh(host, "umount -l /mnt/bound")?;
+    let before = fx.acknowledged("db");
+    fx.run(host, "ha start db")?;
+    host = fx.wait_for_new_instance("db", &before)?;
+    fx.sh(host, "grep unsynced /mnt/db/last")?;
+    if a.rounds != Some(1) {
+        host = stop_while_blocked(&mut fx, host)?;
+    }
+
     let (before, started) = (fx.acknowledged("db"), Instant::now());
     fx.run(host, "ha move db")?;
     host = fx.wait_for_new_instance("db", &before)?;
@@ -55,6 +70,27 @@ pub fn run(a: &Arguments) -> Result<String> {
     drop(fx);
     work_dir.remove()?;
     Ok(format!("outages: {}, move {moved:.2} s; {lines} acknowledged writes survived", describe_outages(&outages)))
+}
+
+/// A service whose writes wait for chunk servers is stopped without a fence. Returns its next host.
+fn stop_while_blocked(fx: &mut Fixture, host: usize) -> Result<usize> {
+    let signal = |fx: &mut Fixture, signal| {
+        (1..=HOSTS)
+            .try_for_each(|n| anyhow::Ok(fx.hosts.host(n).process("cs").context("no chunk server")?.signal(signal)?))
+    };
+    signal(fx, Signal::SIGSTOP)?;
+    wait_until("the service to wait for its volume", TIMEOUT, || {
+        fx.sh(host, "grep -s '(dd) D' /proc/[0-9]*/stat; true").is_ok_and(|found| !found.is_empty())
+    })?;
+    fx.run(host, "ha stop db")?;
+    let before = fx.acknowledged("db");
+    signal(fx, Signal::SIGCONT)?;
+    ensure!(
+        fx.nodes(host)?.iter().all(|node| node["state"] != "fenced" && node["state"] != "fencing"),
+        "a node was fenced"
+    );
+    fx.run(host, "ha start db")?;
+    fx.wait_for_new_instance("db", &before)
 }
 
 fn has_address(fx: &mut Fixture, host: usize) -> Result<bool> {
