@@ -196,6 +196,7 @@ impl MetaServer {
         let refused = self.check_member_removal(&r.op).or_else(|| self.check_release(&r.op));
         let refused = refused.or_else(|| crate::upgrade::check_new_member(self, NodeId::Client(r.client), &r.op));
         let refused = refused.or_else(|| crate::capacity::check(self, &r.op));
+        let refused = refused.or_else(|| crate::stores::check_removal(&self.state, &r.op));
         if let Some(e) = refused.filter(|_| !self.state.has_cached_reply(id)) {
             let (client, op, want) = (r.client, r.op, r.want);
             return self.reply_to_op(client, id, &op, want, Err(e), fx);

@@ -7,9 +7,9 @@ use types::{InodeId, Nanos, SessionId};
 use wire::LeaseKind;
 use wire::coordination::query::NodeState;
 use wire::locks::LockFamily;
-use wire::names::{MetaOp, MetaOutcome};
+use wire::names::{MetaError, MetaOp, MetaOutcome, RenameMode};
 use wire::volume::{
-    ATTACHED_BYTE, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
+    ATTACHED_BYTE, DIRECTORY, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
 };
 
 const STORES_PER_PAGE: u32 = 256;
@@ -18,6 +18,13 @@ const STATUS_MAX: usize = 4096;
 fn xattr(state: &State, ino: InodeId, name: &str) -> Option<Vec<u8>> {
     match state.query(&MetaOp::Getxattr { ino, name: name.into() }) {
         Ok(MetaOutcome::Body(value)) => Some(value),
+        _ => None,
+    }
+}
+
+fn lookup(state: &State, parent: InodeId, name: Vec<u8>) -> Option<InodeId> {
+    match state.query(&MetaOp::Lookup { parent, name }) {
+        Ok(MetaOutcome::Attr { attr, .. }) => Some(attr.ino),
         _ => None,
     }
 }
@@ -42,12 +49,21 @@ pub(crate) fn bypasses_snapshots(state: &State, ino: InodeId, session: SessionId
     !(is_aware(true) || want == LeaseKind::Read && (marks.clone.is_none() || is_aware(false)))
 }
 
-pub(crate) fn answer(state: &State, leader: &Leader, now: Nanos, query: StoreMsg) -> Option<StoreMsg> {
-    let lookup = |parent, name: Vec<u8>| match state.query(&MetaOp::Lookup { parent, name }) {
-        Ok(MetaOutcome::Attr { attr, .. }) => Some(attr.ino),
-        _ => None,
+/// Refuses to remove or replace a volume that has snapshots, which read from it. `volume delete` removes its marks first.
+pub(crate) fn check_removal(state: &State, op: &MetaOp) -> Option<MetaError> {
+    let (parent, name) = match op {
+        MetaOp::Unlink { parent, name, .. } => (*parent, name),
+        MetaOp::Rename { to_parent, to_name, mode: RenameMode::Replace, .. } => (*to_parent, to_name),
+        _ => return None,
     };
-    let directory = || lookup(ROOT, STORES_DIRECTORY.into());
+    lookup(state, ROOT, DIRECTORY.into()).filter(|volumes| *volumes == parent)?;
+    // A volume that has become a store has a second link by now.
+    let ino = lookup(state, parent, name.clone()).filter(|ino| state.inode(*ino).is_some_and(|i| i.attr.nlink == 1))?;
+    Marks::decode(&xattr(state, ino, MARKS_XATTR)?).origin.map(|_| MetaError::Unsupported)
+}
+
+pub(crate) fn answer(state: &State, leader: &Leader, now: Nanos, query: StoreMsg) -> Option<StoreMsg> {
+    let directory = || lookup(state, ROOT, STORES_DIRECTORY.into());
     Some(match query {
         StoreMsg::List { after } => {
             let page = |ino| state.query(&MetaOp::Readdir { ino, after, limit: STORES_PER_PAGE }).ok();
@@ -57,7 +73,7 @@ pub(crate) fn answer(state: &State, leader: &Leader, now: Nanos, query: StoreMsg
             StoreMsg::Stores(entries.into_iter().map(|entry| summary(state, entry.name, entry.attr.ino)).collect())
         }
         StoreMsg::Get { name } => {
-            let ino = directory().and_then(|parent| lookup(parent, name.clone()));
+            let ino = directory().and_then(|parent| lookup(state, parent, name.clone()));
             StoreMsg::Stores(ino.map(|ino| summary(state, name, ino)).into_iter().collect())
         }
         StoreMsg::IsResponding(client) => {

@@ -90,9 +90,10 @@ fn snapshots(cluster: &mut ManualCluster) -> Result<String> {
     );
     options.qemu_arguments.extend(second.split(' ').map(String::from));
     let mut machine = Machine::start(&image, &options)?;
-    let script = "test $(blockdev --getro /dev/vdb) = 1; grep -x after /witness; head -c 64M /dev/vdb | sha1sum";
+    let script = "test $(blockdev --getro /dev/vdb) = 1; grep -x after /witness; head -c 67108864 /dev/vdb | sha1sum";
     let read = machine.run_ok(script, TIMEOUT)?;
-    let exported = cluster.sh("pstorage volume export -q vm1@busy busy.raw >&2; head -c 64M busy.raw | sha1sum")?;
+    let exported =
+        cluster.sh("pstorage volume export -q vm1@busy busy.raw >&2; head -c 67108864 busy.raw | sha1sum")?;
     ensure!(read.contains(exported.trim()), "the guest has read other data than the export: {read}");
     // Exit code 1 means that the journal was replayed.
     cluster.sh("PATH=$PATH:/sbin; e2fsck -p -E journal_only busy.raw || test $? = 1; debugfs -R 'cat /witness' busy.raw | grep -x before")?;

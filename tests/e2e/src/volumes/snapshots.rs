@@ -7,9 +7,10 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, IscsiClient, NbdClient, Request};
-use testkit::manual_cluster::ManualCluster;
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::process::wait_until;
 use testkit::rng::Rng;
-use testkit::snapshots::{Scene, start_agents};
+use testkit::snapshots::{ActiveServer, Scene, start_agents};
 
 const MIB: u64 = 1 << 20;
 const CHUNK: u64 = 16 << 10;
@@ -34,11 +35,12 @@ pub fn run(a: &Arguments) -> Result<String> {
         a.size.unwrap_or(2048) * MIB,
         a.rounds.unwrap_or(100),
     ));
-    let parts: [Part; 6] = [
+    let parts: [Part; 7] = [
         ("volume", |c| under_faults(c, Scene::on_volume)),
         ("files", |c| under_faults(c, Scene::on_files)),
         ("kills", kills),
         ("frozen-writer", frozen_writer),
+        ("frozen-host", frozen_host),
         ("send", send),
         ("gateways", gateways),
     ];
@@ -104,6 +106,43 @@ fn frozen_writer(c: &mut ManualCluster) -> Result<String> {
         scene.writer.wait_for_progress()?;
     }
     Ok(format!("{} writes are intact after two fences of their gateway", scene.finish(c)?))
+}
+
+/// The host of a shared disk's server freezes. Only the word that it is off lets the successor start.
+fn frozen_host(c: &mut ManualCluster) -> Result<String> {
+    create(c)?;
+    let mut scene = Scene::on_files(c, 8 * MIB as usize, WRITE_PAUSE)?;
+    scene.snapshot(c, KEEP)?;
+    let mut old = ActiveServer::find(c, scene.store, 0, 3)?;
+    // The first node writes, and the second verifies.
+    while old.node != "c" {
+        old.signal(Signal::SIGTERM)?;
+        old = ActiveServer::find(c, scene.store, old.epoch, 3)?;
+    }
+    old.signal(Signal::SIGSTOP)?;
+    ["c", "csnap-c", "nbd-c"].iter().try_for_each(|name| anyhow::Ok(c.process(name)?.signal(Signal::SIGSTOP)?))?;
+    let waits = |c: &ManualCluster| {
+        c.json("csnap status").is_ok_and(|s| s["stores"][0]["problem"].to_string().contains("may still write"))
+    };
+    let mut release = || {
+        wait_until("the successor to wait", TIMEOUT, || waits(c))?;
+        for command in ["node fence c", "node unfence c"] {
+            c.ok(command)?;
+            std::thread::sleep(Duration::from_secs(2));
+            ensure!(waits(c), "`{command}` has let the successor start");
+        }
+        c.refused("node remove c", "may still write")?;
+        c.ok("node fence c")?;
+        c.kill("c csnap-c nbd-c")
+    };
+    let released = release();
+    _ = old.signal(Signal::SIGKILL);
+    released?;
+    c.ok("node fence c --powered-off")?;
+    ActiveServer::find(c, scene.store, old.epoch, 2)?;
+    c.sh("pstorage node unfence c; pstorage node remove c; ln -f b.sock c.sock")?;
+    scene.snapshot(c, KEEP)?;
+    Ok(format!("the successor waited until the host was off; {} writes are intact", scene.finish(c)?))
 }
 
 fn random_bytes(rng: &Rng, length: u64) -> Vec<u8> {

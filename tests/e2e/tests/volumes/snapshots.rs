@@ -115,7 +115,13 @@ fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
     c.refused("volume resize a --size 1G --shrink", "it has snapshots")?;
     c.refused("volume import a nbd.log --format raw", "it has snapshots")?;
     c.mount("mnt")?;
-    for access in ["echo x >> mnt/.volumes/a", "truncate -s 0 mnt/.volumes/a", "head -c 1 mnt/.volumes/b"] {
+    for access in [
+        "echo x >> mnt/.volumes/a",
+        "truncate -s 0 mnt/.volumes/a",
+        "head -c 1 mnt/.volumes/b",
+        "rm mnt/.volumes/a",
+        "touch mnt/x; mv mnt/x mnt/.volumes/a",
+    ] {
         assert!(c.sh(access).is_err_and(|e| e.to_string().contains("not supported")), "{access}");
     }
 
