@@ -35,6 +35,11 @@ cluster() {
 }
 # Checks that the gateways have opened their volumes and sockets.
 gateways_serve() {
+	# An iSCSI gateway restarts when the agent does.
+	for _ in $(seq 600); do
+		ss -ltn | grep -q 127.0.0.2:3260 && break
+		sleep 0.1
+	done
 	for socket in nbd/testcl vhost-user/vm-1; do
 		must 0 "srw-rw---- libvirt-qemu" stat -c "%A %G" "/run/pstorage/$socket.sock"
 		must 0 "" setpriv --reuid nobody --regid libvirt-qemu --clear-groups test -w "/run/pstorage/$socket.sock"
