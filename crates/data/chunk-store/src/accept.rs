@@ -265,6 +265,7 @@ impl ChunkStore {
         self.submit_redirected_writes(chunk, idx, &c, fx);
         if !c.ext.redirects.is_empty() {
             c.header.flags |= flags::REDIRECTED;
+            self.checkpoint.redirected_units += c.ext.redirects.len() as u64;
         }
         let ext = if plain {
             c.ext.spans.clear();
@@ -398,8 +399,9 @@ impl ChunkStore {
         if ext.remove {
             self.drop_replica(chunk);
         } else if let Some(s) = &ext.state {
+            self.totals.add(s);
             match self.replicas.get_mut(&chunk) {
-                Some(c) => c.state = s.clone(),
+                Some(c) => self.totals.remove(&std::mem::replace(&mut c.state, s.clone())),
                 None => {
                     self.replicas.insert(chunk, Replica::new(s.clone()));
                 }
@@ -412,6 +414,7 @@ impl ChunkStore {
 
     fn drop_replica(&mut self, chunk: ChunkId) {
         let Some(mut c) = self.replicas.remove(&chunk) else { return };
+        self.totals.remove(&c.state);
         self.dirty_parts.extend(self.leaves.keys(chunk, 0..=FREE_PART - 1));
         self.page_cache.remove_chunk(chunk);
         std::mem::take(&mut c.units).values().for_each(|unit| self.unmap_unit(unit));

@@ -21,6 +21,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
 
+/// Replay reads back every unit that was written past the journal since the last checkpoint. Such units take hardly any
+/// journal space, so this many bytes of them start a checkpoint too.
+const REDIRECTED_BYTES_MAX: u64 = 1 << 30;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Idle,
@@ -46,6 +50,8 @@ pub(crate) struct Checkpoint {
     barrier: u64,
     /// The journal's end position when the checkpoint began.
     pub begun_at: u64,
+    /// The units that were written past the journal since the last capture.
+    pub redirected_units: u64,
     /// The number of units or leaves to process at the start of the current phase.
     planned: usize,
     units: VecDeque<(ChunkId, u32)>,
@@ -65,6 +71,9 @@ impl Checkpoint {
     /// Returns true if no checkpoint is in progress.
     pub fn is_idle(&self) -> bool {
         self.phase == Phase::Idle
+    }
+    pub fn is_replay_too_long(&self) -> bool {
+        self.is_idle() && self.redirected_units * u64::from(types::UNIT) >= REDIRECTED_BYTES_MAX
     }
     pub fn is_waiting_for_pages(&self) -> bool {
         self.phase == Phase::AwaitPages
@@ -93,6 +102,7 @@ impl Checkpoint {
             target: 0,
             barrier: 0,
             begun_at: 0,
+            redirected_units: 0,
             planned: 0,
             units: VecDeque::new(),
             merging: 0,
@@ -273,6 +283,7 @@ impl ChunkStore {
     /// Captures the in-memory state and starts writing it to free leaves.
     fn capture(&mut self, fx: &mut Effects) -> Result<(), StoreError> {
         self.checkpoint.covered = self.next_idx - 1;
+        self.checkpoint.redirected_units = 0;
         self.checkpoint.oldest = self.over.oldest().unwrap_or(self.next_idx);
         self.durable_wanted = self.durable_wanted.max(self.checkpoint.covered);
         // The next flush round covers the headers of new segments. Merged data is flushed together with the map files.

@@ -46,6 +46,7 @@ mod superblock;
 mod survey;
 mod table;
 mod throttle;
+mod totals;
 
 pub use config::{MAP_CACHE_BYTES, OpenOptions, StoreConfig};
 pub use error::StoreError;
@@ -58,3 +59,4 @@ pub use scrub::{BadBlock, UnitRange};
 pub use store::{ChunkStore, Done, Effects, Ticket, Usage};
 pub use superblock::ScrubProgress;
 pub use survey::{LiveBlock, Survey, survey};
+pub use totals::ReplicaTotals;

@@ -320,6 +320,7 @@ pub fn open(
         quarantine: Vec::new(),
         committing: Vec::new(),
         quarantined: 0,
+        totals: Default::default(),
         withheld: false,
         disk_exhausted: false,
         deferred_frees: VecDeque::new(),
@@ -399,6 +400,7 @@ pub fn open(
     if store.is_paged() {
         store.find_tables_to_move();
     }
+    store.totals = crate::ReplicaTotals::of(store.replicas());
     report.replicas = store.replicas.len();
     report.unclean = store.replicas.values().filter(|c| c.state.unclean).count();
     Ok((store, report))
@@ -420,7 +422,9 @@ impl ChunkStore {
     pub(crate) fn mark_unclean(&mut self, chunk: ChunkId, corrupt: bool) {
         let Some(c) = self.replicas.get_mut(&chunk) else { return };
         if !c.state.unclean || corrupt && !c.state.damaged {
+            self.totals.remove(&c.state);
             c.state.unclean = true;
+            self.totals.add(&c.state);
             c.state.damaged |= corrupt;
             self.dirty_states.insert(chunk);
         }

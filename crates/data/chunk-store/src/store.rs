@@ -17,6 +17,7 @@ use crate::read::Gather;
 use crate::scrub::BadBlock;
 use crate::superblock::{ScrubProgress, Superblock};
 use crate::table::{OverlayIndex, Replica, Unit};
+use crate::totals::ReplicaTotals;
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskOp, FileId, Tag};
 use journal::{RecordHead, SharedLog, Space};
@@ -221,6 +222,8 @@ pub struct ChunkStore {
     pub(crate) crash_safe_waiters: BTreeMap<(ChunkId, u64), Ticket>,
     pub(crate) journal_waiters: VecDeque<(u64, ChunkId)>,
 
+    pub(crate) totals: ReplicaTotals,
+
     // Reads and merges.
     pub(crate) gathers: BTreeMap<u64, Gather>,
     pub(crate) next_gather: u64,
@@ -267,6 +270,15 @@ impl ChunkStore {
     /// Returns the states of all replicas outside the trash, in chunk order.
     pub fn replicas(&self) -> impl Iterator<Item = &ReplicaState> {
         self.replicas_after(ChunkId::NONE)
+    }
+    /// Returns the number of replicas outside the trash, in constant time.
+    pub fn replica_totals(&self) -> ReplicaTotals {
+        debug_assert_eq!(
+            self.totals,
+            ReplicaTotals::of(self.replicas()),
+            "every change of a replica's state is counted"
+        );
+        self.totals
     }
     /// Returns the states of the replicas in the trash, in chunk order. They can be read and removed like any other
     /// replica.
@@ -398,7 +410,7 @@ impl ChunkStore {
         }
         self.form_batches(fx);
         self.release_deferred_frees();
-        if (self.space.used() + self.journal_reserved) * 2 > self.space.size {
+        if (self.space.used() + self.journal_reserved) * 2 > self.space.size || self.checkpoint.is_replay_too_long() {
             self.checkpoint_wanted = true;
         }
         self.reclaim();

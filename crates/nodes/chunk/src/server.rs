@@ -473,7 +473,7 @@ impl ChunkServer {
     /// Returns the space figures that are reported to the leader.
     pub fn space(&self) -> Space {
         let (capacity, used) = self.capacity_and_used();
-        let (replicas, unclean) = self.store.replicas().fold((0, 0), |n, c| (n.0 + 1, n.1 + u64::from(c.unclean)));
+        let chunk_store::ReplicaTotals { replicas, unclean } = self.store.replica_totals();
         Space {
             capacity,
             allocated: used.saturating_sub(self.trash.bytes),

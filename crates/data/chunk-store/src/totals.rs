@@ -1,0 +1,33 @@
+//! Counts of replicas by state, which every heartbeat reports.
+
+use replica::state::{ReplicaState, TRASHED};
+
+/// The replicas outside the trash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplicaTotals {
+    pub replicas: u64,
+    pub unclean: u64,
+}
+
+impl ReplicaTotals {
+    pub(crate) fn of<'a>(states: impl Iterator<Item = &'a ReplicaState>) -> ReplicaTotals {
+        let mut totals = ReplicaTotals::default();
+        states.for_each(|state| totals.add(state));
+        totals
+    }
+
+    pub(crate) fn add(&mut self, state: &ReplicaState) {
+        if state.copy != TRASHED {
+            self.replicas += 1;
+            self.unclean += u64::from(state.unclean);
+        }
+    }
+
+    /// The totals are wrong while the store is being opened, and are then counted anew.
+    pub(crate) fn remove(&mut self, state: &ReplicaState) {
+        if state.copy != TRASHED {
+            self.replicas = self.replicas.saturating_sub(1);
+            self.unclean = self.unclean.saturating_sub(state.unclean.into());
+        }
+    }
+}
