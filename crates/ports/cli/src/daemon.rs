@@ -217,6 +217,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Mds(me), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![own, client_address(own)];
+    config.max_connections = max_connections();
     config.disk = Some(disk);
     config.addresses = peers.iter().filter(|p| p.0 != me).map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     logging::log_as_server(format!("mds {me}"));
@@ -387,6 +388,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![listen];
+    config.max_connections = max_connections();
     config.disk = Some(disk);
     config.addresses = peers;
     logging::log_as_server(format!("cs {cs}"));
@@ -605,9 +607,13 @@ const COW_CHECK: Duration = Duration::from_millis(20);
 /// Returns how many file descriptors the store may use. The rest of the limit is left for connections.
 fn store_files() -> u32 {
     let limit = host::open_files::limit();
-    u32::try_from(limit - (limit / 2).min(CONNECTION_FILES)).unwrap_or(u32::MAX)
+    u32::try_from(limit - (limit / 2).min(max_connections() as u64)).unwrap_or(u32::MAX)
 }
-const CONNECTION_FILES: u64 = 4096;
+
+/// Returns how many connections a server accepts: a quarter of its limit on open files, but at least 4,096.
+fn max_connections() -> usize {
+    usize::try_from(host::open_files::limit() / 4).unwrap_or(usize::MAX).max(4096)
+}
 
 /// Logs the limits of the host that keep a chunk server from using its whole disk.
 fn explain_limits(cs: CsId, node: &ChunkServer, space: &Space) {
