@@ -71,8 +71,11 @@ impl Target {
                 let sizes = if self.plan.large { Sizes::LARGE } else { Sizes::SMALL };
                 // About half of the runs start at feature level 1 and are upgraded in the middle.
                 let upgrade_at = (seed % 17 < 9).then_some(50 + seed * 37 % 600);
+                // In about a third of the runs, metadata servers have hardly any budget per turn.
+                let turn_budget = (seed % 19 < 6).then_some(1 + seed as usize % 3);
                 let shape = ClusterConfig {
                     upgrade_at,
+                    turn_budget,
                     membership_changes,
                     switches,
                     clients,

@@ -29,7 +29,7 @@ mod snapshot;
 mod table;
 mod trust;
 
-pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, ReplicaSet, Server};
+pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Overlap, Redundancy, ReplicaIndex, Server};
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
 pub use kv::{Kv, MemoryKv};

@@ -167,21 +167,21 @@ impl<K: Kv> State<K> {
     pub fn all_chunks(&self, ino: InodeId) -> impl Iterator<Item = (u32, ChunkId, ChunkRecord)> {
         self.file_chunks(ino, 0, usize::MAX)
     }
-    /// Returns the replica sets in use, each with its number of chunks.
-    pub fn replica_sets(&self) -> impl Iterator<Item = (&crate::ReplicaSet, u64)> {
-        self.chunks.replica_sets()
+    /// Returns the index of members and joining replicas by server.
+    pub fn replicas(&self) -> &chunks::ReplicaIndex {
+        &self.chunks.by_server
     }
     /// Returns the chunks with a member or a joining replica on a server, in id order starting at `from`.
-    pub fn chunks_on(&self, cs: CsId, from: ChunkId) -> impl Iterator<Item = ChunkId> {
-        self.chunks.on_server(cs, from)
+    pub fn chunks_on(&self, cs: CsId, from: ChunkId) -> impl DoubleEndedIterator<Item = ChunkId> {
+        self.replicas().chunks_on(cs, from)
     }
     /// Returns the number of members and joining replicas on a server in O(log n).
     pub fn replicas_on(&self, cs: CsId) -> u64 {
-        self.chunks.replicas_on(cs)
+        self.replicas().count_on(cs)
     }
     /// Returns the id of the chunk's member or joining replica on a server.
     pub fn replica_on(&self, cs: CsId, chunk: ChunkId) -> Option<ReplicaId> {
-        self.chunk(chunk)?.replicas().find(|m| m.cs == cs).map(|m| m.copy)
+        self.replicas().replica_on(cs, chunk)
     }
     /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> {
@@ -215,6 +215,14 @@ impl<K: Kv> State<K> {
     /// obsolete)`. Replicas that may serve as a resync base are left out.
     pub fn tombstones(&self, cs: CsId) -> impl Iterator<Item = (ChunkId, ReplicaId, u64)> {
         chunks::tombstones(&self.kv, cs)
+    }
+    /// Like [`Self::tombstones`], but starts at `from` and includes the replicas that are kept, without a log index.
+    pub fn tombstones_from(
+        &self,
+        cs: CsId,
+        from: (ChunkId, ReplicaId),
+    ) -> impl Iterator<Item = (ChunkId, ReplicaId, Option<u64>)> {
+        chunks::tombstones_from(&self.kv, cs, from)
     }
     /// Returns true if the server has a former replica of the chunk from which a new one could resync.
     pub fn has_resync_base(&self, cs: CsId, chunk: ChunkId) -> bool {

@@ -233,7 +233,7 @@ impl<K: Kv> State<K> {
                 Outcome::Done
             }
             Command::DropCs { cs, time } => {
-                if self.chunks.admin_state(*cs) == AdminState::Releasing && self.chunks.replicas_on(*cs) == 0 {
+                if self.chunks.admin_state(*cs) == AdminState::Releasing && self.chunks.by_server.count_on(*cs) == 0 {
                     let _ = self.chunks.set_admin_state(kv, *cs, AdminState::Dropped, *time);
                     chunks::remove_all_tombstones(kv, *cs);
                     events::record(kv, *time, messages::cs_removed(cs));

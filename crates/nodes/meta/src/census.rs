@@ -1,44 +1,34 @@
 //! Counts chunks by state. A member whose server is down stays in the view until a write drops it, so the state of a chunk
 //! also depends on which servers can be reached.
+//!
+//! The servers fall into three groups: reachable, awaited and offline. A count walks the index entries of the two
+//! smaller groups, over several turns if needed. All other chunks are entirely on the largest group.
 
-use meta_state::{ReplicaSet, State};
+use crate::MetaServer;
+use crate::budget::{Budget, ENTRIES_PER_UNIT};
+use host::node::Effects;
+use meta_state::{Redundancy, State};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, CsId};
+use types::{ChunkId, CsId, Incarnation, Nanos};
 
-/// The state of a chunk, by its reachable replicas.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ChunkState {
-    Healthy,
-    /// The only replicas it lacks are on servers that are expected back.
-    Standby,
-    Degraded,
-    /// The chunk has only the minimum number of replicas that a write needs.
-    Urgent,
-    Blocked,
-    Offline,
-}
+/// How long the result of a count that took several turns is reused, if no server has changed its state.
+const RESULT_TTL: Nanos = Nanos::from_secs(2);
+const REACHABLE: usize = 0;
+/// Unreachable, but not declared offline yet.
+const AWAITED: usize = 1;
+const OFFLINE: usize = 2;
 
-impl ChunkState {
-    /// `awaited` replicas are unreachable, but their servers are not declared offline yet.
-    fn of(set: &ReplicaSet, reachable: usize, awaited: usize) -> ChunkState {
-        let (norm, min) = (usize::from(set.norm), usize::from(set.min));
-        match reachable {
-            0 => ChunkState::Offline,
-            n if n < min => ChunkState::Blocked,
-            n if n >= norm => ChunkState::Healthy,
-            n if n + awaited >= norm => ChunkState::Standby,
-            n if n == min => ChunkState::Urgent,
-            _ => ChunkState::Degraded,
-        }
-    }
-}
+/// The members of a chunk in each group of servers.
+type Members = [u8; 3];
 
 /// Every chunk is counted in exactly one state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Census {
     pub healthy: u64,
+    /// The only replicas that these lack are on servers that are expected back.
     pub standby: u64,
     pub degraded: u64,
+    /// These have only the minimum number of replicas that a write needs.
     pub urgent: u64,
     pub blocked: u64,
     pub offline: u64,
@@ -47,50 +37,210 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// While servers are down, takes time in proportion to the number of replica sets. Of the `unreachable` servers, the
-    /// `offline` ones are no longer waited for. The `unclean` replicas may lack acknowledged writes, so they count as
-    /// unreachable until they are verified.
-    pub fn take(
-        state: &State,
-        unreachable: &BTreeSet<CsId>,
-        offline: &BTreeSet<CsId>,
-        unclean: &BTreeSet<(CsId, ChunkId)>,
-    ) -> Census {
-        if unreachable.is_empty() && unclean.is_empty() {
-            let (counts, urgent) = (state.counts(), state.urgent() as u64);
-            let (healthy, degraded, single) = (counts.healthy, counts.degraded - urgent, counts.single);
-            return Census { healthy, degraded, urgent, single, ..Census::default() };
-        }
+    /// Returns the census of a cluster in which all servers can be reached.
+    pub fn of_views(state: &State) -> Census {
         let mut census = Census::default();
-        let mut counted_apart: BTreeMap<ReplicaSet, u64> = BTreeMap::new();
-        for id in unclean.iter().map(|(_, id)| *id).collect::<BTreeSet<_>>() {
-            let Some(set) = state.chunk(id).map(|chunk| ReplicaSet::of(&chunk)) else { continue };
-            census.add(&set, 1, |cs| unreachable.contains(cs) || unclean.contains(&(*cs, id)), offline);
-            *counted_apart.entry(set).or_default() += 1;
-        }
-        for (set, chunks) in state.replica_sets() {
-            let chunks = chunks - counted_apart.get(set).unwrap_or(&0);
-            census.add(set, chunks, |cs| unreachable.contains(cs), offline);
-        }
+        state.replicas().redundancies().for_each(|(r, chunks)| census.add(r, [r.members, 0, 0], chunks));
         census
     }
 
-    fn add(&mut self, set: &ReplicaSet, chunks: u64, is_down: impl Fn(&CsId) -> bool, offline: &BTreeSet<CsId>) {
-        let down = || set.servers.iter().filter(|cs| is_down(cs));
-        let (reachable, awaited) =
-            (set.servers.len() - down().count(), down().filter(|cs| !offline.contains(cs)).count());
-        *self.count(ChunkState::of(set, reachable, awaited)) += chunks;
-        self.single += if reachable == 1 { chunks } else { 0 };
+    pub fn total(&self) -> u64 {
+        self.healthy + self.standby + self.degraded + self.urgent + self.blocked + self.offline
     }
 
-    fn count(&mut self, state: ChunkState) -> &mut u64 {
-        match state {
-            ChunkState::Healthy => &mut self.healthy,
-            ChunkState::Standby => &mut self.standby,
-            ChunkState::Degraded => &mut self.degraded,
-            ChunkState::Urgent => &mut self.urgent,
-            ChunkState::Blocked => &mut self.blocked,
-            ChunkState::Offline => &mut self.offline,
+    fn add(&mut self, redundancy: Redundancy, members: Members, chunks: u64) {
+        *match members[REACHABLE] {
+            0 => &mut self.offline,
+            n if n < redundancy.min => &mut self.blocked,
+            n if n >= redundancy.norm => &mut self.healthy,
+            n if n + members[AWAITED] >= redundancy.norm => &mut self.standby,
+            n if n == redundancy.min => &mut self.urgent,
+            _ => &mut self.degraded,
+        } += chunks;
+        self.single += if members[REACHABLE] == 1 { chunks } else { 0 };
+    }
+}
+
+/// The states of the servers that a count is based on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Servers {
+    groups: [BTreeSet<CsId>; 3],
+    /// Reachable servers with unclean replicas. Those may lack acknowledged writes, so they count as awaited until they are
+    /// verified.
+    unclean: BTreeSet<CsId>,
+}
+
+impl Servers {
+    fn of(m: &MetaServer) -> Servers {
+        let (offline, mut servers) = (m.offline(), Servers { groups: Default::default(), unclean: BTreeSet::new() });
+        for (cs, _) in m.state.replicas().servers() {
+            let group = match m.is_running(cs) {
+                true => REACHABLE,
+                false if offline.contains(&cs) => OFFLINE,
+                false => AWAITED,
+            };
+            servers.groups[group].insert(cs);
+            // An inventory can be out of date, so it counts only while the server's heartbeats confirm unclean replicas.
+            let is_unclean = group == REACHABLE && m.servers.get(&cs).is_some_and(|s| s.space.unclean > 0);
+            servers.unclean.extend(is_unclean.then_some(cs));
+        }
+        servers
+    }
+}
+
+/// Where a count continues.
+#[derive(Clone, Copy, Debug)]
+enum Cursor {
+    Index(ChunkId),
+    Unclean(CsId, ChunkId),
+    Lost(ChunkId),
+    End,
+}
+
+/// A count in progress. Chunks that change meanwhile may be counted in their old or new state.
+#[derive(Debug)]
+struct Count {
+    servers: Servers,
+    largest: usize,
+    cursor: Cursor,
+    /// Corrections to the assumption that every chunk is entirely on the largest group.
+    moved: BTreeMap<(Redundancy, Members), i64>,
+}
+
+impl Count {
+    fn new(state: &State, servers: Servers) -> Count {
+        let replicas = |group: &usize| servers.groups[*group].iter().map(|cs| state.replicas_on(*cs)).sum::<u64>();
+        let largest = [OFFLINE, AWAITED, REACHABLE].into_iter().max_by_key(replicas).unwrap_or(REACHABLE);
+        Count { servers, largest, cursor: Cursor::Index(ChunkId::NONE), moved: BTreeMap::new() }
+    }
+
+    /// Continues until the budget is spent. Returns the result at the end.
+    fn step(&mut self, state: &State, unusable: &BTreeSet<(CsId, ChunkId)>, budget: &mut Budget) -> Option<Census> {
+        while !budget.is_spent() {
+            self.cursor = match self.cursor {
+                Cursor::Index(from) => self.walk_index(state, from, budget),
+                Cursor::Unclean(cs, chunk) => match unusable.range((cs, chunk)..).next() {
+                    Some(&(cs, chunk)) if self.servers.unclean.contains(&cs) => {
+                        budget.charge(1);
+                        if !state.lost_chunks().contains(&chunk) {
+                            self.correct(state, chunk, Some(cs), |cs| unusable.contains(&(cs, chunk)));
+                        }
+                        Cursor::Unclean(cs, ChunkId(chunk.0 + 1))
+                    }
+                    Some((cs, _)) => Cursor::Unclean(CsId(cs.0 + 1), ChunkId::NONE),
+                    None => Cursor::Lost(ChunkId::NONE),
+                },
+                Cursor::Lost(from) => state.lost_chunks().range(from..).next().map_or(Cursor::End, |chunk| {
+                    budget.charge(1);
+                    self.correct(state, *chunk, None, |_| true);
+                    Cursor::Lost(ChunkId(chunk.0 + 1))
+                }),
+                Cursor::End => return Some(self.result(state)),
+            };
+        }
+        None
+    }
+
+    fn walk_index(&mut self, state: &State, from: ChunkId, budget: &mut Budget) -> Cursor {
+        let (walked, mut chunks) = ([(self.largest + 1) % 3, (self.largest + 2) % 3], 0);
+        let mut overlaps = state.replicas().overlaps(walked.map(|group| &self.servers.groups[group]), from);
+        for overlap in overlaps.by_ref().take(budget.left() * ENTRIES_PER_UNIT) {
+            let mut members = [overlap.redundancy.members - overlap.members_on[0] - overlap.members_on[1]; 3];
+            (members[walked[0]], members[walked[1]]) = overlap.members_on.into();
+            self.move_chunk(overlap.redundancy, self.on_largest(overlap.redundancy), members);
+            chunks += 1;
+        }
+        budget.charge(chunks / ENTRIES_PER_UNIT);
+        overlaps.next().map_or(Cursor::Unclean(CsId::default(), ChunkId::NONE), |next| Cursor::Index(next.chunk))
+    }
+
+    /// Counts the chunk's reachable members that are unusable as awaited. If `first` is given, only those on servers with
+    /// unclean replicas count, and the chunk is corrected only if `first` is the lowest of these.
+    fn correct(&mut self, state: &State, chunk: ChunkId, first: Option<CsId>, is_unusable: impl Fn(CsId) -> bool) {
+        let Some(record) = state.chunk(chunk) else { return };
+        let on = |servers: &BTreeSet<CsId>| {
+            record.view.members.iter().map(|m| m.cs).filter(|cs| servers.contains(cs)).collect()
+        };
+        let members: [Vec<CsId>; 3] = self.servers.groups.each_ref().map(on);
+        let counts = |cs: &CsId| is_unusable(*cs) && (first.is_none() || self.servers.unclean.contains(cs));
+        let unusable: Vec<CsId> = members[REACHABLE].iter().copied().filter(counts).collect();
+        if first.is_none() || unusable.iter().min() == first.as_ref() {
+            let (before, n) = (members.map(|servers| servers.len() as u8), unusable.len() as u8);
+            let after = [before[REACHABLE] - n, before[AWAITED] + n, before[OFFLINE]];
+            self.move_chunk(Redundancy::of(&record), before, after);
         }
     }
+
+    fn on_largest(&self, redundancy: Redundancy) -> Members {
+        std::array::from_fn(|group| if group == self.largest { redundancy.members } else { 0 })
+    }
+
+    fn move_chunk(&mut self, redundancy: Redundancy, from: Members, to: Members) {
+        *self.moved.entry((redundancy, from)).or_default() -= 1;
+        *self.moved.entry((redundancy, to)).or_default() += 1;
+    }
+
+    fn result(&self, state: &State) -> Census {
+        let mut counts = self.moved.clone();
+        for (redundancy, chunks) in state.replicas().redundancies() {
+            *counts.entry((redundancy, self.on_largest(redundancy))).or_default() += chunks.cast_signed();
+        }
+        let mut census = Census::default();
+        counts
+            .into_iter()
+            .for_each(|((redundancy, members), n)| census.add(redundancy, members, n.max(0).cast_unsigned()));
+        census
+    }
+}
+
+/// The leader's count in progress, and the status requests that wait for one.
+#[derive(Debug, Default)]
+pub(crate) struct Counting {
+    running: Option<Count>,
+    latest: Option<(Servers, Nanos, Census)>,
+    requests: BTreeSet<(Incarnation, u64)>,
+    /// Requests that arrived after a server changed its state, and need the next count.
+    later_requests: BTreeSet<(Incarnation, u64)>,
+}
+
+/// Returns the census if it is available in this turn. Otherwise a count continues in the background.
+pub(crate) fn current(m: &mut MetaServer) -> Option<Census> {
+    let servers = Servers::of(m);
+    let l = m.leader.as_mut()?;
+    let is_recent = |(of, at, _): &&(Servers, Nanos, Census)| *of == servers && m.now.since(*at) < RESULT_TTL;
+    if let Some((.., census)) = l.census.latest.as_ref().filter(is_recent) {
+        return Some(*census);
+    }
+    if l.census.running.is_some() {
+        return None;
+    }
+    let mut count = Count::new(&m.state, servers);
+    let census = count.step(&m.state, &l.unusable, &mut m.budgets.census);
+    l.census.running = census.is_none().then_some(count);
+    census
+}
+
+/// Replies to a status request, now or at the end of a count.
+pub(crate) fn serve_status(m: &mut MetaServer, request: (Incarnation, u64), fx: &mut Effects) {
+    // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
+    let census = if m.is_leader() { current(m) } else { Some(Census { healthy: 0, ..Census::of_views(&m.state) }) };
+    if let Some(census) = census {
+        return m.send_status(request, census, fx);
+    }
+    let servers = Servers::of(m);
+    let Some(Counting { running, requests, later_requests, .. }) = m.leader.as_mut().map(|l| &mut l.census) else {
+        return;
+    };
+    if running.as_ref().is_some_and(|count| count.servers == servers) { requests } else { later_requests }
+        .insert(request);
+}
+
+pub(crate) fn continue_counting(m: &mut MetaServer, fx: &mut Effects) {
+    let Some(l) = &mut m.leader else { return };
+    let step = |count: &mut Count| count.step(&m.state, &l.unusable, &mut m.budgets.census);
+    let Some(census) = l.census.running.as_mut().and_then(step) else { return };
+    let Counting { running, requests, later_requests, .. } = std::mem::take(&mut l.census);
+    l.census.latest = running.map(|count| (count.servers, m.now, census));
+    requests.into_iter().for_each(|request| m.send_status(request, census, fx));
+    later_requests.into_iter().for_each(|request| serve_status(m, request, fx));
 }

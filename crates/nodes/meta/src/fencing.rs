@@ -74,5 +74,9 @@ pub(crate) fn writers_for(state: &State, l: &Leader, session: SessionId) -> Opti
             state.sessions().filter(|(other, row)| may_be_proxy(*other) && !row.block.is_some_and(|b| b.settled));
         writers.extend(open.map(|(other, _)| other));
     }
-    writers.iter().all(|writer| l.attached.contains_key(writer)).then_some(writers)
+    let mut known = Vec::new();
+    for writer in writers {
+        known.extend((l.attached.get(&writer)?.sharing == Sharing::WriteProxy || writer == session).then_some(writer));
+    }
+    Some(known)
 }

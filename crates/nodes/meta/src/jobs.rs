@@ -2,7 +2,7 @@
 //! small batches and counts it. Progress, rate and remaining time are derived from how the counts decrease.
 
 use crate::MetaServer;
-use crate::limits::{FULL_SCAN_BATCH, TICK};
+use crate::limits::{TICK, full_scan_batch};
 use std::collections::{BTreeMap, VecDeque};
 use types::{ChunkId, CsId, Nanos};
 use wire::jobs::{Job, JobReport};
@@ -130,9 +130,10 @@ impl MetaServer {
             || jobs.is_counting()
             || jobs.at.is_some()
             || jobs.open.keys().any(|j| *j != Job::Scrub);
-        let some: Vec<ChunkId> = self.state.chunks_after(jobs.at).take(if any { FULL_SCAN_BATCH } else { 0 }).collect();
+        let batch = full_scan_batch(self.state.counts().chunks);
+        let some: Vec<ChunkId> = self.state.chunks_after(jobs.at).take(if any { batch } else { 0 }).collect();
         some.iter().for_each(|c| self.count_chunk(*c, &mut jobs.found));
-        (jobs.at, jobs.next) = match some.get(FULL_SCAN_BATCH - 1) {
+        (jobs.at, jobs.next) = match some.get(batch - 1) {
             Some(last) => (*last, now + TICK),
             None => {
                 self.end_count(&mut jobs);

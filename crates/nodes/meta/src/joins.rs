@@ -209,7 +209,7 @@ pub(crate) fn cancel_join(m: &mut MetaServer, chunk: ChunkId) {
             if m.propose(&Command::ChangeView { chunk, ver, change }, OnApply::JoinCancelled { chunk })
                 && let Some(l) = &mut m.leader
             {
-                l.changing.insert(chunk);
+                l.changing.insert(rec.ino, chunk);
             }
         }
         None => {

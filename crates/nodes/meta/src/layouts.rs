@@ -52,7 +52,7 @@ impl MetaServer {
         }
         if f.revoked.iter().any(|d| !d.fenced_all)
             || !self.check_all_declared()
-            || self.prepare_grant(ino, Some(LeaseKind::Write))
+            || crate::grant_checks::prepare_grant(self, ino, Some(LeaseKind::Write))
         {
             return false;
         }

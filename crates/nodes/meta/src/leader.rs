@@ -1,15 +1,21 @@
 //! The leader's in-memory state: leases, fences, takeovers, joins, and the status of servers and sessions. It is
 //! rebuilt in every term from what sessions and servers report when they attach and register (L6).
 
+use crate::address_updates::{AddressChanges, Sent};
+use crate::budget::Discarded;
+use crate::chunk_sets::{ChunkSet, LastRecords, TakeoverQueue};
+use crate::file_table::{FileTable, Holders};
+use crate::grant_checks::FenceScan;
 use crate::limits::{DEAD_AFTER_RESET, RECALL_STALL_TIMEOUT, RECALL_TOTAL_TIMEOUT, SERVER_TIMEOUT};
 use crate::placing::Placing;
 use crate::reclaim::{Reclaims, RevokedWriter};
+use crate::suspects::Suspects;
 use meta_state::AdminState;
 use placement::Rule;
 use replica::sequencer::Sequencer;
 use replica::takeover::{Retry, Seal, Servers, Takeover};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, Term, View};
+use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, SessionId, Term, View};
 use wire::LeaseKind;
 use wire::load::Load;
 use wire::server::{Site, Space};
@@ -32,6 +38,7 @@ pub(crate) struct Attached {
     pub description: String,
     /// The I/O load and latency of the client's applications.
     pub load: Load,
+    pub addresses: Sent,
 }
 
 /// A lease that was granted in this term or redeclared from an earlier one.
@@ -129,7 +136,7 @@ pub(crate) struct Revoked {
 /// The lease state of one file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileLease {
-    pub holders: BTreeMap<SessionId, Held>,
+    pub holders: Holders,
     /// Waiting sessions. The leader also queues here, as `SessionId::GROUP`, when it needs the file without holders.
     pub queue: VecDeque<Waiter>,
     /// Pending layout changes. Each has one `SessionId::GROUP` entry in `queue`.
@@ -139,7 +146,8 @@ pub(crate) struct FileLease {
     /// pages.
     pub cached_until: BTreeMap<SessionId, Nanos>,
     /// Chunks that must be taken over before the next grant.
-    pub suspects: BTreeSet<ChunkId>,
+    pub suspects: Suspects,
+    pub fence_scan: Option<FenceScan>,
     /// The most recently revoked writer, until the next grant.
     pub last_writer: Option<RevokedWriter>,
     /// Attribute queries that are waiting for the writer.
@@ -170,9 +178,25 @@ impl FileLease {
         self.revoked.iter().any(|d| !d.fenced_all)
             || (self.last_writer.is_some() && (busy || (self.holders.is_empty() && !self.suspects.is_empty())))
     }
+    /// Removes the session's lease requests and unacknowledged revocations. Returns true if it had any.
+    pub fn forget_waits_of(&mut self, session: SessionId) -> bool {
+        let before = self.queue.len() + self.revoked.len();
+        self.queue.retain(|w| w.session != session);
+        self.revoked.retain(|d| d.session != session);
+        self.queue.len() + self.revoked.len() < before
+    }
+    pub fn has_waiters(&self) -> bool {
+        !self.queue.is_empty() || !self.stats.is_empty()
+    }
     pub fn is_idle(&self) -> bool {
-        self.holders.is_empty()
-            && self.queue.is_empty()
+        self.holders.is_empty() && self.has_only_holders()
+    }
+    /// Returns true if no timer runs for the file, and nobody waits for it.
+    pub fn is_quiet(&self) -> bool {
+        self.has_only_holders() && self.invalidating.is_none() && self.holders.values().all(|h| h.recalled.is_none())
+    }
+    fn has_only_holders(&self) -> bool {
+        self.queue.is_empty()
             && self.revoked.is_empty()
             && self.cached_until.is_empty()
             && self.suspects.is_empty()
@@ -190,6 +214,8 @@ pub(crate) struct SessionFence {
     pub epoch: LeaseEpoch,
     pub acked_by: BTreeSet<CsId>,
     pub sent: Nanos,
+    /// When a sweep last had the budget for it.
+    pub checked: Nanos,
     pub committed: bool,
     pub settling: bool,
     /// True if the client process is known to be dead.
@@ -199,7 +225,7 @@ pub(crate) struct SessionFence {
     pub reads_until: Nanos,
     /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
     /// are unknown.
-    pub chunks: BTreeSet<ChunkId>,
+    pub chunks: ChunkSet,
     /// The files that the session may still write, itself or through a proxy. `None` if they were not declared to this
     /// leader.
     pub writable: Option<Vec<InodeId>>,
@@ -277,6 +303,9 @@ pub(crate) struct Server {
     pub swept: Nanos,
     /// Incarnation and address of the write proxy in the server's process, or `NONE` if there is none.
     pub proxy: (Incarnation, String),
+    pub addresses: Sent,
+    /// The tombstone at which its deletions continue.
+    pub next_deletion: (ChunkId, types::ReplicaId),
 }
 impl Server {
     /// Returns the bytes available for new replicas.
@@ -313,18 +342,24 @@ pub(crate) struct Leader {
     /// True once every session has either declared its leases or been fenced.
     pub all_declared: bool,
     pub nodes: BTreeMap<Incarnation, SessionId>,
-    pub files: BTreeMap<InodeId, FileLease>,
+    pub files: FileTable,
     /// Sessions that may have a file open without holding a lease on it.
     pub openers: crate::openers::Openers,
     /// Files whose waiters must be re-evaluated.
     pub dirty: BTreeSet<InodeId>,
-    /// The last record of each chunk, where it is known to be on all members.
-    pub lasts: BTreeMap<ChunkId, Seq>,
+    /// The file at which that continues after a turn has run out of budget.
+    pub next_dirty: InodeId,
+    pub lasts: LastRecords,
     pub fences: BTreeMap<SessionId, SessionFence>,
+    /// The number of fences that were started in this term.
+    pub fences_started: u64,
     pub final_fences: crate::fencing::FinalFences,
     pub retirement: crate::retirement::Retirement,
     pub takeovers: BTreeMap<ChunkId, Running>,
-    pub takeover_queue: crate::chunk_queue::ChunkQueue,
+    /// Takeovers that have not sent their first messages yet.
+    pub new_takeovers: Vec<ChunkId>,
+    pub takeover_queue: TakeoverQueue,
+    pub unmarked: crate::suspects::Unmarked,
     pub delayed_takeovers: BTreeMap<ChunkId, DelayedTakeover>,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
@@ -337,7 +372,7 @@ pub(crate) struct Leader {
     /// Servers for which `DropCs` is proposed but not yet applied.
     pub dropping: BTreeSet<CsId>,
     /// Chunks with a view change that is proposed but not yet applied.
-    pub changing: BTreeSet<ChunkId>,
+    pub changing: ChunkSet,
     pub complaints: BTreeMap<(ChunkId, Member), Complaint>,
     /// Members to drop unless they reply during the takeover of their chunk.
     pub unwanted: BTreeSet<(ChunkId, Member)>,
@@ -375,6 +410,10 @@ pub(crate) struct Leader {
     pub pressure: crate::capacity::Pressure,
     pub coordinator: crate::nodes::Coordinator,
     pub ha_watchers: crate::ha::Watchers,
+    pub backlog: crate::backlog::Backlog,
+    pub address_changes: AddressChanges,
+    pub census: crate::census::Counting,
+    pub deletions: crate::deletions::Deletions,
 }
 
 impl Leader {
@@ -386,22 +425,26 @@ impl Leader {
             attached: BTreeMap::new(),
             all_declared: false,
             nodes: BTreeMap::new(),
-            files: BTreeMap::new(),
+            files: FileTable::default(),
             openers: crate::openers::Openers::default(),
             dirty: BTreeSet::new(),
-            lasts: BTreeMap::new(),
+            next_dirty: InodeId::NONE,
+            lasts: LastRecords::default(),
+            fences_started: 0,
             fences: BTreeMap::new(),
             final_fences: Default::default(),
             retirement: crate::retirement::Retirement::new(now),
             takeovers: BTreeMap::new(),
+            new_takeovers: Vec::new(),
             takeover_queue: Default::default(),
+            unmarked: Default::default(),
             delayed_takeovers: BTreeMap::new(),
             seals: BTreeMap::new(),
             joins: BTreeMap::new(),
             trims: BTreeMap::new(),
             verifications: 0,
             dropping: BTreeSet::new(),
-            changing: BTreeSet::new(),
+            changing: ChunkSet::default(),
             complaints: BTreeMap::new(),
             unwanted: BTreeSet::new(),
             join_began: BTreeMap::new(),
@@ -425,7 +468,18 @@ impl Leader {
             pressure: Default::default(),
             coordinator: Default::default(),
             ha_watchers: Default::default(),
+            backlog: Default::default(),
+            address_changes: Default::default(),
+            census: Default::default(),
+            deletions: Default::default(),
         }
+    }
+    /// Ends the term. Freeing millions of entries at once would stall the event loop.
+    pub fn discard(self, discarded: &mut Discarded) {
+        self.files.discard(discarded);
+        discarded.add(self.lasts.into_entries());
+        discarded.add(self.takeover_queue.chunks.into_entries());
+        discarded.add(self.unusable);
     }
     /// Returns a new epoch that is higher than all earlier ones.
     pub fn mint(&mut self) -> LeaseEpoch {
@@ -452,23 +506,29 @@ impl Leader {
     }
     pub fn file(&mut self, ino: InodeId) -> &mut FileLease {
         self.dirty.insert(ino);
-        self.files.entry(ino).or_default()
+        self.files.get_or_create(ino)
+    }
+    /// Returns the oldest fence that revoked a lease of each session without its acknowledgement.
+    pub fn unacknowledged_fences(&self) -> BTreeMap<SessionId, LeaseEpoch> {
+        let mut oldest = BTreeMap::new();
+        for d in self.files.active().flat_map(|(_, f)| &f.revoked) {
+            oldest
+                .entry(d.session)
+                .and_modify(|fence: &mut LeaseEpoch| *fence = d.fence.min(*fence))
+                .or_insert(d.fence);
+        }
+        oldest
     }
     /// Returns the epoch up to which the session knows of all its revocations.
     pub fn settled(&self, session: SessionId) -> LeaseEpoch {
-        let mut settled = self.newest();
-        for f in self.files.values() {
-            for d in f.revoked.iter().filter(|d| d.session == session) {
-                settled = settled.min(LeaseEpoch(d.fence.0 - 1));
-            }
-            if let Some(h) = f.holders.get(&session)
-                && h.epoch.term() < self.term
-            {
-                // The lease was redeclared from an older term, whose fences this leader does not know.
-                settled = settled.min(h.epoch);
-            }
-        }
-        settled
+        let revoked = self.files.active().flat_map(|(_, f)| &f.revoked).filter(|d| d.session == session);
+        self.settled_before(session, revoked.map(|d| d.fence).min())
+    }
+    /// Like [`Self::settled`], given the session's entry in [`Self::unacknowledged_fences`].
+    pub fn settled_before(&self, session: SessionId, fence: Option<LeaseEpoch>) -> LeaseEpoch {
+        // This leader does not know the fences of the term from which a lease was redeclared.
+        let redeclared = self.files.leases_of(session).next().map(|(epoch, _)| epoch).filter(|e| e.term() < self.term);
+        redeclared.into_iter().chain(fence.map(|fence| LeaseEpoch(fence.0 - 1))).fold(self.newest(), LeaseEpoch::min)
     }
     /// Returns true if the member's replica is not known to be clean and complete.
     pub fn is_unverified(&self, chunk: ChunkId, m: &Member) -> bool {
@@ -490,13 +550,16 @@ impl Leader {
     pub fn is_taking_over(&self, chunk: ChunkId) -> bool {
         self.takeovers.contains_key(&chunk)
             || self.delayed_takeovers.contains_key(&chunk)
-            || self.takeover_queue.contains(&chunk)
+            || self.takeover_queue.chunks.contains(&chunk)
     }
     /// Returns true if the file has an unapplied update, or a takeover that is running or scheduled to restart.
     pub fn is_busy(&self, ino: InodeId) -> bool {
-        self.pending_updates.contains_key(&ino)
-            || self.takeovers.values().any(|t| t.ino == ino)
-            || self.delayed_takeovers.values().any(|t| t.ino == ino)
+        self.pending_updates.contains_key(&ino) || self.started_takeovers(ino).next().is_some()
+    }
+    /// Returns the file's chunks with a takeover that is running or scheduled to restart.
+    pub fn started_takeovers(&self, ino: InodeId) -> impl Iterator<Item = ChunkId> {
+        let running = self.takeovers.iter().filter(move |(_, t)| t.ino == ino).map(|(c, _)| *c);
+        running.chain(self.delayed_takeovers.iter().filter(move |(_, t)| t.ino == ino).map(|(c, _)| *c))
     }
 }
 

@@ -1,6 +1,8 @@
 //! File leases: queueing, recalls, revocations and grants. See `docs/internals/protocols/sessions-and-leases.md`.
 
-use crate::leader::{FileLease, Held, LeaderJoin, Recalled, SessionFence, Waiter};
+use crate::MetaServer;
+use crate::grant_checks::{is_end_known, prepare_grant};
+use crate::leader::{FileLease, Held, Recalled, Waiter};
 use crate::limits::{
     GRANT_CHUNKS, RECALL_RESET_TIMEOUT, RECALL_TIMEOUT, RECALL_UNCACHED_TIMEOUT, RETRY_INTERVAL, REVOKE_TIMEOUT,
     REVOKE_UNCACHED_TIMEOUT, STALE_PAGES_TIMEOUT,
@@ -8,7 +10,6 @@ use crate::limits::{
 use crate::propose::{OnApply, PendingRead};
 use crate::reclaim::{RevokedWriter, Step};
 use crate::share::{Ended, Route};
-use crate::{MetaServer, joins, takeovers};
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, EndSource};
@@ -17,10 +18,6 @@ use wire::meta::{ChunkGrant, ChunkLoss, FileEnd, Grant};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
-
-/// While a file has more takeovers than this running, its chunks are not scanned again. A scan after each takeover would take
-/// quadratic time for a large file.
-const TAKEOVERS_WITHOUT_SCAN: usize = 8;
 
 /// Chooses servers for the first chunk of a file that is about to be created.
 pub(crate) fn place_first_chunk(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
@@ -104,9 +101,18 @@ impl MetaServer {
     /// Serves the waiters of every file whose state has changed.
     pub(crate) fn serve_dirty(&mut self, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
-        let dirty = std::mem::take(&mut l.dirty);
-        for ino in dirty {
-            for g in self.serve_file(ino, fx) {
+        let from = std::mem::take(&mut l.next_dirty);
+        let due = l.dirty.range(from..).chain(l.dirty.range(..from));
+        for ino in due.take(self.budgets.files.left() + 1).copied().collect::<Vec<_>>() {
+            let Some(l) = &mut self.leader else { return };
+            if self.budgets.files.is_spent() {
+                l.next_dirty = ino;
+                return;
+            }
+            l.dirty.remove(&ino);
+            let grants = self.serve_file(ino, fx);
+            self.budgets.files.charge(1 + grants.iter().map(|g| g.chunks.len()).sum::<usize>());
+            for g in grants {
                 self.send_session(g.session, FromMds::Grant(g), fx);
             }
             if let Some(l) = &mut self.leader
@@ -220,7 +226,7 @@ impl MetaServer {
             if l.fences.values().any(|f| !f.committed) {
                 break;
             }
-            if crate::salvage::is_held(self) || self.prepare_grant(ino, Some(w.want)) {
+            if crate::salvage::is_held(self) || prepare_grant(self, ino, Some(w.want)) {
                 break;
             }
             match serve_revoked_writer(self, ino, w.session) {
@@ -247,8 +253,8 @@ impl MetaServer {
             if before.is_some() {
                 mark!("lease.upgraded");
             }
-            f.holders
-                .insert(w.session, Held { exclusive_since, replaces, share, reclaims, ..Held::new(w.want, epoch) });
+            let held = Held { exclusive_since, replaces, share, reclaims, ..Held::new(w.want, epoch) };
+            l.files.insert_holder(ino, w.session, held);
             self.track_proxy_lease(ino, w.session, epoch);
             if let Some(g) = self.grant_message(ino, w.session, w.want, epoch) {
                 grants.push(g);
@@ -260,7 +266,7 @@ impl MetaServer {
             && f.revoked.iter().all(|d| d.fenced_all)
             && !f.suspects.is_empty()
         {
-            self.prepare_grant(ino, None);
+            prepare_grant(self, ino, None);
         }
         grants
     }
@@ -294,88 +300,8 @@ impl MetaServer {
         let file = self.leader.as_ref().and_then(|l| l.files.get(&ino));
         file.is_none_or(|f| f.writer().is_none()) && self.is_end_known(ino)
     }
-    /// Returns true if the size of a file without a writer is known. A writer that was fenced, or disappeared before
-    /// this term, may have written beyond the committed size. The size is then unknown until the replicas have reported
-    /// it.
     fn is_end_known(&self, ino: InodeId) -> bool {
-        let Some(l) = &self.leader else { return false };
-        let file = l.files.get(&ino);
-        if file.is_some_and(|f| f.is_recovering_end(l.is_busy(ino))) {
-            return false;
-        }
-        // Readers are granted a lease only once the size is known.
-        if file.is_some_and(|f| !f.holders.is_empty()) {
-            return true;
-        }
-        if !l.all_declared || l.pending_updates.contains_key(&ino) || l.fences.values().any(|f| !f.committed) {
-            return false;
-        }
-        // Every member has all acknowledged writes, so one server's reply to a session fence suffices if its replica is
-        // clean and has no tail.
-        let open = |view: &types::View| {
-            let heard = |f: &SessionFence| view.members.iter().any(|m| f.acked_by.contains(&m.cs));
-            l.fences.values().any(|f| !heard(f))
-        };
-        let listed = |c: ChunkId| l.fences.values().any(|f| f.chunks.contains(&c));
-        let pending_takeover = |c: ChunkId| l.is_taking_over(c) || file.is_some_and(|f| f.suspects.contains(&c));
-        let uncertain = |c: ChunkId| {
-            !l.lasts.contains_key(&c)
-                && !self.state.lost_chunks().contains(&c)
-                && (listed(c) || pending_takeover(c) || self.state.chunk(c).is_some_and(|r| open(&r.view)))
-        };
-        l.fences.is_empty() || !self.state.all_chunks(ino).any(|(_, c, _)| uncertain(c))
-    }
-
-    /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to
-    /// write. Returns true if the grant has to wait.
-    pub(crate) fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
-        let Some(l) = &mut self.leader else { return true };
-        let Some(f) = l.files.get_mut(&ino) else { return false };
-        let suspects = std::mem::take(&mut f.suspects);
-        if suspects.is_empty() && l.takeovers.values().filter(|t| t.ino == ino).count() > TAKEOVERS_WITHOUT_SCAN {
-            return true;
-        }
-        let fenced: bool = l.fences.values().any(|x| x.committed);
-        let mut take: Vec<ChunkId> = suspects.into_iter().collect();
-        let mut cancel = vec![];
-        let chunks: Vec<ChunkId> = self.state.all_chunks(ino).map(|(_, c, _)| c).collect();
-        // Readers can coexist with a join until it is ready to commit. A writer cannot, because it becomes the
-        // sequencer.
-        let reads = want == Some(LeaseKind::Read) && f.revoked.is_empty();
-        let blocks_grant = |j: &LeaderJoin| !reads || j.ready || j.committing;
-        if want.is_some() && !reads {
-            cancel.extend(chunks.iter().filter(|c| l.joins.contains_key(c)));
-        }
-        if fenced {
-            // A fenced session may still read from a server that has not received the fence, so fence those chunks
-            // individually.
-            for c in &chunks {
-                let rec = self.state.chunk(*c);
-                let open = rec.is_some_and(|r| r.view.members.iter().any(|m| self.has_unacked_fence(m.cs)));
-                let known = self.leader.as_ref().is_some_and(|l| l.lasts.contains_key(c));
-                if open && !known {
-                    take.push(*c);
-                }
-            }
-        }
-        for c in cancel {
-            joins::cancel_join(self, c);
-        }
-        for c in take {
-            takeovers::start_takeover(self, c);
-        }
-        let Some(l) = &self.leader else { return true };
-        // The previous holder may have requested a join commit. The next holder would still treat that replica as
-        // joining and not wait for its acknowledgements.
-        let joining = |c: ChunkId| {
-            self.cfg.rules.joins_end_before_grants && self.state.chunk(c).is_some_and(|r| r.view.joiner.is_some())
-        };
-        l.is_busy(ino)
-            || chunks.iter().any(|c| {
-                l.joins.get(c).is_some_and(blocks_grant)
-                    || l.takeover_queue.contains(c)
-                    || (l.changing.contains(c) && (!l.takeovers.is_empty() || joining(*c)))
-            })
+        self.leader.as_ref().is_some_and(|l| is_end_known(&self.state, l, ino))
     }
 
     fn grant_message(&self, ino: InodeId, session: SessionId, kind: LeaseKind, epoch: LeaseEpoch) -> Option<Grant> {
@@ -405,7 +331,7 @@ impl MetaServer {
     }
     pub(crate) fn chunk_grant(&self, session: SessionId, index: u32, chunk: ChunkId) -> Option<ChunkGrant> {
         let l = self.leader.as_ref()?;
-        let mut view = self.state.chunk(chunk)?.view;
+        let meta_state::ChunkRecord { ino, mut view, .. } = self.state.chunk(chunk)?;
         // An empty view marks a lost chunk. An older client gets the real view, and waits for its servers.
         let client = || l.attached.get(&session).and_then(|a| self.versions.of(types::NodeId::Client(a.incarnation)));
         if self.state.lost_chunks().contains(&chunk)
@@ -413,7 +339,7 @@ impl MetaServer {
         {
             view.members.clear();
         }
-        Some(ChunkGrant { index, chunk, view, last: l.lasts.get(&chunk).copied() })
+        Some(ChunkGrant { index, chunk, view, last: l.lasts.get(ino, chunk) })
     }
 
     /// Records the remaining work that the holder of a recalled lease reports. The leader keeps waiting as long as it
@@ -456,10 +382,8 @@ impl MetaServer {
         fx: &mut Effects,
     ) {
         let Some(l) = &mut self.leader else { return };
-        l.dirty.insert(ino);
-        let f = l.files.entry(ino).or_default();
-        if f.holders.get(&session).is_some_and(|h| h.epoch <= epoch) {
-            let h = f.holders.remove(&session);
+        if l.file(ino).holders.get(&session).is_some_and(|h| h.epoch <= epoch) {
+            let h = l.files.remove_holder(ino, session);
             match h.as_ref().is_some_and(|h| h.recalled.is_some()) {
                 true => l.openers.insert(ino, session),
                 false => l.openers.remove(ino, session),
@@ -470,8 +394,7 @@ impl MetaServer {
                 mark!("lease.writer-returned");
                 let trusted = epoch.term() == l.term;
                 for (c, s) in lasts {
-                    l.lasts.remove(&c);
-                    l.lasts.extend(trusted.then_some((c, s)));
+                    if trusted { l.lasts.insert(ino, c, s) } else { l.lasts.remove(ino, c) }
                 }
             }
         }
@@ -535,7 +458,7 @@ impl MetaServer {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
         let fence = l.mint();
-        let Some(held) = l.file(ino).holders.remove(&session) else { return };
+        let Some(held) = l.files.remove_holder(ino, session) else { return };
         let epoch = held.epoch;
         l.record_revocation(ino, session, epoch, fence, (now, now));
         self.end_proxy_leases(ino, session, epoch, Ended::Revoked);
@@ -543,9 +466,7 @@ impl MetaServer {
         let Some(l) = &mut self.leader else { return };
         if let Some(writer) = held.revoked(session) {
             l.file(ino).last_writer = Some(writer);
-            for (_, c, _) in self.state.all_chunks(ino) {
-                l.lasts.remove(&c);
-            }
+            l.lasts.remove_file(ino);
         }
         self.send_session(session, FromMds::Revoke { ino, epoch }, fx);
     }
@@ -580,7 +501,9 @@ impl MetaServer {
         }
         // The session may still count as a holder: it missed a grant, or declared a lease that an earlier leader revoked.
         if f.holders.get(&session).is_some_and(|h| h.epoch <= epoch) {
-            f.last_writer = f.holders.remove(&session).and_then(|h| h.revoked(session)).or(f.last_writer);
+            let writer = l.files.remove_holder(ino, session).and_then(|h| h.revoked(session));
+            let f = l.file(ino);
+            f.last_writer = writer.or(f.last_writer);
         }
     }
     /// Commits the revocation of a lease whose holder does not acknowledge it, so that a later leader rejects the
@@ -605,7 +528,7 @@ impl MetaServer {
         let Some(f) = l.files.get_mut(&ino) else { return };
         let Some(d) = f.revoked.iter_mut().find(|d| d.session == session && d.epoch == epoch) else { return };
         d.fenced_all = true;
-        f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
+        f.suspects.insert_all(&self.state, ino);
         l.dirty.insert(ino);
     }
     /// Handles a holder's report that it cannot use a chunk: revokes the file's leases and schedules a takeover.
@@ -626,18 +549,19 @@ impl MetaServer {
         }
         mark!("lease.unsettled");
         l.file(ino).suspects.insert(chunk);
-        l.lasts.remove(&chunk);
+        l.lasts.remove(ino, chunk);
         self.mark_following_suspect(ino, chunk);
         self.revoke_all_leases(ino, fx);
     }
     pub(crate) fn on_file_removed(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
+        l.lasts.remove_file(ino);
         if let Some(f) = l.files.remove(&ino) {
             for r in f.stats {
                 self.new_reads.push(r);
             }
-            for (s, h) in f.holders {
-                self.send_session(s, FromMds::Revoke { ino, epoch: h.epoch }, fx);
+            for (s, h) in f.holders.iter() {
+                self.send_session(*s, FromMds::Revoke { ino, epoch: h.epoch }, fx);
             }
             for r in f.layouts {
                 self.reply_to_op(r.client, r.id(), &r.op, r.want, Err(MetaError::NotFound), fx);
@@ -656,8 +580,9 @@ impl MetaServer {
         let mut unacknowledged = vec![];
         let mut send = vec![];
         let mut log = vec![];
-        for (ino, f) in &mut l.files {
-            for (s, h) in &mut f.holders {
+        l.files.set_quiet_aside();
+        for (ino, f) in l.files.active_mut() {
+            for (s, h) in f.holders.iter_mut() {
                 let Some(r) = &mut h.recalled else { continue };
                 let reset = l.attached.get(s).is_none_or(|a| a.reset.is_some());
                 let timeout = match r.has_replied() {
@@ -668,17 +593,17 @@ impl MetaServer {
                 if r.is_overdue(now, timeout) {
                     mark!("lease.recall-ignored");
                     log.push(format!("session {s} did not return its lease on inode {ino} in time; revoking it"));
-                    revoke.push(*ino);
+                    revoke.push(ino);
                 } else if now.since(r.sent) >= RETRY_INTERVAL {
                     r.sent = now;
-                    let m = FromMds::Recall { ino: *ino, epoch: h.epoch, keep: LeaseKind::None };
+                    let m = FromMds::Recall { ino, epoch: h.epoch, keep: LeaseKind::None };
                     send.push((*s, m));
                 }
             }
             for d in &mut f.revoked {
                 if now.since(d.sent) >= RETRY_INTERVAL {
                     d.sent = now;
-                    send.push((d.session, FromMds::Revoke { ino: *ino, epoch: d.epoch }));
+                    send.push((d.session, FromMds::Revoke { ino, epoch: d.epoch }));
                 }
                 // No acknowledgement can arrive over a broken connection, and the recall has already waited for a
                 // reconnect.
@@ -689,16 +614,16 @@ impl MetaServer {
                     false => REVOKE_UNCACHED_TIMEOUT,
                 };
                 if !d.min_epoch_proposed && now.since(d.since) >= timeout {
-                    unacknowledged.push((*ino, d.session, d.epoch));
+                    unacknowledged.push((ino, d.session, d.epoch));
                 }
             }
             let shown = f.cached_until.len();
             f.cached_until.retain(|_, until| now < *until);
             if f.cached_until.len() < shown {
-                l.dirty.insert(*ino);
+                l.dirty.insert(ino);
             }
             if !f.queue.is_empty() || !f.stats.is_empty() || !f.suspects.is_empty() || f.end_query.is_some() {
-                l.dirty.insert(*ino);
+                l.dirty.insert(ino);
             }
         }
         self.log.append(&mut log);
@@ -710,7 +635,7 @@ impl MetaServer {
         }
         for ino in revoke {
             if let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) {
-                f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
+                f.suspects.insert_all(&self.state, ino);
             }
             self.revoke_all_leases(ino, fx);
         }

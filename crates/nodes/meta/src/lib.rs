@@ -4,9 +4,9 @@
 //! - Log: [`propose`] submits commands and handles their outcomes, [`members`] changes the Raft membership,
 //!   [`snapshots`] compacts the log, [`divergence`] compares the servers' states, and [`log_scrub`] verifies the log on
 //!   disk.
-//! - Clients: [`session`] attaches and fences sessions, [`fencing`] makes fences final, [`retirement`] removes fenced
-//!   sessions, [`lease`] grants and recalls leases, [`maps`] locates and allocates chunks, and [`namespace`] prepares
-//!   namespace operations.
+//! - Clients: [`session`] attaches sessions, [`session_fences`] fences them, [`fencing`] makes fences final,
+//!   [`retirement`] removes fenced sessions, [`lease`] grants and recalls leases after the [`grant_checks`], [`maps`]
+//!   locates and allocates chunks, and [`namespace`] prepares namespace operations.
 //! - Chunks: [`views`] changes views, [`witnesses`] evaluates complaints about members, [`recovery`] decides which
 //!   chunks gain or lose replicas, and [`joins`] and [`takeovers`] carry that out. [`placing`] chooses servers,
 //!   [`throttle`] limits the rate, [`jobs`] tracks progress, and [`suspects`] checks idle chunks.
@@ -15,20 +15,27 @@
 //! - Operators: [`status`] and [`admin`] serve queries, [`monitor`] writes events, [`upgrade`] raises the feature level,
 //!   [`capacity`] limits the size of the state, and [`salvage`] recovers from disasters.
 //!
-//! The modules share [`leader::Leader`], which exists only while this server is the leader.
+//! The modules share [`leader::Leader`], which exists only while this server is the leader. A [`budget`] bounds the
+//! work of each turn.
 #![forbid(unsafe_code)]
 
+mod address_updates;
 mod addresses;
 mod admin;
 mod attr_cache;
+mod backlog;
+mod budget;
 mod capacity;
 mod census;
-mod chunk_queue;
+mod chunk_sets;
+mod deletions;
 mod disks;
 mod divergence;
 mod event_history;
 mod failures;
 mod fencing;
+mod file_table;
+mod grant_checks;
 mod ha;
 mod health;
 mod integrity;
@@ -55,6 +62,7 @@ mod revoke;
 mod salvage;
 mod server;
 mod session;
+mod session_fences;
 mod share;
 mod snapshots;
 mod status;
@@ -122,6 +130,8 @@ pub struct HostOptions {
     pub log_bytes_min: u64,
     /// How long after its fence a settled session is retired.
     pub session_retention: Nanos,
+    /// How many lookups in the replicated state each kind of work may make in one turn of the event loop. At least 1.
+    pub turn_budget: usize,
 }
 
 impl Default for HostOptions {
@@ -133,6 +143,7 @@ impl Default for HostOptions {
             backup_token: None,
             log_bytes_min: snapshots::LOG_BYTES_MIN,
             session_retention: retirement::SESSION_RETENTION,
+            turn_budget: budget::TURN_BUDGET,
         }
     }
 }
@@ -166,6 +177,10 @@ pub struct MetaServer {
     started: Nanos,
     next_tick: Nanos,
     next_sweep: Nanos,
+    budgets: budget::Budgets,
+    /// When to continue the work that the last turn had no budget for.
+    resume_at: Nanos,
+    discarded: budget::Discarded,
     snapshots: snapshots::Snapshots,
     versions: upgrade::Versions,
     addresses: addresses::Addresses,
@@ -210,6 +225,9 @@ impl MetaServer {
         let was_member = consensus.membership().contains(cfg.id);
         MetaServer {
             snapshots: snapshots::Snapshots::new(options.log_bytes_min),
+            budgets: budget::Budgets::new(options.turn_budget),
+            resume_at: Nanos::NEVER,
+            discarded: budget::Discarded::default(),
             versions: upgrade::Versions::default(),
             addresses: addresses::Addresses::new(cfg.id, &options.addresses),
             member_reports: admin::MemberReports::default(),
@@ -322,9 +340,9 @@ impl MetaServer {
     }
     /// Returns the number of takeovers and joins in progress. Always 0 on a follower.
     pub fn tasks_in_progress(&self) -> usize {
-        self.leader
-            .as_ref()
-            .map_or(0, |l| l.takeovers.len() + l.delayed_takeovers.len() + l.joins.len() + l.takeover_queue.len())
+        self.leader.as_ref().map_or(0, |l| {
+            l.takeovers.len() + l.delayed_takeovers.len() + l.joins.len() + l.takeover_queue.chunks.len()
+        })
     }
 
     pub(crate) fn wall_time(&self) -> i64 {
@@ -334,6 +352,30 @@ impl MetaServer {
         if let Some(a) = self.leader.as_ref().and_then(|l| l.attached.get(&session)) {
             fx.send.push((NodeId::Client(a.incarnation), Msg::FromMds(m)));
         }
+    }
+
+    /// Handles a message, unless it has to wait in the backlog.
+    fn receive(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
+        let admitted = match &mut self.leader {
+            Some(l) => l.backlog.admit(from, msg, self.servers.len(), !self.budgets.messages.is_spent()),
+            None => Some((msg, 0)),
+        };
+        if let Some((msg, cost)) = admitted {
+            self.budgets.messages.charge(cost);
+            self.handle_message(from, msg, fx);
+        }
+    }
+    /// Continues the work that earlier turns had no budget for.
+    fn resume(&mut self, fx: &mut Effects) {
+        self.discarded.free_some();
+        while !self.budgets.messages.is_spent()
+            && let Some((from, msg, cost)) = self.leader.as_mut().and_then(|l| l.backlog.pop())
+        {
+            self.budgets.messages.charge(cost);
+            self.handle_message(from, msg, fx);
+        }
+        suspects::continue_marking(self);
+        census::continue_counting(self, fx);
     }
 
     fn handle_message(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
@@ -363,7 +405,7 @@ impl MetaServer {
             (NodeId::Client(c), Msg::Coordination(m)) => nodes::handle(self, c, *m, fx),
             (_, Msg::Ha(m)) => ha::handle(self, from, *m, fx),
             (_, Msg::Admin(m)) => admin::handle(self, from, *m, fx),
-            (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
+            (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => census::serve_status(self, (c, id), fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit })) => self.events(c, id, after, limit, fx),
             (NodeId::Client(_), Msg::Health(HealthMsg::Query)) => {
                 fx.send.push((from, Msg::Health(HealthMsg::Reply(Box::new(health::report(self))))));
@@ -400,10 +442,12 @@ impl MetaServer {
     fn handle_reset(&mut self, node: NodeId) {
         let now = self.now;
         self.versions.disconnected(node);
+        self.leader.iter_mut().for_each(|l| l.backlog.forget(node));
         match node {
             NodeId::Cs(cs) => {
                 if let Some(s) = self.servers.get_mut(&cs) {
                     s.reset.get_or_insert(now);
+                    s.addresses = Default::default();
                     self.next_sweep = self.next_sweep.min(now);
                 }
             }
@@ -415,6 +459,7 @@ impl MetaServer {
                     && let Some(a) = l.attached.get_mut(s)
                 {
                     a.reset.get_or_insert(now);
+                    a.addresses = Default::default();
                 }
             }
             NodeId::Mds(_) => {}
@@ -450,8 +495,10 @@ impl MetaServer {
         self.sweep_shares();
         nodes::sweep(self, fx);
         self.sweep_sessions(fx);
+        session_fences::sweep(self, fx);
         fencing::sweep(self);
-        self.sweep_servers(fx);
+        self.announce_dead_servers(fx);
+        deletions::sweep(self, fx);
         salvage::sweep(self, fx);
         if salvage::is_held(self) {
             self.sweep_admin_states();
@@ -485,7 +532,7 @@ impl Node for MetaServer {
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.now = self.now.max(now);
         match input {
-            Input::Message(from, msg) => self.handle_message(from, msg, fx),
+            Input::Message(from, msg) => self.receive(from, msg, fx),
             Input::Reset(node) => self.handle_reset(node),
             Input::Disk(tag, done) => self.handle_disk(tag, done, fx),
             Input::Time => {}
@@ -493,11 +540,17 @@ impl Node for MetaServer {
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = self.now.max(now);
+        // A client must have a server's address before it gets a chunk on that server.
+        if self.leader.as_mut().is_some_and(|l| l.address_changes.take_news()) {
+            self.notify_clients(fx);
+        }
+        self.resume(fx);
         self.handle_time(fx);
         self.step_snapshot(fx);
         // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
             self.serve_dirty(fx);
+            self.step_new_takeovers(fx);
             self.drive_consensus(fx);
             if nodes::serve_confirmed(self, fx) {
                 continue;
@@ -511,13 +564,16 @@ impl Node for MetaServer {
         }
         self.publish_addresses(fx);
         fx.log.append(&mut self.log);
+        let has_work = self.budgets.is_any_spent() || self.leader.as_ref().is_some_and(|l| !l.new_takeovers.is_empty());
+        self.resume_at = if has_work { self.now + Nanos(1) } else { Nanos::NEVER };
+        self.budgets = budget::Budgets::new(self.options.turn_budget);
     }
     fn set_wall_base(&mut self, wall_base: i64) {
         self.cfg.wall_base = wall_base;
     }
     fn deadline(&self) -> Nanos {
         let sweep = if self.leader.is_some() { self.next_sweep } else { Nanos::NEVER };
-        self.next_tick.min(sweep)
+        self.next_tick.min(sweep).min(self.resume_at)
     }
 }
 

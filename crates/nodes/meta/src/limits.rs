@@ -54,7 +54,7 @@ pub const DROP_BUDGET: u64 = 16;
 pub const DROP_BUDGET_WINDOW: Nanos = Nanos::from_secs(10);
 /// Minimum average request latency of a slow disk, in microseconds.
 pub const SLOW_US: u64 = 50_000;
-/// Minimum ratio of a slow disk's latency to the median of the other disks.
+/// Minimum ratio of a slow disk's latency to the median of the other disks that are in use.
 pub const SLOW_FACTOR: u64 = 8;
 /// How long a disk must exceed both thresholds to count as slow. This excludes brief stalls.
 pub const SLOW_DURATION: Nanos = Nanos::from_secs(5);
@@ -70,6 +70,8 @@ pub const MDS_SWAP_TIMEOUT: Nanos = Nanos::from_secs(60);
 pub const LEADER_TRANSFER_TIMEOUT: Nanos = Nanos::from_millis(1_500);
 /// Maximum number of concurrent takeovers.
 pub const TAKEOVERS_MAX: usize = 64;
+/// No further takeover starts while this many are waiting to restart.
+pub const DELAYED_TAKEOVERS_MAX: usize = 1024;
 /// Background takeovers start only below this number of takeovers, because some may be stuck waiting for servers.
 pub const BACKGROUND_TAKEOVERS_MAX: usize = 16;
 /// Maximum number of chunks for which the result of a takeover with an unresponsive member is retained.
@@ -90,8 +92,11 @@ pub const VERIFY_RETRY_INTERVAL: Nanos = Nanos::from_millis(2_000);
 pub const DEGRADED_SCAN_BATCH: usize = 128;
 /// Number of chunks scanned per sweep for each leaving server.
 pub const LEAVING_SCAN_BATCH: usize = 64;
-/// Number of chunks per step of a full scan, which runs when servers have changed or usage is unbalanced.
-pub const FULL_SCAN_BATCH: usize = 256;
+/// Returns the number of chunks per step of a full scan, which runs when servers have changed or usage is unbalanced.
+/// Up to two million chunks, a scan takes at most a minute.
+pub fn full_scan_batch(chunks: u64) -> usize {
+    (chunks / 1024).clamp(256, 2048) as usize
+}
 /// A join is cancelled if its server makes no progress for this long.
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// If a holder's join makes no progress for this long, the leader recalls the lease to drive the join itself.
@@ -100,8 +105,6 @@ pub const JOIN_IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
 pub const REAP_STEPS: u32 = 256;
 /// Maximum number of orphan notifications sent to a session at once.
 pub const ORPHAN_NOTICES_MAX: usize = 1024;
-/// Maximum number of deletions requested from one server at once.
-pub const DELETES_MAX: usize = 256;
 
 const _: () =
     assert!(SESSION_TIMEOUT.0 > 30_000_000_000 + 30_000_000_000 / 10, "must allow for 5 % drift on both clocks");

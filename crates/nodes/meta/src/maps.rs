@@ -92,8 +92,8 @@ impl MetaServer {
                     for (_, chunk, view) in made {
                         // A chunk with view version 1 and no known last record was never written, so all its replicas
                         // are empty.
-                        if view.ver.0 == 1 && !l.lasts.contains_key(&chunk) {
-                            l.lasts.insert(chunk, Seq(0));
+                        if view.ver.0 == 1 && !l.lasts.is_known(a.ino, chunk) {
+                            l.lasts.insert(a.ino, chunk, Seq(0));
                         }
                     }
                 }

@@ -3,9 +3,9 @@
 
 use crate::MetaServer;
 use crate::event_history::{EventHistory, Topic};
-use crate::health;
 use crate::leader::Server;
 use crate::limits::MDS_TIMEOUT;
+use crate::{census, health};
 use meta_state::{AdminState, EventRecord, messages};
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Incarnation, Layout, MdsId, Nanos, Term};
@@ -191,8 +191,13 @@ impl MetaServer {
         }
     }
 
-    fn check_chunk_servers(&self, seen: &mut Observations, batch: &mut EventBatch) {
+    fn check_chunk_servers(&mut self, seen: &mut Observations, batch: &mut EventBatch) {
         let now = self.now;
+        let is_unreported = |(cs, s): (&CsId, &Server)| {
+            now.since(s.last_seen) >= REPORT_DELAY
+                && batch.history.open_problem(Topic::Server, &cs.to_string()).is_none()
+        };
+        let census = if self.servers.iter().any(is_unreported) { census::current(self) } else { None };
         let offline = self.offline();
         let counted: Vec<(&CsId, &Server)> =
             self.servers.iter().filter(|(cs, _)| self.state.admin_state(**cs) != AdminState::Dropped).collect();
@@ -228,8 +233,8 @@ impl MetaServer {
                 }
             } else if offline.contains(cs) && open.is_none_or(|o| o.kind != Kind::CsOffline) {
                 batch.add(&about, messages::cs_offline(cs, location, seconds(now.since(s.last_seen))));
-            } else if open.is_none() && now.since(s.last_seen) >= REPORT_DELAY {
-                let event = match self.blocked_chunks() {
+            } else if let Some(census) = census.filter(|_| open.is_none() && now.since(s.last_seen) >= REPORT_DELAY) {
+                let event = match census.blocked + census.offline {
                     0 => messages::cs_unreachable(cs, location, running, servers),
                     chunks => messages::cs_blocking(cs, location, running, servers, chunks),
                 };
@@ -247,7 +252,7 @@ impl MetaServer {
         }
     }
 
-    fn check_redundancy(&self, w: &mut Monitor, batch: &mut EventBatch) {
+    fn check_redundancy(&mut self, w: &mut Monitor, batch: &mut EventBatch) {
         let now = self.now;
         w.seen.dropped.retain(|cs, d| {
             let event = match d.chunks {
@@ -281,9 +286,10 @@ impl MetaServer {
         };
         let stuck = first.map_or(job.is_some_and(|j| j.stuck == j.copies), has_no_place);
         let kind = if stuck { Kind::RepairStuck } else { Kind::Repair };
-        if open.is_none_or(|o| o.kind != kind) {
-            let census = self.census(&self.offline());
-            let degraded = all - census.healthy - census.standby;
+        if open.is_none_or(|o| o.kind != kind)
+            && let Some(census) = census::current(self)
+        {
+            let degraded = all.saturating_sub(census.healthy + census.standby);
             let event = match stuck {
                 true => messages::repair_stuck(degraded, all),
                 false if self.is_paused(Job::Replicate) => messages::repair_paused(degraded, all),

@@ -309,7 +309,7 @@ impl MetaServer {
         let free = |h: &mut HeldBack| h.waits.iter().all(|w| keepers.is_invalidated(*w, now));
         let free: Vec<HeldBack> = l.held_back.extract_if(.., free).collect();
         let forgetting = |f: &crate::leader::FileLease| f.invalidating.is_some();
-        l.dirty.extend(l.files.iter().filter(|(_, f)| forgetting(f)).map(|(ino, _)| *ino));
+        l.dirty.extend(l.files.active().filter(|(_, f)| forgetting(f)).map(|(ino, _)| ino));
         for HeldBack { op: r, touches, .. } in free {
             // The lease may have been revoked in the meantime, and other sessions may have written since.
             let lost = required_lease(&r.op).is_some_and(|(ino, epoch)| !self.holds_write_lease(r.session, ino, epoch));

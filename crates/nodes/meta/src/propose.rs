@@ -42,7 +42,7 @@ pub(crate) enum OnApply {
     Nothing,
     Op(InFlightOp),
     Attach { client: Incarnation, who: crate::session::Attaching },
-    Register { cs: CsId, incarnation: Incarnation, lost_memory: bool },
+    Register { cs: CsId, incarnation: Incarnation, lost_memory: bool, is_new: bool },
     Alloc(MapRequest),
     Return { session: SessionId, ino: InodeId, epoch: LeaseEpoch, lasts: Vec<(ChunkId, types::Seq)> },
     View { chunk: ChunkId },
@@ -279,7 +279,7 @@ impl MetaServer {
         for (session, b) in self.state.blocked() {
             if !b.settled {
                 let epoch = l.mint();
-                l.fences.insert(session, crate::session::fence(epoch, true, self.now));
+                l.fences.insert(session, crate::session_fences::fence(epoch, true, self.now));
             }
         }
         l.is_restoring = self.state.restore().is_some_and(|restore| !restore.is_finished);
@@ -293,7 +293,8 @@ impl MetaServer {
         self.next_sweep = self.now;
     }
     fn step_down(&mut self) {
-        if self.leader.take().is_some() {
+        if let Some(leader) = self.leader.take() {
+            leader.discard(&mut self.discarded);
             self.log.push("stepped down as leader".into());
         }
         self.pending.clear();
@@ -370,8 +371,8 @@ impl MetaServer {
                     self.complete_attach(client, session, &who, fx);
                 }
             }
-            OnApply::Register { cs, incarnation, lost_memory } => {
-                self.on_registered(cs, incarnation, lost_memory, outcome, fx)
+            OnApply::Register { cs, incarnation, lost_memory, is_new } => {
+                self.on_registered(cs, incarnation, (lost_memory, is_new), outcome, fx)
             }
             OnApply::Alloc(asked) => self.on_allocated(asked, outcome, fx),
             OnApply::Return { session, ino, epoch, lasts } => self.complete_return(session, ino, epoch, lasts, fx),

@@ -5,8 +5,8 @@
 use crate::MetaServer;
 use crate::leader::{Leader, Server};
 use crate::limits::{
-    BACKGROUND_TAKEOVERS_MAX, DEGRADED_SCAN_BATCH, FULL_SCAN_BATCH, JOINS_MAX, LEAVING_SCAN_BATCH, MOVES_MAX,
-    SURPLUS_MAX,
+    BACKGROUND_TAKEOVERS_MAX, DEGRADED_SCAN_BATCH, JOINS_MAX, LEAVING_SCAN_BATCH, MOVES_MAX, SURPLUS_MAX,
+    full_scan_batch,
 };
 use crate::propose::OnApply;
 use crate::takeovers::start_takeover;
@@ -15,7 +15,7 @@ use host::node::Effects;
 use marks::mark;
 use meta_state::{AdminState, ChunkRecord, Command, ROOT, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, CsId, Member, Nanos, ViewVer};
+use types::{ChunkId, CsId, InodeId, Member, Nanos, ViewVer};
 use wire::jobs::Job;
 use wire::names::{MetaError, MetaOp};
 use wire::settings::{FILL_MARGIN, FREE_MARGIN, MAX_OFFLINE_HOSTS, OFFLINE_TIMEOUT, RESTART_TIMEOUT, Setting};
@@ -54,7 +54,7 @@ const IDLE_SCAN_INTERVAL: Nanos = Nanos::from_secs(30);
 #[derive(Default)]
 struct Plan {
     joins: Vec<(ChunkId, ViewVer, CsId)>,
-    takeovers: Vec<ChunkId>,
+    takeovers: Vec<(InodeId, ChunkId)>,
     trims: Vec<(ChunkId, ViewVer, Member)>,
     suspects: Vec<ChunkId>,
 }
@@ -62,11 +62,11 @@ struct Plan {
 impl Plan {
     /// Returns true if the plan already has an action for this chunk.
     fn contains(&self, c: ChunkId) -> bool {
-        self.joins.iter().any(|b| b.0 == c) || self.takeovers.contains(&c) || self.suspects.contains(&c)
+        self.joins.iter().any(|b| b.0 == c) || self.takeovers.iter().any(|t| t.1 == c) || self.suspects.contains(&c)
     }
     /// Returns true if another background takeover may start.
     fn allows_takeover(&self, l: &Leader) -> bool {
-        l.takeovers.len() + l.takeover_queue.len() + self.takeovers.len() + self.suspects.len()
+        l.takeovers.len() + l.takeover_queue.chunks.len() + self.takeovers.len() + self.suspects.len()
             < BACKGROUND_TAKEOVERS_MAX
     }
 }
@@ -155,8 +155,8 @@ impl MetaServer {
         for c in plan.suspects {
             self.mark_suspect(c);
         }
-        for c in plan.takeovers {
-            start_takeover(self, c);
+        for (ino, c) in plan.takeovers {
+            start_takeover(self, ino, c);
         }
     }
 
@@ -255,7 +255,8 @@ impl MetaServer {
             }
             (d.running, d.found, d.at) = (true, false, ChunkId::default());
         }
-        let some: Vec<ChunkId> = self.state.chunks_after(d.at).take(FULL_SCAN_BATCH).collect();
+        let batch = full_scan_batch(self.state.counts().chunks);
+        let some: Vec<ChunkId> = self.state.chunks_after(d.at).take(batch).collect();
         for c in &some {
             if in_flight + t.joins.len() >= MOVES_MAX {
                 return;
@@ -270,7 +271,7 @@ impl MetaServer {
                 t.joins[begun..].iter().for_each(|(c, _, to)| p.reserve(*to, *c));
             }
         }
-        if some.len() < FULL_SCAN_BATCH {
+        if some.len() < batch {
             d.running = false;
             d.next_scan = self.now + if d.found { BUSY_SCAN_INTERVAL } else { IDLE_SCAN_INTERVAL };
         }
@@ -316,12 +317,13 @@ impl MetaServer {
         if !written && waited_for {
             return;
         }
-        let Some(to) = to(&rec) else { return };
-        if written || l.lasts.contains_key(&c) {
+        let can_join = written || l.lasts.is_known(rec.ino, c);
+        let Some(to) = (can_join || t.allows_takeover(l)).then(|| to(&rec)).flatten() else { return };
+        if can_join {
             t.joins.push((c, rec.view.ver, to));
-        } else if t.allows_takeover(l) {
+        } else {
             match f.is_none_or(|f| f.holders.is_empty()) {
-                true => t.takeovers.push(c),
+                true => t.takeovers.push((rec.ino, c)),
                 false => t.suspects.push(c), // Only readers hold the file. Their leases are recalled for the takeover.
             }
         }

@@ -30,6 +30,8 @@ const SALVAGE_LEVEL: u16 = 2;
 pub(crate) struct Salvage {
     /// The highest chunk id that a chunk server has announced during a restore.
     last_chunk: ChunkId,
+    /// Chunk servers that have asked to register during a restore. It waits for them, however long they take.
+    announced: BTreeSet<CsId>,
     /// Chunk servers that have ids which the metadata has not issued.
     ahead: BTreeSet<CsId>,
     /// Files were unavailable at the last sweep.
@@ -91,6 +93,7 @@ pub(crate) fn check_horizon(m: &mut MetaServer, cs: CsId, horizon: Horizon) {
         set_ahead(m, cs);
     } else if l.is_restoring {
         l.salvage.last_chunk = l.salvage.last_chunk.max(horizon.chunk);
+        l.salvage.announced.extend(m.state.may_adopt(cs).then_some(cs));
         if is_epoch_ahead || horizon.term > l.term {
             mark!("salvage.term-raised");
             m.consensus.raise_term(horizon.epoch.term().max(horizon.term).0 + 1);
@@ -153,7 +156,9 @@ fn poll(m: &MetaServer, survey: &mut Survey, fx: &mut Effects) -> bool {
 /// Returns the servers whose listings a survey still waits for.
 fn awaited(m: &MetaServer, survey: Option<&Survey>) -> Vec<CsId> {
     let counts = |cs: &CsId| m.state.admin_state(*cs).is_in_service() || m.is_running(*cs);
-    m.servers.keys().copied().filter(counts).filter(|cs| survey.is_none_or(|s| !s.has_listed(*cs))).collect()
+    let announced = m.leader.iter().filter(|l| l.is_restoring).flat_map(|l| &l.salvage.announced);
+    let all: BTreeSet<CsId> = m.servers.keys().chain(announced).copied().collect();
+    all.into_iter().filter(counts).filter(|cs| survey.is_none_or(|s| !s.has_listed(*cs))).collect()
 }
 
 pub(crate) fn restore_status(m: &MetaServer) -> Option<RestoreStatus> {
@@ -179,7 +184,7 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
     let Some(l) = &mut m.leader else { return };
     (l.salvage.reconciling, l.salvage.accepting) = (reconciling, accepting);
     if std::mem::replace(&mut l.salvage.was_held, is_held) && !is_held {
-        l.dirty.extend(l.files.keys());
+        l.dirty.extend(l.files.active().map(|(ino, _)| ino));
         m.servers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|cs| m.check_unusable_replicas(cs));
     }
     if !is_held && m.state.feature_level() >= SALVAGE_LEVEL {

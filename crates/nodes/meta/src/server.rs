@@ -6,8 +6,9 @@ pub(crate) mod identity;
 use crate::MetaServer;
 use crate::disks;
 use crate::leader::Server;
-use crate::limits::{DELETES_MAX, PROBE_TIMEOUT, SLOW_DURATION, SLOW_FACTOR, SLOW_TTL, SLOW_US};
+use crate::limits::{PROBE_TIMEOUT, SLOW_DURATION, SLOW_FACTOR, SLOW_TTL, SLOW_US};
 use crate::propose::OnApply;
+use crate::suspects::{self, Cause};
 use crate::{retirement, salvage, takeovers};
 use host::node::Effects;
 use marks::mark;
@@ -42,6 +43,8 @@ pub(crate) fn unregistered(addr: &str, host: &str, now: Nanos) -> Server {
         admin_state: AdminState::Serving,
         swept: Nanos::ZERO,
         proxy: (Incarnation::NONE, String::new()),
+        addresses: Default::default(),
+        next_deletion: Default::default(),
     }
 }
 
@@ -73,6 +76,9 @@ impl MetaServer {
                 {
                     l.inventoried.remove(&cs); // The inventory of an earlier incarnation is no longer valid.
                 }
+                if self.servers.get(&cs).is_none_or(|s| s.addr != addr) {
+                    self.leader.iter_mut().for_each(|l| l.address_changes.record(cs));
+                }
                 let s = self.servers.entry(cs).or_insert_with(|| unregistered(&addr, &host, now));
                 s.addr = addr.clone();
                 s.host = host.clone();
@@ -85,14 +91,14 @@ impl MetaServer {
                 fx.address.push((NodeId::Cs(cs), addr.clone()));
                 let (time, capacity) = (self.wall_time(), space.capacity);
                 let cmd = Command::RegisterCs { cs, incarnation, boot, lost_memory, addr, host, capacity, time };
-                self.propose(&cmd, OnApply::Register { cs, incarnation, lost_memory });
+                self.propose(&cmd, OnApply::Register { cs, incarnation, lost_memory, is_new: incarnation != known });
             }
             CsToMds::Inventory { cs, incarnation, part, last, replicas, unusable }
                 if cs == from && self.is_current(cs, incarnation) =>
             {
                 if let Some(l) = &mut self.leader {
                     if part == 0 {
-                        l.unusable.retain(|(c, _)| *c != cs);
+                        l.unusable.extract_if((cs, ChunkId::NONE)..=(cs, ChunkId(u64::MAX)), |_| true).for_each(drop);
                         l.inventoried.remove(&cs);
                     }
                     l.unusable.extend(unusable.into_iter().map(|c| (cs, c)));
@@ -117,7 +123,7 @@ impl MetaServer {
                     ));
                     return;
                 }
-                let servers = self.addresses();
+                let servers = self.addresses_for_server(cs);
                 let low_water = self.state.low_water();
                 let Some(l) = &mut self.leader else { return };
                 let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
@@ -153,7 +159,7 @@ impl MetaServer {
                 }
             }
             CsToMds::SessionFenced { cs, session, epoch, reports } if cs == from => {
-                self.handle_session_fenced(cs, session, epoch, reports, fx);
+                self.handle_session_fenced(cs, session, epoch, reports);
             }
             CsToMds::Fenced { cs, epoch, report, .. } if cs == from => takeovers::fenced(self, cs, epoch, report, fx),
             CsToMds::MarkedClean { cs, epoch, ok, report } if cs == from => {
@@ -180,9 +186,18 @@ impl MetaServer {
             return false;
         }
         let others = self.servers.iter().filter(|(id, s)| **id != cs && s.registered && !s.is_dead(self.now));
-        let mut others: Vec<u64> = others.map(|(_, s)| s.load.recent).collect();
+        // An idle server reports 0, which says nothing about its speed.
+        let mut others: Vec<u64> = others.map(|(_, s)| s.load.recent).filter(|latency| *latency > 0).collect();
         others.sort_unstable();
         others.get(others.len() / 2).is_some_and(|median| load.recent >= SLOW_FACTOR * median)
+    }
+    /// Returns the addresses for the next reply to a chunk server.
+    fn addresses_for_server(&mut self, cs: CsId) -> Vec<(NodeId, String)> {
+        let mut sent = self.servers.get(&cs).map(|s| s.addresses).unwrap_or_default();
+        let mut addresses = self.metadata_addresses();
+        addresses.extend(self.leader.iter().flat_map(|l| l.address_changes.select(&self.servers, &mut sent)));
+        self.servers.entry(cs).and_modify(|s| s.addresses = sent);
+        addresses
     }
     pub(crate) fn is_current(&self, cs: CsId, incarnation: Incarnation) -> bool {
         self.servers.get(&cs).is_some_and(|s| s.registered && s.incarnation == incarnation)
@@ -192,7 +207,7 @@ impl MetaServer {
         &mut self,
         cs: CsId,
         incarnation: Incarnation,
-        lost_memory: bool,
+        (lost_memory, is_new): (bool, bool),
         outcome: Outcome,
         fx: &mut Effects,
     ) {
@@ -205,7 +220,10 @@ impl MetaServer {
         };
         let now = self.now;
         let blocked = self.state.blocked().map(|(s, b)| (s, b.epoch)).collect();
-        let (low_water, servers) = (self.state.low_water(), self.addresses());
+        // A process that has only changed leaders knows its peers already. They all register at once, so their lists
+        // are left to the heartbeat replies.
+        let servers = if is_new { self.all_addresses() } else { self.metadata_addresses() };
+        let low_water = self.state.low_water();
         let Some(l) = &self.leader else { return };
         let term = l.term;
         if let Some(s) = self.servers.get_mut(&cs) {
@@ -215,6 +233,7 @@ impl MetaServer {
             s.reset = None;
             s.confirmed_dead = false;
             s.last_error.clear();
+            s.addresses = Default::default();
             if lost_memory {
                 // Check again even if an earlier incarnation was checked recently. Nothing else would detect a replica
                 // that vanished without a trace.
@@ -229,8 +248,6 @@ impl MetaServer {
             None => MdsToCs::RegisterOk { incarnation, term, leader, blocked, low_water, absent_mark, servers },
         };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
-        // Send the server's current address to all clients.
-        self.notify_clients(fx);
         if lost_memory {
             self.log.push(format!(
                 "chunk server {cs} restarted after a host crash or power loss; checking all its replicas"
@@ -242,21 +259,24 @@ impl MetaServer {
     /// Schedules a takeover of every chunk on a server that reports unclean replicas.
     fn sweep_unclean(&mut self, cs: CsId, unclean: u64) {
         let now = self.now;
-        let Some(s) = self.servers.get_mut(&cs) else { return };
-        if unclean == 0 || (s.swept != Nanos::ZERO && now.since(s.swept) < Nanos::from_secs(5)) {
+        let (Some(s), Some(l)) = (self.servers.get_mut(&cs), &self.leader) else { return };
+        // The previous round of takeovers has to end first, which takes long for a large server.
+        let is_busy = !l.unmarked.is_empty() || !l.takeover_queue.chunks.is_empty();
+        if unclean == 0 || (s.swept != Nanos::ZERO && (now.since(s.swept) < Nanos::from_secs(5) || is_busy)) {
             return;
         }
         s.swept = now;
-        let chunks: Vec<ChunkId> = self.state.chunks_on(cs, ChunkId::NONE).collect();
-        for c in chunks {
-            self.mark_suspect(c);
-        }
+        suspects::mark_many(self, Cause::Unclean, cs, self.state.chunks_on(cs, ChunkId::NONE).collect());
     }
 
     /// Deletes the replicas in a server's inventory that are no longer needed.
     fn reconcile(&mut self, cs: CsId, copies: &[(ChunkId, ReplicaId)], fx: &mut Effects) {
         let mut unwanted = Vec::new();
         for (chunk, copy) in copies {
+            if self.state.replica_on(cs, *chunk) == Some(*copy) && !self.state.lost_chunks().contains(chunk) {
+                continue;
+            }
+            self.budgets.messages.charge(2);
             if !self.state.may_have_allocated(*chunk, *copy) {
                 mark!("delete.unknown-here");
                 salvage::check_replica(self, cs, *chunk, *copy);
@@ -281,7 +301,7 @@ impl MetaServer {
         }
         unwanted.into_iter().for_each(|(chunk, copy)| self.delete(cs, chunk, copy, fx));
     }
-    fn delete(&self, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
+    pub(crate) fn delete(&self, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
         // An obsolete replica of a lost chunk may be the best one left.
         let is_kept = salvage::is_held(self) || self.state.lost_chunks().contains(&chunk);
         let Some(l) = self.leader.as_ref().filter(|_| !is_kept) else { return };
@@ -318,7 +338,7 @@ impl MetaServer {
     }
     /// Notifies clients as soon as a server is declared dead, so that they repeat drop requests that the leader ignored
     /// earlier.
-    fn announce_dead_servers(&mut self, fx: &mut Effects) {
+    pub(crate) fn announce_dead_servers(&mut self, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
         for (cs, s) in &mut self.servers {
             let dead = s.is_dead(self.now);
@@ -326,23 +346,6 @@ impl MetaServer {
             if dead && !announced {
                 let to = l.attached.values().map(|a| NodeId::Client(a.incarnation));
                 fx.send.extend(to.map(|c| (c, Msg::FromMds(FromMds::Down { cs: *cs }))));
-            }
-        }
-    }
-
-    pub(crate) fn sweep_servers(&mut self, fx: &mut Effects) {
-        self.announce_dead_servers(fx);
-        let now = self.now;
-        let Some(l) = &self.leader else { return };
-        if now.since(l.since).as_millis() % 500 > 60 {
-            return; // The rest needs to run only twice a second.
-        }
-        for (cs, s) in &self.servers {
-            if s.is_dead(now) || !s.registered {
-                continue;
-            }
-            for (chunk, copy, _) in self.state.tombstones(*cs).take(DELETES_MAX) {
-                self.delete(*cs, chunk, copy, fx);
             }
         }
     }

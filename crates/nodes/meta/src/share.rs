@@ -315,7 +315,7 @@ impl MetaServer {
         if how == Ended::Fenced {
             // Only a takeover of the chunks guarantees that no more writes arrive. Start it now, because the file may
             // have no waiters.
-            f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
+            f.suspects.insert_all(&self.state, ino);
             l.dirty.insert(ino);
         }
     }
@@ -328,21 +328,21 @@ impl MetaServer {
         }
         let Some(l) = &mut self.leader else { return false };
         let shares = |f: &FileLease| f.share.as_ref().is_some_and(|s| s.writers.contains(&session));
-        let ended: Vec<InodeId> = l.files.iter().filter(|(_, f)| shares(f)).map(|(ino, _)| *ino).collect();
+        let ended: Vec<InodeId> = l.files.active().filter(|(_, f)| shares(f)).map(|(ino, _)| ino).collect();
         for ino in ended {
             mark!("share.ended-for-the-dead");
             self.end_share(ino, fx);
         }
         let Some(l) = &self.leader else { return false };
-        l.files.values().flat_map(|f| &f.proxy_leases).any(|s| s.writers.contains(&session))
+        l.files.active().flat_map(|(_, f)| &f.proxy_leases).any(|s| s.writers.contains(&session))
     }
     /// Removes revoked proxy leases once all chunks of their file have been taken over.
     pub(crate) fn sweep_shares(&mut self) {
         let Some(l) = &mut self.leader else { return };
         let taken = |f: &FileLease| f.proxy_leases.iter().any(|s| s.revoked);
-        let files: Vec<InodeId> = l.files.iter().filter(|(_, f)| taken(f)).map(|(ino, _)| *ino).collect();
+        let files: Vec<InodeId> = l.files.active().filter(|(_, f)| taken(f)).map(|(ino, _)| ino).collect();
         for ino in files {
-            let busy = l.is_busy(ino) || self.state.all_chunks(ino).any(|(_, c, _)| l.is_taking_over(c));
+            let busy = l.is_busy(ino) || l.takeover_queue.chunks.of_file(ino).next().is_some();
             let Some(f) = l.files.get_mut(&ino) else { continue };
             let open = |s: &ProxyLease| {
                 f.revoked.iter().any(|d| (d.session, d.epoch) == (s.session, s.epoch) && !d.fenced_all)

@@ -5,7 +5,7 @@ use crate::census::Census;
 use crate::leader::{Attached, Server, SessionFence};
 use host::node::Effects;
 use meta_state::AdminState;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use types::{CsId, Durability, Incarnation, Nanos, NodeId, SessionId};
 use wire::integrity::IntegrityMsg;
 use wire::load::{Load, ResourceUsage};
@@ -21,8 +21,8 @@ const REPORTED_EVENTS: usize = 100;
 
 impl MetaServer {
     /// Replies to a status query.
-    pub(crate) fn status(&mut self, client: Incarnation, id: u64, fx: &mut Effects) {
-        let report = Box::new(self.report());
+    pub(crate) fn send_status(&self, (client, id): (Incarnation, u64), census: Census, fx: &mut Effects) {
+        let report = Box::new(self.report(census));
         fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::Status { id, report })));
     }
 
@@ -42,14 +42,12 @@ impl MetaServer {
     /// Returns the clients other than write proxies, and their total load. Empty on a follower.
     fn clients(&self) -> (Vec<ClientReport>, Load) {
         let Some(l) = &self.leader else { return Default::default() };
-        let mut leases: BTreeMap<SessionId, u64> = BTreeMap::new();
-        l.files.values().flat_map(|f| f.holders.keys()).for_each(|s| *leases.entry(*s).or_default() += 1);
         let applications = || l.attached.iter().filter(|(_, a)| a.sharing != Sharing::WriteProxy);
         let all = applications().fold(Load::default(), |sum, (_, a)| sum.and(a.load));
         let report = |(session, a): (&SessionId, &Attached)| ClientReport {
             session: *session,
             about: a.description.clone(),
-            leases: leases.get(session).copied().unwrap_or(0),
+            leases: l.files.lease_count(*session) as u64,
             load: a.load,
         };
         (applications().take(MAX_REPORTED_CLIENTS).map(report).collect(), all)
@@ -62,26 +60,6 @@ impl MetaServer {
         let events = self.state.events(most).iter().map(|e| EventReport::new(e.seq, e.time, &e.text)).collect();
         let m = FromMds::Events { id, current: self.leader.is_some(), events };
         fx.send.push((NodeId::Client(client), Msg::FromMds(m)));
-    }
-
-    /// Returns the number of chunks whose writes are blocked because fewer than `min` members are reachable.
-    pub(crate) fn blocked_chunks(&self) -> u64 {
-        let census = self.census(&self.offline());
-        census.blocked + census.offline
-    }
-    pub(crate) fn census(&self, offline: &BTreeSet<CsId>) -> Census {
-        if !self.is_leader() {
-            // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
-            return Census { healthy: 0, ..Census::take(&self.state, &BTreeSet::new(), offline, &BTreeSet::new()) };
-        }
-        let unreachable = self.servers.keys().copied().filter(|cs| !self.is_running(*cs)).collect();
-        // An inventory can be out of date, so an entry counts only while the server's heartbeats confirm unclean replicas.
-        let is_confirmed =
-            |(cs, _): &&(CsId, types::ChunkId)| self.servers.get(cs).is_some_and(|s| s.space.unclean > 0);
-        let members = |c: &types::ChunkId| self.state.chunk(*c).map(|r| r.view.members).unwrap_or_default();
-        let lost = self.state.lost_chunks().iter().flat_map(|c| members(c).into_iter().map(|m| (m.cs, *c)));
-        let unclean = self.leader.iter().flat_map(|l| &l.unusable).filter(is_confirmed).copied().chain(lost).collect();
-        Census::take(&self.state, &unreachable, offline, &unclean)
     }
 
     /// Returns the ended sessions whose fences are incomplete, with the remaining work. Empty on a follower.
@@ -107,7 +85,7 @@ impl MetaServer {
         }
     }
 
-    fn report(&self) -> ClusterReport {
+    fn report(&self, census: Census) -> ClusterReport {
         let now = self.now;
         let s = &self.state;
         let counts = s.counts();
@@ -163,7 +141,6 @@ impl MetaServer {
         let waits = locks.waits().map(|(ino, family, w)| LockReport { ino, family, lock: w.lock, waits: true });
         let (name, id) = s.cluster().map(|c| (c.name.clone(), format!("{:032x}", c.id.0))).unwrap_or_default();
         let (clients, load) = self.clients();
-        let census = self.census(&offline);
         ClusterReport {
             name,
             id,
@@ -174,7 +151,8 @@ impl MetaServer {
             norm: root.norm,
             min: root.min,
             sync: root.durability == Durability::Sync,
-            chunks: counts.chunks,
+            // A count that took several turns may be older than the state.
+            chunks: if leads { census.total() } else { counts.chunks },
             healthy: census.healthy,
             degraded: census.degraded + census.urgent,
             blocked: census.blocked + census.offline,
@@ -190,14 +168,14 @@ impl MetaServer {
             joining: counts.joining,
             inodes: counts.inodes,
             bytes: counts.bytes,
-            sessions: s.sessions().filter(|(_, x)| x.block.is_none()).count() as u64,
+            sessions: counts.sessions,
             applied: s.position().index,
             term: self.leader.as_ref().map_or(0, |l| l.term.0),
             led: self.leader.as_ref().map_or(0, |l| now.since(l.since).as_millis() / 1000),
             events: s.events(REPORTED_EVENTS).into_iter().map(|e| EventReport::new(e.seq, e.time, &e.text)).collect(),
             scrub: self.scrub_run(),
             dead,
-            locks_held: locks.held().count() as u64,
+            locks_held: locks.held_count() as u64,
             locks_waited: locks.waits().count() as u64,
             locks: waits.chain(held).take(MAX_REPORTED_LOCKS).collect(),
             cleanups: self.cleanups(),

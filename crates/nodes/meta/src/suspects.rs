@@ -2,13 +2,100 @@
 
 use crate::MetaServer;
 use marks::mark;
-use std::collections::BTreeSet;
+use meta_state::State;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId};
 
 /// Speculative takeovers start only below this number of takeovers.
 const SPECULATIVE_TAKEOVERS_MAX: usize = 48;
 /// Number of chunks scanned for speculative takeovers.
 const SPECULATIVE_SCAN_BATCH: usize = 1024;
+
+/// The chunks of one file that must be taken over before the next grant.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Suspects {
+    chunks: BTreeSet<ChunkId>,
+    /// All chunks from this index on are suspects too.
+    all_from: Option<u32>,
+}
+
+impl Suspects {
+    pub fn is_empty(&self) -> bool {
+        self.chunks.is_empty() && self.all_from.is_none()
+    }
+    pub fn contains(&self, chunk: ChunkId, index: u32) -> bool {
+        self.all_from.is_some_and(|first| index >= first) || self.chunks.contains(&chunk)
+    }
+    pub fn insert(&mut self, chunk: ChunkId) {
+        self.chunks.insert(chunk);
+    }
+    pub fn insert_all(&mut self, state: &State, ino: InodeId) {
+        self.all_from = state.all_chunks(ino).next().map(|(index, ..)| index);
+    }
+    pub fn iter(&self, state: &State, ino: InodeId) -> impl Iterator<Item = ChunkId> {
+        let rest = self.all_from.into_iter().flat_map(move |first| state.file_chunks(ino, first, usize::MAX));
+        self.chunks.iter().copied().chain(rest.map(|(_, chunk, _)| chunk))
+    }
+    /// Removes and returns at most `limit` chunks.
+    pub fn take(&mut self, state: &State, ino: InodeId, limit: usize) -> Vec<ChunkId> {
+        let mut taken: Vec<ChunkId> = std::iter::from_fn(|| self.chunks.pop_first()).take(limit).collect();
+        if let Some(first) = self.all_from {
+            let mut rest = state.file_chunks(ino, first, usize::MAX);
+            taken.extend(rest.by_ref().take(limit - taken.len()).map(|(_, chunk, _)| chunk));
+            self.all_from = rest.next().map(|(index, ..)| index);
+        }
+        taken
+    }
+}
+
+/// Why the chunks of a server become suspects.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Cause {
+    /// The server reports unclean replicas.
+    Unclean,
+    /// Its members are unusable, or have missed a takeover.
+    Unusable,
+}
+
+/// The chunks that have yet to be marked as suspects. A server can have more than one turn can mark.
+#[derive(Debug, Default)]
+pub(crate) struct Unmarked(BTreeMap<(Cause, CsId), std::vec::IntoIter<ChunkId>>);
+
+impl Unmarked {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+    fn pop(&mut self) -> Option<(Cause, ChunkId)> {
+        loop {
+            let mut first = self.0.first_entry()?;
+            match first.get_mut().next() {
+                Some(chunk) => return Some((first.key().0, chunk)),
+                None => drop(first.remove()),
+            }
+        }
+    }
+}
+
+/// Marks a server's chunks as suspects, now or in the next turns.
+pub(crate) fn mark_many(m: &mut MetaServer, cause: Cause, cs: CsId, chunks: Vec<ChunkId>) {
+    if let Some(l) = m.leader.as_mut().filter(|_| !chunks.is_empty()) {
+        l.unmarked.0.insert((cause, cs), chunks.into_iter());
+        continue_marking(m);
+    }
+}
+
+pub(crate) fn continue_marking(m: &mut MetaServer) {
+    while !m.budgets.suspects.is_spent()
+        && let Some(l) = &mut m.leader
+        && let Some((cause, chunk)) = l.unmarked.pop()
+    {
+        m.budgets.suspects.charge(2);
+        // A running takeover either includes the server or checks again when it ends.
+        if cause == Cause::Unclean || !l.is_taking_over(chunk) {
+            m.mark_suspect(chunk);
+        }
+    }
+}
 
 impl MetaServer {
     /// Schedules a takeover of a chunk that may have untrustworthy replicas or the tail of a dead session. It starts
@@ -30,14 +117,14 @@ impl MetaServer {
         let dead = |cs: &CsId| self.servers.get(cs).is_none_or(|s| s.is_dead(self.now));
         let members = self.state.chunk(chunk).map(|r| r.view.members).unwrap_or_default();
         let (Some(l), Some(gone)) = (&self.leader, members.iter().map(|m| m.cs).find(dead)) else { return };
-        let budget = SPECULATIVE_TAKEOVERS_MAX.saturating_sub(l.takeovers.len() + l.takeover_queue.len());
-        let unknown = |c: &ChunkId| !l.lasts.contains_key(c) && !l.is_taking_over(*c);
-        let unwritten = |c: &ChunkId| {
-            let of = self.state.chunk(*c).map(|r| r.ino);
-            of.is_some_and(|i| i == ino || l.files.get(&i).is_none_or(|f| f.writer().is_none()))
+        let budget = SPECULATIVE_TAKEOVERS_MAX.saturating_sub(l.takeovers.len() + l.takeover_queue.chunks.len());
+        let is_due = |c: &ChunkId| {
+            let is_unwritten = |of: InodeId| of == ino || l.files.get(&of).is_none_or(|f| f.writer().is_none());
+            !l.is_taking_over(*c)
+                && self.state.chunk(*c).is_some_and(|r| !l.lasts.is_known(r.ino, *c) && is_unwritten(r.ino))
         };
         let after = self.state.chunks_on(gone, ChunkId(chunk.0 + 1)).take(SPECULATIVE_SCAN_BATCH);
-        let next: Vec<ChunkId> = after.filter(|c| unknown(c) && unwritten(c)).take(budget).collect();
+        let next: Vec<ChunkId> = after.filter(is_due).take(budget).collect();
         for c in next {
             mark!("suspects.next-too");
             self.mark_suspect(c);
@@ -48,13 +135,12 @@ impl MetaServer {
     /// takeover proceeded without its server. Otherwise such a member would go unnoticed while its chunk is idle.
     pub(crate) fn check_unusable_replicas(&mut self, cs: CsId) {
         let Some(l) = &self.leader else { return };
-        let member = |c: &ChunkId| self.state.chunk(*c).is_some_and(|r| r.view.members.iter().any(|m| m.cs == cs));
+        let member = |c: &ChunkId| self.state.replicas().member_on(cs, *c).is_some();
         let of_cs = l.unusable.range((cs, ChunkId(0))..).take_while(|(s, _)| *s == cs).map(|(_, c)| *c);
         // Chunks that were taken over without this server have had a different written epoch since.
         let sealed = l.seals.keys().copied();
-        // A running takeover either includes the server or checks again when it ends.
-        let due: BTreeSet<ChunkId> = of_cs.chain(sealed).filter(|c| !l.is_taking_over(*c) && member(c)).collect();
-        due.into_iter().for_each(|c| self.mark_suspect(c));
+        let due: BTreeSet<ChunkId> = of_cs.chain(sealed).filter(member).collect();
+        mark_many(self, Cause::Unusable, cs, due.into_iter().collect());
     }
 
     /// Schedules a takeover if a running member's replica is still listed as unusable after a takeover or a view change.
@@ -73,8 +159,8 @@ impl MetaServer {
     pub(crate) fn handle_stale_tail(&mut self, cs: CsId, chunk: ChunkId) {
         let Some(r) = self.state.chunk(chunk) else { return };
         let Some(l) = &self.leader else { return };
-        let known = l.lasts.contains_key(&chunk) || l.takeovers.contains_key(&chunk) || l.changing.contains(&chunk);
-        let suspected = l.files.get(&r.ino).is_some_and(|f| f.suspects.contains(&chunk));
+        let known = l.lasts.is_known(r.ino, chunk) || l.takeovers.contains_key(&chunk) || l.changing.contains(&chunk);
+        let suspected = l.files.get(&r.ino).is_some_and(|f| f.suspects.contains(chunk, r.index));
         let member = r.view.members.iter().any(|m| m.cs == cs);
         // An offline member must be dropped first. The writer is waiting for that too.
         let all = r.view.members.iter().all(|m| self.servers.get(&m.cs).is_some_and(|s| !s.is_dead(self.now)));

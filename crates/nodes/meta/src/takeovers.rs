@@ -2,7 +2,7 @@
 
 use crate::MetaServer;
 use crate::leader::{DelayedTakeover, Running, ServersFor};
-use crate::limits::{SEALS_MAX, TAKEOVERS_MAX, TICK};
+use crate::limits::{DELAYED_TAKEOVERS_MAX, SEALS_MAX, TAKEOVERS_MAX, TICK};
 use crate::placing::Placing;
 use crate::propose::OnApply;
 use crate::salvage;
@@ -10,7 +10,7 @@ use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, EndSource, Outcome, ViewChange, ViewResult};
 use replica::takeover::{Action, Retry, Takeover};
-use types::{ChunkId, CsId, LeaseEpoch, Nanos, NodeId, ReplicaId, SessionId};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, ReplicaId, SessionId};
 use wire::meta::FileEnd;
 use wire::{Msg, ReplicaReport};
 
@@ -75,7 +75,7 @@ impl MetaServer {
                         }
                     }
                     l.unwanted.retain(|(c, _)| *c != chunk);
-                    l.lasts.insert(chunk, last);
+                    l.lasts.insert(ino, chunk, last);
                     l.dirty.insert(ino);
                     let end = FileEnd {
                         ino,
@@ -89,6 +89,7 @@ impl MetaServer {
                         self.propose_ends(vec![end], None);
                     }
                     self.recheck_unusable_members(chunk);
+                    self.start_queued();
                 }
                 Action::Restart(why) => {
                     let (restarts, retry) = (r.restarts + 1, r.takeover.retry());
@@ -109,9 +110,14 @@ impl MetaServer {
         self.start_queued();
         self.restart_due();
         let Some(l) = &mut self.leader else { return };
-        let chunks: Vec<ChunkId> = l.takeovers.keys().copied().collect();
-        for c in chunks {
-            self.step_takeover(c, fx);
+        l.new_takeovers = l.takeovers.keys().copied().collect();
+        self.step_new_takeovers(fx);
+    }
+    /// Sends the first messages of the takeovers that have just begun.
+    pub(crate) fn step_new_takeovers(&mut self, fx: &mut Effects) {
+        let chunks = self.leader.as_mut().map(|l| std::mem::take(&mut l.new_takeovers)).unwrap_or_default();
+        if !salvage::is_held(self) {
+            chunks.into_iter().for_each(|c| self.step_takeover(c, fx));
         }
     }
     fn restart_due(&mut self) {
@@ -127,12 +133,13 @@ impl MetaServer {
         }
     }
     fn start_queued(&mut self) {
-        loop {
+        // The limit matters if the queue holds the chunks of a large file that has been deleted.
+        for _ in 0..4 * TAKEOVERS_MAX {
             let Some(l) = &mut self.leader else { return };
-            if l.takeovers.len() >= TAKEOVERS_MAX {
+            if l.takeovers.len() >= TAKEOVERS_MAX || l.delayed_takeovers.len() >= DELAYED_TAKEOVERS_MAX {
                 return;
             }
-            let Some(c) = l.takeover_queue.pop_front() else { return };
+            let Some((_, c)) = l.takeover_queue.pop() else { return };
             begin(self, c, 0, Retry::default());
         }
     }
@@ -173,12 +180,12 @@ impl MetaServer {
 }
 
 /// Queues a takeover of a chunk that has no lease holders.
-pub(crate) fn start_takeover(m: &mut MetaServer, chunk: ChunkId) {
+pub(crate) fn start_takeover(m: &mut MetaServer, ino: InodeId, chunk: ChunkId) {
     let is_pointless = salvage::is_held(m) || m.state.lost_chunks().contains(&chunk);
     let Some(l) = m.leader.as_mut().filter(|_| !is_pointless) else { return };
     if !l.is_taking_over(chunk) {
-        l.lasts.remove(&chunk);
-        l.takeover_queue.push_back(chunk);
+        l.lasts.remove(ino, chunk);
+        l.takeover_queue.chunks.insert(ino, chunk);
         m.start_queued();
     }
 }
@@ -208,7 +215,7 @@ fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32, retry: Retry) {
     let accused = l.unwanted.iter().filter(|(c, _)| *c == chunk).map(|(_, m)| *m).collect();
     let takeover = takeover.with_suspects(accused).with_previous_seal(l.seals.get(&chunk).copied()).retrying(retry);
     l.takeovers.insert(chunk, Running { takeover, ino: rec.ino, restarts });
-    m.next_sweep = m.next_sweep.min(now);
+    l.new_takeovers.push(chunk);
 }
 /// Handles a server's reply to a chunk fence.
 pub(crate) fn fenced(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, report: ReplicaReport, fx: &mut Effects) {

@@ -13,9 +13,9 @@ const ADJUST_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Maximum age of the activity that a client's report may reflect.
 const REPORT_LAG: Nanos = Nanos::from_secs(RECENT_SECS + 2);
 /// Initial cluster-wide rate limit, in bytes per second.
-const INITIAL_RATE: u64 = 96 << 20;
+const INITIAL_RATE: u64 = 32 << 20;
 /// Minimum cluster-wide rate limit, so that redundancy is restored regardless of client latency.
-const MIN_RATE: u64 = 48 << 20;
+const MIN_RATE: u64 = 12 << 20;
 
 /// The feedback controller for the recovery rate.
 pub(crate) struct Throttle {
@@ -90,13 +90,17 @@ impl Throttle {
         self.active = weights > 0 && limit > 0;
         let used = std::mem::take(&mut self.used);
         if self.active && now < self.disturbed_until {
-            // Take small steps, because the effect is reported seconds later. Hold the rate near the target to keep
-            // time estimates stable.
-            match (sum / weights) as u64 * 100 / limit {
-                0..50 if used >= self.rate / 2 => self.rate += self.rate / 10,
-                90.. => self.rate = (self.rate - self.rate / 10).max(MIN_RATE),
-                _ => {}
-            }
+            // The effect is reported seconds later, so the steps get smaller near the target. Holding the rate there
+            // keeps time estimates stable.
+            let percent = match (sum / weights) as u64 * 100 / limit {
+                0..50 if used < self.rate / 2 => 100,
+                0..20 => 120,
+                20..50 => 110,
+                50..75 => 100,
+                75..100 => 90,
+                100.. => 75,
+            };
+            self.rate = (self.rate.saturating_mul(percent) / 100).max(MIN_RATE);
         }
     }
 }
@@ -143,8 +147,8 @@ mod tests {
     #[test]
     fn rate_adapts_to_client_latency() {
         assert!(matches!(settled_rate(100, |rate| 1000 + 2 * rate), Some(200..=500)));
-        assert!(matches!(settled_rate(20, |rate| 1000 + 2 * rate), Some(40..=100)));
-        assert!(matches!(settled_rate(100, |rate| 1000 + 15 * rate), Some(48..=66)));
+        assert!(matches!(settled_rate(20, |rate| 1000 + 2 * rate), Some(40..=90)));
+        assert!(matches!(settled_rate(100, |rate| 1000 + 15 * rate), Some(30..=60)));
         assert!(
             matches!(settled_rate(100, |_| 1000), Some(2000..=5000)),
             "the limit grows to about twice the used rate at most"

@@ -53,7 +53,7 @@ impl MetaServer {
         }
         // Without a writer, all members must be known to end at the same record, because a drop cannot be undone.
         let written = l.files.get(&rec.ino).is_some_and(|f| f.writer().is_some());
-        let alike = written || l.lasts.contains_key(&c);
+        let alike = written || l.lasts.is_known(rec.ino, c);
         if !alike || others.iter().any(|m| l.unusable.contains(&(m.cs, c))) {
             mark!("recovery.who-is-clean");
             return Some(Surplus::NeedsTakeover);

@@ -92,7 +92,7 @@ impl MetaServer {
             mark!("views.at-its-smallest");
             l.unwanted.insert((chunk, m));
             l.file(ino).suspects.insert(chunk);
-            l.lasts.remove(&chunk);
+            l.lasts.remove(ino, chunk);
             self.revoke_all_leases(ino, fx);
         }
     }
@@ -146,7 +146,7 @@ impl MetaServer {
         if self.propose(&Command::ChangeView { chunk, ver, change }, OnApply::View { chunk })
             && let Some(l) = &mut self.leader
         {
-            l.changing.insert(chunk);
+            l.changing.insert(self.state.chunk(chunk).map_or(InodeId::NONE, |r| r.ino), chunk);
         }
     }
 
@@ -168,7 +168,7 @@ impl MetaServer {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
         if let Some(f) = l.files.get_mut(&ino) {
-            for h in f.holders.values_mut() {
+            for (_, h) in f.holders.iter_mut() {
                 // The next lease sweep sends the recall.
                 h.recalled.get_or_insert(Recalled { sent: Nanos::ZERO, ..Recalled::new(now) });
             }
@@ -223,7 +223,7 @@ pub(crate) fn view_changed(m: &mut MetaServer, chunk: ChunkId, outcome: Outcome,
         }
         (false, Some(member)) if !written => {
             // Without a writer, the leader drives the join under its own epoch.
-            if let Some(last) = l.lasts.get(&chunk).copied() {
+            if let Some(last) = l.lasts.get(ino, chunk) {
                 let epoch = l.mint();
                 let (norm, min) = (usize::from(rec.norm), usize::from(rec.min));
                 let group = SessionId::GROUP;

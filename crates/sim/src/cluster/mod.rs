@@ -70,6 +70,8 @@ pub struct ClusterConfig {
     pub caches: bool,
     /// If set, the cluster starts at feature level 1, and is raised to the newest from this log index on.
     pub upgrade_at: Option<u64>,
+    /// If set, metadata servers do this little per turn, and spread their work as those of a large cluster do.
+    pub turn_budget: Option<usize>,
     /// Sizes of chunks, records and journals.
     pub sizes: Sizes,
 }
@@ -92,6 +94,7 @@ impl Default for ClusterConfig {
             relays: false,
             caches: false,
             upgrade_at: None,
+            turn_budget: None,
             sizes: Sizes::SMALL,
         }
     }

@@ -119,7 +119,8 @@ pub fn start_metadata_server(
         rules: switches.rules,
         init: None,
     };
-    let host = meta::HostOptions { log_bytes_min, session_retention: SESSION_RETENTION, ..Default::default() };
+    let mut host = meta::HostOptions { log_bytes_min, session_retention: SESSION_RETENTION, ..Default::default() };
+    host.turn_budget = cluster_config.turn_budget.unwrap_or(host.turn_budget);
     let server = MetaServer::with_options(cfg, host, log, state, ctx.now);
     let at = cluster_config.upgrade_at.unwrap_or(0);
     let upgrade = Upgrade { at, next_try: ctx.now, sends_whole_snapshots: at % 2 == 1 };

@@ -119,13 +119,15 @@ fn a_backup_is_restored_after_later_writes_deletes_and_moves() -> Result<()> {
         s["report"]["cs"].as_array().map(|all| all.iter().filter_map(|cs| cs["allocated"].as_u64()).sum::<u64>())
     };
     c.wait_healthy(1, 2)?;
-    c.kill("mds1")?;
+    // A removed server exits by itself only after its next attempt to register.
+    c.kill("cs1 cs2 mds1")?;
     fs::remove_dir_all(c.path("mds1"))?;
 
     c.ok("metadata restore backup -r mds1")?;
     c.start("mds1")?;
-    let status = c.wait_status("the wait for the old servers", |s| {
-        warning(s, "restoring").is_some_and(|w| w.contains("rm-cs"))
+    let status = c.wait_status("the new servers, and the wait for the old ones", |s| {
+        let running = s["report"]["cs"].as_array().map(|all| all.iter().filter(|cs| cs["alive"] == true).count());
+        running == Some(2) && warning(s, "restoring").is_some_and(|w| w.contains("rm-cs"))
     })?;
     ensure!(status["healthy"] == false);
     c.refused("metadata report", "has not finished")?;

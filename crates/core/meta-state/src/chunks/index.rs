@@ -1,6 +1,7 @@
 //! In-memory indexes over the chunk tables, so that queries do not scan all chunks.
 
 use super::admin_state::{AdminState, open_admin_states, put_admin_state};
+use super::by_server::ReplicaIndex;
 use super::gaps::open_gaps;
 use super::record::{
     ChunkRecord, MapRow, Tombstone, chunk_key, file_chunks, get, map_prefix, open_losses, remove_losses,
@@ -10,36 +11,15 @@ use super::salvage::{lost_key, open_lost};
 use super::servers::open_servers;
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, MAP, RowError, TOMBSTONE};
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use types::{ChunkId, CsId, InodeId, Member};
 use wire::names::MetaError;
 
-/// What chunks share that are affected alike when servers fail.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct ReplicaSet {
-    /// The servers of the members, sorted.
-    pub servers: Vec<CsId>,
-    pub norm: u8,
-    pub min: u8,
-}
-
-impl ReplicaSet {
-    pub fn of(chunk: &ChunkRecord) -> ReplicaSet {
-        let mut servers: Vec<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();
-        servers.sort_unstable();
-        ReplicaSet { servers, norm: chunk.norm, min: chunk.min }
-    }
-}
-
 /// Indexes over chunks, built from the tables when the state is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Chunks {
-    by_server: BTreeSet<(CsId, ChunkId)>,
-    replica_counts: BTreeMap<CsId, u64>,
-    /// The number of chunks per replica set.
-    replica_sets: BTreeMap<ReplicaSet, u64>,
+    pub(crate) by_server: ReplicaIndex,
     /// Degraded chunks, keyed by the number of members above `min`.
     degraded: BTreeSet<(usize, ChunkId)>,
     joining: BTreeSet<ChunkId>,
@@ -82,22 +62,7 @@ impl Chunks {
 
     fn update_indexes(&mut self, chunk: ChunkId, before: Option<&ChunkRecord>, after: Option<&ChunkRecord>) {
         if let Some(c) = before {
-            for m in c.replicas() {
-                if self.by_server.remove(&(m.cs, chunk))
-                    && let Some(n) = self.replica_counts.get_mut(&m.cs)
-                {
-                    *n -= 1;
-                    if *n == 0 {
-                        self.replica_counts.remove(&m.cs);
-                    }
-                }
-            }
-            if let Entry::Occupied(mut count) = self.replica_sets.entry(ReplicaSet::of(c)) {
-                *count.get_mut() -= 1;
-                if *count.get() == 0 {
-                    count.remove();
-                }
-            }
+            self.by_server.remove(chunk, c);
             self.degraded.remove(&(c.spare(), chunk));
             self.joining.remove(&chunk);
             self.surplus.remove(&chunk);
@@ -105,12 +70,7 @@ impl Chunks {
             self.single -= u64::from(c.view.members.len() == 1);
         }
         if let Some(c) = after {
-            for m in c.replicas() {
-                if self.by_server.insert((m.cs, chunk)) {
-                    *self.replica_counts.entry(m.cs).or_default() += 1;
-                }
-            }
-            *self.replica_sets.entry(ReplicaSet::of(c)).or_default() += 1;
+            self.by_server.insert(chunk, c);
             if c.is_degraded() {
                 self.degraded.insert((c.spare(), chunk));
             }
@@ -195,18 +155,6 @@ impl Chunks {
         self.admin_states.iter().filter(|(_, d)| **d == AdminState::Releasing).map(|(cs, _)| *cs)
     }
 
-    /// Returns the chunks with a member or a joining replica on this server, in id order starting at `from`.
-    pub fn on_server(&self, cs: CsId, from: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
-        self.by_server.range((cs, from)..=(cs, ChunkId(u64::MAX))).map(|(_, c)| *c)
-    }
-    /// Returns the number of members and joining replicas on this server.
-    pub fn replicas_on(&self, cs: CsId) -> u64 {
-        self.replica_counts.get(&cs).copied().unwrap_or(0)
-    }
-    /// Returns the replica sets in use, each with its number of chunks.
-    pub fn replica_sets(&self) -> impl Iterator<Item = (&ReplicaSet, u64)> {
-        self.replica_sets.iter().map(|(set, count)| (set, *count))
-    }
     /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {
         self.degraded.iter().map(|(_, c)| *c)
@@ -237,8 +185,7 @@ impl Chunks {
     }
     /// Returns the number of entries in the indexes.
     pub fn index_entries(&self) -> u64 {
-        // A replica set takes about three times the memory of the other entries.
-        (self.by_server.len() + self.degraded.len() + 3 * self.replica_sets.len()) as u64
+        self.by_server.entries() + self.degraded.len() as u64
     }
     /// Number of chunks.
     pub fn total(&self) -> u64 {

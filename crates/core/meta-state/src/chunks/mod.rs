@@ -2,6 +2,7 @@
 
 mod admin_state;
 mod alloc;
+mod by_server;
 mod check;
 mod gaps;
 mod index;
@@ -14,11 +15,12 @@ mod views;
 
 pub use admin_state::{AdminState, admin_state_since, serving};
 pub use alloc::{MINT_MAX, check_placement};
+pub use by_server::{Overlap, Redundancy, ReplicaIndex};
 pub use gaps::skip_ids;
-pub use index::{Chunks, ReplicaSet};
+pub use index::Chunks;
 pub use record::{
     ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, last_index, losses, mapped, mapped_after,
-    may_have_allocated, record_loss, remove_all_tombstones, remove_tombstone, tombstones,
+    may_have_allocated, record_loss, remove_all_tombstones, remove_tombstone, tombstones, tombstones_from,
 };
 pub use salvage::files_with_lost_chunks;
 pub use servers::{FIRST_CS, Registration, Server, adopt, new_server, register, server, servers};

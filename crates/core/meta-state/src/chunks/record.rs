@@ -158,12 +158,24 @@ const RESYNC_BASE_TRIES: usize = 4;
 /// will overwrite it. It is also left out while the chunk is degraded (see [`has_resync_base`]), because the server may
 /// return and need only a small resync.
 pub fn tombstones<K: Kv>(kv: &K, cs: CsId) -> impl Iterator<Item = (ChunkId, ReplicaId, u64)> {
-    table::scan::<Tombstone, K>(kv, &KeyBuf::table(TOMBSTONE).u32(cs.0)).filter_map(move |(k, row)| {
+    tombstones_from(kv, cs, (ChunkId::NONE, ReplicaId::NONE))
+        .filter_map(|(chunk, copy, index)| Some((chunk, copy, index?)))
+}
+
+/// Like [`tombstones`], but starts at `from` and includes the replicas that are kept, without a log index.
+pub fn tombstones_from<K: Kv>(
+    kv: &K,
+    cs: CsId,
+    from: (ChunkId, ReplicaId),
+) -> impl Iterator<Item = (ChunkId, ReplicaId, Option<u64>)> {
+    let end = prefix_end(&KeyBuf::table(TOMBSTONE).u32(cs.0));
+    kv.range(&tombstone_prefix(cs, from.0).u32(from.1.0), end.as_deref()).filter_map(move |(k, v)| {
         let mut r = KeyReader::new(&k);
         r.u32()?;
         let (chunk, copy) = (ChunkId(r.u64()?), ReplicaId(r.u32()?));
+        let index = table::decode::<Tombstone>(&k, &v).ok()?.index;
         let newer = get(kv, chunk).is_some_and(|c| c.replicas().any(|m| m.cs == cs));
-        (!newer && !has_resync_base(kv, cs, chunk)).then_some((chunk, copy, row.index))
+        Some((chunk, copy, (!newer && !has_resync_base(kv, cs, chunk)).then_some(index)))
     })
 }
 

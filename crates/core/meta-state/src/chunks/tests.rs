@@ -186,7 +186,7 @@ fn a_member_leaves_and_another_joins() {
     let v = ok(d.change(c, 11, ViewChange::JoinCommit(m(a, 8))));
     assert_eq!(v.members, [m(b, 2), m(e, 3), m(a, 8)]);
     assert_eq!(d.tombstones_on(0), [], "the new replica has overwritten the old ones");
-    assert_eq!((d.x.degraded().len(), d.x.joining().len(), d.x.replicas_on(a)), (0, 0, 1));
+    assert_eq!((d.x.degraded().len(), d.x.joining().len(), d.x.by_server.count_on(a)), (0, 0, 1));
 }
 
 #[test]

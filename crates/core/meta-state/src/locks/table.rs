@@ -40,12 +40,17 @@ struct File {
     ranges: Ranges,
     /// Oldest first.
     waits: Vec<Wait>,
+    /// How many of its locks [`Table::held_count`] includes.
+    counted: usize,
 }
 
 /// The held locks and waiters of all files.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     files: BTreeMap<(InodeId, LockFamily), File>,
+    /// The files that have waiters.
+    contended: BTreeSet<(InodeId, LockFamily)>,
+    held_count: usize,
     pub(super) rules: LockRules,
 }
 
@@ -83,6 +88,7 @@ impl Table {
         let Some(busy) = busy else {
             f.ranges.set(lock);
             self.grant_waiters(ino, family, granted);
+            self.reindex(ino, family);
             return LockResult::Held;
         };
         if family == LockFamily::Whole && rules.conversions_release && f.ranges.clear(lock.owner, 0, TO_END) {
@@ -101,7 +107,7 @@ impl Table {
                 LockResult::Waits
             }
         };
-        self.remove_if_empty(ino, family);
+        self.reindex(ino, family);
         answer
     }
     /// Releases the owner's locks in the byte range.
@@ -118,7 +124,7 @@ impl Table {
         if f.ranges.clear(owner, bytes.0, bytes.1) {
             self.grant_waiters(ino, family, granted);
         }
-        self.remove_if_empty(ino, family);
+        self.reindex(ino, family);
     }
     /// Returns a lock that conflicts with `lock`, as `F_GETLK` does.
     pub fn test(&self, ino: InodeId, family: LockFamily, lock: &Lock) -> Option<Lock> {
@@ -131,7 +137,7 @@ impl Table {
         let before = f.waits.len();
         f.waits.retain(|w| w.ticket() != ticket);
         let found = f.waits.len() != before;
-        self.remove_if_empty(ino, family);
+        self.reindex(ino, family);
         found
     }
     /// Returns true if the request with this ticket is waiting.
@@ -161,17 +167,21 @@ impl Table {
                 mark!("locks.ended-with-session");
                 self.grant_waiters(at.0, at.1, granted);
             }
-            self.remove_if_empty(at.0, at.1);
+            self.reindex(at.0, at.1);
         }
         all
     }
     /// Removes all locks and waiters of one family on a file. Returns true if there were any.
     pub fn remove_file(&mut self, ino: InodeId, family: LockFamily) -> bool {
-        self.files.remove(&(ino, family)).is_some()
+        let Some(f) = self.files.remove(&(ino, family)) else { return false };
+        self.held_count -= f.counted;
+        self.contended.remove(&(ino, family));
+        true
     }
     /// Restores the locks and waiters of a file from its row.
     pub fn load(&mut self, ino: InodeId, family: LockFamily, held: Vec<Lock>, waits: Vec<Wait>) {
-        self.files.insert((ino, family), File { ranges: Ranges::load(held), waits });
+        self.files.insert((ino, family), File { ranges: Ranges::load(held), waits, counted: 0 });
+        self.index(ino, family);
     }
     /// Returns the locks and waiters of a file, or `None` if it has neither.
     pub fn file(&self, ino: InodeId, family: LockFamily) -> Option<(&[Lock], &[Wait])> {
@@ -179,6 +189,10 @@ impl Table {
     }
     /// Checks that no held locks conflict and that every waiter is blocked by a held lock.
     pub fn check(&self) -> Result<(), String> {
+        let contended = self.files.iter().filter(|(_, f)| !f.waits.is_empty()).map(|(at, _)| at);
+        if self.held_count != self.held().count() || !contended.eq(&self.contended) {
+            return Err("the totals of the lock table differ from its rows".into());
+        }
         for ((ino, family), f) in &self.files {
             if f.ranges.is_empty() && f.waits.is_empty() {
                 return Err(format!("inode {ino} {family:?}: lock row has no locks or waiters"));
@@ -196,9 +210,13 @@ impl Table {
     pub fn held(&self) -> impl Iterator<Item = (InodeId, LockFamily, &Lock)> {
         self.files.iter().flat_map(|((i, y), f)| f.ranges.held().iter().map(|h| (*i, *y, h)))
     }
+    /// Returns the number of held locks.
+    pub fn held_count(&self) -> usize {
+        self.held_count
+    }
     /// Returns every waiter with its inode and family.
     pub fn waits(&self) -> impl Iterator<Item = (InodeId, LockFamily, &Wait)> {
-        self.files.iter().flat_map(|((i, y), f)| f.waits.iter().map(|w| (*i, *y, w)))
+        self.contended_files().flat_map(|((i, y), f)| f.waits.iter().map(|w| (*i, *y, w)))
     }
     /// Returns the sessions that hold a lock that blocks a waiter, each with the file.
     pub fn blocking_sessions(&self) -> BTreeSet<(SessionId, InodeId)> {
@@ -206,7 +224,7 @@ impl Table {
             let held = f.waits.iter().flat_map(|w| f.ranges.conflicts(&w.lock));
             held.map(|h| (h.owner.session, at.0)).collect()
         };
-        self.files.iter().flat_map(of).collect()
+        self.contended_files().flat_map(of).collect()
     }
 
     /// Grants the lock to every waiter that is no longer blocked, oldest first.
@@ -227,10 +245,24 @@ impl Table {
             i = 0;
         }
     }
-    fn remove_if_empty(&mut self, ino: InodeId, family: LockFamily) {
+    /// Updates the totals after a change of the file's locks, and removes the file if it has none left.
+    fn reindex(&mut self, ino: InodeId, family: LockFamily) {
+        self.index(ino, family);
         if self.files.get(&(ino, family)).is_some_and(|f| f.ranges.is_empty() && f.waits.is_empty()) {
             self.files.remove(&(ino, family));
         }
+    }
+    fn index(&mut self, ino: InodeId, family: LockFamily) {
+        let Some(f) = self.files.get_mut(&(ino, family)) else { return };
+        let held = f.ranges.held().len();
+        self.held_count = self.held_count + held - std::mem::replace(&mut f.counted, held);
+        match f.waits.is_empty() {
+            true => self.contended.remove(&(ino, family)),
+            false => self.contended.insert((ino, family)),
+        };
+    }
+    fn contended_files(&self) -> impl Iterator<Item = (&(InodeId, LockFamily), &File)> {
+        self.contended.iter().filter_map(|at| self.files.get_key_value(at))
     }
     /// Returns true if waiting for `lock` would close a cycle of owners waiting for byte-range locks.
     fn would_deadlock(&self, ino: InodeId, lock: &Lock) -> bool {

@@ -5,8 +5,8 @@ use crate::leader::{Leader, SessionFence};
 use crate::limits::ATTACH_TIMEOUT;
 use host::node::Effects;
 use meta_state::coordination::{Node, NodeChange, timing_bound};
-use meta_state::{AdminState, ReplicaSet, State};
-use std::collections::BTreeMap;
+use meta_state::{AdminState, ChunkRecord, State};
+use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, Incarnation, Nanos, SessionId};
 use wire::coordination::HostId;
 use wire::coordination::query::{FenceDelay, NodeState};
@@ -14,7 +14,8 @@ use wire::coordination::query::{FenceDelay, NodeState};
 /// A check is repeated after this long, because the chunks may have changed.
 const RECHECK_INTERVAL: Nanos = Nanos::from_secs(1);
 
-/// The latest check of each blocked session's chunks. A check takes time in proportion to the size of its files.
+/// The latest check of each blocked session's chunks. While servers in several failure domains lack its fence, a
+/// check takes time in proportion to the size of its files.
 #[derive(Debug, Default)]
 pub(super) struct Coverage(BTreeMap<SessionId, Check>);
 
@@ -139,11 +140,17 @@ fn coverage_delay(state: &State, l: &Leader, session: SessionId) -> Option<Fence
 /// needs every member, so one member that rejects it is enough.
 fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence) -> Option<Vec<CsId>> {
     let witnesses = state.fence_witnesses(session).unwrap_or_default();
-    let has_fence = |cs: &CsId| fence.acked_by.contains(cs) || witnesses.contains(cs);
-    let may_accept = |cs: &CsId| !has_fence(cs) && state.admin_state(*cs) != AdminState::Dropped;
-    let is_open = |set: &ReplicaSet| !set.servers.is_empty() && set.servers.iter().all(may_accept);
-    let (any, _) = state.replica_sets().find(|(set, _)| is_open(set))?;
-    let Some(files) = &fence.writable else { return Some(any.servers.clone()) };
-    let chunks = files.iter().flat_map(|ino| state.all_chunks(*ino));
-    chunks.map(|(_, _, chunk)| ReplicaSet::of(&chunk)).find(is_open).map(|set| set.servers)
+    let mut open = crate::grant_checks::servers_without(state, fence);
+    open.retain(|cs| !witnesses.contains(cs) && state.admin_state(*cs) != AdminState::Dropped);
+    let servers_if_open = |chunk: ChunkRecord| {
+        let servers: BTreeSet<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();
+        (!servers.is_empty() && servers.is_subset(&open)).then(|| servers.into_iter().collect())
+    };
+    match &fence.writable {
+        _ if !state.replicas().may_have_chunks_within(&open) => None,
+        Some(files) => {
+            files.iter().flat_map(|ino| state.all_chunks(*ino)).find_map(|(.., chunk)| servers_if_open(chunk))
+        }
+        None => state.replicas().chunks_within(&open, usize::MAX).find_map(|id| servers_if_open(state.chunk(id)?)),
+    }
 }

@@ -1,7 +1,8 @@
 //! Lists affected files with their paths, in bounded time.
 
 use crate::MetaServer;
-use std::collections::BTreeMap;
+use crate::budget::{ENTRIES_PER_UNIT, TURN_BUDGET};
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId};
 use wire::admin::{AffectedFile, FilePage, FileProblem};
 
@@ -20,14 +21,14 @@ fn is_offline(m: &MetaServer, chunk: ChunkId) -> bool {
     m.state.chunk(chunk).is_some_and(|r| r.view.members.iter().all(|x| !m.is_running(x.cs)))
 }
 
-fn down(m: &MetaServer) -> impl Iterator<Item = CsId> {
-    m.servers.keys().copied().filter(|cs| !m.is_running(*cs) && m.state.replicas_on(*cs) > 0)
+fn down(m: &MetaServer) -> BTreeSet<CsId> {
+    m.servers.keys().copied().filter(|cs| !m.is_running(*cs)).collect()
 }
 
 /// Returns the next files that have a lost chunk, or a chunk without a reachable replica.
 pub(crate) fn unreadable(m: &MetaServer, after: InodeId, count: usize) -> FilePage {
     let (mut files, mut scanned_to, mut previous) = (BTreeMap::new(), None, after);
-    let any_down = down(m).next().is_some();
+    let any_down = m.state.replicas().may_have_chunks_within(&down(m));
     for (examined, (ino, chunk)) in m.state.chunks_by_file(after).take_while(|_| any_down).enumerate() {
         if examined >= SCAN_BUDGET && ino != previous {
             scanned_to = Some(previous);
@@ -44,8 +45,8 @@ pub(crate) fn unreadable(m: &MetaServer, after: InodeId, count: usize) -> FilePa
 
 /// Returns a few of the files that [`unreadable`] lists.
 pub(crate) fn unreadable_examples(m: &MetaServer, count: usize) -> Vec<AffectedFile> {
-    let on_down = down(m).flat_map(|cs| m.state.chunks_on(cs, ChunkId::NONE)).take(SCAN_BUDGET);
-    let offline = on_down.filter(|c| is_offline(m, *c)).filter_map(|c| m.state.chunk(c));
+    let offline = m.state.replicas().chunks_within(&down(m), SCAN_BUDGET * ENTRIES_PER_UNIT / 4);
+    let offline = offline.take(TURN_BUDGET).filter_map(|c| m.state.chunk(c));
     let mut files: BTreeMap<InodeId, FileProblem> = offline.map(|r| (r.ino, FileProblem::Offline)).collect();
     files.extend(m.state.files_with_lost_chunks(InodeId::NONE).take(count).map(|ino| (ino, FileProblem::Lost)));
     with_paths(m, files.into_iter().take(count))

@@ -90,10 +90,11 @@ pub(crate) fn on_changed(m: &mut MetaServer, chunks: &[ChunkId]) {
         l.salvage.lost.has_news |= m.state.lost_chunks().contains(chunk);
         l.takeovers.remove(chunk);
         l.delayed_takeovers.remove(chunk);
-        l.takeover_queue.remove(chunk);
+        l.takeover_queue.chunks.remove(chunk);
         l.unwanted.retain(|(unwanted, _)| unwanted != chunk);
-        l.lasts.remove(chunk);
         if let Some(ino) = m.state.chunk(*chunk).map(|r| r.ino) {
+            l.lasts.remove(ino, *chunk);
+            l.files.get_mut(&ino).into_iter().for_each(|f| f.fence_scan = None);
             l.dirty.insert(ino);
             m.recall_all(ino);
         }

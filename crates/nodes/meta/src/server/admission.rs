@@ -46,7 +46,7 @@ fn admit(m: &mut MetaServer, cs: CsId, incarnation: Incarnation, (addr, host): (
         Admission::Wait => return false,
         Admission::RolledBack { .. } if !m.cfg.rules.restored_are_unclean => return true,
         Admission::RolledBack { round, position } => {
-            let absent_mark = m.state.chunks_on(cs, ChunkId::NONE).last().unwrap_or(ChunkId::NONE);
+            let absent_mark = m.state.chunks_on(cs, ChunkId::NONE).next_back().unwrap_or(ChunkId::NONE);
             MdsToCs::RolledBack { incarnation, round, position, absent_mark }
         }
         Admission::Duplicate { first } => {

@@ -201,6 +201,9 @@ fn lock_holder_dies(mutant: Option<&str>) -> Result<(), String> {
     acquire(&mut c, "lock on a free range", a, write(0, 4))?;
     let index = begin(&mut c, b, wait(2, 6))?;
     expect_waiting(&mut c, "lock on a partly held range", index)?;
+    // A kill alone resets most connections, but not all.
+    let leader = c.leader()?;
+    c.driver.world.reset(a.0, leader);
     c.kill(&[a.0]);
     expect_granted_within(&mut c, "the dead client's lock", index, 2 * S)?;
     finish(c)

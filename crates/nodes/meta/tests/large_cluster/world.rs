@@ -1,0 +1,198 @@
+//! Runs three metadata servers with the scripted peers in simulated time, and measures each turn of their event loops.
+
+use crate::layout::{CLUSTER, Files, METADATA_SERVERS, Size, client_id, server_id};
+use crate::peers::{Client, Server};
+use host::memory::MemoryDisk;
+use host::node::{Effects, Input, Node};
+use meta::{HostOptions, MetaConfig, MetaServer};
+use meta_state::State;
+use replica::rules::Rules;
+use std::collections::{BTreeSet, VecDeque};
+use types::{ChunkId, Incarnation, MdsId, Nanos, NodeId};
+use wire::admin::{AdminMsg, Request};
+use wire::health::HealthMsg;
+use wire::status::ClusterReport;
+use wire::{Encoded, FromMds, MdsToCs, Msg, ToMds};
+
+/// The event loop reads from at most this many connections per turn.
+const INPUTS_PER_TURN: usize = 256;
+const OPERATOR: NodeId = NodeId::Client(Incarnation(7));
+
+struct Member {
+    server: MetaServer,
+    disk: MemoryDisk,
+    inbox: VecDeque<(NodeId, Encoded)>,
+    completions: Vec<Input>,
+    is_cut_off: bool,
+}
+
+/// What the metadata servers have used, including the encoding and decoding of messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    pub cpu: Nanos,
+    pub longest_turn: Nanos,
+    pub bytes: u64,
+}
+
+pub struct World {
+    pub now: Nanos,
+    pub files: Files,
+    pub servers: Vec<Server>,
+    pub clients: Vec<Client>,
+    pub usage: Usage,
+    pub fenced_chunks: BTreeSet<ChunkId>,
+    members: Vec<Member>,
+    leader: usize,
+    status: Option<Box<ClusterReport>>,
+}
+
+fn start(id: MdsId, state: State, options: HostOptions, now: Nanos) -> Member {
+    let mut disk = MemoryDisk::new();
+    let config =
+        consensus::Config { cluster: CLUSTER, me: id, voters: METADATA_SERVERS.to_vec(), segment_bytes: 16 << 20 };
+    consensus::format(&mut disk, &config).unwrap();
+    let open = consensus::OpenOptions { cluster: Some(CLUSTER), seed: id.0.into(), ..Default::default() };
+    let (log, _) = consensus::open(&mut disk, &open).unwrap();
+    let config = MetaConfig { id, peers: vec![], wall_base: 0, nonce: id.0.into(), rules: Rules::ALL, init: None };
+    let server = MetaServer::with_options(config, options, log, state, now);
+    Member { server, disk, inbox: VecDeque::new(), completions: Vec::new(), is_cut_off: false }
+}
+
+impl World {
+    pub fn new(size: Size, options: &HostOptions) -> World {
+        let ((state, files), now) = (size.build(), Nanos::from_secs(1));
+        let states = [state.clone(), state.clone(), state];
+        let members =
+            METADATA_SERVERS.into_iter().zip(states).map(|(id, state)| start(id, state, options.clone(), now));
+        World {
+            now,
+            servers: (0..size.servers).map(Server::new).collect(),
+            clients: (0..size.clients).map(|n| Client::new(n, &files)).collect(),
+            files,
+            usage: Usage::default(),
+            fenced_chunks: BTreeSet::new(),
+            members: members.collect(),
+            leader: usize::MAX,
+            status: None,
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        self.members[self.leader].server.state()
+    }
+
+    /// Returns the number of takeovers and joins in progress.
+    pub fn tasks(&self) -> usize {
+        self.members[self.leader].server.tasks_in_progress()
+    }
+
+    pub fn send(&mut self, from: NodeId, message: Msg) {
+        self.members.get_mut(self.leader).into_iter().for_each(|m| m.inbox.push_back((from, message.encode())));
+    }
+
+    /// Cuts the leader off from everything else.
+    pub fn cut_off_leader(&mut self) {
+        self.members[self.leader].is_cut_off = true;
+        self.servers.iter_mut().for_each(|s| (s.is_registered, s.is_inventoried) = (false, false));
+        self.clients.iter_mut().for_each(|c| c.is_attached = false);
+        self.leader = usize::MAX;
+    }
+
+    /// Sends the three requests of `pstorage status`, and returns the main report.
+    pub fn status(&mut self) -> ClusterReport {
+        self.send(OPERATOR, Msg::ToMds(ToMds::Status { id: self.now.0 }));
+        self.send(OPERATOR, Msg::Health(HealthMsg::Query));
+        self.send(OPERATOR, AdminMsg::Request(Request::Status).into());
+        self.run_until("a status report", |w| w.status.is_some());
+        *self.status.take().unwrap()
+    }
+
+    pub fn run_for(&mut self, seconds: u64) {
+        (0..seconds * 1000).for_each(|_| self.step());
+    }
+
+    pub fn run_until(&mut self, what: &str, is_done: impl Fn(&World) -> bool) {
+        let deadline = self.now + Nanos::from_secs(600);
+        while !is_done(self) {
+            assert!(self.now < deadline, "timed out waiting for {what}");
+            self.step();
+        }
+    }
+
+    /// Advances the time by a millisecond.
+    fn step(&mut self) {
+        self.now = self.now + Nanos::from_millis(1);
+        let leader = self.members.iter().position(|m| m.server.is_leader() && !m.is_cut_off).unwrap_or(usize::MAX);
+        // All peers find a new leader at the same moment. Otherwise their messages are spread evenly.
+        let is_new = std::mem::replace(&mut self.leader, leader) != leader;
+        let due = |count: usize, period: usize| match is_new {
+            true => (0..count).step_by(1),
+            false => (self.now.as_millis() as usize % period..count).step_by(period),
+        };
+        let (servers, clients) = (due(self.servers.len(), 500), due(self.clients.len(), 5000));
+        let servers = servers.filter(|n| self.servers[*n].is_up);
+        let mut messages: Vec<_> =
+            servers.map(|n| (NodeId::Cs(server_id(n)), Msg::CsToMds(self.servers[n].periodic()))).collect();
+        let clients = clients.filter(|n| self.clients[*n].is_up);
+        messages
+            .extend(clients.map(|n| (NodeId::Client(client_id(n)), Msg::ToMds(self.clients[n].periodic(self.now)))));
+        messages.into_iter().for_each(|(from, message)| self.send(from, message));
+        for n in 0..self.members.len() {
+            for (to, message) in self.turn(n) {
+                self.deliver(n, to, message);
+            }
+        }
+    }
+
+    /// Runs one turn of a server's event loop, if it has anything to do. Returns the messages that it has sent.
+    fn turn(&mut self, n: usize) -> Vec<(NodeId, Msg)> {
+        let (m, now, mut fx) = (&mut self.members[n], self.now, Effects::default());
+        if m.inbox.is_empty() && m.completions.is_empty() && m.server.deadline() > now {
+            return Vec::new();
+        }
+        let size = |frame: &Encoded| (frame.head.len() + frame.payload.len()) as u64;
+        let started = host::clock::thread_cpu();
+        for (from, frame) in m.inbox.drain(..m.inbox.len().min(INPUTS_PER_TURN)) {
+            self.usage.bytes += size(&frame);
+            m.server.input(now, Input::Message(from, Msg::decode_frame(&frame).unwrap()), &mut fx);
+        }
+        m.completions.drain(..).for_each(|input| m.server.input(now, input, &mut fx));
+        m.server.settle(now, &mut fx);
+        m.server.report_events(now);
+        self.usage.bytes += fx.send.iter().map(|(_, message)| size(&message.encode())).sum::<u64>();
+        let cpu = host::clock::thread_cpu().since(started);
+        (self.usage.cpu, self.usage.longest_turn) = (self.usage.cpu + cpu, self.usage.longest_turn.max(cpu));
+
+        assert_eq!(fx.fatal, None);
+        m.completions.extend(fx.disk.into_iter().map(|(tag, op)| Input::Disk(tag, m.disk.run(op))));
+        if m.is_cut_off { Vec::new() } else { fx.send }
+    }
+
+    fn deliver(&mut self, sender: usize, to: NodeId, message: Msg) {
+        let reply = match (to, message) {
+            (NodeId::Mds(id), message) => {
+                let (from, m) = (NodeId::Mds(METADATA_SERVERS[sender]), &mut self.members[id.0 as usize - 1]);
+                m.inbox.extend((!m.is_cut_off).then(|| (from, message.encode())));
+                None
+            }
+            (NodeId::Cs(cs), Msg::MdsToCs(message)) => {
+                let server = &mut self.servers[(cs.0 - server_id(0).0) as usize];
+                if let MdsToCs::FenceChunk { chunk, .. } = message {
+                    self.fenced_chunks.insert(chunk);
+                }
+                let state = self.members[sender].server.state();
+                server.is_up.then(|| server.handle(message, state, &self.files)).flatten().map(Msg::CsToMds)
+            }
+            (OPERATOR, Msg::FromMds(FromMds::Status { report, .. })) => {
+                self.status = Some(report);
+                None
+            }
+            (NodeId::Client(id), Msg::FromMds(message)) => {
+                let client = &mut self.clients[(id.0 - client_id(0).0) as usize];
+                client.is_up.then(|| client.handle(message)).flatten().map(Msg::ToMds)
+            }
+            _ => None,
+        };
+        reply.into_iter().for_each(|reply| self.send(to, reply));
+    }
+}
