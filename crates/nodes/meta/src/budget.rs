@@ -5,6 +5,8 @@
 pub const TURN_BUDGET: usize = 4096;
 /// This many entries of an index or a list cost one unit.
 pub(crate) const ENTRIES_PER_UNIT: usize = 16;
+/// This many small messages cost one unit.
+pub(crate) const MESSAGES_PER_UNIT: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {

@@ -356,8 +356,9 @@ impl MetaServer {
 
     /// Handles a message, unless it has to wait in the backlog.
     fn receive(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
+        let peers = self.servers.len() + self.state.counts().sessions as usize;
         let admitted = match &mut self.leader {
-            Some(l) => l.backlog.admit(from, msg, self.servers.len(), !self.budgets.messages.is_spent()),
+            Some(l) => l.backlog.admit(from, msg, peers, !self.budgets.messages.is_spent()),
             None => Some((msg, 0)),
         };
         if let Some((msg, cost)) = admitted {
@@ -507,7 +508,7 @@ impl MetaServer {
             self.sweep_joins(fx);
             self.expire_complaints();
             self.sweep_recovery(fx);
-            retirement::sweep(self, fx);
+            retirement::sweep(self);
         }
         capacity::sweep(self, fx);
         self.sweep_throttle();

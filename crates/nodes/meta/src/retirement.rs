@@ -3,12 +3,12 @@
 
 use crate::MetaServer;
 use crate::propose::OnApply;
-use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, SESSION_RETIREMENT_LEVEL, State};
-use types::{Nanos, NodeId, SessionId};
+use std::collections::BTreeSet;
+use types::{CsId, Nanos, SessionId};
+use wire::MdsToCs;
 use wire::server::EndedSessions;
-use wire::{MdsToCs, Msg};
 
 /// How long after its fence a settled session is retired.
 pub(crate) const SESSION_RETENTION: Nanos = Nanos::from_secs(600);
@@ -21,11 +21,19 @@ const RETIRE_BATCH: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Retirement {
     last_pass: Nanos,
+    passes: u64,
+    /// The ended sessions as of the last pass, and the chunk servers that have been sent them.
+    ended: Option<EndedSessions>,
+    informed: BTreeSet<CsId>,
 }
 
 impl Retirement {
     pub fn new(now: Nanos) -> Retirement {
-        Retirement { last_pass: now }
+        Retirement { last_pass: now, passes: 0, ended: None, informed: BTreeSet::new() }
+    }
+    /// Returns the message to send along with a heartbeat reply, if the server lacks it.
+    pub fn news_for(&mut self, cs: CsId) -> Option<MdsToCs> {
+        self.ended.as_ref().filter(|_| self.informed.insert(cs)).cloned().map(MdsToCs::SessionsEnded)
     }
 }
 
@@ -34,20 +42,20 @@ pub(crate) fn ended_sessions(state: &State) -> Option<EndedSessions> {
     (state.feature_level() >= SESSION_RETIREMENT_LEVEL).then(|| state.ended_sessions())
 }
 
-/// Retires the sessions that are due, and tells the chunk servers which sessions have ended.
-pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
+/// Retires the sessions that are due, and notes which have ended.
+pub(crate) fn sweep(m: &mut MetaServer) {
     let (now, retention) = (m.now, m.options.session_retention);
     let is_time = |r: &&mut Retirement| now.since(r.last_pass).0 >= retention.0 / PASSES_PER_RETENTION;
     let Some(retirement) = m.leader.as_mut().map(|l| &mut l.retirement).filter(is_time) else { return };
-    retirement.last_pass = now;
+    (retirement.last_pass, retirement.passes) = (now, retirement.passes + 1);
+    let ended = ended_sessions(&m.state);
+    // An occasional repetition makes up for a lost message.
+    if ended != retirement.ended || retirement.passes.is_multiple_of(PASSES_PER_RETENTION) {
+        (retirement.ended, retirement.informed) = (ended, BTreeSet::new());
+    }
     for command in retire_commands(&m.state, m.wall_time().saturating_sub_unsigned(retention.0)) {
         mark!("session.retired");
         m.propose(&command, OnApply::Nothing);
-    }
-    if let Some(ended) = ended_sessions(&m.state) {
-        for (cs, _) in m.servers.iter().filter(|(_, s)| s.registered && !s.is_dead(now)) {
-            fx.send.push((NodeId::Cs(*cs), Msg::MdsToCs(MdsToCs::SessionsEnded(ended.clone()))));
-        }
     }
 }
 

@@ -4,6 +4,7 @@ mod admission;
 pub(crate) mod identity;
 
 use crate::MetaServer;
+use crate::budget::{Budget, MESSAGES_PER_UNIT};
 use crate::disks;
 use crate::leader::Server;
 use crate::limits::{PROBE_TIMEOUT, SLOW_DURATION, SLOW_FACTOR, SLOW_TTL, SLOW_US};
@@ -129,6 +130,7 @@ impl MetaServer {
                 let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
                 l.throttle.charge(space.fetched.saturating_sub(before));
                 let (term, rate_limit) = (l.term, l.throttle.rate_limit_per_server());
+                fx.send.extend(l.retirement.news_for(cs).map(|news| (NodeId::Cs(cs), Msg::MdsToCs(news))));
                 self.record_resync_progress(cs, resyncing);
                 let (replicas, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
                 let is_slow = self.has_high_latency(cs, &load);
@@ -340,10 +342,12 @@ impl MetaServer {
     /// earlier.
     pub(crate) fn announce_dead_servers(&mut self, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
+        let mut budget = Budget::new(self.options.turn_budget);
         for (cs, s) in &mut self.servers {
-            let dead = s.is_dead(self.now);
-            let announced = std::mem::replace(&mut s.down_announced, dead);
-            if dead && !announced {
+            s.down_announced &= s.is_dead(self.now);
+            if s.is_dead(self.now) && !s.down_announced && !budget.is_spent() {
+                s.down_announced = true;
+                budget.charge(l.attached.len() / MESSAGES_PER_UNIT);
                 let to = l.attached.values().map(|a| NodeId::Client(a.incarnation));
                 fx.send.extend(to.map(|c| (c, Msg::FromMds(FromMds::Down { cs: *cs }))));
             }

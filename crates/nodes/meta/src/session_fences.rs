@@ -2,7 +2,7 @@
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
 use crate::MetaServer;
-use crate::budget::Budget;
+use crate::budget::{Budget, MESSAGES_PER_UNIT};
 use crate::chunk_sets::ChunkSet;
 use crate::leader::{FileLease, Leader, SessionFence};
 use crate::limits::{RETRY_INTERVAL, SESSION_TIMEOUT};
@@ -18,8 +18,6 @@ use wire::{FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport};
 
 /// The number of a fence's chunks that one sweep checks.
 const CHECKED_CHUNKS: usize = 256;
-/// This many fence messages cost one unit of the budget.
-const MESSAGES_PER_UNIT: usize = 4;
 
 /// Creates a fence that no server has acknowledged yet, for a session whose last message arrived at `last_seen`.
 pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> SessionFence {

@@ -14,7 +14,7 @@ use wire::status::ClusterReport;
 use wire::{LeaseKind, Msg, ToMds};
 use world::{Usage, World};
 
-const IDLE_SECONDS: u64 = 30;
+const IDLE_SECONDS: u64 = 60;
 
 fn wait_for_peers(w: &mut World) {
     w.run_until("all peers to join the leader", |w| {
@@ -61,8 +61,8 @@ fn reported_members(r: &ClusterReport) -> [u64; 4] {
 }
 
 /// Runs the scenario, and returns the usage of each phase.
-fn run(size: Size, options: &HostOptions) -> Vec<(&'static str, Usage)> {
-    let (w, mut phases) = (&mut World::new(size, options), Vec::new());
+fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
+    let mut phases = Vec::new();
     let mut phase = |name: &'static str, w: &mut World, body: &dyn Fn(&mut World)| {
         let started = w.now;
         body(w);
@@ -77,7 +77,7 @@ fn run(size: Size, options: &HostOptions) -> Vec<(&'static str, Usage)> {
         while w.status().counting {
             w.run_for(1);
         }
-        w.run_for(5);
+        w.run_for(10);
         assert!(w.servers.iter().all(|s| s.addresses.len() == size.servers + 3), "every server knows all addresses");
     });
     phase("idle", w, &|w| w.run_for(IDLE_SECONDS));
@@ -135,7 +135,7 @@ fn run(size: Size, options: &HostOptions) -> Vec<(&'static str, Usage)> {
 #[test]
 fn work_that_is_spread_over_many_turns_is_complete() {
     let size = Size { servers: 50, clients: 10, leases_per_client: 20, chunks: 6000, volume_chunks: 1000 };
-    run(size, &HostOptions { turn_budget: 8, ..HostOptions::default() });
+    run(size, &mut World::new(size, &HostOptions { turn_budget: 8, ..HostOptions::default() }));
 }
 
 #[test]
@@ -158,7 +158,9 @@ fn ten_times_the_size_costs_at_most_twelve_times_as_much() {
         let size =
             Size { servers: n, clients: n, leases_per_client: 1000, chunks: n as u64 * 10_000, volume_chunks: 1 << 18 };
         println!("{size:?}");
-        run(size, &HostOptions::default())
+        let mut world = World::new(size, &HostOptions::default());
+        world.turns_take_time = true;
+        run(size, &mut world)
     });
     let idle = |phases: &[(&str, Usage)]| phases.iter().find(|(name, _)| *name == "idle").unwrap().1;
     let cpu = idle(&large).cpu.0 as f64 / idle(&small).cpu.0 as f64;

@@ -24,6 +24,7 @@ struct Member {
     inbox: VecDeque<(NodeId, Encoded)>,
     completions: Vec<Input>,
     is_cut_off: bool,
+    busy_until: Nanos,
 }
 
 /// What the metadata servers have used, including the encoding and decoding of messages.
@@ -40,6 +41,8 @@ pub struct World {
     pub servers: Vec<Server>,
     pub clients: Vec<Client>,
     pub usage: Usage,
+    /// A turn takes as much simulated time as CPU time. The run is then not repeatable.
+    pub turns_take_time: bool,
     pub fenced_chunks: BTreeSet<ChunkId>,
     members: Vec<Member>,
     leader: usize,
@@ -55,7 +58,7 @@ fn start(id: MdsId, state: State, options: HostOptions, now: Nanos) -> Member {
     let (log, _) = consensus::open(&mut disk, &open).unwrap();
     let config = MetaConfig { id, peers: vec![], wall_base: 0, nonce: id.0.into(), rules: Rules::ALL, init: None };
     let server = MetaServer::with_options(config, options, log, state, now);
-    Member { server, disk, inbox: VecDeque::new(), completions: Vec::new(), is_cut_off: false }
+    Member { server, disk, inbox: VecDeque::new(), completions: Vec::new(), is_cut_off: false, busy_until: now }
 }
 
 impl World {
@@ -70,6 +73,7 @@ impl World {
             clients: (0..size.clients).map(|n| Client::new(n, &files)).collect(),
             files,
             usage: Usage::default(),
+            turns_take_time: false,
             fenced_chunks: BTreeSet::new(),
             members: members.collect(),
             leader: usize::MAX,
@@ -147,7 +151,7 @@ impl World {
     /// Runs one turn of a server's event loop, if it has anything to do. Returns the messages that it has sent.
     fn turn(&mut self, n: usize) -> Vec<(NodeId, Msg)> {
         let (m, now, mut fx) = (&mut self.members[n], self.now, Effects::default());
-        if m.inbox.is_empty() && m.completions.is_empty() && m.server.deadline() > now {
+        if now < m.busy_until || (m.inbox.is_empty() && m.completions.is_empty() && m.server.deadline() > now) {
             return Vec::new();
         }
         let size = |frame: &Encoded| (frame.head.len() + frame.payload.len()) as u64;
@@ -162,6 +166,7 @@ impl World {
         self.usage.bytes += fx.send.iter().map(|(_, message)| size(&message.encode())).sum::<u64>();
         let cpu = host::clock::thread_cpu().since(started);
         (self.usage.cpu, self.usage.longest_turn) = (self.usage.cpu + cpu, self.usage.longest_turn.max(cpu));
+        m.busy_until = if self.turns_take_time { now + cpu } else { now };
 
         assert_eq!(fx.fatal, None);
         m.completions.extend(fx.disk.into_iter().map(|(tag, op)| Input::Disk(tag, m.disk.run(op))));
