@@ -362,6 +362,7 @@ impl ChunkStore {
             // If the replica does not exist, this record creates it. Insert the placeholder now to keep its
             // reservations.
             if !self.replicas.contains_key(&chunk) && !empty.reserved.is_empty() {
+                self.totals.add(&empty.state);
                 self.replicas.insert(chunk, empty);
             }
             redirects.sort_unstable();

@@ -19,6 +19,9 @@ const HEARTBEAT_INTERVAL: Nanos = Nanos::from_millis(500);
 const INVENTORY_RETRY_INTERVAL: Nanos = Nanos::from_secs(1);
 /// If the leader does not reply for this long, the server searches for the leader again.
 const LEADER_TIMEOUT: Nanos = Nanos::from_secs(2);
+/// A loss of memory is reported to each new leader, which then checks all replicas. That ends once the server has had no
+/// unclean replica under one leader for this long.
+const LOSS_CHECKED_AFTER: Nanos = Nanos::from_secs(600);
 /// Number of replicas per inventory part.
 const INVENTORY_PART_SIZE: usize = 4096;
 
@@ -30,6 +33,8 @@ pub(crate) struct MdsLink {
     /// The list of metadata servers has changed since it was last retrieved.
     mds_changed: bool,
     lost_memory: bool,
+    /// When the server last registered or had an unclean replica.
+    unchecked_at: Nanos,
     /// The highest term seen. Messages from older leaders are ignored.
     pub term: Term,
     pub leader: Option<MdsId>,
@@ -78,6 +83,7 @@ impl MdsLink {
             known: Vec::new(),
             mds_changed: false,
             lost_memory,
+            unchecked_at: cfg.now,
             term: Term(0),
             leader: None,
             registered: false,
@@ -180,6 +186,10 @@ impl ChunkServer {
     pub(crate) fn heartbeat(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(leader) = self.mds_link.leader else { return };
         let space = self.report_space(leader, fx);
+        if space.unclean > 0 {
+            self.mds_link.unchecked_at = now;
+        }
+        self.mds_link.lost_memory &= now.since(self.mds_link.unchecked_at) < LOSS_CHECKED_AFTER;
         let tails = self.tails.scan(now, self.store.replicas_after(self.tails.cursor()));
         let seen = self.mds_link.oldest;
         self.mds_link.oldest =
@@ -273,7 +283,7 @@ impl ChunkServer {
         }
         self.rollback.registered(r.term);
         self.store.confirm_incarnation();
-        self.mds_link.last_reply = now;
+        (self.mds_link.last_reply, self.mds_link.unchecked_at) = (now, now);
         self.update_addresses(r.servers, fx);
         if self.mds_link.leader != Some(r.leader) {
             self.mds_link.leader = Some(r.leader);

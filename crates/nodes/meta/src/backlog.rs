@@ -53,7 +53,9 @@ impl Backlog {
         if has_budget && self.messages.is_empty() {
             return Some((message, cost + 1));
         }
-        if self.messages.insert((from, subject), (message, cost + 1)).is_none() {
+        // A fence report that is partly handled must not start over.
+        let is_kept = matches!(subject, Subject::Fence(_)) && self.messages.contains_key(&(from, subject));
+        if !is_kept && self.messages.insert((from, subject), (message, cost + 1)).is_none() {
             self.queues[subject.queue()].push_back((from, subject));
         }
         None
@@ -68,6 +70,11 @@ impl Backlog {
     /// Drops the messages of a node whose connection has broken.
     pub fn forget(&mut self, node: NodeId) {
         self.messages.extract_if((node, Subject::Register)..=(node, Subject::Inventory), |_, _| true).for_each(drop);
+    }
+
+    /// Returns true if a server's acknowledgement of a session fence is waiting.
+    pub fn has_fence_report(&self, server: NodeId, session: SessionId) -> bool {
+        self.messages.contains_key(&(server, Subject::Fence(session)))
     }
 
     /// Returns true if a client is waiting to attach.

@@ -10,7 +10,7 @@ use wire::LeaseKind;
 /// While a file has more takeovers than this running, its chunks are not scanned again.
 const TAKEOVERS_WITHOUT_SCAN: usize = 8;
 /// Up to this many chunks, reading a file's chunk records costs less than asking the index of replicas.
-const FEW_CHUNKS: usize = 64;
+pub(crate) const FEW_CHUNKS: usize = 64;
 
 /// The progress of a search for the chunks that fenced sessions can still reach, if it takes more than one turn.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,8 @@ pub(crate) fn servers_without(state: &State, fence: &SessionFence) -> BTreeSet<C
 /// term, may have written beyond the committed size. The size is then unknown until the replicas have reported it.
 pub(crate) fn is_end_known(state: &State, l: &Leader, ino: InodeId) -> bool {
     let file = l.files.get(&ino);
-    if file.is_some_and(|f| f.is_recovering_end(l.is_busy(ino))) {
+    let is_busy = || l.is_busy(ino) || l.takeover_queue.chunks.of_file(ino).next().is_some();
+    if file.is_some_and(|f| f.is_recovering_end(is_busy())) {
         return false;
     }
     // Readers are granted a lease only once the size is known.
@@ -59,8 +60,13 @@ pub(crate) fn is_end_known(state: &State, l: &Leader, ino: InodeId) -> bool {
     if chunks.by_ref().take(FEW_CHUNKS).any(is_unheard) {
         return false;
     }
-    let may_be_unheard = |f: &SessionFence| state.replicas().may_have_chunks_within(&servers_without(state, f));
-    chunks.peek().is_none() || !l.fences.values().any(may_be_unheard) || !chunks.any(is_unheard)
+    if chunks.peek().is_none() {
+        return true;
+    }
+    let may_be_unheard = |f: &&SessionFence| state.replicas().may_have_chunks_within(&servers_without(state, f));
+    let incomplete: Vec<&SessionFence> = l.fences.values().filter(may_be_unheard).collect();
+    // Waiting for the remaining acknowledgements is cheaper than reading all chunks.
+    incomplete.is_empty() || (!incomplete.iter().any(|f| f.is_recent()) && !chunks.any(is_unheard))
 }
 
 /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to write.

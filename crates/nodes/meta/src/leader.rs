@@ -214,6 +214,8 @@ pub(crate) struct SessionFence {
     pub epoch: LeaseEpoch,
     pub acked_by: BTreeSet<CsId>,
     pub sent: Nanos,
+    /// How often the fence has been sent.
+    pub attempts: u32,
     /// When a sweep last had the budget for it.
     pub checked: Nanos,
     pub committed: bool,
@@ -231,6 +233,10 @@ pub(crate) struct SessionFence {
     pub writable: Option<Vec<InodeId>>,
 }
 impl SessionFence {
+    /// Returns true for about a second, in which running servers normally acknowledge the fence.
+    pub fn is_recent(&self) -> bool {
+        self.attempts < 5
+    }
     /// Returns true if the client may still be reading, unaware of the fence.
     pub fn may_still_read(&self, now: Nanos) -> bool {
         !self.dead && now < self.reads_until
@@ -341,6 +347,8 @@ pub(crate) struct Leader {
     pub attached: BTreeMap<SessionId, Attached>,
     /// True once every session has either declared its leases or been fenced.
     pub all_declared: bool,
+    /// Sessions of earlier terms that may have done neither.
+    pub undeclared: Vec<SessionId>,
     pub nodes: BTreeMap<Incarnation, SessionId>,
     pub files: FileTable,
     /// Sessions that may have a file open without holding a lease on it.
@@ -424,6 +432,7 @@ impl Leader {
             counter: 0,
             attached: BTreeMap::new(),
             all_declared: false,
+            undeclared: Vec::new(),
             nodes: BTreeMap::new(),
             files: FileTable::default(),
             openers: crate::openers::Openers::default(),

@@ -144,7 +144,7 @@ impl MetaServer {
                 l.dirty.insert(ino);
                 return true;
             }
-            None => {}
+            None => _ = l.takeover_queue.prioritize(ino),
         }
         false
     }

@@ -271,6 +271,7 @@ impl MetaServer {
             self.servers.entry(cs).or_insert_with(|| crate::server::unregistered(&r.addr, &r.host, self.now));
         }
         for (session, s) in self.state.sessions() {
+            l.undeclared.push(session);
             if s.may_cache {
                 l.attr_caches.inherit(session, self.now);
             }

@@ -4,13 +4,13 @@
 use crate::MetaServer;
 use crate::address_updates::Sent;
 use crate::budget::Budget;
-use crate::leader::{Attached, Held};
+use crate::leader::{Attached, Held, Leader};
 use crate::limits::{ATTACH_TIMEOUT, LOCK_RECONNECT_TIMEOUT, RECALL_TIMEOUT, SESSION_TIMEOUT};
 use crate::maps::MapRequest;
 use crate::propose::{OnApply, PendingRead};
 use host::node::Effects;
 use marks::mark;
-use meta_state::{Command, EndSource};
+use meta_state::{Command, EndSource, Session};
 use std::collections::BTreeSet;
 use types::{Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::load::Load;
@@ -25,6 +25,13 @@ pub(crate) struct Attaching {
     pub stamp: u64,
     pub sharing: Sharing,
     pub description: String,
+}
+
+fn is_unattached(l: &Leader, session: SessionId, row: &Session) -> bool {
+    row.block.is_none()
+        && !l.attached.contains_key(&session)
+        && !l.fences.contains_key(&session)
+        && !l.closing.contains(&session)
 }
 
 impl MetaServer {
@@ -63,6 +70,8 @@ impl MetaServer {
             Some(a) if a.incarnation == incarnation && incarnation == c => {
                 a.last_seen = now;
                 a.reset = None;
+                // An earlier duplicate of its `Attach` would no longer match the leases that it holds.
+                l.backlog.forget(NodeId::Client(c));
             }
             _ => {
                 // The client must first attach in this term and declare its leases. If its session has ended, it finds
@@ -150,7 +159,8 @@ impl MetaServer {
         let term = l.term;
         let first = !l.attached.contains_key(&session);
         let is_newer = l.attached.get(&session).is_none_or(|a| a.stamp < stamp);
-        let (description, load, addresses) = (who.description.clone(), Load::default(), Sent::default());
+        let addresses = l.attached.get(&session).map(|a| a.addresses).unwrap_or_default();
+        let (description, load) = (who.description.clone(), Load::default());
         let a = Attached {
             incarnation: c,
             last_seen: now,
@@ -206,7 +216,8 @@ impl MetaServer {
         if is_newer {
             self.revoke_undeclared(session, held, fx);
         }
-        let servers = self.addresses_for_client(session);
+        // A client ignores the reply to a duplicate, so that does not count as having sent the addresses.
+        let servers = if first { self.addresses_for_client(session) } else { self.all_addresses() };
         let Some(l) = &self.leader else { return };
         let settled = l.settled(session);
         let m = FromMds::AttachOk { session, term, settled, revoked, servers, stamp };
@@ -314,19 +325,21 @@ impl MetaServer {
     /// Returns the live sessions that have not attached in this term.
     pub(crate) fn unattached(&self) -> Vec<SessionId> {
         let Some(l) = &self.leader else { return vec![] };
-        self.state
-            .sessions()
-            .filter(|(s, x)| x.block.is_none() && !l.attached.contains_key(s) && !l.fences.contains_key(s))
-            .map(|(s, _)| s)
-            .filter(|s| !l.closing.contains(s))
-            .collect()
+        self.state.sessions().filter(|(session, row)| is_unattached(l, *session, row)).map(|(s, _)| s).collect()
     }
 
     /// Returns true if every session from an earlier term has declared its leases or is being fenced. The attach
     /// timeout alone is not enough: if no request was waiting, an absent session was not fenced and may still hold
     /// leases.
     pub(crate) fn check_all_declared(&mut self) -> bool {
-        let declared = self.leader.as_ref().is_some_and(|l| l.all_declared) || self.unattached().is_empty();
+        let Some(l) = &mut self.leader else { return true };
+        while let Some(session) = l.undeclared.last() {
+            if self.state.session(*session).is_some_and(|row| is_unattached(l, *session, &row)) {
+                return false;
+            }
+            l.undeclared.pop();
+        }
+        let declared = l.all_declared || self.unattached().is_empty();
         if let Some(l) = &mut self.leader {
             l.all_declared = declared;
         }
@@ -363,16 +376,16 @@ impl MetaServer {
         let hurry = waiting && self.cfg.rules.silent_sessions_fenced;
         if (hurry && old >= ATTACH_TIMEOUT) || old >= SESSION_TIMEOUT {
             mark!("session.unattached-blocked");
-            let is_in_backlog = |session: &SessionId| {
-                let client = self.state.session(*session).map(|row| NodeId::Client(row.incarnation));
-                self.leader.as_ref().zip(client).is_some_and(|(l, client)| l.backlog.has_attach(client))
-            };
-            block.extend(self.unattached().into_iter().filter(|session| !is_in_backlog(session)));
+            block.extend(self.unattached());
         }
         // Applying a block releases all leases of its session.
         let mut budget = Budget::new(self.options.turn_budget);
         for s in block {
             let Some(l) = self.leader.as_ref().filter(|_| !budget.is_spent()) else { break };
+            let is_attaching = |row: Session| l.backlog.has_attach(NodeId::Client(row.incarnation));
+            if !l.pending_blocks.contains(&s) && self.state.session(s).is_some_and(is_attaching) {
+                continue;
+            }
             let is_waiting = l.fences.contains_key(&s) || l.pending_blocks.contains(&s);
             budget.charge(if is_waiting { 0 } else { l.files.lease_count(s) });
             self.block(s, fx);

@@ -10,11 +10,11 @@ use crate::propose::OnApply;
 use crate::share::Ended;
 use host::node::Effects;
 use marks::mark;
-use meta_state::{AdminState, Command, State};
+use meta_state::{AdminState, ChunkRecord, Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::meta::FileEnd;
-use wire::{FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport};
+use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport};
 
 /// The number of a fence's chunks that one sweep checks.
 const CHECKED_CHUNKS: usize = 256;
@@ -26,6 +26,7 @@ pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> Ses
         reads_until: last_seen + SESSION_TIMEOUT,
         acked_by: BTreeSet::new(),
         sent: Nanos::ZERO,
+        attempts: 0,
         checked: Nanos::ZERO,
         committed,
         settling: false,
@@ -129,14 +130,22 @@ impl MetaServer {
         cs: CsId,
         session: SessionId,
         epoch: LeaseEpoch,
-        reports: Vec<ReplicaReport>,
+        mut reports: Vec<ReplicaReport>,
     ) {
         let Some(l) = &mut self.leader else { return };
-        let taking: BTreeSet<ChunkId> = reports.iter().map(|r| r.chunk).filter(|c| l.is_taking_over(*c)).collect();
-        let Some(f) = l.fences.get_mut(&session) else { return };
-        if f.epoch != epoch || !f.acked_by.insert(cs) {
+        if l.fences.get(&session).is_none_or(|f| f.epoch != epoch || f.acked_by.contains(&cs)) {
             return;
         }
+        // After a power loss, a server reports all its replicas. The acknowledgement counts with the last of them.
+        let is_complete = reports.len() <= self.options.turn_budget;
+        if !is_complete {
+            let part = reports.split_off(reports.len() - self.options.turn_budget);
+            let rest = CsToMds::SessionFenced { cs, session, epoch, reports: std::mem::replace(&mut reports, part) };
+            l.backlog.admit(NodeId::Cs(cs), Msg::CsToMds(rest), 0, false);
+        }
+        let taking: BTreeSet<ChunkId> = reports.iter().map(|r| r.chunk).filter(|c| l.is_taking_over(*c)).collect();
+        let Some(f) = l.fences.get_mut(&session) else { return };
+        f.acked_by.extend(is_complete.then_some(cs));
         let (mut complete, mut listed) = (vec![], vec![]);
         for r in &reports {
             let member = self.state.replicas().member_on(cs, r.chunk) == Some(r.replica);
@@ -178,7 +187,7 @@ impl MetaServer {
 pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
     let (state, now) = (&m.state, m.now);
     let Some(l) = &mut m.leader else { return };
-    let (mut budget, mut settle) = (Budget::new(m.options.turn_budget), vec![]);
+    let (mut budget, mut settle, mut unknown) = (Budget::new(m.options.turn_budget), vec![], vec![]);
     // The fences that have waited longest go first.
     let mut fences: Vec<_> = l.fences.iter_mut().filter(|(_, f)| f.committed).collect();
     fences.sort_by_key(|(_, f)| f.checked);
@@ -189,8 +198,10 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
         f.checked = now;
         budget.charge(m.servers.len() / MESSAGES_PER_UNIT + f.chunks.len().min(CHECKED_CHUNKS));
         if f.sent == Nanos::ZERO || now.since(f.sent) >= RETRY_INTERVAL {
-            f.sent = now;
-            for (cs, _) in m.servers.iter().filter(|(cs, s)| s.registered && !f.acked_by.contains(cs)) {
+            (f.sent, f.attempts) = (now, f.attempts.saturating_add(1));
+            let has_replied =
+                |cs: &CsId| f.acked_by.contains(cs) || l.backlog.has_fence_report(NodeId::Cs(*cs), *session);
+            for (cs, _) in m.servers.iter().filter(|(cs, s)| s.registered && !has_replied(cs)) {
                 let fence = MdsToCs::FenceSession { session: *session, epoch: f.epoch, dead: f.dead };
                 fx.send.push((NodeId::Cs(*cs), Msg::MdsToCs(fence)));
             }
@@ -200,6 +211,8 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
             let is_known = l.lasts.is_known(ino, c) || state.lost_chunks().contains(&c);
             if (is_known && !l.pending_updates.contains_key(&ino)) || state.chunk(c).is_none() {
                 f.chunks.remove(&c);
+            } else if !is_known {
+                unknown.push(c);
             }
         }
         // The leader's own list is checked first, which is quicker than reading the servers' records.
@@ -211,6 +224,12 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
             settle.extend(f.settling.then_some(*session));
         }
     }
+    // A chunk that was taken over may have lost another writer before this sweep got to it.
+    unknown.retain(|c| {
+        let is_suspect = |r: ChunkRecord| l.files.get(&r.ino).is_some_and(|f| f.suspects.contains(*c, r.index));
+        !l.is_taking_over(*c) && !state.chunk(*c).is_some_and(is_suspect)
+    });
+    unknown.into_iter().for_each(|c| m.mark_suspect(c));
     for session in settle {
         mark!("session.settled");
         if !m.propose(&Command::SettleSession { session }, OnApply::Settled { session })

@@ -161,7 +161,7 @@ impl MetaServer {
             l.takeovers.remove(&chunk);
             l.seals.remove(&chunk);
             l.unwanted.retain(|(c, _)| *c != chunk);
-            l.unusable.retain(|(_, c)| *c != chunk);
+            self.servers.keys().for_each(|cs| _ = l.unusable.remove(&(*cs, chunk)));
             l.dirty.insert(ino);
             return;
         };
@@ -228,7 +228,9 @@ pub(crate) fn fenced(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, report: Re
         if report.unclean && member.is_some_and(|x| x.copy == report.replica) {
             mark!("takeover.answered-too-late");
             l.unusable.insert((cs, chunk));
-            m.check_unusable_replicas(cs);
+            if !l.is_taking_over(chunk) {
+                m.mark_suspect(chunk);
+            }
         }
         return;
     };

@@ -1,6 +1,7 @@
 //! Fences a node or one client: ends its storage sessions, and decides when none of its writes can take effect.
 
 use crate::MetaServer;
+use crate::grant_checks::{FEW_CHUNKS, servers_without};
 use crate::leader::{Leader, SessionFence};
 use crate::limits::ATTACH_TIMEOUT;
 use host::node::Effects;
@@ -140,7 +141,7 @@ fn coverage_delay(state: &State, l: &Leader, session: SessionId) -> Option<Fence
 /// needs every member, so one member that rejects it is enough.
 fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence) -> Option<Vec<CsId>> {
     let witnesses = state.fence_witnesses(session).unwrap_or_default();
-    let mut open = crate::grant_checks::servers_without(state, fence);
+    let mut open = servers_without(state, fence);
     open.retain(|cs| !witnesses.contains(cs) && state.admin_state(*cs) != AdminState::Dropped);
     let servers_if_open = |chunk: ChunkRecord| {
         let servers: BTreeSet<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();
@@ -148,6 +149,13 @@ fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence)
     };
     match &fence.writable {
         _ if !state.replicas().may_have_chunks_within(&open) => None,
+        // Waiting for the remaining acknowledgements is cheaper than reading many chunks.
+        Some(files)
+            if fence.is_recent() && files.iter().flat_map(|ino| state.all_chunks(*ino)).nth(FEW_CHUNKS).is_some() =>
+        {
+            Some(open.iter().copied().collect())
+        }
+        None if fence.is_recent() => Some(open.iter().copied().collect()),
         Some(files) => {
             files.iter().flat_map(|ino| state.all_chunks(*ino)).find_map(|(.., chunk)| servers_if_open(chunk))
         }

@@ -128,6 +128,11 @@ fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
         w.run_until("the replicas to be checked", |w| {
             w.tasks() == 0 && !w.servers.iter().any(|s| s.has_unclean_replicas())
         });
+        let has_settled = |w: &mut World| {
+            w.run_for(1);
+            w.status().cleanups.is_empty()
+        };
+        assert!((0..600).any(|_| has_settled(w)), "the fences of the host's clients end");
     });
     phases
 }

@@ -118,9 +118,17 @@ impl Server {
                 let own = files.of_client(session.0 as usize - 1);
                 let (first, end) = (own[0].chunks.start, own[own.len() - 1].chunks.end);
                 let written = state.chunks_on(cs, ChunkId(first)).take_while(|chunk| chunk.0 < end);
-                let report =
-                    |chunk| Some(ReplicaReport { session, ..self.report(chunk, state.replica_on(cs, chunk)?, files) });
-                Some(CsToMds::SessionFenced { cs, session, epoch, reports: written.filter_map(report).collect() })
+                let report = |chunk: ChunkId| {
+                    let writer = if (first..end).contains(&chunk.0) { session } else { SessionId::NONE };
+                    Some(ReplicaReport { session: writer, ..self.report(chunk, state.replica_on(cs, chunk)?, files) })
+                };
+                let listed: BTreeSet<ChunkId> = written.chain(self.unclean.iter().copied()).collect();
+                Some(CsToMds::SessionFenced {
+                    cs,
+                    session,
+                    epoch,
+                    reports: listed.into_iter().filter_map(report).collect(),
+                })
             }
             MdsToCs::FenceChunk { chunk, epoch, replica, .. } => {
                 let report = ReplicaReport { promised: epoch, ..self.report(chunk, replica, files) };
@@ -166,7 +174,7 @@ impl Client {
         Client { incarnation, session, is_up: true, is_attached: false, is_stuck: false, leases }
     }
 
-    /// Returns the message that is due every five seconds.
+    /// Returns the message that is due every five seconds, or every 150 ms until it is attached.
     pub fn periodic(&self, now: Nanos) -> ToMds {
         let (incarnation, session, ends, stamp) = (self.incarnation, self.session, vec![], now.0);
         if self.is_attached {

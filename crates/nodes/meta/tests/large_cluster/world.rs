@@ -137,7 +137,9 @@ impl World {
         let servers = servers.filter(|n| self.servers[*n].is_up);
         let mut messages: Vec<_> =
             servers.map(|n| (NodeId::Cs(server_id(n)), Msg::CsToMds(self.servers[n].periodic()))).collect();
-        let clients = clients.filter(|n| self.clients[*n].is_up);
+        let attaching = due(self.clients.len(), 150).filter(|n| !self.clients[*n].is_attached);
+        let clients =
+            clients.filter(|n| self.clients[*n].is_attached).chain(attaching).filter(|n| self.clients[*n].is_up);
         messages
             .extend(clients.map(|n| (NodeId::Client(client_id(n)), Msg::ToMds(self.clients[n].periodic(self.now)))));
         messages.into_iter().for_each(|(from, message)| self.send(from, message));
