@@ -243,7 +243,9 @@ impl MetaServer {
             }
         }
         let leader = self.cfg.id;
-        let m = match retirement::ended_sessions(&self.state) {
+        // The session ids of outdated metadata would make the current metadata look outdated in turn.
+        let is_outdated = salvage::servers_ahead(self).next().is_some();
+        let m = match retirement::ended_sessions(&self.state).filter(|_| !is_outdated) {
             Some(ended) => {
                 MdsToCs::Registered { incarnation, term, leader, blocked, low_water, absent_mark, servers, ended }
             }
