@@ -70,6 +70,8 @@ fn from_an_old_copy(mutant: Option<&str>) -> Result<(), String> {
     let (stale, value) = move_replica(&mut c)?;
     swap_disks(&mut c, &mut disks);
     c.start(&[stale]);
+    // Sessions that began before the detection would be a second history, which the current metadata refuses in turn.
+    c.driver.run_for(2 * S);
     restart_clients(&mut c);
     let read = c.driver.begin(c.clients[1], AppOp::Read { file: 0, block: 0, count: 1 })?;
     c.driver.run_for(20 * S);
