@@ -124,7 +124,13 @@ impl BlockingConnection {
     }
     fn read_more(&mut self) -> Result<(), ConnectionError> {
         let mut buf = [0; 16 << 10];
-        match self.stream.read(&mut buf)? {
+        // With a timeout, a read fails with EINTR when the process is stopped and continued.
+        let is_interrupted = |e: &std::io::Error| e.kind() == std::io::ErrorKind::Interrupted;
+        let mut result = self.stream.read(&mut buf);
+        while result.as_ref().is_err_and(is_interrupted) {
+            result = self.stream.read(&mut buf);
+        }
+        match result? {
             0 => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
                 "connection closed by the peer; check its log for the reason",
