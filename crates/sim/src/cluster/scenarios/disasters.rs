@@ -72,10 +72,16 @@ fn from_an_old_copy(mutant: Option<&str>) -> Result<(), String> {
     c.start(&[stale]);
     // Sessions that began before the detection would be a second history, which the current metadata refuses in turn.
     c.driver.run_for(2 * S);
+    let grants = c.driver.rule_count(|m| {
+        matches!(m.msg, wire::Msg::FromMds(wire::FromMds::Grant(_) | wire::FromMds::MetaOk { grant: Some(_), .. }))
+    });
     restart_clients(&mut c);
     let read = c.driver.begin(c.clients[1], AppOp::Read { file: 0, block: 0, count: 1 })?;
     c.driver.run_for(20 * S);
-    ensure(c.driver.result(read).is_none(), "a read was served from metadata that is older than the data")?;
+    ensure(
+        grants.get() == 0 && c.driver.result(read).is_none(),
+        "a read was served from metadata that is older than the data",
+    )?;
     swap_disks(&mut c, &mut disks);
     restart_clients(&mut c);
     expect_value("the block under the current metadata", c.driver.read(c.clients[0], 0, 0)?, value)
