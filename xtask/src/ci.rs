@@ -9,9 +9,6 @@ pub fn run(root: &Path, report: &mut Report) {
     report.run(root, &Step::cargo("format", "fmt --all --check"));
     report.run(root, &Step::cargo("lints", "clippy --workspace --all-features --all-targets -- -D warnings"));
     run_tidy(root, report);
-    // Private items are documented too, so links to them resolve.
-    let api_docs = Step::cargo("api-docs", "doc --workspace --all-features --no-deps --document-private-items");
-    report.run(root, &api_docs.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"));
     suite::run(root, report);
 }
 

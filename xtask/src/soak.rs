@@ -27,12 +27,14 @@ enum Run {
     EndToEnd(&'static str),
     /// Arguments for cargo.
     Cargo(&'static str),
+    /// Builds the API documentation, and fails on any warning.
+    ApiDocs,
     /// Checks the dependencies against the RustSec advisory database.
     Advisories,
     /// Arguments for `ha-check`, which runs Pacemaker's `crm_simulate`.
     HaCheck(&'static str),
 }
-use Run::{Advisories, Cargo, EndToEnd, HaCheck, Sim};
+use Run::{Advisories, ApiDocs, Cargo, EndToEnd, HaCheck, Sim};
 
 /// Every test enforces its own limits and exits with a non-zero status if it misses one.
 const TESTS: &[(&str, Run)] = &[
@@ -120,6 +122,7 @@ const TESTS: &[(&str, Run)] = &[
     ("ha-seeds", Cargo("test --package ha --test managers -- --ignored --nocapture")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
+    ("api-docs", ApiDocs),
     ("counts", Cargo("xtask counts")),
     ("advisories", Advisories),
     ("fuzz", Cargo("xtask fuzz --minutes 10 --jobs 2")),
@@ -134,7 +137,7 @@ impl Run {
         match self {
             Sim(_) => "sim",
             EndToEnd(_) => "e2e",
-            Cargo(_) | Advisories | HaCheck(_) => "other",
+            Cargo(_) | ApiDocs | Advisories | HaCheck(_) => "other",
         }
     }
 
@@ -143,6 +146,9 @@ impl Run {
             Sim(args) => Step::cargo(name, &format!("run --release --package sim --all-features -- {args}")),
             EndToEnd(args) => Step::cargo(name, &format!("run --release --package e2e -- {args}")),
             Cargo(args) => Step::cargo(name, args),
+            // Private items are documented too, so links to them resolve.
+            ApiDocs => Step::cargo(name, "doc --workspace --all-features --no-deps --document-private-items")
+                .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"),
             Advisories => Step::cargo(name, "deny check advisories"),
             HaCheck(args) => Step::cargo(name, &format!("run --release --package ha-check -- {args}")),
         };

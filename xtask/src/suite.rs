@@ -10,12 +10,12 @@ use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
 const SIM_STEPS: [(&str, &str); 6] = [
-    ("seeds", "seeds --count 100"),
-    ("large-seeds", "seeds --large --count 10"),
-    ("damage", "seeds --damage --count 20"),
+    ("seeds", "seeds --count 60"),
+    ("large-seeds", "seeds --large --count 6"),
+    ("damage", "seeds --damage --count 12"),
     ("coordination", "seeds --system coordination --count 12"),
     ("multipath", "seeds --system multipath --count 8"),
-    ("images", "images --count 5000"),
+    ("images", "images --count 3000"),
 ];
 
 /// Without all features, the simulator only tests itself.
