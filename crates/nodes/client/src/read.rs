@@ -24,6 +24,9 @@ const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
 /// this host's link, and duplicate requests would delay every other read too.
 const HEDGE_NANOS_PER_BYTE: u64 = 16;
 const HEDGE_DELAY_MAX: Nanos = Nanos::from_millis(600);
+/// Each time all members have been asked in vain, the part of the delay that depends on the outstanding bytes doubles, up
+/// to this many times. Otherwise an overloaded server would be sent the same reads faster than it can serve them.
+const HEDGE_DOUBLINGS_MAX: u32 = 3;
 /// A member that does not answer a read within this time is reported as unresponsive.
 const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
 /// A range counts as lost once it has been corrupt on all members for this long.
@@ -44,6 +47,8 @@ pub(crate) struct ReadPart {
     /// Offset of this part from the first block of the application's read.
     at: usize,
     tried: Vec<CsId>,
+    /// How often all members have been asked since the last refusal or broken connection.
+    rounds: u32,
     /// When the read was begun.
     begun: Nanos,
     since: Nanos,
@@ -85,6 +90,7 @@ impl ReadPart {
             length: 0,
             at: 0,
             tried: vec![],
+            rounds: 0,
             begun: now,
             since: now,
             sent_at: Nanos::ZERO,
@@ -116,6 +122,7 @@ impl ReadPart {
     fn reset(&mut self) {
         self.chunk = None;
         self.tried.clear();
+        self.rounds = 0;
         self.invalidated = false;
         self.reply = None;
     }
@@ -336,6 +343,7 @@ impl Client {
             Some(m) => m,
             None => {
                 r.tried.clear();
+                r.rounds = HEDGE_DOUBLINGS_MAX.min(r.rounds + 1);
                 members[start % members.len()]
             }
         };
@@ -486,6 +494,7 @@ impl Client {
         {
             return false;
         }
+        r.rounds = 0;
         if ans.refusal == Some(wire::Refusal::BadCrc) {
             self.on_corrupt_reply(cs, id, fx); // The server could not read the data from its disk.
             return false;
@@ -652,6 +661,7 @@ impl Client {
             .collect();
         for id in ids {
             self.send_read(id, fx);
+            self.reads.get_mut(&id).into_iter().for_each(|r| r.rounds = 0);
         }
     }
     pub(crate) fn tick_reads(&mut self, fx: &mut Effects) {
@@ -674,7 +684,8 @@ impl Client {
             let queued = r.bad.is_empty()
                 && r.tried.len() > 1
                 && r.tried.iter().any(|cs| self.peers.is_catching_up(*cs, r.sent_at, now));
-            if r.reply.is_none() && now.since(r.sent_at) >= hedge && !queued {
+            let delay = HEDGE_DELAY + Nanos(hedge.since(HEDGE_DELAY).0 << r.rounds);
+            if r.reply.is_none() && now.since(r.sent_at) >= delay && !queued {
                 if let Some(cs) = r.tried.last() {
                     self.slow_servers.insert(*cs, now + SLOW_SERVER_PENALTY);
                 }
