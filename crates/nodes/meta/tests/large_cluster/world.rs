@@ -127,6 +127,7 @@ impl World {
     fn step(&mut self) {
         self.now = self.now + Nanos::from_millis(1);
         let leader = self.members.iter().position(|m| m.server.is_leader() && !m.is_cut_off).unwrap_or(usize::MAX);
+        assert!(self.leader == leader || self.leader == usize::MAX, "the leader was deposed: {:?}", self.usage);
         // All peers find a new leader at the same moment. Otherwise their messages are spread evenly.
         let is_new = std::mem::replace(&mut self.leader, leader) != leader;
         let due = |count: usize, period: usize| match is_new {
