@@ -20,7 +20,7 @@ use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport};
 const CHECKED_CHUNKS: usize = 256;
 /// A server's reply to a fence lists all its unclean replicas. With more than this many, it is asked only in every
 /// [`RARE_ATTEMPT`]th attempt until takeovers have cleaned them. Its registration has blocked the older sessions already.
-const UNCLEAN_MAX: u64 = 4096;
+const UNCLEAN_MAX: u64 = 256;
 const RARE_ATTEMPT: u64 = 200;
 
 /// Creates a fence that no server has acknowledged yet, for a session whose last message arrived at `last_seen`.
