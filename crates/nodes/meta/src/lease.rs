@@ -4,8 +4,8 @@ use crate::MetaServer;
 use crate::grant_checks::{is_end_known, prepare_grant};
 use crate::leader::{FileLease, Held, Recalled, Waiter};
 use crate::limits::{
-    GRANT_CHUNKS, RECALL_RESET_TIMEOUT, RECALL_TIMEOUT, RECALL_UNCACHED_TIMEOUT, RETRY_INTERVAL, REVOKE_TIMEOUT,
-    REVOKE_UNCACHED_TIMEOUT, STALE_PAGES_TIMEOUT,
+    BACKGROUND_RECALLS_MAX, GRANT_CHUNKS, RECALL_RESET_TIMEOUT, RECALL_TIMEOUT, RECALL_UNCACHED_TIMEOUT,
+    RETRY_INTERVAL, REVOKE_TIMEOUT, REVOKE_UNCACHED_TIMEOUT, STALE_PAGES_TIMEOUT,
 };
 use crate::propose::{OnApply, PendingRead};
 use crate::reclaim::{RevokedWriter, Step};
@@ -581,9 +581,18 @@ impl MetaServer {
         let mut send = vec![];
         let mut log = vec![];
         l.files.set_quiet_aside();
+        let recalls = l.files.active().flat_map(|(_, f)| f.holders.values()).filter_map(|h| h.recalled);
+        let mut outstanding = recalls.filter(|r| r.sent != Nanos::ZERO).count();
         for (ino, f) in l.files.active_mut() {
+            let has_waiters = f.has_waiters();
+            let mut is_postponed = false;
             for (s, h) in f.holders.iter_mut() {
                 let Some(r) = &mut h.recalled else { continue };
+                if r.sent == Nanos::ZERO && !has_waiters && outstanding >= BACKGROUND_RECALLS_MAX {
+                    (*r, is_postponed) = (Recalled { sent: Nanos::ZERO, ..Recalled::new(now) }, true);
+                    continue;
+                }
+                outstanding += usize::from(r.sent == Nanos::ZERO);
                 let reset = l.attached.get(s).is_none_or(|a| a.reset.is_some());
                 let timeout = match r.has_replied() {
                     _ if reset => RECALL_RESET_TIMEOUT,
@@ -622,7 +631,7 @@ impl MetaServer {
             if f.cached_until.len() < shown {
                 l.dirty.insert(ino);
             }
-            if !f.queue.is_empty() || !f.stats.is_empty() || !f.suspects.is_empty() || f.end_query.is_some() {
+            if has_waiters || (!f.suspects.is_empty() && !is_postponed) || f.end_query.is_some() {
                 l.dirty.insert(ino);
             }
         }

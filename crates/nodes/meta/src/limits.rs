@@ -17,6 +17,9 @@ pub const RECALL_TIMEOUT: Nanos = Nanos::from_millis(3_000);
 /// How long a holder that reports its remaining write-back may go without progress. A server that it is waiting for may
 /// first have to be declared dead.
 pub const RECALL_STALL_TIMEOUT: Nanos = Nanos::from_millis(10_000);
+/// A recall that no client is waiting for is sent only below this number of unanswered recalls. After a power loss, a
+/// server can have replicas of more leased files than the leader could take back in time.
+pub const BACKGROUND_RECALLS_MAX: usize = 1024;
 /// Total time limit of a recall, regardless of progress.
 pub const RECALL_TOTAL_TIMEOUT: Nanos = Nanos::from_secs(30);
 /// The recall timeout for a holder whose connection is broken.
