@@ -23,7 +23,7 @@ impl ReplicaTotals {
         }
     }
 
-    /// The totals are wrong while the store is being opened, and are then counted anew.
+    /// The totals are wrong while the store is being opened, and are then counted again.
     pub(crate) fn remove(&mut self, state: &ReplicaState) {
         if state.copy != TRASHED {
             self.replicas = self.replicas.saturating_sub(1);

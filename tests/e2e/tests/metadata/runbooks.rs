@@ -119,7 +119,7 @@ fn a_backup_is_restored_after_later_writes_deletes_and_moves() -> Result<()> {
         s["report"]["cs"].as_array().map(|all| all.iter().filter_map(|cs| cs["allocated"].as_u64()).sum::<u64>())
     };
     c.wait_healthy(1, 2)?;
-    // A removed server exits by itself only after its next attempt to register.
+    // A removed server runs until its next attempt to register, and the restore could still find its replicas.
     c.kill("cs1 cs2 mds1")?;
     fs::remove_dir_all(c.path("mds1"))?;
 
