@@ -154,6 +154,8 @@ impl MetaServer {
 
     /// Attaches an existing session and records the leases that it declares.
     pub(crate) fn complete_attach(&mut self, c: Incarnation, session: SessionId, who: &Attaching, fx: &mut Effects) {
+        // A short-lived client acts on the limits that it learns now, which may have changed since the last sweep.
+        crate::capacity::sweep(self, fx);
         let (now, held, stamp, sharing) = (self.now, &who.held[..], who.stamp, who.sharing);
         let Some(l) = &mut self.leader else { return };
         let term = l.term;
