@@ -183,7 +183,7 @@ kinds! {
     Volume = "volume", Clnt, Info;
     /// A snapshot was taken, cloned or deleted, or a volume was rolled back or flattened.
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
-    /// A full snapshot store dropped a snapshot, a scheduled snapshot failed, or writes to a volume with snapshots fail.
+    /// A full snapshot store dropped a snapshot, a store is damaged, a scheduled snapshot failed, or writes to a volume with snapshots fail.
     SnapshotStore = "snapshot-store", Clnt, Warn;
     /// An iSCSI target was created, changed or deleted.
     Target = "iscsi-target", Clnt, Info;

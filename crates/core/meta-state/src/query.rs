@@ -51,8 +51,6 @@ pub struct Counts {
     pub healthy: u64,
     /// Number of chunks with fewer than `norm` members.
     pub degraded: u64,
-    /// Number of chunks with only one member.
-    pub single: u64,
     /// Number of chunks with a joining replica.
     pub joining: u64,
     /// Number of live sessions.
@@ -190,10 +188,6 @@ impl<K: Kv> State<K> {
     /// Like [`Self::degraded`], but resumes after `after` and also yields each chunk's number of spare members.
     pub fn degraded_after(&self, after: (usize, ChunkId)) -> impl Iterator<Item = (usize, ChunkId)> {
         self.chunks.degraded_after(after)
-    }
-    /// Returns the number of degraded chunks that have only `min` members.
-    pub fn urgent(&self) -> usize {
-        self.chunks.urgent()
     }
     /// Returns the chunks with more than `norm` members, in id order.
     pub fn surplus(&self) -> impl ExactSizeIterator<Item = ChunkId> {
@@ -338,7 +332,6 @@ impl<K: Kv> State<K> {
             chunks,
             healthy: chunks - degraded,
             degraded,
-            single: self.chunks.single(),
             joining: self.chunks.joining().len() as u64,
             sessions: self.sessions.live_count(),
             rows: self.kv.rows(),

@@ -147,7 +147,7 @@ impl ReplicaContext<'_> {
             mark!("converge.not-this-replica");
             return ConvergeVerdict::Fail;
         }
-        if c.joining.is_some_and(|j| !j.copied) {
+        if c.is_incomplete() {
             mark!("converge.half-filled");
             return ConvergeVerdict::Fail;
         }
@@ -193,7 +193,7 @@ impl ReplicaContext<'_> {
                 return ReplaceVerdict::Fail;
             }
             if adopts {
-                if c.joining.is_some_and(|j| !j.copied) {
+                if c.is_incomplete() {
                     mark!("replace.successor-half-filled");
                     return ReplaceVerdict::Fail;
                 }

@@ -211,7 +211,7 @@ impl ReplicaContext<'_> {
 
     /// Whether an earlier incarnation of the server left the replica partially resynced, which makes it invalid.
     pub fn is_abandoned(&self) -> bool {
-        !self.resyncing && self.replica.is_some_and(|c| c.joining.is_some_and(|j| !j.copied))
+        !self.resyncing && self.replica.is_some_and(ReplicaState::is_incomplete)
     }
 
     fn append(&self, c: &ReplicaState, req: &ReplicaRequest, seq: Seq) -> Act {
@@ -295,7 +295,7 @@ impl ReplicaContext<'_> {
         self.replica.is_some_and(|c| {
             (c.copy == copy || !self.rules.replica_ids)
                 && c.promised == epoch
-                && c.joining.is_some_and(|j| !j.copied)
+                && c.is_incomplete()
                 && !(c.unclean && self.rules.unclean)
                 && self.resyncing
         })
@@ -327,7 +327,7 @@ pub fn report(c: &ReplicaState) -> ReplicaReport {
         replica: c.copy,
         unclean: c.unclean,
         corrupt: c.damaged,
-        joining: c.joining.is_some_and(|j| !j.copied),
+        joining: c.is_incomplete(),
         absent: false,
         promised: c.promised,
         written: c.written,

@@ -134,6 +134,12 @@ impl ReplicaState {
         }
     }
 
+    /// Returns true if the replica is joining and its copy has not finished. After the copy it has all data, although
+    /// [`Self::joining`] stays set until it learns that the join was committed.
+    pub fn is_incomplete(&self) -> bool {
+        self.joining.is_some_and(|j| !j.copied)
+    }
+
     /// Applies an accepted write of seq `last` + 1. The caller has checked that it is the next one.
     pub fn apply_write(&mut self, h: &WriteHeader) {
         assert!(h.seq == self.last.next(), "records must be applied in sequence without gaps");

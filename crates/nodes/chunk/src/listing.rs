@@ -30,10 +30,10 @@ pub(crate) fn horizon(store: &ChunkStore, term: Term) -> Horizon {
     horizon
 }
 
-/// Returns the next page of complete replicas. One that has been copied learns that its join was committed only with the
-/// next request, which an idle chunk never gets.
+/// Returns the next page of complete replicas. These include copied ones that are still marked as joining: they learn
+/// that the join was committed only with the next request, which an idle chunk never gets.
 pub(crate) fn page(store: &ChunkStore, after: ChunkId) -> Vec<ReplicaSummary> {
-    let complete = store.replicas_after(after).filter(|replica| replica.joining.is_none_or(|join| join.copied));
+    let complete = store.replicas_after(after).filter(|replica| !replica.is_incomplete());
     complete.take(REPLICAS_PER_PAGE).map(summarize).collect()
 }
 

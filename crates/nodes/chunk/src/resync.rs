@@ -94,7 +94,7 @@ impl ChunkServer {
     }
     fn send_join(&mut self, now: Nanos, a: &Requester, refusal: Option<Refusal>, fx: &mut Effects) {
         // Report the resync as complete only once that flag is durable, not as soon as it is set in memory.
-        let marked = self.store.replica(a.chunk).and_then(|c| c.joining).is_none_or(|j| j.copied);
+        let marked = self.store.replica(a.chunk).is_none_or(|c| !c.is_incomplete());
         let settled = self.volatile_state(a.chunk).is_none_or(|l| l.resync.is_none());
         let copied = refusal.is_none() && marked && settled;
         let (done, total) = match self.pulls.get(&a.chunk) {

@@ -347,7 +347,7 @@ impl ChunkServer {
         let (cs, incarnation) = (self.cfg.cs, self.cfg.incarnation);
         for VouchJob { reply, number, copies: mut replicas } in vouches {
             // A replica that has finished its resync may already be a member without having learned of the commit.
-            let good = |c: &ReplicaState| !c.unclean && c.joining.is_none_or(|j| j.copied);
+            let good = |c: &ReplicaState| !c.unclean && !c.is_incomplete();
             replicas.retain(|(chunk, copy)| self.store.replica(*chunk).is_some_and(|c| c.copy == *copy && good(c)));
             fx.send.push((reply, Msg::CsToMds(CsToMds::Verified { cs, incarnation, number, replicas })));
         }

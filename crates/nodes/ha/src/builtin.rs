@@ -1,9 +1,12 @@
 //! The names of the agents that are part of the program.
 
 use ha_policy::model::{Agent, AgentClass};
+use std::time::Duration;
 
 /// The OCF provider of the built-in agents.
 pub const PROVIDER: &str = "pstorage";
+/// The end of a stop's timeout is for ending a guest that has not shut down.
+pub const GUEST_DESTROY_TIME: Duration = Duration::from_secs(30);
 
 /// The socket of a virtual machine's NBD gateway. A live migration needs the same path on all nodes.
 pub fn gateway_socket(uuid: &str) -> String {

@@ -73,7 +73,7 @@ struct Servers {
 impl Servers {
     fn of(m: &MetaServer) -> Servers {
         let (offline, mut servers) = (m.offline(), Servers { groups: Default::default(), unclean: BTreeSet::new() });
-        for (cs, _) in m.state.replicas().servers() {
+        for cs in m.state.replicas().servers() {
             let group = match m.is_running(cs) {
                 true => REACHABLE,
                 false if offline.contains(&cs) => OFFLINE,

@@ -67,10 +67,10 @@ impl TakeoverQueue {
         self.awaited.extend(has_chunks.then_some(ino));
         has_chunks
     }
-    pub fn pop(&mut self) -> Option<(InodeId, ChunkId)> {
-        let (ino, chunk) = self.next_awaited().or_else(|| self.chunks.next_in_turn())?;
+    pub fn pop(&mut self) -> Option<ChunkId> {
+        let (_, chunk) = self.next_awaited().or_else(|| self.chunks.next_in_turn())?;
         self.chunks.remove(&chunk);
-        Some((ino, chunk))
+        Some(chunk)
     }
     fn next_awaited(&mut self) -> Option<(InodeId, ChunkId)> {
         loop {
@@ -122,6 +122,6 @@ mod tests {
         }
         assert_eq!([2, 3, 4].map(|ino| queue.prioritize(InodeId(ino))), [true, true, false]);
         queue.chunks.remove(&ChunkId(1));
-        assert_eq!(std::iter::from_fn(|| queue.pop()).map(|(_, chunk)| chunk.0).collect::<Vec<_>>(), [3, 5, 4, 2]);
+        assert_eq!(std::iter::from_fn(|| queue.pop()).map(|chunk| chunk.0).collect::<Vec<_>>(), [3, 5, 4, 2]);
     }
 }

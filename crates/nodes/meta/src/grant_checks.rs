@@ -23,15 +23,14 @@ pub(crate) struct FenceScan {
 
 /// Returns the servers that have replicas but lack the fence.
 pub(crate) fn servers_without(state: &State, fence: &SessionFence) -> BTreeSet<CsId> {
-    state.replicas().servers().map(|(cs, _)| cs).filter(|cs| !fence.acked_by.contains(cs)).collect()
+    state.replicas().servers().filter(|cs| !fence.acked_by.contains(cs)).collect()
 }
 
 /// Returns true if the size of a file without a writer is known. A writer that was fenced, or disappeared before this
 /// term, may have written beyond the committed size. The size is then unknown until the replicas have reported it.
 pub(crate) fn is_end_known(state: &State, l: &Leader, ino: InodeId) -> bool {
     let file = l.files.get(&ino);
-    let is_busy = || l.is_busy(ino) || l.takeover_queue.chunks.of_file(ino).next().is_some();
-    if file.is_some_and(|f| f.is_recovering_end(is_busy())) {
+    if file.is_some_and(|f| f.is_recovering_end(l.is_busy_or_queued(ino))) {
         return false;
     }
     // Readers are granted a lease only once the size is known.

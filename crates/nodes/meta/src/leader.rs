@@ -565,6 +565,10 @@ impl Leader {
     pub fn is_busy(&self, ino: InodeId) -> bool {
         self.pending_updates.contains_key(&ino) || self.started_takeovers(ino).next().is_some()
     }
+    /// Like [`Self::is_busy`], but a takeover that is still in the queue counts too.
+    pub fn is_busy_or_queued(&self, ino: InodeId) -> bool {
+        self.is_busy(ino) || self.takeover_queue.chunks.of_file(ino).next().is_some()
+    }
     /// Returns the file's chunks with a takeover that is running or scheduled to restart.
     pub fn started_takeovers(&self, ino: InodeId) -> impl Iterator<Item = ChunkId> {
         let running = self.takeovers.iter().filter(move |(_, t)| t.ino == ino).map(|(c, _)| *c);

@@ -342,7 +342,7 @@ impl MetaServer {
         let taken = |f: &FileLease| f.proxy_leases.iter().any(|s| s.revoked);
         let files: Vec<InodeId> = l.files.active().filter(|(_, f)| taken(f)).map(|(ino, _)| ino).collect();
         for ino in files {
-            let busy = l.is_busy(ino) || l.takeover_queue.chunks.of_file(ino).next().is_some();
+            let busy = l.is_busy_or_queued(ino);
             let Some(f) = l.files.get_mut(&ino) else { continue };
             let open = |s: &ProxyLease| {
                 f.revoked.iter().any(|d| (d.session, d.epoch) == (s.session, s.epoch) && !d.fenced_all)

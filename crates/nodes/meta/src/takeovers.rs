@@ -139,7 +139,7 @@ impl MetaServer {
             if l.takeovers.len() >= TAKEOVERS_MAX || l.delayed_takeovers.len() >= DELAYED_TAKEOVERS_MAX {
                 return;
             }
-            let Some((_, c)) = l.takeover_queue.pop() else { return };
+            let Some(c) = l.takeover_queue.pop() else { return };
             begin(self, c, 0, Retry::default());
         }
     }

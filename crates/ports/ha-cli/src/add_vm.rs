@@ -6,13 +6,10 @@ use crate::manage::Waiting;
 use crate::store::Store;
 use crate::{Console, edits, files};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use ha::builtin::Builtin;
+use ha::builtin::{Builtin, GUEST_DESTROY_TIME};
 use ha::status::State;
 use ha_policy::model::{AttributeSet, Millis, Operation, Primitive, Resource, Task};
 use std::path::PathBuf;
-
-/// The agent keeps this many seconds of a stop's timeout for ending a guest that has not shut down.
-const DESTROY_SECONDS: u64 = 30;
 
 /// Keep a libvirt guest running on one node. A planned move is a live migration.
 #[derive(clap::Args)]
@@ -122,7 +119,7 @@ impl AddVm {
         let shutdown = u64::from(self.shutdown_timeout);
         let operations = [
             (Task::Start, 0, 120),
-            (Task::Stop, 0, shutdown + DESTROY_SECONDS.min(shutdown)),
+            (Task::Stop, 0, shutdown + GUEST_DESTROY_TIME.as_secs().min(shutdown)),
             (Task::Monitor, 10, 30),
             (Task::MigrateTo, 0, 1200),
             (Task::MigrateFrom, 0, 60),

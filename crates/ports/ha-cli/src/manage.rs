@@ -99,21 +99,24 @@ impl Target {
         let (name, mut store) = (&self.name, Store::open_configured(console)?);
         let top = edits::find(&store.view.configuration, name)?.id();
         ensure!(top == name, "{name} is part of {top}; remove that, or import a configuration without {name}");
-        let is_active = |status: Status| status.service_of(name).is_some_and(|service| !service.nodes.is_empty());
+        let is_active = |status: &Status| status.service_of(name).is_some_and(|service| !service.nodes.is_empty());
         // While it is configured, it stops in the order of its constraints.
-        if !self.waiting.no_wait && is_active(store.status()) {
-            store.status().service_of(name).map_or(Ok(()), status::ensure_managed)?;
+        if !self.waiting.no_wait
+            && let before = store.status()
+            && is_active(&before)
+        {
+            before.service_of(name).map_or(Ok(()), status::ensure_managed)?;
             store
                 .edit(&format!("{name} is about to be removed"), |draft| edits::set_role(draft, name, Role::Stopped))?;
             ensure!(
-                !is_active(self.waiting.settle(&mut store, Some(name))?),
+                !is_active(&self.waiting.settle(&mut store, Some(name))?),
                 "{name} has not stopped, and was not removed; see `pstorage ha status`, or remove it with --no-wait"
             );
         }
         store.edit(&format!("{name} was removed"), |draft| edits::remove(&mut draft.configuration, name))?;
         match self.waiting.json {
             true => console.print(&json!({"name": name, "state": "removed", "node": null}).to_string()),
-            false if is_active(store.status()) => console.print(&format!("{name}: removed, and still stopping")),
+            false if is_active(&store.status()) => console.print(&format!("{name}: removed, and still stopping")),
             false => console.print(&format!("{name}: removed")),
         }
         Ok(())

@@ -13,6 +13,7 @@ mod script;
 mod systemd;
 
 use crate::Site;
+use crate::command::wait_readable;
 use address::Addresses;
 use filesystem::Filesystems;
 use ha::builtin::Builtin;
@@ -20,6 +21,7 @@ use ha::work::{Alert, Call, CallResult, Fence};
 use ha_policy::model::{AgentClass, ExecutionStatus, Millis, ReturnCode, Task};
 use machine::Machines;
 use process::Processes;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use wire::coordination::local::Lease;
@@ -44,6 +46,13 @@ fn duration(time: Millis) -> Duration {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Asks for the resource's monitors when the process exits.
+fn watch_exit(thread: &str, process: OwnedFd, resource: &str, on_change: &OnChange) {
+    let (resource, on_change) = (resource.to_owned(), on_change.clone());
+    let watch = move || wait_readable(process, Duration::MAX).then(|| on_change(&resource));
+    let _ = std::thread::Builder::new().name(thread.into()).spawn(watch);
 }
 
 fn misconfigured(reason: impl Into<String>) -> CallResult {

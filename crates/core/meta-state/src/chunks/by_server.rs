@@ -91,9 +91,9 @@ impl ReplicaIndex {
         self.replicas + self.lowest_pairs.len() as u64
     }
 
-    /// Returns the servers that have replicas, each with their number.
-    pub fn servers(&self) -> impl Iterator<Item = (CsId, u64)> {
-        self.servers.iter().map(|(cs, replicas)| (*cs, replicas.len() as u64))
+    /// Returns the servers that have replicas.
+    pub fn servers(&self) -> impl Iterator<Item = CsId> {
+        self.servers.keys().copied()
     }
 
     /// Returns the number of replicas on a server.

@@ -29,7 +29,6 @@ pub struct Chunks {
     /// Chunks that are marked as lost.
     pub(super) lost: BTreeSet<ChunkId>,
     total: u64,
-    single: u64,
 }
 
 impl Chunks {
@@ -67,7 +66,6 @@ impl Chunks {
             self.joining.remove(&chunk);
             self.surplus.remove(&chunk);
             self.total -= 1;
-            self.single -= u64::from(c.view.members.len() == 1);
         }
         if let Some(c) = after {
             self.by_server.insert(chunk, c);
@@ -81,7 +79,6 @@ impl Chunks {
                 self.surplus.insert(chunk);
             }
             self.total += 1;
-            self.single += u64::from(c.view.members.len() == 1);
         }
     }
 
@@ -163,10 +160,6 @@ impl Chunks {
     pub fn degraded_after(&self, after: (usize, ChunkId)) -> impl Iterator<Item = (usize, ChunkId)> + '_ {
         self.degraded.range((Bound::Excluded(after), Bound::Unbounded)).copied()
     }
-    /// Returns the number of degraded chunks that have only `min` members.
-    pub fn urgent(&self) -> usize {
-        self.degraded.range(..(1, ChunkId::NONE)).count()
-    }
     /// Returns the chunks with a joining replica, in id order.
     pub fn joining(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {
         self.joining.iter().copied()
@@ -190,9 +183,5 @@ impl Chunks {
     /// Number of chunks.
     pub fn total(&self) -> u64 {
         self.total
-    }
-    /// Number of chunks with one member.
-    pub fn single(&self) -> u64 {
-        self.single
     }
 }

@@ -130,7 +130,7 @@ impl ChunkServer {
         let quiet = self.volatile.get(&chunk).is_none_or(|l| l.is_idle())
             && self.store.has_map(chunk)
             && !self.store.has_lost_units(chunk);
-        match self.store.replica(chunk).filter(|c| quiet && !c.unclean && c.joining.is_none_or(|j| j.copied)) {
+        match self.store.replica(chunk).filter(|c| quiet && !c.unclean && !c.is_incomplete()) {
             Some(c) => {
                 let stands = ReplicaPosition { replica: c.copy, written: c.written, last: c.last };
                 (Some(stands), digest(self.store.blocks(chunk).into_iter()))

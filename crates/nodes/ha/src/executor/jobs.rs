@@ -5,7 +5,8 @@ use crate::documents::{Job, Order};
 use crate::view::View;
 use crate::work::{Call, CallResult, Fence, Power, Resource};
 use ha_policy::model::{
-    AgentClass, Digest, Keyword, Millis, NodeState, ReturnCode, Role, State, Task, Timestamp, first_value,
+    self, AgentClass, Configuration, Digest, Keyword, Millis, NodeState, ReturnCode, Role, State, Task, Timestamp,
+    first_value,
 };
 use ha_policy::recorder::primitive_of;
 use ha_policy::{Definition, Definitions, Instance, NotifyPhase, Operation, with_definitions};
@@ -90,6 +91,8 @@ impl Prepared {
 
 struct Preparer<'a> {
     view: &'a View,
+    /// The view's configuration, with its templates expanded.
+    expanded: &'a Configuration,
     node: &'a str,
     definitions: &'a Definitions<'a, 'a>,
 }
@@ -104,14 +107,18 @@ pub fn prepare(
 ) -> Vec<Prepared> {
     let dc = view.controller().map(|controller| controller.row.name.clone());
     let state = State { dc, nodes: vec![NodeState { attributes, ..NodeState::online(node) }], ..State::default() };
-    with_definitions(&view.configuration, &state, now, |definitions| {
+    let expanded = &*view.configuration.expanded();
+    with_definitions(expanded, &state, now, |definitions| {
         let prepare = |order: &&Order| {
             // These only bring the history up to date.
             let is_harmless =
                 matches!(order.job, Job::Forget(_) | Job::Operate { operation: Operation::MigrateFrom { .. }, .. });
             let is_stale =
                 order.configuration != view.stored.revision && !is_harmless && rules.stale_orders_are_refused;
-            Preparer { view, node, definitions }.job(&order.job).filter(|_| !is_stale).unwrap_or(Prepared::Refuse)
+            Preparer { view, expanded, node, definitions }
+                .job(&order.job)
+                .filter(|_| !is_stale)
+                .unwrap_or(Prepared::Refuse)
         };
         orders.iter().map(prepare).collect()
     })
@@ -221,34 +228,28 @@ impl Preparer<'_> {
             }
         };
         let interval = Millis(interval);
-        if matches!(operation, Operation::Recurring { .. }) && !self.is_configured(&instance.resource, &task, interval)
-        {
+        let configured = self.configured_operation(&instance.resource, &task, interval);
+        if matches!(operation, Operation::Recurring { .. }) && configured.is_none() {
             return None;
         }
         let Some((mut resource, definition)) = self.resource(instance, &task, interval) else {
             return (task == Task::Stop).then(|| Prepared::StopOrphan(instance.history_id()));
         };
-        resource
-            .meta
-            .extend(self.on_fail(&instance.resource, &task, interval).map(|policy| ("on-fail".into(), policy)));
+        resource.meta.extend(self.on_fail(configured).map(|policy| ("on-fail".into(), policy)));
         resource.meta.extend(meta.into_iter().chain(self.peer_lists(instance, peers)));
         let call = Call { resource, task, interval, timeout: definition.timeout, is_held: false };
         let start_delay = definition.start_delay;
         Some(Prepared::Invoke(Box::new(Invocation { start_delay, ..Invocation::new(call, expected, digest) })))
     }
 
-    fn on_fail(&self, primitive: &str, task: &Task, interval: Millis) -> Option<String> {
-        let configuration = self.view.configuration.expanded();
-        let mut operations = configuration.primitives().filter(|p| p.id == primitive).flat_map(|p| &p.operations);
-        let own = operations.find(|operation| (&operation.task, operation.interval) == (task, interval));
-        let own = own.and_then(|own| own.on_fail.map(Keyword::as_str).or(first_value(&own.meta, "on-fail")));
-        own.or(first_value(&configuration.operation_defaults, "on-fail")).map(String::from)
+    fn configured_operation(&self, primitive: &str, task: &Task, interval: Millis) -> Option<&model::Operation> {
+        let mut operations = self.expanded.primitives().filter(|p| p.id == primitive).flat_map(|p| &p.operations);
+        operations.find(|operation| (&operation.task, operation.interval) == (task, interval))
     }
 
-    fn is_configured(&self, primitive: &str, task: &Task, interval: Millis) -> bool {
-        let configuration = self.view.configuration.expanded();
-        let mut operations = configuration.primitives().filter(|p| p.id == primitive).flat_map(|p| &p.operations);
-        operations.any(|operation| (&operation.task, operation.interval) == (task, interval))
+    fn on_fail(&self, configured: Option<&model::Operation>) -> Option<String> {
+        let own = configured.and_then(|own| own.on_fail.map(Keyword::as_str).or(first_value(&own.meta, "on-fail")));
+        own.or(first_value(&self.expanded.operation_defaults, "on-fail")).map(String::from)
     }
 
     /// Agents expect a blank for an empty list.

@@ -1,7 +1,7 @@
 //! Lists affected files with their paths, in bounded time.
 
 use crate::MetaServer;
-use crate::budget::{ENTRIES_PER_UNIT, TURN_BUDGET};
+use crate::budget::TURN_BUDGET;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId};
 use wire::admin::{AffectedFile, FilePage, FileProblem};
@@ -10,6 +10,8 @@ use wire::admin::{AffectedFile, FilePage, FileProblem};
 const PATH_BUDGET: usize = 500_000;
 /// The number of chunks that one reply examines, apart from the rest of its last file.
 const SCAN_BUDGET: usize = 20_000;
+/// The number of chunks on unreachable servers that a search for examples examines in the index of replicas.
+const EXAMPLE_BUDGET: usize = 80_000;
 
 /// Returns the next files of the report.
 pub(crate) fn reported(m: &MetaServer, after: InodeId, count: usize) -> FilePage {
@@ -28,8 +30,8 @@ fn down(m: &MetaServer) -> BTreeSet<CsId> {
 /// Returns the next files that have a lost chunk, or a chunk without a reachable replica.
 pub(crate) fn unreadable(m: &MetaServer, after: InodeId, count: usize) -> FilePage {
     let (mut files, mut scanned_to, mut previous) = (BTreeMap::new(), None, after);
-    let any_down = m.state.replicas().may_have_chunks_within(&down(m));
-    for (examined, (ino, chunk)) in m.state.chunks_by_file(after).take_while(|_| any_down).enumerate() {
+    let may_be_offline = m.state.replicas().may_have_chunks_within(&down(m));
+    for (examined, (ino, chunk)) in m.state.chunks_by_file(after).take_while(|_| may_be_offline).enumerate() {
         if examined >= SCAN_BUDGET && ino != previous {
             scanned_to = Some(previous);
             break;
@@ -45,7 +47,7 @@ pub(crate) fn unreadable(m: &MetaServer, after: InodeId, count: usize) -> FilePa
 
 /// Returns a few of the files that [`unreadable`] lists.
 pub(crate) fn unreadable_examples(m: &MetaServer, count: usize) -> Vec<AffectedFile> {
-    let offline = m.state.replicas().chunks_within(&down(m), SCAN_BUDGET * ENTRIES_PER_UNIT / 4);
+    let offline = m.state.replicas().chunks_within(&down(m), EXAMPLE_BUDGET);
     let offline = offline.take(TURN_BUDGET).filter_map(|c| m.state.chunk(c));
     let mut files: BTreeMap<InodeId, FileProblem> = offline.map(|r| (r.ino, FileProblem::Offline)).collect();
     files.extend(m.state.files_with_lost_chunks(InodeId::NONE).take(count).map(|ino| (ino, FileProblem::Lost)));

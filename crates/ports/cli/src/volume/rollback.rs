@@ -56,12 +56,23 @@ pub fn each_change(
     found: &mut Found,
     to: Option<u128>,
     start: u64,
+    visit: impl FnMut(Range<u64>, bool) -> Result<()>,
+) -> Result<()> {
+    each_change_since(found.snapshot.uuid, found, to, start, visit)
+}
+
+/// Like [`each_change`], for another snapshot of the same store, within the size of `found`'s.
+fn each_change_since(
+    from: u128,
+    found: &mut Found,
+    to: Option<u128>,
+    start: u64,
     mut visit: impl FnMut(Range<u64>, bool) -> Result<()>,
 ) -> Result<()> {
     let (chunk_size, size) = (found.status.chunk_size, found.snapshot.size);
     let mut next = start / u64::from(chunk_size);
     while next < size.div_ceil(chunk_size.into()) {
-        let (runs, end) = found.admin.changes(found.snapshot.uuid, to, next)?;
+        let (runs, end) = found.admin.changes(from, to, next)?;
         let bytes = |chunks| overlap(&bytes_of(chunks, chunk_size), &(start..size));
         runs.iter()
             .filter(|run| !bytes(&run.chunks).is_empty())
@@ -75,21 +86,17 @@ pub fn each_change(
 /// still shares with the volume.
 fn bytes_to_copy(found: &mut Found) -> Result<u64> {
     let newest = found.status.catalog.live().next_back().filter(|newest| newest.id != found.snapshot.id);
-    let Some(newest) = newest.map(|newest| Snapshot { size: found.snapshot.size, ..newest.clone() }) else {
-        return Ok(0);
-    };
-    let changed_bytes = |found: &mut Found| {
+    let (Some(newest), target) = (newest.map(|newest| newest.uuid), found.snapshot.uuid) else { return Ok(0) };
+    let mut changed_since = |from| {
         let mut sum = 0;
-        each_change(found, None, 0, |bytes, _| {
+        each_change_since(from, found, None, 0, |bytes, _| {
             sum += bytes.end - bytes.start;
             Ok(())
         })?;
         anyhow::Ok(sum)
     };
-    let target = std::mem::replace(&mut found.snapshot, newest);
-    let preserved = changed_bytes(found);
-    found.snapshot = target;
-    Ok(changed_bytes(found)?.saturating_sub(preserved?))
+    let preserved = changed_since(newest)?;
+    Ok(changed_since(target)?.saturating_sub(preserved))
 }
 
 /// Returns the space for a volume's new data, if the cluster reports it for that tier.

@@ -1,9 +1,9 @@
 //! The built-in agent for a file system on a volume or on any block device. Its monitor also reads from the device.
 
 use super::mounts::{self, Mount};
-use super::{OnChange, Outcome, duration, is_left_after_failure, lock, misconfigured, required};
+use super::{OnChange, Outcome, duration, is_left_after_failure, lock, misconfigured, required, watch_exit};
 use crate::Site;
-use crate::command::{self, time_until, wait_readable};
+use crate::command::{self, time_until};
 use blockdev::{Mapping, State, Target};
 use connect::leader::Leader;
 use connect::monitor::{Connection, Monitor};
@@ -140,9 +140,7 @@ impl Filesystems {
         let watch = move || mounts::watch(|| lock(&mounted).keys().for_each(|name| on_change(name)));
         self.watcher.call_once(|| _ = std::thread::Builder::new().name("mounts".into()).spawn(watch));
         if let Some(Ok(daemon)) = mapping.as_ref().and_then(daemon_of).map(|pid| pidfd_open(pid, PidfdFlags::empty())) {
-            let (name, on_change) = (name.to_owned(), self.on_change.clone());
-            let watch = move || wait_readable(daemon, Duration::MAX).then(|| on_change(&name));
-            let _ = std::thread::Builder::new().name("mapping".into()).spawn(watch);
+            watch_exit("mapping", daemon, name, &self.on_change);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The built-in agent for a libvirt guest. The guest has an NBD gateway of its own, which ends with the node's lease.
 
 use super::process::Processes;
-use super::{OnChange, Outcome, duration, lock, misconfigured, required, script};
+use super::{OnChange, Outcome, duration, lock, misconfigured, required, script, watch_exit};
 use crate::Site;
 use crate::command::{self, time_until, wait_readable};
-use ha::builtin::{Builtin, gateway_socket};
+use ha::builtin::{Builtin, GUEST_DESTROY_TIME, gateway_socket};
 use ha::work::{Call, CallResult};
 use ha_policy::model::{ExecutionStatus, Millis, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -22,8 +22,6 @@ use std::time::{Duration, Instant};
 const MIGRATION_URI: &str = "qemu+ssh://%n/system?no_tty=1";
 /// The groups that distributions run QEMU with.
 const QEMU_GROUPS: [&str; 2] = ["libvirt-qemu", "qemu"];
-/// The end of a stop's timeout is for ending a guest that has not shut down.
-const DESTROY_TIME: Duration = Duration::from_secs(30);
 /// A gateway tries for 20 s to flush its volumes.
 const GATEWAY_EXIT_TIME: Duration = Duration::from_secs(25);
 /// A guest that is still booting misses the request.
@@ -78,9 +76,7 @@ impl Machines {
     /// Without this thread the monitor still finds a failure, only later.
     fn watch(&self, name: &str, qemu: Qemu) {
         if lock(&self.watched).insert(name.into(), qemu.pid) != Some(qemu.pid) {
-            let (name, on_change) = (name.to_owned(), self.on_change.clone());
-            let watch = move || wait_readable(qemu.process, Duration::MAX).then(|| on_change(&name));
-            let _ = std::thread::Builder::new().name("guest".into()).spawn(watch);
+            watch_exit("guest", qemu.process, name, &self.on_change);
         }
     }
 }
@@ -99,10 +95,8 @@ impl<'a> Machine<'a> {
     }
 
     fn virsh(&self, args: &[&str], limit: Duration) -> Result<String, CallResult> {
-        let limit = Millis(limit.min(time_until(self.until)).as_millis() as u64);
-        let (code, output) =
-            script::run(self.site.command("virsh").env("LC_ALL", "C").arg("-q").args(args), "", limit)?;
-        if code == 0 { Ok(output.stdout.trim().into()) } else { Err(CallResult::error(output.describe())) }
+        let limit = limit.min(time_until(self.until));
+        Ok(script::check(self.site.command("virsh").env("LC_ALL", "C").arg("-q").args(args), limit)?.trim().into())
     }
 
     /// Leaves half of the remaining time to the caller, because libvirt may hang.
@@ -112,11 +106,11 @@ impl<'a> Machine<'a> {
 
     /// Finds the guest's process, which outlives a restart of libvirt.
     fn qemu(&self) -> Option<Qemu> {
-        let socket = gateway_socket(self.uuid);
+        let (socket, uuid_option) = (gateway_socket(self.uuid), format!("\0-uuid\0{}\0", self.uuid));
         let inspect = |entry: fs::DirEntry| {
             let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
             let line = String::from_utf8_lossy(&fs::read(entry.path().join("cmdline")).ok()?).into_owned();
-            let is_guest = line.contains(&format!("\0-uuid\0{}\0", self.uuid));
+            let is_guest = line.contains(&uuid_option);
             let process = is_guest.then(|| pidfd_open(pid, PidfdFlags::empty()).ok())??;
             Some(Qemu { pid, process, uses_gateway: line.contains(&socket) })
         };
@@ -203,7 +197,7 @@ impl<'a> Machine<'a> {
 
     fn stop(&self, gateways: &Processes) -> Outcome {
         let left = time_until(self.until);
-        let patience = command::deadline(left - DESTROY_TIME.min(left / 2));
+        let patience = command::deadline(left - GUEST_DESTROY_TIME.min(left / 2));
         while let Some(state) = self.state() {
             let can_shut_down = !["paused", "crashed", "pmsuspended"].contains(&state.as_str());
             let is_patient = can_shut_down && !time_until(patience).is_zero() && !self.has_lost_its_disks(gateways);

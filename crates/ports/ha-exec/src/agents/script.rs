@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 const OCF_ROOT: &str = "/usr/lib/ocf";
 const EXIT_REASON_PREFIX: &str = "ocf-exit-reason:";
@@ -59,6 +60,12 @@ pub fn run(command: &mut Command, input: &str, timeout: Millis) -> Result<(i32, 
         }
         (_, Some(code)) => Ok((code, output)),
     }
+}
+
+/// Returns the standard output of a program that has succeeded.
+pub fn check(command: &mut Command, limit: Duration) -> Result<String, CallResult> {
+    let (code, output) = run(command, "", Millis(limit.as_millis() as u64))?;
+    if code == 0 { Ok(output.stdout) } else { Err(CallResult::error(output.describe())) }
 }
 
 pub fn ocf(site: &Site, call: &Call) -> Outcome {

@@ -3,7 +3,7 @@
 use super::{Outcome, duration, misconfigured, script};
 use crate::{Site, command};
 use ha::work::{Call, CallResult};
-use ha_policy::model::{Millis, ReturnCode, Task};
+use ha_policy::model::{ReturnCode, Task};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -59,9 +59,7 @@ impl<'a> Unit<'a> {
     }
 
     fn run(&self, args: &[&str]) -> Result<String, CallResult> {
-        let left = Millis(command::time_until(self.until).as_millis() as u64);
-        let (code, output) = script::run(self.site.command("systemctl").args(args), "", left)?;
-        if code == 0 { Ok(output.stdout) } else { Err(CallResult::error(output.describe())) }
+        script::check(self.site.command("systemctl").args(args), command::time_until(self.until))
     }
 
     fn systemctl(&self, words: &str) -> Result<String, CallResult> {
