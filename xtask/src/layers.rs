@@ -22,6 +22,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("net", "wire"),
     ("net", "host"),
     ("discovery", "host"),
+    ("discovery", "input"),
     ("net", "trust"),
     ("chunk-store", "journal"),
     ("meta", "consensus"),

@@ -115,10 +115,9 @@ fn lists() -> Vec<Vec<u8>> {
 }
 fn bootstrap(b: &[u8]) -> Result<(), String> {
     let read = list::parse(&String::from_utf8_lossy(b));
-    read.invalid.iter().for_each(|bad| drop(bad.to_string()));
-    let text: Vec<String> = read.addresses.iter().map(|a| a.to_string()).collect();
-    let again = list::parse(&text.join(";"));
-    if again.addresses == read.addresses && again.invalid.is_empty() {
+    let texts = |list: &list::List| list.entries.iter().map(|(_, a)| a.to_string()).collect::<Vec<_>>();
+    let again = list::parse(&texts(&read).join(";"));
+    if texts(&again) == texts(&read) && again.invalid.is_empty() {
         Ok(())
     } else {
         Err(format!("{read:?} round-trips to {again:?}"))

@@ -125,7 +125,7 @@ impl DevCluster {
     /// Returns the output of `status --json`, whether or not the cluster is healthy.
     pub fn status(&self) -> Result<Value> {
         let output = self.product.run(&["-c", &self.name, "status", "--json"], TIMEOUT)?;
-        serde_json::from_str(&output.stdout).with_context(|| {
+        crate::product::parse_json(&output.stdout).with_context(|| {
             format!("`status` exited with {} and printed no valid JSON: {}", output.status, output.stderr.trim())
         })
     }

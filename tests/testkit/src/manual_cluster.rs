@@ -106,7 +106,8 @@ impl ManualCluster {
     /// Runs a command with `--json`, whatever its exit status.
     pub fn json(&self, args: &str) -> Result<Value> {
         let output = self.run(&format!("{args} --json"))?;
-        serde_json::from_str(&output.stdout).with_context(|| format!("`{args}`: {}{}", output.stdout, output.stderr))
+        crate::product::parse_json(&output.stdout)
+            .with_context(|| format!("`{args}`: {}{}", output.stdout, output.stderr))
     }
     /// Waits until `status --json` satisfies `wanted`, and returns it.
     pub fn wait_status(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {

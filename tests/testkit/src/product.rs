@@ -23,6 +23,15 @@ pub struct CommandOutput {
     pub elapsed: Duration,
 }
 
+/// Parses the output of a command with `--json`. The object that only reports the command's failure is an error.
+pub fn parse_json(stdout: &str) -> Result<serde_json::Value> {
+    let value: serde_json::Value = serde_json::from_str(stdout)?;
+    match value.as_object() {
+        Some(object) if object.keys().eq(["error"]) => bail!("{}", value["error"]["message"]),
+        _ => Ok(value),
+    }
+}
+
 /// A private copy of the `pstorage` binary.
 #[derive(Clone, Debug)]
 pub struct Product {

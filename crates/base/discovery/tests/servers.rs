@@ -8,13 +8,19 @@ use domain::base::iana::{Class, Rcode, Rtype};
 use domain::base::message_builder::AnswerBuilder;
 use domain::base::name::ToName;
 use domain::base::{Message, MessageBuilder, Name, Serial, Ttl};
-use domain::rdata::{A, Soa, Srv, Txt};
+use domain::rdata::{A, Cname, Soa, Srv, Txt};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const ZONE: &str = "pstorage.test";
+const ALIASES: [(&str, &str); 4] = [
+    ("_pstorage._tcp.my-cluster.alias.test", "middle.alias.test"),
+    ("middle.alias.test", "_pstorage._tcp.my-cluster.pstorage.test"),
+    ("pstorage_clusters.alias.test", "pstorage_clusters.pstorage.test"),
+    ("loop.alias.test", "loop.alias.test"),
+];
 /// A timeout that no test should reach.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -89,6 +95,10 @@ fn answer(behavior: Behavior, zone: &Records, query: &[u8], tcp: bool) -> Vec<u8
     }
     if behavior == Behavior::Truncating && !tcp {
         b.header_mut().set_tc(true);
+        return b.finish();
+    }
+    if let Some((owner, to)) = ALIASES.iter().find(|(owner, _)| q.qname().name_eq(&name(owner))) {
+        b.push((name(owner), 300, Cname::new(name(to)))).unwrap();
         return b.finish();
     }
     let whole = q.qtype() == Rtype::AXFR;
@@ -244,4 +254,15 @@ fn endless_transfer_is_aborted_and_keeps_partial_results() {
     let (zone, trouble) = r.transfer(conf.servers[0], ZONE);
     assert_eq!(zone.clusters.len(), 2);
     assert!(matches!(trouble.unwrap().error, DnsError::Timeout | DnsError::TransferTooLarge(_)));
+}
+
+#[test]
+fn aliases_are_followed_in_the_seventh_search_domain() {
+    let text = "search a.test b.test c.test d.test e.test f.test alias.test";
+    let conf = Conf { servers: vec![server(Behavior::Good)], ..Conf::parse(text, "host") };
+    let resolver = Resolver::new(&conf, Instant::now() + LONG_TIMEOUT);
+    assert_eq!(search::find(&resolver, "my-cluster").candidates[0].addresses.len(), 3);
+    assert_eq!(resolver.query("pstorage_clusters.alias.test", RecordType::Txt).unwrap().len(), 3);
+    let error = resolver.query("loop.alias.test", RecordType::Srv).unwrap_err().error;
+    assert_eq!(error, DnsError::Alias("loop.alias.test".into()));
 }

@@ -40,6 +40,9 @@ impl DiskLoad {
             self.meter.record_busy(now, now.since(self.busy_since));
         }
     }
+    pub fn meter(&self) -> &Meter {
+        &self.meter
+    }
     /// Returns the totals, including the busy time of operations still in flight.
     pub fn load(&mut self, now: Nanos) -> Load {
         if !self.in_flight.is_empty() {

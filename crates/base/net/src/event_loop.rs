@@ -22,7 +22,7 @@ use trust::{AuthorityState, Key, TrustManager};
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Hello;
-use wire::load::Load;
+use wire::load::{Load, Meter};
 
 /// The configuration of a [`Loop`].
 pub struct LoopConfig {
@@ -178,6 +178,10 @@ impl<N: Node> Loop<N> {
     }
     pub fn stats(&self) -> Stats {
         self.links.stats
+    }
+    /// The meter behind [`Self::disk_load`].
+    pub fn disk_meter(&self) -> &Meter {
+        self.disk_load.meter()
     }
     /// The recent load on the node's disk.
     pub fn disk_load(&mut self) -> Load {

@@ -189,7 +189,13 @@ fn refusal(e: rustls::Error) -> Refusal {
             format!("the peer's certificate was signed by another authority: {UNKNOWN_AUTHORITY_HINT}")
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
-            "the peer's certificate has expired; run `auth-node` on that host to get a new one".into()
+            "the peer's certificate has expired by this host's clock; if that clock is correct, run `auth-node` on the \
+             peer to get a new one"
+                .into()
+        }
+        // Certificates are valid from 1975.
+        E::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
+            "this host's clock is decades behind, so no certificate is valid yet; set the clock".into()
         }
         E::InvalidCertificate(C::InvalidPurpose | C::InvalidPurposeContext { .. }) => {
             "the peer acts as a server, but its key is for clients only".into()

@@ -86,12 +86,38 @@ impl Load {
     }
 }
 
+/// Totals of one kind of operation since its meter was created. They are not sent to peers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Lifetime {
+    pub bytes: u64,
+    /// The sum of the latencies, in microseconds.
+    pub waited: u64,
+    /// Operations by latency; see [`Self::bucket_end`]. The last bucket has no upper bound.
+    pub buckets: [u64; 20],
+}
+
+impl Lifetime {
+    const FIRST_BUCKET_LOG2: u32 = 6;
+
+    /// Returns the exclusive upper bound of a bucket, in microseconds. It doubles from 64 µs to 17 s.
+    pub fn bucket_end(index: usize) -> u64 {
+        1 << Self::FIRST_BUCKET_LOG2 << index
+    }
+    fn record(&mut self, bytes: u64, took: u64) {
+        let index = (u64::BITS - (took >> Self::FIRST_BUCKET_LOG2).leading_zeros()) as usize;
+        self.buckets[index.min(self.buckets.len() - 1)] += 1;
+        self.bytes += bytes;
+        self.waited += took;
+    }
+}
+
 /// Collects I/O statistics in a ring of one-second slots.
 #[derive(Clone, Debug)]
 pub struct Meter {
     slots: [Load; SLOTS],
     /// Latency histograms for the most recent seconds, split by operation kind as in [`Load::p99`].
     histograms: Box<[[[u32; BUCKETS]; 2]; RECENT_SECS as usize + 1]>,
+    lifetime: Box<[Lifetime; 3]>,
     /// The current second. `first` is the second in which the meter was created.
     second: u64,
     first: u64,
@@ -101,7 +127,8 @@ impl Meter {
     /// Creates a meter that starts measuring at `now`.
     pub fn new(now: Nanos) -> Meter {
         let second = now.0 / SECOND;
-        Meter { slots: [Load::default(); SLOTS], histograms: Box::new([[[0; _]; _]; _]), second, first: second }
+        let (histograms, lifetime) = (Box::new([[[0; _]; _]; _]), Box::default());
+        Meter { slots: [Load::default(); SLOTS], histograms, lifetime, second, first: second }
     }
     fn slot(&mut self, now: Nanos) -> &mut Load {
         let second = now.0 / SECOND;
@@ -118,6 +145,7 @@ impl Meter {
     /// Records a completed operation and its latency.
     pub fn record(&mut self, now: Nanos, what: Work, bytes: u64, took: Nanos) {
         let took = took.0 / 1000;
+        self.lifetime[what as usize].record(bytes, took);
         let s = self.slot(now);
         match what {
             Work::Read => (s.reads, s.read_bytes) = (s.reads + 1, s.read_bytes + bytes),
@@ -128,6 +156,10 @@ impl Meter {
         s.slowest = s.slowest.max(took);
         self.histograms[(self.second % (RECENT_SECS + 1)) as usize][usize::from(what == Work::Flush)][bucket(took)] +=
             1;
+    }
+    /// Returns the totals of all operations of one kind.
+    pub fn lifetime(&self, what: Work) -> Lifetime {
+        self.lifetime[what as usize]
     }
     /// Records `time` during which at least one operation was in flight.
     pub fn record_busy(&mut self, now: Nanos, time: Nanos) {
@@ -211,6 +243,17 @@ mod tests {
         m.record(MS, Work::Flush, 0, MS);
         assert_eq!(m.load(Nanos::from_secs(3)).p99, [1024, 0]);
         assert_eq!(m.load(Nanos::from_secs(4)).p99, [0, 0]);
+    }
+
+    #[test]
+    fn lifetime_totals_outlast_the_window() {
+        let mut m = Meter::new(Nanos::ZERO);
+        for (second, micros) in [(1, 63), (50, 64), (99, 100_000_000)] {
+            m.record(Nanos::from_secs(second), Work::Write, 10, Nanos(micros * 1000));
+        }
+        let Lifetime { bytes, waited, buckets } = m.lifetime(Work::Write);
+        assert_eq!((bytes, waited, buckets[0], buckets[1], buckets[19]), (30, 100_000_127, 1, 1, 1));
+        assert_eq!((Lifetime::bucket_end(0), m.lifetime(Work::Read)), (64, Lifetime::default()));
     }
 
     #[test]

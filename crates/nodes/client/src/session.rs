@@ -392,6 +392,10 @@ impl Client {
     pub fn load(&mut self, now: Nanos) -> wire::load::Load {
         self.meter.load(now)
     }
+    /// The meter behind [`Self::load`].
+    pub fn meter(&self) -> &wire::load::Meter {
+        &self.meter
+    }
 
     /// Returns all metadata servers with their client addresses, once after each change. The caller should persist them
     /// for the next start.

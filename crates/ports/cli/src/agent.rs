@@ -42,7 +42,7 @@ On SIGTERM the agent asks its programs to finish, and leaves the cluster. If it 
 are members of groups, the cluster fences the node: all mounts and gateways on this host exit.")]
 pub struct AgentArgs {
     /// An address at which other nodes reach this one's services. Defaults to those that lead to the metadata servers.
-    #[arg(short, long, value_name = "ADDR", value_delimiter = ',')]
+    #[arg(short, long, value_name = "ADDR", value_parser = input::address::ip, value_delimiter = ',')]
     address: Vec<IpAddr>,
     /// Append log messages to FILE.
     #[arg(short, long, value_name = "FILE")]

@@ -8,6 +8,7 @@ use crate::link::Link;
 use crate::{make, units};
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
+use input::config::Assignment;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -77,7 +78,7 @@ pub struct SetAttr {
 
 /// Parses a size such as `64M` and returns its base-2 logarithm, or `None` if it is not a power of two.
 fn parse_size_log2(text: &str) -> Option<u8> {
-    let n = units::parse_bytes(text).ok()?;
+    let n = input::size::bytes(text).ok()?;
     n.is_power_of_two().then(|| n.trailing_zeros() as u8)
 }
 
@@ -100,13 +101,13 @@ impl Change {
 pub fn parse(changes: &[String]) -> Result<Change> {
     let (mut c, mut tier) = (LayoutChange::default(), None);
     for text in changes {
-        let (name, value) = text
-            .split_once('=')
+        let Assignment { name, value } = Assignment::parse(text)
+            .ok()
             .with_context(|| format!("invalid attribute `{text}`: expected NAME=VALUE, for example replicas=3:2"))?;
-        match name {
+        match name.as_str() {
             "replicas" => c.replicas = Some(make::parse_replicas(value)?),
             "durability" => c.durability = Some(make::parse_durability(value)?),
-            "failure-domain" => match DOMAINS.iter().position(|d| *d == value) {
+            "failure-domain" => match DOMAINS.iter().position(|d| d.eq_ignore_ascii_case(value)) {
                 Some(n) => c.domain = Some(n as u8),
                 None => bail!("invalid failure-domain `{value}`: expected one of {}", DOMAINS.join(", ")),
             },

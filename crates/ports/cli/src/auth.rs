@@ -1,18 +1,21 @@
 //! `auth-node`: authenticates this host to a password-protected cluster, changes the password, or revokes a host.
 
 use crate::cluster::{ClusterSpec, client_address, parse_bootstrap};
+use crate::leader::Leader;
 use crate::link::Link;
 use crate::probe::ProbeIdentity;
-use crate::{find, keys, known};
+use crate::{find, keys, known, units};
 use anyhow::{Context, Result, anyhow, bail};
 use connect::host_name;
 use net::{BlockingConnection, ConnectionError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use std::collections::BTreeSet;
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use trust::change;
 use trust::enrol::{EnrolError, enrol};
+use trust::manager::CERT_LIFETIME_SECS;
 use trust::password::{PASSWORD_MAX, PasswordError, Record};
 use trust::{Authority, Key, Role};
 use types::{Incarnation, NodeId};
@@ -28,6 +31,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for a password change, and again for this host's new key to arrive. It allows for a leader election,
 /// which takes a few seconds.
 const PASSWORD_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOCK_TOLERANCE_SECS: u64 = 86_400;
+/// The start of every certificate's validity, 1975-01-01, in seconds since the Unix epoch.
+const EARLIEST_TIME: u64 = 157_766_400;
 
 /// Authenticate this host to a cluster, change the cluster password, or revoke a host.
 #[derive(clap::Args)]
@@ -127,6 +133,8 @@ enum EnrolFailure {
     TryNext(String),
     /// The server is running but cannot issue keys yet.
     NotReady(String),
+    /// The key is not valid by this host's clock. Another server's may be, if it is this server's clock that is wrong.
+    Clock(String),
     /// No other server would succeed either.
     Fatal(anyhow::Error),
 }
@@ -148,6 +156,16 @@ fn connect_unauthenticated(name: &str, at: SocketAddr) -> Result<EnrolConnection
         Msg::Hello(hello) => Ok(EnrolConnection { line, hello: *hello }),
         _ => Err(EnrolFailure::TryNext(format!("{at}: unexpected reply to the handshake"))),
     }
+}
+
+/// Compares this host's clock with that of the server that has just issued `key`, and describes a large difference.
+fn clock_difference(key: &Key, server: SocketAddr) -> Option<String> {
+    let (ours, theirs) = (keys::unix_time(), key.facts.until.saturating_sub(CERT_LIFETIME_SECS));
+    let show = |seconds: u64| units::time(seconds.cast_signed().saturating_mul(1_000_000_000));
+    (ours.abs_diff(theirs) > CLOCK_TOLERANCE_SECS).then(|| {
+        let (ours, theirs) = (show(ours), show(theirs));
+        format!("this host's clock shows {ours} UTC, but the metadata server at {server} has {theirs}; correct the wrong clock")
+    })
 }
 
 /// Requests a key for this host, trying each metadata server in turn.
@@ -184,10 +202,15 @@ impl KeyRequest<'_> {
         });
         let next = |why: &dyn std::fmt::Display| EnrolFailure::TryNext(format!("{address}: {why:#}"));
         match key {
-            Ok(key) if key.has_expired(keys::unix_time()) => {
-                Err(next(&"the issued key has already expired by this host's clock; check the clocks of both hosts"))
-            }
-            Ok(key) => Ok(key),
+            Ok(key) => match clock_difference(&key, address) {
+                Some(why) if key.has_expired(keys::unix_time()) || keys::unix_time() < EARLIEST_TIME => {
+                    Err(EnrolFailure::Clock(why))
+                }
+                warning => {
+                    warning.inspect(|why| eprintln!("pstorage: warning: {why}"));
+                    Ok(key)
+                }
+            },
             Err(e) => Err(match e.downcast_ref::<EnrolError>() {
                 Some(EnrolError::Refused(RejectReason::Unavailable)) => {
                     EnrolFailure::NotReady(format!("{address}: {e}"))
@@ -211,17 +234,21 @@ impl KeyRequest<'_> {
     fn try_servers(&mut self, addresses: &[SocketAddr]) -> Result<Key> {
         let mut until = None;
         loop {
-            let (mut errors, mut starting) = (vec![], false);
+            let (mut errors, mut starting, mut clock) = (vec![], false, None);
             for address in addresses {
                 match self.try_server(*address) {
                     Ok(key) => return Ok(key),
                     Err(EnrolFailure::Fatal(e)) => return Err(e),
+                    Err(EnrolFailure::Clock(why)) => clock = Some(why),
                     Err(EnrolFailure::TryNext(why)) => errors.push(why),
                     Err(EnrolFailure::NotReady(why)) => {
                         starting = true;
                         errors.push(why);
                     }
                 }
+            }
+            if let Some(why) = clock {
+                bail!("no key is valid here, because {why}, and run the command again");
             }
             if !starting || Instant::now() > *until.get_or_insert_with(|| Instant::now() + REPLY_TIMEOUT) {
                 bail!(
@@ -330,6 +357,15 @@ fn change_password(at: &ClusterSpec, name: &str, stdin: bool) -> Result<()> {
     Ok(())
 }
 
+/// The cluster has no list of the keys that it has issued, so these are the hosts that run something.
+fn known_hosts(at: &ClusterSpec) -> Result<BTreeSet<String>> {
+    let cluster = Leader::open(at)?.monitor().poll()?;
+    let clients = cluster.report.clients.iter().filter_map(|client| client.about.split(' ').next());
+    let servers = cluster.report.cs.iter().map(|server| server.host.as_str());
+    let nodes = cluster.nodes.iter().flat_map(|overview| &overview.nodes).map(|node| node.name.as_str());
+    Ok(clients.chain(servers).chain(nodes).filter(|name| !name.is_empty()).map(String::from).collect())
+}
+
 fn revoke(at: &ClusterSpec, name: &str, host: &str) -> Result<()> {
     let mut link = Link::open(at, REPLY_TIMEOUT)?;
     let Some(key) = link.key() else {
@@ -341,12 +377,22 @@ fn revoke(at: &ClusterSpec, name: &str, host: &str) -> Result<()> {
     if key.facts.host == host {
         bail!("{host} is this host; revoke it from a different host");
     }
+    let known = known_hosts(at)?;
     match link.meta(MetaOp::Revoke { host: host.into() })? {
         Ok(_) => {}
         Err(MetaError::Invalid) => bail!("host `{host}`: {}", RejectReason::HostName),
         Err(e) => bail!("failed to revoke host `{host}`: {e}"),
     }
     link.close()?;
+    if !known.contains(host) {
+        let some = known.iter().take(20).map(String::as_str).collect::<Vec<_>>().join(", ");
+        eprintln!(
+            "pstorage: warning: no host `{host}` is known in cluster `{name}`; check the spelling. The hosts of its clients, \
+             chunk servers and nodes include: {some}"
+        );
+        println!("Any key that was issued under the name `{host}` is no longer valid.");
+        return Ok(());
+    }
     println!(
         "Host `{host}` was revoked from cluster `{name}`: its connections are closed and its key is no \
          longer valid.\nIf its users know the password, or it ran a metadata server, change the password \

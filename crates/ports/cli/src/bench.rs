@@ -23,14 +23,14 @@ use wire::names::{MetaOp, MetaOutcome, NewInode};
     after_help = "Example:\n  pstorage -c dev bench --raw /var/tmp\n  pstorage -c dev bench --case '1M' --seconds 10"
 )]
 pub struct Bench {
-    /// Duration of each case, in seconds.
-    #[arg(long, default_value_t = 3.0)]
-    seconds: f64,
+    /// Duration of each case, such as 10s.
+    #[arg(long, value_name = "TIME", default_value = "3", value_parser = input::duration::seconds)]
+    seconds: Duration,
     /// Run only the cases whose name contains TEXT.
     #[arg(long, value_name = "TEXT")]
     case: Option<String>,
-    /// Size of the test file, in MiB.
-    #[arg(long, default_value_t = 256)]
+    /// Size of the test file, such as 1G, or a number of MiB.
+    #[arg(long, value_parser = input::size::mebibytes, default_value_t = 256)]
     size: u64,
     /// Directory for the raw disk test. It should be on the disk that the chunk servers use.
     #[arg(long, default_value = "/var/tmp")]
@@ -104,14 +104,13 @@ trait Target {
     fn poll_completed(&mut self) -> Result<Vec<u64>>;
 }
 
-fn run(t: &mut dyn Target, c: &Case, size: u64, seconds: f64, cpu: &dyn Fn() -> f64) -> Result<Measurement> {
+fn run(t: &mut dyn Target, c: &Case, size: u64, limit: Duration, cpu: &dyn Fn() -> f64) -> Result<Measurement> {
     let mut rng = Random(0x9e37_79b9_7f4a_7c15 ^ c.depth as u64);
     let data: Vec<Bytes> = (0..8).map(|_| rng.data(c.bytes as usize)).collect();
     let blocks = size / u64::from(c.bytes);
     let mut f = Measurement::default();
     let mut in_flight: BTreeMap<u64, Instant> = BTreeMap::new();
     let (started, cpu_before) = (Instant::now(), cpu());
-    let limit = Duration::from_secs_f64(seconds);
     let mut next = 0u64;
     loop {
         let time_left = started.elapsed() < limit;

@@ -3,6 +3,8 @@
 use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use anyhow::{Context, Result, anyhow, bail};
+use input::config::option_name;
+use input::duration;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,8 +32,10 @@ pub struct GetConfig {
 /// Change cluster settings. All servers and mounts apply them within seconds.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl set-config mds.wd.offline_tout=600000     wait 10 minutes for an unreachable chunk server
+  pstorage -c mycl set-config mds.wd.offline_tout=10m        wait 10 minutes for an unreachable chunk server
   pstorage -c mycl set-config mds.wd.max_offline_cs_hosts=   restore the default
+
+Times and sizes can have a unit. A bare number is in the unit that the description names.
 
 Several changes in one command are applied atomically. `get-config` lists the settings with their values and descriptions.")]
 pub struct SetConfig {
@@ -45,7 +49,9 @@ pub struct SetConfig {
 
 fn find_setting(name: &str) -> Result<&'static Setting> {
     let names = || ALL.iter().map(|s| s.name).collect::<Vec<_>>().join(", ");
-    Setting::from_name(name).with_context(|| format!("unknown setting `{name}`; valid settings are {}", names()))
+    ALL.iter()
+        .find(|s| option_name(s.name) == option_name(name))
+        .with_context(|| format!("unknown setting `{name}`; valid settings are {}", names()))
 }
 
 /// Extracts the settings version and the explicitly set values from a reply.
@@ -84,15 +90,57 @@ pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
     Ok(())
 }
 
+/// What the stored number of a setting counts.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Unit {
+    Time(Duration),
+    Mebibytes,
+    Percent,
+    Switch,
+    Number,
+}
+
+fn unit_of(setting: &Setting) -> Unit {
+    use wire::settings::*;
+    match *setting {
+        OFFLINE_TIMEOUT | RESTART_TIMEOUT | FAILOVER_BUDGET => Unit::Time(duration::MILLISECOND),
+        BACKUP_INTERVAL => Unit::Time(duration::SECOND),
+        TRASH_HOURS => Unit::Time(duration::HOUR),
+        SCRUB_DAYS => Unit::Time(duration::DAY),
+        FREE_MARGIN | MEMORY_LIMIT | INLINE_BUDGET => Unit::Mebibytes,
+        FILL_MARGIN | LATENCY_GROWTH => Unit::Percent,
+        Setting { range: (0, 1), .. } => Unit::Switch,
+        _ => Unit::Number,
+    }
+}
+
+/// Converts a value to the setting's own unit, and checks its range.
+fn parse_value(setting: &Setting, text: &str) -> Result<u64> {
+    let (name, (least, most)) = (setting.name, setting.range);
+    let integer = |text: &str| text.parse().map_err(|_| format!("expected an integer from {least} to {most}"));
+    let (value, unit) = match unit_of(setting) {
+        Unit::Time(unit) => (duration::whole(text, unit), format!(" {}", duration::name_of(unit))),
+        Unit::Mebibytes => (input::size::mebibytes(text), " MiB".into()),
+        Unit::Percent => (integer(text.trim_end_matches(['%', ' '])), " percent".into()),
+        Unit::Switch => (input::config::boolean(text).map(u64::from).ok_or("expected 0 or 1".into()), String::new()),
+        Unit::Number => (integer(text), String::new()),
+    };
+    match value {
+        Ok(value) if (least..=most).contains(&value) => Ok(value),
+        Ok(_) => bail!("invalid value `{text}` for `{name}`: expected an integer from {least} to {most}{unit}"),
+        Err(why) => bail!("invalid value `{text}` for `{name}`: {why}"),
+    }
+}
+
 /// Parses and validates `NAME=VALUE` arguments.
 fn parse_changes(texts: &[String]) -> Result<Vec<(String, String)>> {
     let one = |text: &String| {
         let (name, value) =
             text.split_once('=').with_context(|| format!("invalid argument `{text}`: expected NAME=VALUE"))?;
         let s = find_setting(name.trim())?;
-        let value = match value.trim() {
+        let value = match input::config::unquote(value.trim()) {
             "" => String::new(),
-            v => s.parse(v).map_err(|e| anyhow!(e))?.to_string(),
+            v => parse_value(s, v)?.to_string(),
         };
         Ok((s.name.to_owned(), value))
     };
@@ -120,6 +168,20 @@ pub fn set_config(at: &ClusterSpec, a: &SetConfig) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_unit_that_a_description_names_is_accepted() {
+        let typed =
+            [("Milliseconds", "10m", 600_000), ("Seconds", "6h", 21_600), ("Hours", "2d", 48), ("Days", "2w", 14)];
+        let typed = typed.into_iter().chain([("MiB", "2G", 2048), ("Percentage", "10%", 10), ("1 ", "on", 1)]);
+        for (word, text, expected) in typed {
+            for setting in ALL.iter().filter(|setting| setting.description.starts_with(word)) {
+                assert_eq!(parse_value(setting, text).unwrap(), expected, "{}", setting.name);
+            }
+        }
+        ALL.iter().for_each(|s| assert_eq!(parse_value(s, &s.default.to_string()).unwrap(), s.default));
+        assert!(parse_changes(&["cs.trash.hours=30m".into()]).is_err(), "rounding to 0 would empty the trash");
+    }
 
     #[test]
     fn changes_are_validated_before_connecting() {

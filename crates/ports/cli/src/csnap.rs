@@ -127,7 +127,7 @@ impl From<Policy> for FullPolicy {
 }
 
 fn parse_limit(text: &str) -> Result<u64, String> {
-    if text == "unlimited" { Ok(UNLIMITED) } else { units::parse_bytes(text) }
+    if text == "unlimited" { Ok(UNLIMITED) } else { input::size::bytes(text) }
 }
 
 /// Returns the servers that every agent runs.

@@ -4,6 +4,7 @@ mod backups;
 mod file_watch;
 mod options;
 mod paths;
+mod ports;
 mod space;
 mod syslog;
 mod user;
@@ -35,7 +36,7 @@ use options::HostOptions;
 use paths::StoredPaths;
 use replica::rules::Rules;
 use space::Space;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use syslog::Forwarder;
@@ -232,7 +233,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let mut sampler = VitalsSampler::new(host::clock::now());
     let hangup = HangupFlag::install().context("failed to install signal handlers")?;
     let banner = format!("metadata server {me} of cluster `{}` is listening on {own}", desc.cluster);
-    let HostOptions { level, metrics, syslog } = HostOptions::read(Kind::Mds, a);
+    let HostOptions { level, metrics, syslog, .. } = HostOptions::read(Kind::Mds, a);
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
     let mut forwarder = syslog.map(|to| Forwarder::start(&desc.cluster, dir, to)).transpose()?;
     run(&mut event_loop, &banner, |event_loop| {
@@ -355,15 +356,17 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let extra = &desc.extra_addresses;
     paths::check_configured(&path, listen.ip(), extra)?;
     // Reserve a free port before creating the node, because the node advertises its address.
-    let reserved = match listen.port() {
-        0 if extra.is_empty() => Some(reserve_port(listen_address(cs, listen, &mds))?),
-        0 => Some(reserve_port_everywhere(listen.ip())?),
-        _ => None,
-    };
-    let listen = reserved.as_ref().map_or(listen, |(_, at)| *at);
+    let HostOptions { level, metrics, ports, .. } = HostOptions::read(Kind::Cs, a);
+    let listen = if listen.port() == 0 && extra.is_empty() { listen_address(cs, listen, &mds) } else { listen };
+    let mut reserved = ports::Reservations::new(ports, listen, !extra.is_empty());
+    let mut take_port = || reserved.take().with_context(|| format!("chunk server {cs}"));
+    let listen = if listen.port() == 0 { take_port()? } else { listen };
+    let proxy_address = take_port()?;
     let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-    let (proxy, update_proxy) = start_write_proxy(cs, cluster, &desc.cluster, listen, extra, &peers, proxy_trust)?;
+    let (proxy, update_proxy) =
+        start_write_proxy(cs, cluster, &desc.cluster, proxy_address, extra, &peers, proxy_trust)
+            .with_context(|| format!("chunk server {cs} at {listen}"))?;
     update_proxy(ProxyUpdate::Addresses(address_book.clone()));
     let mut own_pace = configured_scrub_pace(&path, desc.scrub_days)?;
     let cfg = ChunkConfig {
@@ -404,7 +407,6 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let mut days = SCRUB_DAYS.default;
     let mut last_poll = Instant::now();
     let mut space_checked = last_poll;
-    let HostOptions { level, metrics, .. } = HostOptions::read(Kind::Cs, a);
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
     run(&mut event_loop, &banner, |event_loop| {
         observer.tick(event_loop);
@@ -487,13 +489,13 @@ fn start_write_proxy(
     let default = ClientConfig::new(ids, incarnation_id, link::wall_base());
     let node = Client::new(ClientConfig { steward: true, ..default }, host::clock::now());
     let mut config = LoopConfig::new(Hello::new(cluster, name, NodeId::Client(incarnation_id), incarnation_id));
-    config.listen = vec![SocketAddr::new(listen.ip(), 0)];
+    config.listen = vec![listen];
     config.addresses = mds.to_vec();
     let span = tracing::info_span!("write proxy");
     config.log = Box::new(move |line| tracing::info!(parent: &span, "{line}"));
     config.trust = trust;
-    let mut event_loop = Loop::multihomed(node, config, extra_addresses)
-        .map_err(|e| anyhow!("chunk server {cs} at {listen}: failed to start the write proxy: {e}"))?;
+    let mut event_loop =
+        Loop::multihomed(node, config, extra_addresses).map_err(|e| anyhow!("failed to start the write proxy: {e}"))?;
     let addr = event_loop.local_addrs().first().context("the write proxy has no listening port")?.to_string();
     let (sender, updates) = std::sync::mpsc::channel();
     let waker = event_loop.stop_handle();
@@ -659,21 +661,4 @@ fn listen_address(cs: CsId, configured: SocketAddr, mds: &[(MdsId, SocketAddr)])
     };
     eprintln!("chunk server {cs}: {} is not an address of this host; listening on {ip} instead", configured.ip());
     SocketAddr::new(ip, 0)
-}
-/// Picks a free port and returns a socket that stops the kernel from assigning it to the write proxy or another server.
-/// The socket does not listen, so an explicit bind to the port still succeeds (see `SO_REUSEADDR` in socket(7)).
-fn reserve_port(a: SocketAddr) -> Result<(std::os::fd::OwnedFd, SocketAddr)> {
-    use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt};
-    let family = if a.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-    sockopt::set_socket_reuseaddr(&socket, true)?;
-    bind(&socket, &a).with_context(|| format!("failed to bind {a}"))?;
-    let at = getsockname(&socket)?.try_into()?;
-    Ok((socket, at))
-}
-/// Like [`reserve_port`], for a server at `ip` that needs the same port on other addresses too.
-fn reserve_port_everywhere(ip: IpAddr) -> Result<(std::os::fd::OwnedFd, SocketAddr)> {
-    let any: IpAddr = if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let (socket, at) = reserve_port(SocketAddr::new(any, 0))?;
-    Ok((socket, SocketAddr::new(ip, at.port())))
 }

@@ -1,6 +1,6 @@
 //! Per-host defaults for commands: the contents of `pstorage.conf`, and the default cluster.
 
-use crate::cluster::config_dirs;
+use crate::cluster::{config_dirs, read_config};
 use crate::find::DiscoveryMethod;
 use crate::registry;
 use anyhow::{Result, anyhow, bail};
@@ -31,42 +31,35 @@ pub const DISPLAY_OPTIONS: [&str; 7] = [
     "clnt.sort",
 ];
 
-/// Splits `NAME = VALUE` lines into (zero-based line number, name, value). `#` starts a comment.
-pub fn assignments(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
-    let lines = text.lines().map(|l| l.split('#').next().unwrap_or_default().trim()).enumerate();
-    lines.filter(|(_, l)| !l.is_empty()).map(|(i, line)| {
-        let (name, value) = line.split_once('=').unwrap_or((line, ""));
-        (i, name.trim(), value.trim())
-    })
+impl Defaults {
+    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        match name {
+            "cluster" if value.is_empty() => self.cluster = None,
+            "cluster" if discovery::is_valid_cluster_name(value) => self.cluster = Some(value.into()),
+            "cluster" => return Err(format!("invalid cluster name `{value}`")),
+            "find-by" => {
+                let methods = input::address::split_list(value).map(|word| DiscoveryMethod::from_str(word, true));
+                self.find_by = methods.collect::<Result<_, _>>().map_err(|_| {
+                    format!(
+                        "invalid find-by `{value}`: expected a comma-separated list of `list`, `dns` and `zeroconf`"
+                    )
+                })?;
+            }
+            _ if !DISPLAY_OPTIONS.contains(&name) => {
+                let known = DISPLAY_OPTIONS.join(", ");
+                return Err(format!("unknown option `{name}`; valid options are cluster, find-by, {known}"));
+            }
+            _ if value.is_empty() => drop(self.display.remove(name)),
+            _ => drop(self.display.insert(name.into(), value.into())),
+        }
+        Ok(())
+    }
 }
 
 /// Parses the file. Returns the valid settings and an error message for each invalid line.
 fn parse(text: &str) -> (Defaults, Vec<String>) {
-    let (mut defaults, mut errors) = (Defaults::default(), vec![]);
-    for (i, name, value) in assignments(text) {
-        match name {
-            "cluster" if discovery::is_valid_cluster_name(value) => defaults.cluster = Some(value.into()),
-            "find-by" => match value.split(',').map(|w| DiscoveryMethod::from_str(w.trim(), false)).collect() {
-                Ok(methods) => defaults.find_by = methods,
-                Err(_) => errors.push(format!(
-                    "line {}: invalid find-by `{value}`: expected a comma-separated list of `list`, `dns` \
-                     and `zeroconf`",
-                    i + 1
-                )),
-            },
-            "cluster" => errors.push(format!("line {}: invalid cluster name `{value}`", i + 1)),
-            _ if DISPLAY_OPTIONS.contains(&name) && !value.is_empty() => {
-                drop(defaults.display.insert(name.into(), value.into()))
-            }
-            _ => {
-                let known = DISPLAY_OPTIONS.join(", ");
-                errors.push(format!(
-                    "line {}: unknown option `{name}`; valid options are cluster, find-by, {known}",
-                    i + 1
-                ));
-            }
-        }
-    }
+    let mut defaults = Defaults::default();
+    let errors = input::config::apply(text, |name, value| defaults.set(name, value));
     (defaults, errors)
 }
 
@@ -75,8 +68,7 @@ fn load() -> &'static Defaults {
     DEFAULTS.get_or_init(|| {
         let mut all = Defaults::default();
         for path in config_dirs().into_iter().map(|d| d.join(FILE)) {
-            // The file is optional.
-            let Ok(text) = std::fs::read_to_string(&path) else { continue };
+            let Some(text) = read_config(&path) else { continue };
             let (defaults, errors) = parse(&text);
             errors.iter().for_each(|w| eprintln!("pstorage: `{}`, {w}", path.display()));
             all.cluster = all.cluster.or(defaults.cluster);
@@ -100,6 +92,12 @@ pub fn discovery_methods() -> Vec<DiscoveryMethod> {
 /// Returns the value of one of the [`DISPLAY_OPTIONS`].
 pub fn display_option(name: &str) -> Option<&'static str> {
     load().display.get(name).map(String::as_str)
+}
+
+/// Parses the value of one of the [`DISPLAY_OPTIONS`].
+pub fn display_value<T>(name: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<Option<T>> {
+    let parse = |text| parse(text).map_err(|why| anyhow!("invalid {name} `{text}` in `{FILE}`: {why}"));
+    display_option(name).map(parse).transpose()
 }
 
 /// Returns the cluster to use without `-c`: the one in `pstorage.conf`, or else the only one that this host knows.

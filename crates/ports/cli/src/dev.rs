@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use types::{ClusterId, CsId, Incarnation, MdsId, NodeId};
 use wire::LeaseKind;
 use wire::coordination::query::NodeInfo;
-use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
+use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, SetAttr};
 
 /// Run a complete development cluster on this host.
 #[derive(clap::Args)]
@@ -197,6 +197,7 @@ pub fn dev(a: Dev) -> Result<()> {
     if !wait_for_hosts(&at, &mut link, &mut all, &exe, &stop)? || !smoke_test(&mut link, &mut all, &exe, &stop)? {
         return stop_all(all);
     }
+    own_root_directory(&mut link)?;
     if let Some(point) = &a.mount {
         let outside = device(point)?;
         all.push(start_mount(&exe, &dir, &at, point)?);
@@ -231,6 +232,17 @@ pub fn dev(a: Dev) -> Result<()> {
     println!("stopping");
     drop(link);
     stop_all(all)
+}
+
+/// Gives the root directory to the user who runs the cluster, unless it has been given to another user.
+fn own_root_directory(link: &mut Link) -> Result<()> {
+    let (ino, uid, gid) = (types::InodeId(1), rustix::process::geteuid(), rustix::process::getegid());
+    if !uid.is_root() && matches!(link.meta(MetaOp::Getattr { ino })??, MetaOutcome::Attr { attr, .. } if attr.uid == 0)
+    {
+        let set = SetAttr { uid: Some(uid.as_raw()), gid: Some(gid.as_raw()), ..SetAttr::default() };
+        link.meta(MetaOp::Setattr { ino, set })?.context("failed to change the owner of the root directory")?;
+    }
+    Ok(())
 }
 
 fn start_cs(exe: &Path, dir: &Path, i: u32, id: CsId) -> Result<Process> {

@@ -9,6 +9,7 @@ use anyhow::{Result, bail};
 use discovery::dns::resolver::Resolver;
 use discovery::dns::search;
 use discovery::{CLUSTERS_MAX, Candidate, zeroconf};
+use input::duration::SECOND;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -34,9 +35,9 @@ pub struct Discover {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Time limit for the search, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
-    timeout: u64,
+    /// Time limit for the search, from 1s to 10m.
+    #[arg(long, value_name = "TIME", default_value = "4s", value_parser = |text: &str| input::duration::within(text, SECOND, SECOND..=600 * SECOND))]
+    timeout: Duration,
 }
 
 /// Maximum number of metadata servers probed concurrently.
@@ -65,7 +66,7 @@ pub fn discover(at: &ClusterSpec, a: &Discover) -> Result<ExitCode> {
     if a.name.is_none() && !at.bootstrap.is_empty() {
         bail!("-b applies to a single cluster; give its name too, as in `pstorage -b ADDR discover NAME`");
     }
-    let until = Instant::now() + Duration::from_secs(a.timeout);
+    let until = Instant::now() + a.timeout;
     let (mut names, mut notes) = collect_candidates(at, a.name.as_deref(), until - REPLY_TIMEOUT)?;
     let identity = ProbeIdentity::with_key(Incarnation(host::random::nonzero_u64()?));
     let mut rows = vec![];

@@ -28,10 +28,10 @@ pub struct GetEvent {
     #[arg(short, long)]
     follow: bool,
     /// Show only events of this severity or higher.
-    #[arg(short, long, value_name = "SEVERITY", value_parser = severities())]
+    #[arg(short, long, value_name = "SEVERITY", ignore_case = true, value_parser = severities())]
     severity: Option<Severity>,
     /// Show only events of these kinds, separated by commas.
-    #[arg(short, long, value_name = "KIND", value_delimiter = ',', value_parser = kinds())]
+    #[arg(short, long, value_name = "KIND", value_delimiter = ',', ignore_case = true, value_parser = kinds())]
     kind: Vec<Kind>,
     /// Show only events at or after TIME: `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`.
     #[arg(long, value_name = "TIME", value_parser = units::parse_time)]
@@ -45,14 +45,16 @@ pub struct GetEvent {
 }
 
 fn severities() -> impl TypedValueParser<Value = Severity> {
-    let named = |n: String| Severity::ALL.into_iter().find(|s| s.name() == n).unwrap_or(Severity::Info);
+    let named =
+        |n: String| Severity::ALL.into_iter().find(|s| s.name().eq_ignore_ascii_case(&n)).unwrap_or(Severity::Info);
     PossibleValuesParser::new(Severity::ALL.map(Severity::name)).map(named)
 }
 fn kinds() -> impl TypedValueParser<Value = Kind> {
     let all = Kind::ALL
         .iter()
         .map(|k| PossibleValue::new(EVENT_KINDS.standard(k.name())).alias(k.name()).help(k.description()));
-    PossibleValuesParser::new(all).map(|n| Kind::from_name(EVENT_KINDS.old(&n)).unwrap_or(Kind::Other))
+    PossibleValuesParser::new(all)
+        .map(|n| Kind::from_name(EVENT_KINDS.old(&n.to_ascii_lowercase())).unwrap_or(Kind::Other))
 }
 
 impl GetEvent {
@@ -134,6 +136,7 @@ mod tests {
         assert_eq!(wanted(&[]), [1, 2, 3, 4]);
         assert_eq!((wanted(&["-k", "cs-unreachable"]), wanted(&["-k", "cs-silent"])), (vec![2], vec![2]));
         assert_eq!(wanted(&["-s", "warn"]), [2, 3]);
+        assert_eq!((wanted(&["-s", "WARN"]), wanted(&["-k", "CS-Unreachable"])), (vec![2, 3], vec![2]));
         assert_eq!(wanted(&["-k", "cs-started,lost"]), [1, 3]);
         assert_eq!(wanted(&["--since", "1970-01-02", "--until", "1970-01-03 00:00:01"]), [2, 3]);
         assert!(Line::try_parse_from(["get-event", "-k", "nonsense"]).is_err());

@@ -58,7 +58,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 fn parse_job(name: &str) -> Result<Job, String> {
     let all = || format!("valid jobs are {}", Job::ALL.map(Job::name).join(", "));
-    Job::ALL.into_iter().find(|j| j.name() == name).ok_or_else(all)
+    Job::ALL.into_iter().find(|j| j.name().eq_ignore_ascii_case(name)).ok_or_else(all)
 }
 
 pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {

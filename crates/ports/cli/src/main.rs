@@ -27,6 +27,7 @@ mod fs;
 mod group;
 mod ha;
 mod hwflush;
+mod invocation;
 mod iscsi;
 mod jobs;
 mod lock;
@@ -68,6 +69,7 @@ mod web;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use connect::{cluster, find, keys, known, leader, link, monitor, probe};
+use invocation::Invocation;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -76,20 +78,22 @@ use std::process::ExitCode;
 #[command(name = "pstorage", version, after_help = EXAMPLES)]
 struct Args {
     /// Cluster name. Defaults to the cluster in pstorage.conf, or to the only one that this host knows.
-    #[arg(short = 'c', long = "cluster", env = "PSTORAGE_NAME", global = true)]
+    #[arg(short = 'c', long = "cluster", env = "PSTORAGE_NAME", global = true, help_heading = GLOBAL_OPTIONS)]
     cluster: Option<String>,
     /// Contact these metadata servers instead of using discovery. Separate addresses with commas, spaces or semicolons.
-    #[arg(short = 'b', long = "bootstrap", global = true, value_name = "ADDR[:PORT]")]
+    #[arg(short = 'b', long = "bootstrap", global = true, help_heading = GLOBAL_OPTIONS, value_name = "ADDR[:PORT]")]
     bootstrap: Vec<String>,
     /// Discovery methods to use, separated by commas. Defaults to all.
-    #[arg(long, env = "PSTORAGE_FIND_BY", global = true, value_name = "METHODS", value_delimiter = ',')]
+    #[arg(long, env = "PSTORAGE_FIND_BY", global = true, help_heading = GLOBAL_OPTIONS, ignore_case = true, value_name = "METHODS", value_delimiter = ',')]
     find_by: Vec<find::DiscoveryMethod>,
     /// The node to act for. Defaults to this host.
-    #[arg(long, env = "PSTORAGE_NODE", global = true, value_name = "NODE")]
+    #[arg(long, env = "PSTORAGE_NODE", global = true, help_heading = GLOBAL_OPTIONS, value_name = "NODE")]
     node: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
+
+const GLOBAL_OPTIONS: &str = "Global options";
 
 const EXAMPLES: &str = "Examples:
   pstorage dev                                   start a development cluster on this host
@@ -191,17 +195,13 @@ enum Command {
 fn main() -> ExitCode {
     host::allocator::keep_freed_memory();
     logging::init();
-    if let Some(result) = program_name().and_then(|name| ha::crm_tool(&name)) {
-        return exit_code(result, false);
+    let mut invocation = Invocation::of_this_process();
+    if let Some(result) = ha::crm_tool(&invocation.program_name()) {
+        return invocation.finish(result);
     }
-    let (args, helper) = expand_args();
-    let args = match Args::try_parse_from(&args) {
+    let args = match invocation.parse::<Args>() {
         Ok(args) => args,
-        Err(e) => {
-            // The error message quotes arguments, so parse again with escaped arguments to get a safe one.
-            let escaped = Args::try_parse_from(args.iter().map(|a| escape::bytes(a.as_encoded_bytes())));
-            return exit_code(Ok(exit::usage(&escaped.err().unwrap_or(e), helper)), helper);
-        }
+        Err(e) => return invocation.finish(Ok(invocation.report_usage(&e))),
     };
     // Not for a metadata server: walking a heap of millions of blocks locks it for long enough to cause an election.
     if matches!(args.command, Command::Csd(_) | Command::Mount(_))
@@ -232,16 +232,16 @@ fn main() -> ExitCode {
         Command::Jobs(a) => jobs::jobs(&at, &a),
         Command::Trash(a) => trash::trash(&a),
         Command::Upgrade(a) => upgrade::upgrade(&at, &a),
-        Command::Metadata(a) => return exit_code(metadata::metadata(&at, &a), helper),
+        Command::Metadata(a) => return invocation.finish(metadata::metadata(&at, &a)),
         Command::GetAttr(a) => attributes::get_attr(&at, &a),
         Command::SetAttr(a) => attributes::set_attr(&at, &a),
         Command::Mdsd(a) => daemon::mdsd(&a),
         Command::Csd(a) => daemon::csd(&at, &a),
-        Command::Service(a) => return exit_code(service::service(&a), helper),
+        Command::Service(a) => return invocation.finish(service::service(&a)),
         Command::Dev(a) => dev::dev(a),
-        Command::Discover(a) => return exit_code(discover::discover(&at, &a), helper),
+        Command::Discover(a) => return invocation.finish(discover::discover(&at, &a)),
         Command::Fs(a) => fs::fs(&at, a),
-        Command::Status(a) => return exit_code(status::status(&at, &a), helper),
+        Command::Status(a) => return invocation.finish(status::status(&at, &a)),
         Command::Stat(a) => stat::stat(&at, &a),
         Command::Top(a) => stat::top::top(&at, &a),
         Command::Web(a) => web::web(&at, &a),
@@ -251,12 +251,12 @@ fn main() -> ExitCode {
         Command::ListServices(a) => service::list_services(&a),
         Command::MakeReport(a) => report::make_report(&at, &a),
         Command::Revoke(a) => revoke::revoke(&at, &a),
-        Command::HwflushCheck(a) => return exit_code(hwflush::check(&a, &at.bootstrap), helper),
+        Command::HwflushCheck(a) => return invocation.finish(hwflush::check(&a, &at.bootstrap)),
         Command::Locks(a) => locks::locks(&at, &a),
-        Command::Scrub(a) => return exit_code(scrub::scrub(&at, &a), helper),
+        Command::Scrub(a) => return invocation.finish(scrub::scrub(&at, &a)),
         Command::Mount(a) => mount::mount(at, &a),
         Command::Volume(a) => volume::volume(&at, &a),
-        Command::Csnap(a) => return exit_code(csnap::csnap(&at, &a), helper),
+        Command::Csnap(a) => return invocation.finish(csnap::csnap(&at, &a)),
         Command::Nbd(a) => nbd::nbd(&at, &a),
         Command::Iscsi(a) => iscsi::iscsi(&at, &a),
         Command::VhostUser(a) => vhost_user::vhost_user(&at, &a),
@@ -266,61 +266,12 @@ fn main() -> ExitCode {
         Command::Agent(a) => agent::agent(&at, &a),
         Command::Node(a) => node::node(&at, &a),
         Command::Group(a) => group::group(&at, &a),
-        Command::Lock(a) => return exit_code(lock::lock(&at, &a), helper),
+        Command::Lock(a) => return invocation.finish(lock::lock(&at, &a)),
         Command::Bench(a) => bench::bench(&at, &a),
-        Command::Ha(a) => return exit_code(ha::ha(&at, &a), helper),
-        Command::HaManager(a) => return exit_code(ha::manager::run(&at, &a), helper),
+        Command::Ha(a) => return invocation.finish(ha::ha(&at, &a)),
+        Command::HaManager(a) => return invocation.finish(ha::manager::run(&at, &a)),
         Command::Pages(a) => man_pages::pages(Args::command(), &a),
         Command::GenerateUnits { dirs } => dirs.first().map_or(Ok(()), |normal| service::generate(normal)),
     };
-    exit_code(result.map(|()| ExitCode::SUCCESS), helper)
-}
-
-fn exit_code(r: anyhow::Result<ExitCode>, helper: bool) -> ExitCode {
-    r.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|e| {
-        eprintln!("pstorage: {e:#}");
-        exit::failed(&e, helper)
-    })
-}
-
-fn program_name() -> Option<String> {
-    Some(PathBuf::from(std::env::args_os().next()?).file_name()?.to_string_lossy().into_owned())
-}
-
-fn command_for_program_name(name: &str) -> Option<&'static str> {
-    match name {
-        "mdsd" => Some("mdsd"),
-        "csd" => Some("csd"),
-        "pstorage-eventlog" => Some("get-event"),
-        "pstorage-iscsi" => Some("iscsi"),
-        "pstorage-stat" => Some("stat"),
-        "pstorage-hwflush-check" => Some("hwflush-check"),
-        "pstorage-generator" => Some("generate-units"),
-        "pstorage-mount" | "mount.pstorage" | "mount.fuse.pstorage" => Some("mount"),
-        _ => None,
-    }
-}
-/// Returns the arguments, with the subcommand implied by the program name, and whether the caller is mount(8).
-///
-/// A link named after a command runs that command: `mdsd -r DIR` is `pstorage mdsd -r DIR`, and `pstorage-mount DIR` is
-/// `pstorage mount DIR`. mount(8) calls `mount.fuse.pstorage` for fstab entries of that type, and gives some options
-/// and exit codes its own meaning.
-fn expand_args() -> (Vec<std::ffi::OsString>, bool) {
-    let mut args: Vec<_> = std::env::args_os().collect();
-    if let Some(name) = program_name()
-        && let Some(command) = command_for_program_name(&name)
-    {
-        if command == "iscsi" {
-            // Usage messages would otherwise name the command twice.
-            args[0] = "pstorage".into();
-        }
-        if args.get(1).is_none_or(|first| first != "--version") {
-            args.insert(1, command.into());
-        }
-        if name.starts_with("mount.") {
-            args.iter_mut().skip(2).filter(|a| *a == "-f").for_each(|a| *a = mount::PRETEND.into());
-            return (args, true);
-        }
-    }
-    (args, false)
+    invocation.finish(result.map(|()| ExitCode::SUCCESS))
 }

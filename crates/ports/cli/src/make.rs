@@ -41,7 +41,7 @@ pub struct MakeMds {
     address: String,
     /// Also listen on this address of another network, on the same ports. Connections then survive the loss of one
     /// network. Can be given up to three times.
-    #[arg(long = "extra-address", value_name = "IP")]
+    #[arg(long = "extra-address", value_name = "IP", value_parser = input::address::ip)]
     extra_addresses: Vec<IpAddr>,
     /// Repository directory. It must be empty or not exist.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
@@ -61,17 +61,18 @@ pub struct MakeMds {
 /// Create a chunk server repository.
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  pstorage -c mycl -b 10.0.0.1 make-cs -r /var/lib/pstorage/cs\n  \
-                  pstorage -c mycl make-cs -r /disk2/cs -j /ssd -s 1024    (journal on an SSD)\n  service pstorage-csd start")]
+                  pstorage -c mycl make-cs -r /disk2/cs -j /ssd -s 1G    (journal on an SSD)\n  service pstorage-csd start\n\n\
+                  A size without a unit is in MiB.")]
 pub struct MakeCs {
     /// Repository directory on the disk to use. It must be empty or not exist.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     repository: PathBuf,
-    /// Listen address. Defaults to any free port on the address that routes to the cluster.
+    /// Listen address. Defaults to the address that routes to the cluster, and a free port from `ports` in cs.config.
     #[arg(short = 'a', long = "address", value_name = "ADDR[:PORT]")]
     address: Option<String>,
     /// Also listen on this address of another network, on the same ports. Connections then survive the loss of one
     /// network. Can be given up to three times.
-    #[arg(long = "extra-address", value_name = "IP")]
+    #[arg(long = "extra-address", value_name = "IP", value_parser = input::address::ip)]
     extra_addresses: Vec<IpAddr>,
     /// Allow a non-loopback address in a cluster without a password. Use this only on a trusted network.
     #[arg(long)]
@@ -85,20 +86,20 @@ pub struct MakeCs {
     /// Put the journal below this directory on a faster device. Several servers can share the directory.
     #[arg(short = 'j', long, alias = "journal-on", value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Journal size, in MiB.
-    #[arg(short = 's', long, alias = "journal", value_name = "MIB", default_value_t = 256)]
+    /// Journal size.
+    #[arg(short = 's', long, alias = "journal", value_name = "SIZE", value_parser = input::size::mebibytes, default_value_t = 256)]
     journal_size: u64,
-    /// Size of each data segment, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 256)]
+    /// Size of each data segment.
+    #[arg(long, value_name = "SIZE", value_parser = input::size::mebibytes, default_value_t = 256)]
     segment: u64,
-    /// Size of the shared-memory ring, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 32)]
+    /// Size of the shared-memory ring.
+    #[arg(long, value_name = "SIZE", value_parser = input::size::mebibytes, default_value_t = 32)]
     ring: u64,
-    /// Size of the read cache, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 128)]
+    /// Size of the read cache.
+    #[arg(long, value_name = "SIZE", value_parser = input::size::mebibytes, default_value_t = 128)]
     cache: u64,
-    /// Size of the cache of block locations and checksums, in MiB. Each MiB covers 384 MiB of data. [default: 512]
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+    /// Size of the cache of block locations and checksums. Each MiB covers 384 MiB of data. [default: 512]
+    #[arg(long, value_name = "SIZE", value_parser = input::size::mebibytes)]
     map_cache: Option<u64>,
 }
 
@@ -130,7 +131,7 @@ pub fn layout(replicas: (u8, u8), durability: Durability) -> Layout {
     Layout { norm: replicas.0, min: replicas.1, durability, ..Layout::default() }
 }
 pub fn parse_durability(text: &str) -> Result<Durability> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "flush" => Ok(Durability::Flush),
         "sync" => Ok(Durability::Sync),
         _ => bail!("invalid durability `{text}`: expected `flush` or `sync`"),
@@ -506,6 +507,9 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
         if mib < least {
             bail!("invalid --{what} {mib}: the minimum is {least} MiB");
         }
+    }
+    if let Some(mib) = a.map_cache.filter(|mib| !(1..=1 << 20).contains(mib)) {
+        bail!("invalid --map-cache {mib}: expected 1 MiB to 1 TiB");
     }
     repo::create_repository_dir(&a.repository)?;
     let made = || -> Result<CsId> {

@@ -32,7 +32,7 @@ const READY: &str = "mounted";
 #[command(after_help = "Examples:
   pstorage -c mycl mount /mnt/mycl
   pstorage-mount -c mycl -o ro,allow_other /mnt/mycl
-  pstorage-mount -c mycl -C /ssd/cache -R 20000 /mnt/mycl
+  pstorage-mount -c mycl -C /ssd/cache -R 20G /mnt/mycl
   umount /mnt/mycl                               write back buffered data and unmount
 
 To mount from fstab, /sbin needs a link `mount.fuse.pstorage` to this program (the packages install it):
@@ -45,9 +45,9 @@ cache=auto|strict|none: with auto, the kernel caches pages under a lease, and ca
 another host changes them. With strict, names and attributes are never cached. With none, nothing is cached and writes go
 directly to the servers.
 
-cache=/PATH,cachesize=MIB: use a read cache in that file, like -C and -R. See pstorage-ssd(7).
+cache=/PATH,cachesize=SIZE: use a read cache in that file, like -C and -R. See pstorage-ssd(7).
 
-soft=SECONDS: fail an operation with an I/O error after this time instead of waiting for the cluster.
+soft=TIME: fail an operation with an I/O error after this time, such as 30s, instead of waiting for the cluster.
 
 metrics=ADDR:PORT[-PORT]: serve Prometheus metrics on the first free port.
 
@@ -157,9 +157,8 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
             }
             match o.strip_prefix("soft=") {
                 Some(s) => {
-                    let s: u64 =
-                        s.parse().with_context(|| format!("invalid option -o {o}: expected a number of seconds"))?;
-                    soft = Some(Nanos::from_secs(s.max(1)));
+                    let time = input::duration::seconds(s).map_err(|e| anyhow!("invalid option -o {o}: {e}"))?;
+                    soft = Some(Nanos(time.as_nanos().try_into().unwrap_or(u64::MAX)).max(Nanos::from_secs(1)));
                 }
                 None if o == "full=wait" => wait_for_space = true,
                 None if o == "full=error" => wait_for_space = false,

@@ -50,8 +50,8 @@ If the command is interrupted or times out, the fence continues.")]
         /// still running, this can corrupt data.
         #[arg(long)]
         powered_off: bool,
-        /// Give up waiting after this many seconds.
-        #[arg(long, value_name = "SECONDS", value_parser = crate::units::parse_seconds)]
+        /// Give up waiting after this time, such as 30s.
+        #[arg(long, value_name = "TIME", value_parser = input::duration::seconds)]
         timeout: Option<Duration>,
     },
     /// Let a fenced node use the storage and rejoin.

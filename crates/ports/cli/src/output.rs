@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 macro_rules! println {
     () => { println!("") };
@@ -29,6 +30,8 @@ macro_rules! eprint {
 
 /// The first error on standard output. Nothing is written after it, so output never has a gap in the middle.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
+
+static IS_USED: AtomicBool = AtomicBool::new(false);
 
 /// Control characters in the template are intended. Each appears exactly once in the result, so a higher count means that an
 /// argument holds one, and then the whole message is escaped.
@@ -50,10 +53,21 @@ pub fn to_stderr(template: &str, message: Arguments<'_>, end: &str) {
 
 /// Writes file content to standard output, unescaped.
 pub fn write_raw(bytes: &[u8]) {
+    mark_used();
     if FAILURE.get().is_none() {
         let mut out = io::stdout().lock();
         record(out.write_all(bytes).and_then(|()| out.flush()));
     }
+}
+
+/// For a command that writes data to the descriptor itself.
+pub fn mark_used() {
+    IS_USED.store(true, Ordering::Relaxed);
+}
+
+/// Whether standard output already carries something.
+pub fn is_used() -> bool {
+    IS_USED.load(Ordering::Relaxed)
 }
 
 /// Records the result of a write to standard output.

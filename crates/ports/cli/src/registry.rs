@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// Format version of the file.
 pub const REGISTRY_VERSION: u32 = 1;
-const FILE: &str = "services.json";
+const FILE: &str = connect::local_servers::REGISTRY;
 
 /// The kind of server that a repository belongs to.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]

@@ -162,7 +162,8 @@ pub fn create_dirs(dir: &Path) -> Result<()> {
 pub fn read<T: DeserializeOwned>(dir: &Path, name: &str, command: &str) -> Result<T> {
     let path = dir.join(name);
     let text = match std::fs::read_to_string(&path) {
-        Ok(t) => t,
+        // Some fields are edited by hand. Invalid UTF-8 is corruption, though.
+        Ok(text) => input::config::decode(text.as_bytes()),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             bail!("`{}` is not a repository (it has no `{name}`); create one with `pstorage {command}`", dir.display())
         }

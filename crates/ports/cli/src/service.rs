@@ -41,6 +41,9 @@ pub struct Service {
     /// Act only on the servers of this cluster, or on the server in this repository.
     #[arg(value_name = "CLUSTER|DIR")]
     which: Option<String>,
+    /// With `status`: print JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -77,6 +80,7 @@ enum Action {
 }
 
 pub fn service(a: &Service) -> Result<ExitCode> {
+    anyhow::ensure!(!a.json || a.action == Action::Status, "only `status` prints JSON; omit --json");
     let kind = match a.what {
         Target::Mdsd => Kind::Mds,
         Target::Csd => Kind::Cs,
@@ -91,7 +95,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
                 (Action::Start, _) => mounts::start(),
                 (Action::Stop, _) => mounts::stop(),
                 (Action::Restart, _) => mounts::stop().and_then(|_| mounts::start()),
-                (Action::Status, _) => mounts::status(),
+                (Action::Status, _) => mounts::status(a.json),
                 _ => bail!("mounts support only start, stop, restart and status"),
             };
         }
@@ -103,6 +107,9 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     }
     let all: Vec<Entry> = registry::read()?.into_iter().filter(|e| e.kind == kind).collect();
     if all.is_empty() {
+        if a.json {
+            list::status_json(&[])?;
+        }
         eprintln!(
             "pstorage: no {kind} is configured on this host; create one with `pstorage -c NAME {} -r DIR`",
             kind.make_command()
@@ -111,7 +118,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     }
     let chosen = choose(kind, &all, a.which.as_deref())?;
     if a.action == Action::Status {
-        return direct::status(&chosen);
+        return if a.json { list::status_json(&chosen) } else { direct::status(&chosen) };
     }
     check_ownership(&chosen)?;
     if systemd::is_managed(kind) {

@@ -3,7 +3,7 @@
 
 use crate::cluster::config_dirs;
 use crate::repo::CsRepo;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use std::path::PathBuf;
 use wire::server::Site;
 
@@ -14,7 +14,7 @@ const NAME_MAX: usize = 64;
 pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
     ensure!(desc.tier < types::TIERS, "invalid `tier` in `cs.json`: {}; expected 0 to 3", desc.tier);
     let mut site = Site { tier: desc.tier, ..Site::default() };
-    if let Some((path, text)) = first_line("location")? {
+    if let Some((path, text)) = read_value("location")? {
         let wrong =
             || format!("invalid location `{text}` in `{}`: expected ROOM.ROW.RACK, for example 0.0.1", path.display());
         site.location = parse_location(&text).with_context(wrong)?;
@@ -24,7 +24,7 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
     if !desc.host.is_empty() && desc.host != own {
         return Ok((desc.host.clone(), site));
     }
-    if let Some((path, text)) = first_line("host_id")? {
+    if let Some((path, text)) = read_value("host_id")? {
         ensure!(
             is_name(&text),
             "invalid host id `{text}` in `{}`: expected a single word that is unique to this host",
@@ -35,12 +35,11 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
     Ok((own, site))
 }
 
-/// Returns the first line of a configuration file that is neither empty nor a comment.
-fn first_line(name: &str) -> Result<Option<(PathBuf, String)>> {
+/// Returns the path and the value of a configuration file that holds one value.
+fn read_value(name: &str) -> Result<Option<(PathBuf, String)>> {
     let Some(path) = config_dirs().into_iter().map(|d| d.join(name)).find(|p| p.exists()) else { return Ok(None) };
-    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
-    let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    Ok(lines.find(|l| !l.is_empty() && !l.starts_with('#')).map(|l| (path, l.to_owned())))
+    let text = input::config::read(&path).map_err(|why| anyhow!("failed to read `{}`: {why}", path.display()))?;
+    Ok(text.as_deref().and_then(input::config::single_value).map(|value| (path, value.to_owned())))
 }
 
 fn is_name(text: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Formatting and parsing of sizes and times. Sizes use IEC units: 1 KiB = 1024 bytes.
+//! Formats sizes and times, and parses points in time. Sizes use IEC units: 1 KiB = 1024 bytes.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,33 +12,6 @@ pub fn bytes(n: u64) -> String {
         i += 1;
     }
     if i == 0 { format!("{n} B") } else { format!("{x:.1} {}", UNITS[i]) }
-}
-
-/// Parses a size such as `512`, `10G`, `10 GiB` or `1.5tb`. Every suffix is a power of 1024, as with `qemu-img`.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let parse = || {
-        let text = text.trim().to_ascii_lowercase();
-        let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-        let shift = match unit.trim_start().as_bytes() {
-            [] | [b'b'] => 0,
-            [prefix] | [prefix, b'b' | b'i'] | [prefix, b'i', b'b'] => {
-                10 + 10 * b"kmgtpe".iter().position(|p| p == prefix)?
-            }
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let digits: u128 = format!("{whole}{fraction}").parse::<u64>().ok()?.into();
-        u64::try_from((digits << shift).div_ceil(10u128.checked_pow(fraction.len() as u32)?)).ok()
-    };
-    parse().ok_or_else(|| "expected a size such as `500M`, `10G` or `1.5T`".into())
-}
-
-/// Parses a number of seconds, which may have a fraction and the unit `s`.
-pub fn parse_seconds(text: &str) -> Result<std::time::Duration, &'static str> {
-    let seconds = text.trim().trim_end_matches('s').parse().ok();
-    seconds
-        .and_then(|s| std::time::Duration::try_from_secs_f64(s).ok())
-        .ok_or("expected a number of seconds, such as 2.5")
 }
 
 /// Formats a duration, such as `40 s`, `12 min` or `3 h 5 min`.
@@ -88,14 +61,7 @@ pub fn parse_time(text: &str) -> Result<i64, String> {
 const DAY: i64 = 86_400;
 
 fn parse_age(text: &str) -> Option<i64> {
-    let unit = match text.bytes().last()? {
-        b's' => 1,
-        b'm' => 60,
-        b'h' => 3600,
-        b'd' => DAY,
-        _ => return None,
-    };
-    i64::from(text[..text.len() - 1].parse::<u32>().ok()?).checked_mul(unit)
+    input::duration::with_unit(text).ok()?.as_secs().try_into().ok()
 }
 /// Parses `HH:MM[:SS]` to seconds since midnight.
 fn parse_time_of_day(text: &str) -> Option<i64> {
@@ -128,16 +94,6 @@ mod tests {
         assert_eq!(super::bytes(1536 << 20), "1.5 GiB");
         assert_eq!(super::time(0), "1970-01-01 00:00:00");
         assert_eq!(super::time(951_827_696_000_000_000), "2000-02-29 12:34:56");
-    }
-
-    #[test]
-    fn sizes_are_parsed() {
-        for text in ["1536M", "1.5g", " 1.5 GiB", "1.50GB", "1.5Gi", "1610612736", "1610612736B"] {
-            assert_eq!(super::parse_bytes(text), Ok(1536 << 20), "{text}");
-        }
-        for wrong in ["", "G", "-1G", "1,5G", "1.2.3", "10X", "10GG", "16E", "ä"] {
-            assert!(super::parse_bytes(wrong).is_err(), "{wrong}");
-        }
     }
 
     #[test]

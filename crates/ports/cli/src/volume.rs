@@ -165,7 +165,7 @@ impl NewSize {
 
 /// Parses the size of a volume, rounded up to whole sectors.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    match units::parse_bytes(text)? {
+    match input::size::bytes(text)? {
         size @ 1..=volumes::SIZE_MAX => Ok(size.next_multiple_of(SECTOR)),
         _ => Err("a volume must have between 1 byte and 1 PiB".into()),
     }
@@ -173,7 +173,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 
 pub fn parse_new_size(text: &str) -> Result<NewSize, String> {
     match text.strip_prefix('+') {
-        Some(increase) => units::parse_bytes(increase).map(NewSize::Increase),
+        Some(increase) => input::size::bytes(increase).map(NewSize::Increase),
         None => parse_size(text).map(NewSize::Absolute),
     }
 }

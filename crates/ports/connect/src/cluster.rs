@@ -1,11 +1,11 @@
 //! Parsing of cluster names and of metadata server addresses, as given with `-b` or in `clusters/NAME/bs.list`.
 
 use crate::find::DiscoveryMethod;
-use anyhow::{Context, Result, bail};
+use anyhow::{Error, Result, bail};
 pub use discovery::MDS_PORT;
-use discovery::list::{parse_ip, split_entries};
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
+use input::address::{Address, split_list};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 /// File name of the bootstrap list in a cluster's configuration directory.
 pub const BOOTSTRAP_LIST: &str = "bs.list";
@@ -76,10 +76,17 @@ pub fn config_dirs() -> Vec<PathBuf> {
     if rustix::process::geteuid().is_root() { vec![system] } else { user.into_iter().chain([system]).collect() }
 }
 
+/// Reads an optional configuration file. One that exists but cannot be read is reported and skipped.
+pub fn read_config(path: &Path) -> Option<String> {
+    input::config::read(path).inspect_err(|why| tracing::warn!("ignoring `{}`: {why}", path.display())).ok()?
+}
+
 /// Parses the values of `-b`: `ADDR[:PORT]` entries separated by commas, spaces, tabs or semicolons.
 pub fn parse_bootstrap(all: &[String]) -> Result<Vec<SocketAddr>> {
-    let words = all.iter().flat_map(|text| split_entries(text));
-    let out: Vec<SocketAddr> = words.map(|w| parse_address(w, MDS_PORT)).collect::<Result<_>>()?;
+    let mut out = Vec::new();
+    for word in all.iter().flat_map(|text| split_list(text)) {
+        out.extend(Address::parse(word, MDS_PORT).and_then(|address| address.resolve()).map_err(Error::msg)?);
+    }
     if out.is_empty() {
         bail!("-b contains no address; expected for example 192.168.1.1 or 192.168.1.1:{MDS_PORT}");
     }
@@ -92,32 +99,21 @@ pub fn bootstrap_list(name: &str) -> Vec<SocketAddr> {
     let mut out = vec![];
     for dir in config_dirs() {
         let path = dir.join("clusters").join(name).join(BOOTSTRAP_LIST);
-        match std::fs::read_to_string(&path) {
-            Ok(text) => {
-                let list = discovery::list::parse(&text);
-                for bad in &list.invalid {
-                    tracing::warn!("`{}`, {bad}", path.display());
-                }
-                out.extend(list.addresses);
+        let mut list = discovery::list::parse(&read_config(&path).unwrap_or_default());
+        for (line, address) in list.entries {
+            match address.resolve() {
+                Ok(addresses) => out.extend(addresses),
+                Err(why) => list.invalid.push(format!("line {line}: {why}")),
             }
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-            Err(e) => tracing::warn!("ignoring `{}`: {e}; make it readable by this user", path.display()),
         }
+        list.invalid.iter().for_each(|why| tracing::warn!("`{}`, {why}", path.display()));
     }
     out
 }
 
 /// Parses `ADDR[:PORT]` and resolves host names. An IPv6 address with a port must be in brackets.
 pub fn parse_address(text: &str, port: u16) -> Result<SocketAddr> {
-    if let Ok(a) = text.parse::<SocketAddr>() {
-        return Ok(a);
-    }
-    if let Some(ip) = parse_ip(text) {
-        return Ok(SocketAddr::new(ip, port));
-    }
-    let full = if text.contains(':') { text.to_string() } else { format!("{text}:{port}") };
-    let mut all = full.to_socket_addrs().with_context(|| format!("failed to resolve `{text}`"))?;
-    all.next().with_context(|| format!("failed to resolve `{text}`: no addresses found"))
+    input::address::socket(text, port).map_err(Error::msg)
 }
 
 /// Converts a metadata server's peer address to its client address. The server listens on two consecutive ports: the

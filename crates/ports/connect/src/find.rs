@@ -3,9 +3,9 @@
 //! Locally stored addresses are probed first. If none responds, DNS and then multicast are queried while the local
 //! addresses are retried. A reply is accepted only if it comes from the expected cluster.
 
-use crate::cluster::{ClusterSpec, bootstrap_list, parse_bootstrap};
-use crate::known;
+use crate::cluster::{ClusterSpec, bootstrap_list, parse_bootstrap, read_config};
 use crate::probe::{AmbiguousName, ClusterInfo, ProbeIdentity, Rejected, Unreachable, probe};
+use crate::{known, local_servers};
 use anyhow::{Result, anyhow};
 use discovery::dns::resolver::Resolver;
 use discovery::dns::{Conf, conf, search};
@@ -42,9 +42,10 @@ const TRANSFER_KEY: &str = "/etc/pstorage/transfer.key";
 
 /// Reads this host's resolver configuration and zone transfer key.
 pub fn dns_config() -> Conf {
-    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let text = read_config("/etc/resolv.conf".as_ref()).unwrap_or_default();
     let mut c = Conf::parse(&text, &crate::host_name());
-    if let Ok(text) = std::fs::read_to_string(TRANSFER_KEY) {
+    // Only root may be able to read the key, and others can do without zone transfers.
+    if let Ok(Some(text)) = input::config::read(TRANSFER_KEY.as_ref()) {
         c.key = conf::parse_key(&text);
         if c.key.is_none() {
             tracing::warn!(
@@ -88,7 +89,8 @@ fn search(at: &ClusterSpec, name: &str, identity: ProbeIdentity, timeout: Durati
     }
 }
 
-/// Returns the locally stored addresses of a cluster: its bootstrap list, followed by the `remembered` ones.
+/// Returns the locally stored addresses of a cluster: its bootstrap list, followed by the `remembered` ones. Without
+/// either, they are those that this host's own servers use.
 pub fn local_addresses(
     name: &str,
     methods: &[DiscoveryMethod],
@@ -100,7 +102,7 @@ pub fn local_addresses(
             near.push(a);
         }
     }
-    near
+    if near.is_empty() { local_servers::metadata_addresses(name) } else { near }
 }
 
 /// A search for one cluster.

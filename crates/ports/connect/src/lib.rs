@@ -26,6 +26,7 @@ pub mod known;
 pub mod known_paths;
 pub mod leader;
 pub mod link;
+pub mod local_servers;
 pub mod monitor;
 pub mod node;
 pub mod probe;

@@ -22,13 +22,15 @@ pub fn check_name(name: &str) -> Result<()> {
 
 /// Returns the name that this host's first agent has stored.
 pub fn stored_name(cluster: &str) -> Option<String> {
-    let read = |dir: PathBuf| std::fs::read_to_string(dir.join("clusters").join(cluster).join(NAME_FILE)).ok();
+    let read = |dir: PathBuf| input::config::read(&dir.join("clusters").join(cluster).join(NAME_FILE)).ok()?;
     config_dirs().into_iter().filter_map(read).find_map(|text| parse_name(&text))
 }
 
 fn parse_name(text: &str) -> Option<String> {
-    let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split('#').next());
-    lines.map(|line| line.trim().trim_matches(['"', '\''])).find(|name| !name.is_empty()).map(String::from)
+    input::config::lines(text)
+        .map(|(_, line)| input::config::unquote(line))
+        .find(|name| !name.is_empty())
+        .map(String::from)
 }
 
 /// Stores this host's node name, so that it does not change with the host name.

@@ -1,7 +1,7 @@
 //! Probes addresses with a handshake and a status query. This is how a client or chunk server that has only addresses
 //! learns which cluster and metadata server is behind each.
 
-use crate::cluster::{client_address, peer_address};
+use crate::cluster::{MDS_PORT, client_address, peer_address};
 use crate::keys;
 use anyhow::{Result, bail};
 use net::{AddressBook, BlockingConnection, ConnectionError};
@@ -106,7 +106,7 @@ pub fn probe_all(
     for a in addresses {
         let (a, name, thread_sender) = (*a, name.to_owned(), sender.clone());
         // The receiver is dropped once the caller has seen enough replies.
-        let ask = move || drop(thread_sender.send((a, probe_one(&name, a, identity))));
+        let ask = move || drop(thread_sender.send((a, probe_either_port(&name, a, identity))));
         if let Err(e) = std::thread::Builder::new().name("probe".into()).spawn(ask) {
             let _ = sender.send((a, Err(e.into())));
         }
@@ -237,6 +237,19 @@ pub(crate) fn exchange_hellos(
         }
     }
     bail!("unexpected reply to the handshake")
+}
+
+/// `status` shows the upper port of each metadata server, so people pass that one too.
+fn probe_either_port(name: &str, given: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {
+    probe_one(name, given, identity).or_else(|e| {
+        if given.port() == MDS_PORT || !matches!(e.downcast_ref(), Some(ConnectionError::Io(_))) {
+            return Err(e);
+        }
+        probe_one(name, peer_address(given), identity).map_err(|second| match second.downcast_ref() {
+            Some(ConnectionError::Io(_)) => e,
+            _ => second,
+        })
+    })
 }
 
 fn probe_one(name: &str, lower: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {

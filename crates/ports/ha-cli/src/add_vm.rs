@@ -38,8 +38,8 @@ pub struct AddVm {
     #[arg(long, conflicts_with = "migration_uri")]
     no_live_migration: bool,
     /// How long the guest gets to shut down before it is switched off.
-    #[arg(long, value_name = "SECONDS", default_value = "90", value_parser = clap::value_parser!(u32).range(1..))]
-    shutdown_timeout: u32,
+    #[arg(long, value_name = "TIME", default_value = "90s", value_parser = input::duration::positive_seconds)]
+    shutdown_timeout: u64,
     /// Accept other writable disks that all nodes share: `storage` for files on a mount of this cluster, or else `power`.
     #[arg(long, value_name = "METHOD", value_parser = ["storage", "power"])]
     fence_with: Option<String>,
@@ -116,7 +116,7 @@ impl AddVm {
         let migrates = ("allow-migrate", if self.no_live_migration { "false" } else { "true" });
         let fence = self.fence_with.as_deref().map(|method| ("fence-with", method));
         primitive.meta.push(AttributeSet::of(FAILURE_POLICY.into_iter().chain([migrates]).chain(fence)));
-        let shutdown = u64::from(self.shutdown_timeout);
+        let shutdown = self.shutdown_timeout;
         let operations = [
             (Task::Start, 0, 120),
             (Task::Stop, 0, shutdown + GUEST_DESTROY_TIME.as_secs().min(shutdown)),

@@ -16,9 +16,9 @@ pub struct Waiting {
     /// Return as soon as the change is saved.
     #[arg(long)]
     no_wait: bool,
-    /// Fail if the change has not taken effect after this many seconds. It stays saved.
-    #[arg(long, value_name = "SECONDS", default_value = "300")]
-    timeout: u32,
+    /// Fail if the change has not taken effect after this time. It stays saved.
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = input::duration::seconds)]
+    timeout: Duration,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -27,8 +27,7 @@ pub struct Waiting {
 impl Waiting {
     fn settle(&self, store: &mut Store, name: Option<&str>) -> Result<Status> {
         let is_concerned = |service: &Service| name.is_none_or(|name| service.name == name);
-        let timeout = Duration::from_secs(self.timeout.into());
-        let mut status = if self.no_wait { store.status() } else { store.settle(timeout, is_concerned)? };
+        let mut status = if self.no_wait { store.status() } else { store.settle(self.timeout, is_concerned)? };
         status.warnings.extend(store.node_warnings());
         Ok(status)
     }

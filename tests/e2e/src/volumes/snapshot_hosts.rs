@@ -216,7 +216,7 @@ impl Fixture {
     }
 
     fn json(&mut self, arguments: &str) -> Option<Value> {
-        serde_json::from_str(&self.sh(WRITER, &format!("pstorage {arguments} --json || true")).ok()?).ok()
+        testkit::product::parse_json(&self.sh(WRITER, &format!("pstorage {arguments} --json || true")).ok()?).ok()
     }
 
     /// Waits until the store is served in an epoch above `after`, by a group with this many members.

@@ -53,8 +53,11 @@ fn program_names_select_a_command() {
         ("mount.pstorage", "mount"),
         ("mount.fuse.pstorage", "mount"),
     ] {
-        let help = String::from_utf8(run_as(&fixture, name, &["--help"]).stdout).unwrap();
-        assert!(help.contains(&format!("Usage: {name} {command} ")), "`{name}` no longer runs `{command}`");
+        let output = |name, args: &[&str]| String::from_utf8(run_as(&fixture, name, args).stdout).unwrap();
+        let (help, original) = (output(name, &["--help"]), output("pstorage", &[command, "--help"]));
+        assert_eq!(help.lines().next(), original.lines().next(), "`{name}` no longer runs `{command}`");
+        assert!(help.contains(&format!("Usage: {name} [OPTIONS]")), "{help}");
+        assert!(output(name, &["--version"]).starts_with(&format!("{name} (pstorage) ")));
     }
 }
 

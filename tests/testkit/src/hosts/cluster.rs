@@ -295,7 +295,7 @@ impl Cluster {
     /// Returns the output of `status --json` on a host, whether or not the cluster is healthy.
     pub fn status(&self, hosts: &mut Hosts, number: usize) -> Result<Value> {
         let output = self.run(hosts, number, &["status", "--json"], TIMEOUT)?;
-        serde_json::from_str(&output.stdout).with_context(|| {
+        crate::product::parse_json(&output.stdout).with_context(|| {
             format!("`status` exited with {} and printed no valid JSON: {}", output.status, output.stderr.trim())
         })
     }

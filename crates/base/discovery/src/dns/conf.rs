@@ -8,8 +8,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 const PORT: u16 = 53;
 /// The maximum number of name servers, the same as in the system resolver.
 const MAX_SERVERS: usize = 3;
-/// The maximum number of search domains.
-const MAX_DOMAINS: usize = 6;
 
 /// The resolver configuration.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +25,7 @@ impl Conf {
     /// host name `host` is used.
     pub fn parse(text: &str, host: &str) -> Conf {
         let mut c = Conf::default();
-        for line in text.lines() {
+        for (_, line) in input::config::lines(text) {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") if c.servers.len() < MAX_SERVERS => {
@@ -35,8 +33,8 @@ impl Conf {
                 }
                 // The last `search` or `domain` line wins.
                 Some("search" | "domain") => {
-                    let plain = words.map(|w| w.trim_matches('.').to_owned()).filter(|w| !w.is_empty());
-                    c.domains = plain.take(MAX_DOMAINS).collect();
+                    let names = words.take_while(|w| !w.starts_with(';')).map(|w| w.trim_matches('.').to_owned());
+                    c.domains = names.filter(|w| !w.is_empty()).collect();
                 }
                 _ => {}
             }
@@ -91,6 +89,7 @@ mod tests {
         let c = Conf::parse("", "h.example.org");
         assert_eq!((c.servers[0].to_string(), c.domains), ("127.0.0.1:53".into(), vec!["example.org".to_string()]));
         assert!(Conf::parse("", "h").domains.is_empty());
+        assert_eq!(Conf::parse("search a b c d e f g # not h", "h").domains, ["a", "b", "c", "d", "e", "f", "g"]);
     }
 
     #[test]

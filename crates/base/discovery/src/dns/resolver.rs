@@ -14,6 +14,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The interval at which a UDP query is retransmitted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(400);
+/// The longest chain of CNAME records that is followed.
+const ALIASES_MAX: usize = 8;
 
 /// Sends queries to the servers of a [`Conf`], with an overall deadline.
 pub struct Resolver<'a> {
@@ -29,8 +31,22 @@ impl<'a> Resolver<'a> {
         Resolver { conf, deadline, unresponsive: RefCell::default() }
     }
 
-    /// Tries the servers in turn until one gives a definitive response.
+    /// Queries the records of a name. Aliases are followed, except for hosts: RFC 2782 forbids them as SRV targets.
     pub fn query(&self, name: &str, kind: RecordType) -> Result<Vec<Data>, QueryError> {
+        let mut result = self.query_name(name, kind);
+        for _ in 0..ALIASES_MAX {
+            match (&result, kind) {
+                (Err(QueryError { error: DnsError::Alias(to), .. }), RecordType::Srv | RecordType::Txt) => {
+                    result = self.query_name(to, kind);
+                }
+                _ => break,
+            }
+        }
+        result
+    }
+
+    /// Tries the servers in turn until one gives a definitive response.
+    fn query_name(&self, name: &str, kind: RecordType) -> Result<Vec<Data>, QueryError> {
         let query_error = |server, error| QueryError { server, name: name.into(), kind, error };
         let mut first = None;
         let mut servers = self.conf.servers.clone();

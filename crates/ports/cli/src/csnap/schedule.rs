@@ -26,9 +26,9 @@ const EMPTY_STORE_LIFETIME: Duration = Duration::from_secs(300);
 
 /// Parses an interval such as `15m` to seconds.
 pub fn parse_interval(text: &str) -> Result<u64, String> {
-    let seconds =
-        UNITS.iter().find_map(|(unit, seconds)| text.strip_suffix(*unit)?.parse::<u64>().ok()?.checked_mul(*seconds));
-    seconds
+    let interval = input::duration::with_unit(text)?;
+    Some(interval.as_secs())
+        .filter(|_| interval.subsec_nanos() == 0)
         .filter(|s| (1..=INTERVAL_MAX).contains(s))
         .ok_or("expected an interval of at most a year, such as 15m, 1h, 1d or 1w".into())
 }

@@ -50,7 +50,7 @@ pub struct Make {
     #[arg(long, value_name = "DEV")]
     store: String,
     /// The unit of copying, a power of two from 4K to 1M.
-    #[arg(long, value_parser = units::parse_bytes, default_value = "16K")]
+    #[arg(long, value_parser = input::size::bytes, default_value = "16K")]
     chunk_size: u64,
     /// The size up to which the store grows, or `unlimited`. The default is its present size.
     #[arg(long, value_parser = parse_limit)]

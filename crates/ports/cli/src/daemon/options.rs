@@ -2,11 +2,12 @@
 //! the host.
 
 use super::Daemon;
-use crate::cluster::config_dirs;
-use crate::defaults::assignments;
+use super::ports;
+use crate::cluster::{config_dirs, read_config};
 use crate::logging::{DEFAULT_LEVEL, MAX_LEVEL};
 use crate::observe::Ports;
 use crate::registry::Kind;
+use input::address::PortRange;
 use std::path::PathBuf;
 
 /// The socket on which journald and syslog daemons listen.
@@ -28,6 +29,8 @@ pub struct HostOptions {
     pub metrics: Option<Ports>,
     /// Syslog socket to which cluster events are forwarded.
     pub syslog: Option<PathBuf>,
+    /// The ports from which a chunk server takes those that are not fixed.
+    pub ports: PortRange,
 }
 
 impl HostOptions {
@@ -36,21 +39,16 @@ impl HostOptions {
     pub fn read(kind: Kind, a: &Daemon) -> HostOptions {
         // Servers started by `dev` are not host services, so they ignore the host's files.
         let service = !a.exit_with_parent;
-        let mut o = HostOptions { level: DEFAULT_LEVEL, metrics: None, syslog: service.then(|| SYSLOG.into()) };
+        let mut o = HostOptions {
+            level: DEFAULT_LEVEL,
+            metrics: None,
+            syslog: service.then(|| SYSLOG.into()),
+            ports: ports::DEFAULT_RANGE,
+        };
         for path in config_dirs().iter().rev().filter(|_| service).map(|d| d.join(file_name(kind))) {
-            let text = std::fs::read_to_string(&path).unwrap_or_else(|e| {
-                if path.exists() {
-                    eprintln!(
-                        "pstorage: ignoring `{}`: {e}; it must be a text file that this user can read",
-                        path.display()
-                    );
-                }
-                String::new()
-            });
-            for (i, name, value) in assignments(&text) {
-                if let Err(why) = o.set(kind, name, value) {
-                    eprintln!("pstorage: ignoring `{}` line {}: {why}", path.display(), i + 1);
-                }
+            let text = read_config(&path).unwrap_or_default();
+            for why in input::config::apply(&text, |name, value| o.set(kind, name, value)) {
+                eprintln!("pstorage: ignoring `{}` {why}", path.display());
             }
         }
         o.level = a.log_level.unwrap_or(o.level).saturating_add(a.verbose).min(MAX_LEVEL);
@@ -58,14 +56,17 @@ impl HostOptions {
         o
     }
     fn set(&mut self, kind: Kind, name: &str, value: &str) -> Result<(), String> {
+        let is_off = input::config::boolean(value) == Some(false);
         match (name, value, kind) {
+            ("log-level" | "metrics", "", _) | ("syslog", "", Kind::Mds) | ("ports", "", Kind::Cs) => {}
+            ("ports", _, Kind::Cs) => self.ports = ports::parse_range(value)?,
             ("log-level", ..) => {
                 let level = value.parse().ok().filter(|l| (1..=MAX_LEVEL).contains(l));
                 self.level = level.ok_or_else(|| format!("invalid log level `{value}`: expected 1 to {MAX_LEVEL}"))?;
             }
-            ("metrics", "off", _) => self.metrics = None,
+            ("metrics", ..) if is_off => self.metrics = None,
             ("metrics", ..) => self.metrics = Some(value.parse()?),
-            ("syslog", "off", Kind::Mds) => self.syslog = None,
+            ("syslog", _, Kind::Mds) if is_off => self.syslog = None,
             ("syslog", _, Kind::Mds) if value.starts_with('/') => self.syslog = Some(value.into()),
             ("syslog", _, Kind::Mds) => {
                 return Err(format!(

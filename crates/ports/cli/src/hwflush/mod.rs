@@ -33,19 +33,19 @@ pub struct HwflushCheck {
     #[arg(short, long, conflicts_with_all = ["server", "dir"])]
     listen: bool,
     /// Address on which the server listens.
-    #[arg(short, long, value_name = "ADDR", default_value = "0.0.0.0", conflicts_with = "server")]
+    #[arg(short, long, value_name = "ADDR", value_parser = input::address::ip, default_value = "0.0.0.0", conflicts_with = "server")]
     address: IpAddr,
     /// TCP port of the server.
     #[arg(short, long, default_value_t = 2519)]
     port: u16,
     /// Host name or address of the server.
-    #[arg(short, long, value_name = "HOST", required_unless_present = "listen")]
+    #[arg(short, long, value_name = "HOST[:PORT]", required_unless_present = "listen")]
     server: Option<String>,
     /// Directory on the disk to test.
     #[arg(short, long, value_name = "DIR", required_unless_present = "listen")]
     dir: Option<PathBuf>,
-    /// Block size in bytes, a multiple of 4096. Also accepted as -b.
-    #[arg(short = 'B', long, value_name = "BYTES", default_value_t = 16_384)]
+    /// Block size, a multiple of 4K. Also accepted as -b.
+    #[arg(short = 'B', long, value_name = "SIZE", value_parser = input::size::small_bytes, default_value_t = 16_384)]
     block_size: u32,
     /// Number of blocks per file. They are overwritten cyclically.
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 1024)]
@@ -61,8 +61,10 @@ pub fn check(a: &HwflushCheck, short_b: &[String]) -> Result<ExitCode> {
     let Some((server, dir)) = a.server.as_deref().zip(a.dir.as_deref()) else {
         return witness::listen(SocketAddr::new(a.address, a.port)).map(|()| ExitCode::SUCCESS);
     };
-    // A value that is not a number becomes 0 and is rejected as an invalid size.
-    let block_size = short_b.last().map_or(a.block_size, |b| b.parse().unwrap_or(0));
+    // A value that is not a size becomes 0 and is rejected as an invalid size.
+    let block_size = short_b.last().map_or(a.block_size, |b| input::size::small_bytes(b).unwrap_or(0));
     let run = blocks::Run { id: host::random::nonzero_u64()?, block_size, blocks: a.blocks, threads: a.threads };
-    writer::run((server, a.port), dir, run.validated()?)
+    let run = run.validated()?;
+    let server = crate::cluster::parse_address(server, a.port)?;
+    writer::run((&server.ip().to_string(), server.port()), dir, run)
 }

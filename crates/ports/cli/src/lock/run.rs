@@ -6,7 +6,6 @@
 
 use super::CONNECT_TIMEOUT;
 use crate::cluster::ClusterSpec;
-use crate::units;
 use agentd::children::{Descendants, kill_with_parent};
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, ensure};
@@ -68,7 +67,7 @@ pub struct Run {
     #[arg(short = 'n', long = "try")]
     is_try: bool,
     /// Fail if the lock is not available within this time.
-    #[arg(short = 'w', long, value_name = "SECONDS", value_parser = units::parse_seconds)]
+    #[arg(short = 'w', long, value_name = "TIME", value_parser = input::duration::seconds)]
     timeout: Option<Duration>,
     /// The exit code if --try or --timeout fails. It is still 1 if the node is not a member of the cluster.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
@@ -78,7 +77,7 @@ pub struct Run {
     #[arg(long, value_name = "FILE")]
     value: Option<PathBuf>,
     /// The size of the lockspace's value blocks, if it is new. The default is 64.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "SIZE", value_parser = input::size::small_bytes)]
     value_size: Option<u32>,
     /// The name of the lock.
     name: String,

@@ -1,6 +1,6 @@
 //! The read cache options of a mount, from the command line or fstab.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, anyhow, bail};
 use mount::Cache;
 use mount::read_cache::CacheFile;
 use std::path::PathBuf;
@@ -14,8 +14,8 @@ pub struct CacheArgs {
     /// Cache reads in this file on a fast local device. Same as -o cache=/PATH.
     #[arg(short = 'C', long, value_name = "FILE")]
     cache_file: Option<PathBuf>,
-    /// Size of the cache file, in MiB. Same as -o cachesize=MIB.
-    #[arg(short = 'R', long, value_name = "MIB")]
+    /// Size of the cache file, such as 10G, or a number of MiB. Same as -o cachesize=SIZE.
+    #[arg(short = 'R', long, value_name = "SIZE", value_parser = input::size::mebibytes)]
     cache_size: Option<u64>,
 }
 
@@ -24,9 +24,9 @@ impl CacheArgs {
     pub fn parse_option(&mut self, option: &str) -> Result<bool> {
         match option.split_once('=') {
             Some(("cache", path)) if path.contains('/') => self.cache_file = Some(path.into()),
-            Some(("cachesize", mib)) => {
+            Some(("cachesize", size)) => {
                 self.cache_size =
-                    Some(mib.parse().with_context(|| format!("invalid option -o {option}: expected a size in MiB"))?);
+                    Some(input::size::mebibytes(size).map_err(|e| anyhow!("invalid option -o {option}: {e}"))?);
             }
             _ => return Ok(false),
         }
@@ -42,7 +42,9 @@ impl CacheArgs {
             (Some(_), Some(1..=MAX_MIB)) => Ok(()),
             (Some(_), Some(mib)) => bail!("invalid read cache size {mib} MiB: expected 1 to {MAX_MIB}"),
             _ => {
-                bail!("a read cache needs both a file and a size; use -C FILE -R MIB, or -o cache=/PATH,cachesize=MIB")
+                bail!(
+                    "a read cache needs both a file and a size; use -C FILE -R SIZE, or -o cache=/PATH,cachesize=SIZE"
+                )
             }
         }
     }

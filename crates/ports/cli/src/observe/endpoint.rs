@@ -3,6 +3,7 @@
 
 use crate::prometheus;
 use anyhow::{Context, Result};
+use input::address::PortRange;
 use net::Stop;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,20 +21,12 @@ const REQUEST_MAX: usize = 8192;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ports {
     first: SocketAddr,
-    last: u16,
+    range: PortRange,
 }
 impl FromStr for Ports {
     type Err = String;
     fn from_str(text: &str) -> Result<Ports, String> {
-        let read = || {
-            let (first, last) = text.split_once('-').map_or((text, None), |(f, l)| (f, Some(l)));
-            let first: SocketAddr = first.parse().ok()?;
-            let last = last.map_or(Some(first.port()), |l| l.parse().ok())?;
-            (last >= first.port()).then_some(Ports { first, last })
-        };
-        read().ok_or_else(|| {
-            format!("invalid address `{text}`: expected ADDR:PORT or ADDR:FIRST-LAST, for example 127.0.0.1:2530-2549")
-        })
+        input::address::with_ports(text).map(|(first, range)| Ports { first, range })
     }
 }
 
@@ -47,8 +40,8 @@ pub struct Endpoint {
 impl Endpoint {
     /// Starts listening for the lifetime of the process. `waker` wakes the event loop when a request arrives.
     pub fn open(ports: &Ports, waker: Stop) -> Result<Endpoint> {
-        let Ports { first, last } = *ports;
-        let all: Vec<SocketAddr> = (first.port()..=last).map(|p| SocketAddr::new(first.ip(), p)).collect();
+        let (first, last) = (ports.first, *ports.range.ports().end());
+        let all: Vec<SocketAddr> = ports.range.ports().map(|p| SocketAddr::new(first.ip(), p)).collect();
         let listener = TcpListener::bind(&all[..]).with_context(|| {
             format!("failed to listen on {first}-{last}; use an address of this host, with one free port per process")
         })?;

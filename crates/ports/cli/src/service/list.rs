@@ -2,9 +2,11 @@
 
 use super::direct;
 use crate::compat;
+use crate::exit::NOT_RUNNING;
 use crate::registry::{self, Entry, Kind};
 use crate::table::{Cell, Table};
 use anyhow::Result;
+use std::process::ExitCode;
 
 /// List the servers of all clusters that are configured on this host.
 #[derive(clap::Args)]
@@ -27,28 +29,42 @@ pub struct ListServices {
 
 const COLUMNS: &[&str] = &["TYPE", "ID", "CLUSTER", "STATUS", "PID", "PATH"];
 
+fn status(e: &Entry, pid: Option<u32>) -> &'static str {
+    match (pid, e.repository.exists()) {
+        (Some(_), _) => "running",
+        (None, true) => "stopped",
+        (None, false) => "missing",
+    }
+}
+
+fn with_processes(entries: impl Iterator<Item = Entry>) -> Result<Vec<(Entry, Option<u32>)>> {
+    entries.map(|e| direct::lock_holder(&e.repository).map(|pid| (e, pid))).collect()
+}
+
+fn print_json(found: &[(Entry, Option<u32>)]) {
+    let all = found.iter().map(|(e, pid)| {
+        serde_json::json!({
+            "type": e.kind, "id": e.id, "cluster": e.cluster, "state": status(e, *pid), "pid": pid, "path": e.repository,
+        })
+    });
+    println!("{}", compat::json("list-services", all.collect::<Vec<_>>()));
+}
+
+/// `service KIND status --json`.
+pub fn status_json(chosen: &[&Entry]) -> Result<ExitCode> {
+    let found = with_processes(chosen.iter().copied().cloned())?;
+    print_json(&found);
+    Ok(ExitCode::from(if found.iter().all(|(_, pid)| pid.is_some()) { 0 } else { NOT_RUNNING }))
+}
+
 pub fn list_services(a: &ListServices) -> Result<()> {
     let wanted = |e: &Entry| match e.kind {
         Kind::Mds => !a.cs,
         Kind::Cs => !a.mds,
     };
-    let found: Vec<(Entry, Option<u32>)> = registry::read()?
-        .into_iter()
-        .filter(wanted)
-        .map(|e| direct::lock_holder(&e.repository).map(|pid| (e, pid)))
-        .collect::<Result<_>>()?;
-    let status = |e: &Entry, pid: Option<u32>| match (pid, e.repository.exists()) {
-        (Some(_), _) => "running",
-        (None, true) => "stopped",
-        (None, false) => "missing",
-    };
+    let found = with_processes(registry::read()?.into_iter().filter(wanted))?;
     if a.json {
-        let all = found.iter().map(|(e, pid)| {
-            serde_json::json!({
-                "type": e.kind, "id": e.id, "cluster": e.cluster, "state": status(e, *pid), "pid": pid, "path": e.repository,
-            })
-        });
-        println!("{}", compat::json("list-services", all.collect::<Vec<_>>()));
+        print_json(&found);
         return Ok(());
     }
     let row = |(e, pid): &(Entry, Option<u32>)| {

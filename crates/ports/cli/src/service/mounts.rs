@@ -69,8 +69,15 @@ fn print_mounts(all: &[PathBuf]) {
         all => println!("Mounted: {}.", all.join(", ")),
     }
 }
-pub fn status() -> Result<ExitCode> {
+pub fn status(as_json: bool) -> Result<ExitCode> {
     let all = mounted()?;
-    print_mounts(&all);
+    if as_json {
+        println!(
+            "{}",
+            serde_json::json!({ "mounts": all.iter().map(|point| point.to_string_lossy()).collect::<Vec<_>>() })
+        );
+    } else {
+        print_mounts(&all);
+    }
     Ok(ExitCode::from(if all.is_empty() { NOT_RUNNING } else { 0 }))
 }

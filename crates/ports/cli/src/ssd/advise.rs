@@ -37,6 +37,9 @@ pub struct Advise {
     /// Plan write journals; implied by --cs.
     #[arg(short, long, requires = "cs")]
     write_journals: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// The allocation of one device, in MiB.
@@ -125,7 +128,14 @@ pub fn advise(at: &ClusterSpec, a: &Advise) -> Result<()> {
             lines.push(format!("pstorage -c {name} mount -C {file} -R {cache} {}", shell_quote(point)?));
         }
     }
-    lines.iter().for_each(|line| println!("{line}"));
+    if a.json {
+        let (notes, commands): (Vec<&str>, Vec<&str>) =
+            lines.iter().map(String::as_str).partition(|line| line.starts_with("# "));
+        let notes: Vec<&str> = notes.iter().map(|note| &note[2..]).collect();
+        println!("{}", serde_json::json!({ "commands": commands, "notes": notes }));
+    } else {
+        lines.iter().for_each(|line| println!("{line}"));
+    }
     Ok(())
 }
 

@@ -11,9 +11,9 @@ use types::CsId;
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true), after_help = "Examples:
   pstorage service csd stop /disk1/cs                   stop the server first, which drains its journal
-  pstorage configure-cs -r /disk1/cs -a /ssd -s 1024    put a 1 GiB journal on the device mounted at /ssd
+  pstorage configure-cs -r /disk1/cs -a /ssd -s 1G      put a 1 GiB journal on the device mounted at /ssd
   pstorage configure-cs -r /disk1/cs -m /ssd2           move the journal to another device
-  pstorage configure-cs -r /disk1/cs -s 512             resize the journal in place
+  pstorage configure-cs -r /disk1/cs -s 512M            resize the journal in place
   pstorage configure-cs -r /disk1/cs -d                 move the journal back to the data disk
   pstorage service csd start /disk1/cs
 
@@ -30,8 +30,8 @@ pub struct ConfigureCs {
     /// Move the journal back to the data disk.
     #[arg(short, long, conflicts_with = "attach", group = "change")]
     drop: bool,
-    /// Journal size, in MiB. Defaults to the current size.
-    #[arg(short = 's', long = "journal-size", alias = "journal", value_name = "MIB", group = "change")]
+    /// Journal size, such as 1G, or a number of MiB. Defaults to the current size.
+    #[arg(short = 's', long = "journal-size", alias = "journal", value_name = "SIZE", value_parser = input::size::mebibytes, group = "change")]
     size: Option<u64>,
 }
 

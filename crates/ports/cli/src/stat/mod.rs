@@ -9,7 +9,7 @@ use crate::defaults;
 use crate::escape::markup;
 use crate::monitor::Monitor;
 use crate::table::{Order, Table, column_name, parse_order};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use connect::quorum::NoQuorum;
 use std::time::Duration;
 use view::{CLIENTS, CS, LowSpaceThreshold, MDS};
@@ -75,23 +75,21 @@ impl DisplayArgs {
             let text = given.as_deref().or_else(|| defaults::display_option(name)).unwrap_or_default();
             parse_order(columns, text).map_err(|e| anyhow!("invalid sort order: {e}"))
         };
-        let number = |name: &str, default: u64| match defaults::display_option(name) {
-            Some(text) => {
-                text.parse().with_context(|| format!("invalid {name} in `pstorage.conf`: `{text}` is not a number"))
-            }
-            None => Ok(default),
-        };
+        let percent =
+            |text: &str| text.trim_end_matches(['%', ' ']).parse().map_err(|_| "expected a percentage".into());
         let default = LowSpaceThreshold::default();
         Ok(DisplayOptions {
-            numeric: self.numeric || matches!(defaults::display_option("numeric.addrs"), Some("1" | "yes" | "true")),
+            numeric: self.numeric
+                || defaults::display_option("numeric.addrs").and_then(input::config::boolean) == Some(true),
             orders: [
                 order(&self.sort_mds, "mds.sort", MDS)?,
                 order(&self.sort_cs, "cs.sort", CS)?,
                 order(&self.sort_clients, "clnt.sort", CLIENTS)?,
             ],
             low_space: LowSpaceThreshold {
-                bytes: number("freespace.threshold.mb", default.bytes >> 20)? << 20,
-                percent: number("freespace.threshold.percent", default.percent)?,
+                bytes: defaults::display_value("freespace.threshold.mb", input::size::mebibytes)?
+                    .map_or(default.bytes, |mib| mib << 20),
+                percent: defaults::display_value("freespace.threshold.percent", percent)?.unwrap_or(default.percent),
             },
         })
     }

@@ -9,6 +9,7 @@ use crate::monitor::{Monitor, Snapshot};
 use crate::table::{Key, Table};
 use crate::units;
 use anyhow::{Context, Result, bail};
+use input::duration::{self, MILLISECOND};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
@@ -17,13 +18,14 @@ use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 use ratatui::{DefaultTerminal, Frame};
 use std::collections::VecDeque;
 use std::io::IsTerminal;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 /// Show cluster statistics in a continuously updated display.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl top
-  pstorage -c mycl top -T 5000 -S iolat=inv   refresh every 5 seconds, slowest chunk servers first
+  pstorage -c mycl top -T 5s -S iolat=inv   refresh every 5 seconds, slowest chunk servers first
 
 Keys: a all tables, m metadata servers, c chunk servers, t clients and gateways, v volumes, e events, s sort by the next column,
 r reverse the order, / filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in
@@ -31,10 +33,12 @@ pstorage-stat(1).")]
 pub struct Top {
     #[command(flatten)]
     display: DisplayArgs,
-    /// Refresh interval, in milliseconds.
-    #[arg(short = 'T', long, value_name = "MS", value_parser = clap::value_parser!(u64).range(200..=600_000))]
-    refresh: Option<u64>,
+    /// Refresh interval, such as 5s, or a number of milliseconds.
+    #[arg(short = 'T', long, value_name = "TIME", value_parser = |text: &str| duration::within(text, MILLISECOND, REFRESH_LIMITS))]
+    refresh: Option<Duration>,
 }
+
+const REFRESH_LIMITS: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(600);
 
 /// The content of the lower pane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -243,13 +247,9 @@ pub fn top(at: &ClusterSpec, a: &Top) -> Result<()> {
     if !std::io::stdout().is_terminal() {
         bail!("`top` needs a terminal; use `pstorage stat` to print the same data once");
     }
-    let default = || -> Result<u64> {
-        let Some(text) = defaults::display_option("refresh.time") else { return Ok(1000) };
-        text.parse().with_context(|| {
-            format!("invalid refresh.time in `pstorage.conf`: `{text}` is not a number of milliseconds")
-        })
-    };
-    let every = Duration::from_millis(a.refresh.map_or_else(default, Ok)?.max(200));
+    let configured = || defaults::display_value("refresh.time", |text| duration::parse(text, MILLISECOND));
+    let every = a.refresh.map_or_else(configured, |given| Ok(Some(given)))?;
+    let every = every.unwrap_or(duration::SECOND).max(*REFRESH_LIMITS.start());
     let mut screen = Screen::new(at.name()?, a.display.resolve()?);
     let mut monitor = Monitor::open(at, Duration::from_secs(5))?;
     let mut terminal = ratatui::try_init().context("failed to initialize the terminal")?;

@@ -55,6 +55,7 @@ impl Destination {
         let stream = |file| Ok(Destination { file, paths: None, written: 0 });
         if is_stdout(path) {
             ensure!(!io::stdout().is_terminal(), "standard output is a terminal; redirect it");
+            crate::output::mark_used();
             return stream(io::stdout().as_fd().try_clone_to_owned()?.into());
         }
         let existing = std::fs::metadata(path).ok();

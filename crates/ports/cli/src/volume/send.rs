@@ -30,7 +30,7 @@ pub struct Send {
     #[arg(long, value_name = "VOLUME@OLD")]
     from: Option<String>,
     /// Leave out what the receiver already has.
-    #[arg(long, value_name = "OFFSET", default_value_t = 0, hide_default_value = true)]
+    #[arg(long, value_name = "OFFSET", value_parser = input::size::bytes, default_value_t = 0, hide_default_value = true)]
     resume: u64,
     /// Do not show a progress bar.
     #[arg(short, long)]
@@ -55,6 +55,7 @@ pub fn send(at: &ClusterSpec, a: &Send) -> Result<()> {
     let from = a.from.as_ref().map(|old| if old.starts_with('@') { format!("{volume}{old}") } else { old.clone() });
     let from = from.as_deref().map(manage::parse_name).transpose()?;
     ensure!(from.is_none_or(|(other, _)| other == volume), "--from must name a snapshot of the same volume");
+    crate::output::mark_used();
     ensure!(!io::stdout().is_terminal(), "standard output is a terminal; redirect it");
     let (found, mut base) = with_link(at, |link| {
         let file = volumes::get(link, volume)?;

@@ -1,7 +1,7 @@
 //! The options that set a volume's storage attributes and rate limits.
 
+use crate::attributes;
 use crate::link::Link;
-use crate::{attributes, units};
 use anyhow::{Result, bail};
 use connect::volumes::{self, VolumeFile};
 use std::num::NonZeroU64;
@@ -30,7 +30,7 @@ pub struct Settings {
 }
 
 fn parse_bandwidth(text: &str) -> Result<u64, String> {
-    match units::parse_bytes(text.strip_suffix("/s").unwrap_or(text))? {
+    match input::size::bytes(text.strip_suffix("/s").unwrap_or(text))? {
         1..4096 => Err("the limit is in bytes per second and must be at least 4K; for megabytes, add M".into()),
         bytes => Ok(bytes),
     }

@@ -22,8 +22,8 @@ pub struct CrmMon {
     #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = ["text", "xml"])]
     output_as: String,
     /// The time between checks for a change.
-    #[arg(long, short = 'i', value_name = "SECONDS", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
-    interval: u32,
+    #[arg(long, short = 'i', value_name = "TIME", default_value = "1s", value_parser = input::duration::positive_seconds)]
+    interval: u64,
 }
 
 impl CrmMon {
@@ -35,7 +35,7 @@ impl CrmMon {
         }
         self.print(console, &store.status());
         while !self.one_shot && !console.is_closed() {
-            std::thread::sleep(Duration::from_secs(self.interval.into()));
+            std::thread::sleep(Duration::from_secs(self.interval));
             match store.refresh() {
                 Ok(true) => self.print(console, &store.status()),
                 Ok(false) => {}

@@ -221,7 +221,7 @@ fn test_journal_corruption(dev: &DevCluster, fresh: &mut JournaledFile, rng: &Rn
 /// Runs a full scrub to completion and returns its JSON report.
 fn scrub(dev: &DevCluster) -> Result<Value> {
     let output = dev.run_ok(&["scrub", "--now", "--wait", "--json"], SCRUB_TIMEOUT)?;
-    let v: Value = serde_json::from_str(&output.stdout).context("invalid JSON from `scrub`")?;
+    let v: Value = testkit::product::parse_json(&output.stdout).context("invalid JSON from `scrub`")?;
     if v["complete"] != true {
         bail!("the scrub did not complete: {v}");
     }

@@ -94,7 +94,7 @@ impl Fixture {
     fn discover(&mut self, host: usize, by: &str, name: Option<&str>) -> Result<Value> {
         let args: Vec<&str> = ["discover", "--json"].into_iter().chain(name).collect();
         let output = self.call(host, by, &args)?;
-        serde_json::from_str(&output.stdout)
+        testkit::product::parse_json(&output.stdout)
             .with_context(|| format!("invalid JSON from `discover` using {by}: {} {}", output.stdout, output.stderr))
     }
     /// Creates a cluster with one metadata server at address `at` and starts it.

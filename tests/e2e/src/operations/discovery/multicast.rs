@@ -7,17 +7,16 @@ use testkit::process::wait_until;
 
 /// The example list from the manual.
 const LIST: &str = "# comment\n192.168.1.1:2510, 192.168.1.2:2510\n192.168.1.3:2510\n";
-const MIXED: &str = "10.0.0.1:1,10.0.0.2:2 10.0.0.3:3\t10.0.0.4:4;10.0.0.5:5\n10.0.0.6 wrong\n";
+const MIXED: &str = "10.0.0.1:1,10.0.0.2:2 10.0.0.3:3\t10.0.0.4:4;10.0.0.5:5\n10.0.0.6 10.0.0.777\n";
 
 pub(super) fn test_bootstrap_list(fx: &mut Fixture) -> Result<String> {
     fx.write(1, "/etc/pstorage/clusters/listed/bs.list", LIST)?;
     let printed = ["192.168.1.1:2510", "192.168.1.2:2510", "192.168.1.3:2510"];
     check_same("the manual's list", addresses_of(&fx.discover(1, "list", Some("listed"))?, "listed"), &printed)?;
     fx.write(1, "/etc/pstorage/clusters/listed/bs.list", MIXED)?;
-    let all = ["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3", "10.0.0.4:4", "10.0.0.5:5"];
+    let all = ["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3", "10.0.0.4:4", "10.0.0.5:5", "10.0.0.6:2510"];
     check_same("a line with all separators", addresses_of(&fx.discover(1, "list", Some("listed"))?, "listed"), &all)?;
-    let why =
-        ["clusters/listed/bs.list`, line 2: `10.0.0.6` has no port", "line 2: invalid address `wrong`", "-b ADDR"];
+    let why = ["clusters/listed/bs.list`, line 2: invalid address `10.0.0.777`", "-b ADDR"];
     fx.expect_error(1, "list", &["discover", "listed"], &why)?;
     Ok("parsed the manual's list and a line with four separators; invalid entries are reported with their \
          line number"

@@ -160,7 +160,7 @@ impl Fixture {
     /// Returns the output of `status --json` on a host.
     pub fn status(&mut self, host: usize) -> Result<Value> {
         let output = self.call(host, &["status", "--json"])?;
-        serde_json::from_str(&output.stdout)
+        testkit::product::parse_json(&output.stdout)
             .with_context(|| format!("invalid JSON from `status`: {} {}", output.stdout, output.stderr))
     }
     /// Waits until there is a leader, `voters` metadata servers vote and `servers` chunk servers are alive.
