@@ -6,6 +6,7 @@ mod lun_settings;
 mod portals;
 mod restart;
 mod serve;
+mod sessions;
 mod show;
 mod store;
 
@@ -70,7 +71,7 @@ enum Command {
     /// Delete a target that has no gateway. Its volumes are kept.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi delete -t store")]
     Delete(Of),
-    /// List the targets with their LUNs, accounts, ACLs, gateways and reservations.
+    /// List the targets with their LUNs, accounts, ACLs, gateways, sessions and reservations.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi list --json | jq -r '.targets[].iqn'")]
     List {
         /// Show only this target.

@@ -13,7 +13,7 @@ use data_encoding::HEXLOWER;
 use gateway::{ConnectionCounts, ConnectionLog, Interest};
 use multipath::{Coordinator, MultipathRules};
 use scsi::{NexusId, Submission};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct ConnectionId(pub u64);
 
 /// A normal session. Discovery sessions are not listed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionInfo {
     pub initiator: String,
     pub address: SocketAddr,

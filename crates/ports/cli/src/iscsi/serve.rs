@@ -3,6 +3,7 @@
 use super::gateway::{Membership, TargetServer};
 use super::lockspace;
 use super::restart::Predecessor;
+use super::sessions::Publisher;
 use super::store::{self, GATEWAY_LOCK, PortState, StoredTarget};
 use crate::cluster::{ClusterSpec, parse_address};
 use crate::exit::Fenced;
@@ -114,7 +115,7 @@ pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
     predecessor.iter().for_each(|failed| link.report(VolumeEvent::GatewayFailed { reason: failed.reason.clone() }));
     let (ino, name) = (target.ino, target.config.name().to_owned());
     let mut follower = Follower { target, reading: None, next_read: Instant::now(), last_error: String::new() };
-    let mut has_lost_agent = false;
+    let (mut publisher, mut has_lost_agent) = (Publisher::new(ino, port), false);
     a.gateway.serve(at, server, link, |gateway| {
         has_lost_agent = gateway.server.is_agent_stopping();
         for (lun, event) in gateway.server.take_changes() {
@@ -128,6 +129,7 @@ pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
             return Err(gateway.server.give_up("its storage session has ended").into());
         }
         follower.tick(gateway)?;
+        publisher.tick(gateway.storage.link(), &gateway.server.iscsi);
         let ready = ready.take_if(|_| gateway.server.iscsi.engine().is_ready());
         if ready.is_some() {
             gateway.storage.link().submit(volumes::lock_operation(
@@ -257,7 +259,7 @@ fn claim_port(link: &mut Link, name: &str, node: &str, portals: &[SocketAddr]) -
         );
     }
     if target.config != before {
-        store::write(link, target.ino, &target.config)?;
+        store::replace(link, target.ino, &before, &target.config)?;
     }
     store::end_change(link, target.ino)?;
     Ok((target, port))

@@ -1,7 +1,7 @@
 //! Describes targets, with their gateways and the shared state of their LUNs.
 
 use super::store::{self, PortState, StoredTarget};
-use super::{lockspace, portals, serve};
+use super::{lockspace, portals, serve, sessions};
 use crate::cluster::ClusterSpec;
 use crate::leader::Leader;
 use crate::link::Link;
@@ -41,6 +41,17 @@ pub fn describe(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Res
             &format!("port {}:", port.id),
             &format!("{} on node {}, {condition}", serve::list(&port.portals), escape::text(&port.node)),
         );
+        let listed = if state == PortState::Running { sessions::read(link, target.ino, port.id)? } else { None };
+        for session in listed.iter().flat_map(|listed| &listed.sessions) {
+            add("", &format!("session of {} from {}", escape::text(&session.initiator), session.address));
+        }
+        if let Some(more) =
+            listed.as_ref().map(|listed| listed.count.saturating_sub(listed.sessions.len())).filter(|n| *n > 0)
+        {
+            add("", &format!("and {more} more sessions"));
+        }
+        json["ports"][index]["session_count"] = json!(listed.as_ref().map(|listed| listed.count));
+        json["ports"][index]["sessions"] = json!(listed.map(|listed| listed.sessions));
         json["ports"][index]["state"] = json!(state);
         json["ports"][index]["problem"] = json!(problem);
     }

@@ -143,6 +143,13 @@ pub fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
     written.map(drop).with_context(|| format!("cannot store iSCSI target `{}`", config.name()))
 }
 
+/// Like [`write()`], and removes what belongs to the ports that `new` no longer has.
+pub fn replace(link: &mut Link, ino: InodeId, old: &Target, new: &Target) -> Result<()> {
+    write(link, ino, new)?;
+    let mut removed = old.ports().all().iter().filter(|port| new.ports().all().iter().all(|kept| kept.id != port.id));
+    removed.try_for_each(|port| super::sessions::remove(link, ino, port.id))
+}
+
 pub fn create(link: &mut Link, config: &Target) -> Result<()> {
     let shares_iqn = |other: &&StoredTarget| other.config.iqn() == config.iqn() && other.config.name() != config.name();
     if let Some(other) = all(link)?.iter().find(shares_iqn) {
@@ -176,8 +183,9 @@ pub fn update(
     change: impl FnOnce(&mut Link, &mut StoredTarget) -> Result<()>,
 ) -> Result<StoredTarget> {
     let mut target = get_for_change(link, name)?;
+    let before = target.config.clone();
     change(link, &mut target)?;
-    write(link, target.ino, &target.config)?;
+    replace(link, target.ino, &before, &target.config)?;
     link.report(VolumeEvent::TargetChanged { target: target.config.name().into(), command: command.into() });
     Ok(target)
 }
