@@ -46,6 +46,12 @@ fn servers_follow_their_options_and_the_settings() {
         let page = send_request(&at, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
         let level = format!("pstorage_process_log_level{{cluster=\"{NAME}\",role=\"{role}\",id=\"{id}\"}} 4\n");
         assert!(page.contains(&level), "{page}");
+        let flushes = |name: &str, last_label: &str| {
+            let is_wanted = |line: &&str| line.starts_with(&format!("pstorage_process_io_duration_seconds_{name}{{"));
+            page.lines().filter(is_wanted).find_map(|line| line.split_once(last_label)?.1.parse::<u64>().ok()).unwrap()
+        };
+        let count = flushes("count", "op=\"flush\"} ");
+        assert!(count == flushes("bucket", "op=\"flush\",le=\"+Inf\"} ") && (count > 0 || role == "cs"), "{page}");
     }
 
     // Each event must be logged once, although a restarting server applies them all again.

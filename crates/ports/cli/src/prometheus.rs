@@ -1,12 +1,18 @@
 //! The Prometheus text exposition format, version 0.0.4.
 
-use crate::compat;
+use crate::{compat, escape};
 use std::fmt::Write;
+use wire::load::Lifetime;
 
 /// The HTTP content type of the format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page of metrics. Label values are validated cluster, node and volume names, numbers and constants, so none needs escaping.
+/// Formats a label as `,name="value"`. Every value that is not a validated name, a number or a constant must go through this.
+pub fn label(name: &str, value: &str) -> String {
+    format!(",{name}=\"{}\"", escape::text(value).replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+/// A page of metrics.
 pub struct Metrics {
     text: String,
     labels: String,
@@ -46,6 +52,21 @@ impl Metrics {
     /// Like [`Self::counter`], with one sample per label set.
     pub fn counters(&mut self, name: &str, help: &str, values: impl IntoIterator<Item = (String, f64)>) {
         self.family("counter", &format!("{name}_total"), help, values);
+    }
+    /// Adds a histogram of latencies in seconds for each label set.
+    pub fn latencies(&mut self, name: &str, help: &str, values: &[(String, Lifetime)]) {
+        self.write_family("histogram", name, help, &[]);
+        for (labels, Lifetime { waited, buckets, .. }) in values {
+            let (labels, mut count) = (format!("{}{labels}", self.labels), 0);
+            for (index, operations) in buckets.iter().enumerate() {
+                count += operations;
+                let is_last = index + 1 == buckets.len();
+                let end = if is_last { "+Inf".into() } else { (Lifetime::bucket_end(index) as f64 / 1e6).to_string() };
+                let _ = writeln!(self.text, "pstorage_{name}_bucket{{{labels},le=\"{end}\"}} {count}");
+            }
+            let _ = writeln!(self.text, "pstorage_{name}_sum{{{labels}}} {}", *waited as f64 / 1e6);
+            let _ = writeln!(self.text, "pstorage_{name}_count{{{labels}}} {count}");
+        }
     }
     /// Returns the rendered page.
     pub fn text(self) -> String {

@@ -46,5 +46,8 @@ pub fn add_metrics(m: &mut Metrics, status: &Status) {
     m.gauge("ha_resources", "HA resources by state.", by_state);
     let is_up = |s: &Service| (format!(",resource=\"{}\"", s.name), f64::from(s.state == State::Running));
     m.gauge("ha_resource_up", "1 if the HA resource is running.", status.services.iter().map(is_up));
+    let is_down = |s: &Service| (format!(",resource=\"{}\"", s.name), f64::from(s.state >= State::Failed));
+    let help = "1 if the HA resource has failed, is blocked or waits for a fence.";
+    m.gauge("ha_resource_down", help, status.services.iter().map(is_down));
     m.single_gauge("ha_failures", "Failures of HA resources that are still recorded.", status.failures.len() as f64);
 }

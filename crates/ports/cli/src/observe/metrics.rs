@@ -1,7 +1,7 @@
 //! The metrics of one process. The number of series is fixed: no label names a file, a chunk or a peer. Only a
 //! gateway has series per open volume.
 
-use crate::prometheus::Metrics;
+use crate::prometheus::{Metrics, label};
 use chunk::ChunkServer;
 use client::Client;
 use connect::ClusterStorage;
@@ -10,7 +10,7 @@ use host::node::Node;
 use meta::MetaServer;
 use net::Loop;
 use types::NodeId;
-use wire::load::Load;
+use wire::load::{Load, Meter, Work};
 use wire::settings::{CLIENT_LOG, CS_LOG, MDS_LOG};
 
 /// A node that exposes metrics and has a cluster-controlled log level.
@@ -24,6 +24,10 @@ pub trait Observed: Node + Sized {
     /// Returns the node's recent I/O load.
     fn load(event_loop: &mut Loop<Self>) -> Load {
         event_loop.disk_load()
+    }
+    /// Returns the meter behind [`Self::load`].
+    fn meter(event_loop: &Loop<Self>) -> &Meter {
+        event_loop.disk_meter()
     }
 }
 
@@ -99,6 +103,18 @@ fn of_process<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, labels: &str
     );
     m.single_gauge("process_io_latency_seconds", "Average I/O request latency.", l.average() as f64 / 1e6);
     m.single_gauge("process_io_max_latency_seconds", "Maximum I/O request latency.", l.slowest as f64 / 1e6);
+    let host = label("host", &connect::host_name());
+    m.gauge(
+        "process_info",
+        "Always 1. The labels describe the process.",
+        [(host.clone() + &label("version", env!("CARGO_PKG_VERSION")), 1.0)],
+    );
+    let kinds = [("read", Work::Read), ("write", Work::Write), ("flush", Work::Flush)];
+    let totals = kinds.map(|(op, work)| (host.clone() + &label("op", op), N::meter(event_loop).lifetime(work)));
+    let help = "Latency of the disk requests of a server, or of the application requests of a mount or gateway.";
+    m.latencies("process_io_duration_seconds", help, &totals);
+    let bytes = totals[..2].iter().map(|(labels, total)| (labels.clone(), total.bytes as f64));
+    m.counters("process_io_bytes", "Bytes that those requests have read and written.", bytes);
     event_loop.node().metrics(&mut m);
     m
 }
@@ -164,6 +180,9 @@ impl Observed for Client {
     fn load(event_loop: &mut Loop<Client>) -> Load {
         let now = event_loop.now();
         event_loop.node_mut().load(now)
+    }
+    fn meter(event_loop: &Loop<Client>) -> &Meter {
+        event_loop.node().meter()
     }
 }
 
