@@ -24,6 +24,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/systemd/pstorage-vhost-user@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-iscsi@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-map@.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-web@.service", "lib/systemd/system/", 0o644),
     ("package/init.d/pstorage-mdsd", "etc/init.d/", 0o755),
     ("package/init.d/pstorage-csd", "etc/init.d/", 0o755),
     ("package/init.d/pstorage-mounts", "etc/init.d/", 0o755),
@@ -34,6 +35,8 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/etc/logrotate", "etc/logrotate.d/pstorage", 0o644),
     ("package/etc/bs.list", "usr/share/doc/pstorage/examples/", 0o644),
     ("package/examples/ha-cluster.xml", "usr/share/doc/pstorage/examples/", 0o644),
+    ("package/monitoring/alerts.yml", "usr/share/pstorage/monitoring/", 0o644),
+    ("package/monitoring/grafana.json", "usr/share/pstorage/monitoring/", 0o644),
     ("package/debian/copyright", "usr/share/doc/pstorage/", 0o644),
     ("package/debian/postinst", "DEBIAN/", 0o755),
     ("package/debian/prerm", "DEBIAN/", 0o755),
@@ -78,6 +81,7 @@ const EMPTY_DIRS: &[&str] = &[
     "etc/pstorage/map",
     "etc/pstorage/nbd",
     "etc/pstorage/vhost-user",
+    "etc/pstorage/web",
     "var/lib/pstorage",
 ];
 

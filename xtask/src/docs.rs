@@ -18,6 +18,8 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/write-header.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
     ("docs/internals/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/ha.md", "crates/nodes/ha/src/documents.rs", "DOCUMENT_VERSION"),
+    ("docs/internals/formats/dashboard.md", "crates/ports/dashboard/src/tokens.rs", "VERSION"),
+    ("docs/internals/formats/dashboard.md", "crates/ports/dashboard/src/history.rs", "VERSION"),
     ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
     ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
     ("docs/internals/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),

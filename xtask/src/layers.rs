@@ -30,6 +30,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("volume", "client"),
     ("connect", "gateway"),
     ("pstorage", "connect"),
+    ("pstorage", "dashboard"),
     ("pstorage", "gateway"),
     ("pstorage", "nbd"),
     ("pstorage", "iscsi"),

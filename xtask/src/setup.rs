@@ -57,6 +57,8 @@ const END_TO_END: &[Requirement] = &[
     ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),
     ("tmux", "tmux", "terminal tests"),
     ("curl", "curl", "fetching metrics"),
+    ("promtool", "prometheus", "alert tests"),
+    ("chromium", "chromium", "dashboard tests"),
 ];
 
 /// The kernel parameter that enables FUSE over io_uring.

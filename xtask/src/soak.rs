@@ -100,6 +100,8 @@ const TESTS: &[(&str, Run)] = &[
     ("snapshot-seeds", Cargo("test --package csnap --test sim -- --ignored --nocapture")),
     // Operations.
     ("admin-commands", EndToEnd("admin-commands")),
+    ("alerts", EndToEnd("alerts")),
+    ("dashboard", EndToEnd("dashboard")),
     ("debian-package", EndToEnd("debian-package")),
     ("discovery", EndToEnd("discovery")),
     ("drain", EndToEnd("drain")),

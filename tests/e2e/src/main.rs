@@ -143,6 +143,12 @@ enum Command {
     /// Administrative commands have the effects that they report.
     #[command(name = "admin-commands")]
     AdminCommands(Flags),
+    /// promtool accepts the metrics and the rules, and Prometheus raises the right alerts.
+    #[command(name = "alerts")]
+    Alerts(Flags),
+    /// Chromium drives every page and action of the dashboard. With --keep, the screenshots stay.
+    #[command(name = "dashboard")]
+    Dashboard(Flags),
     /// The Debian package installs, upgrades and uninstalls cleanly.
     #[command(name = "debian-package")]
     DebianPackage(Flags),
@@ -270,6 +276,8 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),
         Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),
         Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),
+        Command::Alerts(flags) => run_test(name, flags, operations::alerts::run),
+        Command::Dashboard(flags) => run_test(name, flags, operations::dashboard::run),
         Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
         Command::Discovery(flags) => run_test(name, flags, operations::discovery::run),
         Command::Drain(flags) => run_test(name, flags, operations::drain::run),

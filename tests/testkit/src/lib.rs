@@ -17,6 +17,7 @@ pub mod extra_mount;
 pub mod file_ops;
 pub mod forgetfs;
 pub mod hosts;
+pub mod http;
 pub mod iscsi_suite;
 pub mod isolated_host;
 pub mod library_client;

@@ -127,6 +127,23 @@ struct EnrolConnection {
     line: BlockingConnection,
     hello: Hello,
 }
+impl EnrolConnection {
+    fn enrol(&mut self, password: &[u8], host: &str, role: Role) -> Result<Key> {
+        enrol(self.hello.cluster, password, host, role, |m| {
+            self.line.send(&Msg::Trust(m))?;
+            match self.line.receive()? {
+                Msg::Trust(m) => Ok(m),
+                _ => Err(EnrolError::Unexpected.into()),
+            }
+        })
+    }
+}
+fn is_wrong_password(e: &anyhow::Error) -> bool {
+    matches!(
+        e.downcast_ref(),
+        Some(EnrolError::Password(PasswordError::Wrong) | EnrolError::Refused(RejectReason::Password))
+    )
+}
 /// Why a metadata server did not issue a key.
 enum EnrolFailure {
     /// This server failed; another one may succeed.
@@ -193,13 +210,7 @@ impl KeyRequest<'_> {
                 (connection, &*self.password.insert(typed))
             }
         };
-        let key = enrol(connection.hello.cluster, password, &self.host, self.role, |m| -> Result<_, anyhow::Error> {
-            connection.line.send(&Msg::Trust(m))?;
-            match connection.line.receive()? {
-                Msg::Trust(m) => Ok(m),
-                _ => Err(EnrolError::Unexpected.into()),
-            }
-        });
+        let key = connection.enrol(password, &self.host, self.role);
         let next = |why: &dyn std::fmt::Display| EnrolFailure::TryNext(format!("{address}: {why:#}"));
         match key {
             Ok(key) => match clock_difference(&key, address) {
@@ -215,14 +226,12 @@ impl KeyRequest<'_> {
                 Some(EnrolError::Refused(RejectReason::Unavailable)) => {
                     EnrolFailure::NotReady(format!("{address}: {e}"))
                 }
-                Some(EnrolError::Password(PasswordError::Wrong) | EnrolError::Refused(RejectReason::Password)) => {
-                    EnrolFailure::Fatal(anyhow::anyhow!(
-                        "authentication of host {} to cluster `{}` failed: {e}; try again, or set a new \
+                _ if is_wrong_password(&e) => EnrolFailure::Fatal(anyhow::anyhow!(
+                    "authentication of host {} to cluster `{}` failed: {e}; try again, or set a new \
                          password with `auth-node --change-password` on a host that has a key",
-                        self.host,
-                        self.name
-                    ))
-                }
+                    self.host,
+                    self.name
+                )),
                 Some(_) => EnrolFailure::Fatal(
                     e.context(format!("authentication of host {} to cluster `{}` failed", self.host, self.name)),
                 ),
@@ -294,6 +303,24 @@ fn authenticate(at: &ClusterSpec, name: &str, a: &AuthNode) -> Result<()> {
         path.display()
     );
     Ok(())
+}
+
+/// Checks a password by logging in to a metadata server. The key that it issues is discarded.
+pub fn is_password(at: &ClusterSpec, password: &[u8]) -> Result<bool> {
+    let name = at.name()?;
+    let own = keys::find(name)?.ok_or_else(|| keys::missing_key_error(name))?;
+    if trust::password::validate(password).is_err() {
+        return Ok(false);
+    }
+    let address = find::find(at, ProbeIdentity::with_key(keys::client_id(name)?), Duration::ZERO)?.probed_address;
+    let mut connection = connect_unauthenticated(name, address).map_err(|_| anyhow!("{address} does not respond"))?;
+    match connection.enrol(password, &own.facts.host, Role::Client) {
+        // The connection is not authenticated, and an impostor could accept a password of its own.
+        Ok(key) if key.authority == own.authority => Ok(true),
+        Ok(_) => bail!("this host's key is not from the cluster's current password; run `auth-node` here"),
+        Err(e) if is_wrong_password(&e) => Ok(false),
+        Err(e) => Err(e),
+    }
 }
 
 fn change_password(at: &ClusterSpec, name: &str, stdin: bool) -> Result<()> {

@@ -5,6 +5,7 @@ use crate::link::Link;
 use crate::make::{self, NewCs, NewMds, layout, parse_durability, parse_replicas};
 use crate::monitor::{Monitor, Snapshot};
 use crate::repo::{self, CsRepo, MdsRepo};
+use crate::web;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientOp};
@@ -47,6 +48,9 @@ pub struct Dev {
     /// Also mount the cluster on DIR, which is created if it does not exist.
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
+    /// Serve the dashboard on this loopback address, instead of on one of the cluster's own.
+    #[arg(long, value_name = "ADDR[:PORT]", value_parser = web::parse_listen)]
+    web: Option<SocketAddr>,
 }
 
 /// The contents of `dev.json`.
@@ -95,6 +99,9 @@ pub fn dev(a: Dev) -> Result<()> {
     check_name(&a.name)?;
     if !matches!(a.mds, 1 | 3) {
         bail!("invalid --mds {}: a dev cluster has 1 or 3 metadata servers", a.mds);
+    }
+    if let Some(address) = a.web.filter(|address| !address.ip().is_loopback()) {
+        bail!("invalid --web {address}: use a loopback address, or run `pstorage web --listen` beside the cluster");
     }
     let replicas = parse_replicas(&a.replicas)?;
     if let Some(point) = a.mount.as_ref().filter(|point| matches!(point.try_exists(), Ok(false))) {
@@ -198,6 +205,7 @@ pub fn dev(a: Dev) -> Result<()> {
         return stop_all(all);
     }
     own_root_directory(&mut link)?;
+    let dashboard = web::start_for_dev(&at, a.web.unwrap_or(host_address(base, 1, web::DEFAULT_PORT)), &dir);
     if let Some(point) = &a.mount {
         let outside = device(point)?;
         all.push(start_mount(&exe, &dir, &at, point)?);
@@ -218,6 +226,10 @@ pub fn dev(a: Dev) -> Result<()> {
     );
     if let Some(point) = &a.mount {
         println!("mounted on {}", point.display());
+    }
+    match &dashboard {
+        Ok((_, url)) => println!("dashboard: {url}"),
+        Err(e) => println!("the dashboard is not running: {e:#}; choose another address with --web"),
     }
     println!(
         "try these in another terminal:\n  pstorage -c {0} fs put /etc/hosts /\n  pstorage -c {0} \

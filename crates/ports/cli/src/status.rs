@@ -17,7 +17,7 @@ use crate::units;
 use crate::volume::show::Totals;
 use anyhow::Result;
 use connect::quorum::NoQuorum;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -81,41 +81,51 @@ fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
 pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
     let name = at.name()?;
     let (snapshot, sealed) = fetch_report(at).inspect_err(|e| match e.downcast_ref() {
-        Some(outage) => print_outage(name, outage, a.json),
+        Some(outage) => print_outage(name, outage, e, a.json),
         None if find::is_down(e) => {
-            print_outage(name, &NoQuorum::all_down(name, find::unreachable_addresses(e)), a.json)
+            print_outage(name, &NoQuorum::all_down(name, find::unreachable_addresses(e)), e, a.json)
         }
         None => {}
     })?;
     let v = evaluate(name, &snapshot);
     if a.json {
-        let mut out = v.to_json();
-        out["quorum"] = json!(true);
-        out["security"] = json!(if sealed { "encrypted" } else { "none" });
-        out["report"] = json!(snapshot.report);
-        out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
-        out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::node::show::to_json));
-        out["ha"] = json!(crate::ha::show::status_of(&snapshot).as_ref().map(ha_cli::status_json));
-        out["snapshot_stores"] = json!(Stores::of(&snapshot));
-        out["volumes"] = json!(Totals::of(&snapshot));
-        println!("{}", compat::json("status", out));
+        println!("{}", to_json(&snapshot, &v, sealed));
     } else {
         print(name, &snapshot, &v, sealed);
     }
     Ok(if v.healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
 
-fn print_outage(name: &str, outage: &NoQuorum, as_json: bool) {
-    let safe = "unknown: the state of the chunk servers is not available without a leader".into();
-    let v = Verdict { safe, available: format!("no: {}", outage.cause()), next: outage.remedies(), healthy: false };
+/// The output of `status --json`.
+pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
+    let mut out = v.to_json();
+    out["quorum"] = json!(true);
+    out["security"] = json!(if sealed { "encrypted" } else { "none" });
+    out["report"] = json!(snapshot.report);
+    out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
+    out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::node::show::to_json));
+    out["ha"] = json!(crate::ha::show::status_of(snapshot).as_ref().map(ha_cli::status_json));
+    out["snapshot_stores"] = json!(Stores::of(snapshot));
+    out["volumes"] = json!(Totals::of(snapshot));
+    out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
+    compat::json("status", out)
+}
+
+/// The same without a leader.
+pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
+    let mut out = Verdict::of_outage(outage).to_json();
+    out["quorum"] = json!(false);
+    out["mds"] = json!(outage.members);
+    out["error"] = json!({ "kind": "failure", "message": error });
+    out
+}
+
+fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: bool) {
     if as_json {
-        let mut out = v.to_json();
-        out["quorum"] = json!(false);
-        out["mds"] = json!(outage.members);
-        return println!("{out}");
+        return println!("{}", outage_json(outage, &format!("{error:#}")));
     }
     println!("cluster {name}");
-    print_verdict(&v);
+    print_verdict(&Verdict::of_outage(outage));
     println!("\n  MDS  address                state");
     for m in &outage.members {
         let id = m.id.map_or("?".into(), |id| id.to_string());

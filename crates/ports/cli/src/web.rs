@@ -1,125 +1,189 @@
-//! `web`: serves a status page and Prometheus metrics. One process reports on the whole cluster.
+//! `web`: runs the dashboard, and manages its tokens.
 
 mod metrics;
 mod page;
+mod source;
 
-use crate::cluster::ClusterSpec;
-use crate::compat;
-use crate::monitor::{Monitor, Snapshot};
-use crate::prometheus::CONTENT_TYPE as METRICS;
-use anyhow::{Context, Result, anyhow};
+use crate::cluster::{ClusterSpec, config_dirs};
+use crate::table::{Cell, Table};
+use crate::volume::Outcome;
+use crate::{logging, notify, units};
+use anyhow::{Context, Result, ensure};
+use dashboard::tokens::{Token, TokenFile};
+use dashboard::{Config, Dashboard, Tls};
+use serde_json::json;
+use source::Source;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
-use tiny_http::{Header, Method, Request, Response, Server, StatusCode};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-/// Serve a status page and Prometheus metrics for the cluster.
+pub const DEFAULT_PORT: u16 = 2520;
+/// Interval between checks for a signal.
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The token that `dev` replaces at each start.
+const DEV_TOKEN: &str = "pstorage-dev";
+
+/// Serve the dashboard, its JSON API and the cluster's Prometheus metrics.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl web                             serve on http://localhost:2520
-  pstorage -c mycl web --listen 10.0.0.1:2520      serve to other hosts too
+  pstorage -c mycl web token create alice          print a token for logging in
   curl -s localhost:2520/metrics
+  curl -s localhost:2520/api/v1/volumes -H \"Authorization: Bearer $TOKEN\" -d '{\"name\": \"vm1\", \"size\": \"10G\"}'
+  openssl req -x509 -newkey rsa:3072 -nodes -days 365 -subj /CN=host1 -addext subjectAltName=DNS:host1 -keyout web.key -out web.crt
+  pstorage -c mycl web --listen host1 --tls-cert web.crt --tls-key web.key --require-login
 
-`/` is a status page that reloads itself, `/metrics` serves Prometheus metrics, and `/status.json` is the `report` object of
-`status --json`. The server is read-only and unauthenticated: any client that can reach it sees host names, mount points,
-volume names and events, but no file names. It runs until interrupted, even while the cluster is down, which the metrics
-`pstorage_answers` and `pstorage_leader` then show.")]
+`/` is the dashboard, `/metrics` serves Prometheus metrics, and `/status.json` is the `report` object of `status --json`. The
+server keeps running while the cluster is down. SIGHUP reloads the certificate.
+
+Without --require-login, any client that can reach the server sees host names, mount points, volume names, events and the names
+of unreadable files. Actions always need a login, with the cluster password or a token. Logins from other hosts need TLS.
+
+Below /api/v1/, GET serves status, history, events, jobs, volumes, volumes/NAME, volumes/NAME/snapshots, iscsi/targets, ha and
+ha/resources/NAME/placement. POST to volumes, volumes/NAME/resize, volumes/NAME/snapshots or ha/resources/NAME/move runs that
+action. POST begins, and DELETE ends, session, maintenance/HOST, chunk-servers/ID/drain, ha/nodes/NAME/standby and jobs/NAME/pause.")]
 pub struct Web {
-    /// Listen address.
-    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:2520")]
+    /// Listen address. The default port is 2520.
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "127.0.0.1:2520", value_parser = parse_listen)]
     listen: SocketAddr,
+    /// Serve HTTPS with the certificate chain in this PEM file.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The certificate's private key.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// Require a login for reading too, including /metrics.
+    #[arg(long)]
+    require_login: bool,
+    /// Keep the history of the charts in this directory. Otherwise it starts again with the server.
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: Option<Command>,
 }
 
-/// Maximum age of the cached cluster state in a response.
-const MAX_CACHE_AGE: Duration = Duration::from_secs(1);
-/// Interval between checks for a stop signal.
-const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Manage the tokens for logging in to the dashboard and its API on this host.
+    #[command(after_help = "Examples:
+  pstorage -c mycl web token create alice
+  pstorage -c mycl web token list
+  pstorage -c mycl web token revoke alice
 
-/// The result of the last poll of the cluster.
-struct CachedState {
-    name: String,
-    at: Option<Instant>,
-    report: Result<Snapshot>,
+A token allows every action of the dashboard until it is revoked. Run these commands as the user that runs `pstorage web`.")]
+    Token {
+        #[command(subcommand)]
+        command: TokenCommand,
+        /// Print JSON.
+        #[arg(long, global = true)]
+        json: bool,
+    },
+}
+
+#[derive(clap::Subcommand)]
+enum TokenCommand {
+    /// Create a token and print it. It cannot be shown again.
+    #[command(after_help = "Example:\n  TOKEN=$(pstorage -c mycl web token create backup-script)")]
+    Create { name: String },
+    /// List the names of the tokens.
+    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c mycl web token list")]
+    List,
+    /// Revoke a token, and end the sessions that were opened with it.
+    #[command(after_help = "Example:\n  pstorage -c mycl web token revoke alice")]
+    Revoke { name: String },
+}
+
+pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
+    input::address::socket(text, DEFAULT_PORT)
 }
 
 pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
-    let mut monitor = Monitor::open_even_if_down(at)?;
+    if let Some(Command::Token { command, json }) = &a.command {
+        return manage_tokens(at, command, *json);
+    }
+    let (name, is_exposed) = (at.name()?, !a.listen.ip().to_canonical().is_loopback());
+    let tls = a
+        .tls_cert
+        .as_ref()
+        .zip(a.tls_key.as_ref())
+        .map(|(certificate, key)| Tls::load(certificate, key))
+        .transpose()?;
+    ensure!(
+        tls.is_some() || !(is_exposed && a.require_login),
+        "other hosts could not log in, because that needs TLS; add --tls-cert and --tls-key"
+    );
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
-    let server = Server::http(a.listen).map_err(|e| anyhow!("{e}"));
-    let server =
-        server.with_context(|| format!("failed to listen on {}; choose a free port with --listen", a.listen))?;
-    let mut cached =
-        CachedState { name: at.name()?.into(), at: None, report: Err(anyhow!("the cluster has not been polled yet")) };
-    println!("Serving the status of cluster `{}` at http://{}", cached.name, a.listen);
+    let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
+    let (tokens, state_dir) = (token_file(name)?, a.state_dir.clone());
+    let config = Config { listen: a.listen, tls: tls.clone(), requires_login: a.require_login, tokens, state_dir };
+    let dashboard = Dashboard::start(Arc::new(Source::open(at)?), config)?;
+    if is_exposed && !a.require_login {
+        eprintln!(
+            "pstorage: warning: any host that can reach {} can read the cluster's status without a login; to prevent \
+             that, add --require-login and a TLS certificate",
+            a.listen
+        );
+    }
+    let banner = format!("Serving the status of cluster `{name}` at {}", dashboard.url());
+    println!("{banner}");
+    logging::log_as_server("web".into());
+    notify::ready(&banner);
     while !stop.is_set() {
-        let Some(request) = server.recv_timeout(SIGNAL_POLL_INTERVAL).context("failed to accept an HTTP request")?
-        else {
-            continue;
-        };
-        if cached.at.is_none_or(|t| t.elapsed() >= MAX_CACHE_AGE) {
-            cached.report = monitor.poll_with_space();
-            cached.at = Some(Instant::now());
+        match tls.as_ref().filter(|_| hangup.take()).map(Tls::reload) {
+            Some(Ok(())) => tracing::info!("reloaded the certificate"),
+            Some(Err(e)) => tracing::warn!("keeping the previous certificate: {e:#}"),
+            None => std::thread::sleep(SIGNAL_POLL_INTERVAL),
         }
-        // A client that has disconnected does not need the reply.
-        let _ = respond(request, &cached);
     }
     Ok(())
 }
 
-fn respond(request: Request, cached: &CachedState) -> std::io::Result<()> {
-    let (code, kind, body) = match request.method() {
-        Method::Get | Method::Head => route(request.url(), cached),
-        _ => (405, TEXT, "method not allowed; use GET\n".into()),
-    };
-    let kind =
-        Header::from_bytes("Content-Type", kind).expect("the content type is a constant without control characters");
-    request.respond(Response::from_string(body).with_status_code(StatusCode(code)).with_header(kind))
+/// Starts the dashboard of a development cluster. Also returns an address that logs in.
+pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result<(Dashboard, String)> {
+    let tokens = token_file(at.name()?)?;
+    tokens.revoke(DEV_TOKEN)?;
+    let secret = tokens.create(DEV_TOKEN)?;
+    let config = Config { listen, tls: None, requires_login: false, tokens, state_dir: Some(dir.into()) };
+    let dashboard = Dashboard::start(Arc::new(Source::open(at)?), config)?;
+    let url = format!("{}/#token={secret}", dashboard.url());
+    Ok((dashboard, url))
 }
 
-const TEXT: &str = "text/plain; charset=utf-8";
-const HTML: &str = "text/html; charset=utf-8";
-
-/// Returns the status code, content type and body for a request path.
-fn route(path: &str, cached: &CachedState) -> (u16, &'static str, String) {
-    let path = path.split('?').next().unwrap_or_default();
-    match (path, &cached.report) {
-        ("/metrics", report) => (200, METRICS, metrics::text(&cached.name, report.as_ref().ok())),
-        ("/" | "/status.json", Err(e)) => (503, TEXT, format!("{}\n", crate::escape::text(&format!("{e:#}")))),
-        ("/", Ok(snapshot)) => (200, HTML, page::html(&cached.name, snapshot)),
-        ("/status.json", Ok(snapshot)) => match serde_json::to_string(&compat::json("report", &snapshot.report)) {
-            Ok(json) => (200, "application/json", crate::escape::text(&json).into_owned()),
-            Err(e) => (500, TEXT, format!("{e}\n")),
-        },
-        _ => (404, TEXT, "not found; use /, /metrics or /status.json\n".into()),
-    }
+fn token_file(cluster: &str) -> Result<TokenFile> {
+    let dir = config_dirs().into_iter().next().context("no configuration directory; set HOME or XDG_CONFIG_HOME")?;
+    Ok(TokenFile::new(&dir.join("clusters").join(cluster)))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use types::{CsId, SessionId};
-    use wire::health::Health;
-    use wire::status::{ClientReport, ClusterReport, CsReport};
-
-    #[test]
-    fn each_route_returns_its_content() {
-        let mut cached = CachedState { name: "mycl".into(), at: None, report: Err(anyhow!("no server is responding")) };
-        assert_eq!(route("/", &cached).0, 503);
-        assert!(route("/metrics", &cached).2.contains("pstorage_answers{cluster=\"mycl\"} 0\n"));
-        let cs = CsReport { id: CsId(1025), alive: true, capacity: 7, ..CsReport::default() };
-        let about = "<script>".into();
-        let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
-        let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
-        let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
-        cached.report = Ok(Snapshot { report: Box::new(r), health, ..Snapshot::default() });
-        let page = route("/?x", &cached).2;
-        assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
-        let metrics = route("/metrics", &cached).2;
-        for line in [
-            "pstorage_allocatable_free_bytes{cluster=\"mycl\"} 5",
-            "pstorage_cs_capacity_bytes{cluster=\"mycl\",cs=\"1025\"} 7",
-        ] {
-            assert!(metrics.lines().any(|l| l == line), "{line} is missing: {metrics}");
+fn manage_tokens(at: &ClusterSpec, command: &TokenCommand, as_json: bool) -> Result<()> {
+    let tokens = token_file(at.name()?)?;
+    match command {
+        TokenCommand::Create { name } => {
+            // A misspelt cluster would get a token that works nowhere.
+            crate::monitor::Monitor::open_even_if_down(at)?;
+            let secret = tokens.create(name)?;
+            Outcome { json: json!({ "name": name, "token": secret }), text: secret }.print(as_json);
         }
-        assert!(route("/status.json", &cached).2.starts_with('{') && route("/x", &cached).0 == 404);
+        TokenCommand::Revoke { name } => {
+            let is_known = tokens.list()?.iter().any(|token| token.name == *name);
+            ensure!(is_known, "this host has no token `{name}`; `pstorage web token list` shows the existing ones");
+            tokens.revoke(name)?;
+            Outcome { text: format!("Revoked token `{name}`."), json: json!({ "name": name }) }.print(as_json);
+        }
+        TokenCommand::List => {
+            let created = |token: &Token| units::time(token.created.cast_signed().saturating_mul(1_000_000_000));
+            let all = tokens.list()?;
+            if as_json {
+                let all: Vec<_> =
+                    all.iter().map(|token| json!({ "name": token.name, "created": created(token) })).collect();
+                println!("{}", json!({ "tokens": all }));
+            } else if all.is_empty() {
+                println!("No tokens. Create one with `pstorage web token create NAME`.");
+            } else {
+                let rows = all.iter().map(|token| vec![Cell::text(&token.name), Cell::text(created(token))]).collect();
+                Table { columns: &["TOKEN", "CREATED"], rows }.print();
+            }
+        }
     }
+    Ok(())
 }

@@ -141,6 +141,7 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["iscsi", "serve"] => &["-t", "a", "--portal", &host.address],
             ["iscsi", "account-add"] => &["-t", "a", "-u", "a"],
             ["mount"] => &["."],
+            ["web", "token", "create" | "revoke"] => &["a"],
             ["lock", "run"] => &["a", "--", "true"],
             ["group", "resolve"] => &["a:b"],
             ["node", "fence" | "unfence" | "remove"]
@@ -158,6 +159,31 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             result => expect(&args, result, 1, &["no cluster specified", "pstorage discover"]),
         }
     }
+}
+
+/// Returns the text of all files below a directory.
+fn sources(dir: &Path) -> String {
+    let read = |path: PathBuf| if path.is_dir() { sources(&path) } else { std::fs::read_to_string(path).unwrap() };
+    std::fs::read_dir(dir).unwrap().map(|entry| read(entry.unwrap().path())).collect()
+}
+
+#[test]
+fn every_warning_code_is_in_the_troubleshooting_guide() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let text = ["ports/cli", "ports/connect", "ports/ha-cli", "nodes/ha"]
+        .map(|dir| sources(&crates.join(dir).join("src")))
+        .concat();
+    // A warning is written as "[code] message", or in the HA crates as ("ha-code", message).
+    let bracketed = text.split("\"[").skip(1).filter_map(|rest| Some(rest.split_once("] ")?.0));
+    let paired = text.split('(').filter_map(|rest| Some(rest.trim_start().strip_prefix('"')?.split_once("\",")?.0));
+    let is_code = |code: &&str| code.bytes().all(|b| b.is_ascii_lowercase() || b == b'-');
+    let codes: BTreeSet<&str> =
+        bracketed.chain(paired.filter(|code| code.starts_with("ha-"))).filter(is_code).collect();
+    assert!(codes.len() > 35, "{codes:?}");
+    let guide = std::fs::read_to_string(crates.join("../docs/guide/troubleshooting.md")).unwrap();
+    let entries: String = guide.lines().filter_map(|line| line.split('|').nth(1)).collect();
+    let missing: Vec<_> = codes.iter().filter(|code| !entries.contains(&format!("`{code}`"))).collect();
+    assert!(missing.is_empty(), "docs/guide/troubleshooting.md has no entry for {missing:?}");
 }
 
 /// Returns the pages listed under SEE ALSO, in either roff notation.

@@ -1,6 +1,8 @@
 //! Tests of installation, administration, monitoring and security.
 
 pub mod admin_commands;
+pub mod alerts;
+pub mod dashboard;
 pub mod debian_package;
 pub mod discovery;
 pub mod drain;

@@ -4,6 +4,8 @@
 //! The files in `released/` were recorded from feature level 1 (commit a4571e1). Add to them at each release, and never
 //! change or remove a line. Names that are hard to provoke, such as most warning codes, have unit tests in the
 //! `pstorage` package.
+//!
+//! [`typed_input`] checks the forms that options and files accept, and [`web`] the dashboard's API.
 
 mod cluster;
 mod command_line;
@@ -11,6 +13,8 @@ mod command_line;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod observed;
+mod typed_input;
+mod web;
 mod wire_names;
 
 /// Returns the lines of a file in `released/`, without comments.

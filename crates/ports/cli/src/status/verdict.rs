@@ -2,6 +2,7 @@
 
 use crate::compat::WARNING_CODES;
 use crate::monitor::Snapshot;
+use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
 use wire::health::{Health, Task};
 use wire::jobs::Job;
@@ -16,7 +17,35 @@ pub struct Verdict {
     pub healthy: bool,
 }
 
+/// The overall health. The numbers are the values of the metric `pstorage_health_level`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Healthy = 0,
+    /// Healthy, but with warnings.
+    Warning = 1,
+    /// Not healthy, but all data is safe and available.
+    Degraded = 2,
+    Critical = 3,
+}
+
 impl Verdict {
+    pub fn of_outage(outage: &NoQuorum) -> Verdict {
+        let safe = "unknown: the state of the chunk servers is not available without a leader".into();
+        Verdict { safe, available: format!("no: {}", outage.cause()), next: outage.remedies(), healthy: false }
+    }
+    pub fn level(&self) -> Level {
+        match (self.healthy, self.safe.starts_with("yes") && self.available == "yes") {
+            (true, _) if self.next.is_empty() => Level::Healthy,
+            (true, _) => Level::Warning,
+            (false, true) => Level::Degraded,
+            (false, false) => Level::Critical,
+        }
+    }
+    /// Returns the code and the message of each warning.
+    pub fn warnings(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.next.iter().filter_map(|line| line.strip_prefix('[')?.split_once("] "))
+    }
     /// Adds a limit on availability.
     pub fn limit(&mut self, limit: &str) {
         self.available =
@@ -25,12 +54,11 @@ impl Verdict {
     }
     /// Returns the keys of `status --json` that are present with or without a quorum.
     pub fn to_json(&self) -> Value {
-        let warnings = || self.next.iter().filter_map(|line| line.strip_prefix('[')?.split_once("] "));
         let with_old_code = |(code, message)| format!("[{}] {message}", WARNING_CODES.old(code));
         json!({
-            "healthy": self.healthy, "safe": self.safe, "available": self.available,
-            "warnings": warnings().map(|(code, message)| json!({"code": code, "message": message})).collect::<Value>(),
-            "next": warnings().map(with_old_code).collect::<Value>(),
+            "healthy": self.healthy, "level": self.level(), "safe": self.safe, "available": self.available,
+            "warnings": self.warnings().map(|(code, message)| json!({"code": code, "message": message})).collect::<Value>(),
+            "next": self.warnings().map(with_old_code).collect::<Value>(),
         })
     }
 }
@@ -333,10 +361,11 @@ mod tests {
     fn verdict_names_the_problem_and_the_remedy() {
         let mut r = ClusterReport { norm: 3, min: 2, chunks: 5, ..ClusterReport::default() };
         r.cs = vec![cs(1025, true), cs(1026, true), cs(1027, true)];
-        assert!(evaluate("x", &r).healthy);
+        assert_eq!(evaluate("x", &r).level(), Level::Healthy);
         r.cleanups = vec![CleanupReport { session: SessionId(7), servers: vec![CsId(1026)], chunks: 2 }];
         let v = evaluate("x", &r);
         assert!(v.healthy && v.next[0].contains("session 7") && v.next[0].contains("1026"), "{:?}", v.next);
+        assert_eq!(v.level(), Level::Warning);
         r.cleanups.clear();
         fill(&mut r, 3, 80);
         let v = evaluate("x", &r);
@@ -356,7 +385,9 @@ mod tests {
         r.cs[1].alive = false;
         let v = evaluate("x", &r);
         assert!(!v.healthy && v.next[0].contains("1026"), "{:?}", v.next);
+        assert_eq!(v.level(), Level::Degraded);
         r.cs[0].alive = false;
+        assert_eq!(evaluate("x", &r).level(), Level::Critical);
         assert!(evaluate("x", &r).available.starts_with("no"));
         r.cs[0].alive = true;
         r.cs[0].integrity.lost = 2;

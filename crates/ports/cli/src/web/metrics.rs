@@ -1,12 +1,13 @@
-//! Cluster-wide metrics. The only variable labels are server ids and node names, so the number of series is bounded by
-//! the number of servers and nodes.
+//! Cluster-wide metrics. No label names a file, a chunk or a client, so the number of series does not grow with the data.
 
 use crate::monitor::Snapshot;
-use crate::prometheus::Metrics;
+use crate::prometheus::{Metrics, label};
 use crate::stat::view;
-use crate::status::evaluate;
+use crate::status::Verdict;
 use crate::volume::show::Totals;
-use wire::status::CsState;
+use std::collections::BTreeSet;
+use wire::jobs::{Job, JobReport};
+use wire::status::{ClusterReport, CsReport, CsState};
 
 fn add_metadata(m: &mut Metrics, s: &wire::admin::MetadataStatus) {
     m.single_gauge("feature_level", "The cluster's feature level.", s.level.into());
@@ -47,21 +48,68 @@ fn add_metadata(m: &mut Metrics, s: &wire::admin::MetadataStatus) {
     );
 }
 
+/// The labels of released metrics cannot change, so only these have a `host`. `cs_info` adds it to the others.
+fn add_chunk_servers_by_host(m: &mut Metrics, r: &ClusterReport) {
+    let labels = |c: &CsReport| label("cs", &c.id.0.to_string()) + &label("host", &c.host);
+    let describe = |c: &CsReport| {
+        let location = c.site.location.join(".");
+        let more =
+            [("address", &*c.addr), ("location", location.trim_matches('.')), ("tier", &c.site.tier.to_string())];
+        (labels(c) + &more.map(|(name, value)| label(name, value)).concat(), 1.0)
+    };
+    m.gauge("cs_info", "Always 1. The labels describe the chunk server.", r.cs.iter().map(describe));
+    let in_maintenance = r.cs.iter().map(|c| (labels(c), f64::from(c.state == CsState::Maintenance)));
+    m.gauge("cs_maintenance", "1 if the chunk server is in maintenance.", in_maintenance);
+    // Unlike `cs_failed`, this outlasts the server's process, which exits when its disk fails.
+    let has_failed = r.cs.iter().map(|c| (labels(c), f64::from(c.trouble.starts_with("disk failed"))));
+    m.gauge("cs_disk_failed", "1 if the chunk server's last report said that its disk has failed.", has_failed);
+    // The leader has only old figures of the others.
+    let running = |op: &str, value: fn(&CsReport) -> f64| -> Vec<(String, f64)> {
+        let op = if op.is_empty() { String::new() } else { label("op", op) };
+        r.cs.iter().filter(|c| c.alive).map(|c| (labels(c) + &op, value(c))).collect()
+    };
+    m.gauge("cs_allocated_bytes", "Space that the chunk server's replicas use.", running("", |c| c.allocated as f64));
+    let operations = [running("read", |c| c.load.rate(c.load.reads)), running("write", |c| c.load.rate(c.load.writes))];
+    m.gauge("cs_disk_operations_per_second", "Disk requests per second over the last 20 seconds.", operations.concat());
+    m.counters("cs_fetched_bytes", "Bytes fetched from other chunk servers.", running("", |c| c.fetched as f64));
+    m.counters("cs_checked_blocks", "Blocks checked for corruption.", running("", |c| c.integrity.checked as f64));
+    m.counters("cs_corrupt_blocks", "Corrupt blocks found.", running("", |c| c.integrity.found as f64));
+    m.counters(
+        "cs_repaired_blocks",
+        "Corrupt blocks repaired from a replica.",
+        running("", |c| c.integrity.mended as f64),
+    );
+}
+
+/// Prometheus reserves the label `job` for the scrape.
+fn add_jobs(m: &mut Metrics, r: &ClusterReport) {
+    let each = |value: fn(&JobReport) -> f64| {
+        Job::ALL.map(|job| (label("task", job.name()), r.jobs.iter().find(|j| j.job == job).map_or(0.0, value)))
+    };
+    m.gauge("job_remaining_bytes", "Bytes that the background job has yet to process.", each(|j| j.bytes as f64));
+    m.gauge("job_paused", "1 if an operator has paused the background job.", each(|j| j.paused.into()));
+}
+
 /// Renders the metrics, omitting unknown values. Without a leader, only the metadata server metrics are known.
-pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
+pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> String {
     let mut m = Metrics::new(cluster, "");
     let yes = |b: bool| f64::from(u8::from(b));
     let current = snapshot.filter(|s| s.report.current);
     m.single_gauge("up", "1 if at least one metadata server responds.", yes(snapshot.is_some()));
     m.single_gauge("leader", "1 if the metadata cluster has a leader.", yes(current.is_some()));
-    let healthy = current.is_some_and(|s| evaluate(cluster, s).healthy);
-    m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(healthy));
+    m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(verdict.healthy));
+    let help = "0 healthy, 1 healthy with warnings, 2 degraded, 3 data is unavailable or not known to be safe.";
+    m.single_gauge("health_level", help, f64::from(verdict.level() as u8));
+    let codes: BTreeSet<&str> = verdict.warnings().map(|(code, _)| code).collect();
+    m.gauge("warning", "1 for each warning of `pstorage status`.", codes.iter().map(|code| (label("code", code), 1.0)));
     let Some(Snapshot { report: r, health, metadata, .. }) = snapshot else { return m.text() };
     let mds = |f: fn(&wire::status::MdsReport) -> f64| {
         r.mds.iter().map(move |m| (format!(",mds=\"{}\"", m.id.0), f(m))).collect::<Vec<_>>()
     };
     m.gauge("mds_up", "1 if the metadata server responds.", mds(|m| f64::from(u8::from(m.alive))));
     m.gauge("mds_is_leader", "1 if the metadata server is the leader.", mds(|m| f64::from(u8::from(m.leader))));
+    let describe = |m: &wire::status::MdsReport| (label("mds", &m.id.to_string()) + &label("address", &m.addr), 1.0);
+    m.gauge("mds_info", "Always 1. The labels describe the metadata server.", r.mds.iter().map(describe));
     if !r.current {
         return m.text();
     }
@@ -144,5 +192,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
         "Unrecoverable blocks, which are corrupt in every replica.",
         cs(|c| c.integrity.lost as f64),
     );
+    add_chunk_servers_by_host(&mut m, r);
+    add_jobs(&mut m, r);
     m.text()
 }

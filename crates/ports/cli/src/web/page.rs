@@ -1,4 +1,4 @@
-//! Renders the HTML status page.
+//! Renders the summary that browsers without JavaScript show instead of the dashboard.
 
 use crate::escape::markup;
 use crate::monitor::Snapshot;
@@ -7,18 +7,9 @@ use crate::table::Table;
 use crate::units;
 use std::fmt::Write;
 
-const STYLE: &str = "body{font:15px/1.4 system-ui,sans-serif;margin:2em auto;max-width:72em;padding:0 1em;color-scheme:light dark}\
-table{border-collapse:collapse;margin:.5em 0 1.5em}td,th{padding:.15em .8em;text-align:left;border-bottom:1px solid #8884}\
-th{font-size:.8em}.n{text-align:right;font-variant-numeric:tabular-nums}.err{color:#c22}.warn{color:#b70}h2{font-size:1.1em}";
-
-/// Renders the whole page, which reloads itself every five seconds.
 pub fn html(name: &str, snapshot: &Snapshot) -> String {
     let r = &*snapshot.report;
-    let mut out = format!(
-        "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-         <meta http-equiv=refresh content=5><title>{0}</title><style>{STYLE}</style><h1>{0}</h1>",
-        markup(name)
-    );
+    let mut out = format!("<h1>{}</h1>", markup(name));
     for line in view::summary(name, snapshot, LowSpaceThreshold::default()).iter().chain(&view::verbose_summary(r)) {
         let _ = write!(out, "<div>{}</div>", markup(line));
     }

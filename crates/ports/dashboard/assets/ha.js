@@ -1,0 +1,97 @@
+// The page of the HA resources, with the reason for each placement, and of their nodes.
+
+import { get, path } from "./api.js";
+import { action } from "./dialogs.js";
+import { UNKNOWN, alert, badge, button, card, h, note, reload, sentence, table } from "./ui.js";
+
+const RESOURCE_TONES = { running: "good", stopped: "idle", starting: "info", stopping: "info" };
+const NODE_TONES = { online: "good", standby: "info", maintenance: "info", stopping: "info" };
+/** Each explanation runs the planner, so those of further resources are fetched on request. */
+const EXPLAINED_MAX = 12;
+const EXPLANATION_MS = 60_000;
+const INFINITY = 1_000_000;
+
+const requested = new Set();
+/** The explanations, which hold while the status is `basis`. */
+let cache = { basis: null, until: 0, placements: new Map() };
+
+async function load() {
+  const status = await get("ha");
+  const basis = JSON.stringify(status);
+  if (basis !== cache.basis || Date.now() > cache.until) cache = { basis, until: Date.now() + EXPLANATION_MS, placements: new Map() };
+  const { placements } = cache;
+  const wanted = status.resources.filter(({ name }, index) => !placements.has(name) && (index < EXPLAINED_MAX || requested.has(name)));
+  const explain = ({ name }) => get(path`ha/resources/${name}/placement`).catch(error => ({ error: error.message }));
+  (await Promise.all(wanted.map(explain))).forEach((placement, index) => placements.set(wanted[index].name, placement));
+  return { ...status, placements };
+}
+
+const score = value => (Math.abs(value) >= INFINITY ? `${value < 0 ? "-" : "+"}INFINITY` : `${value < 0 ? "" : "+"}${value}`);
+
+function reason(resource, placement) {
+  if (!placement) return button("Explain", resource.name, () => requested.add(resource.name) && reload());
+  if (placement.error) return note(placement.error);
+  const [first] = placement.instances;
+  if (!first) return UNKNOWN;
+  const choice = ({ winner, runner_up: second, decided_by: rule }) =>
+    winner ? `${winner}${second ? `, ahead of ${second}` : ""}: ${rule}` : `No node: ${rule}`;
+  const scores = ({ node, score: total, terms }) =>
+    note(`${node}: ${score(total)}${terms.length ? ` (${terms.map(term => `${score(term.score)} ${term.source}`).join(", ")})` : ""}`);
+  const details = instance => h("div.instance", h("b", instance.resource), ` → ${choice(instance)}`, instance.nodes.map(scores));
+  const isElsewhere = first.winner && !resource.nodes.includes(first.winner);
+  return h("details", h("summary", isElsewhere && "Planned for ", choice(first)), placement.instances.map(details));
+}
+
+function moveButton(resource, nodes) {
+  const others = nodes.filter(node => node.state === "online" && !resource.nodes.includes(node.name));
+  const move = action({
+    route: path`ha/resources/${resource.name}/move`,
+    title: `Move ${resource.name}`,
+    text: "Unless it can migrate, it stops here and starts on the other node. No constraint is left behind.",
+    fields: [{ name: "node", label: "To", choices: [["", "The best other node"], ...others.map(node => [node.name, node.name])] }],
+    verb: "Move",
+  });
+  return resource.state === "running" && button("Move", resource.name, move);
+}
+
+function standbyButton({ name, state }) {
+  const route = path`ha/nodes/${name}/standby`;
+  if (state === "standby") {
+    const [title, done] = [`Bring ${name} online`, `Node ${name} may run resources again.`];
+    return button("Bring online", name, action({ method: "DELETE", route, title, verb: "Bring online", done }));
+  }
+  const [title, done] = [`Put ${name} on standby`, `Standby was requested for node ${name}.`];
+  const text = "Its resources move to other nodes, or stop if no other node can run them.";
+  return button("Standby", name, action({ route, title, text, verb: "Put on standby", done }));
+}
+
+function draw(status, { resources, nodes, controller, failures, warnings, placements }) {
+  const resourceColumns = [
+    ["Resource", resource => [h("b", resource.name), note([...new Set(resource.members.map(member => member.agent))].join(", "))]],
+    ["State", resource => badge(RESOURCE_TONES[resource.state] ?? "bad", sentence(resource.state))],
+    ["Node", resource => resource.nodes.join(", ") || UNKNOWN],
+    ["Why there", resource => reason(resource, placements.get(resource.name)), ".wide"],
+    ["", resource => moveButton(resource, nodes), ".actions"],
+  ];
+  const roles = node => [node.name === controller && "controller", node.spare && "spare"].filter(Boolean).join(", ");
+  const nodeColumns = [
+    ["Node", node => [h("b", node.name), note(roles(node))]],
+    ["State", node => badge(NODE_TONES[node.state] ?? "bad", sentence(node.state))],
+    ["Resources", node => resources.filter(resource => resource.nodes.includes(node.name)).map(({ name }) => name).join(", ") || "None"],
+    ["", standbyButton, ".actions"],
+  ];
+  const failureColumns = [
+    ["Resource", failure => h("b", failure.resource)],
+    ["Node", failure => failure.node],
+    ["Operation", failure => failure.operation],
+    ["Reason", failure => failure.reason],
+  ];
+  return [
+    h("div.page", warnings.map(warning => alert("warn", warning.message))),
+    card("Resources", null, table(resourceColumns, resources, "There are no resources. Add one with `pstorage ha add`.")),
+    nodes.length > 0 && card("Nodes", null, table(nodeColumns, nodes)),
+    failures.length > 0 && card("Failures", note(["cleared by ", h("code", "pstorage ha cleanup")]), table(failureColumns, failures)),
+  ];
+}
+
+export const ha = { title: "High availability", label: "HA", load, draw };

@@ -1,0 +1,139 @@
+// The first page: is the data safe, is it available, what to do next; then capacity and load.
+
+import { get } from "./api.js";
+import { chart } from "./charts.js";
+import { eventTable } from "./cluster.js";
+import { bar, bytes, card, count, duration, empty, h, icon, latency, message, note, number, reload, sentence, short, sum, usageTone } from "./ui.js";
+
+/** The tone, name and summary of each level of `status`. */
+export const LEVELS = {
+  healthy: ["good", "Healthy", "The cluster is healthy."],
+  warning: ["warn", "Warning", "The cluster works, but needs attention."],
+  degraded: ["warn", "Degraded", "The cluster is degraded."],
+  critical: ["bad", "Critical", "Data is unavailable or at risk."],
+};
+const RANGES = { "15m": "15 min", "1h": "1 hour", "1d": "1 day", "7d": "7 days", "30d": "30 days" };
+
+let range = "15m";
+
+function answer(question, tone, headline, detail) {
+  return h(`section.card.answer.${tone}`, h("h2", question), h("p.headline", icon(tone), sentence(headline)), detail);
+}
+
+/** Splits a verdict such as `yes; all chunks have their replicas` into its answer and its reason. */
+function split(verdict) {
+  const [, headline, reason] = verdict.match(/^(yes(?=,)|[^;:]*)[;:,]? ?(.*)$/s);
+  return [headline, reason && h("p", message(`${reason}.`))];
+}
+
+function safety({ safe, report }) {
+  const isWhole = report && report.healthy === report.chunks && report.single === 0 && report.norm > 1;
+  const tone = safe.startsWith("no") ? "bad" : safe.startsWith("unknown") ? "idle" : isWhole ? "good" : "warn";
+  const [headline, reason] = split(safe);
+  return answer("Is my data safe?", tone, headline, report?.chunks === 0 && isWhole ? h("p", "No chunks are stored yet.") : reason);
+}
+
+function availability({ available }) {
+  const [headline, reason] = split(available);
+  return answer("Is it available?", available === "yes" ? "good" : "bad", headline, reason || h("p", "Data can be read and written."));
+}
+
+function nextSteps({ warnings, level, healthy }) {
+  const question = "What should I do next?";
+  if (!warnings.length) {
+    if (healthy) return answer(question, "good", "Nothing", h("p", "There are no warnings."));
+    return answer(question, LEVELS[level][0], "Watch the repair", h("p", h("a", { href: "#/jobs" }, "Background jobs"), " shows its progress."));
+  }
+  const step = ({ code, message: text }) => h("li", h("p", message(text)), h("span.tag", code));
+  return answer(question, LEVELS[level][0], count(warnings.length, "step"), h("ol", warnings.map(step)));
+}
+
+function tiles({ report, coordination, volumes, ha }) {
+  const tile = (page, title, value, detail, tone) =>
+    h("a.card.tile", { href: `#/${page}` }, h("span", title), h(`b${tone ? `.${tone}` : ""}`, value), h("small", detail));
+  const share = (page, title, items, isUp, word) => {
+    const up = items.filter(isUp).length;
+    return items.length > 0 && tile(page, title, `${up} of ${items.length}`, word, up < items.length && "bad");
+  };
+  const wanted = (ha?.resources ?? []).filter(resource => resource.state !== "stopped");
+  return h(
+    "div.tiles",
+    share("hosts", "Chunk servers", report.cs, server => server.alive && server.state !== "failed", "working"),
+    share("hosts", "Metadata servers", report.mds, server => server.alive, "responding"),
+    share("hosts", "Nodes", coordination?.nodes ?? [], node => node.state === "online", "online"),
+    share("ha", "HA resources", wanted, resource => resource.state === "running", "running"),
+    volumes && tile("volumes", "Volumes", number(volumes.count), `${number(volumes.attached)} attached`),
+    tile("hosts", "Clients", number(report.sessions), "with a session"),
+  );
+}
+
+function trend(history) {
+  if (!history?.trend) return "A forecast needs six hours of measurements.";
+  const { seconds, bytes_per_day: rate, days_until_full: days } = history.trend;
+  const change = `${rate < 0 ? "Shrinking" : "Growing"} by ${bytes(Math.abs(rate))} a day over the last ${duration(seconds)}.`;
+  if (rate === 0) return `No change over the last ${duration(seconds)}.`;
+  return days === null || days > 3 * 365 ? change : `${change} At this rate it is full in about ${duration(days * 86_400)}.`;
+}
+
+function capacity({ space: { free, total }, report }, history) {
+  const share = total ? (total - free) / total : 0;
+  const isPartial = report.cs.some(server => !server.alive);
+  const figures = total
+    ? [
+        h("p.figure", h("b", bytes(total - free)), ` of ${bytes(total)} used (${Math.round(100 * share)} %), ${bytes(free)} free`),
+        bar([[usageTone(share), share]]),
+      ]
+    : h("p.figure", h("b", "Unknown"), " while too few chunk servers are running");
+  return card(
+    "Capacity",
+    note(`for files with ${count(report.norm, "replica")}`),
+    figures,
+    note(isPartial ? "Only the running chunk servers are counted, and the trend pauses." : trend(history)),
+    history && chart(history, { title: "used space", series: [["used", "Used"]], format: bytes, floor: 2 ** 20, base: 1024 }),
+  );
+}
+
+function redundancy({ report: r }) {
+  const states = [
+    ["good", "Healthy", r.healthy, "have all their replicas"],
+    ["info", "Standby", r.standby, "wait for a server to return"],
+    ["warn", "Degraded", r.degraded, "lack replicas"],
+    ["bad", "Blocked", r.blocked, "cannot be written"],
+  ];
+  const row = ([tone, name, chunks, meaning]) => h("li", h(`span.key.${tone}`, name), h("span.note", meaning), h("b", number(chunks)));
+  return card(
+    "Redundancy",
+    note(`a write needs ${r.min} of ${count(r.norm, "replica")}`),
+    h("p.figure", h("b", number(r.chunks)), ` chunk${r.chunks === 1 ? "" : "s"}, in ${bytes(sum(r.cs, server => server.allocated))} on disk`),
+    bar(states.map(([tone, , chunks]) => [tone, chunks / r.chunks])),
+    h("ul.states", states.map(row)),
+  );
+}
+
+function performance(history) {
+  const choose = value => () => {
+    range = value;
+    reload();
+  };
+  const choice = ([value, text]) => h("button", { type: "button", "aria-pressed": String(value === range), onclick: choose(value) }, text);
+  const charts = [
+    { title: "IOPS", series: [["reads", "Read"], ["writes", "Write"]], format: n => (n < 100 ? short(n) : number(n)), floor: 10 },
+    { title: "Throughput", series: [["read_bytes", "Read"], ["written_bytes", "Write"]], format: n => `${bytes(n)}/s`, floor: 2 ** 20, base: 1024 },
+    { title: "Latency", series: [["latency", "Average"], ["p99_latency", "Worst p99"]], format: latency, floor: 0.001 },
+  ];
+  return [
+    h("div.heading", h("h2", "Load of all clients"), h("div.choices", { role: "group", "aria-label": "Time range" }, Object.entries(RANGES).map(choice))),
+    history ? h("div.columns.three", charts.map(options => card(options.title, null, chart(history, options)))) : empty("Loading…"),
+  ];
+}
+
+export const overview = {
+  title: "Overview",
+  load: () => get(`history?range=${range}`),
+  draw: (status, history) => [
+    h(status.warnings.length ? "div.answers.steps" : "div.answers", safety(status), availability(status), nextSteps(status)),
+    status.quorum && [tiles(status), h("div.columns.two", capacity(status, history), redundancy(status))],
+    performance(history),
+    status.quorum && card("Latest events", h("a", { href: "#/events" }, "All events"), eventTable(status.report.events.slice(-5).reverse())),
+  ],
+};

@@ -1,0 +1,207 @@
+//! Decides what a request may do: logins, sessions, and the refusal of requests from other sites.
+//!
+//! Credentials travel only in the `Authorization` header, which a browser never adds by itself. Cookies would also be sent to
+//! every other port of the host.
+
+use crate::http::{Failure, Request};
+use crate::tokens::{self, Token, TokenFile};
+use crate::{Cluster, PasswordFailure, lock};
+use input::address::Address;
+use serde::Deserialize;
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use trust::throttle::Throttle;
+
+pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// A further login ends the oldest session.
+const SESSIONS_MAX: usize = 1024;
+
+/// What a user has proved. A session ends when this is no longer valid.
+#[derive(Clone)]
+pub enum User {
+    /// The password with this [id](Cluster::password_id).
+    Password(Vec<u8>),
+    Token(Token),
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            User::Password(_) => f.write_str("cluster password"),
+            User::Token(token) => write!(f, "token {}", token.name),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Credentials {
+    password: Option<String>,
+    token: Option<String>,
+}
+
+struct Session {
+    hash: String,
+    user: User,
+    started: Instant,
+}
+
+pub struct Access {
+    cluster: Arc<dyn Cluster>,
+    tokens: TokenFile,
+    pub requires_login: bool,
+    sessions: Mutex<VecDeque<Session>>,
+    throttle: Mutex<Throttle>,
+    /// Hashing a password takes much memory, so only one is checked at a time.
+    password_check: Mutex<()>,
+}
+
+impl Access {
+    pub fn new(cluster: Arc<dyn Cluster>, tokens: TokenFile, requires_login: bool) -> Access {
+        let (sessions, throttle, password_check) = Default::default();
+        Access { cluster, tokens, requires_login, sessions, throttle, password_check }
+    }
+
+    /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
+    pub fn user(&self, request: &Request) -> Result<Option<User>, Failure> {
+        let Some(hash) = bearer(request).map(tokens::hash) else { return Ok(None) };
+        require_private(request)?;
+        let is_current = |session: &&Session| session.hash == hash && session.started.elapsed() < SESSION_LIFETIME;
+        let session = lock(&self.sessions).iter().find(is_current).map(|session| session.user.clone());
+        let user = match session {
+            Some(User::Password(id)) => self.cluster.password_id().filter(|now| *now == id).map(User::Password),
+            Some(User::Token(token)) => self.find_token(&token.sha256)?,
+            None => self.find_token(&hash)?,
+        };
+        user.map(Some)
+            .ok_or_else(|| Failure::new(401, "the token is unknown or revoked, or the session has ended; log in again"))
+    }
+
+    fn find_token(&self, hash: &str) -> Result<Option<User>, Failure> {
+        let tokens = self.tokens.list().map_err(|e| {
+            tracing::warn!("{e:#}");
+            Failure::new(500, "the tokens cannot be read; see the log of `pstorage web`")
+        })?;
+        Ok(tokens.into_iter().find(|token| token.sha256 == hash).map(User::Token))
+    }
+
+    pub fn require_user(&self, request: &Request) -> Result<User, Failure> {
+        let missing =
+            "this needs a login: send `Authorization: Bearer TOKEN`, with a token from `pstorage web token create`";
+        self.user(request)?.ok_or_else(|| Failure::new(401, missing))
+    }
+
+    pub fn allow_reading(&self, request: &Request) -> Result<(), Failure> {
+        if self.requires_login { self.require_user(request).map(drop) } else { self.user(request).map(drop) }
+    }
+
+    /// For data that helps to get at volumes, such as the initiator names of an ACL.
+    pub fn allow_reading_sensitive(&self, request: &Request) -> Result<(), Failure> {
+        if is_local(request) { self.allow_reading(request) } else { self.require_user(request).map(drop) }
+    }
+
+    /// Returns the secret of a new session.
+    pub fn log_in(&self, request: &Request) -> Result<(String, User), Failure> {
+        require_private(request)?;
+        let (credentials, from) = (request.json()?, request.peer.ip);
+        lock(&self.throttle).try_attempt(host::clock::now(), from).map_err(|wait| {
+            let seconds = wait.as_millis().div_ceil(1000);
+            let message = format!("too many failed logins; try again in {seconds} s");
+            Failure { retry_after: Some(seconds), ..Failure::new(429, message) }
+        })?;
+        let user = self.verify(credentials).inspect_err(|e| tracing::warn!("{from}: login failed: {}", e.message))?;
+        lock(&self.throttle).record_success(from);
+        tracing::info!("{from}: logged in with the {user}");
+        let secret = tokens::new_secret().map_err(|e| Failure::new(500, format!("{e:#}")))?;
+        let mut sessions = lock(&self.sessions);
+        sessions.truncate(SESSIONS_MAX - 1);
+        sessions.push_front(Session { hash: tokens::hash(&secret), user: user.clone(), started: Instant::now() });
+        Ok((secret, user))
+    }
+
+    fn verify(&self, credentials: Credentials) -> Result<User, Failure> {
+        match (credentials.password, credentials.token) {
+            (None, Some(token)) => self
+                .find_token(&tokens::hash(token.trim()))?
+                .ok_or_else(|| Failure::new(401, "the token is unknown or revoked")),
+            (Some(password), None) => {
+                let no_password = "the cluster has no password; log in with a token from `pstorage web token create`";
+                let id = self.cluster.password_id().ok_or_else(|| Failure::new(401, no_password))?;
+                let _turn = lock(&self.password_check);
+                match self.cluster.check_password(&password) {
+                    Ok(()) => Ok(User::Password(id)),
+                    Err(PasswordFailure::Wrong) => Err(Failure::new(401, "wrong password")),
+                    Err(PasswordFailure::Unavailable(why)) => {
+                        Err(Failure::new(503, format!("the password cannot be checked: {why}. A token still works")))
+                    }
+                }
+            }
+            _ => Err(Failure::new(400, "send either `password` or `token`")),
+        }
+    }
+
+    pub fn log_out(&self, request: &Request) {
+        let hash = bearer(request).map(tokens::hash);
+        lock(&self.sessions).retain(|session| Some(&session.hash) != hash.as_ref());
+    }
+}
+
+/// Other schemes are ignored, because a reverse proxy may use them for its own login.
+fn bearer(request: &Request) -> Option<&str> {
+    let (scheme, secret) = request.header("authorization")?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| secret.trim())
+}
+
+fn require_private(request: &Request) -> Result<(), Failure> {
+    let message = "logins from other hosts need TLS; start `pstorage web` with --tls-cert, or use an SSH tunnel";
+    if request.peer.is_private { Ok(()) } else { Err(Failure::new(403, message)) }
+}
+
+/// Whether the request is from this host, and not through a proxy or from a site whose name was rebound to a loopback address.
+fn is_local(request: &Request) -> bool {
+    let names_loopback = request.header("host").is_none_or(|host| match Address::parse(host, 80) {
+        Ok(Address::Numeric(address)) => address.ip().is_loopback(),
+        Ok(Address::Named(name, _)) => name.eq_ignore_ascii_case("localhost"),
+        Err(_) => false,
+    });
+    let is_proxied = ["forwarded", "x-forwarded-for"].iter().any(|name| request.header(name).is_some());
+    request.peer.ip.is_loopback() && names_loopback && !is_proxied
+}
+
+/// Refuses what a browser sends on behalf of another site. Scripts send neither header.
+pub fn require_same_origin(request: &Request) -> Result<(), Failure> {
+    let is_same = match (request.header("sec-fetch-site"), request.header("origin")) {
+        (Some(site), _) => matches!(site, "same-origin" | "none"),
+        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == request.header("host")),
+        (None, None) => true,
+    };
+    if is_same { Ok(()) } else { Err(Failure::new(403, "requests from other web sites are refused")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::Peer;
+    use crate::http::tests::{LOCAL, request};
+
+    #[test]
+    fn only_this_origin_and_scripts_pass() {
+        let passes = |headers: &[&str]| require_same_origin(&request(LOCAL, "POST /", headers, "")).is_ok();
+        assert!(passes(&[]) && passes(&["Host: a:1", "Origin: http://a:1"]));
+        assert!(passes(&["Host: behind-a-proxy", "Origin: https://a", "Sec-Fetch-Site: same-origin"]));
+        for other in ["Origin: http://a:2", "Origin: null", "Sec-Fetch-Site: same-site", "Sec-Fetch-Site: cross-site"] {
+            assert!(!passes(&["Host: a:1", other]), "{other}");
+        }
+    }
+
+    #[test]
+    fn other_hosts_are_not_local_and_need_tls() {
+        let local = |headers: &[&str]| is_local(&request(LOCAL, "GET /", headers, ""));
+        assert!(local(&["Host: localhost:2520"]) && local(&["Host: [::1]:2520"]) && local(&["Host: 127.1.2.3"]));
+        assert!(!local(&["Host: rebound.example"]) && !local(&["Host: localhost", "X-Forwarded-For: 192.0.2.1"]));
+        let remote = request(Peer { ip: [192, 0, 2, 1].into(), is_private: false }, "GET /", &["Host: localhost"], "");
+        assert!(!is_local(&remote) && require_private(&remote).unwrap_err().status == 403);
+    }
+}

@@ -1,0 +1,82 @@
+//! Polls the cluster for requests and for the history, so that any number of readers cause little load.
+
+use crate::history::{History, SAMPLE_INTERVAL};
+use crate::{Cluster, Observation, lock, unix_seconds};
+use anyhow::{Context, Result};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Maximum age of the cluster's state in a response.
+const MAX_AGE: Duration = Duration::from_secs(1);
+const HISTORY_FILE: &str = "web-history.json";
+
+pub struct Observer {
+    cluster: Arc<dyn Cluster>,
+    /// Locked during a poll, whose result all waiting requests then share.
+    latest: Mutex<Option<(Instant, Arc<dyn Observation>)>>,
+    history: Mutex<History>,
+    history_file: Option<PathBuf>,
+}
+
+impl Observer {
+    pub fn new(cluster: Arc<dyn Cluster>, state_dir: Option<PathBuf>) -> Result<Observer> {
+        if let Some(dir) = &state_dir {
+            std::fs::create_dir_all(dir).with_context(|| format!("failed to create directory `{}`", dir.display()))?;
+        }
+        let history_file = state_dir.map(|dir| dir.join(HISTORY_FILE));
+        let stored = history_file.as_ref().and_then(|path| {
+            let history = History::decode(&std::fs::read(path).ok()?);
+            if history.is_none() {
+                tracing::warn!("`{}` is corrupt or from a newer release, so the charts start empty", path.display());
+            }
+            history
+        });
+        Ok(Observer {
+            cluster,
+            latest: Mutex::default(),
+            history: Mutex::new(stored.unwrap_or_default()),
+            history_file,
+        })
+    }
+
+    pub fn current(&self) -> Arc<dyn Observation> {
+        let mut latest = lock(&self.latest);
+        latest.take_if(|(at, _)| at.elapsed() >= MAX_AGE);
+        let poll = || {
+            let observation = self.cluster.observe();
+            (Instant::now(), observation)
+        };
+        latest.get_or_insert_with(poll).1.clone()
+    }
+
+    /// Makes the next request see the effect of an action.
+    pub fn invalidate(&self) {
+        *lock(&self.latest) = None;
+    }
+
+    pub fn history(&self, range: u64) -> Value {
+        lock(&self.history).to_json(unix_seconds(), range)
+    }
+
+    /// Runs for the life of the process.
+    pub fn record_history(&self) {
+        loop {
+            if let Some(measurement) = self.current().measurement()
+                && lock(&self.history).record(unix_seconds(), measurement)
+            {
+                self.save_history();
+            }
+            std::thread::sleep(Duration::from_secs(SAMPLE_INTERVAL - unix_seconds() % SAMPLE_INTERVAL));
+        }
+    }
+
+    pub fn save_history(&self) {
+        let Some(path) = &self.history_file else { return };
+        let bytes = lock(&self.history).encode();
+        if let Err(e) = trust::key::write_secret(path, &bytes) {
+            tracing::warn!("failed to save the charts' history in `{}`: {e}", path.display());
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Maps a request to a file, to the cluster's state or to a command.
+
+use crate::Cluster;
+use crate::access::{self, Access, SESSION_LIFETIME};
+use crate::api::{self, Query};
+use crate::commands::Commands;
+use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
+use crate::observer::Observer;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const API: &str = "/api/v1/";
+const HTML: &str = "text/html; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+const INDEX: &str = include_str!("../assets/index.html");
+/// The place in [`INDEX`] for the summary that needs no JavaScript.
+const SUMMARY: &str = "<!-- summary -->";
+const ASSETS: [(&str, &str, &str); 11] = [
+    ("style.css", "text/css; charset=utf-8", include_str!("../assets/style.css")),
+    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+    ("app.js", SCRIPT, include_str!("../assets/app.js")),
+    ("api.js", SCRIPT, include_str!("../assets/api.js")),
+    ("charts.js", SCRIPT, include_str!("../assets/charts.js")),
+    ("dialogs.js", SCRIPT, include_str!("../assets/dialogs.js")),
+    ("ui.js", SCRIPT, include_str!("../assets/ui.js")),
+    ("overview.js", SCRIPT, include_str!("../assets/overview.js")),
+    ("cluster.js", SCRIPT, include_str!("../assets/cluster.js")),
+    ("storage.js", SCRIPT, include_str!("../assets/storage.js")),
+    ("ha.js", SCRIPT, include_str!("../assets/ha.js")),
+];
+
+pub struct Site {
+    pub cluster: Arc<dyn Cluster>,
+    pub observer: Observer,
+    pub access: Access,
+    pub commands: Commands,
+}
+
+impl Site {
+    pub fn respond(&self, request: &Request) -> Response {
+        let response = match request.path.strip_prefix(API) {
+            Some(rest) => {
+                let segments: Vec<String> = rest.trim_end_matches('/').split('/').map(percent_decode).collect();
+                self.api(&segments.iter().map(String::as_str).collect::<Vec<_>>(), request)
+                    .map(|value| Response::json(&value))
+            }
+            None if request.is_read() => self.page(request),
+            None => Ok(Response::new(405, TEXT, "method not allowed; use GET\n")),
+        };
+        response.unwrap_or_else(Response::from)
+    }
+
+    fn page(&self, request: &Request) -> Result<Response, Failure> {
+        let state = || if self.access.requires_login { self.access.require_user(request).map(drop) } else { Ok(()) };
+        let state = || state().map(|()| self.observer.current());
+        Ok(match request.path.as_str() {
+            "/" => {
+                let (status, summary) = match state().map(|state| state.html()) {
+                    Ok(Ok(summary)) => (200, summary),
+                    Ok(Err(why)) => (503, why),
+                    Err(_) => (200, "Logging in needs JavaScript.".into()),
+                };
+                Response::new(status, HTML, INDEX.replace(SUMMARY, &summary))
+            }
+            "/metrics" => Response::new(200, METRICS, state()?.metrics()),
+            "/status.json" => match state()?.report() {
+                Ok(report) => Response::new(200, JSON, report),
+                Err(why) => Response::new(503, TEXT, why + "\n"),
+            },
+            path => match ASSETS.iter().find(|(name, ..)| path.strip_prefix("/assets/") == Some(name)) {
+                Some((_, content_type, content)) => Response::new(200, content_type, *content),
+                None => Response::new(404, TEXT, format!("not found; use /, /metrics, /status.json or {API}status\n")),
+            },
+        })
+    }
+
+    fn api(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
+        access::require_same_origin(request)?;
+        match (request.method.as_str(), path) {
+            ("POST", ["session"]) => self.access.log_in(request).map(|(secret, user)| {
+                json!({ "token": secret, "user": user.to_string(), "expires_in": SESSION_LIFETIME.as_secs() })
+            }),
+            ("DELETE", ["session"]) => {
+                self.access.log_out(request);
+                Ok(json!({}))
+            }
+            ("GET" | "HEAD", ["session"]) => Ok(json!({
+                "cluster": self.cluster.name(),
+                "version": env!("CARGO_PKG_VERSION"),
+                "user": self.access.user(request)?.map(|user| user.to_string()),
+                "login_required": self.access.requires_login,
+                "login_possible": request.peer.is_private,
+                "has_password": self.cluster.password_id().is_some(),
+            })),
+            _ if request.is_read() => self.read(path, request),
+            _ => self.act(path, request),
+        }
+    }
+
+    fn read(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
+        self.access.allow_reading(request)?;
+        let parse =
+            |text: &str| serde_json::from_str(text).map_err(|e| Failure::new(500, format!("invalid output: {e}")));
+        let object = |line| self.require_leader().and_then(|()| parse(&self.commands.query(&line)?));
+        match path {
+            ["status"] => Ok(self.observer.current().status()),
+            ["history"] => {
+                let range =
+                    request.parameters().find(|(name, _)| name == "range").map_or("1h".into(), |(_, value)| value);
+                let range = input::duration::seconds(&range)
+                    .map_err(|why| Failure::new(400, format!("invalid range: {why}")))?;
+                Ok(self.observer.history(range.as_secs()))
+            }
+            _ => match api::query(path, request)? {
+                Query::Object(line) => object(line),
+                Query::Sensitive(line) => self.access.allow_reading_sensitive(request).and_then(|()| object(line)),
+                Query::Events(line) => {
+                    let events = self.commands.query(&line)?.lines().map(parse).collect::<Result<Vec<Value>, _>>()?;
+                    Ok(json!({ "events": events }))
+                }
+            },
+        }
+    }
+
+    fn act(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
+        let (user, line) = (self.access.require_user(request)?, api::action(path, request)?);
+        let result = self.require_leader().and_then(|()| self.commands.act(&line));
+        self.observer.invalidate();
+        let outcome = result.as_ref().map_or_else(|failure| format!("failed: {}", failure.message), |_| "done".into());
+        tracing::info!("{} ({user}): `{}`: {outcome}", request.peer.ip, line.words().join(" "));
+        result
+    }
+
+    /// A command would take many seconds to find this out.
+    fn require_leader(&self) -> Result<(), Failure> {
+        self.observer.current().outage().map_or(Ok(()), |why| Err(Failure::new(503, why)))
+    }
+}

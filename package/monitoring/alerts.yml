@@ -1,0 +1,170 @@
+# Prometheus alert rules for the metrics of `pstorage web`.
+#
+# Every rule aggregates by cluster, so several hosts may export the same cluster. `pstorage status` says what to do.
+groups:
+  - name: pstorage
+    rules:
+      - alert: PstorageMetricsMissing
+        expr: max by (cluster) (max_over_time(pstorage_up[1d])) unless max by (cluster) (pstorage_up)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} is no longer monitored."
+          description: "Check that `pstorage web` runs, and that Prometheus can reach it."
+
+      - alert: PstorageClusterUnreachable
+        expr: max by (cluster) (pstorage_up) == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "No metadata server of cluster {{ $labels.cluster }} responds."
+          description: "Start the metadata servers, or check the network to them."
+
+      - alert: PstorageQuorumLost
+        expr: max by (cluster) (pstorage_leader) == 0 and max by (cluster) (pstorage_up) == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has no leader, so all operations wait."
+          description: "Start the metadata servers that `pstorage status` lists."
+
+      - alert: PstorageDataLost
+        expr: max by (cluster) (pstorage_warning{code=~"lost|lost-chunks"})
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has data without an intact replica."
+          description: "`pstorage metadata lost` and `pstorage get-event` show what is affected."
+
+      - alert: PstorageDataUnavailable
+        expr: max by (cluster) (pstorage_chunks{state="blocked"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} chunks of cluster {{ $labels.cluster }} cannot be written."
+          description: "Start the chunk servers that are down."
+
+      - alert: PstorageDiskFailed
+        expr: max by (cluster, cs, host) (pstorage_cs_disk_failed) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of chunk server {{ $labels.cs }} on {{ $labels.host }} has failed."
+          description: "`pstorage status` shows the error. If the disk is lost, run `pstorage rm-cs {{ $labels.cs }}`."
+
+      - alert: PstorageChunkServerDown
+        expr: >-
+          max by (cluster, cs, host) (pstorage_cs_maintenance) == 0
+          and on (cluster, cs) pstorage_cs_up == 0
+          unless on (cluster, cs) pstorage_cs_disk_failed == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Chunk server {{ $labels.cs }} on {{ $labels.host }} does not respond."
+          description: "Run `pstorage service csd status` on its host."
+
+      - alert: PstorageDiskSlow
+        expr: max by (cluster, cs, host) (pstorage_cs_info and on (cluster, cs) pstorage_cs_slow == 1)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of chunk server {{ $labels.cs }} on {{ $labels.host }} is much slower than the others."
+          description: "Check the disk, or drain it with `pstorage rm-cs {{ $labels.cs }}`."
+
+      - alert: PstorageDiskCorruptsData
+        expr: max by (cluster, cs, host) (increase(pstorage_cs_corrupt_blocks_total[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Chunk server {{ $labels.cs }} on {{ $labels.host }} has found corrupt blocks."
+          description: "Check the disk. `pstorage scrub` shows whether they were repaired."
+
+      - alert: PstorageMetadataServerDown
+        expr: >-
+          max by (cluster, mds, address) (
+            pstorage_mds_info unless on (cluster, mds) pstorage_mds_up == 1
+          )
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Metadata server {{ $labels.mds }} at {{ $labels.address }} does not respond."
+          description: "Start it, or replace it with `pstorage make-mds` and `rm-mds`."
+
+      - alert: PstorageChunksDegraded
+        expr: max by (cluster) (pstorage_chunks{state="degraded"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} chunks of cluster {{ $labels.cluster }} still lack replicas."
+          description: "`pstorage jobs` shows the progress of the repair."
+
+      - alert: PstorageNearlyFull
+        expr: max by (cluster) (1 - pstorage_allocatable_free_bytes / pstorage_allocatable_total_bytes) >= 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} full."
+          description: "Delete files, or add a chunk server."
+
+      - alert: PstorageFillingUp
+        expr: >-
+          max by (cluster) (predict_linear(pstorage_allocatable_free_bytes[1d], 3 * 86400)) < 0
+          and max by (cluster) (pstorage_allocatable_free_bytes / pstorage_allocatable_total_bytes) < 0.5
+          and max by (cluster) (pstorage_allocatable_free_bytes offset 1d)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "At the rate of the last day, cluster {{ $labels.cluster }} is full within three days."
+          description: "Delete files, or add a chunk server."
+
+      - alert: PstorageFull
+        expr: max by (cluster, code) (pstorage_warning{code=~"full|metadata-full"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} refuses new data ({{ $labels.code }})."
+          description: "`pstorage status` says what is exhausted."
+
+      - alert: PstorageNodeDown
+        expr: >-
+          max by (cluster, node) (pstorage_node_up) == 0
+          and on (cluster) pstorage_warning{code="node-down"}
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The agent of node {{ $labels.node }} does not respond."
+          description: "Start it, or forget the host with `pstorage node remove`."
+
+      - alert: PstorageHaResourceDown
+        expr: max by (cluster, resource) (pstorage_ha_resource_down) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "HA resource {{ $labels.resource }} is down."
+          description: "`pstorage ha status` shows the cause."
+
+      - alert: PstorageWarning
+        expr: >-
+          max by (cluster, code) (pstorage_warning{
+            code!~"lost|lost-chunks|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader",
+            code!~"cs-unreachable|mds-unreachable|cs-slow|node-down|ha-down|maintenance"
+          })
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has the warning {{ $labels.code }}."
+          description: "`pstorage status` shows the remedy."

@@ -1,0 +1,215 @@
+//! Controls headless Chromium through the DevTools protocol, with real mouse and keyboard events.
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Chromium resolves no name, and makes no request of its own.
+const FLAGS: [&str; 11] = [
+    "--headless",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--hide-scrollbars",
+    "--no-first-run",
+    "--no-proxy-server",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
+    "--remote-debugging-pipe",
+];
+
+#[derive(Clone, Copy)]
+pub struct Screen {
+    pub name: &'static str,
+    width: u64,
+    height: u64,
+    scale: u64,
+}
+
+pub const DESKTOP: Screen = Screen { name: "desktop", width: 1360, height: 860, scale: 1 };
+pub const PHONE: Screen = Screen { name: "phone", width: 390, height: 844, scale: 2 };
+
+pub struct Browser {
+    process: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+    last_id: u64,
+    session: Value,
+    screen: Screen,
+    /// Exceptions, and violations of the content security policy.
+    pub problems: Vec<String>,
+}
+
+impl Browser {
+    pub fn start(dir: &Path) -> Result<Browser> {
+        // The protocol uses the descriptors 3 and 4.
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#, "sh"]).args(FLAGS);
+        command.arg(format!("--user-data-dir={}", dir.join("profile").display())).env("HOME", dir);
+        let mut process = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(dir.join("chromium.log"))?)
+            .spawn()?;
+        let (input, output) =
+            process.stdin.take().zip(process.stdout.take().map(BufReader::new)).context("no pipes")?;
+        let mut browser =
+            Browser { process, input, output, last_id: 0, session: Value::Null, screen: DESKTOP, problems: Vec::new() };
+        let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }))?["targetId"].take();
+        browser.session =
+            browser.call("Target.attachToTarget", json!({ "targetId": target, "flatten": true }))?["sessionId"].take();
+        for domain in ["Runtime", "Log"] {
+            browser.call(&format!("{domain}.enable"), json!({}))?;
+        }
+        Ok(browser)
+    }
+
+    fn call(&mut self, method: &str, params: Value) -> Result<Value> {
+        self.last_id += 1;
+        let mut request = json!({ "id": self.last_id, "method": method, "params": params });
+        if !self.session.is_null() {
+            request["sessionId"] = self.session.clone();
+        }
+        self.input.write_all(format!("{request}\0").as_bytes())?;
+        loop {
+            let mut bytes = Vec::new();
+            self.output.read_until(0, &mut bytes)?;
+            ensure!(bytes.pop() == Some(0), "Chromium has exited; see chromium.log");
+            let mut message: Value = serde_json::from_slice(&bytes)?;
+            if message["id"] == self.last_id {
+                ensure!(message["error"].is_null(), "{method}: {}", message["error"]);
+                return Ok(message["result"].take());
+            } else if message["method"] == "Runtime.exceptionThrown"
+                || message["params"]["entry"]["source"] == "security"
+            {
+                self.problems.push(message["params"].to_string());
+            }
+        }
+    }
+
+    pub fn set_screen(&mut self, screen: Screen) -> Result<()> {
+        self.screen = screen;
+        let Screen { width, height, scale, .. } = screen;
+        let metrics = json!({ "width": width, "height": height, "deviceScaleFactor": scale, "mobile": scale > 1 });
+        self.call("Emulation.setDeviceMetricsOverride", metrics).map(drop)
+    }
+
+    /// `scheme` is `light` or `dark`.
+    pub fn set_color_scheme(&mut self, scheme: &str) -> Result<()> {
+        self.call(
+            "Emulation.setEmulatedMedia",
+            json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),
+        )
+        .map(drop)
+    }
+
+    pub fn open(&mut self, url: &str) -> Result<()> {
+        let result = self.call("Page.navigate", json!({ "url": url }))?;
+        ensure!(result["errorText"].is_null(), "{url}: {result}");
+        Ok(())
+    }
+
+    pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
+        let mut result = self.call(
+            "Runtime.evaluate",
+            json!({ "expression": expression, "returnByValue": true, "awaitPromise": true }),
+        )?;
+        ensure!(result["exceptionDetails"].is_null(), "`{expression}`: {}", result["exceptionDetails"]);
+        Ok(result["result"]["value"].take())
+    }
+
+    /// Waits until an expression is neither false nor null, and returns its value.
+    pub fn wait(&mut self, expression: &str) -> Result<Value> {
+        let started = Instant::now();
+        while started.elapsed() < TIMEOUT && self.problems.is_empty() {
+            match self.evaluate(expression)? {
+                Value::Null | Value::Bool(false) => std::thread::sleep(POLL_INTERVAL),
+                value => return Ok(value),
+            }
+        }
+        let text = self.evaluate("document.body.innerText")?;
+        bail!(
+            "`{expression}` is still false; problems: {:?}; the page shows:\n{}",
+            self.problems,
+            text.as_str().unwrap_or_default()
+        )
+    }
+
+    /// Waits until one element that matches `selector` shows all these texts.
+    pub fn wait_for_text(&mut self, selector: &str, texts: &[&str]) -> Result<()> {
+        let shows_all =
+            format!("e => {}.every(text => e.innerText.replace(/\\s+/g, ' ').includes(text))", json!(texts));
+        self.wait(&format!("[...document.querySelectorAll({})].some({shows_all})", json!(selector))).map(drop)
+    }
+
+    /// Clicks the button or link with this accessible name, once nothing covers it.
+    pub fn click(&mut self, name: &str) -> Result<()> {
+        let point = self.wait(&format!(
+            "[...document.querySelectorAll('a, button')].filter(e => (e.ariaLabel ?? e.innerText.trim()) === {}).map(e => {{
+                e.scrollIntoView({{ block: 'center' }});
+                const box = e.getBoundingClientRect(), x = box.x + box.width / 2, y = box.y + box.height / 2;
+                return e.contains(document.elementFromPoint(x, y)) && {{ x, y }};
+            }}).find(Boolean)",
+            json!(name)
+        ))?;
+        for kind in ["mousePressed", "mouseReleased"] {
+            self.call(
+                "Input.dispatchMouseEvent",
+                json!({ "type": kind, "x": point["x"], "y": point["y"], "button": "left", "clickCount": 1 }),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Types into the focused control. A tab or a newline presses that key.
+    pub fn type_text(&mut self, text: &str) -> Result<()> {
+        for part in text.split_inclusive(['\t', '\n']) {
+            let letters = part.trim_end_matches(['\t', '\n']);
+            if !letters.is_empty() {
+                self.call("Input.insertText", json!({ "text": letters }))?;
+            }
+            let (key, code, text) = match &part[letters.len()..] {
+                "\t" => ("Tab", 9, ""),
+                "\n" => ("Enter", 13, "\r"),
+                _ => continue,
+            };
+            for kind in ["keyDown", "keyUp"] {
+                self.call(
+                    "Input.dispatchKeyEvent",
+                    json!({ "type": kind, "key": key, "windowsVirtualKeyCode": code, "text": text }),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves the page, or only the screen while a dialog is open. Fails if the page is wider than the screen.
+    pub fn screenshot(&mut self, path: &Path) -> Result<()> {
+        let size = self.evaluate("scrollTo(0, 0), [document.documentElement.scrollWidth, document.documentElement.scrollHeight, !!document.querySelector('dialog')]")?;
+        let screen = self.screen;
+        let height = size[1].as_u64().filter(|_| size[2] == false).unwrap_or(screen.height);
+        self.set_screen(Screen { height: height.min(3 * screen.height), ..screen })?;
+        let image = self.call("Page.captureScreenshot", json!({}))?;
+        fs::write(path, data_encoding::BASE64.decode(image["data"].as_str().context("no image")?.as_bytes())?)?;
+        ensure!(size[0].as_u64() <= Some(screen.width), "`{}` is {} pixels wide", path.display(), size[0]);
+        self.set_screen(screen)
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        self.session = Value::Null;
+        if self.call("Browser.close", json!({})).is_err() {
+            let _ = self.process.kill();
+        }
+        let _ = self.process.wait();
+    }
+}
