@@ -1,7 +1,6 @@
 //! Runs a real sequencer against real chunk servers: writes under load, a join, and a member that is killed and
 //! restarts.
-mod harness;
-use harness::*;
+use crate::harness::*;
 use replica::rules::Rules;
 use replica::sequencer::{SeqOut, Sequencer};
 use std::collections::BTreeMap;

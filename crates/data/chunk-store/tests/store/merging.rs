@@ -1,7 +1,6 @@
 //! Tests writes and reads that arrive at every step of a unit's merge.
 
-mod bench;
-use bench::{Bench, CHUNK};
+use crate::bench::{Bench, CHUNK};
 use chunk_store::{Done, Effects, Extent, Ticket};
 
 fn zeros(b: &mut Bench, block: u32, fx: &mut Effects) {

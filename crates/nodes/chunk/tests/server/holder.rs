@@ -1,6 +1,5 @@
 //! Tests a chunk server as a lease holder sees it: writes, reads, reply order, flushes, restarts and full disks.
-mod harness;
-use harness::*;
+use crate::harness::*;
 use host::node::Node;
 use types::*;
 use wire::*;

@@ -1,9 +1,7 @@
 //! Tests journal replacement, with a power cut at every step and with mismatched journal files.
 
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod bench;
-
-use bench::Bench;
+use crate::bench::Bench;
 use bytes::Bytes;
 use chunk_store::{Done, Effects, JournalFile, OpenOptions, StoreError, Ticket, open, switch_journal};
 use host::disk::{Directory, DiskError, DiskErrorKind, DiskOp, FileId};

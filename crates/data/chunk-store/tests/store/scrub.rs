@@ -1,7 +1,6 @@
 //! Tests online scrubbing: what it detects, what it must not report, and how blocks are repaired.
 
-mod bench;
-use bench::{Bench, CHUNK};
+use crate::bench::{Bench, CHUNK};
 use chunk_store::{BadBlock, ChunkStore, Done, Effects, ScrubProgress, Structure, Ticket};
 use host::disk::Directory;
 use types::ChunkId;

@@ -1,7 +1,6 @@
 //! Tests connections in a cluster with a password: which peers are admitted, and what a man in the middle can do.
 
-mod loops;
-use loops::*;
+use crate::loops::*;
 use net::{BlockingConnection, ConnectionError, Loop};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

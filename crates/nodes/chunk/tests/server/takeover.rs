@@ -1,6 +1,5 @@
 //! Tests chunk servers as the metadata leader sees them: fences, read leases, merges, replacements, joins and deletion.
-mod harness;
-use harness::*;
+use crate::harness::*;
 use types::*;
 use wire::*;
 

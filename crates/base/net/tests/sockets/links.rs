@@ -2,12 +2,10 @@
 //! reported.
 #![allow(clippy::too_many_lines)]
 
-mod loops;
-mod paths;
+use crate::loops::*;
 use host::disk::{Directory, DiskOp};
 use host::node::{Effects, Input};
 use host::real::{Options, RealDisk};
-use loops::*;
 use net::Loop;
 use std::time::{Duration, Instant};
 use types::{ClusterId, Incarnation, Nanos};

@@ -1,9 +1,7 @@
 //! Tests that chunk servers find and repair corruption: by scrubbing, after a client's report, and by comparing
 //! replicas.
 
-mod harness;
-
-use harness::*;
+use crate::harness::*;
 use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp};
 use host::node::Input;
 use types::*;

@@ -1,7 +1,6 @@
 //! Tests that peers that send garbage, stall, do not read, or open many connections do not affect other peers.
 
-mod loops;
-use loops::*;
+use crate::loops::*;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};

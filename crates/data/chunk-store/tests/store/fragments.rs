@@ -1,9 +1,7 @@
 //! Tests that fragmented free space does not prevent the data area from growing.
 
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod bench;
-
-use bench::{Bench, CHUNK};
+use crate::bench::{Bench, CHUNK};
 use chunk_store::{StoreError, Ticket};
 use wire::WriteHeader;
 

@@ -1,9 +1,8 @@
 //! Tests of servers that return after being offline. A replica fetches only what it missed, and one that lost nothing
 //! in a power loss becomes clean again.
 
-mod harness;
+use crate::harness::*;
 use bytes::Bytes;
-use harness::*;
 use replica::rules::Rules;
 use types::{CsId, Member, ReplicaId, Seq, SessionId, ViewVer};
 use wire::{CsToMds, DataCtl, MdsToCs, Msg, ReplicaRequest, WriteKind};

@@ -1,0 +1,8 @@
+//! Tests of chunk servers with a scripted leader and scripted clients.
+
+mod harness;
+mod holder;
+mod rejoin;
+mod scrub;
+mod sequencer;
+mod takeover;

@@ -1,0 +1,4 @@
+//! Tests of a Raft group in simulated time.
+
+mod cluster;
+mod hostile;
