@@ -20,6 +20,7 @@ use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport};
 const CHECKED_CHUNKS: usize = 256;
 /// A server's reply to a fence lists all its unclean replicas. With more than this many, it is asked only in every
 /// [`RARE_ATTEMPT`]th attempt until takeovers have cleaned them. Its registration has blocked the older sessions already.
+/// The same holds for a server that is down, which may come back from a power loss.
 const UNCLEAN_MAX: u64 = 256;
 const RARE_ATTEMPT: u64 = 200;
 
@@ -207,7 +208,8 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
                 |cs: &CsId| f.acked_by.contains(cs) || l.backlog.has_fence_report(NodeId::Cs(*cs), *session);
             let is_due = |cs: &CsId, s: &Server| {
                 let turn = u64::from(f.attempts) + session.0 * 7 + u64::from(cs.0);
-                s.registered && (s.space.unclean <= UNCLEAN_MAX || turn.is_multiple_of(RARE_ATTEMPT))
+                let has_short_reply = !s.is_dead(now) && s.space.unclean <= UNCLEAN_MAX;
+                s.registered && (has_short_reply || turn.is_multiple_of(RARE_ATTEMPT))
             };
             for (cs, _) in m.servers.iter().filter(|(cs, s)| is_due(cs, s) && !has_replied(cs)) {
                 let fence = MdsToCs::FenceSession { session: *session, epoch: f.epoch, dead: f.dead };
