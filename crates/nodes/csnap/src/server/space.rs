@@ -144,12 +144,17 @@ impl Space {
 
     /// Records the outcome of a job that a write is waiting for.
     pub fn note(&mut self, shared: &mut Shared, step: &Step) {
-        if let Err(Stop::Refuse(refusal @ (Refusal::NoSpace | Refusal::DeviceFull | Refusal::Failed(_)))) = step {
-            if self.recent_failure(shared.now).is_none() {
-                shared.outputs.push(Output::Incident(Incident::Failing(refusal.to_string())));
+        let why = match step {
+            Err(Stop::Refuse(refusal @ (Refusal::NoSpace | Refusal::DeviceFull | Refusal::Failed(_)))) => {
+                refusal.to_string()
             }
-            self.failure = Some((refusal.to_string(), shared.now));
+            Err(Stop::Damaged(_)) => "they need a damaged part of the store".into(),
+            _ => return,
+        };
+        if self.recent_failure(shared.now).is_none() {
+            shared.outputs.push(Output::Incident(Incident::Failing(why.clone())));
         }
+        self.failure = Some((why, shared.now));
     }
 
     fn recent_failure(&self, now: Nanos) -> Option<&str> {
@@ -165,7 +170,7 @@ impl Space {
         usage.free == 0 && !gets_space && catalog.when_full == FullPolicy::FailWrites
     }
 
-    /// Each text continues "its …".
+    /// Each text continues "its …". It starts with "writes" exactly if the origin cannot be written.
     pub fn problem(&self, store: &Store, now: Nanos) -> Option<String> {
         if store.is_device_full() {
             return Some("writes wait, because the store's device has no space for metadata; free space there".into());
@@ -174,6 +179,10 @@ impl Space {
         let failure = failure.or_else(|| self.is_exhausted(store).then(|| self.cause(store).to_string()));
         let damage =
             self.damage.as_ref().map(|why| format!("data is damaged: {why}; run `pstorage csnap check --data`"));
-        damage.or(failure.map(|why| format!("writes fail: {why}")))
+        match (failure, damage) {
+            (Some(why), Some(damage)) => Some(format!("writes fail: {why}; its {damage}")),
+            (Some(why), None) => Some(format!("writes fail: {why}")),
+            (None, damage) => damage,
+        }
     }
 }

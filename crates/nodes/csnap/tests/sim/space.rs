@@ -96,6 +96,7 @@ fn damage_that_stops_a_deletion_is_reported_and_costs_no_other_snapshot() {
     world.start_server(0);
     world.admin(0, Admin::Delete(oldest)).unwrap();
     fill(&mut world);
+    assert!(problem(&world).starts_with("writes fail") && problem(&world).contains("damaged"));
     world.run_for(Nanos::from_secs(60));
     assert!(!has_dropped(&world) && problem(&world).contains("damaged"));
     assert!(matches!(world.sites[0].incidents[..], [Incident::Damaged(_), Incident::Failing(_)]));
