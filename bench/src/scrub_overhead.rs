@@ -1,5 +1,6 @@
 //! Measures how scrubbing affects client latency, by alternating 4 KiB I/O at queue depth 32 with and without a scrub.
 
+use crate::compare::table::median;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use client::ClientOp;
@@ -70,7 +71,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     let manual = measure_manual_scrub(&mut dev, size, &rng)?;
     let spread = ratios.each_ref().map(|r| standard_deviation(r) * 100.0);
-    let medians = ratios.map(|mut r| (median(&mut r) - 1.0) * 100.0);
+    let medians = ratios.map(|r| (median(r) - 1.0) * 100.0);
     let [mut baseline, mut scrubbing] = all;
     let baseline = [p99(&mut baseline[0])?, p99(&mut baseline[1])?];
     let scrubbing = [p99(&mut scrubbing[0])?, p99(&mut scrubbing[1])?];
@@ -103,10 +104,6 @@ fn standard_deviation(v: &[f64]) -> f64 {
     let n = v.len() as f64;
     let mean = v.iter().sum::<f64>() / n;
     (v.iter().map(|x| (x - mean).powi(2)).sum::<f64>() / n).sqrt()
-}
-fn median(v: &mut [f64]) -> f64 {
-    v.sort_by(f64::total_cmp);
-    v.get(v.len() / 2).copied().unwrap_or(f64::NAN)
 }
 fn open(dev: &DevCluster) -> Result<(LibraryClient, InodeId)> {
     let mut client = LibraryClient::open(&dev.address()?, TIMEOUT)?;

@@ -21,7 +21,7 @@ mod publish;
 mod sandbox;
 pub mod snapshots;
 mod systems;
-mod table;
+pub mod table;
 mod targets;
 pub mod transport;
 mod workloads;

@@ -3,6 +3,7 @@
 
 use super::blocks::{self, FileAccess, RunParams};
 use super::systems::ceph::Ceph;
+use crate::compare::table::median;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -67,11 +68,6 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     drop(bench);
     work_dir.finish(&results)
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 /// Returns the median of each side of some pairs, and that of their ratios.

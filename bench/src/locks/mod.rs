@@ -7,6 +7,7 @@ mod etcd;
 mod grpc;
 
 use crate::compare::packages;
+use crate::compare::table::median;
 use anyhow::{Context, Result, bail, ensure};
 use connect::agent::{
     Event, Flags, GroupEvent, GroupOptions, LockId, LockOp, Membership, Mode, Notice, Op, Reply, Session, SpaceId,
@@ -38,11 +39,6 @@ const LEADER_CHANGE_RATIO_MAX: f64 = 2.0;
 /// A name of 16 bytes.
 fn lock_name(number: u64) -> String {
     format!("lock-{number:011}")
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 /// Runs the benchmark and returns its result line. Each figure is the median of `--rounds`, and `--seconds` is the length
