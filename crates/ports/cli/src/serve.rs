@@ -50,8 +50,10 @@ impl GatewayArgs {
         daemon::stop_with_parent(self.exit_with_parent)?;
         host::open_files::raise_limit();
         host::allocator::spawn_trim_thread().context("failed to start a thread")?;
-        Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
-            .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })
+        let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
+            .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })?;
+        link.learn_failed_servers();
+        Ok(link)
     }
 
     /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and returns what to print once the

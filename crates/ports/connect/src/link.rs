@@ -79,14 +79,15 @@ impl Link {
     /// Like [`Self::open`], for a process that serves volumes. `purpose` follows the host name in listings.
     pub fn open_gateway(at: &ClusterSpec, timeout: Duration, purpose: &str) -> Result<Link> {
         let options = MountOptions { shared_writes: true, ..MountOptions::default() };
-        let mut link = Self::open_as(at, timeout, options, &format!("{} {purpose}", host_name()))?;
-        // A gateway often starts because a host has failed, and would wait a second for that host's chunk servers.
-        for server in
-            link.status().iter().filter(|report| report.current).flat_map(|report| &report.cs).filter(|cs| !cs.alive)
-        {
-            link.event_loop().node_mut().note_server_down(server.id);
+        Self::open_as(at, timeout, options, &format!("{} {purpose}", host_name()))
+    }
+    /// Learns which chunk servers are down. A process that starts because a host has failed would otherwise wait a second
+    /// for that host's servers.
+    pub fn learn_failed_servers(&mut self) {
+        let report = self.status().ok().filter(|report| report.current);
+        for server in report.iter().flat_map(|report| &report.cs).filter(|cs| !cs.alive) {
+            self.event_loop().node_mut().note_server_down(server.id);
         }
-        Ok(link)
     }
     fn open_as(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
         let started = Instant::now();

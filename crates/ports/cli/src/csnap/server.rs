@@ -89,6 +89,7 @@ pub fn serve(at: &ClusterSpec, a: &ServerArgs) -> Result<()> {
         None => logging::log_as_server(format!("csnap {:.8}", store.to_string())),
     }
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("csnap {store}"))?;
+    link.learn_failed_servers();
     let (file, mut leader) = (registry::store_file(&mut link, store)?, Leader::open(at)?);
     ensure!(path.is_some() || file.size > 0, "store {store} is on a shared disk; give this host's path of it");
     ensure!(path.is_none() || file.size == 0, "store {store} is in the cluster, so this device is a copy of it");

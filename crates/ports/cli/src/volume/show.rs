@@ -97,13 +97,16 @@ pub fn info(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
     let volume = found.ok_or_else(|| connect::volumes::not_found(name))?;
     let usage = inventory.usage(&volume)?;
     let mut json = to_json(&volume, usage);
-    // A fenced node gets no session, but may still look at volumes.
-    let (base, rewrite) = super::with_link(at, |link| {
+    let marks = super::with_link(at, |link| {
         let marks = registry::marks(link, volume.ino)?;
         let base = marks.clone.map(|clone| manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into()));
         Ok((base, marks.incomplete.map(|text| Rewrite::parse(&text).explain())))
-    })
-    .unwrap_or_default();
+    });
+    // A fenced node gets no session, but may still look at volumes.
+    let (base, rewrite) = marks.unwrap_or_else(|e| {
+        eprintln!("pstorage: warning: cannot tell whether the volume is a clone or incomplete: {e:#}");
+        (None, None)
+    });
     (json["clone_of"], json["incomplete"]) = (json!(base), json!(rewrite));
     if as_json {
         println!("{json}");
