@@ -361,6 +361,7 @@ pub(crate) struct Leader {
     pub fences: BTreeMap<SessionId, SessionFence>,
     /// The number of fences that were started in this term.
     pub fences_started: u64,
+    pub fence_pacing: crate::fence_pacing::FencePacing,
     pub final_fences: crate::fencing::FinalFences,
     pub retirement: crate::retirement::Retirement,
     pub takeovers: BTreeMap<ChunkId, Running>,
@@ -441,6 +442,7 @@ impl Leader {
             lasts: LastRecords::default(),
             fences_started: 0,
             fences: BTreeMap::new(),
+            fence_pacing: Default::default(),
             final_fences: Default::default(),
             retirement: crate::retirement::Retirement::new(now),
             takeovers: BTreeMap::new(),

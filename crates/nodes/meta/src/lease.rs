@@ -583,7 +583,9 @@ impl MetaServer {
         l.files.set_quiet_aside();
         let recalls = l.files.active().flat_map(|(_, f)| f.holders.values()).filter_map(|h| h.recalled);
         let mut outstanding = recalls.filter(|r| r.sent != Nanos::ZERO).count();
+        l.unmarked.suspect_files = 0;
         for (ino, f) in l.files.active_mut() {
+            l.unmarked.suspect_files += usize::from(!f.suspects.is_empty());
             let has_waiters = f.has_waiters();
             let mut is_postponed = false;
             for (s, h) in f.holders.iter_mut() {

@@ -4,9 +4,9 @@
 //! - Log: [`propose`] submits commands and handles their outcomes, [`members`] changes the Raft membership,
 //!   [`snapshots`] compacts the log, [`divergence`] compares the servers' states, and [`log_scrub`] verifies the log on
 //!   disk.
-//! - Clients: [`session`] attaches sessions, [`session_fences`] fences them, [`fencing`] makes fences final,
-//!   [`retirement`] removes fenced sessions, [`lease`] grants and recalls leases after the [`grant_checks`], [`maps`]
-//!   locates and allocates chunks, and [`namespace`] prepares namespace operations.
+//! - Clients: [`session`] attaches sessions, [`session_fences`] and [`fence_pacing`] fence them, [`fencing`] makes
+//!   fences final, [`retirement`] removes fenced sessions, [`lease`] grants and recalls leases after the
+//!   [`grant_checks`], [`maps`] locates and allocates chunks, and [`namespace`] prepares namespace operations.
 //! - Chunks: [`views`] changes views, [`witnesses`] evaluates complaints about members, [`recovery`] decides which
 //!   chunks gain or lose replicas, and [`joins`] and [`takeovers`] carry that out. [`placing`] chooses servers,
 //!   [`throttle`] limits the rate, [`jobs`] tracks progress, and [`suspects`] checks idle chunks.
@@ -33,6 +33,7 @@ mod disks;
 mod divergence;
 mod event_history;
 mod failures;
+mod fence_pacing;
 mod fencing;
 mod file_table;
 mod grant_checks;
@@ -497,6 +498,7 @@ impl MetaServer {
         nodes::sweep(self, fx);
         self.sweep_sessions(fx);
         session_fences::sweep(self, fx);
+        fence_pacing::sweep(self, fx);
         fencing::sweep(self);
         self.announce_dead_servers(fx);
         deletions::sweep(self, fx);

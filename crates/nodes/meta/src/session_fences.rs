@@ -4,7 +4,8 @@
 use crate::MetaServer;
 use crate::budget::{Budget, MESSAGES_PER_UNIT};
 use crate::chunk_sets::ChunkSet;
-use crate::leader::{FileLease, Leader, Server, SessionFence};
+use crate::fence_pacing::is_ready_for_fences;
+use crate::leader::{FileLease, Leader, SessionFence};
 use crate::limits::{RETRY_INTERVAL, SESSION_TIMEOUT};
 use crate::propose::OnApply;
 use crate::share::Ended;
@@ -18,11 +19,6 @@ use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport};
 
 /// The number of a fence's chunks that one sweep checks.
 const CHECKED_CHUNKS: usize = 256;
-/// A server's reply to a fence lists all its unclean replicas. With more than this many, it is asked only in every
-/// [`RARE_ATTEMPT`]th attempt until takeovers have cleaned them. Its registration has blocked the older sessions already.
-/// The same holds for a server that is down, which may come back from a power loss.
-const UNCLEAN_MAX: u64 = 256;
-const RARE_ATTEMPT: u64 = 200;
 
 /// Creates a fence that no server has acknowledged yet, for a session whose last message arrived at `last_seen`.
 pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> SessionFence {
@@ -206,12 +202,7 @@ pub(crate) fn sweep(m: &mut MetaServer, fx: &mut Effects) {
             (f.sent, f.attempts) = (now, f.attempts.saturating_add(1));
             let has_replied =
                 |cs: &CsId| f.acked_by.contains(cs) || l.backlog.has_fence_report(NodeId::Cs(*cs), *session);
-            let is_due = |cs: &CsId, s: &Server| {
-                let turn = u64::from(f.attempts) + session.0 * 7 + u64::from(cs.0);
-                let has_short_reply = !s.is_dead(now) && s.space.unclean <= UNCLEAN_MAX;
-                s.registered && (has_short_reply || turn.is_multiple_of(RARE_ATTEMPT))
-            };
-            for (cs, _) in m.servers.iter().filter(|(cs, s)| is_due(cs, s) && !has_replied(cs)) {
+            for (cs, _) in m.servers.iter().filter(|(cs, s)| is_ready_for_fences(s, now) && !has_replied(cs)) {
                 let fence = MdsToCs::FenceSession { session: *session, epoch: f.epoch, dead: f.dead };
                 fx.send.push((NodeId::Cs(*cs), Msg::MdsToCs(fence)));
             }

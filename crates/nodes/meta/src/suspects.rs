@@ -59,27 +59,37 @@ pub(crate) enum Cause {
 
 /// The chunks that have yet to be marked as suspects. A server can have more than one turn can mark.
 #[derive(Debug, Default)]
-pub(crate) struct Unmarked(BTreeMap<(Cause, CsId), std::vec::IntoIter<ChunkId>>);
+pub(crate) struct Unmarked {
+    chunks: BTreeMap<(Cause, CsId), std::vec::IntoIter<ChunkId>>,
+    /// The number of files with suspects, as counted by the last lease sweep, plus those marked since. Every sweep visits
+    /// them all, so marking keeps pace with their recalls.
+    pub suspect_files: usize,
+}
 
 impl Unmarked {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.chunks.is_empty()
     }
-    fn pop(&mut self) -> Option<(Cause, ChunkId)> {
+    fn pop(&mut self) -> Option<((Cause, CsId), ChunkId)> {
         loop {
-            let mut first = self.0.first_entry()?;
+            let mut first = self.chunks.first_entry()?;
             match first.get_mut().next() {
-                Some(chunk) => return Some((first.key().0, chunk)),
+                Some(chunk) => return Some((*first.key(), chunk)),
                 None => drop(first.remove()),
             }
         }
     }
 }
 
+/// Returns the number of files with suspects at which marking pauses.
+pub(crate) fn suspect_files_max(turn_budget: usize) -> usize {
+    turn_budget.div_ceil(4)
+}
+
 /// Marks a server's chunks as suspects, now or in the next turns.
 pub(crate) fn mark_many(m: &mut MetaServer, cause: Cause, cs: CsId, chunks: Vec<ChunkId>) {
     if let Some(l) = m.leader.as_mut().filter(|_| !chunks.is_empty()) {
-        l.unmarked.0.insert((cause, cs), chunks.into_iter());
+        l.unmarked.chunks.insert((cause, cs), chunks.into_iter());
         continue_marking(m);
     }
 }
@@ -87,13 +97,18 @@ pub(crate) fn mark_many(m: &mut MetaServer, cause: Cause, cs: CsId, chunks: Vec<
 pub(crate) fn continue_marking(m: &mut MetaServer) {
     while !m.budgets.suspects.is_spent()
         && let Some(l) = &mut m.leader
-        && let Some((cause, chunk)) = l.unmarked.pop()
+        && l.unmarked.suspect_files < suspect_files_max(m.options.turn_budget)
+        && let Some(((cause, cs), chunk)) = l.unmarked.pop()
     {
-        m.budgets.suspects.charge(2);
+        m.budgets.suspects.charge(1);
         // A running takeover either includes the server or checks again when it ends.
-        if cause == Cause::Unclean || !l.is_taking_over(chunk) {
-            m.mark_suspect(chunk);
+        if cause == Cause::Unusable && (m.state.replicas().member_on(cs, chunk).is_none() || l.is_taking_over(chunk)) {
+            continue;
         }
+        m.budgets.suspects.charge(2);
+        let file = m.state.chunk(chunk).and_then(|record| l.files.get(&record.ino));
+        l.unmarked.suspect_files += usize::from(file.is_none_or(|f| f.suspects.is_empty()));
+        m.mark_suspect(chunk);
     }
 }
 
@@ -135,12 +150,10 @@ impl MetaServer {
     /// takeover proceeded without its server. Otherwise such a member would go unnoticed while its chunk is idle.
     pub(crate) fn check_unusable_replicas(&mut self, cs: CsId) {
         let Some(l) = &self.leader else { return };
-        let member = |c: &ChunkId| self.state.replicas().member_on(cs, *c).is_some();
         let of_cs = l.unusable.range((cs, ChunkId(0))..).take_while(|(s, _)| *s == cs).map(|(_, c)| *c);
         // Chunks that were taken over without this server have had a different written epoch since.
-        let sealed = l.seals.keys().copied();
-        let due: BTreeSet<ChunkId> = of_cs.chain(sealed).filter(member).collect();
-        mark_many(self, Cause::Unusable, cs, due.into_iter().collect());
+        let due = of_cs.chain(l.seals.keys().copied()).collect();
+        mark_many(self, Cause::Unusable, cs, due);
     }
 
     /// Schedules a takeover if a running member's replica is still listed as unusable after a takeover or a view change.
