@@ -1,6 +1,6 @@
 //! The startup configuration of a chunk server.
 
-use crate::scrub::Pace;
+use crate::pace::Pace;
 use replica::rules::Rules;
 use types::{BootVerifier, ClusterId, CsId, Incarnation, MdsId, Nanos};
 use wire::server::Site;

@@ -1,32 +1,31 @@
 //! The chunk server, which serves the replicas in a chunk store according to the replication protocol.
 //!
 //! [`ChunkServer`] is a state machine without I/O: it consumes messages and disk completions, and produces messages and
-//! disk operations. `replica::member` decides which requests are served, and the store holds the durable state. This
-//! crate connects the two, tracks pending replies, fetches data for joins, merges and replacements, scrubs the store
-//! and maintains the link to the metadata cluster.
+//! disk operations. `replica::member` decides which requests are served, and the store holds the durable state. The
+//! server only routes inputs to these components, each of which may use those above it in the list:
+//!
+//! - `storage` owns the store, its pending operations, its errors and the trash.
+//! - `replicas` tracks what the store has completed for each replica, admits requests and builds replies.
+//! - `requests` serves the writes, reads and flushes of lease holders.
+//! - `resync` fetches data for joins, merges and replacements, and serves it to other servers.
+//! - `fences` blocks former lease holders.
+//! - `link` registers with the metadata cluster and sends heartbeats.
+//! - `scrub` finds and repairs corruption.
 #![forbid(unsafe_code)]
 
-mod backlog;
 mod config;
-mod digests;
-mod disk_report;
-mod linger;
-mod listing;
-mod mds_link;
-mod merge;
-mod pull;
-mod rate_limit;
+mod fences;
+mod link;
+mod pace;
+mod replicas;
+mod requests;
 mod resync;
-mod rollback;
 mod scrub;
-mod serve;
 mod server;
-mod store_upkeep;
-mod tails;
-mod takeover;
-mod trash;
-mod volatile;
+mod storage;
+mod validation;
+mod work;
 
 pub use config::ChunkConfig;
-pub use scrub::Pace;
+pub use pace::Pace;
 pub use server::ChunkServer;

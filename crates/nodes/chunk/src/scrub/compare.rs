@@ -5,7 +5,7 @@ use wire::integrity::ReplicaPosition;
 
 /// One member's position and digest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ReplicaDigest {
+pub(super) struct ReplicaDigest {
     pub cs: CsId,
     /// `None` if the replica is unclean, incomplete or being written.
     pub position: Option<ReplicaPosition>,
@@ -14,7 +14,7 @@ pub(crate) struct ReplicaDigest {
 
 /// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(super) enum Verdict {
     /// All replicas have the same content.
     Same,
     /// A replica cannot be compared at the moment.
@@ -29,7 +29,7 @@ pub(crate) enum Verdict {
 }
 
 /// Compares the replies of all members.
-pub(crate) fn compare(replicas: &[ReplicaDigest]) -> Verdict {
+pub(super) fn compare(replicas: &[ReplicaDigest]) -> Verdict {
     let Some(first) = replicas.first().and_then(|h| h.position) else { return Verdict::Later };
     if replicas.iter().any(|h| h.position.is_none()) {
         return Verdict::Later;
@@ -46,7 +46,7 @@ pub(crate) fn compare(replicas: &[ReplicaDigest]) -> Verdict {
 
 /// Compares uneven replicas that have not changed for longer than any write takes. A majority wins only over replicas
 /// that are behind it: one that is ahead may be the only one with the newest acknowledged write.
-pub(crate) fn compare_idle(replicas: &[ReplicaDigest]) -> Verdict {
+pub(super) fn compare_idle(replicas: &[ReplicaDigest]) -> Verdict {
     let Verdict::Outvoted(odd) = vote(replicas) else { return Verdict::NoMajority };
     let last = |h: &ReplicaDigest| h.position.map(|s| s.last);
     let majority = replicas.iter().filter(|h| !odd.contains(h)).map(last).min().flatten();
@@ -62,7 +62,7 @@ fn vote(replicas: &[ReplicaDigest]) -> Verdict {
 }
 
 /// Hashes the (block, checksum) pairs of all non-zero blocks in order. A hole and stored zeros give the same digest.
-pub(crate) fn digest(blocks: impl Iterator<Item = (u32, u32)>) -> u64 {
+pub(super) fn digest(blocks: impl Iterator<Item = (u32, u32)>) -> u64 {
     // A variant of FNV-1a over 64-bit words. It has to detect accidental differences only, not deliberate collisions.
     blocks.fold(0xcbf2_9ce4_8422_2325, |h: u64, (block, crc)| {
         let w = u64::from(block) << 32 | u64::from(crc);

@@ -1,8 +1,9 @@
 //! Deep scrub: reads and verifies everything in the store, a few units at a time.
 
-use super::{Stage, Task};
-use crate::server::ChunkServer;
-use chunk_store::{Done, ScrubProgress, StoreError, Structure, Ticket};
+use super::{Scrubber, Stage};
+use crate::replicas::Context;
+use crate::work::{ScrubTask, Work};
+use chunk_store::{Done, ScrubProgress, StoreError, Structure};
 use types::{BLOCK, ChunkId, Nanos};
 
 /// Units per read in a background scrub.
@@ -13,171 +14,171 @@ const SAVE_POSITION_INTERVAL: Nanos = Nanos::from_secs(600);
 /// Delay before retrying a structure check that overlapped a checkpoint.
 const STRUCTURE_RETRY_DELAY: Nanos = Nanos::from_millis(50);
 
-impl ChunkServer {
+impl Scrubber {
     /// Starts the next scrub read if one is due.
-    pub(crate) fn step_deep_scrub(&mut self, now: Nanos) {
-        self.begin_manual_scrub(now);
-        if self.scrubber.reading || self.store.is_busy() {
+    pub(super) fn step_deep_scrub(&mut self, cx: &mut Context) {
+        self.begin_manual_scrub(cx);
+        if self.reading || cx.store().is_busy() {
             return;
         }
-        if let Some(((chunk, unit), confirming)) = self.scrubber.suspects.pop_first() {
-            return self.check_units(chunk, unit, 1, true, confirming);
+        if let Some(((chunk, unit), confirming)) = self.suspects.pop_first() {
+            return self.check_units(cx, chunk, unit, 1, true, confirming);
         }
-        if self.step_inspections(now) {
+        if self.step_inspections(cx) {
             return;
         }
-        match self.scrubber.stage {
+        match self.stage {
             Stage::Compare => {
-                if self.scrubber.light.is_idle() {
-                    self.scrubber.stage = Stage::AwaitRepairs;
-                    self.finish_manual_scrub(now);
+                if self.light.is_idle() {
+                    self.stage = Stage::AwaitRepairs;
+                    self.finish_manual_scrub(cx);
                 }
             }
-            Stage::AwaitRepairs => self.finish_manual_scrub(now),
-            _ if self.scrubber.paused || !self.scrubber.clock.is_due(now) => {}
-            Stage::Structures(what) => self.check_structures(what),
+            Stage::AwaitRepairs => self.finish_manual_scrub(cx),
+            _ if self.paused || !self.clock.is_due(cx.now) => {}
+            Stage::Structures(what) => self.check_structures(cx, what),
             Stage::Idle => {
-                self.scrubber.stage = Stage::Structures(Structure::Super);
-                self.scrubber.pass_bytes = 0;
+                self.stage = Stage::Structures(Structure::Super);
+                self.pass_bytes = 0;
             }
-            Stage::Data => self.check_next_units(now),
+            Stage::Data => self.check_next_units(cx),
         }
     }
     /// Starts a newly requested manual scrub from the beginning, abandoning any scrub in progress.
-    fn begin_manual_scrub(&mut self, now: Nanos) {
-        let mark = self.store.scrub_progress();
-        if self.scrubber.requested_run > mark.run && mark.requested != self.scrubber.requested_run {
-            let requested = self.scrubber.requested_run;
-            self.store.set_scrub_progress(ScrubProgress { chunk: ChunkId::NONE, unit: 0, requested, ..mark });
-            self.scrubber.counts.asked = requested;
-            self.scrubber.pass_bytes = 0;
-            self.scrubber.stage = Stage::Structures(Structure::Super);
-            self.scrubber.clock.make_due(now);
+    fn begin_manual_scrub(&mut self, cx: &mut Context) {
+        let mark = cx.store().scrub_progress();
+        if self.requested_run > mark.run && mark.requested != self.requested_run {
+            let requested = self.requested_run;
+            cx.storage.store_mut().set_scrub_progress(ScrubProgress {
+                chunk: ChunkId::NONE,
+                unit: 0,
+                requested,
+                ..mark
+            });
+            self.counts.asked = requested;
+            self.pass_bytes = 0;
+            self.stage = Stage::Structures(Structure::Super);
+            self.clock.make_due(cx.now);
         }
-    }
-    fn is_manual_scrub(&self) -> bool {
-        self.store.scrub_progress().requested != 0
     }
 
-    fn check_structures(&mut self, what: Structure) {
-        let t = self.ticket();
-        match self.store.check_structures(Ticket(t), what, &mut self.sfx) {
-            Ok(()) => {
-                self.scrubber.reading = true;
-                self.track_scrub_task(t, Task::Structures);
-            }
-            Err(e) => drop(self.handle_store_error(&e)),
+    fn check_structures(&mut self, cx: &mut Context, what: Structure) {
+        match cx.storage.start(Work::Scrub(ScrubTask::Structures), |store, t, fx| store.check_structures(t, what, fx)) {
+            Ok(()) => self.reading = true,
+            Err(e) => drop(cx.on_store_error(&e)),
         }
     }
-    pub(crate) fn on_structures_checked(&mut self, now: Nanos, done: Done) {
-        self.scrubber.reading = false;
+    pub(super) fn on_structures_checked(&mut self, cx: &mut Context, done: Done) {
+        self.reading = false;
         let Done::MetadataScrubbed { bad, next, retry } = done else { return };
-        self.scrubber.stage = next.map_or(Stage::Data, Stage::Structures);
+        self.stage = next.map_or(Stage::Data, Stage::Structures);
         if !bad.is_empty() {
-            self.scrubber.counts.rewritten += bad.len() as u64;
-            self.log(format!("rewrote corrupt on-disk structures from memory: {}", bad.join(", ")));
-            self.scrubber.events.record_rewrite(now, bad);
+            self.counts.rewritten += bad.len() as u64;
+            cx.log(format!("rewrote corrupt on-disk structures from memory: {}", bad.join(", ")));
+            self.events.record_rewrite(cx.now, bad);
         }
         if retry {
-            self.scrubber.clock.postpone_until(now + STRUCTURE_RETRY_DELAY);
+            self.clock.postpone_until(cx.now + STRUCTURE_RETRY_DELAY);
         } else {
-            self.schedule_next_read(now, 32 * u64::from(BLOCK));
+            self.schedule_next_read(cx, 32 * u64::from(BLOCK));
         }
     }
-    fn schedule_next_read(&mut self, now: Nanos, bytes: u64) {
-        let live = self.store.usage().allocated_blocks * u64::from(BLOCK);
-        let (asked, pace) = (self.is_manual_scrub(), self.scrubber.pace);
-        self.scrubber.clock.schedule_next(now, &pace, bytes, live, asked);
+    fn schedule_next_read(&mut self, cx: &mut Context, bytes: u64) {
+        let live = cx.store().usage().allocated_blocks * u64::from(BLOCK);
+        let (asked, pace) = (cx.store().scrub_progress().requested != 0, self.pace);
+        self.clock.schedule_next(cx.now, &pace, bytes, live, asked);
     }
 
-    fn check_next_units(&mut self, now: Nanos) {
-        let mark = self.store.scrub_progress();
+    fn check_next_units(&mut self, cx: &mut Context) {
+        let mark = cx.store().scrub_progress();
         let most = if mark.requested != 0 { MANUAL_UNITS_PER_READ } else { UNITS_PER_READ };
-        let Some(s) = self.store.next_stored(mark.chunk, mark.unit, most) else { return self.finish_pass(now) };
-        self.check_units(s.chunk, s.unit, s.units, false, false);
-        self.store.set_scrub_progress(ScrubProgress { chunk: s.chunk, unit: s.unit + s.units, ..mark });
-        if now.since(self.scrubber.position_saved_at) >= SAVE_POSITION_INTERVAL {
-            self.save_scrub_position(now);
+        let Some(s) = cx.store().next_stored(mark.chunk, mark.unit, most) else { return self.finish_pass(cx) };
+        self.check_units(cx, s.chunk, s.unit, s.units, false, false);
+        cx.storage.store_mut().set_scrub_progress(ScrubProgress { chunk: s.chunk, unit: s.unit + s.units, ..mark });
+        if cx.now.since(self.position_saved_at) >= SAVE_POSITION_INTERVAL {
+            self.save_scrub_position(cx);
         }
     }
-    fn save_scrub_position(&mut self, now: Nanos) {
-        self.scrubber.position_saved_at = now;
-        let t = self.ticket();
-        if self.store.checkpoint(Ticket(t), &mut self.sfx).is_ok() {
-            self.track_scrub_task(t, Task::SavePosition);
-        }
+    fn save_scrub_position(&mut self, cx: &mut Context) {
+        self.position_saved_at = cx.now;
+        _ = cx.storage.start(Work::Scrub(ScrubTask::SavePosition), |store, t, fx| store.checkpoint(t, fx));
     }
-    pub(crate) fn check_units(&mut self, chunk: ChunkId, unit: u32, units: u32, per_block: bool, confirming: bool) {
-        let t = self.ticket();
-        match self.store.scrub_units(Ticket(t), chunk, unit, units, per_block, &mut self.sfx) {
-            Ok(()) => {
-                self.scrubber.reading = true;
-                self.track_scrub_task(t, Task::CheckUnits { chunk, per_block, confirming });
-            }
+    pub(super) fn check_units(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        unit: u32,
+        units: u32,
+        per_block: bool,
+        confirming: bool,
+    ) {
+        let work = Work::Scrub(ScrubTask::CheckUnits { chunk, per_block, confirming });
+        match cx.storage.start(work, |store, t, fx| store.scrub_units(t, chunk, unit, units, per_block, fx)) {
+            Ok(()) => self.reading = true,
             Err(StoreError::NoReplica(_)) => {}
-            Err(e) => drop(self.handle_store_error(&e)),
+            Err(e) => drop(cx.on_store_error(&e)),
         }
     }
-    pub(crate) fn on_units_checked(&mut self, now: Nanos, chunk: ChunkId, how: (bool, bool), done: Done) {
-        self.scrubber.reading = false;
+    pub(super) fn on_units_checked(&mut self, cx: &mut Context, chunk: ChunkId, how: (bool, bool), done: Done) {
+        self.reading = false;
         let Done::Scrubbed { blocks, bad, from_memory } = done else { return };
         let (per_block, confirming) = how;
         self.record_inspected_blocks(
-            now,
+            cx.now,
             chunk,
             if per_block { 0 } else { blocks },
             if per_block { &bad } else { &[] },
         );
-        self.scrubber.counts.rewritten += u64::from(from_memory);
+        self.counts.rewritten += u64::from(from_memory);
         if from_memory > 0 {
-            self.scrubber.events.record_rewrite(now, vec![format!("{from_memory} journal blocks of chunk {chunk}")]);
+            self.events.record_rewrite(cx.now, vec![format!("{from_memory} journal blocks of chunk {chunk}")]);
         }
         if per_block {
             if bad.is_empty() {
-                self.scrubber.counts.transient += u64::from(confirming);
+                self.counts.transient += u64::from(confirming);
             } else {
-                self.queue_repair(now, chunk, &bad);
-                self.repair_zero_blocks(chunk);
+                self.queue_repair(cx, chunk, &bad);
+                self.repair_zero_blocks(cx, chunk);
             }
             return;
         }
-        self.scrubber.counts.checked += u64::from(blocks);
+        self.counts.checked += u64::from(blocks);
         let bytes = u64::from(blocks) * u64::from(BLOCK);
-        self.scrubber.pass_bytes += bytes;
+        self.pass_bytes += bytes;
         for b in bad {
             self.suspect_unit(chunk, b.block / types::BLOCKS_PER_UNIT, true);
         }
-        self.schedule_next_read(now, bytes);
+        self.schedule_next_read(cx, bytes);
     }
 
-    fn finish_pass(&mut self, now: Nanos) {
-        let mark = self.store.scrub_progress();
+    fn finish_pass(&mut self, cx: &mut Context) {
+        let mark = cx.store().scrub_progress();
         let mark = ScrubProgress { chunk: ChunkId::NONE, unit: 0, passes: mark.passes + 1, ..mark };
-        self.store.set_scrub_progress(mark);
-        self.scrubber.counts.passes = mark.passes;
+        cx.storage.store_mut().set_scrub_progress(mark);
+        self.counts.passes = mark.passes;
         // The checkpoint also retires old journal records. The scrub does not check journal blocks that have since been
         // overwritten, yet a restart would replay them. A restart itself leaves no such records.
-        if mark.requested != 0 || now.since(self.scrubber.position_saved_at) >= self.scrubber.pace.pass_interval {
-            self.save_scrub_position(now);
+        if mark.requested != 0 || cx.now.since(self.position_saved_at) >= self.pace.pass_interval {
+            self.save_scrub_position(cx);
         }
         if mark.requested == 0 {
-            self.scrubber.stage = Stage::Idle;
-            self.scrubber.clock.postpone_until(now + self.scrubber.pace.pass_interval);
+            self.stage = Stage::Idle;
+            self.clock.postpone_until(cx.now + self.pace.pass_interval);
         } else {
-            self.scrubber.stage = Stage::Compare;
-            self.scrubber.light.start_full_pass(now);
+            self.stage = Stage::Compare;
+            self.light.start_full_pass(cx.now);
         }
     }
     /// Ends a manual scrub once every corrupt block that it found is repaired or declared unrecoverable.
-    fn finish_manual_scrub(&mut self, now: Nanos) {
-        if !self.scrubber.suspects.is_empty() || self.scrubber.repairs.values().any(|m| m.is_pending()) {
+    fn finish_manual_scrub(&mut self, cx: &mut Context) {
+        if !self.suspects.is_empty() || self.repairs.values().any(|m| m.is_pending()) {
             return;
         }
-        let mark = self.store.scrub_progress();
-        self.store.set_scrub_progress(ScrubProgress { run: mark.requested, requested: 0, ..mark });
-        (self.scrubber.counts.run, self.scrubber.counts.asked) = (mark.requested, 0);
-        self.scrubber.stage = Stage::Idle;
-        self.scrubber.clock.postpone_until(now + self.scrubber.pace.pass_interval);
-        self.scrubber.report_at = now;
+        let mark = cx.store().scrub_progress();
+        cx.storage.store_mut().set_scrub_progress(ScrubProgress { run: mark.requested, requested: 0, ..mark });
+        (self.counts.run, self.counts.asked) = (mark.requested, 0);
+        self.stage = Stage::Idle;
+        self.clock.postpone_until(cx.now + self.pace.pass_interval);
+        self.report_at = cx.now;
     }
 }

@@ -14,7 +14,7 @@ const EVENTS_PER_REPORT: usize = 16;
 
 /// Events that are not yet in the cluster's log.
 #[derive(Debug, Default)]
-pub(crate) struct EventQueue {
+pub(super) struct EventQueue {
     next: u64,
     pending: VecDeque<(u64, String)>,
     summary: Option<RepairSummary>,

@@ -1,10 +1,10 @@
 //! On-demand scrubs of single chunks. The replica is read in full, repaired and compared with the other members. An
 //! inspection lasts as long as the client that requested it polls for progress.
 
-use crate::server::ChunkServer;
-use host::node::Effects;
+use super::{Scrubber, replica_position};
+use crate::replicas::Context;
 use std::collections::BTreeMap;
-use types::{BLOCK, ChunkId, Nanos, NodeId, ReplicaId};
+use types::{BLOCK, ChunkId, MdsId, Nanos, NodeId, ReplicaId};
 use wire::Msg;
 use wire::integrity::{ChunkScrub, IntegrityMsg, ReplicaComparison};
 
@@ -38,7 +38,7 @@ struct Inspection {
 
 /// All inspections, keyed by client and request id.
 #[derive(Debug, Default)]
-pub(crate) struct Inspections {
+pub(super) struct Inspections {
     all: BTreeMap<(NodeId, u64), Inspection>,
     /// The earliest time for the next read.
     next: Nanos,
@@ -59,13 +59,13 @@ impl Inspections {
     }
 }
 
-impl ChunkServer {
+impl Scrubber {
     /// Starts an inspection of `chunk` or reports its progress.
-    pub(crate) fn inspect(&mut self, now: Nanos, from: NodeId, chunk: ChunkId, id: u64, fx: &mut Effects) {
-        let (incarnation, key, all) = (self.cfg.incarnation, (from, id), &mut self.scrubber.inspections.all);
-        let known = all.get_mut(&key).filter(|l| l.chunk == chunk).map(|l| l.polled_at = now).is_some();
-        let progress = match self.store.replica(chunk).map(|c| c.copy) {
-            _ if known => self.inspection_progress(key),
+    pub(super) fn inspect(&mut self, cx: &mut Context, from: NodeId, chunk: ChunkId, id: u64) {
+        let (incarnation, key, all) = (cx.cfg.incarnation, (from, id), &mut self.inspections.all);
+        let known = all.get_mut(&key).filter(|l| l.chunk == chunk).map(|l| l.polled_at = cx.now).is_some();
+        let progress = match cx.store().replica(chunk).map(|c| c.copy) {
+            _ if known => self.inspection_progress(cx, key),
             None => ChunkScrub { life: incarnation, ended: true, given_up: true, ..ChunkScrub::default() },
             Some(copy) if all.len() >= INSPECTIONS_MAX => {
                 ChunkScrub { life: incarnation, copy, queued: true, ..ChunkScrub::default() }
@@ -79,23 +79,23 @@ impl ChunkServer {
                     bad: BTreeMap::new(),
                     compared: ReplicaComparison::Open,
                     tries: 0,
-                    compare_at: now,
+                    compare_at: cx.now,
                     comparing: false,
-                    polled_at: now,
+                    polled_at: cx.now,
                 };
                 all.insert(key, new);
-                self.inspection_progress(key)
+                self.inspection_progress(cx, key)
             }
         };
-        fx.send.push((from, Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress })));
+        cx.send(from, Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress }));
     }
-    fn inspection_progress(&self, key: (NodeId, u64)) -> ChunkScrub {
-        let incarnation = self.cfg.incarnation;
-        let Some(l) = self.scrubber.inspections.all.get(&key) else {
+    fn inspection_progress(&self, cx: &Context, key: (NodeId, u64)) -> ChunkScrub {
+        let incarnation = cx.cfg.incarnation;
+        let Some(l) = self.inspections.all.get(&key) else {
             return ChunkScrub { life: incarnation, ..ChunkScrub::default() };
         };
-        let usable = self.replica_position(l.chunk).is_some_and(|s| s.replica == l.copy);
-        let repairs = self.scrubber.repairs.get(&l.chunk).filter(|_| usable);
+        let usable = replica_position(cx, l.chunk).is_some_and(|s| s.replica == l.copy);
+        let repairs = self.repairs.get(&l.chunk).filter(|_| usable);
         let mut progress = ChunkScrub {
             life: incarnation,
             copy: l.copy,
@@ -107,7 +107,7 @@ impl ChunkServer {
         };
         for (block, crc) in &l.bad {
             let open = repairs.is_some_and(|m| m.blocks.get(block) == Some(crc));
-            let stored = usable && self.store.stored_crc(l.chunk, *block) == Some(*crc);
+            let stored = usable && cx.store().stored_crc(l.chunk, *block) == Some(*crc);
             *match (open, stored) {
                 (true, _) if repairs.is_some_and(|m| m.lost.contains(block)) => &mut progress.lost,
                 (true, _) => &mut progress.pending,
@@ -121,40 +121,40 @@ impl ChunkServer {
     }
 
     /// Starts the next inspection read if one is due, and returns whether it did. No other scrub read may be in flight.
-    pub(crate) fn step_inspections(&mut self, now: Nanos) -> bool {
-        self.scrubber.inspections.all.retain(|_, l| now < l.polled_at + POLL_TIMEOUT);
-        if now < self.scrubber.inspections.next {
+    pub(super) fn step_inspections(&mut self, cx: &mut Context) -> bool {
+        self.inspections.all.retain(|_, l| cx.now < l.polled_at + POLL_TIMEOUT);
+        if cx.now < self.inspections.next {
             return false;
         }
-        for (key, l) in &mut self.scrubber.inspections.all {
+        for (key, l) in &mut self.inspections.all {
             let Some(unit) = l.unit else { continue };
-            match self.store.next_stored(l.chunk, unit, UNITS_PER_READ).filter(|s| s.chunk == l.chunk) {
+            match cx.store().next_stored(l.chunk, unit, UNITS_PER_READ).filter(|s| s.chunk == l.chunk) {
                 Some(s) => {
                     l.unit = Some(s.unit + s.units);
-                    self.scrubber.inspections.reading = Some(*key);
-                    self.check_units(s.chunk, s.unit, s.units, false, false);
+                    self.inspections.reading = Some(*key);
+                    self.check_units(cx, s.chunk, s.unit, s.units, false, false);
                     return true;
                 }
                 // Units that failed the check have already been rechecked block by block when this runs.
-                None => (l.unit, l.compare_at) = (None, now),
+                None => (l.unit, l.compare_at) = (None, cx.now),
             }
         }
         false
     }
     /// Records that `blocks` blocks of `chunk` were checked and that `bad` are confirmed corrupt.
-    pub(crate) fn record_inspected_blocks(
+    pub(super) fn record_inspected_blocks(
         &mut self,
         now: Nanos,
         chunk: ChunkId,
         blocks: u32,
         bad: &[chunk_store::BadBlock],
     ) {
-        let (busy, inspections) = (self.scrubber.clock.is_busy(now), &mut self.scrubber.inspections);
+        let (busy, inspections) = (self.clock.is_busy(now), &mut self.inspections);
         if let Some(l) =
             inspections.reading.take().and_then(|k| inspections.all.get_mut(&k)).filter(|l| l.chunk == chunk)
         {
             l.checked += u64::from(blocks);
-            inspections.next = now + self.scrubber.pace.pause(u64::from(blocks) * u64::from(BLOCK), 0, true, busy);
+            inspections.next = now + self.pace.pause(u64::from(blocks) * u64::from(BLOCK), 0, true, busy);
         }
         for l in inspections.all.values_mut().filter(|l| l.chunk == chunk) {
             l.bad.extend(bad.iter().map(|b| (b.block, b.crc)));
@@ -162,27 +162,27 @@ impl ChunkServer {
     }
 
     /// Starts the replica comparison for inspections whose blocks have all been read.
-    pub(crate) fn step_compares(&mut self, now: Nanos, fx: &mut Effects) {
+    pub(super) fn step_compares(&mut self, cx: &mut Context, leader: Option<MdsId>) {
         let due =
-            |l: &&mut Inspection| l.unit.is_none() && l.compared == ReplicaComparison::Open && now >= l.compare_at;
+            |l: &&mut Inspection| l.unit.is_none() && l.compared == ReplicaComparison::Open && cx.now >= l.compare_at;
         let mut ask: Vec<ChunkId> = vec![];
-        for l in self.scrubber.inspections.all.values_mut().filter(due) {
+        for l in self.inspections.all.values_mut().filter(due) {
             if l.tries >= COMPARE_MAX {
                 l.compared = ReplicaComparison::NotNow;
                 continue;
             }
             (l.tries, l.comparing) = (l.tries + 1, true);
-            l.compare_at = now + super::light_scrub::REPLY_TIMEOUT + COMPARE_RETRY_INTERVAL;
+            l.compare_at = cx.now + super::light_scrub::REPLY_TIMEOUT + COMPARE_RETRY_INTERVAL;
             ask.push(l.chunk);
         }
         if !ask.is_empty() {
             ask.dedup();
-            self.compare_now(now, ask, fx);
+            self.compare_now(cx, leader, ask);
         }
     }
     /// Records the result of comparing the replicas of `chunk`.
-    pub(crate) fn record_inspection_comparison(&mut self, now: Nanos, chunk: ChunkId, what: ReplicaComparison) {
-        for l in self.scrubber.inspections.all.values_mut().filter(|l| l.chunk == chunk && l.comparing) {
+    pub(super) fn record_inspection_comparison(&mut self, now: Nanos, chunk: ChunkId, what: ReplicaComparison) {
+        for l in self.inspections.all.values_mut().filter(|l| l.chunk == chunk && l.comparing) {
             l.comparing = false;
             match what {
                 ReplicaComparison::NotNow | ReplicaComparison::Open => l.compare_at = now + COMPARE_RETRY_INTERVAL,

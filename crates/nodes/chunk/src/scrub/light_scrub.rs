@@ -1,12 +1,12 @@
 //! Light scrub: compares each replica's digest with those of the other members. Only the member with the lowest server
 //! id starts a comparison, so each chunk is compared once.
 
+use super::Scrubber;
 use super::compare::{ReplicaDigest, Verdict, compare, compare_idle, digest};
-use crate::server::ChunkServer;
-use host::node::Effects;
+use crate::replicas::Context;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use types::{ChunkId, CsId, Member, Nanos, NodeId, Seq};
+use types::{ChunkId, CsId, MdsId, Member, Nanos, NodeId, Seq};
 use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::{IntegrityMsg, ReplicaComparison, ReplicaPosition};
@@ -16,7 +16,7 @@ const BATCH: usize = 64;
 /// A batch ends once its block maps have this many pages, which a hard disk reads well within the timeout.
 const BATCH_PAGES: usize = 96;
 /// Timeout for a reply from the leader or another member.
-pub(crate) const REPLY_TIMEOUT: Nanos = Nanos::from_secs(3);
+pub(super) const REPLY_TIMEOUT: Nanos = Nanos::from_secs(3);
 /// Maximum pause between batches.
 const BATCH_INTERVAL_MAX: Nanos = Nanos::from_secs(3600);
 /// Maximum number of chunks tracked as already reported, and as uneven.
@@ -26,7 +26,7 @@ const RECHECK_DELAY: Nanos = Nanos::from_secs(8);
 
 /// State of the light scrub.
 #[derive(Debug)]
-pub(crate) struct LightScrub {
+pub(super) struct LightScrub {
     cursor: ChunkId,
     next: Nanos,
     /// A manual scrub is waiting, so batches run without pauses.
@@ -123,155 +123,153 @@ impl LightScrub {
     }
 }
 
-impl ChunkServer {
-    /// Returns the replica's position and digest if it is complete, clean and not being written. A tail or the flag of
-    /// a finished join is allowed, because on an idle chunk no request arrives to clear them.
-    pub(crate) fn digest(&self, chunk: ChunkId) -> (Option<ReplicaPosition>, u64) {
-        let quiet = self.volatile.get(&chunk).is_none_or(|l| l.is_idle())
-            && self.store.has_map(chunk)
-            && !self.store.has_lost_units(chunk);
-        match self.store.replica(chunk).filter(|c| quiet && !c.unclean && !c.is_incomplete()) {
-            Some(c) => {
-                let stands = ReplicaPosition { replica: c.copy, written: c.written, last: c.last };
-                (Some(stands), digest(self.store.blocks(chunk).into_iter()))
-            }
-            None => (None, 0),
-        }
-    }
-
-    pub(crate) fn step_light_scrub(&mut self, now: Nanos, fx: &mut Effects) {
-        let l = &mut self.scrubber.light;
-        l.locating.retain(|_, until| now < *until);
-        l.comparisons.retain(|_, a| now < a.until);
+impl Scrubber {
+    pub(super) fn step_light_scrub(&mut self, cx: &mut Context, leader: Option<MdsId>) {
+        let l = &mut self.light;
+        l.locating.retain(|_, until| cx.now < *until);
+        l.comparisons.retain(|_, a| cx.now < a.until);
         if !l.locating.is_empty() || !l.comparisons.is_empty() {
             return;
         }
-        let again = l.rechecks(now);
+        let again = l.rechecks(cx.now);
         if !again.is_empty() {
-            return self.compare_now(now, again, fx);
+            return self.compare_now(cx, leader, again);
         }
-        if now < l.next {
+        if cx.now < l.next {
             return;
         }
-        if self.mds_link.leader.is_none() {
-            l.next = now + REPLY_TIMEOUT;
+        if leader.is_none() {
+            l.next = cx.now + REPLY_TIMEOUT;
             return;
         }
         let mut pages = 0;
         let fits = |chunk: &ChunkId| {
             let before = pages;
-            pages += self.store.pages(*chunk);
+            pages += cx.store().pages(*chunk);
             before < BATCH_PAGES
         };
         let chunks: Vec<ChunkId> =
-            self.store.replicas_after(l.cursor).map(|c| c.chunk).take(BATCH).take_while(fits).collect();
+            cx.store().replicas_after(l.cursor).map(|c| c.chunk).take(BATCH).take_while(fits).collect();
         let end =
-            chunks.len() < BATCH && chunks.last().is_none_or(|last| self.store.replicas_after(*last).next().is_none());
+            chunks.len() < BATCH && chunks.last().is_none_or(|last| cx.store().replicas_after(*last).next().is_none());
         l.cursor = if end { ChunkId::NONE } else { chunks.last().copied().unwrap_or(ChunkId::NONE) };
         if end && l.manual {
             l.manual = false;
         }
-        let all = self.store.replicas().count().max(1) as u64;
-        let pause = Nanos((self.scrubber.pace.compare_period.0 / all).saturating_mul(chunks.len() as u64))
-            .min(BATCH_INTERVAL_MAX);
-        let pause = if end { pause.max(Nanos(self.scrubber.pace.compare_period.0 / 24)) } else { pause };
-        l.next = if l.manual { now } else { now + pause };
+        let all = cx.store().replicas().count().max(1) as u64;
+        let pause =
+            Nanos((self.pace.compare_period.0 / all).saturating_mul(chunks.len() as u64)).min(BATCH_INTERVAL_MAX);
+        let pause = if end { pause.max(Nanos(self.pace.compare_period.0 / 24)) } else { pause };
+        l.next = if l.manual { cx.now } else { cx.now + pause };
         if !chunks.is_empty() {
-            self.compare_now(now, chunks, fx);
+            self.compare_now(cx, leader, chunks);
         }
     }
     /// Compares these chunks now, outside the regular schedule.
-    pub(crate) fn compare_now(&mut self, now: Nanos, chunks: Vec<ChunkId>, fx: &mut Effects) {
-        let Some(leader) = self.mds_link.leader else { return };
-        self.scrubber.light.locating.extend(chunks.iter().map(|c| (*c, now + REPLY_TIMEOUT)));
-        let ask = IntegrityMsg::GetMembers { cs: self.cfg.cs, incarnation: self.cfg.incarnation, chunks };
-        fx.send.push((NodeId::Mds(leader), Msg::Integrity(ask)));
+    pub(super) fn compare_now(&mut self, cx: &mut Context, leader: Option<MdsId>, chunks: Vec<ChunkId>) {
+        let Some(leader) = leader else { return };
+        self.light.locating.extend(chunks.iter().map(|c| (*c, cx.now + REPLY_TIMEOUT)));
+        let ask = IntegrityMsg::GetMembers { cs: cx.cfg.cs, incarnation: cx.cfg.incarnation, chunks };
+        cx.send(NodeId::Mds(leader), Msg::Integrity(ask));
     }
-    pub(crate) fn on_light_scrub_members(&mut self, now: Nanos, chunk: ChunkId, members: &[Member], fx: &mut Effects) {
-        if self.scrubber.light.locating.remove(&chunk).is_none() {
+    pub(super) fn on_light_scrub_members(&mut self, cx: &mut Context, chunk: ChunkId, members: &[Member]) {
+        if self.light.locating.remove(&chunk).is_none() {
             return;
         }
-        let me = self.cfg.cs;
-        let copy = self.store.replica(chunk).map(|c| c.copy);
+        let me = cx.cfg.cs;
+        let copy = cx.store().replica(chunk).map(|c| c.copy);
         let own = members.iter().any(|m| m.cs == me && Some(m.copy) == copy);
         let first = members.iter().map(|m| m.cs).min() == Some(me);
         if !own || !first || members.len() < 2 {
-            return self.record_inspection_comparison(now, chunk, ReplicaComparison::Elsewhere);
+            return self.record_inspection_comparison(cx.now, chunk, ReplicaComparison::Elsewhere);
         }
-        let id = self.scrubber.allocate_id();
+        let id = self.allocate_id();
         for m in members.iter().filter(|m| m.cs != me) {
-            fx.send.push((NodeId::Cs(m.cs), Msg::Integrity(IntegrityMsg::GetDigest { chunk, id })));
+            cx.send(NodeId::Cs(m.cs), Msg::Integrity(IntegrityMsg::GetDigest { chunk, id }));
         }
-        let asked = Comparison { id, until: now + REPLY_TIMEOUT, members: members.to_vec(), replies: BTreeMap::new() };
-        self.scrubber.light.comparisons.insert(chunk, asked);
+        let asked =
+            Comparison { id, until: cx.now + REPLY_TIMEOUT, members: members.to_vec(), replies: BTreeMap::new() };
+        self.light.comparisons.insert(chunk, asked);
     }
-    #[allow(clippy::too_many_arguments)]
-    pub(crate) fn on_digest_reply(
+    pub(super) fn on_digest_reply(
         &mut self,
-        now: Nanos,
+        cx: &mut Context,
         cs: CsId,
         chunk: ChunkId,
         id: u64,
-        stands: Option<ReplicaPosition>,
+        position: Option<ReplicaPosition>,
         digest: u64,
-        fx: &mut Effects,
     ) {
-        let Some(a) = self.scrubber.light.comparisons.get_mut(&chunk).filter(|a| a.id == id) else { return };
+        let Some(a) = self.light.comparisons.get_mut(&chunk).filter(|a| a.id == id) else { return };
         let Some(m) = a.members.iter().find(|m| m.cs == cs) else { return };
-        a.replies.insert(cs, (stands.filter(|s| s.replica == m.copy), digest));
+        a.replies.insert(cs, (position.filter(|s| s.replica == m.copy), digest));
         if a.replies.len() + 1 < a.members.len() {
             return;
         }
-        let Some(a) = self.scrubber.light.comparisons.remove(&chunk) else { return };
-        let own = self.digest(chunk);
-        let mine = ReplicaDigest { cs: self.cfg.cs, position: own.0, digest: own.1 };
-        let others = a.replies.iter().map(|(cs, (stands, digest))| ReplicaDigest {
+        let Some(a) = self.light.comparisons.remove(&chunk) else { return };
+        let own = replica_digest(cx, chunk);
+        let mine = ReplicaDigest { cs: cx.cfg.cs, position: own.0, digest: own.1 };
+        let others = a.replies.iter().map(|(cs, (position, digest))| ReplicaDigest {
             cs: *cs,
-            position: *stands,
+            position: *position,
             digest: *digest,
         });
         let all: Vec<ReplicaDigest> = others.chain([mine]).collect();
-        self.finish_comparison(now, chunk, &all, fx);
+        self.finish_comparison(cx, chunk, &all);
     }
-    fn finish_comparison(&mut self, now: Nanos, chunk: ChunkId, all: &[ReplicaDigest], fx: &mut Effects) {
-        let tail = self.store.replica(chunk).map(|c| c.stable..=c.last);
-        let verdict = self.scrubber.light.verdict(now, chunk, all, tail);
+    fn finish_comparison(&mut self, cx: &mut Context, chunk: ChunkId, all: &[ReplicaDigest]) {
+        let tail = cx.store().replica(chunk).map(|c| c.stable..=c.last);
+        let verdict = self.light.verdict(cx.now, chunk, all, tail);
         let result = match verdict {
             Verdict::Same => ReplicaComparison::Same,
             Verdict::Later | Verdict::Uneven => ReplicaComparison::NotNow,
             Verdict::Outvoted(_) | Verdict::NoMajority => ReplicaComparison::Differ,
         };
-        self.record_inspection_comparison(now, chunk, result);
+        self.record_inspection_comparison(cx.now, chunk, result);
         if result != ReplicaComparison::NotNow {
-            self.scrubber.counts.compared += 1;
+            self.counts.compared += 1;
         }
         match verdict {
             Verdict::Later | Verdict::Uneven | Verdict::Same => {}
             Verdict::Outvoted(odd) => {
-                self.scrubber.counts.differing += 1;
+                self.counts.differing += 1;
                 for h in odd {
                     let Some(position) = h.position else { continue };
-                    if h.cs == self.cfg.cs {
-                        self.abandon_replica(chunk, "its content differs from the majority of the replicas");
+                    if h.cs == cx.cfg.cs {
+                        self.abandon_replica(cx, chunk, "its content differs from the majority of the replicas");
                     } else {
                         let m = IntegrityMsg::Outvoted { chunk, position, digest: h.digest };
-                        fx.send.push((NodeId::Cs(h.cs), Msg::Integrity(m)));
+                        cx.send(NodeId::Cs(h.cs), Msg::Integrity(m));
                     }
                 }
             }
             Verdict::NoMajority => {
-                self.scrubber.counts.differing += 1;
-                let Some(position) = all.iter().find(|h| h.cs == self.cfg.cs).and_then(|h| h.position) else { return };
-                let reported = &mut self.scrubber.light.reported;
+                self.counts.differing += 1;
+                let Some(position) = all.iter().find(|h| h.cs == cx.cfg.cs).and_then(|h| h.position) else { return };
+                let reported = &mut self.light.reported;
                 if reported.len() < TRACKED_MAX && reported.insert(chunk, position) != Some(position) {
                     let text = format!(
                         "chunk {chunk}: replicas differ although each matches its own checksums, and no \
                          majority agrees; compare the file with a backup and rewrite the affected range"
                     );
-                    self.log(text.clone());
-                    self.scrubber.events.push(Kind::ReplicasDiffer, self.cfg.cs, text);
+                    cx.log(text.clone());
+                    self.events.push(Kind::ReplicasDiffer, cx.cfg.cs, text);
                 }
             }
         }
+    }
+}
+
+/// Returns the replica's position and digest if it is complete, clean and not being written. A tail or the flag of
+/// a finished join is allowed, because on an idle chunk no request arrives to clear them.
+pub(super) fn replica_digest(cx: &Context, chunk: ChunkId) -> (Option<ReplicaPosition>, u64) {
+    let quiet =
+        !cx.replicas.has_changes_in_flight(chunk) && cx.store().has_map(chunk) && !cx.store().has_lost_units(chunk);
+    match cx.store().replica(chunk).filter(|c| quiet && !c.unclean && !c.is_incomplete()) {
+        Some(c) => {
+            let position = ReplicaPosition { replica: c.copy, written: c.written, last: c.last };
+            (Some(position), digest(cx.store().blocks(chunk).into_iter()))
+        }
+        None => (None, 0),
     }
 }

@@ -1,10 +1,11 @@
 //! The source side of a repair: serves blocks that another server requests by checksum.
 
-use super::Task;
 use super::repair_state::BLOCKS_PER_REQUEST_MAX;
-use crate::server::ChunkServer;
+use super::{Scrubber, replica_position};
+use crate::replicas::Context;
+use crate::work::{ScrubTask, Work};
 use bytes::Bytes;
-use chunk_store::{Done, Ticket};
+use chunk_store::Done;
 use host::buffer::AlignedBuf;
 use host::node::Effects;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ const REPAIR_REPLIES_MAX: usize = 64;
 
 /// A reply whose blocks are still being read.
 #[derive(Debug)]
-pub(crate) struct PendingRepairReply {
+pub(super) struct PendingRepairReply {
     to: NodeId,
     chunk: ChunkId,
     id: u64,
@@ -27,46 +28,45 @@ pub(crate) struct PendingRepairReply {
     damaged: Vec<u32>,
 }
 
-impl ChunkServer {
+impl Scrubber {
     /// Serves the blocks (block, checksum) that `to` requests. A local block with that checksum is correct for the
     /// requester regardless of this replica's state, because the checksum identifies the lost content.
-    pub(crate) fn serve_repair_request(
+    pub(super) fn serve_repair_request(
         &mut self,
+        cx: &mut Context,
         to: NodeId,
         chunk: ChunkId,
         id: u64,
         blocks: &[(u32, u32)],
-        fx: &mut Effects,
     ) {
-        if blocks.len() > BLOCKS_PER_REQUEST_MAX || self.scrubber.repair_replies.len() >= REPAIR_REPLIES_MAX {
+        if blocks.len() > BLOCKS_PER_REQUEST_MAX || self.repair_replies.len() >= REPAIR_REPLIES_MAX {
             return;
         }
         let block_count_max = 1 << (CHUNK_LOG2_MAX - BLOCK.trailing_zeros() as u8);
-        let any = !self.cfg.rules.repairs_are_verified;
+        let any = !cx.cfg.rules.repairs_are_verified;
         let fits = |found: u32, crc: u32| found == crc || any;
         let here = |(block, crc): &&(u32, u32)| {
-            *block < block_count_max && self.store.stored_crc(chunk, *block).is_some_and(|found| fits(found, *crc))
+            *block < block_count_max && cx.store().stored_crc(chunk, *block).is_some_and(|found| fits(found, *crc))
         };
         let wanted: Vec<u32> = blocks.iter().filter(here).map(|b| b.0).collect();
-        let number = self.scrubber.allocate_id();
-        let position = self.replica_position(chunk);
+        let number = self.allocate_id();
+        let position = replica_position(cx, chunk);
         let mut reply =
             PendingRepairReply { to, chunk, id, position, pending_reads: 0, blocks: BTreeMap::new(), damaged: vec![] };
         for block in wanted {
-            let t = self.ticket();
-            if self.store.read(Ticket(t), chunk, block * BLOCK, BLOCK, true, &mut self.sfx).is_ok() {
-                self.track_scrub_task(t, Task::ReadForRepair { id: number, block });
+            let work = Work::Scrub(ScrubTask::ReadForRepair { id: number, block });
+            if cx.storage.start(work, |store, t, fx| store.read(t, chunk, block * BLOCK, BLOCK, true, fx)).is_ok() {
                 reply.pending_reads += 1;
             }
         }
         if reply.pending_reads == 0 {
-            send(reply, fx);
+            send(reply, cx.fx);
         } else {
-            self.scrubber.repair_replies.insert(number, reply);
+            self.repair_replies.insert(number, reply);
         }
     }
-    pub(crate) fn on_repair_block_read(&mut self, id: u64, block: u32, done: Done, fx: &mut Effects) {
-        let Some(mut g) = self.scrubber.repair_replies.remove(&id) else { return };
+    pub(super) fn on_repair_block_read(&mut self, cx: &mut Context, id: u64, block: u32, done: Done) {
+        let Some(mut g) = self.repair_replies.remove(&id) else { return };
         g.pending_reads -= 1;
         match done {
             Done::Read { data, .. } => drop(g.blocks.insert(block, data)),
@@ -77,9 +77,9 @@ impl ChunkServer {
             }
         }
         if g.pending_reads == 0 {
-            send(g, fx);
+            send(g, cx.fx);
         } else {
-            self.scrubber.repair_replies.insert(id, g);
+            self.repair_replies.insert(id, g);
         }
     }
 }

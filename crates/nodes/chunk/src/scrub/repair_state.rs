@@ -6,7 +6,7 @@ use types::{ChunkId, CsId, Member, Nanos};
 use wire::integrity::ReplicaPosition;
 
 /// Maximum number of blocks per request.
-pub(crate) const BLOCKS_PER_REQUEST_MAX: usize = 64;
+pub(super) const BLOCKS_PER_REQUEST_MAX: usize = 64;
 /// A server that does not reply within this time is skipped.
 const REPLY_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// Base delay between rounds that were inconclusive. It doubles up to [`RETRY_DELAY_MAX`].
@@ -17,7 +17,7 @@ const DIVERGENCE_ROUNDS: u32 = 3;
 
 /// The outcome of one round of requests to all members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(super) enum Verdict {
     /// A member did not reply, or may have the blocks later.
     Retry,
     /// Members at the same position have different content, so this replica has diverged and must be abandoned.
@@ -50,7 +50,7 @@ enum Phase {
 
 /// The repair of one chunk's corrupt blocks.
 #[derive(Debug)]
-pub(crate) struct Repair {
+pub(super) struct Repair {
     /// The corrupt blocks and their expected checksums.
     pub blocks: BTreeMap<u32, u32>,
     /// The subset of `blocks` that was declared unrecoverable.
@@ -69,7 +69,7 @@ pub(crate) struct Repair {
 
 /// What the caller must do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
+pub(super) enum Step {
     /// Do nothing until this time.
     Wait(Nanos),
     /// Ask the leader for the members.
@@ -226,7 +226,7 @@ impl Repair {
 }
 
 /// The repairs in progress, by chunk.
-pub(crate) type Repairs = BTreeMap<ChunkId, Repair>;
+pub(super) type Repairs = BTreeMap<ChunkId, Repair>;
 
 #[cfg(test)]
 mod tests {

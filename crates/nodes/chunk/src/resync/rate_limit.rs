@@ -9,7 +9,7 @@ const BURST_WINDOW: Nanos = Nanos::from_millis(2);
 
 /// A token bucket, represented by the time at which it is no longer empty. The default is unlimited.
 #[derive(Default, Debug)]
-pub(crate) struct RateLimit {
+pub(super) struct RateLimit {
     /// Bytes per second.
     rate: Option<u64>,
     next: Nanos,

@@ -1,6 +1,6 @@
 //! Has the store follow the cluster's settings: upgrades its format, and returns its unused space. Also runs its timer.
 
-use chunk_store::{ChunkStore, Effects};
+use super::Storage;
 use types::Nanos;
 use wire::settings::{RETURN_SPACE, STORE_UPGRADE};
 
@@ -9,28 +9,28 @@ const RETURN_INTERVAL: Nanos = Nanos::from_secs(20);
 const RETRY_INTERVAL: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct StoreUpkeep {
+pub(super) struct UpkeepTimers {
     next_return: Nanos,
     next_retry: Nanos,
 }
 
-impl StoreUpkeep {
+impl Storage {
     /// Call it at least once per second.
-    pub fn tick(&mut self, now: Nanos, store: &mut ChunkStore, fx: &mut Effects) {
-        if now >= self.next_retry {
-            self.next_retry = now + RETRY_INTERVAL;
-            store.retry_page_reads(fx);
+    pub fn tick(&mut self, now: Nanos) {
+        if now >= self.upkeep.next_retry {
+            self.upkeep.next_retry = now + RETRY_INTERVAL;
+            self.store.retry_page_reads(&mut self.effects);
         }
     }
 
     /// Call it for each heartbeat reply.
-    pub fn on_settings(&mut self, now: Nanos, settings: &[(String, String)], store: &mut ChunkStore, fx: &mut Effects) {
+    pub fn apply_settings(&mut self, now: Nanos, settings: &[(String, String)]) {
         if settings.iter().any(|(name, _)| name == STORE_UPGRADE) {
-            store.upgrade(fx);
+            self.store.upgrade(&mut self.effects);
         }
-        if now >= self.next_return && RETURN_SPACE.value_in(settings) == 1 {
-            self.next_return = now + RETURN_INTERVAL;
-            store.return_free_space(fx);
+        if now >= self.upkeep.next_return && RETURN_SPACE.value_in(settings) == 1 {
+            self.upkeep.next_return = now + RETURN_INTERVAL;
+            self.store.return_free_space(&mut self.effects);
         }
     }
 }

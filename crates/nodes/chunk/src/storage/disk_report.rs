@@ -10,7 +10,7 @@ const SPACE_RECOVERY_THRESHOLD: u64 = 1 << 20;
 
 /// Builds [`DiskReport`]s.
 #[derive(Default)]
-pub(crate) struct DiskReporter {
+pub(super) struct DiskReporter {
     /// Nothing is reported while this is `None`.
     pub id: Option<DiskId>,
     /// A write was refused since the last report.

@@ -14,7 +14,7 @@ const REPORT_MAX: usize = 64;
 
 /// State of the tail scan.
 #[derive(Debug, Default)]
-pub(crate) struct Tails {
+pub(super) struct Tails {
     /// The last chunk scanned.
     cursor: ChunkId,
     /// For each chunk with a tail, its newest record and when that was first seen.
@@ -27,9 +27,9 @@ impl Tails {
         self.cursor
     }
     /// Scans the next batch of replicas and returns the chunks with stale tails.
-    pub fn scan<'a>(&mut self, now: Nanos, copies: impl Iterator<Item = &'a ReplicaState>) -> Vec<ChunkId> {
+    pub fn scan<'a>(&mut self, now: Nanos, replicas: impl Iterator<Item = &'a ReplicaState>) -> Vec<ChunkId> {
         let mut scanned = 0;
-        for c in copies.take(SCAN_BATCH) {
+        for c in replicas.take(SCAN_BATCH) {
             scanned += 1;
             self.cursor = c.chunk;
             if c.tail.is_empty() || c.unclean || c.joining.is_some() {
@@ -59,7 +59,7 @@ mod tests {
     use types::ReplicaId;
     use wire::RecordRange;
 
-    fn copy(chunk: u64, last: u64, tail: bool) -> ReplicaState {
+    fn replica(chunk: u64, last: u64, tail: bool) -> ReplicaState {
         let mut c = ReplicaState::new(ChunkId(chunk), ReplicaId(1));
         c.last = Seq(last);
         c.tail = if tail { vec![RecordRange { seq: Seq(last), offset: 0, length: 4096 }] } else { vec![] };
@@ -70,12 +70,12 @@ mod tests {
     fn an_unchanged_tail_is_reported_as_stale() {
         let mut t = Tails::default();
         let at = Nanos::from_secs;
-        let all = [copy(1, 5, true), copy(2, 9, true), copy(3, 7, false)];
+        let all = [replica(1, 5, true), replica(2, 9, true), replica(3, 7, false)];
         assert!(t.scan(at(1), all.iter()).is_empty());
-        let all = [copy(1, 5, true), copy(2, 10, true), copy(3, 7, false)];
+        let all = [replica(1, 5, true), replica(2, 10, true), replica(3, 7, false)];
         assert!(t.scan(at(4), all.iter()).is_empty());
         assert_eq!(t.scan(at(6), all.iter()), [ChunkId(1)], "chunk 2 is still being written");
-        let all = [copy(1, 5, false), copy(2, 10, true)];
+        let all = [replica(1, 5, false), replica(2, 10, true)];
         assert_eq!(t.scan(at(9), all.iter()), [ChunkId(2)]);
         t.remove(ChunkId(2));
         assert!(t.scan(at(9), std::iter::empty()).is_empty());
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn replicas_are_scanned_in_batches() {
         let mut t = Tails::default();
-        let all: Vec<ReplicaState> = (1..=1500).map(|c| copy(c, 1, true)).collect();
+        let all: Vec<ReplicaState> = (1..=1500).map(|c| replica(c, 1, true)).collect();
         let behind = |t: &Tails| all.iter().filter(|c| c.chunk > t.cursor()).cloned().collect::<Vec<_>>();
         let b = behind(&t);
         t.scan(Nanos::from_secs(1), b.iter());

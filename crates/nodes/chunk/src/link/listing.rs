@@ -7,7 +7,7 @@ use types::{ChunkId, LeaseEpoch, SessionId, Term};
 use wire::admin::{Horizon, REPLICAS_PER_PAGE, ReplicaSummary};
 
 /// Returns the newest ids in the store. `term` is the highest that the running server has seen.
-pub(crate) fn horizon(store: &ChunkStore, term: Term) -> Horizon {
+pub(super) fn horizon(store: &ChunkStore, term: Term) -> Horizon {
     let server = store.server();
     let fences = || server.blocked.iter().chain(&server.fenced);
     let mut horizon = Horizon {

@@ -11,7 +11,7 @@ const LINGER_MAX: Nanos = Nanos::from_millis(5);
 const UNFLUSHED_THRESHOLD: u32 = 8;
 
 #[derive(Debug, Default)]
-pub(crate) struct Linger {
+pub(super) struct Linger {
     /// Writes since the last flush.
     unflushed: u32,
     /// When the oldest batched record must be written.

@@ -15,7 +15,7 @@ const IN_PROGRESS_MIN: u64 = 8 << 20;
 const NOTICE_INTERVAL: Nanos = Nanos::from_millis(100);
 
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub(super) struct Backlog {
     queue: VecDeque<(NodeId, WriteMsg)>,
     bytes: u64,
     /// When the next notice is due, or `None` if there is no backlog.

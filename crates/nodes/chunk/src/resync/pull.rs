@@ -1,22 +1,22 @@
 //! The state machine that fetches a replica's content from other servers: piece scheduling, source selection and
 //! retries.
 
-use crate::rate_limit::RateLimit;
-use crate::resync::PullKind;
-use crate::volatile::ResyncProgress;
+use super::rate_limit::RateLimit;
+use crate::replicas::ResyncProgress;
+use crate::work::PullKind;
 use chunk_store::Extent;
 use marks::mark;
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, UNIT, ViewVer};
 use wire::server::REPLICA_OVERHEAD_BYTES;
-use wire::{CompletedOp, DataCtl, ReplicaReport, ReplicaRequest};
+use wire::{CompletedOp, DataCtl, ReplicaReply, ReplicaReport, ReplicaRequest};
 
 /// Maximum size of one request in bytes.
-pub(crate) const PIECE_MAX: u32 = 1 << 20;
+const PIECE_MAX: u32 = 1 << 20;
 /// Maximum number of pieces in flight per replica. A piece counts until the store has accepted it.
 const IN_FLIGHT_MAX: usize = 4;
 /// If a source does not reply within this time, the piece is requested from the next source.
-pub(crate) const SOURCE_TIMEOUT: Nanos = Nanos::from_secs(2);
+const SOURCE_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// Number of retries of a piece before the whole pull fails.
 const RETRIES_MAX: u32 = 8;
 /// A sentinel deadline for a piece that has arrived and is waiting for space in the store.
@@ -33,19 +33,19 @@ enum Backoff {
 
 /// Why the content is fetched.
 #[derive(Debug)]
-pub(crate) enum Purpose {
+pub(super) enum Purpose {
     /// A join. Data is written as it arrives. Metadata of records from before the join, notably the file size, is known
     /// only from the source's state.
     Join { state: Option<ReplicaReport> },
     /// A replacement requested by `reply`. Like a join, but it adopts all of the source's state.
     Replace { reply: NodeId, state: Option<ReplicaReport> },
     /// A merge requested by `reply`. All data is staged in memory and written as one record.
-    Converge { reply: NodeId, merge: Merge, staged: Vec<Extent> },
+    Merge { reply: NodeId, merge: Merge, staged: Vec<Extent> },
 }
 
 /// What a merge changes in a replica's state.
 #[derive(Debug)]
-pub(crate) struct Merge {
+pub(super) struct Merge {
     pub last: Seq,
     pub ranges: Vec<(u32, u32)>,
     pub ops: Vec<CompletedOp>,
@@ -55,7 +55,7 @@ pub(crate) struct Merge {
 
 /// The phase of a pull.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Phase {
+pub(super) enum Phase {
     /// Waiting for the empty replica to become durable.
     Begin,
     /// Requesting the source's state.
@@ -87,7 +87,7 @@ struct InFlight {
 
 /// The fetch of one replica.
 #[derive(Debug)]
-pub(crate) struct Pull {
+pub(super) struct Pull {
     pub chunk: ChunkId,
     /// The id of the local replica.
     pub to: ReplicaId,
@@ -148,6 +148,9 @@ impl Pull {
     pub fn is_join(&self) -> bool {
         matches!(self.purpose, Purpose::Join { .. })
     }
+    pub fn is_merge(&self) -> bool {
+        matches!(self.purpose, Purpose::Merge { .. })
+    }
     /// Queues these ranges for fetching, in pieces of at most [`PIECE_MAX`] bytes.
     pub fn plan(&mut self, ranges: &[(u32, u32)]) {
         self.plan_as(ranges, PullKind::Bytes);
@@ -183,6 +186,11 @@ impl Pull {
             stamp: now.0,
         }
     }
+    /// Whether `reply` from server `from` is the one that the pull waits for in `phase`.
+    pub fn awaits(&self, phase: Phase, from: Option<CsId>, reply: &ReplicaReply) -> bool {
+        let is_source = self.current().is_some_and(|source| Some(source.cs) == from && source.copy == reply.replica);
+        is_source && self.epoch == reply.epoch && self.phase == phase
+    }
     /// The source to ask next.
     pub fn current(&self) -> Option<Member> {
         let n = self.sources.len();
@@ -215,7 +223,7 @@ impl Pull {
                     self.next_source()?;
                 }
                 if self.until == Nanos::ZERO {
-                    if self.phase == Phase::State && !matches!(self.purpose, Purpose::Converge { .. }) {
+                    if self.phase == Phase::State && !self.is_merge() {
                         if rate_limit.blocked_until(now).is_some() {
                             return Ok(());
                         }
@@ -224,11 +232,11 @@ impl Pull {
                     let Some(source) = self.current() else { return Err("no source replica is available") };
                     self.until = now + SOURCE_TIMEOUT;
                     let req = self.request(source, now);
-                    let ask = match self.phase {
+                    let request = match self.phase {
                         Phase::State => DataCtl::ChunkState(req),
                         _ => DataCtl::ListExtents { req, to: self.to, since: self.since },
                     };
-                    out.push((source.cs, ask));
+                    out.push((source.cs, request));
                 }
             }
             Phase::Data => {
@@ -256,11 +264,11 @@ impl Pull {
                     let piece = Piece { length, ..whole };
                     self.flight.insert(*ids, InFlight { piece, from: source.cs, until: now + SOURCE_TIMEOUT });
                     let (req, to, id) = (self.request(source, now), self.to, u64::from(*ids));
-                    let ask = match piece.wanted {
+                    let request = match piece.wanted {
                         PullKind::Bytes => DataCtl::ReplicaRead { req, to, id, offset, length },
                         PullKind::Digests => DataCtl::PageDigests { req, to, id, offset, length },
                     };
-                    out.push((source.cs, ask));
+                    out.push((source.cs, request));
                 }
             }
         }
@@ -272,7 +280,7 @@ impl Pull {
         self.tries += 1;
         self.source += 1;
         self.until = Nanos::ZERO;
-        if matches!(self.purpose, Purpose::Converge { .. }) || self.tries > RETRIES_MAX {
+        if self.is_merge() || self.tries > RETRIES_MAX {
             return Err("the source replicas refused the request or timed out");
         }
         if self.phase == Phase::List {
@@ -301,7 +309,7 @@ impl Pull {
     /// Requeues piece `id` after a failure, or fails the pull if no retry is left.
     pub fn failed(&mut self, id: u32) -> Result<(), &'static str> {
         let Some(f) = self.flight.remove(&id) else { return Ok(()) };
-        if matches!(self.purpose, Purpose::Converge { .. }) || f.piece.tries >= RETRIES_MAX {
+        if self.is_merge() || f.piece.tries >= RETRIES_MAX {
             return Err("failed to read a range from the source replicas");
         }
         if self.current().is_some_and(|m| m.cs == f.from) {
@@ -317,10 +325,10 @@ impl Pull {
         }
     }
     /// Requeues a piece without counting a failure.
-    pub fn postpone(&mut self, id: u32) -> Result<(), &'static str> {
-        let Some(f) = self.flight.remove(&id) else { return Ok(()) };
-        self.todo.push_front(f.piece);
-        Ok(())
+    pub fn postpone(&mut self, id: u32) {
+        if let Some(f) = self.flight.remove(&id) {
+            self.todo.push_front(f.piece);
+        }
     }
     /// Fails the requests outstanding to `cs`, whose connection has broken.
     pub fn reset(&mut self, cs: CsId) -> Result<(), &'static str> {

@@ -1,32 +1,9 @@
 //! In-memory state of a replica: which records the store has completed, which replies are pending, and which blocks a
 //! joining replica already has.
 
+use crate::work::Requester;
 use std::collections::{BTreeMap, VecDeque};
-use types::{BLOCK, ChunkId, LeaseEpoch, NodeId, ReplicaId, Seq, SessionId};
-use wire::ReplicaRequest;
-
-/// The fields of a request that are needed to reply to it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Requester {
-    pub node: NodeId,
-    pub chunk: ChunkId,
-    pub copy: ReplicaId,
-    pub session: SessionId,
-    pub epoch: LeaseEpoch,
-    pub stamp: u64,
-}
-impl Requester {
-    pub fn new(node: NodeId, req: &ReplicaRequest) -> Requester {
-        Requester {
-            node,
-            chunk: req.chunk,
-            copy: req.replica,
-            session: req.session,
-            epoch: req.epoch,
-            stamp: req.stamp,
-        }
-    }
-}
+use types::{BLOCK, NodeId, ReplicaId, Seq};
 
 /// A change that has been submitted to the store.
 #[derive(Debug)]
@@ -73,32 +50,32 @@ impl ResyncProgress {
 
 /// An acknowledgement that has yet to be sent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingAck {
-    pub requester: Requester,
+struct PendingAck {
+    requester: Requester,
     /// Send it once `held` reaches this record; 0 means immediately.
-    pub due: Seq,
+    due: Seq,
 }
 
 /// The in-memory state of one replica.
 #[derive(Debug)]
 pub(crate) struct VolatileState {
-    pub copy: ReplicaId,
+    pub(super) replica: ReplicaId,
     /// Every record up to this one is stored with the durability that it requested.
-    pub held: Seq,
+    pub(super) held: Seq,
     /// Every record up to this one is known to be durable on this server.
-    pub durable: Seq,
+    pub(super) durable: Seq,
     queue: VecDeque<Pending>,
-    pub pending_acks: BTreeMap<NodeId, PendingAck>,
+    pending_acks: BTreeMap<NodeId, PendingAck>,
     /// Set if this incarnation began the join or replacement that is resyncing the replica.
-    pub resync: Option<ResyncProgress>,
+    pub(super) resync: Option<ResyncProgress>,
 }
 
 impl VolatileState {
-    pub fn new(copy: ReplicaId, held: Seq, durable: Seq) -> VolatileState {
-        VolatileState { copy, held, durable, queue: VecDeque::new(), pending_acks: BTreeMap::new(), resync: None }
+    pub(super) fn new(replica: ReplicaId, held: Seq, durable: Seq) -> VolatileState {
+        VolatileState { replica, held, durable, queue: VecDeque::new(), pending_acks: BTreeMap::new(), resync: None }
     }
     /// Records that a change was submitted to the store.
-    pub fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {
+    pub(super) fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {
         self.queue.push_back(Pending { ticket, ends, durable, done: false });
     }
     /// Whether no change is in flight.
@@ -106,7 +83,7 @@ impl VolatileState {
         self.queue.is_empty()
     }
     /// Records that the change `ticket` has completed. Returns whether `held` moved.
-    pub fn finished(&mut self, ticket: u64) -> bool {
+    pub(super) fn finished(&mut self, ticket: u64) -> bool {
         if let Some(p) = self.queue.iter_mut().find(|p| p.ticket == ticket) {
             p.done = true;
         }
@@ -114,7 +91,7 @@ impl VolatileState {
     }
     /// Records the completion of a flush that covers all changes below `ticket` and began when the replica ended at
     /// `last`.
-    pub fn flushed(&mut self, ticket: u64, last: Seq) -> bool {
+    pub(super) fn flushed(&mut self, ticket: u64, last: Seq) -> bool {
         for p in self.queue.iter_mut().filter(|p| p.ticket < ticket) {
             p.done = true;
             p.durable = true;
@@ -139,10 +116,43 @@ impl VolatileState {
         self.held != before
     }
     /// Schedules an acknowledgement to `requester` for when `held` reaches `due`.
-    pub fn schedule_ack(&mut self, requester: Requester, due: Seq) {
+    pub(super) fn schedule_ack(&mut self, requester: Requester, due: Seq) {
         let o = self.pending_acks.entry(requester.node).or_insert(PendingAck { requester, due });
         o.requester = requester;
         o.due = o.due.min(due);
+    }
+    /// Returns the requesters whose acknowledgement is due. If more records are in flight, their next one is scheduled.
+    pub(super) fn take_due_acks(&mut self) -> Vec<Requester> {
+        let held = self.held;
+        let due: Vec<Requester> = self.pending_acks.values().filter(|a| a.due <= held).map(|a| a.requester).collect();
+        self.pending_acks.retain(|_, ack| ack.due > held);
+        if !self.is_idle() {
+            due.iter().for_each(|requester| self.schedule_ack(*requester, held.next()));
+        }
+        due
+    }
+
+    pub fn replica(&self) -> ReplicaId {
+        self.replica
+    }
+    pub fn held(&self) -> Seq {
+        self.held
+    }
+    /// Records that everything up to `last` was flushed by a replacement.
+    pub fn set_durable(&mut self, last: Seq) {
+        self.durable = last.min(self.held);
+    }
+    pub fn start_resync(&mut self) {
+        self.resync = Some(ResyncProgress::default());
+    }
+    pub fn end_resync(&mut self) -> Option<ResyncProgress> {
+        self.resync.take()
+    }
+    pub fn resync(&self) -> Option<&ResyncProgress> {
+        self.resync.as_ref()
+    }
+    pub fn resync_mut(&mut self) -> Option<&mut ResyncProgress> {
+        self.resync.as_mut()
     }
 }
 

@@ -1,0 +1,162 @@
+//! Chunk fences, after which a replica refuses requests of lower epochs.
+
+use super::Fences;
+use crate::replicas::Context;
+use crate::resync::Resync;
+use crate::work::{AfterPatch, AfterServerState};
+use chunk_store::StoreError;
+use marks::mark;
+use replica::leader_commands::{ClearVerdict, FenceVerdict};
+use replica::member::{lost_report, report, store_fence};
+use replica::state::ReplicaState;
+use types::{ChunkId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId};
+use wire::{CsToMds, Msg, ReplicaReport};
+
+/// How long a completed fence is retained, so that a retry does not wait for read leases granted after the original.
+const FENCE_RETENTION: Nanos = Nanos::from_secs(30);
+
+/// A leader's command to fence a replica.
+pub(crate) struct ChunkFence {
+    pub reply: NodeId,
+    pub chunk: ChunkId,
+    pub epoch: LeaseEpoch,
+    pub replica: ReplicaId,
+    /// The session whose read leases must expire.
+    pub against: SessionId,
+}
+
+/// A chunk fence whose reply is pending, or was sent and may be requested again.
+pub(super) struct Wait {
+    reply: NodeId,
+    /// When the read leases granted before the fence was stored expire.
+    until: Nanos,
+    /// Number of changes that are not yet durable.
+    storing: u32,
+    has_replied: bool,
+    /// The fence marked an unclean replica as clean.
+    marks_clean: bool,
+}
+
+impl Wait {
+    /// The earliest time for a pending reply, once the fence is durable.
+    pub fn reply_time(&self) -> Option<Nanos> {
+        (!self.has_replied && self.storing == 0).then_some(self.until)
+    }
+}
+
+impl Fences {
+    pub fn fence_chunk(&mut self, cx: &mut Context, resync: &mut Resync, fence: &ChunkFence, initial: bool) {
+        let state = match cx.member(fence.chunk).check_fence(fence.chunk, fence.epoch, fence.replica, initial) {
+            FenceVerdict::Ignore => return,
+            FenceVerdict::Report(report) => return send_fenced(cx, fence.reply, fence.epoch, report),
+            FenceVerdict::Store(state) => Some(state),
+            FenceVerdict::Known => None,
+        };
+        self.start(cx, resync, fence, state, false);
+    }
+    /// Marks a replica that went through a power loss as clean and fences it, if it ends at the same record as a clean one.
+    pub fn mark_clean(
+        &mut self,
+        cx: &mut Context,
+        resync: &mut Resync,
+        fence: &ChunkFence,
+        written: LeaseEpoch,
+        last: Seq,
+    ) {
+        let ChunkFence { reply, chunk, epoch, replica, .. } = *fence;
+        let state = match cx.member(chunk).check_clear(epoch, replica, written, last) {
+            ClearVerdict::Ignore => return,
+            ClearVerdict::Fail => {
+                let report = cx.store().replica(chunk).map_or_else(|| lost_report(chunk, replica), report);
+                return send_marked_clean(cx, reply, epoch, false, report);
+            }
+            ClearVerdict::Store(state) => Some(*state),
+            ClearVerdict::Known => None,
+        };
+        self.start(cx, resync, fence, state, true);
+    }
+    /// Stores a fence and, unless already stored, the replica's state under it. The reply is sent once both are durable
+    /// and earlier read leases have expired.
+    fn start(
+        &mut self,
+        cx: &mut Context,
+        resync: &mut Resync,
+        fence: &ChunkFence,
+        state: Option<ReplicaState>,
+        marks_clean: bool,
+    ) {
+        let (key, reply) = ((fence.chunk, fence.epoch), fence.reply);
+        if let Some(wait) = self.chunks.get_mut(&key) {
+            (wait.reply, wait.has_replied) = (reply, false);
+            wait.marks_clean |= marks_clean;
+            return;
+        }
+        let until = cx.replicas.read_leases_end(fence.against, cx.cfg);
+        match store(cx, resync, fence, state) {
+            Ok(storing) => _ = self.chunks.insert(key, Wait { reply, until, storing, has_replied: false, marks_clean }),
+            Err(error) => _ = cx.on_store_error(&error), // The leader retries.
+        }
+    }
+    pub fn on_chunk_fence_stored(&mut self, chunk: ChunkId, epoch: LeaseEpoch) {
+        if let Some(wait) = self.chunks.get_mut(&(chunk, epoch)) {
+            wait.storing = wait.storing.saturating_sub(1);
+        }
+    }
+    pub fn on_replica_deleted(&mut self, chunk: ChunkId) {
+        self.chunks.retain(|(fenced, _), _| *fenced != chunk);
+    }
+
+    pub(super) fn reply_for_chunks(&mut self, cx: &mut Context) {
+        self.chunks.retain(|&(chunk, epoch), wait| {
+            if wait.reply_time().is_none_or(|time| cx.now < time) {
+                return !wait.has_replied || cx.now.since(wait.until) < FENCE_RETENTION;
+            }
+            let Some(stored) = cx.store().replica(chunk) else { return false };
+            if stored.promised > epoch && !stored.unclean {
+                mark!("fence.overtaken");
+                return false; // A higher epoch has superseded this fence, so the leader no longer needs the reply.
+            }
+            if cx.replicas.has_changes_in_flight(chunk) {
+                mark!("fence.waits-for-writes");
+                return true; // Writes accepted before the fence must complete first.
+            }
+            let report = report(stored);
+            match wait.marks_clean {
+                true => send_marked_clean(cx, wait.reply, epoch, true, report),
+                false => send_fenced(cx, wait.reply, epoch, report),
+            }
+            wait.has_replied = true;
+            true
+        });
+    }
+}
+
+/// Returns the number of changes that were submitted.
+fn store(
+    cx: &mut Context,
+    resync: &mut Resync,
+    fence: &ChunkFence,
+    state: Option<ReplicaState>,
+) -> Result<u32, StoreError> {
+    let mut changes = 0;
+    let mut server = cx.store().server().clone();
+    if store_fence(&mut server, fence.against, fence.epoch) {
+        cx.storage.set_server(server, AfterServerState::ChunkFence(fence.chunk, fence.epoch))?;
+        changes += 1;
+    }
+    if state.is_some() {
+        // The fence cancels any resync or merge of an older epoch.
+        resync.cancel(fence.chunk);
+        cx.patch(fence.chunk, state, Vec::new(), true, None, AfterPatch::FenceStored(fence.epoch))?;
+        changes += 1;
+    }
+    Ok(changes)
+}
+
+fn send_fenced(cx: &mut Context, to: NodeId, epoch: LeaseEpoch, report: ReplicaReport) {
+    cx.send(to, Msg::CsToMds(CsToMds::Fenced { cs: cx.cfg.cs, incarnation: cx.cfg.incarnation, epoch, report }));
+}
+
+fn send_marked_clean(cx: &mut Context, to: NodeId, epoch: LeaseEpoch, ok: bool, report: ReplicaReport) {
+    cx.send(to, Msg::CsToMds(CsToMds::MarkedClean { cs: cx.cfg.cs, epoch, ok, report }));
+}

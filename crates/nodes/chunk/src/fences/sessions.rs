@@ -1,0 +1,93 @@
+//! Session fences, which block a session permanently.
+
+use super::Fences;
+use crate::replicas::Context;
+use crate::work::AfterServerState;
+use marks::mark;
+use replica::member::{has_ended, needs_fence_report, report};
+use types::{LeaseEpoch, Nanos, NodeId, SessionId};
+use wire::{CsToMds, Msg, ReplicaReport};
+
+/// A session fence whose reply is pending.
+pub(super) struct Wait {
+    reply: NodeId,
+    /// When the session's read leases expire.
+    until: Nanos,
+    storing: bool,
+}
+
+impl Wait {
+    /// The earliest time for the reply, once the fence is durable.
+    pub fn reply_time(&self) -> Option<Nanos> {
+        (!self.storing).then_some(self.until)
+    }
+}
+
+impl Fences {
+    /// Blocks a session. The reply is sent once the block is durable, the session's writes have completed and its read
+    /// leases have expired. The read leases of a `dead` process are not waited for.
+    pub fn fence_session(
+        &mut self,
+        cx: &mut Context,
+        reply: NodeId,
+        session: SessionId,
+        epoch: LeaseEpoch,
+        dead: bool,
+    ) {
+        if !session.is_some() || session == SessionId::GROUP {
+            return;
+        }
+        if dead {
+            mark!("fence.session-dead");
+            cx.replicas.revoke_read_leases(session);
+        }
+        if let Some(wait) = self.sessions.get_mut(&(session, epoch)) {
+            mark!("fence.session-again");
+            wait.reply = reply;
+            if dead {
+                wait.until = Nanos::ZERO;
+            }
+            return;
+        }
+        let server = cx.store().server();
+        let is_known = server.blocked.get(&session).is_some_and(|known| *known >= epoch) || has_ended(server, session);
+        // A blocked session gets no new read leases, so only the existing ones have to expire.
+        let until = cx.replicas.read_leases_end(session, cx.cfg);
+        // A block that an earlier fence or a registration stored may not be durable yet.
+        let storing = !is_known || cx.storage.is_storing_server_state();
+        if storing {
+            let mut server = server.clone();
+            if !is_known {
+                server.blocked.insert(session, epoch);
+            }
+            if let Err(error) = cx.storage.set_server(server, AfterServerState::SessionFence(session, epoch)) {
+                cx.on_store_error(&error);
+                return; // The leader retries.
+            }
+        }
+        self.sessions.insert((session, epoch), Wait { reply, until, storing });
+    }
+    pub fn on_session_fence_stored(&mut self, session: SessionId, epoch: LeaseEpoch) {
+        if let Some(wait) = self.sessions.get_mut(&(session, epoch)) {
+            wait.storing = false;
+        }
+    }
+
+    pub(super) fn reply_for_sessions(&mut self, cx: &mut Context) {
+        self.sessions.retain(|&(session, epoch), wait| {
+            if wait.reply_time().is_none_or(|time| cx.now < time) || cx.replicas.bytes_in_flight(session).is_some() {
+                return true;
+            }
+            let replicas = cx.store().replicas().filter(|stored| needs_fence_report(&cx.cfg.rules, stored, session));
+            let reports = replicas.map(|stored| {
+                // Keep the reports small, as one message lists them all. The leader only needs to know whether there is
+                // a tail; the chunk fence returns the rest.
+                let tail = stored.tail.last().copied().into_iter().collect();
+                ReplicaReport { recent: None, tail, ops: Vec::new(), ..report(stored) }
+            });
+            let fenced = CsToMds::SessionFenced { cs: cx.cfg.cs, session, epoch, reports: reports.collect() };
+            cx.send(wait.reply, Msg::CsToMds(fenced));
+            false
+        });
+    }
+}

@@ -1,0 +1,191 @@
+//! Routes received messages to the components.
+
+use super::Router;
+use crate::fences::ChunkFence;
+use crate::link::{MdsLink, Registration, listing};
+use crate::replicas::Context;
+use crate::requests::read;
+use crate::resync::{MergeCommand, ReplaceCommand, source};
+use crate::work::{PullKind, Read, Requester, VerifyJob};
+use replica::member::Access;
+use types::{MdsId, NodeId};
+use wire::admin::AdminMsg;
+use wire::events::Kind;
+use wire::jobs::Job;
+use wire::server::EndedSessions;
+use wire::settings::TRASH_HOURS;
+use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg};
+use wire::{DataCtl, MdsToCs, Msg, ReplicaRequest};
+
+impl Router {
+    pub(super) fn on_message(&mut self, cx: &mut Context, from: NodeId, message: Msg) {
+        match (message, from) {
+            (Msg::Write(write), _) => {
+                self.scrubber.note_client_request(cx.now);
+                self.requests.write(cx, from, write);
+            }
+            (Msg::Relay(relayed), NodeId::Client(_) | NodeId::Cs(_)) => {
+                self.scrubber.note_client_request(cx.now);
+                self.requests.on_relayed_write(cx, from, *relayed);
+            }
+            (Msg::Data(control), _) => self.on_data_control(cx, from, control),
+            (Msg::ReplicaData(piece), _) => self.resync.on_source_data(cx, from, piece),
+            (Msg::Integrity(message), _) => self.scrubber.on_message(cx, self.link.leader(), from, message),
+            (Msg::Repair(reply), _) => self.scrubber.on_repair_reply(cx, from, reply),
+            (Msg::MdsToCs(message), NodeId::Mds(sender)) if !cx.storage.has_failed() => {
+                self.on_mds_message(cx, sender, message)
+            }
+            (Msg::Volume(message), _) => {
+                if let VolumeMsg::QueryUsage(chunks) = *message {
+                    let usage = chunks.iter().take(USAGE_CHUNKS_MAX).map(|chunk| cx.store().allocated_bytes(*chunk));
+                    cx.send(from, VolumeMsg::Usage(usage.collect()).into());
+                }
+            }
+            (Msg::Admin(message), NodeId::Mds(_)) => {
+                if let AdminMsg::ListReplicas { survey, after } = *message {
+                    let replicas = listing::page(cx.store(), after);
+                    cx.send(from, AdminMsg::Replicas { survey, after, replicas }.into());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles a broken connection.
+    pub(super) fn on_reset(&mut self, cx: &mut Context, node: NodeId) {
+        self.link.on_reset(node);
+        self.requests.on_reset(node);
+        if let NodeId::Cs(cs) = node {
+            self.resync.on_reset(cx, cs);
+            self.scrubber.on_reset(cx.now, cs);
+        }
+    }
+
+    fn on_data_control(&mut self, cx: &mut Context, from: NodeId, control: DataCtl) {
+        let range = |req: &ReplicaRequest, id, offset, length| Read {
+            requester: Requester::new(from, req),
+            id,
+            offset,
+            length,
+        };
+        match control {
+            DataCtl::Read { req, id, offset, length } => {
+                self.scrubber.note_client_request(cx.now);
+                read::start(cx, &req, range(&req, id, offset, length));
+            }
+            DataCtl::Allocation { req, id, offset, length } => {
+                read::allocation(cx, &req, range(&req, id, offset, length))
+            }
+            DataCtl::ReadLease(req) => read::acknowledge(cx, from, &req, Access::ReadLease),
+            DataCtl::Stable(req) => read::acknowledge(cx, from, &req, Access::Stable),
+            DataCtl::ChunkState(req) => read::state(cx, from, &req),
+            DataCtl::Flush { reqs, id } => self.requests.flush(cx, from, &reqs, id),
+
+            DataCtl::JoinStart { req, base } => {
+                self.resync.start_join(cx, from, &req, base, self.link.replicas_trusted_from())
+            }
+            DataCtl::Pull { req, sources } => self.resync.pull(cx, from, &req, sources),
+            DataCtl::State { ans, report } => self.resync.on_source_state(cx, from, &ans, report),
+            DataCtl::Extents { ans, to, extents, changed } => {
+                self.resync.on_source_extents(cx, from, &ans, to, &extents, changed.as_deref())
+            }
+            DataCtl::Digests { ans, id, pages } => self.resync.on_source_digests(cx, from, &ans, id, pages),
+
+            DataCtl::ListExtents { req, to, since } => source::list_extents(cx, from, &req, to, since),
+            DataCtl::ReplicaRead { req, to, id, offset, length } => {
+                source::start_read(cx, &req, to, range(&req, id, offset, length), PullKind::Bytes)
+            }
+            DataCtl::PageDigests { req, to, id, offset, length } => {
+                source::start_read(cx, &req, to, range(&req, id, offset, length), PullKind::Digests)
+            }
+
+            DataCtl::Ack(_)
+            | DataCtl::FlushAck { .. }
+            | DataCtl::JoinState { .. }
+            | DataCtl::Allocated { .. }
+            | DataCtl::Backlogged => {}
+        }
+    }
+
+    fn on_mds_message(&mut self, cx: &mut Context, sender: MdsId, message: MdsToCs) {
+        let Router { requests, resync, fences, link, scrubber, .. } = self;
+        let reply = NodeId::Mds(sender);
+        match message {
+            // Replies to an earlier incarnation.
+            MdsToCs::RegisterOk { incarnation, .. }
+            | MdsToCs::Registered { incarnation, .. }
+            | MdsToCs::RolledBack { incarnation, .. }
+            | MdsToCs::Duplicate { incarnation, .. }
+            | MdsToCs::InventoryOk { incarnation, .. }
+            | MdsToCs::HeartbeatOk { incarnation, .. }
+                if incarnation != cx.cfg.incarnation => {}
+            // Commands of a deposed leader.
+            MdsToCs::FenceChunk { epoch, .. }
+            | MdsToCs::MarkClean { epoch, .. }
+            | MdsToCs::Converge { epoch, .. }
+            | MdsToCs::Replace { epoch, .. }
+                if !link.accept_term(epoch.term()) => {}
+
+            MdsToCs::RegisterOk { term, leader, blocked, low_water, absent_mark, servers, .. } => {
+                let ended = EndedSessions::default();
+                link.on_accepted(
+                    cx,
+                    sender,
+                    Registration { term, leader, blocked, low_water, absent_mark, servers, ended },
+                );
+            }
+            MdsToCs::Registered { term, leader, blocked, low_water, absent_mark, servers, ended, .. } => {
+                link.on_accepted(
+                    cx,
+                    sender,
+                    Registration { term, leader, blocked, low_water, absent_mark, servers, ended },
+                );
+            }
+            MdsToCs::RolledBack { round, position, absent_mark, .. } => {
+                if let Some(text) = link.on_rolled_back(cx, round, position, absent_mark) {
+                    resync.cancel_all();
+                    scrubber.report_event(cx.cfg.cs, Kind::CsRestored, &text);
+                    cx.log(text);
+                }
+            }
+            MdsToCs::Duplicate { addr, host, .. } => MdsLink::on_duplicate(cx, &addr, &host),
+            MdsToCs::NotLeader { leader, mds } => link.on_redirect(cx, resync, sender, leader, mds),
+            MdsToCs::Unknown { cs } => link.on_unknown(cx, sender, cs),
+            MdsToCs::Dropped { cs } => link.on_dropped(cx, sender, cs),
+            MdsToCs::InventoryOk { part, .. } => link.on_inventory_reply(cx, sender, part),
+            MdsToCs::HeartbeatOk { term, low_water, servers, settings, rate_limit, .. } => {
+                let is_scrub_paused = Job::Scrub.pause_setting().value_in(&settings) == 1;
+                if link.on_heartbeat_reply(cx, sender, term, low_water, servers, settings) {
+                    resync.set_rate_limit(rate_limit);
+                    scrubber.set_paused(is_scrub_paused);
+                }
+            }
+            MdsToCs::SessionsEnded(ended) => link.on_sessions_ended(cx, sender, &ended),
+            MdsToCs::Probe => link.send_heartbeat(cx, resync),
+
+            // Blocking a session is permanent regardless of which leader requested it, so no term is checked.
+            MdsToCs::FenceSession { session, epoch, dead } => fences.fence_session(cx, reply, session, epoch, dead),
+            MdsToCs::FenceChunk { chunk, epoch, replica, initial, against } => {
+                fences.fence_chunk(cx, resync, &ChunkFence { reply, chunk, epoch, replica, against }, initial)
+            }
+            MdsToCs::MarkClean { chunk, epoch, replica, against, written, last } => {
+                fences.mark_clean(cx, resync, &ChunkFence { reply, chunk, epoch, replica, against }, written, last)
+            }
+            MdsToCs::Converge { chunk, epoch, replica, winner, last, ranges, ops } => {
+                resync.merge(cx, reply, MergeCommand { chunk, epoch, replica, winner, last, ranges, ops })
+            }
+            MdsToCs::Replace { chunk, epoch, replica, supersedes, source } => {
+                resync.replace(cx, reply, ReplaceCommand { chunk, epoch, replica, supersedes, source })
+            }
+            MdsToCs::Verify { number, replicas } => requests.verify(VerifyJob { reply, number, replicas }),
+            MdsToCs::Delete { chunk, replica, term, trash } => {
+                let to_trash = trash && TRASH_HOURS.value_in(link.settings().unwrap_or_default()) > 0;
+                if cx.delete(reply, chunk, replica, (term, link.term()), to_trash) {
+                    link.on_replica_deleted(chunk);
+                    resync.cancel(chunk);
+                    fences.on_replica_deleted(chunk);
+                }
+            }
+        }
+    }
+}

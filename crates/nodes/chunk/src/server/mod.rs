@@ -1,0 +1,271 @@
+//! The chunk server node: its public interface, and the order in which its components run in a turn.
+
+mod completions;
+mod messages;
+
+use crate::config::ChunkConfig;
+use crate::fences::Fences;
+use crate::link::{self, MdsLink};
+use crate::pace::Pace;
+use crate::replicas::{Context, Replicas};
+use crate::requests::Requests;
+use crate::resync::Resync;
+use crate::scrub::Scrubber;
+use crate::storage::Storage;
+use crate::work::Work;
+use chunk_store::{ChunkStore, OpenOptions, StoreError};
+use host::disk::{Directory, Ring};
+use host::node::{Effects, Input, Node};
+use replica::state::ReplicaState;
+use types::{ChunkId, MdsId, Nanos, NodeId, Seq};
+use wire::events::Kind;
+use wire::health::DiskId;
+use wire::integrity::ScrubStats;
+use wire::load::Load;
+use wire::server::Space;
+use wire::settings::TRASH_HOURS;
+
+/// Retry interval for writes that are waiting for space, in case no disk completion triggers a retry.
+const RETRY_INTERVAL: Nanos = Nanos::from_millis(10);
+
+/// A chunk server.
+pub struct ChunkServer {
+    cfg: ChunkConfig,
+    storage: Storage,
+    replicas: Replicas,
+    router: Router,
+    /// The time of the last turn.
+    now: Nanos,
+    /// What the store reported when it was opened, until the first turn logs it.
+    startup_log: Vec<String>,
+    /// The failure of the store has been reported to the leader.
+    failure_reported: bool,
+}
+
+/// The components that work on a [`Context`]. It routes messages and store completions to them.
+struct Router {
+    requests: Requests,
+    resync: Resync,
+    fences: Fences,
+    link: MdsLink,
+    scrubber: Scrubber,
+    /// The store has completed its shutdown.
+    stopped: bool,
+}
+
+impl ChunkServer {
+    /// Opens the store in `dir` and starts a new incarnation. `ring` is the shared memory that outlives this process.
+    /// Errors come from the store, and each suggests a remedy.
+    pub fn open(
+        dir: &mut dyn Directory,
+        ring: Option<Box<dyn Ring>>,
+        cfg: ChunkConfig,
+    ) -> Result<ChunkServer, StoreError> {
+        let options = OpenOptions {
+            cluster: Some(cfg.cluster),
+            cs: Some(cfg.cs),
+            incarnation: cfg.incarnation,
+            max_files: cfg.max_files,
+            overlay_bytes: cfg.overlay_bytes,
+            cache_bytes: cfg.cache_bytes,
+            map_cache_bytes: cfg.map_cache_bytes,
+            ..OpenOptions::new(cfg.boot)
+        };
+        let (store, report) = chunk_store::open(dir, ring, options)?;
+        let mut scrubber = Scrubber::new(cfg.pace, cfg.now, store.scrub_progress());
+        scrubber.report_startup_corruption(cfg.cs, &report);
+        Ok(ChunkServer {
+            storage: Storage::new(store, cfg.disk_free),
+            replicas: Replicas::new(&cfg),
+            router: Router {
+                requests: Requests::default(),
+                resync: Resync::default(),
+                fences: Fences::default(),
+                link: MdsLink::new(&cfg, report.memory_lost || report.replicas_lost),
+                scrubber,
+                stopped: false,
+            },
+            now: cfg.now,
+            startup_log: report.events,
+            failure_reported: false,
+            cfg,
+        })
+    }
+
+    /// Begins a clean shutdown. No further request is served, and [`Self::is_stopped`] becomes true once everything is
+    /// durable and the store is marked clean.
+    pub fn stop(&mut self, now: Nanos, fx: &mut Effects) {
+        if self.replicas.is_stopping() {
+            return;
+        }
+        self.replicas.stop();
+        self.router.resync.cancel_all();
+        if let Err(error) = self.storage.start(Work::Stop, |store, ticket, fx| store.stop(ticket, fx)) {
+            self.storage.fail(&error.to_string());
+        }
+        self.settle(now, fx);
+    }
+    /// Changes the scrub speed.
+    pub fn set_pace(&mut self, pace: Pace, now: Nanos) {
+        self.router.scrubber.set_pace(pace, now);
+    }
+    /// Sets the recent disk load, which the process that runs this node measures.
+    pub fn set_load(&mut self, load: Load) {
+        self.router.link.set_load(load);
+    }
+    /// The non-default cluster settings for chunk servers, as (name, value) pairs.
+    pub fn settings(&self) -> &[(String, String)] {
+        self.router.link.settings().unwrap_or_default()
+    }
+    /// Updates the disk's free space, which changes as the store grows or other programs use the disk.
+    pub fn set_disk_free(&mut self, bytes: u64) {
+        self.storage.set_disk_free(bytes);
+    }
+    /// See [`ChunkStore::set_disk_exhausted`].
+    pub fn set_disk_exhausted(&mut self, exhausted: bool) {
+        self.storage.store_mut().set_disk_exhausted(exhausted);
+    }
+    /// Reports that the store's files were removed or replaced. The server notifies the leader and exits.
+    pub fn store_vanished(&mut self, now: Nanos, reason: &str, fx: &mut Effects) {
+        self.storage.fail(reason);
+        self.settle(now, fx);
+    }
+    /// Identifies the disk that holds the store, so that the leader counts a shared disk only once.
+    pub fn set_disk_id(&mut self, id: Option<DiskId>) {
+        self.storage.set_disk_id(id);
+    }
+    /// See [`ChunkStore::withhold_space`].
+    pub fn withhold_space(&mut self, withheld: bool) {
+        self.storage.store_mut().withhold_space(withheld);
+    }
+    /// Queues an event for the cluster's event log.
+    pub fn report_event(&mut self, kind: Kind, text: &str) {
+        self.router.scrubber.report_event(self.cfg.cs, kind, text);
+    }
+    /// Returns all metadata servers with their addresses, once after each change. The caller should persist them for
+    /// the next start.
+    pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
+        self.router.link.take_changed_addresses()
+    }
+    /// Whether the shutdown is complete and the process may exit.
+    pub fn is_stopped(&self) -> bool {
+        self.router.stopped
+    }
+    /// Returns the state of the replica of `chunk`.
+    pub fn replica(&self, chunk: ChunkId) -> Option<&ReplicaState> {
+        self.store().replica(chunk)
+    }
+    /// Returns a replica's (last, held, durable) record numbers, for tests and tools.
+    pub fn ends(&self, chunk: ChunkId) -> Option<(Seq, Seq, Seq)> {
+        self.replicas.ends(self.store(), chunk)
+    }
+    /// The store, for tools and checks.
+    pub fn store(&self) -> &ChunkStore {
+        self.storage.store()
+    }
+    /// Returns the space figures that are reported to the leader.
+    pub fn space(&self) -> Space {
+        link::space(&self.storage, &self.router.resync)
+    }
+    /// The integrity counters of this incarnation, as last reported to the leader.
+    pub fn integrity(&self) -> ScrubStats {
+        self.router.scrubber.reported()
+    }
+    /// Whether the server is registered, has reconciled its inventory and is serving requests.
+    pub fn is_ready(&self) -> bool {
+        self.replicas.is_ready(&self.storage)
+    }
+    /// Whether no store operation, pull or queued write is pending.
+    pub fn is_idle(&self) -> bool {
+        self.storage.is_idle() && self.router.resync.is_idle() && !self.router.requests.has_queued_writes()
+    }
+}
+
+impl Node for ChunkServer {
+    fn id(&self) -> NodeId {
+        NodeId::Cs(self.cfg.cs)
+    }
+
+    fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
+        if self.storage.has_failed() && !matches!(input, Input::Message(..)) {
+            return;
+        }
+        let cx = &mut Context { now, cfg: &self.cfg, storage: &mut self.storage, replicas: &mut self.replicas, fx };
+        match input {
+            Input::Message(from, message) => self.router.on_message(cx, from, message),
+            Input::Reset(node) => self.router.on_reset(cx, node),
+            Input::Disk(tag, completion) => {
+                self.router.requests.on_disk_progress();
+                cx.storage.on_disk_completion(tag, completion);
+            }
+            Input::Time => {}
+        }
+        self.router.route_completions(cx);
+    }
+
+    fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        fx.log.append(&mut self.startup_log);
+        let cx = &mut Context { now, cfg: &self.cfg, storage: &mut self.storage, replicas: &mut self.replicas, fx };
+        if !cx.storage.has_failed() {
+            self.now = now;
+            self.router.end_turn(cx);
+        }
+        if let Some(reason) = cx.storage.check_failure() {
+            let reason = format!("{}: {reason}", NodeId::Cs(cx.cfg.cs));
+            if !std::mem::replace(&mut self.failure_reported, true) {
+                let Router { link, resync, scrubber, .. } = &mut self.router;
+                link.send_heartbeat(cx, resync);
+                scrubber.report_disk_failure(cx, link.leader(), &reason);
+            }
+            cx.fx.fatal.get_or_insert(reason);
+        }
+    }
+
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.cfg.wall_base = wall_base;
+    }
+
+    fn deadline(&self) -> Nanos {
+        if self.storage.has_failed() {
+            return Nanos::NEVER;
+        }
+        let (now, Router { requests, resync, fences, link, scrubber, .. }) = (self.now, &self.router);
+        // An overdue timer is waiting for something else, such as an in-flight write or free space. Completions will
+        // advance it, so poll only occasionally: a deadline in the past would make the event loop spin.
+        let postpone = |time: Nanos| if time <= now { now + RETRY_INTERVAL } else { time };
+        let mut deadline = fences.deadline(now).min(resync.deadline(now, postpone)).min(requests.deadline());
+        if !self.replicas.is_stopping() {
+            deadline = deadline.min(postpone(link.deadline()));
+        }
+        if requests.has_queued_writes() {
+            deadline = deadline.min(now + RETRY_INTERVAL);
+        }
+        if self.is_ready() {
+            deadline = deadline.min(postpone(scrubber.deadline(now)));
+        }
+        deadline
+    }
+}
+
+impl Router {
+    /// Runs the timers, and starts the work that the inputs of this turn have queued.
+    fn end_turn(&mut self, cx: &mut Context) {
+        let is_running = !cx.replicas.is_stopping();
+        self.requests.retry_writes(cx);
+        self.requests.start_flush(cx);
+        self.resync.step(cx);
+        if is_running && cx.storage.has_trash() {
+            cx.storage.purge_trash(cx.wall(), self.link.settings().map(|settings| TRASH_HOURS.value_in(settings)));
+        }
+        self.requests.end_turn(cx);
+        self.route_completions(cx);
+        self.fences.step(cx);
+        cx.send_due_acks();
+        if is_running {
+            self.link.step(cx, &self.resync);
+            cx.storage.tick(cx.now);
+            self.scrubber.step(cx, self.link.leader());
+        }
+        self.route_completions(cx);
+    }
+}
