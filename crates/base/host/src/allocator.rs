@@ -2,6 +2,7 @@
 //! the previous one, but memory left over from a burst is returned to the system.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 #[cfg(target_env = "gnu")]
 use std::time::Duration;
 
@@ -28,6 +29,33 @@ pub fn keep_freed_memory() {
         // SAFETY: `mallopt` sets a parameter under the allocator's own lock. On failure the slower default stays.
         unsafe { libc::mallopt(what, value) };
     }
+}
+
+/// Whether [`lock_memory`] has succeeded.
+static IS_LOCKED: AtomicBool = AtomicBool::new(false);
+
+/// Keeps every page of this process in memory once it has been used. The [trim thread](spawn_trim_thread) still returns
+/// freed memory.
+pub fn lock_memory() -> io::Result<()> {
+    // SAFETY: `mlockall` changes no memory.
+    if unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    IS_LOCKED.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Runs `release` with the memory unlocked, because the kernel refuses to discard locked pages.
+#[cfg(target_env = "gnu")]
+fn unlocked(release: impl FnOnce()) {
+    if !IS_LOCKED.load(Ordering::Relaxed) {
+        return release();
+    }
+    // SAFETY: `munlockall` changes no memory.
+    unsafe { libc::munlockall() };
+    release();
+    // If the process has outgrown RLIMIT_MEMLOCK, the next trim tries again.
+    let _ = lock_memory();
 }
 
 /// The interval at which the resident size is polled. The allocator is queried only if that size has grown, or after
@@ -64,7 +92,7 @@ pub fn spawn_trim_thread() -> io::Result<()> {
             polls += 1;
             if now >= baseline + TRIM_THRESHOLD as usize || polls >= POLLS_PER_TRIM {
                 if polls >= POLLS_PER_TRIM && crate::clock::process_cpu().since(used) < IDLE_CPU_TIME {
-                    trim_all()
+                    unlocked(trim_all)
                 } else {
                     trim()
                 }
@@ -91,11 +119,11 @@ fn unused_bytes() -> usize {
 #[cfg(target_env = "gnu")]
 fn trim() {
     if crate::large::unused_bytes() > 2 * TRIM_THRESHOLD as usize {
-        crate::large::release();
+        unlocked(crate::large::release);
     }
     if unused_bytes() > 2 * TRIM_THRESHOLD as usize {
         // SAFETY: `malloc_trim` releases only free pages, under the allocator's own locks.
-        unsafe { libc::malloc_trim(TRIM_THRESHOLD as usize) };
+        unlocked(|| _ = unsafe { libc::malloc_trim(TRIM_THRESHOLD as usize) });
     }
 }
 
