@@ -202,6 +202,10 @@ pub enum AdminOp {
     EndSession(u64),
     /// Sets the failover budget, in milliseconds.
     SetFailoverBudget(u64),
+    /// Limits the bytes in the whole cluster.
+    SetQuota(u64),
+    /// Sets the flags of this inode.
+    SetFlags(u64, wire::details::InodeFlags),
 }
 
 /// An operation on the bytes of a file.

@@ -177,6 +177,10 @@ kinds! {
     SnapshotFailed = "snapshot-failed", Jrn, Warn;
     /// The metadata is close to its memory limit.
     MetadataFull = "metadata-full", Mds, Warn;
+    /// The quota of a directory was changed.
+    Quota = "quota", Mds, Info;
+    /// A directory has used 90 % of its quota.
+    QuotaLow = "quota-low", Mds, Warn;
     /// The metadata was restored from a backup or recovered from one server.
     Restore = "restore", Mds, Warn;
     /// A volume was created, resized, renamed, overwritten or deleted.

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 4;
+pub const FEATURE_LEVEL: u8 = 5;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -84,6 +84,8 @@ impl Features {
     pub const SERVICES: Features = Features(1 << 15);
     /// Snapshots of volumes: their messages, and a leader that keeps unaware clients away from their origins.
     pub const VOLUME_SNAPSHOTS: Features = Features(1 << 17);
+    /// The messages of [`crate::details`], and the operations, outcomes and errors that go with them.
+    pub const INODE_DETAILS: Features = Features(1 << 18);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -99,6 +101,7 @@ impl Features {
         .union(Features::COORDINATION)
         .union(Features::SERVICES)
         .union(Features::VOLUME_SNAPSHOTS)
+        .union(Features::INODE_DETAILS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -6,6 +6,7 @@
 pub mod admin;
 pub mod coordination;
 pub mod data;
+pub mod details;
 pub mod events;
 pub mod frame;
 pub mod ha;

@@ -1,5 +1,6 @@
 //! Messages between clients and metadata servers: sessions, leases, namespace operations and views.
 
+use crate::details::{ByteQuota, DetailedReply, LeaseTerms};
 use crate::load::Load;
 use crate::names::{Attr, MetaError, MetaOp, MetaOutcome};
 use crate::share::Sharing;
@@ -465,4 +466,26 @@ pub enum FromMds {
         /// Oldest first.
         events: Vec<crate::status::EventReport>,
     },
+    /// Replaces `MetaOk` if there are details or lease terms.
+    DetailedReply(Box<DetailedReply>),
+    /// Replaces `Grant` if the lease has terms.
+    GrantWithTerms(Box<Grant>, LeaseTerms),
+    /// The quotas of files whose size a renewal has reported. They may have been set after the lease was granted.
+    Quotas(Vec<(InodeId, ByteQuota)>),
+}
+
+impl FromMds {
+    /// Whether only a client with [`crate::hello::Features::INODE_DETAILS`] can decode the message.
+    pub(crate) fn needs_details(&self) -> bool {
+        match self {
+            FromMds::DetailedReply(_) | FromMds::GrantWithTerms(..) | FromMds::Quotas(_) => true,
+            FromMds::MetaOk { outcome: Ok(outcome), .. } => {
+                matches!(outcome, MetaOutcome::Space(_) | MetaOutcome::Quotas(_))
+            }
+            FromMds::MetaOk { outcome: Err(e), .. } | FromMds::Mapped { chunks: Err(e), .. } => {
+                e.without_details() != *e
+            }
+            _ => false,
+        }
+    }
 }

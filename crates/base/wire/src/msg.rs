@@ -241,6 +241,10 @@ impl Msg {
             Msg::Volume(m) => m.required_features(),
             Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,
             Msg::Coordination(m) => m.required_features(),
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_details() => {
+                Features::INODE_DETAILS
+            }
+            Msg::FromMds(m) if m.needs_details() => Features::INODE_DETAILS,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             _ => Features::NONE,

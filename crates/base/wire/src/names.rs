@@ -1,7 +1,9 @@
 //! Namespace operations and their results. Every modifying operation is committed through the Raft log, with a
 //! timestamp assigned by the leader.
 
+use crate::details::{AclKind, InodeFlags, Quota, Space};
 use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
+use crate::meta::FileEnd;
 use crate::trust::Secret;
 use serde::{Deserialize, Serialize};
 use types::{InodeId, Layout, LayoutChange, LeaseEpoch, Nanos, SessionId};
@@ -122,6 +124,16 @@ pub enum RenameMode {
     NoReplace,
     /// Atomically exchanges the two entries, which must both exist.
     Exchange,
+    /// Like `Replace` or `NoReplace`, and leaves a whiteout of this owner under the old name: a character device with the
+    /// number 0, with which overlayfs hides a name in its lower layers.
+    Whiteout { replace: bool, uid: u32, gid: u32 },
+}
+
+impl RenameMode {
+    /// Whether an existing target loses its link.
+    pub fn replaces(self) -> bool {
+        matches!(self, RenameMode::Replace | RenameMode::Whiteout { replace: true, .. })
+    }
 }
 
 /// The user who removes or replaces a directory entry. The client's kernel checks the sticky bit against the inode that
@@ -406,6 +418,28 @@ pub enum MetaOp {
     /// Terminates another session as if it had expired, releasing its locks. The leader blocks the session with a
     /// separate command and replies when that is committed; this operation itself is never logged. Returns `Done`.
     EndSession { session: SessionId },
+    /// Like `Mkdir` or `Mknod`. The bits of `umask` are removed from the mode, unless the parent has a default access
+    /// control list. Returns `Attr`.
+    MakeNode { parent: InodeId, name: Vec<u8>, new: NewInode, umask: u16, kind: FileKind, rdev: u64 },
+    /// Like `Tmpfile`, with a umask as in `MakeNode`. Returns `Attr`.
+    MakeTmpfile { parent: InodeId, new: NewInode, umask: u16 },
+    /// Sets an access control list. One of the kind `Access` also sets the permission bits. Returns `Attr`.
+    SetAcl {
+        ino: InodeId,
+        kind: AclKind,
+        /// In the format of Linux's extended attributes. An empty value removes the list.
+        value: Vec<u8>,
+        /// The caller is not in the file's group, so the set-group-ID bit is cleared.
+        clear_set_gid: bool,
+    },
+    /// Sets the flags of a file or directory, after all leases on it have been returned. Returns `Attr`.
+    SetFlags { ino: InodeId, flags: InodeFlags },
+    /// Changes the quota of a directory. `None` leaves a limit unchanged, and 0 removes it. Returns `Done`.
+    SetQuota { ino: InodeId, bytes: Option<u64>, files: Option<u64> },
+    /// Commits the sizes of files that the session is writing. Returns the `Quotas` of `ino`.
+    ReportSizes { ino: InodeId, ends: Vec<FileEnd> },
+    /// Like `Statfs`, for the layout and quotas of an inode. Returns `Space`, or `Statfs` if the leader is too old.
+    Space { ino: InodeId },
 }
 
 impl MetaOp {
@@ -419,6 +453,7 @@ impl MetaOp {
                 | MetaOp::Getxattr { .. }
                 | MetaOp::Listxattr { .. }
                 | MetaOp::Statfs
+                | MetaOp::Space { .. }
                 | MetaOp::Readdir { .. }
                 | MetaOp::ReadBody { .. }
                 | MetaOp::Open { .. }
@@ -444,7 +479,20 @@ impl MetaOp {
                 | MetaOp::EndSession { .. }
                 | MetaOp::Revoke { .. }
                 | MetaOp::Configure { .. }
+                | MetaOp::SetQuota { .. }
         )
+    }
+    /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
+    pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {
+        match self {
+            MetaOp::Create { parent, name, .. }
+            | MetaOp::Mkdir { parent, name, .. }
+            | MetaOp::Mknod { parent, name, .. }
+            | MetaOp::MakeNode { parent, name, .. }
+            | MetaOp::Symlink { parent, name, .. } => Some((*parent, Some(name))),
+            MetaOp::Tmpfile { parent, .. } | MetaOp::MakeTmpfile { parent, .. } => Some((*parent, None)),
+            _ => None,
+        }
     }
 }
 
@@ -568,6 +616,22 @@ pub enum MetaOutcome {
     /// One entry per session that holds locks: the session, its host and mount point if the leader knows them, and one
     /// of the locked files.
     Lockers(Vec<(SessionId, String, InodeId)>),
+    /// The space that is available to an inode.
+    Space(Space),
+    /// The quotas of an inode and of the directories above it, nearest first.
+    Quotas(Vec<Quota>),
+}
+
+impl MetaOutcome {
+    /// Returns the attributes in a reply to a lookup, a change or a listing.
+    pub fn inodes(&self) -> impl Iterator<Item = &Attr> {
+        let (one, listed) = match self {
+            MetaOutcome::Attr { attr, .. } => (Some(attr), &[][..]),
+            MetaOutcome::Names { entries, .. } => (None, &entries[..]),
+            _ => (None, &[][..]),
+        };
+        one.into_iter().chain(listed.iter().map(|entry| &entry.attr))
+    }
 }
 
 /// Why a [`MetaOp`] failed.
@@ -660,4 +724,18 @@ pub enum MetaError {
     /// The settings were changed concurrently.
     #[error("the settings were changed concurrently; read them again and retry")]
     Changed,
+    /// An inode flag forbids the change.
+    #[error("operation not permitted: the file or its directory is immutable or append-only; see `lsattr`")]
+    NotPermitted,
+    /// The change would exceed the quota of a directory.
+    #[error("disk quota exceeded; see `pstorage get-attr`")]
+    QuotaExceeded,
+    /// The links of one file would be under different quotas.
+    #[error("a file cannot have links under different quotas; copy it instead")]
+    CrossQuota,
+    /// The operation needs [`crate::details::DETAILS_LEVEL`].
+    #[error(
+        "ACLs, whiteouts, inode flags and quotas need feature level 5; upgrade all servers and run `pstorage upgrade finalize`"
+    )]
+    LevelTooLow,
 }

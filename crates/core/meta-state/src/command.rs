@@ -446,6 +446,7 @@ impl Command {
                 COORDINATION_LEVEL
             }
             Command::Ha { .. } => wire::ha::HA_LEVEL,
+            Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
         }
     }

@@ -12,6 +12,7 @@ mod check;
 mod chunks;
 mod command;
 pub mod coordination;
+mod details;
 mod events;
 pub mod kv;
 mod locks;

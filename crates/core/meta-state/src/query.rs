@@ -351,11 +351,15 @@ impl<K: Kv> State<K> {
 const ROW_OVERHEAD: u64 = 80;
 /// The memory that an entry of a chunk index takes.
 const INDEX_ENTRY_BYTES: u64 = 32;
+/// The memory that the usage of a directory takes.
+const DIRECTORY_USAGE_BYTES: u64 = 96;
 
 impl State {
     /// Estimates the memory of the state in bytes.
     pub fn memory_bytes(&self) -> u64 {
-        self.kv.payload_bytes() + self.kv.rows() * ROW_OVERHEAD + self.chunks.index_entries() * INDEX_ENTRY_BYTES
+        let indexes =
+            self.chunks.index_entries() * INDEX_ENTRY_BYTES + self.namespace.totals().dirs * DIRECTORY_USAGE_BYTES;
+        self.kv.payload_bytes() + self.kv.rows() * ROW_OVERHEAD + indexes
     }
     /// Returns the total size of the file contents that are stored in inodes.
     pub fn inline_bytes(&self) -> u64 {

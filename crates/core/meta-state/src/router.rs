@@ -411,6 +411,14 @@ impl<K: Kv> State<K> {
                 events::record(&mut self.kv, r.time, messages::host_revoked(host));
                 return Ok(MetaOutcome::Done);
             }
+            MetaOp::SetQuota { ino, bytes, files } => return self.set_quota(*ino, *bytes, *files, r.time),
+            MetaOp::ReportSizes { ino, ends } => {
+                for end in ends {
+                    // A file that has been deleted no longer counts.
+                    let _ = self.set_end(end, EndSource::Holder, r.time);
+                }
+                return Ok(MetaOutcome::Quotas(self.quotas(*ino)));
+            }
             MetaOp::Configure { changes, version } => {
                 settings::change(&mut self.kv, changes, *version)?;
                 for (key, value) in changes {

@@ -78,6 +78,12 @@ pub const SPACE: u8 = 31;
 pub const OPEN_SPACE: u8 = 32;
 /// Resource of a lock: [host u32][program u32][lock].
 pub const OWNED_LOCK: u8 = 33;
+/// Immutable and append-only flags of an inode: [ino]. Feature level 5.
+pub const INODE_FLAGS: u8 = 34;
+/// Quota of a directory: [ino]. Feature level 5.
+pub const QUOTA: u8 = 35;
+/// Removed directory in which inodes still count for quotas: [ino]. Feature level 5.
+pub const REMOVED_DIRECTORY: u8 = 36;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

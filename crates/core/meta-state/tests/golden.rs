@@ -246,3 +246,44 @@ fn level_2_format_is_stable() {
     assert!(s.restore().is_some_and(|restore| restore.is_finished && restore.first_new_chunk.0 > 1 << 45));
     assert!(s.lost_chunks().contains(&chunk) && s.inode(record.ino).is_some_and(|i| i.attr.truncate_gen == 7));
 }
+
+/// A state that has every table of feature level 5, and is built with each of its operations.
+#[test]
+fn level_5_format_is_stable() {
+    use meta_state::{Kv, ROOT};
+    use wire::details::{AclKind, InodeFlags};
+    use wire::names::{FileKind, RenameMode};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 5 });
+    let node = |parent, name: &str, kind| MetaOp::MakeNode {
+        parent,
+        name: name.into(),
+        new: new(),
+        umask: 0o27,
+        kind,
+        rdev: 0,
+    };
+    let mut make = |op| w.op(op).unwrap().inodes().next().unwrap().ino;
+    let (top, removed) = (make(node(ROOT, "top", FileKind::Dir)), make(node(ROOT, "removed", FileKind::Dir)));
+    let ino = make(node(ROOT, "file", FileKind::File));
+    let entries = [1, 2, 4, 0x10, 0x20].into_iter().flat_map(|tag| [tag, 0, 6, 0, 9, 0, 0, 0]);
+    let value = [2, 0, 0, 0].into_iter().chain(entries).collect();
+    let end = wire::meta::FileEnd { ino, epoch: LeaseEpoch(1), size: 70, mtime: 900, truncate_gen: 0, zeroed: false };
+    let mode = RenameMode::Whiteout { replace: true, uid: 5, gid: 6 };
+    let ops = [
+        MetaOp::SetQuota { ino: top, bytes: Some(1 << 40), files: Some(300) },
+        MetaOp::SetAcl { ino: top, kind: AclKind::Default, value, clear_set_gid: false },
+        node(top, "heir", FileKind::Dir),
+        MetaOp::MakeTmpfile { parent: removed, new: new(), umask: 0o77 },
+        MetaOp::Rmdir { parent: ROOT, name: "removed".into() },
+        MetaOp::ReportSizes { ino, ends: vec![end] },
+        MetaOp::Rename { parent: ROOT, name: "file".into(), to_parent: top, to_name: "f".into(), mode, keep: false },
+        MetaOp::SetFlags { ino, flags: InodeFlags { immutable: false, append_only: true } },
+    ];
+    for op in ops {
+        w.op(op).unwrap();
+    }
+    let s = load_golden("snapshot-level-5.bin", &w);
+    assert!([34, 35, 36].iter().all(|table| s.kv().range(&[*table], Some(&[table + 1])).next().is_some()));
+    assert_eq!(s.quotas(ino)[0].used, wire::details::Usage { bytes: 70, files: 2 });
+}

@@ -1,5 +1,6 @@
 //! Tests of effects that span modules, and of the rules for ordering, retries and sessions.
 
+mod details;
 mod world;
 
 use meta_state::{

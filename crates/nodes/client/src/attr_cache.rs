@@ -37,6 +37,10 @@ impl AttrCache {
             *self = AttrCache { term, generation: self.generation + 1, ..AttrCache::default() };
         }
     }
+    /// Starts a new generation. The leader's invalidations are still passed on, because the kernel keeps what it has.
+    pub fn next_generation(&mut self) {
+        self.generation += 1;
+    }
     /// Adds `inos` from the reply to a query first sent at `asked`.
     fn insert(&mut self, kept: AttrCacheGrant, asked: Nanos, inos: Vec<InodeId>, now: Nanos) {
         self.set_term(kept.term);

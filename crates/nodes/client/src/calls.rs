@@ -3,6 +3,7 @@
 use crate::{Client, ClientAnswer, ClientError};
 use types::{InodeId, LeaseEpoch, Nanos};
 use wire::LeaseKind;
+use wire::details::ByteQuota;
 use wire::names::{MetaError, MetaOp, MetaOutcome, SetTime};
 
 /// The purpose of a metadata call, which determines how its reply is handled.
@@ -22,6 +23,8 @@ pub(crate) enum CallPurpose {
     RemoveInline(InodeId, LeaseEpoch),
     /// A query for the cluster's free space.
     Space,
+    /// A report of the sizes of files below a directory with a quota.
+    Quota(InodeId),
     /// A probe that confirms contact with a leader.
     Contact,
     /// The cancellation of a lock wait.
@@ -69,6 +72,15 @@ impl Client {
                     Err(MetaError::NotHeld) => self.suspend(ino),
                     Err(e) => self.on_moved_to_chunks(ino, Some(ClientError::Meta(e))),
                 }
+            }
+            CallPurpose::Quota(directory) => {
+                let quota = if let Ok(MetaOutcome::Quotas(all)) = &outcome { ByteQuota::of(all) } else { None };
+                if let MetaOp::ReportSizes { ino, .. } = op
+                    && let Some(f) = self.files.get_mut(ino)
+                {
+                    f.quota = quota.map(|quota| quota.directory);
+                }
+                self.dirty.extend(self.quotas.on_reply(directory, quota, self.now));
             }
             CallPurpose::Contact => self.end_contact_probe(),
             CallPurpose::Space => {

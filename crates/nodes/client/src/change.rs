@@ -3,6 +3,7 @@
 
 use crate::file::{Content, File, Piece};
 use crate::op::OpKind;
+use crate::quota::Verdict;
 use crate::retry::Lookup;
 use crate::share::PriorAttempt;
 use crate::stage::Stage;
@@ -63,6 +64,19 @@ pub(crate) enum Change {
     },
 }
 
+impl Change {
+    /// Returns by how many bytes the change extends the file.
+    fn growth(&self, f: &File) -> u64 {
+        let end = match self {
+            Change::Write { at, data, .. } => at.unwrap_or(f.planned_end()).saturating_add(data.len() as u64),
+            Change::Zero { offset, length, keep_size: false, .. } => offset.saturating_add(*length),
+            Change::Truncate { size } => *size,
+            Change::Zero { .. } | Change::CompareWrite { .. } => 0,
+        };
+        end.saturating_sub(f.planned_end())
+    }
+}
+
 /// The result of trying to start the change at the front of the queue.
 enum StartResult {
     /// The change was started and leaves the queue.
@@ -88,8 +102,10 @@ impl Client {
             }
             let (ticket, since, change, tried) = (w.ticket, w.since, w.change.clone(), w.attempt);
             let is_part = w.has_started || tried.is_some_and(|t| t.part);
+            let charge = f.quota.map(|directory| (directory, change.growth(f))).filter(|(_, growth)| *growth > 0);
             match self.start_change(ino, ticket, since, change, tried, fx) {
                 StartResult::Started => {
+                    charge.into_iter().for_each(|(directory, growth)| self.quotas.spend(directory, ino, growth));
                     self.pop_change(ino);
                     if is_part {
                         self.op_part_done(ticket, None);
@@ -159,6 +175,9 @@ impl Client {
                 Lookup::NotApplied => {}
             }
         }
+        if let Some(result) = self.enforce_terms(ino, ticket, since, &change) {
+            return result;
+        }
         if let Change::Write { data, buffered: true, .. } = &change
             && let Some(taken) = self.try_inline_write(ino, ticket, offset, data)
         {
@@ -192,6 +211,24 @@ impl Client {
             }
             Change::Truncate { size } => self.start_truncate(ino, ticket, size, fx),
         }
+    }
+
+    /// Applies the file's flags and quota to a change. Returns `None` if it may start.
+    fn enforce_terms(&mut self, ino: InodeId, ticket: u64, since: Nanos, change: &Change) -> Option<StartResult> {
+        let f = self.files.get(&ino)?;
+        let error = if f.flags.allows_change(matches!(change, Change::Write { at: None, .. })) {
+            let (directory, growth) = (f.quota?, change.growth(f));
+            match (growth > 0).then(|| self.quotas.check(directory, ino, growth, since, self.now))? {
+                Verdict::Allow => return None,
+                Verdict::Wait => return Some(StartResult::Wait),
+                Verdict::Refuse => MetaError::QuotaExceeded,
+            }
+        } else {
+            MetaError::NotPermitted
+        };
+        // The replies of a write proxy cannot carry these errors, so a shared writer finds them under its own lease.
+        self.require_own_lease(ticket);
+        Some(StartResult::Finished(Err(ClientError::Meta(error))))
     }
 
     fn start_buffered_write(

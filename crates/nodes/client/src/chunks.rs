@@ -92,7 +92,9 @@ impl Client {
         match got {
             Ok(chunks) => {
                 f.confirmed_at = sent_at;
-                if !allocate {
+                if allocate {
+                    self.details.chunk_allocated(ino, first);
+                } else {
                     if f.absent.len() >= HOLES_MAX {
                         f.absent.clear();
                     }

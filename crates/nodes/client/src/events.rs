@@ -207,7 +207,7 @@ mod tests {
             replaces: LeaseEpoch(1),
             zero: None,
         };
-        c.on_grant(grant, fx);
+        c.on_grant(grant, Default::default(), fx);
         c.on_cache_dropped(INO, LeaseEpoch(1), fx);
         assert!(!c.revoke_front_end_cache(INO, fx), "the confirmation was for the read lease");
         let asked = [1, 2].map(|e| Event::Revoke { ino: INO, epoch: LeaseEpoch(e) });

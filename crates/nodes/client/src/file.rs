@@ -11,6 +11,7 @@ use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{ChunkId, CsId, InodeId, Layout, LeaseEpoch, Nanos, OpId, Seq, View};
+use wire::details::InodeFlags;
 use wire::meta::{ChunkLoss, FileEnd};
 use wire::share::RecordLocation;
 use wire::{CompletedOp, LeaseKind, WriteKind, WriteMsg};
@@ -181,6 +182,10 @@ pub(crate) struct File {
     /// When the lease was last requested. Requests are repeated because a grant can be lost in a leader change.
     pub requested_at: Nanos,
     pub layout: Layout,
+    /// The flags that came with the write lease.
+    pub flags: InodeFlags,
+    /// The nearest directory above the file that limits its size.
+    pub quota: Option<InodeId>,
     /// Whether the content is stored inline in the inode.
     pub inline: Inline,
     /// The content of a small file, if loaded.
@@ -249,6 +254,8 @@ pub(crate) struct File {
     /// The next request followed immediately, so the application is streaming.
     pub streaming: bool,
     pub closing: bool,
+    /// The file was closed with unflushed writes. The lease that their flush needs is returned afterwards.
+    pub closes_after_flush: bool,
     pub returning: Option<Nanos>,
     /// The front end has content cached under the lease.
     pub cached: bool,
@@ -295,6 +302,8 @@ impl File {
             requested_lease: None,
             requested_at: Nanos::ZERO,
             layout: Layout::default(),
+            flags: InodeFlags::default(),
+            quota: None,
             inline: Inline::Unknown,
             inline_data: None,
             size: 0,
@@ -334,6 +343,7 @@ impl File {
             served: Nanos::ZERO,
             streaming: false,
             closing: false,
+            closes_after_flush: false,
             returning: None,
             cached: false,
             revoked: None,
@@ -441,6 +451,10 @@ impl File {
     /// The file size as the application sees it.
     pub fn end(&self) -> u64 {
         self.size.max(self.acknowledged_end)
+    }
+    /// The file size once all dequeued changes have been written.
+    pub fn planned_end(&self) -> u64 {
+        self.end().max(self.dequeued_end)
     }
     /// Updates whether the chunk at `index` is in `busy`.
     pub fn update_busy(&mut self, index: u32) {

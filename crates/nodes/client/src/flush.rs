@@ -204,6 +204,7 @@ impl Client {
             f.flush_needs_lease &= fl.kind == Kind::WriteOut;
             if f.unflushed.is_empty() && !f.is_dirty() && f.failed.is_none() {
                 self.unsynced.remove(ino);
+                f.closing |= std::mem::take(&mut f.closes_after_flush);
             }
             if f.closing || f.return_flush.is_some() {
                 self.dirty.insert(*ino);

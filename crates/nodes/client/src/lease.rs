@@ -11,6 +11,7 @@ use marks::mark;
 use replica::sequencer::SeqOut;
 use std::collections::BTreeSet;
 use types::{InodeId, LeaseEpoch, Nanos, NodeId, Seq};
+use wire::details::LeaseTerms;
 use wire::meta::{FileEnd, Grant};
 use wire::names::{MetaError, MetaOp};
 use wire::share::RecordLocation;
@@ -275,6 +276,8 @@ impl Client {
             self.timed_files.remove(&ino);
             self.unsynced.remove(&ino);
             self.ends.remove(&ino);
+        } else if let Some(f) = self.files.get_mut(&ino) {
+            f.closes_after_flush = self.periodic_flush.is_some() && !f.unflushed.is_empty();
         }
     }
 
@@ -414,7 +417,7 @@ impl Client {
 
     /// Handles a grant. It is accepted only if it is for this session and incarnation and newer than any seen before
     /// (L8).
-    pub(crate) fn on_grant(&mut self, g: Grant, fx: &mut Effects) {
+    pub(crate) fn on_grant(&mut self, g: Grant, terms: LeaseTerms, fx: &mut Effects) {
         let now = self.now;
         if g.session != self.link.session || g.incarnation != self.cfg.incarnation || self.is_stale_term(g.epoch.term())
         {
@@ -462,6 +465,7 @@ impl Client {
         // A pending cache revocation, and its confirmation, refer to the old lease.
         f.revoking = None;
         f.layout = g.layout;
+        (f.flags, f.quota) = (terms.flags, terms.quota.map(|quota| quota.directory));
         f.mtime = if f.is_dirty() { f.mtime.max(g.attr.mtime) } else { g.attr.mtime };
         f.truncate_gen = g.attr.truncate_gen;
         f.zero = g.zero;
@@ -496,6 +500,7 @@ impl Client {
         if self.cfg.is_write_proxy() {
             self.reject_stale_requests(g.ino);
         }
+        terms.quota.into_iter().for_each(|quota| self.quotas.observe(quota, now));
         self.install_chunks(g.ino, g.chunks);
         self.resolve_in_doubt(g.ino, continued);
         self.flush_granted(g.ino);

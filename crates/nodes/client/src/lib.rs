@@ -22,6 +22,7 @@ mod calls;
 mod change;
 mod chunks;
 mod contact;
+mod details;
 mod events;
 mod extents;
 mod file;
@@ -33,6 +34,7 @@ mod locks;
 mod op;
 mod peers;
 mod proxy;
+mod quota;
 mod read;
 mod retry;
 mod session;
@@ -44,6 +46,7 @@ mod write;
 mod writeout;
 
 pub use admission::Admission;
+pub use details::DetailsCache;
 pub use events::{Event, REVOKE_MAX};
 pub use locks::{LockAction, LockCall};
 pub use op::{ClientAnswer, ClientError, ClientOp, Extent};
@@ -146,6 +149,9 @@ pub struct Client {
     link: session::Link,
     /// Set its origin before the first input.
     pub admission: Admission,
+    /// The allocation, flags and other details that came with the attributes of inodes.
+    pub details: DetailsCache,
+    quotas: quota::Quotas,
     files: BTreeMap<InodeId, File>,
     chunks: BTreeMap<ChunkId, (InodeId, u32)>,
     read_leases: BTreeMap<CsId, ReadLease>,
@@ -248,6 +254,8 @@ impl Client {
             now,
             link,
             admission: Admission::default(),
+            details: DetailsCache::default(),
+            quotas: quota::Quotas::default(),
             files: BTreeMap::new(),
             chunks: BTreeMap::new(),
             read_leases: BTreeMap::new(),
@@ -510,6 +518,9 @@ impl Client {
             self.pump_file(ino, fx);
         }
         self.pump_flushes(fx);
+        for (directory, op) in self.quotas.due_reports(self.now, &self.files) {
+            self.call(calls::CallPurpose::Quota(directory), op, wire::LeaseKind::None);
+        }
         self.pump_calls(fx);
         self.pump_detach(fx);
     }

@@ -7,8 +7,9 @@ use host::node::Effects;
 use marks::mark;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{InodeId, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
+use wire::details::{DetailedReply, LeaseTerms};
 use wire::hello::Features;
-use wire::meta::HeldLease;
+use wire::meta::{AttrCacheGrant, Grant, HeldLease};
 use wire::names::{Attr, MetaError, MetaOp, MetaOutcome, Remover};
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind, Msg, ToMds};
@@ -164,6 +165,18 @@ impl Link {
     }
 }
 
+/// Returns a reply without details or lease terms.
+fn plain_reply(
+    session: SessionId,
+    slot: u16,
+    seq: u32,
+    outcome: Result<MetaOutcome, MetaError>,
+    grant: Option<Grant>,
+    cacheable: Option<AttrCacheGrant>,
+) -> DetailedReply {
+    DetailedReply { session, slot, seq, outcome, grant, cacheable, details: Vec::new(), terms: LeaseTerms::default() }
+}
+
 impl Client {
     /// Sends a message to the leader if attached. Otherwise it is dropped, and the caller's timer resends it later.
     pub(crate) fn send_to_leader(&mut self, m: ToMds, fx: &mut Effects) {
@@ -236,10 +249,15 @@ impl Client {
         let now = self.now;
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
         let checks_sticky_bit = self.link.leader_supports(Features::STICKY_CHECK);
+        let knows_details = self.link.leader_supports(Features::INODE_DETAILS);
         let s = &mut self.link.slots[i];
         let Some((c, sent)) = &mut s.call else { return };
         *sent = now;
         let (op, want, seq) = (c.op.clone().asked_by(session), c.want, s.seq);
+        let Some(op) = (if knows_details { Some(op) } else { op.without_details() }) else {
+            let refusal = plain_reply(session, i as u16, seq, Err(MetaError::LevelTooLow), None, None);
+            return self.call_done(refusal, fx);
+        };
         let m = match c.remover.clone().filter(|_| checks_sticky_bit) {
             Some(remover) => ToMds::Remove { session, incarnation, slot: i as u16, seq, op, remover },
             None => ToMds::Meta { session, incarnation, slot: i as u16, seq, op, want },
@@ -491,8 +509,15 @@ impl Client {
                 }
             }
             FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable } => {
-                if session == self.link.session {
-                    self.call_done(usize::from(slot), seq, outcome, grant, cacheable, fx);
+                self.call_done(plain_reply(session, slot, seq, outcome, grant, cacheable), fx)
+            }
+            FromMds::DetailedReply(reply) => self.call_done(*reply, fx),
+            FromMds::GrantWithTerms(g, terms) => self.on_grant(*g, terms, fx),
+            FromMds::Quotas(quotas) => {
+                for (ino, quota) in quotas {
+                    if let Some(f) = self.files.get_mut(&ino) {
+                        f.quota = Some(quota.directory);
+                    }
                 }
             }
             FromMds::Shared { ino, share, proxy, addr, attr, layout, newest_chunk } => {
@@ -501,7 +526,7 @@ impl Client {
             FromMds::QueryFileEnd { ino, epoch, number } => self.report_file_end(ino, epoch, number, fx),
             FromMds::Locked { number } => self.on_lock_granted(number),
             FromMds::InvalidateAttrs { term, number, inos } => self.on_invalidate(term, number, inos, fx),
-            FromMds::Grant(g) => self.on_grant(g, fx),
+            FromMds::Grant(g) => self.on_grant(g, LeaseTerms::default(), fx),
             FromMds::Mapped { ino, epoch, id, chunks: newest_chunk } => self.on_mapped(ino, epoch, id, newest_chunk),
             FromMds::Recall { ino, epoch, .. } => self.on_recall(ino, epoch, fx),
             FromMds::ReturnOk { ino, epoch } => self.on_returned(ino, epoch),
@@ -534,22 +559,18 @@ impl Client {
         }
     }
 
-    fn call_done(
-        &mut self,
-        slot: usize,
-        seq: u32,
-        mut outcome: Result<MetaOutcome, MetaError>,
-        grant: Option<wire::meta::Grant>,
-        kept: Option<wire::meta::AttrCacheGrant>,
-        fx: &mut Effects,
-    ) {
-        let Some(s) = self.link.slots.get_mut(slot) else { return };
-        if s.seq != seq {
+    fn call_done(&mut self, reply: DetailedReply, fx: &mut Effects) {
+        let DetailedReply { session, slot, seq, mut outcome, grant, cacheable: kept, details, terms } = reply;
+        let Some(s) = self.link.slots.get_mut(usize::from(slot)) else { return };
+        if s.seq != seq || session != self.link.session {
             return;
         }
         let Some((call, _)) = s.call.take() else { return };
         let asked = s.first_sent;
         let written = std::mem::take(&mut s.written);
+        if outcome.as_ref().is_ok_and(|outcome| self.details.update(outcome, details)) {
+            self.attr_cache.next_generation();
+        }
         // Only a reply confirmed by a majority proves that there is no other leader.
         if (kept.is_some() || call.purpose == CallPurpose::Contact) && outcome.is_ok() {
             self.note_contact(asked);
@@ -563,7 +584,7 @@ impl Client {
             _ => false,
         };
         if let Some(g) = grant {
-            self.on_grant(g, fx);
+            self.on_grant(g, terms, fx);
         }
         self.adopt_touched_mtime(&call.op, &outcome);
         // Only replies to the application are corrected. Internal calls, such as a truncation, handle their own

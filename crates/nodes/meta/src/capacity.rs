@@ -50,8 +50,11 @@ pub(crate) fn check(m: &MetaServer, op: &MetaOp) -> Option<MetaError> {
         | MetaOp::Mknod { .. }
         | MetaOp::Symlink { .. }
         | MetaOp::Tmpfile { .. }
+        | MetaOp::MakeNode { .. }
+        | MetaOp::MakeTmpfile { .. }
         | MetaOp::Link { .. }
         | MetaOp::Setxattr { .. } => is_memory_full(m).then_some(MetaError::NoSpace),
+        MetaOp::SetAcl { value, .. } if !value.is_empty() => is_memory_full(m).then_some(MetaError::NoSpace),
         // Clients of every release then write the content to a chunk.
         MetaOp::SetBody { ino, body, .. } => {
             let is_full = m.state.inline_bytes() >= m.setting_value(&INLINE_BUDGET) << 20 || is_memory_full(m);

@@ -3,6 +3,8 @@
 //!
 //! Readers compute how many chunk read leases they need from the `min` in their grant, whereas fences and takeovers use
 //! the chunk's `min` (L5). The two must be equal, so no earlier holder may still be reading when `min` changes.
+//!
+//! Changes of inode flags take the same path, because a holder enforces the flags that came with its lease.
 
 use crate::MetaServer;
 use crate::leader::Waiter;
@@ -18,7 +20,7 @@ impl MetaServer {
     /// Returns the regular file whose layout the operation changes. Returns `None` for a retry, which is served from
     /// the reply cache.
     pub(crate) fn layout_target(&self, r: &PendingRead) -> Option<InodeId> {
-        let MetaOp::SetLayout { ino, .. } = r.op else { return None };
+        let (MetaOp::SetLayout { ino, .. } | MetaOp::SetFlags { ino, .. }) = r.op else { return None };
         let file = self.state.inode(ino).is_some_and(|i| i.attr.kind == FileKind::File);
         (file && !self.state.has_cached_reply(r.id())).then_some(ino)
     }
@@ -50,9 +52,11 @@ impl MetaServer {
             recall(f, &holders, now, ino, fx, &l.attached);
             return false;
         }
+        let sets_flags = f.layouts.front().is_some_and(|r| matches!(r.op, MetaOp::SetFlags { .. }));
         if f.revoked.iter().any(|d| !d.fenced_all)
             || !self.check_all_declared()
             || crate::grant_checks::prepare_grant(self, ino, Some(LeaseKind::Write))
+            || (sets_flags && !self.invalidate_attr_caches(ino, SessionId::GROUP, LeaseKind::Write, fx))
         {
             return false;
         }

@@ -94,7 +94,7 @@ impl MetaServer {
             .fold(None, |mine, g| if g.session == session { Some(g) } else { self.send_grant(g, fx, mine) })
     }
     fn send_grant(&self, g: Grant, fx: &mut Effects, mine: Option<Grant>) -> Option<Grant> {
-        self.send_session(g.session, FromMds::Grant(g), fx);
+        self.send_session(g.session, crate::details::grant_message(self, g), fx);
         mine
     }
 
@@ -113,7 +113,7 @@ impl MetaServer {
             let grants = self.serve_file(ino, fx);
             self.budgets.files.charge(1 + grants.iter().map(|g| g.chunks.len()).sum::<usize>());
             for g in grants {
-                self.send_session(g.session, FromMds::Grant(g), fx);
+                self.send_session(g.session, crate::details::grant_message(self, g), fx);
             }
             if let Some(l) = &mut self.leader
                 && l.files.get(&ino).is_some_and(|f| f.is_idle())
@@ -273,7 +273,13 @@ impl MetaServer {
 
     /// A write-lease holder changes attributes without contacting the leader, so other clients must drop their cached
     /// attributes before the lease is granted. Returns true once they have.
-    fn invalidate_attr_caches(&mut self, ino: InodeId, session: SessionId, want: LeaseKind, fx: &mut Effects) -> bool {
+    pub(crate) fn invalidate_attr_caches(
+        &mut self,
+        ino: InodeId,
+        session: SessionId,
+        want: LeaseKind,
+        fx: &mut Effects,
+    ) -> bool {
         let (now, rule) = (self.now, self.cfg.rules.attrs_invalidated_first);
         let Some(l) = self.leader.as_mut().filter(|_| want == LeaseKind::Write && rule) else { return true };
         let Some(f) = l.files.get_mut(&ino) else { return true };

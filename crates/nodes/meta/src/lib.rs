@@ -29,6 +29,7 @@ mod capacity;
 mod census;
 mod chunk_sets;
 mod deletions;
+mod details;
 mod disks;
 mod divergence;
 mod event_history;
@@ -187,6 +188,7 @@ pub struct MetaServer {
     addresses: addresses::Addresses,
     member_reports: admin::MemberReports,
     volume_events: volumes::EventBudget,
+    quota_warnings: details::QuotaWarnings,
     origins: nodes::sessions::Origins,
     reports: integrity::Reports,
     digests: divergence::Digests,
@@ -232,6 +234,7 @@ impl MetaServer {
             versions: upgrade::Versions::default(),
             addresses: addresses::Addresses::new(cfg.id, &options.addresses),
             member_reports: admin::MemberReports::default(),
+            quota_warnings: details::QuotaWarnings::default(),
             volume_events: volumes::EventBudget::default(),
             origins: nodes::sessions::Origins::default(),
             cfg,

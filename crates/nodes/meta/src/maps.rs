@@ -1,9 +1,9 @@
 //! `Map` requests, with which a lease holder locates or allocates chunks that its grant did not include. See
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
-use crate::MetaServer;
 use crate::limits::MAP_CHUNKS;
 use crate::propose::OnApply;
+use crate::{MetaServer, details};
 use host::node::Effects;
 use meta_state::{AllocError, Command, Outcome};
 use types::{InodeId, LeaseEpoch, Seq, SessionId};
@@ -44,6 +44,11 @@ impl MetaServer {
         let Some(layout) = self.state.inode(a.ino).map(|i| i.layout).filter(|_| !crate::salvage::is_held(self)) else {
             return;
         };
+        // An older client does not check quotas before it writes.
+        let first_byte = missing.last().map_or(0, |index| u64::from(*index) << layout.chunk_log2);
+        if !details::is_session_aware(self, a.session) && details::exceeds_quota(&self.state, a.ino, first_byte + 1) {
+            return self.send_map_result(&a, Err(MetaError::NoSpace), fx);
+        }
         let mut chunks = vec![];
         for i in missing {
             let (rule, seed) = (self.rule(&layout), a.ino.0.rotate_left(32) ^ u64::from(i));

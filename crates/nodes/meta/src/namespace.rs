@@ -5,16 +5,17 @@ use crate::attr_cache::{Invalidation, Wait};
 use crate::leader::{Leader, Waiter};
 use crate::limits::{ORPHAN_NOTICES_MAX, REAP_STEPS, SESSION_TIMEOUT};
 use crate::propose::{OnApply, PendingRead};
-use crate::{MetaServer, lease};
+use crate::{MetaServer, details, lease};
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, Outcome, ROOT};
 use replica::rules::Rules;
 use std::collections::BTreeSet;
-use types::{Incarnation, InodeId, LeaseEpoch, NodeId, OpId, SessionId, Term};
+use types::{Incarnation, InodeId, Layout, LeaseEpoch, NodeId, OpId, SessionId, Term};
+use wire::details::{REPORTED_SIZES_MAX, Space};
 use wire::locks::LockResult;
 use wire::meta::AttrCacheGrant;
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::{FromMds, LeaseKind};
 
 /// The result of an operation or query.
@@ -59,6 +60,7 @@ fn modified_entries(op: &MetaOp) -> Vec<Name> {
         MetaOp::Create { parent, name, .. }
         | MetaOp::Mkdir { parent, name, .. }
         | MetaOp::Mknod { parent, name, .. }
+        | MetaOp::MakeNode { parent, name, .. }
         | MetaOp::Symlink { parent, name, .. }
         | MetaOp::Link { parent, name, .. }
         | MetaOp::Unlink { parent, name, .. }
@@ -74,7 +76,7 @@ fn modified_entries(op: &MetaOp) -> Vec<Name> {
 fn unlink_target(op: &MetaOp) -> Option<MetaOp> {
     let (parent, name) = match op {
         MetaOp::Unlink { parent, name, .. } => (parent, name),
-        MetaOp::Rename { to_parent, to_name, mode: RenameMode::Replace, .. } => (to_parent, to_name),
+        MetaOp::Rename { to_parent, to_name, mode, .. } if mode.replaces() => (to_parent, to_name),
         _ => return None,
     };
     Some(MetaOp::Lookup { parent: *parent, name: name.clone() })
@@ -94,6 +96,7 @@ fn direct_inodes(op: &MetaOp) -> Vec<InodeId> {
         MetaOp::Create { parent, .. }
         | MetaOp::Mkdir { parent, .. }
         | MetaOp::Mknod { parent, .. }
+        | MetaOp::MakeNode { parent, .. }
         | MetaOp::Symlink { parent, .. }
         | MetaOp::Unlink { parent, .. }
         | MetaOp::Rmdir { parent, .. } => vec![*parent],
@@ -104,10 +107,13 @@ fn direct_inodes(op: &MetaOp) -> Vec<InodeId> {
         | MetaOp::SetBody { ino, .. }
         | MetaOp::Unbody { ino, .. }
         | MetaOp::Setxattr { ino, .. }
+        | MetaOp::SetAcl { ino, .. }
+        | MetaOp::SetFlags { ino, .. }
         | MetaOp::Removexattr { ino, .. } => vec![*ino],
         // No other session can know an unlinked file, and the remaining operations do not change cached attributes.
         MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
         MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
+        MetaOp::MakeTmpfile { .. } | MetaOp::SetQuota { .. } | MetaOp::ReportSizes { .. } => vec![],
         MetaOp::SetTier { .. } | MetaOp::MaintainCs { .. } => vec![],
         MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
         MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
@@ -119,6 +125,7 @@ fn direct_inodes(op: &MetaOp) -> Vec<InodeId> {
         | MetaOp::Getxattr { .. }
         | MetaOp::Listxattr { .. }
         | MetaOp::Statfs
+        | MetaOp::Space { .. }
         | MetaOp::Settings
         | MetaOp::Readdir { .. }
         | MetaOp::ReadBody { .. }
@@ -182,7 +189,7 @@ impl Leader {
 
 impl MetaServer {
     /// Handles a namespace operation from a session.
-    pub(crate) fn handle_meta_op(&mut self, r: PendingRead, fx: &mut Effects) {
+    pub(crate) fn handle_meta_op(&mut self, mut r: PendingRead, fx: &mut Effects) {
         if let MetaOp::EndSession { session } = r.op {
             return self.end_session(session, r, fx);
         }
@@ -193,10 +200,22 @@ impl MetaServer {
         if crate::salvage::is_held(self) && !r.op.is_for_operators() {
             return; // The client repeats the request.
         }
+        if r.op.needs_details() {
+            match details::for_level(&self.state, &r.op) {
+                Some(op) => r.op = op,
+                None => return self.reply_to_op(r.client, id, &r.op, r.want, Err(MetaError::LevelTooLow), fx),
+            }
+        }
+        if let MetaOp::ReportSizes { ends, .. } = &mut r.op {
+            ends.truncate(REPORTED_SIZES_MAX);
+            ends.retain(|end| self.is_from_writer(id.session, end));
+        }
         let refused = self.check_member_removal(&r.op).or_else(|| self.check_release(&r.op));
         let refused = refused.or_else(|| crate::upgrade::check_new_member(self, NodeId::Client(r.client), &r.op));
         let refused = refused.or_else(|| crate::capacity::check(self, &r.op));
         let refused = refused.or_else(|| crate::stores::check_removal(&self.state, &r.op));
+        let is_unaware = !details::is_aware(self, r.client);
+        let refused = refused.or_else(|| is_unaware.then(|| details::check_unaware(&self.state, &r.op, r.want))?);
         if let Some(e) = refused.filter(|_| !self.state.has_cached_reply(id)) {
             let (client, op, want) = (r.client, r.op, r.want);
             return self.reply_to_op(client, id, &op, want, Err(e), fx);
@@ -417,6 +436,7 @@ impl MetaServer {
         if let (MetaOp::ReleaseCs { cs, force }, Outcome::Op { result: Ok(_), .. }) = (&op, &outcome) {
             crate::salvage::lost::on_removal(self, *cs, *force);
         }
+        details::on_applied(self, &op);
         if let Some(ino) = file {
             self.on_update_applied(ino);
         }
@@ -470,6 +490,12 @@ impl MetaServer {
         if *op == MetaOp::Statfs {
             return Ok(self.statfs());
         }
+        if let MetaOp::Space { ino } = *op {
+            let inode = self.state.inode(ino).ok_or(MetaError::NotFound)?;
+            let ((total, free), files) = (self.space(&inode.layout), self.state.counts().inodes);
+            let (used, quotas) = (self.state.usage(&inode.attr), self.state.quotas(ino));
+            return Ok(MetaOutcome::Space(Space { total, free, files, used, quotas }));
+        }
         if let Some(answer) = self.evaluate_revoke_query(op) {
             return answer;
         }
@@ -485,10 +511,12 @@ impl MetaServer {
     }
 
     pub(crate) fn statfs(&self) -> MetaOutcome {
-        let Some(layout) = self.state.inode(ROOT).map(|i| i.layout) else {
-            return MetaOutcome::Statfs { total: 0, free: 0, files: 0 };
-        };
-        let rule = self.rule(&layout);
+        let (total, free) = self.state.inode(ROOT).map_or((0, 0), |root| self.space(&root.layout));
+        MetaOutcome::Statfs { total, free, files: self.state.counts().inodes }
+    }
+    /// Returns the total and the free space for files with this layout, in bytes.
+    fn space(&self, layout: &Layout) -> (u64, u64) {
+        let rule = self.rule(layout);
         let there = self
             .servers
             .values()
@@ -501,7 +529,7 @@ impl MetaServer {
             })
             .unzip();
         let replicas = |v| placeable(v, layout.norm.into(), layout.min.into());
-        MetaOutcome::Statfs { total: replicas(total), free: replicas(free), files: self.state.counts().inodes }
+        (replicas(total), replicas(free))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::leader::Leader;
 use crate::leader_lease::LeaderLease;
 use crate::maps::MapRequest;
 use crate::namespace::InFlightOp;
-use crate::{MetaServer, admin, joins, lease, nodes, salvage, takeovers, upgrade, views};
+use crate::{MetaServer, admin, details, joins, lease, nodes, salvage, takeovers, upgrade, views};
 use consensus::Apply;
 use host::node::Effects;
 use meta_state::{AdminState, Command, CommandError, EventRecord, Outcome, STRUCTURED_EVENTS_LEVEL, State};
@@ -455,14 +455,15 @@ impl MetaServer {
         if let (Some(ino), true) = (ino, want != LeaseKind::None) {
             // A write proxy acts only for sessions that have passed this check.
             let is_proxy = self.sharing(id.session) == wire::share::Sharing::WriteProxy;
-            if is_proxy || !crate::stores::bypasses_snapshots(&self.state, ino, id.session, want) {
+            let is_hidden = !details::is_aware(self, client) && details::is_hidden_from_unaware(&self.state, ino, want);
+            if is_proxy || !(is_hidden || crate::stores::bypasses_snapshots(&self.state, ino, id.session, want)) {
                 grant = self.request_lease(ino, id.session, want, fx);
             } else if !matches!(op, MetaOp::Lookup { .. }) {
                 outcome = Err(MetaError::Unsupported);
             }
         }
         let cacheable = self.grant_attr_cache(id.session, op, &outcome);
-        let m = FromMds::MetaOk { session: id.session, slot: id.slot, seq: id.seq, outcome, grant, cacheable };
+        let m = details::reply_message(self, client, id, outcome, grant, cacheable);
         fx.send.push((NodeId::Client(client), Msg::FromMds(m)));
     }
 }

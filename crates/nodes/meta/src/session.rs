@@ -284,13 +284,14 @@ impl MetaServer {
         let (held, late): (Vec<FileEnd>, Vec<FileEnd>) =
             ends.into_iter().partition(|e| self.is_from_writer(session, e));
         if !held.is_empty() {
+            crate::details::notify_quotas(self, session, &held, fx);
             let time = self.wall_time();
             self.propose(&Command::SetEnds { ends: held, source: EndSource::Holder, time }, OnApply::Nothing);
         }
         self.propose_late_ends(session, late);
     }
     /// Returns true if the size report comes from the file's current write lease.
-    fn is_from_writer(&self, session: SessionId, end: &FileEnd) -> bool {
+    pub(crate) fn is_from_writer(&self, session: SessionId, end: &FileEnd) -> bool {
         let file = self.leader.as_ref().and_then(|l| l.files.get(&end.ino));
         file.and_then(|f| f.writer()) == Some((session, end.epoch))
     }

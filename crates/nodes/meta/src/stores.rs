@@ -7,7 +7,7 @@ use types::{InodeId, Nanos, SessionId};
 use wire::LeaseKind;
 use wire::coordination::query::NodeState;
 use wire::locks::LockFamily;
-use wire::names::{MetaError, MetaOp, MetaOutcome, RenameMode};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::{
     ATTACHED_BYTE, DIRECTORY, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
 };
@@ -53,7 +53,7 @@ pub(crate) fn bypasses_snapshots(state: &State, ino: InodeId, session: SessionId
 pub(crate) fn check_removal(state: &State, op: &MetaOp) -> Option<MetaError> {
     let (parent, name) = match op {
         MetaOp::Unlink { parent, name, .. } => (*parent, name),
-        MetaOp::Rename { to_parent, to_name, mode: RenameMode::Replace, .. } => (*to_parent, to_name),
+        MetaOp::Rename { to_parent, to_name, mode, .. } if mode.replaces() => (*to_parent, to_name),
         _ => return None,
     };
     lookup(state, ROOT, DIRECTORY.into()).filter(|volumes| *volumes == parent)?;

@@ -801,3 +801,41 @@ fn server_outage_is_reported_once() {
     assert_eq!(g.run_monitor(3, &[0, 1, 2]), expected);
     assert_eq!(g.run_monitor(400, &[0, 1])[expected.len() + 1..], [(Kind::CsOffline, of(2))]);
 }
+
+/// The scripted clients advertise no features.
+#[test]
+fn older_clients_cannot_bypass_acls_flags_or_quotas() {
+    use wire::details::{AclKind, DETAILS_LEVEL, InodeFlags};
+    let mut g = Group::new();
+    let quota = MetaOp::SetQuota { ino: ROOT, bytes: Some(10), files: None };
+    assert_eq!(g.call(A, quota.clone()), Err(MetaError::Unsupported), "the level is too low");
+    let masked = MetaOp::MakeNode {
+        parent: ROOT,
+        name: "d".into(),
+        new: new(),
+        umask: 0o277,
+        kind: wire::names::FileKind::Dir,
+        rdev: 0,
+    };
+    assert_eq!(attr(g.call(A, masked)).mode, 0o400);
+    let finalize = wire::admin::Request::Finalize { level: DETAILS_LEVEL as u8 };
+    g.message(NodeId::Client(A), wire::admin::AdminMsg::Request(finalize).into());
+    g.advance(2);
+    g.call(A, quota).unwrap();
+
+    let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
+    assert_eq!(g.call(A, MetaOp::SetBody { ino, body: vec![0; 11], mtime: None, epoch }), Err(MetaError::NoSpace));
+    let (ino, _) = g.create(A, "g", LeaseKind::None);
+    let open = |g: &mut Group, want| {
+        let seq = g.begin(B, MetaOp::Open { ino }, want);
+        g.answer(B, seq).0.err()
+    };
+    g.call(A, MetaOp::SetFlags { ino, flags: InodeFlags { immutable: false, append_only: true } }).unwrap();
+    assert_eq!((open(&mut g, LeaseKind::Write), open(&mut g, LeaseKind::Read)), (Some(MetaError::Unsupported), None));
+    let (ino, _) = g.create(A, "h", LeaseKind::None);
+    let entries = [1, 4, 0x10, 0x20].into_iter().flat_map(|tag| [tag, 0, 6, 0, 0, 0, 0, 0]);
+    let value = [2, 0, 0, 0].into_iter().chain(entries).collect();
+    g.call(A, MetaOp::SetAcl { ino, kind: AclKind::Access, value, clear_set_gid: false }).unwrap();
+    let seq = g.begin(B, MetaOp::Open { ino }, LeaseKind::Read);
+    assert_eq!(g.answer(B, seq).0, Err(MetaError::Unsupported));
+}

@@ -484,6 +484,8 @@ impl App for Application {
                     let changes = vec![(wire::settings::FAILOVER_BUDGET.name.into(), ms.to_string())];
                     MetaOp::Configure { changes, version: None }
                 }
+                AdminOp::SetQuota(bytes) => MetaOp::SetQuota { ino: ROOT, bytes: Some(bytes), files: None },
+                AdminOp::SetFlags(ino, flags) => MetaOp::SetFlags { ino: InodeId(ino), flags },
                 AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
                 AdminOp::SetReplicas(ino, replicas) => {
                     let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };

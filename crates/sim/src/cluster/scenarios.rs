@@ -18,6 +18,7 @@ mod maintenance;
 mod names;
 mod pages;
 mod power;
+mod quotas;
 mod reclaim;
 mod relay;
 mod repairs;
@@ -43,6 +44,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(joins::all());
     all.extend(content::all());
     all.extend(names::all());
+    all.extend(quotas::all());
     all.extend(locks::all());
     all.extend(pages::all());
     all.extend(repairs::all());

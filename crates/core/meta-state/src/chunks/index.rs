@@ -28,6 +28,8 @@ pub struct Chunks {
     admin_states: BTreeMap<CsId, AdminState>,
     /// Chunks that are marked as lost.
     pub(super) lost: BTreeSet<ChunkId>,
+    /// The number of chunks after the first, for each file that has any.
+    later_chunks: BTreeMap<InodeId, u32>,
     total: u64,
 }
 
@@ -60,6 +62,14 @@ impl Chunks {
     }
 
     fn update_indexes(&mut self, chunk: ChunkId, before: Option<&ChunkRecord>, after: Option<&ChunkRecord>) {
+        match (before, after) {
+            (None, Some(c)) if c.index > 0 => *self.later_chunks.entry(c.ino).or_default() += 1,
+            (Some(c), None) if c.index > 0 => match self.later_chunks.get_mut(&c.ino) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.later_chunks.remove(&c.ino),
+            },
+            _ => {}
+        }
         if let Some(c) = before {
             self.by_server.remove(chunk, c);
             self.degraded.remove(&(c.spare(), chunk));
@@ -178,7 +188,11 @@ impl Chunks {
     }
     /// Returns the number of entries in the indexes.
     pub fn index_entries(&self) -> u64 {
-        self.by_server.entries() + self.degraded.len() as u64
+        self.by_server.entries() + (self.degraded.len() + self.later_chunks.len()) as u64
+    }
+    /// Returns the number of a file's chunks with an index above 0.
+    pub fn count_after_first(&self, ino: InodeId) -> u32 {
+        self.later_chunks.get(&ino).copied().unwrap_or(0)
     }
     /// Number of chunks.
     pub fn total(&self) -> u64 {

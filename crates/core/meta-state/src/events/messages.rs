@@ -175,6 +175,9 @@ messages! {
     snapshot_failed(mds, error): SnapshotFailed, "metadata server {mds} failed to write a snapshot, so its log keeps growing: {error}";
     memory_low(percent): MetadataFull,
         "the metadata uses {percent} % of mds.memory.limit; at the limit, creating files fails. Delete files or raise the limit";
+    quota_set(directory, bytes, files): Quota, "the quota of {directory} was set to {bytes} bytes and {files} files";
+    quota_low(directory, used, limit, unit): QuotaLow,
+        "{directory} holds {used} of the {limit} {unit} that its quota allows; delete files, or raise it with `pstorage set-attr`";
     metadata_behind(cs): MdsDiffer,
         "chunk server {cs} has seen newer metadata than this cluster has, so files are unavailable; see `pstorage status`";
     chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";

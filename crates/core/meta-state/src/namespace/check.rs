@@ -65,6 +65,9 @@ impl Namespace {
                 return Err(format!("inode {ino} is missing or exceeds the extended attribute limits ({all} bytes)"));
             }
         }
+        if let Some(ino) = self.flags.inodes().chain(self.limits.directories()).find(|ino| !inodes.contains_key(ino)) {
+            return Err(format!("inode {ino} is missing but has flags or a quota"));
+        }
         if !inodes.is_empty() && inodes.get(&ROOT).is_none_or(|r| r.kind != FileKind::Dir) {
             return Err("root directory is missing".into());
         }

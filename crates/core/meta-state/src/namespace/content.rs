@@ -2,7 +2,7 @@
 
 use super::FILE_MAX;
 use super::ops::Applied;
-use super::record::{Inode, Namespace, live};
+use super::record::{Inode, Namespace, has_details, live};
 use crate::command::EndSource;
 use crate::kv::Kv;
 use crate::table::Blob;
@@ -110,8 +110,14 @@ impl Namespace {
         let before = inode.footprint();
         inode.size = body.len() as u64;
         inode.inline_data = Some(Blob(body.to_vec()));
+        inode.ctime = match mtime.filter(|_| has_details(kv)) {
+            // The lease holder has shown this time to applications since the write.
+            Some(written) if written > inode.mtime => inode.ctime.max(written),
+            Some(_) if inode.mtime <= time => inode.ctime,
+            // An mtime in the future does not move, so only the ctime can show the change.
+            _ => time,
+        };
         inode.mtime = mtime.map_or(time, |m| m.max(inode.mtime));
-        inode.ctime = time;
         self.rewrite(kv, ino, before, &inode);
         Ok(Applied::of(inode.outcome(ino)))
     }

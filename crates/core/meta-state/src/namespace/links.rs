@@ -32,13 +32,14 @@ impl Namespace {
         if inode.nlink >= LINK_MAX {
             return Err(MetaError::TooManyLinks);
         }
+        let before = inode.footprint();
         inode.nlink += 1;
         if self.rules.link_changes {
             inode.ctime = time;
         }
         inode.parent = parent;
         self.clear_orphan(kv, ino);
-        self.rewrite(kv, ino, inode.footprint(), &inode);
+        self.rewrite(kv, ino, before, &inode);
         set_entry(kv, parent, name, Dirent { ino, kind: inode.kind });
         self.touch(kv, parent, 1, 0, time);
         Ok(Applied::of(inode.outcome(ino)))

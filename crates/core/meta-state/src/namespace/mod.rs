@@ -1,20 +1,25 @@
 //! Directory entries and inodes with POSIX semantics. This module does not know about chunks.
 
+mod acl;
 mod attr;
 mod check;
 mod content;
+mod flags;
 mod links;
 mod ops;
 mod orphan;
 mod path;
 mod query;
+mod quota;
 mod record;
 mod rename;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod xattr;
 
+pub use acl::has_acl;
 pub use content::ChunkInfo;
 pub use ops::{OpContext, layout_error};
 pub use orphan::{orphans, sessions_with_orphans};

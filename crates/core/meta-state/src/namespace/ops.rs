@@ -1,7 +1,8 @@
 //! Operations that modify directory entries and inodes.
 
+use super::acl::Acl;
 use super::content::{ChunkInfo, Truncation};
-use super::record::{Dirent, Inode, Namespace, entry, live, set_entry};
+use super::record::{Dirent, Inode, Namespace, entry, has_details, live, set_entry};
 use super::{LINK_MAX, NORM_MAX, ROOT, TARGET_MAX};
 use crate::kv::Kv;
 use crate::table::{self, Blob, COUNTER_END, system};
@@ -9,6 +10,7 @@ use types::{
     CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, INLINE_MAX, InodeId, Layout, LayoutChange, LayoutKind, LeaseEpoch, NAME_MAX,
     SessionId,
 };
+use wire::details::AclKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
 
 /// The result of an operation, including the effects that other modules must act on.
@@ -86,17 +88,18 @@ pub(super) fn find<K: Kv>(kv: &K, parent: InodeId, name: &[u8]) -> Result<(Inode
     Ok((e.ino, live(kv, e.ino).ok_or(MetaError::NotFound)?))
 }
 
-struct InodeSpec<'a> {
+pub(super) struct InodeSpec<'a> {
     kind: FileKind,
     new: &'a NewInode,
     body: Option<Vec<u8>>,
     layout: Option<Layout>,
     rdev: u64,
+    umask: u16,
 }
 
 impl<'a> InodeSpec<'a> {
-    fn of(kind: FileKind, new: &'a NewInode) -> InodeSpec<'a> {
-        InodeSpec { kind, new, body: None, layout: None, rdev: 0 }
+    pub fn of(kind: FileKind, new: &'a NewInode) -> InodeSpec<'a> {
+        InodeSpec { kind, new, body: None, layout: None, rdev: 0, umask: 0 }
     }
 }
 
@@ -131,6 +134,10 @@ impl Namespace {
     pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, ctx: &OpContext) -> Result<Applied, MetaError> {
         let OpContext { session, time, chunks } = *ctx;
         let done = |()| Applied::of(MetaOutcome::Done);
+        if !self.flags.allow(kv, op) {
+            return Err(MetaError::NotPermitted);
+        }
+        self.check_quotas(kv, op)?;
         match op {
             MetaOp::Create { parent, name, new, body, layout, exclusive } => {
                 self.create(kv, *parent, name, new, body.as_deref(), *layout, *exclusive, time)
@@ -138,9 +145,20 @@ impl Namespace {
             MetaOp::Mkdir { parent, name, new } => {
                 self.make(kv, *parent, name, InodeSpec::of(FileKind::Dir, new), time).map(|(_, o)| Applied::of(o))
             }
-            MetaOp::Mknod { parent, name, new, kind, rdev } => self.mknod(kv, (*parent, name), new, *kind, *rdev, time),
+            MetaOp::Mknod { kind: FileKind::Dir, .. } => Err(MetaError::Invalid),
+            MetaOp::Mknod { parent, name, new, kind, rdev } => {
+                self.mknod(kv, (*parent, name), InodeSpec::of(*kind, new), *rdev, time)
+            }
+            MetaOp::MakeNode { parent, name, new, umask, kind, rdev } => {
+                self.mknod(kv, (*parent, name), InodeSpec { umask: *umask, ..InodeSpec::of(*kind, new) }, *rdev, time)
+            }
             MetaOp::Symlink { parent, name, new, target } => self.symlink(kv, (*parent, name), new, target, time),
-            MetaOp::Tmpfile { parent, new, layout } => self.tmpfile(kv, *parent, new, *layout, ctx),
+            MetaOp::Tmpfile { parent, new, layout } => {
+                self.tmpfile(kv, *parent, InodeSpec { layout: *layout, ..InodeSpec::of(FileKind::File, new) }, ctx)
+            }
+            MetaOp::MakeTmpfile { parent, new, umask } => {
+                self.tmpfile(kv, *parent, InodeSpec { umask: *umask, ..InodeSpec::of(FileKind::File, new) }, ctx)
+            }
             MetaOp::Link { ino, parent, name } => self.link(kv, *ino, (*parent, name), ctx),
             MetaOp::Unlink { parent, name, keep: _ } => self.unlink(kv, *parent, name, time),
             MetaOp::Forget { ino } => {
@@ -159,7 +177,14 @@ impl Namespace {
                 self.set_inline_data(kv, *ino, body, *mtime, chunks, time)
             }
             MetaOp::Unbody { ino, epoch: _ } => self.convert_to_chunks(kv, *ino, chunks),
-            MetaOp::Setxattr { ino, name, value, mode } => self.set_xattr(kv, *ino, name, value, *mode, time).map(done),
+            MetaOp::Setxattr { ino, name, value, mode } => match AclKind::of_xattr(name).filter(|_| has_details(kv)) {
+                Some(kind) => self.set_acl(kv, *ino, (kind, value), false, time).map(|_| done(())),
+                None => self.set_xattr(kv, *ino, name, value, *mode, time).map(done),
+            },
+            MetaOp::SetAcl { ino, kind, value, clear_set_gid } => {
+                self.set_acl(kv, *ino, (*kind, value), *clear_set_gid, time)
+            }
+            MetaOp::SetFlags { ino, flags } => self.set_flags(kv, *ino, *flags, time),
             MetaOp::Removexattr { ino, name } => self.remove_xattr(kv, *ino, name, time).map(done),
             MetaOp::SetLayout { ino, change } => self.set_layout(kv, *ino, *change, chunks, time).map(done),
             MetaOp::SetTier { ino, tier } => self.set_tier(kv, *ino, *tier).map(done),
@@ -171,6 +196,9 @@ impl Namespace {
             | MetaOp::Getxattr { .. }
             | MetaOp::Listxattr { .. }
             | MetaOp::Statfs
+            | MetaOp::Space { .. }
+            | MetaOp::SetQuota { .. }
+            | MetaOp::ReportSizes { .. }
             | MetaOp::Open { .. }
             | MetaOp::Info { .. }
             | MetaOp::Lock { .. }
@@ -233,17 +261,16 @@ impl Namespace {
         &mut self,
         kv: &mut K,
         (parent, name): (InodeId, &[u8]),
-        new: &NewInode,
-        kind: FileKind,
+        spec: InodeSpec<'_>,
         rdev: u64,
         time: i64,
     ) -> Result<Applied, MetaError> {
-        let rdev = match kind {
+        let rdev = match spec.kind {
             FileKind::CharDev | FileKind::BlockDev => rdev,
-            FileKind::File | FileKind::Fifo | FileKind::Socket => 0,
-            FileKind::Dir | FileKind::Symlink => return Err(MetaError::Invalid),
+            FileKind::File | FileKind::Dir | FileKind::Fifo | FileKind::Socket => 0,
+            FileKind::Symlink => return Err(MetaError::Invalid),
         };
-        self.make(kv, parent, name, InodeSpec { rdev, ..InodeSpec::of(kind, new) }, time).map(|(_, o)| Applied::of(o))
+        self.make(kv, parent, name, InodeSpec { rdev, ..spec }, time).map(|(_, o)| Applied::of(o))
     }
 
     fn symlink<K: Kv>(
@@ -268,17 +295,16 @@ impl Namespace {
         &mut self,
         kv: &mut K,
         parent: InodeId,
-        new: &NewInode,
-        layout: Option<Layout>,
+        spec: InodeSpec<'_>,
         ctx: &OpContext,
     ) -> Result<Applied, MetaError> {
-        if let Some(e) = layout.as_ref().and_then(layout_error) {
+        if let Some(e) = spec.layout.as_ref().and_then(layout_error) {
             return Err(e);
         }
-        let parent_dir = dir(kv, parent)?;
-        let spec = InodeSpec { layout, ..InodeSpec::of(FileKind::File, new) };
-        let inode = Inode { nlink: 0, ..build_inode(spec, parent, &self.inheritance_source(&parent_dir), ctx.time) };
-        let ino = self.insert_new(kv, &inode)?;
+        let (parent_dir, umask, exact) = (dir(kv, parent)?, spec.umask, spec.new.exact);
+        let mut inode =
+            Inode { nlink: 0, ..build_inode(spec, parent, &self.inheritance_source(&parent_dir), ctx.time) };
+        let ino = self.insert_new(kv, &mut inode, umask, exact)?;
         self.add_orphan(kv, ctx.session, ino);
         Ok(Applied::of(inode.outcome(ino)))
     }
@@ -315,7 +341,7 @@ impl Namespace {
         Ok(Applied { created: body.is_none().then_some(ino), ..Applied::of(outcome) })
     }
 
-    fn make<K: Kv>(
+    pub(super) fn make<K: Kv>(
         &mut self,
         kv: &mut K,
         parent: InodeId,
@@ -332,9 +358,9 @@ impl Namespace {
         if is_dir && parent_dir.nlink >= LINK_MAX {
             return Err(MetaError::TooManyLinks);
         }
-        let kind = spec.kind;
-        let inode = build_inode(spec, parent, &self.inheritance_source(&parent_dir), time);
-        let ino = self.insert_new(kv, &inode)?;
+        let (kind, umask, exact) = (spec.kind, spec.umask, spec.new.exact);
+        let mut inode = build_inode(spec, parent, &self.inheritance_source(&parent_dir), time);
+        let ino = self.insert_new(kv, &mut inode, umask, exact)?;
         set_entry(kv, parent, name, Dirent { ino, kind });
         parent_dir.size = parent_dir.size.saturating_add(1);
         parent_dir.nlink += u32::from(is_dir);
@@ -349,14 +375,28 @@ impl Namespace {
         Inode { mode, ..parent_dir.clone() }
     }
 
-    /// Allocates an inode number and stores the inode under it.
-    fn insert_new<K: Kv>(&mut self, kv: &mut K, inode: &Inode) -> Result<InodeId, MetaError> {
+    /// Allocates an inode number and stores the inode under it. The parent's default access control list takes the place of
+    /// the umask, and leaves an `exact` mode unchanged.
+    fn insert_new<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        inode: &mut Inode,
+        umask: u16,
+        exact: bool,
+    ) -> Result<InodeId, MetaError> {
         let ino = table::counter(kv, system::NEXT_INODE, ROOT.0 + 1);
         if ino >= COUNTER_END {
             return Err(MetaError::NoSpace);
         }
         table::set_counter(kv, system::NEXT_INODE, ino + 1);
         let ino = InodeId(ino);
+        match Acl::default_of(kv, inode.parent).filter(|_| inode.kind != FileKind::Symlink) {
+            Some(acl) => {
+                inode.mode &= if exact { 0o7777 } else { 0o7000 | acl.mode() };
+                acl.pass_to(kv, ino, inode.kind);
+            }
+            None => inode.mode &= !umask,
+        }
         self.insert(kv, ino, inode);
         Ok(ino)
     }

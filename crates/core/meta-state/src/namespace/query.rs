@@ -40,10 +40,16 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         MetaOp::Getxattr { ino, name } => xattr::value(kv, *ino, name).map(MetaOutcome::Body),
         MetaOp::Listxattr { ino } => xattr::list(kv, *ino).map(MetaOutcome::List),
         // Disk usage of the chunk servers is not part of the replicated state.
-        MetaOp::Statfs => Err(MetaError::Unsupported),
+        MetaOp::Statfs | MetaOp::Space { .. } => Err(MetaError::Unsupported),
         MetaOp::Create { .. }
         | MetaOp::Mknod { .. }
         | MetaOp::Tmpfile { .. }
+        | MetaOp::MakeNode { .. }
+        | MetaOp::MakeTmpfile { .. }
+        | MetaOp::SetAcl { .. }
+        | MetaOp::SetFlags { .. }
+        | MetaOp::SetQuota { .. }
+        | MetaOp::ReportSizes { .. }
         | MetaOp::Forget { .. }
         | MetaOp::Truncate { .. }
         | MetaOp::SetBody { .. }

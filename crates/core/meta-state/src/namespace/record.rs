@@ -1,13 +1,17 @@
 //! The rows of the namespace, and in-memory totals over them.
 
+use super::flags::Flags;
 use super::orphan::Orphan;
+use super::quota::Limits;
 use super::rules::Rules;
+use super::usage::{UsageLoader, UsageTree};
 use super::xattr;
 use crate::kv::Kv;
-use crate::table::{self, Blob, DIRENT, INODE, KeyBuf, ORPHAN, Row, RowError};
+use crate::table::{self, Blob, DIRENT, INODE, KeyBuf, ORPHAN, Row, RowError, system};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::{InodeId, Layout, LeaseEpoch, NAME_MAX, SessionId};
+use wire::details::{DETAILS_LEVEL, InodeFlags, Usage};
 use wire::names::{Attr, FileKind, MetaOutcome};
 
 /// The stored record of an inode.
@@ -41,7 +45,7 @@ pub struct Inode {
     pub generation: u32,
     /// Number of truncations so far.
     pub truncate_gen: u32,
-    /// The directory of the newest link. Exact for directories; for other inodes only a hint for data recovery.
+    /// The directory of the newest link. Quotas count the inode there, although that link may have been removed.
     pub parent: InodeId,
     /// The file's layout, or for a directory the layout that new entries inherit.
     pub layout: Layout,
@@ -87,18 +91,25 @@ impl Inode {
             zero: self.zero,
         }
     }
-    /// Returns what the inode contributes to the totals that change with its content.
+    /// Returns what the inode contributes to the totals that change with its content or place.
     pub(super) fn footprint(&self) -> Footprint {
         let inline = self.inline_data.as_ref().map_or(0, |data| data.0.len() as u64);
-        if self.kind == FileKind::File { Footprint { size: self.size, inline } } else { Footprint::default() }
+        let (size, inline) = if self.kind == FileKind::File { (self.size, inline) } else { (0, 0) };
+        let parent = if self.flags & DYING == 0 { self.parent } else { InodeId::NONE };
+        Footprint { size, inline, parent, is_directory: self.kind == FileKind::Dir }
     }
 }
 
-/// The size of a regular file and of its inline data, in bytes.
+/// What an inode contributes to the totals.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Footprint {
-    size: u64,
+    /// The size of a regular file, in bytes.
+    pub size: u64,
+    /// The size of its inline data.
     inline: u64,
+    /// The directory in which the inode counts, or `NONE` if it is being removed.
+    pub parent: InodeId,
+    pub is_directory: bool,
 }
 
 /// The target of a directory entry.
@@ -150,6 +161,9 @@ pub struct Namespace {
     // Reverse index of the orphan table.
     pub(super) orphan_refs: BTreeSet<(InodeId, SessionId)>,
     pub(super) rules: Rules,
+    pub(crate) usage: UsageTree,
+    pub(crate) limits: Limits,
+    pub(crate) flags: Flags,
 }
 
 pub(super) fn inode_key(ino: InodeId) -> KeyBuf {
@@ -157,6 +171,11 @@ pub(super) fn inode_key(ino: InodeId) -> KeyBuf {
 }
 pub(super) fn dirent_prefix(dir: InodeId) -> KeyBuf {
     KeyBuf::table(DIRENT).u64(dir.0)
+}
+
+/// Returns true if the feature level allows access control lists and the other [details](wire::details).
+pub(super) fn has_details<K: Kv>(kv: &K) -> bool {
+    table::counter(kv, system::FEATURES, 0) >= DETAILS_LEVEL.into()
 }
 
 /// Returns an inode unless it is being removed.
@@ -185,12 +204,14 @@ pub(super) fn delete_entry<K: Kv>(kv: &mut K, dir: InodeId, name: &[u8]) {
 impl Namespace {
     /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Namespace, RowError> {
-        let mut x = Namespace::default();
+        let mut x = Namespace { limits: Limits::open(kv)?, flags: Flags::open(kv)?, ..Namespace::default() };
+        let mut usage = UsageLoader::default();
         table::read_all::<Inode, K>(kv, INODE, |mut k, row| {
-            k.u64()?;
+            usage.add(InodeId(k.u64()?), row.footprint());
             x.totals.add(&row);
             k.end(())
         })?;
+        x.usage = usage.finish(kv)?;
         table::read_all::<Dirent, K>(kv, DIRENT, |mut k, _| {
             k.u64()?;
             let name = k.rest();
@@ -219,12 +240,14 @@ impl Namespace {
 
     pub(super) fn insert<K: Kv>(&mut self, kv: &mut K, ino: InodeId, inode: &Inode) {
         self.totals.add(inode);
+        self.usage.insert(ino, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
 
     /// Updates an inode whose previous footprint was `before`.
     pub(super) fn rewrite<K: Kv>(&mut self, kv: &mut K, ino: InodeId, before: Footprint, inode: &Inode) {
         self.totals.resize(before, inode.footprint());
+        self.usage.change(kv, ino, before, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
 
@@ -232,6 +255,9 @@ impl Namespace {
     pub fn remove<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Option<Inode> {
         let inode = get(kv, ino)?;
         self.totals.sub(&inode);
+        self.usage.remove(kv, ino, inode.footprint());
+        self.limits.set(kv, ino, Usage::default());
+        self.flags.set(kv, ino, InodeFlags::default());
         kv.delete(&inode_key(ino));
         if self.rules.attributes {
             xattr::remove_all(kv, ino);

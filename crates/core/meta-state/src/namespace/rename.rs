@@ -1,11 +1,11 @@
 //! The `rename` operation, which modifies up to four inodes.
 
 use super::LINK_MAX;
-use super::ops::{Applied, check_name, dir, find};
+use super::ops::{Applied, InodeSpec, check_name, dir, find};
 use super::record::{Dirent, Inode, Namespace, delete_entry, entry, live, set_entry};
 use crate::kv::Kv;
 use types::InodeId;
-use wire::names::{FileKind, MetaError, MetaOutcome, RenameMode};
+use wire::names::{FileKind, MetaError, MetaOutcome, NewInode, RenameMode};
 
 type EntryPath<'a> = (InodeId, &'a [u8]);
 
@@ -31,7 +31,7 @@ impl Namespace {
             Some(e) => Some((e.ino, live(kv, e.ino).ok_or(MetaError::NotFound)?)),
             None => None,
         };
-        if old.is_some() && mode == RenameMode::NoReplace {
+        if old.is_some() && !mode.replaces() && mode != RenameMode::Exchange {
             return Err(MetaError::Exists);
         }
         if old.is_none() && mode == RenameMode::Exchange {
@@ -43,6 +43,12 @@ impl Namespace {
         match (old, mode) {
             (Some((same, _)), _) if same == ino && self.rules.two_names => Ok(nothing_removed()),
             (Some(other), RenameMode::Exchange) => self.exchange(kv, (from, ino, inode), (to, other.0, other.1), time),
+            (old, RenameMode::Whiteout { uid, gid, .. }) => {
+                let renamed = self.replace(kv, (from, ino, inode), (to, old), time)?;
+                let new = NewInode { mode: 0, uid, gid, mtime: None, exact: false };
+                self.make(kv, from.0, from.1, InodeSpec::of(FileKind::CharDev, &new), time)?;
+                Ok(renamed)
+            }
             (old, _) => self.replace(kv, (from, ino, inode), (to, old), time),
         }
     }
@@ -132,9 +138,10 @@ impl Namespace {
     /// Links an inode under its new name.
     fn relink<K: Kv>(&mut self, kv: &mut K, to: EntryPath<'_>, ino: InodeId, mut inode: Inode, time: i64) {
         set_entry(kv, to.0, to.1, Dirent { ino, kind: inode.kind });
+        let before = inode.footprint();
         inode.parent = to.0;
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.footprint(), &inode);
+        self.rewrite(kv, ino, before, &inode);
     }
 
     /// Returns true if directory `ino` is `top` or one of its descendants.

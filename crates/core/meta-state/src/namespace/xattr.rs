@@ -1,10 +1,12 @@
 //! Extended attributes. They are stored in separate rows, with size limits per inode.
 
+use super::acl::Acl;
 use super::record::{Namespace, live};
 use crate::kv::Kv;
 use crate::table::{self, Blob, KeyBuf, KeyReader, Row, RowError, XATTR};
 use serde::{Deserialize, Serialize};
 use types::InodeId;
+use wire::details::AclKind;
 use wire::names::{MetaError, XATTR_ALL_MAX, XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX, XattrMode};
 
 #[derive(Serialize, Deserialize)]
@@ -37,8 +39,24 @@ pub(super) fn attributes<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = (V
 
 /// Returns the value of an attribute.
 pub(super) fn value<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<Vec<u8>, MetaError> {
-    let key = checked_key(kv, ino, name)?;
-    table::get::<Value, K>(kv, &key).map(|v| v.0.0).ok_or(MetaError::NoAttr)
+    checked_key(kv, ino, name)?;
+    let stored = get(kv, ino, name).ok_or(MetaError::NoAttr)?;
+    let acl = if name == AclKind::Access.xattr() { Acl::decode(&stored).zip(live(kv, ino)) } else { None };
+    Ok(acl.map_or(stored, |(acl, inode)| acl.with_mode(inode.mode).encode()))
+}
+
+/// Returns the stored value of an attribute with a valid name.
+pub(super) fn get<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Option<Vec<u8>> {
+    table::get::<Value, K>(kv, &xattr_prefix(ino).raw(name)).map(|v| v.0.0)
+}
+
+/// Stores an attribute that is known to be within the limits.
+pub(super) fn put<K: Kv>(kv: &mut K, ino: InodeId, name: &[u8], value: Vec<u8>) {
+    table::put(kv, &xattr_prefix(ino).raw(name), &Value(Blob(value)));
+}
+
+pub(super) fn delete<K: Kv>(kv: &mut K, ino: InodeId, name: &[u8]) {
+    kv.delete(&xattr_prefix(ino).raw(name));
 }
 
 /// Returns all attribute names in byte order.

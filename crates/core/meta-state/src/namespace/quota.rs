@@ -1,0 +1,144 @@
+//! Limits on the bytes and inodes below a directory, and the operations that they forbid. Writes are checked by the lease
+//! holder, because its reports of sizes cannot be refused.
+
+use super::ops::{dir, find};
+use super::record::{Inode, Namespace, live};
+use crate::kv::Kv;
+use crate::table::{self, KeyBuf, QUOTA, Row, RowError};
+use std::collections::BTreeMap;
+use types::InodeId;
+use wire::details::{Quota, Usage};
+use wire::names::{FileKind, MetaError, MetaOp, RenameMode, SetAttr};
+
+impl Row for Usage {}
+
+/// The directories that have a quota.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Limits(BTreeMap<InodeId, Usage>);
+
+impl Limits {
+    pub(super) fn open<K: Kv>(kv: &K) -> Result<Limits, RowError> {
+        let mut limits = Limits::default();
+        table::read_all::<Usage, K>(kv, QUOTA, |mut k, row| {
+            limits.0.insert(InodeId(k.u64()?), row);
+            k.end(())
+        })?;
+        Ok(limits)
+    }
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+    pub(super) fn directories(&self) -> impl Iterator<Item = InodeId> {
+        self.0.keys().copied()
+    }
+    pub(super) fn set<K: Kv>(&mut self, kv: &mut K, directory: InodeId, limit: Usage) {
+        let key = || KeyBuf::table(QUOTA).u64(directory.0);
+        if limit != Usage::default() {
+            self.0.insert(directory, limit);
+            table::put(kv, &key(), &limit);
+        } else if self.0.remove(&directory).is_some() {
+            kv.delete(&key());
+        }
+    }
+}
+
+/// Fails unless all of `quotas` have room for `added`.
+fn fit(mut quotas: impl Iterator<Item = Quota>, added: Usage) -> Result<(), MetaError> {
+    let has_room = |q: Quota| {
+        q.bytes_left().is_none_or(|left| added.bytes <= left) && q.files_left().is_none_or(|left| added.files <= left)
+    };
+    if quotas.all(has_room) { Ok(()) } else { Err(MetaError::QuotaExceeded) }
+}
+
+impl Namespace {
+    /// Changes the limits that are given, and returns the resulting ones.
+    pub fn set_quota<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        directory: InodeId,
+        bytes: Option<u64>,
+        files: Option<u64>,
+    ) -> Result<Usage, MetaError> {
+        dir(kv, directory)?;
+        let before = self.limits.0.get(&directory).copied().unwrap_or_default();
+        let limit = Usage { bytes: bytes.unwrap_or(before.bytes), files: files.unwrap_or(before.files) };
+        self.limits.set(kv, directory, limit);
+        Ok(limit)
+    }
+    /// Returns the quotas of an inode and of the directories above it, nearest first.
+    pub fn quotas<K: Kv>(&self, kv: &K, ino: InodeId) -> Vec<Quota> {
+        let inode = if self.limits.is_empty() { None } else { live(kv, ino) };
+        let directory = inode.map(|inode| if inode.kind == FileKind::Dir { ino } else { inode.parent });
+        directory.into_iter().flat_map(|directory| self.quotas_from(directory)).collect()
+    }
+    fn quotas_from(&self, directory: InodeId) -> impl Iterator<Item = Quota> {
+        let quota = |directory| {
+            Some(Quota { directory, limit: *self.limits.0.get(&directory)?, used: self.usage.below(directory) })
+        };
+        self.usage.ancestors(directory).filter_map(quota)
+    }
+
+    /// Fails if the operation would exceed a quota. Other errors are left to the operation itself.
+    pub(super) fn check_quotas<K: Kv>(&self, kv: &K, op: &MetaOp) -> Result<(), MetaError> {
+        if self.limits.is_empty() {
+            return Ok(());
+        }
+        let grow = |ino: &InodeId, size: u64, unreported_end: u64| match live(kv, *ino) {
+            Some(inode) if size > inode.size.max(unreported_end) => {
+                fit(self.quotas_from(inode.parent), Usage { bytes: size - inode.size, files: 0 })
+            }
+            _ => Ok(()),
+        };
+        match (op, op.creation()) {
+            (_, Some((parent, Some(name)))) if find(kv, parent, name).is_ok() => Ok(()),
+            (MetaOp::Create { parent, body: Some(body), .. }, _) => {
+                fit(self.quotas_from(*parent), Usage { bytes: body.len() as u64, files: 1 })
+            }
+            (_, Some((parent, _))) => fit(self.quotas_from(parent), Usage { bytes: 0, files: 1 }),
+            (MetaOp::Truncate { ino, size, end, .. }, _) => grow(ino, *size, *end),
+            (MetaOp::Setattr { ino, set: SetAttr { size: Some(size), .. } }, _) => grow(ino, *size, 0),
+            (MetaOp::Link { ino, parent, .. }, _) => {
+                live(kv, *ino).map_or(Ok(()), |inode| self.check_same_quota(inode.parent, *parent))
+            }
+            (MetaOp::Rename { parent, name, to_parent, to_name, mode, .. }, _) => {
+                let Ok(source) = find(kv, *parent, name) else { return Ok(()) };
+                if matches!(mode, RenameMode::Whiteout { .. }) {
+                    fit(self.quotas_from(*parent), Usage { bytes: 0, files: 1 })?;
+                }
+                let target = find(kv, *to_parent, to_name).ok();
+                if let Some(target) = target.as_ref().filter(|_| *mode == RenameMode::Exchange) {
+                    self.check_move(target, (*to_parent, *parent), Some(&source))?;
+                }
+                self.check_move(&source, (*parent, *to_parent), target.as_ref())
+            }
+            _ => Ok(()),
+        }
+    }
+    /// A file counts only once, so its links must not be under different quotas.
+    fn check_same_quota(&self, a: InodeId, b: InodeId) -> Result<(), MetaError> {
+        let nearest = |directory| self.quotas_from(directory).next().map(|quota| quota.directory);
+        if nearest(a) == nearest(b) { Ok(()) } else { Err(MetaError::CrossQuota) }
+    }
+    /// Checks the quotas that an inode enters when it moves between two directories and takes the place of `displaced`.
+    fn check_move(
+        &self,
+        moved: &(InodeId, Inode),
+        (from, to): (InodeId, InodeId),
+        displaced: Option<&(InodeId, Inode)>,
+    ) -> Result<(), MetaError> {
+        let has_other_links = |inode: &Inode| inode.kind != FileKind::Dir && inode.nlink > 1;
+        if has_other_links(&moved.1) {
+            return self.check_same_quota(from, to);
+        }
+        let weight = |(ino, inode): &(InodeId, Inode)| {
+            let below = self.usage.below(*ino);
+            Usage { bytes: below.bytes.saturating_add(inode.footprint().size), files: below.files.saturating_add(1) }
+        };
+        let (added, freed) =
+            (weight(moved), displaced.filter(|d| !has_other_links(&d.1)).map(weight).unwrap_or_default());
+        let net =
+            Usage { bytes: added.bytes.saturating_sub(freed.bytes), files: added.files.saturating_sub(freed.files) };
+        let left: Vec<InodeId> = self.quotas_from(moved.1.parent).map(|quota| quota.directory).collect();
+        fit(self.quotas_from(to).filter(|quota| !left.contains(&quota.directory)), net)
+    }
+}
