@@ -17,6 +17,7 @@ const TESTS: &[Requirement] = &[
     ("ip", "iproute2", "networks between test hosts"),
     ("nft", "nftables", "network partitions between test hosts"),
     ("/sbin/setcap", "libcap2-bin", "file capability tests"),
+    ("setfacl", "acl", "tests of access control lists"),
     ("/sbin/mkfs.btrfs", "btrfs-progs", "testing a chunk server on btrfs"),
     ("iscsi-test-cu", "libiscsi-bin", "iSCSI conformance tests"),
     ("/sbin/mkfs.ext4", "e2fsprogs", "file systems on mapped devices"),

@@ -80,6 +80,7 @@ const TESTS: &[(&str, Run)] = &[
     ("memory-limits", EndToEnd("memory-limits")),
     ("mount-workloads", EndToEnd("mount-workloads")),
     ("mount-workloads-usr", EndToEnd("mount-workloads --only /usr")),
+    ("nfs-export", EndToEnd("nfs-export")),
     ("posix", EndToEnd("posix")),
     ("posix-classic-queue", EndToEnd("posix --only pjdfstest,fsx,fio --options queue=device")),
     ("shared-access", EndToEnd("shared-access")),

@@ -101,6 +101,9 @@ enum Command {
     /// cp, rsync, git, tar and cargo work on a mount, which survives a restart and kill -9.
     #[command(name = "mount-workloads")]
     MountWorkloads(Flags),
+    /// In a guest, the kernel's NFS server exports a mount, and is restarted under a client.
+    #[command(name = "nfs-export")]
+    NfsExport(Flags),
     /// POSIX conformance according to pjdfstest, fsx, fio and an O_DIRECT model check.
     #[command(name = "posix")]
     Posix(Flags),
@@ -262,6 +265,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Databases(flags) => run_test(name, flags, filesystem::databases::run),
         Command::MemoryLimits(flags) => run_test(name, flags, filesystem::memory_limits::run),
         Command::MountWorkloads(flags) => run_test(name, flags, filesystem::mount_workloads::run),
+        Command::NfsExport(flags) => run_test(name, flags, filesystem::nfs_export::run),
         Command::Posix(flags) => run_test(name, flags, filesystem::posix::run),
         Command::SharedAccess(flags) => run_test(name, flags, shared_access::run),
         Command::TransferResume(flags) => run_test(name, flags, filesystem::transfer_resume::run),

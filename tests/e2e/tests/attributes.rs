@@ -1,7 +1,8 @@
-//! Tests changes to existing files: replica counts through the command line, and timestamps through a mount.
+//! Tests changes to existing files: replica counts through the command line, and the attributes that a mount shows.
 
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
+mod mounted;
 
 use fixture::{Fixture, TIMEOUT};
 use nix::fcntl::AT_FDCWD;

@@ -13,6 +13,7 @@ const CACHE_VARIABLE: &str = "PSTORAGE_GUEST_CACHE";
 const ADD_PROGRAM: &str = include_str!("scripts/add_program.sh");
 const PREPARE: &str = include_str!("scripts/prepare.sh");
 const MULTIPATH: &str = include_str!("scripts/multipath.sh");
+const NFS: &str = include_str!("scripts/nfs.sh");
 const MAKE_DISK: &str = include_str!("scripts/make_disk.sh");
 const INIT: &str = include_str!("scripts/init.sh");
 
@@ -44,6 +45,12 @@ impl Image {
         // The smaller kernel for virtual machines lacks the ALUA handler.
         let kernel = "flavor=amd64 more_modules='dm_multipath dm_service_time scsi_dh_alua'";
         Image::assemble(dir, &format!("{kernel}\n{PREPARE}{MULTIPATH}"), INIT, &[])
+    }
+
+    /// Like [`Self::build`], with the kernel's NFS server and client for version 4, their daemons, and overlayfs.
+    pub fn with_nfs(dir: &Path, programs: &[&Path]) -> Result<Image> {
+        let kernel = "flavor=cloud-amd64 more_modules='nfsd nfsv4 overlay'";
+        Image::assemble(dir, &format!("{kernel}\n{PREPARE}{NFS}"), INIT, programs)
     }
 
     fn assemble(dir: &Path, preparation: &str, init: &str, programs: &[&Path]) -> Result<Image> {

@@ -1,5 +1,7 @@
-//! `get-attr` and `set-attr`: show and change the layout of files, and the layout that new files in a directory
-//! inherit.
+//! `get-attr` and `set-attr`: show and change the layout of files, the layout that new files in a directory inherit, and its
+//! quota.
+
+mod quota;
 
 use crate::cluster::ClusterSpec;
 use crate::compat;
@@ -9,6 +11,7 @@ use crate::{make, units};
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
 use input::config::Assignment;
+use quota::{QuotaChange, QuotaReport};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -28,7 +31,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage get-attr /mnt/vms              a path on a mount
-  pstorage -c mycl get-attr -p /vms       a path inside the cluster")]
+  pstorage -c mycl get-attr -p /vms       a path inside the cluster
+
+For a directory, it also shows the quota, the bytes and files below it, and what its quota and those above it leave available.")]
 pub struct GetAttr {
     /// Treat PATH as a path inside the cluster, not as a path on a local mount.
     #[arg(short = 'p', long)]
@@ -47,6 +52,7 @@ pub struct GetAttr {
   pstorage set-attr -R /mnt/vms replicas=3:2          a directory on a mount, recursively
   pstorage -c mycl set-attr -p -R / replicas=3:2      everything in the cluster
   pstorage -c mycl set-attr -p /scratch replicas=1:1 failure-domain=disk
+  pstorage set-attr /mnt/web quota-bytes=100G quota-files=1000000
 
 Attributes:
   replicas=NORM[:MIN]     target number of replicas, and the minimum needed to acknowledge a write (default NORM - 1)
@@ -54,10 +60,12 @@ Attributes:
   tier=0..3               storage tier of the replicas, as assigned to chunk servers with `make-cs -t`
   chunk-size=BYTES        chunk size of new files: a power of two, such as 64M
   durability=MODE         guarantee of an acknowledged write: flush (survives a process crash) or sync (is on disk)
+  quota-bytes=SIZE|none   limit on the total size of the files below a directory, including their holes
+  quota-files=N|none      limit on the number of files and directories below a directory
 
 The command returns once the attributes are set. Replicas are created, moved and removed in the background; `pstorage jobs`
 shows the progress. I/O to a file that is in use pauses briefly. Without -R, changing a directory affects only the files
-created in it later.")]
+created in it later. A quota always covers everything below the directory, and is set only on PATH.")]
 pub struct SetAttr {
     /// Also change everything below the directory.
     #[arg(short = 'R', long)]
@@ -123,7 +131,9 @@ pub fn parse(changes: &[String]) -> Result<Change> {
                 c.chunk_log2 = Some(log2);
             }
             "tier" => tier = Some(make::parse_tier(value)?),
-            _ => bail!("unknown attribute `{name}`: expected replicas, failure-domain, tier, chunk-size or durability"),
+            _ => bail!(
+                "unknown attribute `{name}`: expected replicas, failure-domain, tier, chunk-size, durability, quota-bytes or quota-files"
+            ),
         }
     }
     Ok(Change { layout: c, tier })
@@ -138,7 +148,7 @@ pub fn open(at: &ClusterSpec, in_cluster: bool, target: &str) -> Result<(Link, I
     }
     let meta = std::fs::symlink_metadata(target).with_context(|| format!("failed to stat `{target}`"))?;
     let source = fuse::mountinfo::source_of(meta.dev()).context("failed to read /proc/self/mountinfo")?;
-    let name = source.as_deref().and_then(|s| s.strip_prefix("pstorage://"));
+    let name = source.as_deref().filter(|s| s.starts_with("pstorage://")).map(|s| crate::mount::split_source(s).0);
     let Some(name) = name else {
         bail!(
             "`{target}` is not on a pstorage mount; use -p for a path inside the cluster, for example \
@@ -162,14 +172,17 @@ pub fn get_layout(link: &mut Link, ino: InodeId) -> Result<(FileKind, Layout)> {
 pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     let (mut link, ino) = open(at, a.path, &a.target)?;
     let (kind, l) = get_layout(&mut link, ino)?;
+    let quota = if kind == FileKind::Dir { QuotaReport::fetch(&mut link, ino)? } else { None };
+    let quota = quota.iter().flat_map(QuotaReport::fields);
     link.close()?;
     let domain = DOMAINS.get(usize::from(l.domain)).copied().unwrap_or("?");
     let (replicas, durability) = (format!("{}:{}", l.norm, l.min), format!("{:?}", l.durability).to_lowercase());
     if a.json {
-        let v = json!({
+        let mut v = json!({
             "path": a.target, "directory": kind == FileKind::Dir, "replicas": replicas, "failure-domain": domain,
             "tier": l.tier, "chunk-size": l.chunk_bytes(), "durability": durability,
         });
+        quota.for_each(|(name, value)| v[name] = value);
         println!("{}", compat::json("get-attr", v));
         return Ok(());
     }
@@ -179,12 +192,24 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     println!("  tier={}", l.tier);
     println!("  chunk-size={}", l.chunk_bytes());
     println!("  durability={durability}");
+    for (name, value) in quota {
+        match value {
+            serde_json::Value::Null if name.starts_with("quota") => println!("  {name}=none"),
+            serde_json::Value::Null => {}
+            value => println!("  {name}={value}"),
+        }
+    }
     Ok(())
 }
 
 pub fn set_attr(at: &ClusterSpec, a: &SetAttr) -> Result<()> {
-    let change = parse(&a.changes)?;
+    let (quota, others) = QuotaChange::extract(&a.changes)?;
+    let change = parse(&others)?;
     let (mut link, ino) = open(at, a.path, &a.target)?;
+    let quota_set = if quota.is_empty() { Ok(()) } else { quota.apply(&mut link, ino, &a.target) };
+    if quota_set.is_err() || others.is_empty() {
+        return quota_set.and(link.close());
+    }
     let mut set = Ok(MetaOutcome::Done);
     for op in change.ops(ino) {
         set = set.and(link.meta(op)?);

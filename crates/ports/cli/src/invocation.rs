@@ -41,7 +41,7 @@ impl Invocation {
     }
 
     /// mount(8) gives some options and exit codes of its helpers a meaning of its own.
-    fn is_mount_helper(&self) -> bool {
+    pub fn is_mount_helper(&self) -> bool {
         self.link().is_some_and(|(name, _)| name.starts_with("mount."))
     }
 

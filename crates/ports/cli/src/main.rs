@@ -255,7 +255,7 @@ fn main() -> ExitCode {
         Command::HwflushCheck(a) => return invocation.finish(hwflush::check(&a, &at.bootstrap)),
         Command::Locks(a) => locks::locks(&at, &a),
         Command::Scrub(a) => return invocation.finish(scrub::scrub(&at, &a)),
-        Command::Mount(a) => mount::mount(at, &a),
+        Command::Mount(a) => mount::mount(at, a, invocation.is_mount_helper()),
         Command::Volume(a) => volume::volume(&at, &a),
         Command::Csnap(a) => return invocation.finish(csnap::csnap(&at, &a)),
         Command::Nbd(a) => nbd::nbd(&at, &a),

@@ -1,6 +1,7 @@
 //! `mount`: mounts the cluster as a FUSE file system.
 
 mod cache;
+mod dropped_options;
 mod guard;
 
 use crate::cluster::ClusterSpec;
@@ -9,7 +10,7 @@ use crate::observe::{Observer, Ports};
 use crate::{known, logging, notify};
 use anyhow::{Context, Result, anyhow, bail};
 use client::ClientError;
-use fuse::options::{Cache, Options};
+use fuse::options::{self, Cache, MountFlags, Options};
 use mount::serve::{ServeConfig, serve};
 use mount::{Cache as Caching, Settings};
 use std::fs::File;
@@ -17,13 +18,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
-use types::{Incarnation, InodeId, Nanos};
-use wire::names::{MetaOp, SetAttr};
+use types::{Incarnation, Nanos};
+use wire::names::{FileKind, MetaOp, SetAttr};
 
 /// Replaces the `-f` (fake mount) passed by mount(8), because `-f` means foreground here.
 pub const PRETEND: &str = "--pretend";
 /// Time limit for finding the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const READ_AHEAD_DEFAULT: u32 = 4 << 20;
+const READ_AHEAD_MAX: u32 = 64 << 20;
 /// The line with which a background process tells its parent that the mount is ready.
 const READY: &str = "mounted";
 
@@ -33,6 +36,8 @@ const READY: &str = "mounted";
   pstorage -c mycl mount /mnt/mycl
   pstorage-mount -c mycl -o ro,allow_other /mnt/mycl
   pstorage-mount -c mycl -C /ssd/cache -R 20G /mnt/mycl
+  pstorage mount pstorage://mycl/web /mnt/web    one directory of the cluster
+  pstorage mount -o remount,ro /mnt/mycl
   umount /mnt/mycl                               write back buffered data and unmount
 
 To mount from fstab, /sbin needs a link `mount.fuse.pstorage` to this program (the packages install it):
@@ -49,6 +54,8 @@ cache=/PATH,cachesize=SIZE: use a read cache in that file, like -C and -R. See p
 
 soft=TIME: fail an operation with an I/O error after this time, such as 30s, instead of waiting for the cluster.
 
+readahead=SIZE: how far the kernel reads ahead of a sequential reader (default 4M).
+
 metrics=ADDR:PORT[-PORT]: serve Prometheus metrics on the first free port.
 
 full=error|wait: when the cluster is full, fail writes with ENOSPC (error) or block them until space is free (wait).
@@ -56,8 +63,8 @@ full=error|wait: when the cluster is full, fail writes with ENOSPC (error) or bl
 queue=auto|device: with auto, the kernel passes requests through io_uring if
 `echo Y > /sys/module/fuse/parameters/enable_uring` was run before mounting. With device, it always uses /dev/fuse.")]
 pub struct MountArgs {
-    /// The cluster as `pstorage://NAME` (or use -c), and the mount point.
-    #[arg(value_name = "[pstorage://NAME] DIR", num_args = 1..=2, required = true)]
+    /// The cluster as `pstorage://NAME` (or use -c) or one of its directories, and the mount point.
+    #[arg(value_name = "[pstorage://NAME[/SUBDIR]] DIR", num_args = 1..=2, required = true)]
     what: Vec<PathBuf>,
     /// Mount options, separated by commas.
     #[arg(short = 'o', value_name = "OPTIONS")]
@@ -88,8 +95,8 @@ pub struct MountArgs {
     /// Ignored; passed by mount(8).
     #[arg(short = 'n', hide = true)]
     no_mtab: bool,
-    /// Ignored; passed by mount(8).
-    #[arg(short = 's', hide = true)]
+    /// Ignore unknown mount options.
+    #[arg(short = 's')]
     sloppy: bool,
     /// Ignored; passed by mount(8).
     #[arg(short = 'v', hide = true)]
@@ -102,8 +109,11 @@ pub struct MountArgs {
 /// The validated command line.
 struct MountConfig {
     at: ClusterSpec,
+    /// The directory to mount, if it is not the root.
+    subdirectory: Option<String>,
     point: PathBuf,
     options: Options,
+    read_ahead_kib: u32,
     settings: Settings,
     metrics: Option<Ports>,
     wait_for_space: bool,
@@ -112,7 +122,52 @@ struct MountConfig {
     read_cache: cache::CacheArgs,
 }
 
-pub fn mount(at: ClusterSpec, a: &MountArgs) -> Result<()> {
+/// Splits `pstorage://NAME/SUBDIR` into the cluster name and the directory, unless that is the root.
+pub fn split_source(source: &str) -> (&str, Option<&str>) {
+    let rest = source.strip_prefix("pstorage://").unwrap_or(source).trim_end_matches('/');
+    rest.find('/').map_or((rest, None), |at| (&rest[..at], Some(&rest[at..])))
+}
+
+impl MountArgs {
+    fn options(&self) -> impl Iterator<Item = &str> {
+        self.options.iter().flat_map(|text| options::split(text))
+    }
+    /// Returns the options that mount(8) was given but has not passed on.
+    fn dropped_options(&self) -> Vec<&'static str> {
+        let mut dropped = self.what.last().map(|point| dropped_options::requested(point)).unwrap_or_default();
+        dropped.retain(|option| self.options().all(|given| given.trim_start_matches("no") != *option));
+        dropped
+    }
+}
+
+/// Changes the generic options of a mount. mount(8) passes all of them, and a user only those that change.
+fn remount(a: &MountArgs, is_helper: bool) -> Result<()> {
+    let point = a.what.last().context("no mount point specified")?;
+    let current = fuse::mount::current_flags(point)?;
+    let kept = if is_helper { MountFlags::NOSUID | MountFlags::NODEV } else { MountFlags::all() };
+    let mut options = Options { flags: current & kept, is_sloppy: a.sloppy, ..Options::default() };
+    for option in a.options().filter(|option| *option != "remount") {
+        match option.split_once('=') {
+            Some((name @ ("cache" | "cachesize" | "soft" | "full" | "queue" | "metrics" | "readahead"), _)) => {
+                eprintln!("pstorage: a remount leaves `{name}` unchanged; unmount and mount again to change it")
+            }
+            _ => options.parse(option)?,
+        }
+    }
+    if !a.pretend {
+        fuse::mount::remount(point, options.flags)?;
+    }
+    Ok(())
+}
+
+/// `is_helper` is true if mount(8) runs this program.
+pub fn mount(at: ClusterSpec, mut a: MountArgs, is_helper: bool) -> Result<()> {
+    let dropped = if is_helper { a.dropped_options().join(",") } else { String::new() };
+    a.options.push(dropped.clone());
+    let a = &a;
+    if a.options().any(|option| option == "remount") {
+        return remount(a, is_helper);
+    }
     let wanted = parse_args(at, a)?;
     if a.pretend {
         return Ok(());
@@ -123,7 +178,7 @@ pub fn mount(at: ClusterSpec, a: &MountArgs) -> Result<()> {
     match std::env::var(BACKGROUND).as_deref() {
         Ok(SERVER) => run(a, wanted, |me| detach(&format!("{READY} {}", me.0))),
         Ok(_) => logging::log_to_file(a.log.as_deref()).and_then(|()| guard::guard(&wanted.at)),
-        Err(_) => spawn_background(GUARD).map(drop),
+        Err(_) => spawn_background(GUARD, &dropped).map(drop),
     }
 }
 
@@ -133,42 +188,42 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
         [spec, point] => (Some(spec), point),
         _ => bail!("no mount point specified"),
     };
+    let mut subdirectory = None;
     if let Some(spec) = spec {
         let text = spec.to_string_lossy();
-        let name = text.strip_prefix("pstorage://").unwrap_or(&text).trim_end_matches('/');
+        let (name, path) = split_source(&text);
+        subdirectory = path.map(str::to_owned);
         if at.name.as_deref().is_some_and(|n| n != name) {
             bail!("`{text}` conflicts with -c {}; specify only one cluster", at.name.unwrap_or_default());
         }
         at.name = Some(name.to_owned());
     }
-    let mut options = Options { fsname: format!("pstorage://{}", at.name()?), ..Options::default() };
-    if rustix::process::geteuid().is_root() {
-        // Like any other file system mounted by root, this one is accessible to all users.
-        options.allow_other = true;
-    }
+    let fsname = format!("pstorage://{}{}", at.name()?, subdirectory.as_deref().unwrap_or_default());
+    // Like any other file system mounted by root, this one is accessible to all users.
+    let allow_other = rustix::process::geteuid().is_root();
+    let mut options = Options { fsname, allow_other, is_sloppy: a.sloppy, ..Options::default() };
     let (mut soft, mut wait_for_space, mut over_io_uring) = (None, false, true);
     let mut read_cache = a.read_cache.clone();
-    let mut metrics = None;
-    for text in &a.options {
-        for o in text.split(',') {
-            if let Some(ports) = o.strip_prefix("metrics=") {
-                metrics = Some(ports.parse().map_err(|e| anyhow!("invalid option -o metrics: {e}"))?);
-                continue;
+    let (mut metrics, mut read_ahead) = (None, READ_AHEAD_DEFAULT);
+    for o in a.options() {
+        match o.split_once('=') {
+            Some(("metrics", ports)) => {
+                metrics = Some(ports.parse().map_err(|e| anyhow!("invalid option -o metrics: {e}"))?)
             }
-            match o.strip_prefix("soft=") {
-                Some(s) => {
-                    let time = input::duration::seconds(s).map_err(|e| anyhow!("invalid option -o {o}: {e}"))?;
-                    soft = Some(Nanos(time.as_nanos().try_into().unwrap_or(u64::MAX)).max(Nanos::from_secs(1)));
-                }
-                None if o == "full=wait" => wait_for_space = true,
-                None if o == "full=error" => wait_for_space = false,
-                None if o.starts_with("full=") => bail!("invalid option -o {o}: expected full=error or full=wait"),
-                None if o == "queue=device" => over_io_uring = false,
-                None if o == "queue=auto" => over_io_uring = true,
-                None if o.starts_with("queue=") => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
-                None if read_cache.parse_option(o)? => {}
-                None => options.parse(o)?,
+            Some(("soft", s)) => {
+                let time = input::duration::seconds(s).map_err(|e| anyhow!("invalid option -o {o}: {e}"))?;
+                soft = Some(Nanos(time.as_nanos().try_into().unwrap_or(u64::MAX)).max(Nanos::from_secs(1)));
             }
+            Some(("readahead", size)) => {
+                let size = input::size::small_bytes(size).ok().filter(|size| *size <= READ_AHEAD_MAX);
+                read_ahead = size.with_context(|| format!("invalid option -o {o}: expected a size from 0 to 64M"))?;
+            }
+            Some(("full", mode @ ("wait" | "error"))) => wait_for_space = mode == "wait",
+            Some(("full", _)) => bail!("invalid option -o {o}: expected full=error or full=wait"),
+            Some(("queue", kind @ ("auto" | "device"))) => over_io_uring = kind == "auto",
+            Some(("queue", _)) => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
+            _ if read_cache.parse_option(o)? => {}
+            _ => options.parse(o)?,
         }
     }
     let cache = match options.cache {
@@ -184,11 +239,13 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
         ..SetAttr::default()
     };
     let root = (root != SetAttr::default()).then_some(root);
-    let settings = Settings { cache, read_only: options.is_read_only(), soft };
+    let settings = Settings { cache, subdirectory: None, soft };
     Ok(MountConfig {
         at,
+        subdirectory,
         point: point.clone(),
         options,
+        read_ahead_kib: read_ahead.div_ceil(1024),
         settings,
         metrics,
         wait_for_space,
@@ -231,8 +288,11 @@ pub fn is_any_server_running() -> bool {
 
 /// Re-runs this command in the background in the role `part` and waits until it reports that the mount is ready.
 /// Returns the child and the rest of its ready line. If the child fails first, this process exits with the same code.
-fn spawn_background(part: &str) -> Result<(Child, String)> {
+fn spawn_background(part: &str, more_options: &str) -> Result<(Child, String)> {
     let mut c = notify::same_command()?;
+    if !more_options.is_empty() {
+        c.args(["-o", more_options]);
+    }
     c.env(BACKGROUND, part).stdin(Stdio::null()).stdout(Stdio::piped());
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
     let mut child = c.spawn().context("failed to start the background mount process")?;
@@ -259,7 +319,7 @@ fn detach(ready_line: &str) {
     }
 }
 
-fn run(a: &MountArgs, w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result<()> {
+fn run(a: &MountArgs, mut w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result<()> {
     crate::daemon::stop_with_parent(a.exit_with_parent)?;
     logging::log_to_file(a.log.as_deref())?;
     let read_cache = w.read_cache.open(|warning| {
@@ -271,8 +331,18 @@ fn run(a: &MountArgs, w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result
     let pages = w.settings.cache != Caching::None;
     let link_options = MountOptions { page_cache: pages, shared_writes: !pages, wait_for_space: w.wait_for_space };
     let mut link = Link::open_mount(&w.at, CONNECT_TIMEOUT, link_options, &std::path::absolute(&w.point)?)?;
+    if let Some(path) = &w.subdirectory {
+        match crate::fs::attributes(&mut link, path) {
+            Ok(attr) if attr.kind == FileKind::Dir => w.settings.subdirectory = Some(attr.ino),
+            other => {
+                link.close()?;
+                let cause = other.map_or_else(|e| e, |_| anyhow!("`{path}` is not a directory"));
+                bail!("cannot mount `{}`: {cause:#}; create the directory with `pstorage fs mkdir`", w.options.fsname);
+            }
+        }
+    }
     if let Some(set) = w.root {
-        let set = MetaOp::Setattr { ino: InodeId(1), set };
+        let set = MetaOp::Setattr { ino: w.settings.root(), set };
         link.meta(set)?
             .map_err(|e| anyhow!("failed to set the attributes of the root directory: {}", ClientError::Meta(e)))?;
     }
@@ -293,6 +363,7 @@ fn run(a: &MountArgs, w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result
         options: &w.options,
         settings: w.settings,
         over_io_uring: w.over_io_uring,
+        read_ahead_kib: w.read_ahead_kib,
         read_cache,
         stop: &stop,
         on_turn: &mut on_iteration,

@@ -53,6 +53,12 @@ pub struct InitOptions {
     /// Receive requests over io_uring if the `enable_uring` parameter of the `fuse` module allows it. Once this is
     /// negotiated, the file system must switch to that transport with [`crate::ring::RingQueue::upgrade`].
     pub over_io_uring: bool,
+    /// The kernel enforces POSIX ACLs, and leaves their inheritance and the umask to the file system. This needs the mount
+    /// option `default_permissions`.
+    pub acls: bool,
+    /// Allow id-mapped mounts. This needs `default_permissions` too, and only requests that create a node then carry the
+    /// caller's ids; the others have [`crate::request::UNKNOWN_ID`].
+    pub id_mapping: bool,
 }
 impl Default for InitOptions {
     fn default() -> InitOptions {
@@ -65,6 +71,8 @@ impl Default for InitOptions {
             flock_locks: false,
             no_open: false,
             over_io_uring: false,
+            acls: false,
+            id_mapping: false,
         }
     }
 }
@@ -89,6 +97,10 @@ impl Features {
     /// Returns the options for parsing subsequent requests.
     pub fn parse_options(&self) -> ParseOptions {
         ParseOptions { setxattr_ext: self.has(bit::SETXATTR_EXT) }
+    }
+    /// Returns true if the kernel checks the caller's privileges before it passes on a [change of flags](crate::chattr).
+    pub fn checks_flag_changes(&self) -> bool {
+        self.minor >= 34
     }
     /// Returns true if the kernel supports [`crate::notify::Notice::IncEpoch`].
     pub fn has_epochs(&self) -> bool {
@@ -173,6 +185,8 @@ fn requested_flags(options: &InitOptions) -> u64 {
         | flag_if(options.posix_locks, bit::POSIX_LOCKS)
         | flag_if(options.flock_locks, bit::FLOCK_LOCKS)
         | flag_if(options.over_io_uring, bit::OVER_IO_URING)
+        | flag_if(options.acls, bit::POSIX_ACL | bit::DONT_MASK)
+        | flag_if(options.id_mapping, bit::ALLOW_IDMAP)
         | flag_if(options.no_open, bit::NO_OPEN_SUPPORT | bit::NO_OPENDIR_SUPPORT)
 }
 

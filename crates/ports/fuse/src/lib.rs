@@ -6,6 +6,7 @@
 //! each. [`notify::Notifier`] invalidates the kernel's caches.
 pub mod abi;
 pub mod buffers;
+pub mod chattr;
 pub mod device;
 pub mod dirents;
 pub mod flags;

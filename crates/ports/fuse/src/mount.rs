@@ -7,7 +7,7 @@ use crate::options::Options;
 use crate::unprivileged;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::UnmountFlags;
+use rustix::mount::{MountFlags, UnmountFlags};
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -80,6 +80,28 @@ fn mount_by(
         }
     }
     Ok((mount, device))
+}
+
+/// Returns the flags of the FUSE mount on `point`.
+pub fn current_flags(point: &Path) -> Result<MountFlags, MountError> {
+    let point = &resolve(point)?;
+    let found =
+        mountinfo::options_at(point).map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))?;
+    let found = found.filter(|(kind, _)| kind.starts_with("fuse."));
+    let (_, text) =
+        found.ok_or_else(|| MountError::system(point, "remount", "no cluster is mounted there; mount it first"))?;
+    let mut options = Options { flags: MountFlags::empty(), is_sloppy: true, ..Options::default() };
+    options.parse(&text).map_err(|e| MountError::system(point, "read the options of", e))?;
+    Ok(options.flags)
+}
+
+/// Replaces the flags of the mount on `point`. The kernel enforces them, so the process that serves it is not involved.
+pub fn remount(point: &Path, flags: MountFlags) -> Result<(), MountError> {
+    rustix::mount::mount_remount(point, flags, "").map_err(|e| match e {
+        Errno::BUSY => MountError::system(point, "remount", "files are open for writing; close them first"),
+        Errno::PERM => MountError::system(point, "remount", "permission denied; run as root"),
+        e => MountError::system(point, "remount", e),
+    })
 }
 
 fn find_mount(point: &Path) -> Result<Option<mountinfo::Mounted>, MountError> {
@@ -169,6 +191,10 @@ impl Mount {
     /// Returns the mount point as an absolute path without symbolic links.
     pub fn point(&self) -> &Path {
         &self.point
+    }
+    /// Sets how far the kernel reads ahead. INIT can only lower its default of 128 KiB, so call this afterwards. It needs root.
+    pub fn set_read_ahead(&self, kib: u32) -> std::io::Result<()> {
+        std::fs::write(format!("/sys/class/bdi/{}:{}/read_ahead_kb", self.dev.0, self.dev.1), kib.to_string())
     }
     /// Returns true if the file system is still mounted at its mount point. This never accesses a live file system, so
     /// it cannot hang. The queue detects separately when the last user is gone, and returns

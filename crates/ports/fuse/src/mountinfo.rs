@@ -33,6 +33,17 @@ fn points_in(table: &[u8], kind: &str) -> Vec<PathBuf> {
     mounts.map(|(target, _)| OsString::from_vec(target).into()).collect()
 }
 
+/// Returns the type of the topmost mount on `point`, and its options with those of its file system.
+pub(crate) fn options_at(point: &Path) -> io::Result<Option<(String, String)>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    Ok(table.split(|b| *b == b'\n').rev().find_map(|line| {
+        let mounted = parse(line, point)?;
+        let mut fields = line.split(|b| *b == b' ').map(String::from_utf8_lossy);
+        let (own, shared) = (fields.nth(5)?, fields.next_back()?);
+        Some((mounted.kind, format!("{shared},{own}")))
+    }))
+}
+
 /// Returns the topmost mount on `point`, if any.
 pub(crate) fn at(point: &Path) -> io::Result<Option<Mounted>> {
     Ok(find(&std::fs::read("/proc/self/mountinfo")?, point))

@@ -1,6 +1,6 @@
 //! Parsing and formatting of `-o` mount options.
 
-use rustix::mount::MountFlags;
+pub use rustix::mount::MountFlags;
 
 /// How much the kernel may cache. The file system defines the exact meaning of each mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,6 +31,10 @@ pub struct Options {
     pub subtype: String,
     /// How much the kernel may cache.
     pub cache: Cache,
+    /// SELinux options such as `context=`, which the kernel interprets.
+    pub labels: Vec<String>,
+    /// Ignore unknown options, as `mount -s` asks.
+    pub is_sloppy: bool,
 }
 impl Default for Options {
     /// The defaults are safe for untrusted files and match those of `mount` for users: no devices, no set-user-id bits,
@@ -44,6 +48,8 @@ impl Default for Options {
             fsname: "pstorage".into(),
             subtype: "pstorage".into(),
             cache: Cache::Auto,
+            labels: Vec::new(),
+            is_sloppy: false,
         }
     }
 }
@@ -59,7 +65,7 @@ pub struct OptionError {
 }
 
 /// Options that set or clear flags of mount(2).
-const FLAGS: [(&str, MountFlags, bool); 19] = [
+const FLAGS: [(&str, MountFlags, bool); 25] = [
     ("ro", MountFlags::RDONLY, true),
     ("rw", MountFlags::RDONLY, false),
     ("nodev", MountFlags::NODEV, true),
@@ -79,25 +85,53 @@ const FLAGS: [(&str, MountFlags, bool); 19] = [
     ("sync", MountFlags::SYNCHRONOUS, true),
     ("async", MountFlags::SYNCHRONOUS, false),
     ("dirsync", MountFlags::DIRSYNC, true),
+    ("lazytime", MountFlags::LAZYTIME, true),
+    ("nolazytime", MountFlags::LAZYTIME, false),
+    ("nosymfollow", MountFlags::NOSYMFOLLOW, true),
+    ("symfollow", MountFlags::NOSYMFOLLOW, false),
+    ("silent", MountFlags::SILENT, true),
+    ("loud", MountFlags::SILENT, false),
 ];
 /// Options that are meant for mount(8), systemd or fstab.
-const IGNORED: [&str; 8] = ["_netdev", "auto", "noauto", "user", "nouser", "users", "nofail", "defaults"];
+const FOR_OTHERS: [&str; 13] = [
+    "_netdev", "auto", "noauto", "user", "nouser", "users", "nofail", "defaults", "owner", "group", "comment",
+    "helper", "uhelper",
+];
+/// Generic options that change nothing here, and those from the mount table that mount(8) repeats for a remount.
+const WITHOUT_EFFECT: [&str; 9] =
+    ["iversion", "noiversion", "mand", "nomand", "acl", "user_xattr", "seclabel", "user_id", "group_id"];
+const LABELS: [&str; 4] = ["context", "fscontext", "defcontext", "rootcontext"];
+
+/// Splits a list of options at the commas outside double quotes, and skips empty ones.
+pub fn split(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    let is_separator = move |c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    };
+    text.split(is_separator).filter(|option| !option.is_empty())
+}
 
 impl Options {
-    /// Returns true if the mount is read-only.
-    pub fn is_read_only(&self) -> bool {
-        self.flags.contains(MountFlags::RDONLY)
-    }
     /// Parses comma-separated options. Later options override earlier ones, and empty ones are skipped.
     pub fn parse(&mut self, text: &str) -> Result<(), OptionError> {
-        text.split(',').filter(|o| !o.is_empty()).try_for_each(|o| self.parse_one(o))
+        split(text).try_for_each(|o| self.parse_one(o))
     }
     fn parse_one(&mut self, option: &str) -> Result<(), OptionError> {
         if let Some((_, flag, on)) = FLAGS.iter().find(|(name, ..)| *name == option) {
+            let access_time_modes = MountFlags::NOATIME | MountFlags::RELATIME | MountFlags::STRICTATIME;
+            if *on && access_time_modes.contains(*flag) {
+                self.flags.remove(access_time_modes);
+            }
             self.flags.set(*flag, *on);
             return Ok(());
         }
-        if IGNORED.contains(&option) || option.starts_with("x-") {
+        let name = option.split_once('=').map_or(option, |(name, _)| name);
+        if FOR_OTHERS.contains(&name)
+            || WITHOUT_EFFECT.contains(&name)
+            || name.starts_with("x-")
+            || name.starts_with("X-")
+        {
             return Ok(());
         }
         match option.split_once('=') {
@@ -118,6 +152,7 @@ impl Options {
                      which still enforces permissions",
                 ));
             }
+            _ if self.is_sloppy => {}
             _ => return Err(invalid(option, "unknown option; remove it")),
         }
         Ok(())
@@ -132,6 +167,7 @@ impl Options {
                 Ok(n) if n >= 4096 => self.max_read = Some(n),
                 _ => return Err(invalid(option, "the value must be a number of bytes, at least 4096")),
             },
+            _ if LABELS.contains(&name) => self.labels.push(option.into()),
             "cache" => {
                 self.cache = match value {
                     "none" => Cache::None,
@@ -140,6 +176,7 @@ impl Options {
                     _ => return Err(invalid(option, "the value must be none, auto or strict")),
                 }
             }
+            _ if self.is_sloppy => {}
             _ => return Err(invalid(option, "unknown option; remove it")),
         }
         Ok(())
@@ -161,6 +198,11 @@ impl Options {
         if let Some(n) = self.max_read {
             text.push_str(&format!(",max_read={n}"));
         }
+        // Like mount(8), drop the labels on a host without SELinux, whose kernel would reject them.
+        for label in self.labels.iter().filter(|_| std::path::Path::new("/sys/fs/selinux/enforce").exists()) {
+            text.push(',');
+            text.push_str(label);
+        }
     }
     /// Returns the argument of `fusermount3 -o`.
     pub(crate) fn fusermount_options(&self) -> String {
@@ -181,8 +223,10 @@ impl Options {
             text.push(',');
             text.push_str(if self.flags.contains(flag) { on } else { off });
         }
-        if self.flags.contains(MountFlags::DIRSYNC) {
-            text.push_str(",dirsync");
+        for (flag, option) in [(MountFlags::DIRSYNC, ",dirsync"), (MountFlags::NOSYMFOLLOW, ",nosymfollow")] {
+            if self.flags.contains(flag) {
+                text.push_str(option);
+            }
         }
         self.push_shared(&mut text);
         text
@@ -228,6 +272,18 @@ mod tests {
         );
         let o = parsed("ro,rw,noexec,exec,_netdev,x-systemd.automount,x-y=z,nofail,cache=none");
         assert_eq!(o, Options { cache: Cache::None, ..Options::default() });
+    }
+
+    #[test]
+    fn generic_options_are_accepted() {
+        let o = parsed(r#"lazytime,nosymfollow,iversion,acl,X-a,comment=b,context="u:r:t:s0:c1,c2",noatime,relatime"#);
+        assert_eq!(
+            o.flags,
+            Options::default().flags | MountFlags::LAZYTIME | MountFlags::NOSYMFOLLOW | MountFlags::RELATIME
+        );
+        assert_eq!(o.labels, [r#"context="u:r:t:s0:c1,c2""#]);
+        let mut sloppy = Options { is_sloppy: true, ..Options::default() };
+        assert!(sloppy.parse("bogus,bogus=1").is_ok() && sloppy.parse("cache=maybe").is_err());
     }
 
     #[test]

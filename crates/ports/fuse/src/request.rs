@@ -13,6 +13,9 @@ const EXT_GROUPS: u32 = 32;
 /// The bit that is set in the id of a resent request.
 const RESENT: u64 = 1 << 63;
 
+/// The user and group id in a request for which the kernel does not know the caller's id mapping.
+pub const UNKNOWN_ID: u32 = u32::MAX;
+
 /// The negotiated features that affect how requests are parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ParseOptions {

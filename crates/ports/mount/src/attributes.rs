@@ -1,11 +1,11 @@
 //! Requests for attributes, extended attributes and free space.
 
-use crate::offline::ROOT;
 use crate::pending::Continuation;
 use crate::privileges::{CAPABILITY, has_set_id};
-use crate::system::{FileSystem, Shell};
+use crate::system::{After, FileSystem, Shell};
 use client::{ClientOp, FileView};
 use fuse::Errno;
+use fuse::notify::Notice;
 use fuse::reply::{Attr, Entry, Reply};
 use fuse::request::{Op, Request, SetTime, Time};
 use std::time::Duration;
@@ -48,14 +48,14 @@ fn set_time(t: SetTime) -> names::SetTime {
 }
 
 /// Converts attributes to their FUSE form. `view`, if present, is more recent and takes precedence.
-pub(crate) fn to_fuse(a: &names::Attr, view: Option<FileView>) -> Attr {
+pub(crate) fn to_fuse(a: &names::Attr, view: Option<FileView>, allocated: Option<u64>) -> Attr {
     let mut a = a.clone();
     view.inspect(|v| v.correct(&mut a));
     Attr {
         ino: a.ino.0,
         size: a.size,
-        // Only the chunk servers know about holes, so the file is reported as fully allocated.
-        blocks: a.size.div_ceil(512),
+        // Archivers do not read a file without blocks, which may yet have inline or buffered data.
+        blocks: allocated.map_or(a.size, |bytes| bytes.max(types::BLOCK.into()).min(a.size)).div_ceil(512),
         atime: time(a.atime),
         mtime: time(a.mtime),
         ctime: time(a.ctime),
@@ -70,6 +70,23 @@ pub(crate) fn to_fuse(a: &names::Attr, view: Option<FileView>) -> Attr {
 }
 
 impl FileSystem {
+    /// Converts attributes to their FUSE form, with what this host knows beyond them.
+    pub(crate) fn fuse_attr(&self, attr: &names::Attr, sh: &impl Shell) -> Attr {
+        to_fuse(attr, self.visible_view(attr.ino, sh), sh.details(attr.ino).allocated)
+    }
+    /// Replies to GETATTR or SETATTR, or to STATX.
+    pub(crate) fn reply_attr(&mut self, unique: u64, attr: &names::Attr, is_statx: bool, sh: &mut impl Shell) {
+        let is_acl_outdated = self.acls.is_outdated_by(attr, sh.details(attr.ino).has_acl);
+        let valid = if is_acl_outdated { Duration::ZERO } else { self.attr_valid(attr, sh) };
+        let reply = if is_statx { Reply::statx } else { Reply::attr };
+        sh.reply(unique, reply(&self.fuse_attr(attr, sh), valid));
+        if is_acl_outdated {
+            sh.notify(
+                Notice::InvalInode { node: self.settings.swap_root(attr.ino.0), offset: -1, len: 0 },
+                After::Nothing,
+            );
+        }
+    }
     /// Builds a FUSE entry from `attr`. If the kernel receives it under a name in `parent`, the caller must pass it to
     /// [`Self::note_entry`].
     pub(crate) fn entry(&self, parent: Option<InodeId>, attr: &names::Attr, sh: &impl Shell) -> Entry {
@@ -77,18 +94,18 @@ impl FileSystem {
         let quiet = !parent.is_some_and(|p| self.dentries.is_contended(p, self.now));
         let cacheable = quiet && sh.can_expire_entries();
         Entry {
-            nodeid: attr.ino.0,
+            nodeid: self.settings.swap_root(attr.ino.0),
             generation: u64::from(attr.generation),
-            attr: to_fuse(attr, self.visible_view(attr.ino, sh)),
+            attr: self.fuse_attr(attr, sh),
             entry_valid: if cacheable { self.cache_timeout(attr.ino, sh) } else { Duration::ZERO },
             attr_valid: if quiet { self.attr_valid(attr, sh) } else { Duration::ZERO },
         }
     }
     /// Records that the kernel received `entry` under this name.
     pub(crate) fn note_entry(&mut self, parent: InodeId, name: &[u8], entry: &Entry) {
-        let ino = InodeId(entry.nodeid);
+        let ino = InodeId(entry.attr.ino);
         self.recent.insert(parent, name, ino);
-        if !entry.entry_valid.is_zero() && name != b"." && name != b".." {
+        if !entry.entry_valid.is_zero() {
             self.dentries.insert(self.now, (parent, name.to_vec()), ino);
         }
     }
@@ -99,7 +116,7 @@ impl FileSystem {
     }
     /// Records attributes returned by the cluster, regardless of which request fetched them.
     pub(crate) fn note_attributes(&mut self, attr: &names::Attr) {
-        if attr.ino == ROOT {
+        if attr.ino == self.settings.root() {
             self.last_known.root = Some(attr.clone());
         } else if has_set_id(attr)
             && let Some(f) = self.open.get_mut(&attr.ino)
@@ -119,18 +136,14 @@ impl FileSystem {
         }
         match r.op {
             Op::GetAttr { .. } => match self.cached_attributes(ino, sh) {
-                Some(a) => {
-                    sh.reply(r.unique, Reply::attr(&to_fuse(&a, self.visible_view(ino, sh)), self.attr_valid(&a, sh)))
-                }
+                Some(a) => self.reply_attr(r.unique, &a, false, sh),
                 None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Attr),
             },
             Op::Statx { .. } => match self.cached_attributes(ino, sh) {
-                Some(a) => {
-                    sh.reply(r.unique, Reply::statx(&to_fuse(&a, self.visible_view(ino, sh)), self.attr_valid(&a, sh)))
-                }
+                Some(a) => self.reply_attr(r.unique, &a, true, sh),
                 None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Statx),
             },
-            Op::StatFs => self.submit_meta(sh, r.unique, MetaOp::Statfs, Continuation::StatFs),
+            Op::StatFs => self.submit_meta(sh, r.unique, MetaOp::Space { ino }, Continuation::StatFs(ino)),
             Op::SetAttr(s) => {
                 let set = names::SetAttr {
                     mode: s.mode.map(|m| (m & 0o7777) as u16),
@@ -204,8 +217,7 @@ impl FileSystem {
     }
 }
 
-/// Returns true if the extended attribute is in a supported namespace. Access control lists are not supported, because
-/// nothing would enforce them.
+/// Returns true if the extended attribute is in a supported namespace. Access control lists take [another path](crate::acls).
 fn is_supported_xattr(name: &[u8]) -> bool {
     [&b"user."[..], b"trusted.", b"security."].iter().any(|p| name.starts_with(p) && name.len() > p.len())
 }
@@ -224,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn acl_xattrs_are_rejected() {
+    fn only_some_namespaces_are_plain_xattrs() {
         assert!(
             is_supported_xattr(b"user.x")
                 && is_supported_xattr(b"security.capability")

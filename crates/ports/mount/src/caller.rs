@@ -21,6 +21,11 @@ impl Caller {
         read_status(self.pid).is_some_and(|status| self.is_dying_by(&status))
     }
 
+    /// The thread's file system user id.
+    pub fn uid(self) -> Option<u32> {
+        fs_uid(&read_status(self.pid)?)
+    }
+
     fn is_dying_by(self, status: &str) -> bool {
         let mask = |name| hex_field(status, name).unwrap_or(0);
         let bit = |signal: rustix::process::Signal| 1u128 << (signal.as_raw() - 1);
@@ -33,12 +38,16 @@ impl Caller {
     }
 }
 
-/// Returns true if the thread `pid` runs without CAP_FSETID, as root does in a restricted container. A thread that cannot
-/// be inspected is assumed to have it.
-pub(crate) fn lacks_fsetid(pid: u32) -> bool {
+/// Returns true if the thread `pid` runs as root with CAP_FSETID, which a restricted container lacks. `None` if it cannot be
+/// inspected.
+pub(crate) fn has_fsetid(pid: u32) -> Option<bool> {
     const CAP_FSETID: u128 = 1 << 4;
-    let effective = read_status(pid).and_then(|status| hex_field(&status, "CapEff:"));
-    effective.is_some_and(|capabilities| capabilities & CAP_FSETID == 0)
+    let status = read_status(pid)?;
+    Some(fs_uid(&status)? == 0 && hex_field(&status, "CapEff:")? & CAP_FSETID != 0)
+}
+
+fn fs_uid(status: &str) -> Option<u32> {
+    field(status, "Uid:")?.split_whitespace().nth(3)?.parse().ok()
 }
 
 /// Reads `status`, because `stat` takes a lock that execve holds while it waits for the mount to close its descriptors.

@@ -80,6 +80,7 @@ fn meta_change_set(
         MetaOp::Create { parent, name, .. }
         | MetaOp::Mkdir { parent, name, .. }
         | MetaOp::Mknod { parent, name, .. }
+        | MetaOp::MakeNode { parent, name, .. }
         | MetaOp::Symlink { parent, name, .. } => ChangeSet::name(*parent, name, &[]),
         MetaOp::Link { ino, parent, name } => ChangeSet::name(*parent, name, &[*ino]),
         MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => match resolve(*parent, name) {
@@ -92,6 +93,8 @@ fn meta_change_set(
         MetaOp::Open { ino }
         | MetaOp::Setattr { ino, .. }
         | MetaOp::Setxattr { ino, .. }
+        | MetaOp::SetAcl { ino, .. }
+        | MetaOp::SetFlags { ino, .. }
         | MetaOp::Removexattr { ino, .. }
         | MetaOp::Forget { ino } => ChangeSet::one(*ino),
         _ => ChangeSet::anything(vec![]),

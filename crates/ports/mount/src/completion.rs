@@ -1,24 +1,19 @@
 //! Turns the results of client operations into FUSE replies or follow-up operations.
 
-use crate::attributes as attr;
-use crate::errors;
+use crate::offline::ROOT;
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
 use crate::system::{After, FileSystem, Shell};
+use crate::{errors, flags, space};
 use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::Errno;
 use fuse::flags::file::EXCL;
 use fuse::notify::Notice;
-use fuse::reply::{Reply, StatFs};
+use fuse::reply::Reply;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::locks::LockResult;
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
-
-/// Block size reported by statfs, in bytes.
-const BLOCK: u64 = 4096;
-/// Free inode count reported by statfs. The cluster has no separate inode limit.
-const INODES_FREE: u64 = 1 << 40;
 
 type Answer = Result<ClientAnswer, ClientError>;
 
@@ -50,8 +45,9 @@ impl FileSystem {
                 self.submit(sh, unique, *op, Continuation::RemovedDir { directory });
             }
             (Continuation::Done | Continuation::RemovedDir { .. }, _) => sh.reply(unique, Reply::empty()),
-            (Continuation::Grow { ino, end }, Meta(MetaOutcome::Attr { attr, .. })) => {
-                self.grow(unique, ino, end, sh.view(ino).map_or(attr.size, |v| v.size), sh);
+            (Continuation::Grow(mut allocation), Meta(MetaOutcome::Attr { attr, .. })) => {
+                allocation.size = attr.size;
+                self.submit_meta(sh, unique, MetaOp::Space { ino: allocation.ino }, Continuation::Grow(allocation));
             }
             (Continuation::Data { ino, offset, size }, Data(d)) => {
                 sh.reply(unique, Reply::data(&d));
@@ -119,14 +115,21 @@ impl FileSystem {
                 }
                 self.reply_entry(unique, parent, &name, &attr, sh);
             }
-            (Continuation::Attr, MetaOutcome::Attr { attr, .. }) => {
-                let a = attr::to_fuse(&attr, self.visible_view(attr.ino, sh));
-                sh.reply(unique, Reply::attr(&a, self.attr_valid(&attr, sh)));
+            (Continuation::Attr, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, false, sh),
+            (Continuation::Statx, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, true, sh),
+            (Continuation::Dot { is_parent }, MetaOutcome::Attr { attr, .. }) => {
+                // A directory that has been moved out of the mounted one does not lead to the mount's root.
+                let is_outside = is_parent && attr.ino == ROOT && self.settings.root() != ROOT;
+                let entry = self.entry(None, &attr, sh);
+                sh.reply(unique, if is_outside { Reply::error(Errno::NOENT) } else { Reply::entry(&entry) });
             }
-            (Continuation::Statx, MetaOutcome::Attr { attr, .. }) => {
-                let a = attr::to_fuse(&attr, self.visible_view(attr.ino, sh));
-                sh.reply(unique, Reply::statx(&a, self.attr_valid(&attr, sh)));
+            (Continuation::Parent { handle, listing }, MetaOutcome::Attr { attr, .. }) => {
+                self.store_parent(unique, handle, Some(attr.ino), listing, sh)
             }
+            (Continuation::Flags(format), MetaOutcome::Attr { attr, .. }) => {
+                flags::reply_flags(unique, attr.ino, format, sh)
+            }
+            (Continuation::FlagsSet, _) => sh.reply(unique, Reply::ioctl(0, &[])),
             (Continuation::AttrAfter(ino, set), MetaOutcome::Attr { .. }) => self.set_attributes(unique, ino, *set, sh),
             (Continuation::Opened { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.complete_open(unique, ino, flags, &attr, sh)
@@ -147,7 +150,7 @@ impl FileSystem {
                     f.unlinked = true;
                 }
             }
-            (Continuation::Found { parent, name, flags, new }, MetaOutcome::Attr { attr, .. }) => {
+            (Continuation::Found { parent, name, flags, new, .. }, MetaOutcome::Attr { attr, .. }) => {
                 self.open_existing(unique, (parent, name), &attr, flags, new.uid, sh);
             }
             (Continuation::FoundTruncated { name, flags }, MetaOutcome::Attr { attr, .. }) => {
@@ -164,34 +167,35 @@ impl FileSystem {
                 }
             }
             (Continuation::Target, MetaOutcome::Body(target)) => sh.reply(unique, Reply::data(&target)),
-            (Continuation::Xattr { size }, MetaOutcome::Body(value)) => sh.reply(unique, Reply::xattr(&value, size)),
+            (Continuation::Xattr { size } | Continuation::Acl { size }, MetaOutcome::Body(value)) => {
+                sh.reply(unique, Reply::xattr(&value, size))
+            }
             (Continuation::Xattrs { size }, MetaOutcome::List(names)) => {
                 let all: Vec<u8> = names.into_iter().flat_map(|n| n.into_iter().chain([0])).collect();
                 sh.reply(unique, Reply::xattr(&all, size));
             }
-            (Continuation::StatFs, MetaOutcome::Statfs { total, free, files }) => {
-                let (blocks, free) = (total / BLOCK, free / BLOCK);
-                let s = StatFs {
-                    block_size: BLOCK as u32,
-                    blocks,
-                    free,
-                    available: free,
-                    files: files.saturating_add(INODES_FREE),
-                    files_free: INODES_FREE,
-                    name_max: 255,
-                };
-                sh.reply(unique, Reply::statfs(&s));
-                self.last_known.space = Some(s);
-            }
-            (Continuation::Names { handle, after, plus, offset, size }, MetaOutcome::Names { entries, end }) => {
+            (Continuation::Names { handle, after, listing }, MetaOutcome::Names { entries, end }) => {
                 self.store_page(handle, after, entries, end, sh.cache_generation());
-                self.list(unique, handle, plus, offset, size, sh);
+                self.list(unique, handle, listing, sh);
             }
-            _ => sh.reply(unique, Reply::error(Errno::IO)),
+            (then, outcome) => match (then, space::of(outcome)) {
+                (Continuation::Grow(allocation), Some(space)) => self.grow(unique, allocation, &space, sh),
+                (Continuation::StatFs(ino), Some(space)) => {
+                    let statfs = space::statfs(&space);
+                    sh.reply(unique, Reply::statfs(&statfs));
+                    if ino == self.settings.root() {
+                        self.last_known.space = Some(statfs);
+                    }
+                }
+                _ => sh.reply(unique, Reply::error(Errno::IO)),
+            },
         }
     }
 
     fn complete_err(&mut self, unique: u64, then: Continuation, e: ClientError, sh: &mut impl Shell) {
+        if e == ClientError::Meta(MetaError::LevelTooLow) && !std::mem::replace(&mut self.has_reported_level, true) {
+            tracing::warn!("refused a request: {e}");
+        }
         match (then, e) {
             (
                 Continuation::Nothing
@@ -209,16 +213,16 @@ impl FileSystem {
                 self.unmark_directory_removed(directory);
                 self.complete_err(unique, Continuation::Done, e, sh);
             }
-            (Continuation::Created { parent, name, flags, new }, ClientError::Meta(MetaError::Exists))
+            (Continuation::Created { parent, name, flags, new, umask }, ClientError::Meta(MetaError::Exists))
                 if flags & EXCL == 0 =>
             {
                 // The lease request tells the leader that the file is open here.
                 let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.clone() }, want: LeaseKind::Read };
-                self.submit(sh, unique, op, Continuation::Found { parent, name, flags, new });
+                self.submit(sh, unique, op, Continuation::Found { parent, name, flags, new, umask });
             }
             // The host that won the race to create the file has removed it again.
-            (Continuation::Found { parent, name, flags, new }, ClientError::Meta(MetaError::NotFound)) => {
-                self.create(unique, parent, name, flags, new, sh);
+            (Continuation::Found { parent, name, flags, new, umask }, ClientError::Meta(MetaError::NotFound)) => {
+                self.create(unique, (parent, name), flags, new, umask, sh);
             }
             // The kernel found this inode through a name that another host has since removed or replaced. ESTALE makes
             // the kernel repeat the lookup; ENOENT would not.
@@ -228,9 +232,18 @@ impl FileSystem {
                 | Continuation::FoundTruncated { .. }
                 | Continuation::Attr
                 | Continuation::Statx
+                | Continuation::Acl { .. }
                 | Continuation::AttrAfter(..),
                 ClientError::Meta(MetaError::NotFound),
             ) => self.retry_path_walk(unique, sh),
+            (Continuation::Parent { handle, listing }, _) => self.store_parent(unique, handle, None, listing, sh),
+            (Continuation::StatFs(ino), ClientError::Meta(MetaError::NotFound)) if ino != ROOT => {
+                self.submit_meta(sh, unique, MetaOp::Space { ino: ROOT }, Continuation::StatFs(ROOT))
+            }
+            // This is how rename(2) says that a flag is not supported.
+            (Continuation::Renamed { .. }, ClientError::Meta(MetaError::LevelTooLow)) => {
+                sh.reply(unique, Reply::error(Errno::INVAL))
+            }
             // Directories cannot be hard-linked.
             (Continuation::Linked { .. }, ClientError::Meta(MetaError::IsDir)) => {
                 sh.reply(unique, Reply::error(Errno::PERM))
@@ -265,7 +278,7 @@ impl FileSystem {
             }
             Continuation::AttrAfter(..)
             | Continuation::Appended { .. }
-            | Continuation::Grow { .. }
+            | Continuation::Grow(_)
             | Continuation::Removed { .. }
             | Continuation::Renamed { .. }
             | Continuation::Synced(_)

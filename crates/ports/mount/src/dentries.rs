@@ -80,6 +80,10 @@ impl Dentries {
         self.by_name.insert(name.clone(), (ino, now));
         self.by_age.push_back((now, name));
     }
+    /// Returns the inode that the kernel may have cached under a name.
+    pub fn get(&self, parent: InodeId, name: &[u8]) -> Option<InodeId> {
+        self.by_name.get(&(parent, name.to_vec())).map(|(ino, _)| *ino)
+    }
     /// The kernel has moved the entries of a rename, with their timeouts.
     pub fn renamed(&mut self, now: Nanos, from: &Name, to: &Name, exchange: bool) {
         let (moved, replaced) = (self.remove(from), self.remove(to));
@@ -114,12 +118,15 @@ impl Dentries {
 impl FileSystem {
     /// Invalidates the kernel's attributes and entries for inodes that another host is about to change.
     pub(crate) fn invalidate(&mut self, number: u64, inos: &[InodeId], sh: &mut impl Shell) {
-        let d = &mut self.dentries;
+        let (d, settings) = (&mut self.dentries, self.settings);
         let id = d.next_invalidation;
         d.next_invalidation += 1;
         let (mut unsent, mut send_at) = (Vec::new(), self.now);
         for ino in inos {
-            sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Invalidated(id));
+            sh.notify(
+                Notice::InvalInode { node: settings.swap_root(ino.0), offset: -1, len: 0 },
+                After::Invalidated(id),
+            );
             d.changed_elsewhere.insert(*ino, self.now);
             // The entries stay recorded, because a rename in progress may still move them.
             for name in d.by_inode.get(ino).into_iter().flatten() {
@@ -156,7 +163,7 @@ impl FileSystem {
             for (parent, name) in invalidation.unsent.drain(..) {
                 invalidation.pending += 1;
                 sh.notify(
-                    Notice::InvalEntry { parent: parent.0, name: name.into(), expire: true },
+                    Notice::InvalEntry { parent: self.settings.swap_root(parent.0), name: name.into(), expire: true },
                     After::Invalidated(*id),
                 );
             }

@@ -1,6 +1,7 @@
 //! Directory listings. Entries are fetched in pages on demand, and each open directory caches one page.
 
-use crate::attributes::{self, kind_bits};
+use crate::attributes::kind_bits;
+use crate::cookies::{AFTER_DOTS, Cookies, cookie};
 use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
 use fuse::Errno;
@@ -12,71 +13,93 @@ use wire::names::{self, DirEntry, MetaOp};
 
 /// Entries requested per page.
 const PAGE: u32 = 4096;
-/// Number of offsets taken by "." and "..".
-const DOTS: u64 = 2;
+/// The first page of a handle that resumes a listing. An NFS server opens one for each of its replies.
+const SHORT_PAGE: u32 = 256;
 
-/// An open directory. The readdir offset that follows an entry is its index in the listing plus three, which leaves
-/// room for the start, "." and "..". Pages are requested by the preceding name rather than by index, so concurrent
-/// creates and unlinks do not shift entries that the application has yet to see.
+/// An open directory. Pages are requested by the preceding name, so concurrent creates and unlinks do not shift entries that
+/// the application has yet to see.
 #[derive(Debug)]
 pub(crate) struct Directory {
     ino: InodeId,
+    /// The inode number to list for "..".
+    parent: Option<InodeId>,
     /// The last attributes of the directory, if it has been removed.
     last: Option<Attr>,
-    /// Index of the first name of the page.
-    first: u64,
-    page: Vec<DirEntry>,
+    page: Option<Page>,
+    /// The offset whose name is being searched for, page by page.
+    search: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Page {
+    /// The name that precedes the page.
+    after: Vec<u8>,
+    /// Each with the offset that follows it.
+    entries: Vec<(u64, DirEntry)>,
     /// Cache generation in which the page was fetched. In a later generation its attributes may be stale.
     cache_generation: u64,
-    /// This is the last page.
-    end: bool,
-    /// For each page fetched so far, the index of its first entry and the name that precedes it.
-    page_starts: Vec<(u64, Vec<u8>)>,
+    is_last: bool,
+}
+
+impl Page {
+    /// Returns the index of the entry that follows `name`, unless that is in another page.
+    fn index_after(&self, name: &[u8]) -> Option<usize> {
+        let index = self.entries.partition_point(|(_, e)| e.name[..] <= *name);
+        (self.after[..] <= *name && (index < self.entries.len() || self.is_last)).then_some(index)
+    }
+}
+
+/// The arguments of READDIR or READDIRPLUS.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Listing {
+    plus: bool,
+    offset: u64,
+    size: u32,
 }
 
 /// Where a listing resumes.
 enum ResumeAt {
     /// At this index of the cached page.
     Here(usize),
-    /// The listing has ended.
-    End,
     /// After this name, in a page that has to be fetched.
     After(Vec<u8>),
 }
 
 impl Directory {
     fn new(ino: InodeId) -> Directory {
-        Directory {
-            ino,
-            last: None,
-            first: 0,
-            page: Vec::new(),
-            cache_generation: 0,
-            end: false,
-            page_starts: Vec::new(),
-        }
+        Directory { ino, parent: None, last: None, page: None, search: None }
     }
     pub fn ino(&self) -> InodeId {
         self.ino
     }
-    fn find(&self, index: u64) -> ResumeAt {
-        let have = self.first + self.page.len() as u64;
-        let fetched = !self.page_starts.is_empty();
-        if fetched && index >= self.first && index < have {
-            return ResumeAt::Here((index - self.first) as usize);
+    fn find(&mut self, offset: u64, cookies: &mut Cookies) -> ResumeAt {
+        let page = self.page.as_ref();
+        let in_page = || page?.entries.iter().find(|(next, _)| *next == offset).map(|(_, e)| &e.name[..]);
+        let before_page = || page.map(|p| &p.after[..]).filter(|after| cookie(self.ino, after) == offset);
+        let remembered = || cookies.get(&(self.ino, offset)).map(|name| &name[..]);
+        let name =
+            if offset <= AFTER_DOTS { Some(&[][..]) } else { in_page().or_else(before_page).or_else(remembered) };
+        if let Some(name) = name {
+            self.search = None;
+            return page
+                .and_then(|p| p.index_after(name))
+                .map_or_else(|| ResumeAt::After(name.to_vec()), ResumeAt::Here);
         }
-        if fetched && index >= have && self.end {
-            return ResumeAt::End;
+        // The offset comes from another host or an earlier mount, or is very old.
+        match page.filter(|_| self.search == Some(offset)) {
+            None => {
+                self.search = Some(offset);
+                ResumeAt::After(Vec::new())
+            }
+            Some(Page { entries, is_last: false, .. }) => {
+                ResumeAt::After(entries.last().map(|(_, e)| e.name.clone()).unwrap_or_default())
+            }
+            // Its entry has been removed too. Starting again may repeat names, but skips none.
+            Some(_) => {
+                cookies.insert((self.ino, offset), Box::default());
+                self.find(offset, cookies)
+            }
         }
-        if fetched
-            && index >= have
-            && let Some(last) = self.page.last()
-        {
-            return ResumeAt::After(last.name.clone());
-        }
-        // The application seeked back to a page that is no longer cached, so fetch again from the start of that page.
-        let mark = self.page_starts.iter().rev().find(|m| m.0 <= index);
-        ResumeAt::After(mark.map_or(Vec::new(), |m| m.1.clone()))
     }
 }
 
@@ -100,49 +123,89 @@ impl FileSystem {
                 if read.offset == 0
                     && let Some(d) = self.directories.get_mut(&read.fh)
                 {
-                    *d = Directory { last: d.last, ..Directory::new(d.ino) };
+                    let (ino, is_root) = (d.ino, d.ino == self.settings.root());
+                    *d = Directory { last: d.last, parent: is_root.then_some(ino), ..Directory::new(ino) };
+                    // Its reply normally arrives before the first page.
+                    if !is_root {
+                        self.submit_meta(
+                            sh,
+                            0,
+                            MetaOp::Parent { ino },
+                            Continuation::Parent { handle: read.fh, listing: None },
+                        );
+                    }
                 }
-                self.list(r.unique, read.fh, plus, read.offset, read.size, sh);
+                self.list(r.unique, read.fh, Listing { plus, offset: read.offset, size: read.size }, sh);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
         }
     }
 
-    /// Lists entries starting at `offset`, fetching a page first if necessary.
-    pub(crate) fn list(&mut self, unique: u64, handle: u64, plus: bool, offset: u64, size: u32, sh: &mut impl Shell) {
-        let Some(d) = self.directories.get(&handle) else { return sh.reply(unique, Reply::error(Errno::BADF)) };
-        let start = match d.find(offset.saturating_sub(DOTS)) {
-            ResumeAt::Here(i) => i,
-            ResumeAt::End => d.page.len(),
+    /// Lists entries, after fetching a page or the parent if necessary.
+    pub(crate) fn list(&mut self, unique: u64, handle: u64, listing: Listing, sh: &mut impl Shell) {
+        let Some(d) = self.directories.get_mut(&handle) else { return sh.reply(unique, Reply::error(Errno::BADF)) };
+        let (ino, offset) = (d.ino, listing.offset);
+        match d.find(offset, &mut self.cookies) {
             ResumeAt::After(after) => {
-                let op = MetaOp::Readdir { ino: d.ino, after: after.clone(), limit: PAGE };
-                return self.submit_meta(sh, unique, op, Continuation::Names { handle, after, plus, offset, size });
+                let limit = if d.page.is_none() && !after.is_empty() { SHORT_PAGE } else { PAGE };
+                let op = MetaOp::Readdir { ino, after: after.clone(), limit };
+                self.submit_meta(sh, unique, op, Continuation::Names { handle, after, listing });
             }
+            ResumeAt::Here(_) if offset < AFTER_DOTS && d.parent.is_none() && ino != self.settings.root() => {
+                self.submit_meta(
+                    sh,
+                    unique,
+                    MetaOp::Parent { ino },
+                    Continuation::Parent { handle, listing: Some(listing) },
+                );
+            }
+            ResumeAt::Here(start) => self.reply_entries(unique, handle, start, listing, sh),
+        }
+    }
+    fn reply_entries(&mut self, unique: u64, handle: u64, start: usize, listing: Listing, sh: &mut impl Shell) {
+        let Listing { plus, offset, size } = listing;
+        let Some(&Directory { ino: directory, parent, page: Some(ref page), .. }) = self.directories.get(&handle)
+        else {
+            return sh.reply(unique, Reply::error(Errno::BADF));
         };
         let mut out = DirBuf::new(size);
-        let dots = [(0, &b"."[..]), (1, b"..")];
-        for (at, name) in dots.into_iter().filter(|(at, _)| *at >= offset) {
-            let name = Name { ino: d.ino.0, next: at + 1, mode: 0o040_000, name };
+        let dots = [(1, directory, &b"."[..]), (AFTER_DOTS, parent.unwrap_or(directory), b"..")];
+        for (next, ino, name) in dots.into_iter().filter(|(next, ..)| *next > offset) {
+            let name = Name { ino: ino.0, next, mode: 0o040_000, name };
             if !(if plus { out.push_plus(None, name) } else { out.push(name) }) {
                 return sh.reply(unique, out.reply());
             }
         }
         let mut listed = Vec::new();
-        for (i, e) in d.page.iter().enumerate().skip(start) {
-            let next = d.first + i as u64 + 1 + DOTS;
-            let name = Name { ino: e.attr.ino.0, next, mode: kind_bits(e.attr.kind), name: &e.name };
+        for (next, e) in page.entries.iter().skip(start) {
+            let name = Name { ino: e.attr.ino.0, next: *next, mode: kind_bits(e.attr.kind), name: &e.name };
             // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
             // that it looks the file up itself.
-            let known = (e.certain && d.cache_generation == sh.cache_generation()) || sh.view(e.attr.ino).is_some();
-            let entry = (plus && known).then(|| self.entry(Some(d.ino), &e.attr, sh));
+            let known = (e.certain && page.cache_generation == sh.cache_generation()) || sh.view(e.attr.ino).is_some();
+            let entry = (plus && known).then(|| self.entry(Some(directory), &e.attr, sh));
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
                 break;
             }
-            listed.extend(entry.map(|entry| (e.name.clone(), entry)));
+            listed.push((*next, e.name.clone(), entry));
         }
-        let parent = d.ino;
-        listed.iter().for_each(|(name, entry)| self.note_entry(parent, name, entry));
+        for (next, name, entry) in listed {
+            entry.iter().for_each(|entry| self.note_entry(directory, &name, entry));
+            self.cookies.insert((directory, next), name.into());
+        }
         sh.reply(unique, out.reply());
+    }
+    /// Stores the parent of the open directory `handle`, and continues the listing that waits for it. A directory that has
+    /// none lists itself.
+    pub(crate) fn store_parent(
+        &mut self,
+        unique: u64,
+        handle: u64,
+        parent: Option<InodeId>,
+        listing: Option<Listing>,
+        sh: &mut impl Shell,
+    ) {
+        self.directories.entry(handle).and_modify(|d| d.parent = parent.or(Some(d.ino)));
+        listing.into_iter().for_each(|listing| self.list(unique, handle, listing, sh));
     }
 
     /// Returns true if an application has this directory open.
@@ -151,7 +214,7 @@ impl FileSystem {
     }
     /// Saves the attributes of a directory that is being or has been removed, for applications that still have it open.
     pub(crate) fn mark_directory_removed(&mut self, attr: &names::Attr, sh: &impl Shell) {
-        let last = Attr { nlink: 0, ..attributes::to_fuse(attr, sh.view(attr.ino)) };
+        let last = Attr { nlink: 0, ..self.fuse_attr(attr, sh) };
         self.directories.values_mut().filter(|d| d.ino == attr.ino).for_each(|d| d.last = Some(last));
     }
     /// Reverts [`Self::mark_directory_removed`] after a failed rmdir.
@@ -173,15 +236,9 @@ impl FileSystem {
         cache_generation: u64,
     ) {
         let Some(d) = self.directories.get_mut(&handle) else { return };
-        let first = match d.page_starts.iter().find(|m| m.1 == after) {
-            Some(m) => m.0,
-            None => d.first + d.page.len() as u64,
-        };
-        if !d.page_starts.iter().any(|m| m.1 == after) {
-            d.page_starts.push((first, after));
-        }
         // Treat an empty page as the end regardless of `end`; otherwise it would be requested forever.
-        d.end = end || page.is_empty();
-        (d.first, d.page, d.cache_generation) = (first, page, cache_generation);
+        let is_last = end || page.is_empty();
+        let entries = page.into_iter().map(|e| (cookie(d.ino, &e.name), e)).collect();
+        d.page = Some(Page { after, entries, cache_generation, is_last });
     }
 }

@@ -2,10 +2,12 @@
 
 use crate::appends::DIRECT_APPEND;
 use crate::changes::Name;
-use crate::namespace::new_inode;
+use crate::flags::may_open;
+use crate::namespace::{make_node, new_inode, simplify};
 use crate::pages::Pages;
 use crate::pending::Continuation;
 use crate::privileges::{Unprivileged, has_set_id};
+use crate::space;
 use crate::sync::SyncCall;
 use crate::system::{After, Cache, FileSystem, Shell};
 use bytes::Bytes;
@@ -15,9 +17,10 @@ use fuse::flags::file::{ACCESS, APPEND, DIRECT, DSYNC, READ_ONLY, TRUNC, WRITE_O
 use fuse::flags::open;
 use fuse::notify::Notice;
 use fuse::reply::{Opened, Reply};
-use fuse::request::{Op, Request};
+use fuse::request::{Op, Request, UNKNOWN_ID};
 use types::{InodeId, Nanos};
 use wire::LeaseKind;
+use wire::details::Space;
 use wire::names::{Attr, FileKind, MetaOp, NewInode};
 
 const KEEP_SIZE: u32 = 1;
@@ -29,8 +32,8 @@ const SEEK_HOLE: u32 = 4;
 const FILE_MAX: u64 = i64::MAX as u64;
 /// How long the lease of a closed file is retained before it is returned.
 const IDLE_LEASE_TIMEOUT: Nanos = Nanos::from_secs(30);
-/// Maximum number of closed files whose leases are retained.
-const MAX_IDLE_LEASES: usize = 50_000;
+/// Maximum number of closed files whose leases are retained. Each takes a few KiB.
+const MAX_IDLE_LEASES: usize = 16_384;
 /// Number of released orphans that are remembered.
 const MAX_RELEASED: usize = 256;
 
@@ -43,19 +46,34 @@ pub(crate) struct OpenFile {
     pub unprivileged: Unprivileged,
 }
 
+/// The range of a FALLOCATE that neither punches a hole nor zeroes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allocation {
+    pub ino: InodeId,
+    offset: u64,
+    length: u64,
+    keep_size: bool,
+    /// The size of the file when it was opened.
+    pub size: u64,
+}
+
 impl FileSystem {
     pub(crate) fn file_request(&mut self, r: &Request<'_>, payload: Bytes, sh: &mut impl Shell) {
         let (ino, unique) = (InodeId(r.nodeid), r.unique);
         match r.op {
             Op::Open { flags, kill_suidgid } => self.open(unique, ino, flags, kill_suidgid, sh),
-            Op::Create { name, flags, mode, .. } => {
+            Op::Create { name, flags, mode, umask } => {
                 if name.len() > 255 {
                     return sh.reply(unique, Reply::error(Errno::NAMETOOLONG));
                 }
-                self.create(unique, ino, name.to_vec(), flags, new_inode(r, mode), sh);
+                self.create(unique, (ino, name.to_vec()), flags, new_inode(r, mode), umask, sh);
             }
-            Op::TmpFile { flags, mode, .. } => {
-                let op = MetaOp::Tmpfile { parent: ino, new: new_inode(r, mode), layout: None };
+            Op::TmpFile { flags, mode, umask } => {
+                let op = simplify(MetaOp::MakeTmpfile {
+                    parent: ino,
+                    new: new_inode(r, mode),
+                    umask: (umask & 0o777) as u16,
+                });
                 self.submit(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, Continuation::TmpFile { flags });
             }
             Op::Read(read) => {
@@ -113,20 +131,20 @@ impl FileSystem {
     pub(crate) fn create(
         &mut self,
         unique: u64,
-        parent: InodeId,
-        name: Vec<u8>,
+        (parent, name): Name,
         flags: u32,
         new: NewInode,
+        umask: u32,
         sh: &mut impl Shell,
     ) {
         // Unlike Create, Mknod allocates neither inline data nor a first chunk, so the first writes decide where the
         // data is stored.
-        let op = MetaOp::Mknod { parent, name: name.clone(), new: new.clone(), kind: FileKind::File, rdev: 0 };
+        let op = make_node(parent, &name, new.clone(), umask, FileKind::File, 0);
         self.submit(
             sh,
             unique,
             ClientOp::Meta { op, want: LeaseKind::Write },
-            Continuation::Created { parent, name, flags, new },
+            Continuation::Created { parent, name, flags, new, umask },
         );
     }
     fn open(&mut self, unique: u64, ino: InodeId, flags: u32, kill: bool, sh: &mut impl Shell) {
@@ -136,7 +154,10 @@ impl FileSystem {
         }
         let writes = flags & ACCESS != 0;
         let may_be_gone = self.released.contains(&ino) || self.pending.is_discarding(ino);
-        if sh.view(ino).is_some_and(|v| v.kind == LeaseKind::Write || !writes) && !may_be_gone {
+        if sh.view(ino).is_some_and(|v| v.kind == LeaseKind::Write || !writes)
+            && !may_be_gone
+            && may_open(ino, flags, sh)
+        {
             return self.reply_opened(unique, ino, flags, sh);
         }
         self.request_open(unique, ino, flags, sh);
@@ -155,6 +176,10 @@ impl FileSystem {
             // The file may be retained only for other sessions, and would vanish when they close it.
             self.release_unlinked(ino, true, sh);
             return self.retry_path_walk(unique, sh);
+        }
+        if !may_open(ino, flags, sh) {
+            self.start_idling(ino);
+            return sh.reply(unique, Reply::error(Errno::PERM));
         }
         self.reply_opened(unique, ino, flags, sh);
         if let Some(f) = self.open.get_mut(&ino) {
@@ -204,7 +229,8 @@ impl FileSystem {
         let reads = flags & ACCESS != WRITE_ONLY;
         let writes = flags & ACCESS != READ_ONLY || flags & TRUNC != 0;
         let needed = if reads { 0o400 } else { 0 } | if writes { 0o200 } else { 0 };
-        if attr.kind != FileKind::File || attr.uid != uid || attr.mode & needed != needed || has_set_id(attr) {
+        let is_plain = attr.kind == FileKind::File && !has_set_id(attr) && !sh.details(attr.ino).flags.is_set();
+        if !is_plain || attr.uid != uid || attr.mode & needed != needed {
             self.start_idling(attr.ino);
             return self.retry_path_walk(unique, sh);
         }
@@ -382,13 +408,12 @@ impl FileSystem {
 
     fn allocate(&mut self, r: &Request<'_>, (offset, length): (u64, u64), mode: u32, sh: &mut impl Shell) {
         let (unique, ino) = (r.unique, InodeId(r.nodeid));
-        let Some(end) = offset.checked_add(length).filter(|e| *e <= FILE_MAX && length > 0) else {
+        if offset.saturating_add(length) > FILE_MAX || length == 0 {
             return sh.reply(unique, Reply::error(Errno::FBIG));
-        };
+        }
         let keep_size = mode & KEEP_SIZE != 0;
         let op = match mode & !KEEP_SIZE {
-            // Space cannot be reserved for a file. Only the call's effect on the file size is implemented.
-            0 if keep_size => return sh.reply(unique, Reply::empty()),
+            // Space cannot be reserved for a file. The call checks that there is enough, and sets the size.
             0 => {
                 let op = ClientOp::Meta { op: MetaOp::Open { ino }, want: LeaseKind::Write };
                 return self.submit_clearing_privileges(
@@ -396,7 +421,7 @@ impl FileSystem {
                     ino,
                     is_unprivileged(r),
                     op,
-                    Continuation::Grow { ino, end },
+                    Continuation::Grow(Allocation { ino, offset, length, keep_size, size: 0 }),
                     sh,
                 );
             }
@@ -407,12 +432,15 @@ impl FileSystem {
         self.submit_clearing_privileges(unique, ino, is_unprivileged(r), op, Continuation::Done, sh);
     }
 
-    /// Extends a file of `size` bytes to at least `end`.
-    pub(crate) fn grow(&mut self, unique: u64, ino: InodeId, end: u64, size: u64, sh: &mut impl Shell) {
-        if end <= size {
-            return sh.reply(unique, Reply::empty());
+    /// Completes an allocation if it fits into `space`.
+    pub(crate) fn grow(&mut self, unique: u64, allocation: Allocation, space: &Space, sh: &mut impl Shell) {
+        let Allocation { ino, offset, length, keep_size, size } = allocation;
+        let growth = (offset + length).saturating_sub(sh.view(ino).map_or(size, |v| v.size));
+        match space::check_allocation(space, length, growth) {
+            Err(e) => sh.reply(unique, Reply::error(e)),
+            Ok(()) if keep_size || growth == 0 => sh.reply(unique, Reply::empty()),
+            Ok(()) => self.submit(sh, unique, ClientOp::Truncate { ino, size: offset + length }, Continuation::Done),
         }
-        self.submit(sh, unique, ClientOp::Truncate { ino, size: end }, Continuation::Done);
     }
 
     fn seek(&mut self, unique: u64, ino: InodeId, offset: u64, whence: u32, sh: &mut impl Shell) {
@@ -426,7 +454,11 @@ impl FileSystem {
 
 /// Returns true if the caller lacks CAP_FSETID. The kernel reports that with writes, but not with other data changes.
 pub(crate) fn is_unprivileged(r: &Request<'_>) -> bool {
-    r.uid != 0 || crate::caller::lacks_fsetid(r.pid)
+    match r.uid {
+        0 => crate::caller::has_fsetid(r.pid) == Some(false),
+        UNKNOWN_ID => crate::caller::has_fsetid(r.pid) != Some(true),
+        _ => true,
+    }
 }
 
 /// Builds the reply to SEEK_DATA or SEEK_HOLE. `runs` cover the file from `offset` to its end.

@@ -4,19 +4,23 @@
 //! reply and what to submit. [`serve`] is the single-threaded event loop that drives it, the client and the FUSE queue.
 //!
 //! FUSE node ids are the cluster's inode numbers, so the mount does not have to track kernel lookups. The root is 1 on
-//! both sides.
+//! both sides; a mounted subdirectory swaps numbers with it.
 #![forbid(unsafe_code)]
 
+mod acls;
 mod appends;
 mod attributes;
 mod caller;
 mod changes;
 mod completion;
+mod cookies;
 mod copy_range;
 mod dentries;
 mod directories;
 mod errors;
 mod files;
+mod flags;
+mod generations;
 mod held_ranges;
 mod locks;
 mod metadata_cache;
@@ -30,6 +34,7 @@ pub mod read_cache;
 mod recent_lookups;
 mod retries;
 pub mod serve;
+mod space;
 mod sync;
 mod system;
 

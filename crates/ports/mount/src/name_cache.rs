@@ -8,6 +8,8 @@ use types::InodeId;
 
 /// Maximum cached names per directory. Beyond it, the lowest names are evicted.
 const MAX_NAMES: usize = 1 << 13;
+/// Maximum number of names in all directories. Beyond it, the whole cache is cleared.
+const MAX_ALL_NAMES: usize = 1 << 16;
 /// Maximum number of cached directories. Beyond it, the whole cache is cleared.
 const MAX_DIRECTORIES: usize = 1 << 10;
 /// Number of cache misses in a directory that triggers a prefetch.
@@ -69,6 +71,8 @@ pub(crate) struct Fetch {
 pub(crate) struct NameCache {
     ranges: BTreeMap<InodeId, NameRange>,
     prefetches: BTreeMap<InodeId, PrefetchState>,
+    /// Names added since they were last counted.
+    uncounted: usize,
 }
 
 impl NameCache {
@@ -137,6 +141,7 @@ impl NameCache {
     ) {
         self.evict_if_full();
         let mut page: BTreeMap<Vec<u8>, Option<InodeId>> = page.map(|(n, ino)| (n.to_vec(), Some(ino))).collect();
+        self.uncounted += page.len();
         let Some(last) = page.keys().next_back().cloned().or_else(|| end.then(Vec::new)) else { return };
         let prefetch_at = page.keys().nth(page.len() / 2).cloned().unwrap_or_default();
         page.extend(unsure.filter(|n| *n > after && (end || *n <= &last[..])).map(|n| (n.to_vec(), None)));
@@ -152,6 +157,8 @@ impl NameCache {
     }
     /// Marks a name as unknown while it is being changed.
     pub fn begin_change(&mut self, directory: InodeId, name: &[u8]) {
+        self.uncounted += 1;
+        self.limit_names();
         if let Some(f) = self.ranges.get_mut(&directory).filter(|f| f.covers(name)) {
             f.names.insert(name.to_vec(), None);
             f.trim();
@@ -168,6 +175,15 @@ impl NameCache {
     fn evict_if_full(&mut self) {
         if self.ranges.len() >= MAX_DIRECTORIES {
             self.ranges.clear();
+        }
+        self.limit_names();
+    }
+    fn limit_names(&mut self) {
+        if self.uncounted >= MAX_NAMES {
+            self.uncounted = 0;
+            if self.ranges.values().map(|range| range.names.len()).sum::<usize>() > MAX_ALL_NAMES {
+                self.ranges.clear();
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::system::{FileSystem, Shell};
 use client::ClientOp;
 use fuse::Errno;
 use fuse::reply::Reply;
-use fuse::request::{Op, Request};
+use fuse::request::{Op, Request, UNKNOWN_ID};
 use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaOp, NewInode, Remover, RenameMode};
@@ -15,10 +15,33 @@ use wire::names::{FileKind, MetaOp, NewInode, Remover, RenameMode};
 const NAME_MAX: usize = 255;
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
+const RENAME_WHITEOUT: u32 = 4;
 
 /// Returns the mode and ownership of an inode created by this request.
 pub(crate) fn new_inode(r: &Request<'_>, mode: u32) -> NewInode {
     NewInode { mode: (mode & 0o7777) as u16, uid: r.uid, gid: r.gid, mtime: None, exact: false }
+}
+
+/// Returns the plain form of an operation that creates an inode, if its umask would change nothing.
+pub(crate) fn simplify(op: MetaOp) -> MetaOp {
+    match &op {
+        MetaOp::MakeNode { new, umask, .. } | MetaOp::MakeTmpfile { new, umask, .. } if new.mode & umask == 0 => {
+            op.clone().without_details().unwrap_or(op)
+        }
+        _ => op,
+    }
+}
+
+/// Returns the operation that creates a named inode. The cluster applies the umask, unless there is a default ACL.
+pub(crate) fn make_node(parent: InodeId, name: &[u8], new: NewInode, umask: u32, kind: FileKind, rdev: u32) -> MetaOp {
+    simplify(MetaOp::MakeNode {
+        parent,
+        name: name.to_vec(),
+        new,
+        umask: (umask & 0o777) as u16,
+        kind,
+        rdev: rdev.into(),
+    })
 }
 
 /// Returns the file type in `mode`, or `None` if mknod(2) cannot create that type.
@@ -48,15 +71,22 @@ impl FileSystem {
                     MetaOp::Symlink { parent, name: name.to_vec(), new: new_inode(r, 0o777), target: target.to_vec() };
                 self.submit_meta(sh, r.unique, op, entry(name));
             }
-            Op::MkNod { name, mode, rdev, .. } => {
+            Op::MkNod { name, mode, rdev, umask } => {
                 let Some(kind) = kind(mode) else { return sh.reply(r.unique, Reply::error(Errno::INVAL)) };
-                let (name, new) = (name.to_vec(), new_inode(r, mode));
-                let then = entry(&name);
-                self.submit_meta(sh, r.unique, MetaOp::Mknod { parent, name, new, kind, rdev: rdev.into() }, then);
+                self.submit_meta(
+                    sh,
+                    r.unique,
+                    make_node(parent, name, new_inode(r, mode), umask, kind, rdev),
+                    entry(name),
+                );
             }
-            Op::MkDir { name, mode, .. } => {
-                let op = MetaOp::Mkdir { parent, name: name.to_vec(), new: new_inode(r, mode) };
-                self.submit_meta(sh, r.unique, op, entry(name));
+            Op::MkDir { name, mode, umask } => {
+                self.submit_meta(
+                    sh,
+                    r.unique,
+                    make_node(parent, name, new_inode(r, mode), umask, FileKind::Dir, 0),
+                    entry(name),
+                );
             }
             Op::Link { node, name } => {
                 let ino = InodeId(node);
@@ -88,11 +118,14 @@ impl FileSystem {
                     0 => RenameMode::Replace,
                     RENAME_NOREPLACE => RenameMode::NoReplace,
                     RENAME_EXCHANGE => RenameMode::Exchange,
+                    _ if flags & !RENAME_NOREPLACE == RENAME_WHITEOUT => {
+                        RenameMode::Whiteout { replace: flags == RENAME_WHITEOUT, uid: r.uid, gid: r.gid }
+                    }
                     _ => return sh.reply(r.unique, Reply::error(Errno::INVAL)),
                 };
-                let to_parent = InodeId(new_parent);
-                let target = self.recent.get(to_parent, new_name).filter(|_| mode == RenameMode::Replace);
-                let keep = mode == RenameMode::Replace && self.may_be_open(target);
+                let to_parent = InodeId(self.settings.swap_root(new_parent));
+                let target = self.recent.get(to_parent, new_name).filter(|_| mode.replaces());
+                let keep = mode.replaces() && self.may_be_open(target);
                 let (from, to) = ((parent, name.to_vec()), (to_parent, new_name.to_vec()));
                 let op = MetaOp::Rename { parent, name: from.1.clone(), to_parent, to_name: to.1.clone(), mode, keep };
                 let op = self.removal(r, op, sh);
@@ -108,27 +141,43 @@ impl FileSystem {
     /// Returns the client operation for an unlink, rmdir or rename. The leader repeats the kernel's check of the sticky
     /// bit, because another host may have changed the names since the kernel looked them up.
     fn removal(&self, r: &Request<'_>, op: MetaOp, sh: &impl Shell) -> ClientOp {
-        if r.uid == 0 {
+        let names = match &op {
+            MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => vec![(*parent, &name[..])],
+            MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
+                vec![(*parent, &name[..]), (*to_parent, &to_name[..])]
+            }
+            _ => vec![],
+        };
+        // A kernel with id-mapped mounts does not say who the caller is. That matters only if it is unclear what the kernel has
+        // checked. The id from /proc may be another one than it checked with, if the caller is overlayfs or the NFS server.
+        let is_contested = names.iter().any(|(parent, name)| self.recent.is_contested(*parent, name));
+        let uid =
+            if r.uid == UNKNOWN_ID && is_contested { sh.caller_uid(r.unique).unwrap_or(UNKNOWN_ID) } else { r.uid };
+        if uid == 0 {
             return ClientOp::Meta { op, want: LeaseKind::None };
         }
-        let seen = |parent: &InodeId, name: &[u8]| self.recent.seen_by(*parent, name, sh.thread(r.unique));
-        let checked = match &op {
-            MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => [seen(parent, name), None],
-            MetaOp::Rename { parent, name, to_parent, to_name, .. } => [seen(parent, name), seen(to_parent, to_name)],
-            _ => [None, None],
-        };
-        ClientOp::Remove { op, remover: Remover { uid: r.uid, checked: checked.into_iter().flatten().collect() } }
+        let checked =
+            |(parent, name): (InodeId, &[u8])| match r.uid == UNKNOWN_ID && !self.recent.is_contested(parent, name) {
+                true => self.recent.get(parent, name).or_else(|| self.dentries.get(parent, name)),
+                false => self.recent.seen_by(parent, name, sh.thread(r.unique)),
+            };
+        let checked = names.into_iter().filter_map(checked).collect();
+        ClientOp::Remove { op, remover: Remover { uid, checked } }
     }
 
     fn look_up(&mut self, unique: u64, parent: InodeId, name: &[u8], sh: &mut impl Shell) {
+        // The kernel looks these up to open a file handle of the NFS server.
+        if name == b"." || name == b".." {
+            let is_parent = name == b".." && parent != self.settings.root();
+            let op = if is_parent { MetaOp::Parent { ino: parent } } else { MetaOp::Getattr { ino: parent } };
+            return self.submit_meta(sh, unique, op, Continuation::Dot { is_parent });
+        }
         self.recent.clear_thread(parent, name, sh.thread(unique));
         if self.retries.is_retrying(sh.thread(unique), self.now) {
             let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.to_vec() }, want: LeaseKind::Read };
             return self.submit(sh, unique, op, Continuation::Pinned { parent, name: name.to_vec() });
         }
-        // Servers that export the mount look up "." and "..", which are not stored as directory entries.
-        let dots = name == b"." || name == b"..";
-        if !dots && !self.cache_timeout(parent, sh).is_zero() {
+        if !self.cache_timeout(parent, sh).is_zero() {
             let known = self.metadata.for_generation(sh.cache_generation());
             if let Some(Fetch { after, limit }) = known.record_lookup(parent, name) {
                 let op = MetaOp::Readdir { ino: parent, after: after.clone(), limit };

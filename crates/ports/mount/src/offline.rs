@@ -14,20 +14,20 @@ pub(crate) const ROOT: InodeId = InodeId(1);
 /// Longer than a leader election, so that the last known values are used only during an outage.
 pub(crate) const OFFLINE_AFTER: Nanos = Nanos::from_secs(3);
 
-/// A request that can be answered without the cluster.
+/// A request that can be answered without the cluster, if it is about the mounted directory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RootQuery {
-    Attr,
-    Statx,
+    Attr(InodeId),
+    Statx(InodeId),
     StatFs,
 }
 
 impl RootQuery {
     pub fn of(op: &MetaOp, then: &Continuation) -> Option<RootQuery> {
         match (op, then) {
-            (MetaOp::Getattr { ino: ROOT }, Continuation::Attr) => Some(RootQuery::Attr),
-            (MetaOp::Getattr { ino: ROOT }, Continuation::Statx) => Some(RootQuery::Statx),
-            (MetaOp::Statfs, _) => Some(RootQuery::StatFs),
+            (MetaOp::Getattr { ino }, Continuation::Attr) => Some(RootQuery::Attr(*ino)),
+            (MetaOp::Getattr { ino }, Continuation::Statx) => Some(RootQuery::Statx(*ino)),
+            (_, Continuation::StatFs(_)) => Some(RootQuery::StatFs),
             _ => None,
         }
     }
@@ -42,10 +42,10 @@ pub(crate) struct LastKnown {
 
 impl LastKnown {
     pub fn reply(&self, query: RootQuery) -> Option<Reply<'static>> {
-        let root = || self.root.as_ref().map(|a| attributes::to_fuse(a, None));
+        let root = |ino| self.root.as_ref().filter(|a| a.ino == ino).map(|a| attributes::to_fuse(a, None, None));
         match query {
-            RootQuery::Attr => root().map(|a| Reply::attr(&a, Duration::ZERO)),
-            RootQuery::Statx => root().map(|a| Reply::statx(&a, Duration::ZERO)),
+            RootQuery::Attr(ino) => root(ino).map(|a| Reply::attr(&a, Duration::ZERO)),
+            RootQuery::Statx(ino) => root(ino).map(|a| Reply::statx(&a, Duration::ZERO)),
             RootQuery::StatFs => self.space.as_ref().map(Reply::statfs),
         }
     }
@@ -55,7 +55,8 @@ impl FileSystem {
     /// Prefetches what an unmount needs, in case the cluster goes down before any application has requested it.
     pub fn start(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
-        self.submit_meta(sh, 0, MetaOp::Getattr { ino: ROOT }, Continuation::Nothing);
-        self.submit_meta(sh, 0, MetaOp::Statfs, Continuation::StatFs);
+        let ino = self.settings.root();
+        self.submit_meta(sh, 0, MetaOp::Getattr { ino }, Continuation::Nothing);
+        self.submit_meta(sh, 0, MetaOp::Space { ino }, Continuation::StatFs(ino));
     }
 }

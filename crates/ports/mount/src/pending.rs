@@ -1,7 +1,9 @@
 //! Kernel requests that are waiting for the cluster: their continuations, retries, interrupts and timeouts.
 
 use crate::changes::{ChangeSet, Changes, Name};
+use crate::directories::Listing;
 use crate::errors;
+use crate::files::Allocation;
 use crate::locks::LockRequest;
 use crate::metadata_cache::ParentSnapshot;
 use crate::offline::{OFFLINE_AFTER, RootQuery};
@@ -10,6 +12,7 @@ use crate::sync::SyncCall;
 use crate::system::{Cache, FileSystem, Shell};
 use client::{ClientAnswer, ClientError, ClientOp, LockCall};
 use fuse::Errno;
+use fuse::chattr::Format;
 use fuse::reply::Reply;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,9 +43,9 @@ pub(crate) enum Continuation {
     /// Reply to an OPEN that truncated the file.
     Truncated { ino: InodeId, flags: u32 },
     /// Reply to CREATE.
-    Created { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode },
+    Created { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode, umask: u32 },
     /// CREATE found an existing file; open it instead.
-    Found { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode },
+    Found { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode, umask: u32 },
     /// Like `Found`, after truncating the file.
     FoundTruncated { name: Name, flags: u32 },
     /// Reply to TMPFILE.
@@ -79,16 +82,26 @@ pub(crate) enum Continuation {
     Xattr { size: u32 },
     /// Reply with the names of extended attributes, for a buffer of `size` bytes.
     Xattrs { size: u32 },
-    /// Reply to STATFS.
-    StatFs,
+    /// Like `Xattr`, for an access control list.
+    Acl { size: u32 },
+    /// Reply with the flags of the inode.
+    Flags(Format),
+    /// Reply to a change of flags.
+    FlagsSet,
+    /// Reply to STATFS for this inode.
+    StatFs(InodeId),
+    /// Reply to a lookup of "." or "..".
+    Dot { is_parent: bool },
+    /// Store the parent of an open directory, and continue the listing if it is waiting.
+    Parent { handle: u64, listing: Option<Listing> },
     /// Cache a prefetched page of directory entries.
     Prefetched { directory: InodeId, after: Vec<u8> },
     /// Store a page of entries in an open directory and continue the listing.
-    Names { handle: u64, after: Vec<u8>, plus: bool, offset: u64, size: u32 },
+    Names { handle: u64, after: Vec<u8>, listing: Listing },
     /// Reply to SEEK_DATA or SEEK_HOLE.
     Seek { offset: u64, data: bool },
-    /// Extend the file to at least `end`.
-    Grow { ino: InodeId, end: u64 },
+    /// Continue FALLOCATE: with the lease, ask for the free space, and with that, extend the file.
+    Grow(Allocation),
     /// Write the data that copy_file_range has read.
     CopyRead(Box<crate::copy_range::RangeCopy>),
     /// Continue copy_file_range after a write.
@@ -127,7 +140,11 @@ impl Continuation {
             | Continuation::Target
             | Continuation::Xattr { .. }
             | Continuation::Xattrs { .. }
-            | Continuation::StatFs
+            | Continuation::Acl { .. }
+            | Continuation::Flags(_)
+            | Continuation::StatFs(_)
+            | Continuation::Dot { .. }
+            | Continuation::Parent { .. }
             | Continuation::Names { .. }
             | Continuation::Seek { .. }
             | Continuation::LockTested(_)
@@ -200,6 +217,13 @@ pub(crate) struct PendingOps {
 impl PendingOps {
     pub fn len(&self) -> usize {
         self.tickets.len()
+    }
+    /// Frees the record of changes, unless an operation is pending. Returns true if it did.
+    pub fn forget_changes(&mut self) -> bool {
+        if self.ops.is_empty() {
+            self.changes = Changes::default();
+        }
+        self.ops.is_empty()
     }
     /// Returns true if a pending operation may open this file.
     pub fn may_open(&self, ino: InodeId) -> bool {
@@ -396,8 +420,9 @@ impl FileSystem {
                 if let Some(written) = written(attr.ino)
                     && (change.is_some() || changes.is_unchanged_since(attr.ino, asked))
                 {
-                    // A newly created inode has no extended attributes.
-                    let made = change.as_ref().is_some_and(|c| c.touch.creates(attr.ino));
+                    // A newly created inode has no extended attributes, unless it has inherited an access control list.
+                    let made =
+                        change.as_ref().is_some_and(|c| c.touch.creates(attr.ino)) && !sh.details(attr.ino).has_acl;
                     known.insert(attr, made, written);
                 }
                 if let Some(c) = change {

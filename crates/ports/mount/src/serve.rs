@@ -6,7 +6,7 @@ use crate::system::{After, FileSystem, Settings, Shell};
 use bytes::Bytes;
 use client::{Client, ClientOp, FileView};
 use fuse::device::{Device, DeviceQueue, QueueConfig};
-use fuse::flags::init::HAS_EXPIRE_ONLY;
+use fuse::flags::init::{HAS_EXPIRE_ONLY, POSIX_ACL};
 use fuse::init::{Features, InitError, InitOptions, handshake};
 use fuse::mount::{Mount, mount};
 use fuse::notify::{Notice, Notifier};
@@ -17,13 +17,13 @@ use fuse::request::{Op, Request};
 use fuse::ring::{Ring, RingQueue};
 use host::node::Effects;
 use net::{Loop, LoopError};
-use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::configure_io_flusher_behavior;
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::{InodeId, Nanos, SessionId};
+use wire::details::Details;
 
 /// Maximum kernel requests handled per loop iteration, so that replies from the cluster are not delayed.
 const REQUESTS_PER_TURN: usize = 64;
@@ -72,6 +72,8 @@ pub struct ServeConfig<'a> {
     pub settings: Settings,
     /// Use FUSE over io_uring if the kernel supports it.
     pub over_io_uring: bool,
+    /// How far the kernel reads ahead, in KiB.
+    pub read_ahead_kib: u32,
     /// The read cache file. Must not be used with [`crate::Cache::None`], whose leases are revoked without waiting.
     pub read_cache: Option<CacheFile>,
     /// Returns true when the file system should be unmounted.
@@ -109,7 +111,7 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
             client,
             queue,
             cache,
-            expires_entries: features.has(HAS_EXPIRE_ONLY),
+            features,
             tickets: HashMap::new(),
             notifier,
             entry_notifier,
@@ -138,13 +140,18 @@ fn mount_and_init(plan: &mut ServeConfig<'_>) -> Result<Mounted, ServeError> {
     let mut queue = DeviceQueue::new(device.clone(), &QueueConfig::default())?;
     let ring = if plan.over_io_uring { Ring::new() } else { None };
     let requested = InitOptions {
-        max_readahead: 4 << 20,
+        max_readahead: plan.read_ahead_kib.saturating_mul(1024),
+        acls: plan.options.default_permissions,
+        id_mapping: plan.options.default_permissions,
         posix_locks: true,
         flock_locks: true,
         over_io_uring: ring.is_some(),
         ..InitOptions::default()
     };
     let features = handshake(&mut queue, &requested, INIT_TIMEOUT).map_err(ServeError::Init)?;
+    if let Err(e) = mounted.set_read_ahead(plan.read_ahead_kib) {
+        tracing::info!("read-ahead is at most 128 KiB, because only root with a writable /sys can raise it: {e}");
+    }
     let queue = RingQueue::upgrade(queue, ring, &features)?;
     Ok(Mounted { mounted, device, queue, features })
 }
@@ -152,8 +159,7 @@ fn mount_and_init(plan: &mut ServeConfig<'_>) -> Result<Mounted, ServeError> {
 /// Locks this process's memory and marks it as an I/O flusher. Under memory pressure, other processes' dirty pages are
 /// written back through this process, so it must not block on memory itself.
 fn protect_memory() {
-    let locked = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
-    if let Err(e) = locked.and_then(|()| configure_io_flusher_behavior(true)) {
+    if let Err(e) = host::allocator::lock_memory().and_then(|()| Ok(configure_io_flusher_behavior(true)?)) {
         tracing::warn!(
             "failed to lock memory and set PR_SET_IO_FLUSHER: {e}; this mount may be slow under memory \
              pressure; run it as root"
@@ -172,8 +178,7 @@ struct Kernel {
     queue: Box<dyn Queue>,
     /// The read cache, which sees operations before the client does.
     cache: Option<(ReadCache, Workers)>,
-    /// The kernel has FUSE_EXPIRE_ONLY.
-    expires_entries: bool,
+    features: Features,
     /// Reply tickets, by the request's unique id.
     tickets: HashMap<u64, (Ticket, Caller)>,
     notifier: Notifier,
@@ -220,7 +225,22 @@ impl Shell for Kernel {
         Duration::from_nanos(self.client.node().attr_cache_ttl(ino, now).0)
     }
     fn can_expire_entries(&self) -> bool {
-        self.expires_entries
+        self.features.has(HAS_EXPIRE_ONLY)
+    }
+    fn checks_flag_changes(&self) -> bool {
+        self.features.checks_flag_changes()
+    }
+    fn enforces_acls(&self) -> bool {
+        self.features.has(POSIX_ACL)
+    }
+    fn details(&self, ino: InodeId) -> Details {
+        self.client.node().details.get(ino)
+    }
+    fn is_allocation_outdated(&self, ino: InodeId) -> bool {
+        self.client.node().details.is_outdated(ino)
+    }
+    fn caller_uid(&self, unique: u64) -> Option<u32> {
+        self.tickets.get(&unique)?.1.uid()
     }
     fn is_connected(&self) -> bool {
         self.client.node().attached()

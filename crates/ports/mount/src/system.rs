@@ -1,13 +1,15 @@
 //! The file system's settings, state and request dispatch.
 
+use crate::acls::{self, CachedAcls};
 use crate::changes;
+use crate::cookies::Cookies;
 use crate::dentries::Dentries;
 use crate::directories::Directory;
 use crate::files::OpenFile;
 use crate::locks::Locks;
 use crate::metadata_cache::MetadataCache;
 use crate::name_cache::CachedLookup;
-use crate::offline::LastKnown;
+use crate::offline::{LastKnown, ROOT};
 use crate::pages::Pages;
 use crate::pending::{Continuation, DeferredReply, PendingOps};
 use crate::recent_lookups::RecentLookups;
@@ -16,7 +18,6 @@ use crate::sync::WriteErrors;
 use bytes::Bytes;
 use client::{ClientOp, FileView};
 use fuse::Errno;
-use fuse::flags::file::ACCESS;
 use fuse::notify::Notice;
 use fuse::reply::Reply;
 use fuse::request::{Op, Request};
@@ -24,7 +25,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::LeaseKind;
+use wire::details::Details;
 use wire::names::{Attr, MetaOp};
+
+/// After this time without a request, the caches of names and attributes are freed.
+const IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
 
 /// What the kernel may cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -44,10 +49,25 @@ pub enum Cache {
 pub struct Settings {
     /// What the kernel may cache.
     pub cache: Cache,
-    /// Reject all changes with EROFS.
-    pub read_only: bool,
+    /// The directory to mount instead of the cluster's root.
+    pub subdirectory: Option<InodeId>,
     /// Operations fail with EIO after this timeout. With `None`, they wait for the cluster indefinitely.
     pub soft: Option<Nanos>,
+}
+
+impl Settings {
+    /// The mounted directory.
+    pub fn root(&self) -> InodeId {
+        self.subdirectory.unwrap_or(ROOT)
+    }
+    /// Converts an inode number to a node id, or back. The kernel's root is always node 1.
+    pub(crate) fn swap_root(&self, number: u64) -> u64 {
+        match InodeId(number) {
+            ROOT => self.root().0,
+            ino if ino == self.root() => ROOT.0,
+            _ => number,
+        }
+    }
 }
 
 /// The action to take once the kernel has completed an invalidation.
@@ -96,6 +116,26 @@ pub trait Shell {
     fn can_expire_entries(&self) -> bool {
         true
     }
+    /// Returns true if the kernel checks the caller's privileges before a change of inode flags.
+    fn checks_flag_changes(&self) -> bool {
+        true
+    }
+    /// Returns true if the kernel enforces access control lists.
+    fn enforces_acls(&self) -> bool {
+        true
+    }
+    /// Returns the details that came with the inode's latest attributes.
+    fn details(&self, _ino: InodeId) -> Details {
+        Details::default()
+    }
+    /// Returns true if this host has changed the file's allocation since then.
+    fn is_allocation_outdated(&self, _ino: InodeId) -> bool {
+        false
+    }
+    /// Returns the file system user id of the thread behind a request that has no reply yet, if it can be found.
+    fn caller_uid(&self, _unique: u64) -> Option<u32> {
+        None
+    }
     /// Returns true if the session is attached to a metadata leader.
     fn is_connected(&self) -> bool {
         true
@@ -131,6 +171,8 @@ pub struct FileSystem {
     pub(crate) locks: Locks,
     pub(crate) directories: BTreeMap<u64, Directory>,
     pub(crate) next_handle: u64,
+    pub(crate) cookies: Cookies,
+    pub(crate) acls: CachedAcls,
     pub(crate) recent: RecentLookups,
     /// The latest unlinked files that were released. A lease on one may still arrive, but does not retain the file.
     pub(crate) released: VecDeque<InodeId>,
@@ -139,6 +181,10 @@ pub struct FileSystem {
     pub(crate) dentries: Dentries,
     pub(crate) write_errors: WriteErrors,
     pub(crate) last_known: LastKnown,
+    /// The log already says that the feature level is too low for some request.
+    pub(crate) has_reported_level: bool,
+    /// When the caches are freed, unless a request arrives first.
+    idle_at: Nanos,
     ended: bool,
 }
 
@@ -159,6 +205,8 @@ impl FileSystem {
             locks: Locks::default(),
             directories: BTreeMap::new(),
             next_handle: 1,
+            cookies: Cookies::default(),
+            acls: CachedAcls::default(),
             recent: RecentLookups::default(),
             released: VecDeque::new(),
             retries: Retries::default(),
@@ -166,6 +214,8 @@ impl FileSystem {
             dentries: Dentries::default(),
             write_errors: WriteErrors::default(),
             last_known: LastKnown::default(),
+            has_reported_level: false,
+            idle_at: Nanos::NEVER,
             ended: false,
         }
     }
@@ -216,15 +266,17 @@ impl FileSystem {
     /// Returns the inode's cached attributes if they are still valid.
     pub(crate) fn cached_attributes(&mut self, ino: InodeId, sh: &impl Shell) -> Option<Attr> {
         let view = sh.view(ino);
-        let valid = !self.cache_timeout(ino, sh).is_zero();
+        let valid = !self.cache_timeout(ino, sh).is_zero() && !sh.is_allocation_outdated(ino);
         self.metadata.for_generation(sh.cache_generation()).attributes(ino, view.is_some()).filter(|_| valid).cloned()
     }
 
     /// Handles a kernel request. `payload` holds the data of a write.
     pub fn request(&mut self, now: Nanos, r: &Request<'_>, payload: Bytes, sh: &mut impl Shell) {
         self.now = self.now.max(now);
-        if self.settings.read_only && is_change(&r.op) {
-            return sh.reply(r.unique, Reply::error(Errno::ROFS));
+        self.idle_at = self.now + IDLE_TIMEOUT;
+        let r = &Request { nodeid: self.settings.swap_root(r.nodeid), ..*r };
+        if let Some(kind) = acls::kind_of(&r.op).filter(|_| sh.enforces_acls()) {
+            return self.acl_request(r, kind, sh);
         }
         if content_of(r).into_iter().flatten().any(|ino| self.locks.are_lost(ino)) {
             return sh.reply(r.unique, Reply::error(Errno::IO));
@@ -274,7 +326,7 @@ impl FileSystem {
             Op::Access { .. } | Op::BMap { .. } | Op::Poll { .. } | Op::Init(_) | Op::Unknown { .. } => {
                 sh.reply(r.unique, Reply::error(Errno::NOSYS))
             }
-            Op::IoCtl { .. } => sh.reply(r.unique, Reply::error(Errno::NOTTY)),
+            Op::IoCtl { cmd, input, .. } => self.ioctl(r.unique, InodeId(r.nodeid), cmd, input, sh),
         }
     }
 
@@ -291,34 +343,15 @@ impl FileSystem {
             self.stop_idling(ino);
             self.background(sh, ClientOp::Close { ino });
         }
+        if self.now >= self.idle_at && self.pending.forget_changes() {
+            (self.metadata, self.recent, self.idle_at) =
+                (MetadataCache::default(), RecentLookups::default(), Nanos::NEVER);
+        }
     }
     /// Returns when [`Self::tick`] must next be called.
     pub fn deadline(&self) -> Nanos {
         let idle = self.idle.first().map_or(Nanos::NEVER, |i| i.0);
         idle.min(self.pending.deadline(self.settings.soft)).min(self.dentries.deadline())
-    }
-}
-
-/// Returns true if the request would modify the file system.
-fn is_change(op: &Op<'_>) -> bool {
-    match op {
-        Op::Symlink { .. }
-        | Op::MkNod { .. }
-        | Op::MkDir { .. }
-        | Op::Unlink { .. }
-        | Op::RmDir { .. }
-        | Op::Rename { .. }
-        | Op::Link { .. }
-        | Op::SetAttr(_)
-        | Op::SetXattr { .. }
-        | Op::RemoveXattr { .. }
-        | Op::Create { .. }
-        | Op::TmpFile { .. }
-        | Op::Write(..)
-        | Op::FAllocate { .. }
-        | Op::CopyFileRange(_) => true,
-        Op::Open { flags, .. } => flags & ACCESS != 0,
-        _ => false,
     }
 }
 

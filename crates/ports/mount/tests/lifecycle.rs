@@ -406,22 +406,17 @@ fn a_name_created_concurrently_is_opened_and_truncated_or_looked_up_again() {
 }
 
 #[test]
-fn a_read_only_mount_submits_no_changes() {
-    let mut b = Harness::new(Settings { read_only: true, ..Settings::default() });
-    let changes = [
-        Op::Unlink { name: b"n" },
-        Op::MkDir { name: b"n", mode: 0, umask: 0 },
-        Op::Open { flags: 2, kill_suidgid: false },
-        Op::SetXattr { name: b"user.a", value: b"", flags: 0, kill_sgid: false },
-        write(0, 0, false),
-    ];
-    for op in changes {
-        let u = b.request(9, op);
-        assert_eq!(b.reply(u), Err(Errno::ROFS.raw_os_error()));
-    }
-    assert!(b.record.submitted.is_empty());
-    b.request(9, Op::Open { flags: 0, kill_suidgid: false });
-    assert_eq!(b.record.submitted.len(), 1);
+fn a_mounted_subdirectory_is_node_1_and_its_own_parent() {
+    let mut b = Harness::new(Settings { subdirectory: Some(InodeId(9)), ..Settings::default() });
+    let directory = |ino| wire::names::Attr { kind: wire::names::FileKind::Dir, ..file(ino) };
+    let u = b.request(1, Op::Lookup { name: b".." });
+    assert_eq!(b.meta(), MetaOp::Getattr { ino: InodeId(9) });
+    b.complete_with_attr(directory(9));
+    assert_eq!(b.reply(u).expect("the lookup succeeds")[..8], 1u64.to_ne_bytes());
+    let u = b.request(12, Op::Lookup { name: b".." });
+    assert_eq!(b.meta(), MetaOp::Parent { ino: InodeId(12) });
+    b.complete_with_attr(directory(1));
+    assert_eq!(b.reply(u), Err(Errno::NOENT.raw_os_error()), "the cluster's root is outside the mount");
 }
 
 #[test]

@@ -15,6 +15,9 @@ use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 struct Names(Vec<Vec<u8>>);
 impl Names {
     fn answer(&self, b: &mut Harness) {
+        if let MetaOp::Parent { .. } = b.meta() {
+            return b.complete_with_attr(Attr { kind: FileKind::Dir, ..file(4) });
+        }
         let MetaOp::Readdir { after, .. } = b.meta() else { panic!("expected a Readdir") };
         let rest = self.0.iter().filter(|n| **n > after);
         // Use small pages so that a listing spans several.
@@ -96,6 +99,30 @@ fn seeking_to_a_returned_offset_resumes_there() {
     assert_eq!(read(&mut b, &names, fh, 0)[0].0, b".");
     let late = read(&mut b, &names, fh, all[20].1);
     assert_eq!(late[0].0, all[21].0, "a position from before the rewind");
+}
+
+#[test]
+fn an_offset_is_valid_on_another_handle_and_another_mount() {
+    let mut b = Harness::new(Settings::default());
+    let mut names = Names((0..33).map(|i| format!("n{i:02}").into_bytes()).collect());
+    let mut offset = 0;
+    let read_with_new_handle = |b: &mut Harness, names: &Names, offset| {
+        let fh = opened(b);
+        read(b, names, fh, offset)
+    };
+    let last = loop {
+        let (name, next) = read_with_new_handle(&mut b, &names, offset).pop().expect("there are more names");
+        offset = next;
+        if name[..] >= b"n20"[..] {
+            break name;
+        }
+    };
+    let following = names.0.iter().find(|name| **name > last).cloned().expect("there are more names");
+    let other_mount = || Harness::new(Settings::default());
+    assert_eq!(read_with_new_handle(&mut other_mount(), &names, offset)[0].0, following);
+    names.0.retain(|name| *name != last);
+    assert_eq!(read_with_new_handle(&mut b, &names, offset)[0].0, following);
+    assert_eq!(read_with_new_handle(&mut other_mount(), &names, offset)[0].0, b"n00", "no name is skipped");
 }
 
 #[test]

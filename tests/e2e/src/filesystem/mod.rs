@@ -4,6 +4,7 @@ pub mod databases;
 pub mod direct_io;
 pub mod memory_limits;
 pub mod mount_workloads;
+pub mod nfs_export;
 pub mod posix;
 pub mod shared_access;
 pub mod transfer_resume;

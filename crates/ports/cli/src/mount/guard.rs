@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Starts the server process, reports that the mount is ready, and waits for the server to exit. Fails if it cannot be
 /// started.
 pub(super) fn guard(at: &ClusterSpec) -> Result<()> {
-    let (mut server, me) = spawn_background(SERVER)?;
+    let (mut server, me) = spawn_background(SERVER, "")?;
     let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
     detach(super::READY);
     let status = server.wait()?;

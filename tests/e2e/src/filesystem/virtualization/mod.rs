@@ -6,6 +6,7 @@
 
 mod block_device;
 mod container;
+mod overlay;
 mod vm;
 
 use anyhow::{Context, Result};
@@ -23,10 +24,11 @@ const FROM: usize = 4;
 const TO: usize = 5;
 
 type Part = fn(&mut Fixture) -> Result<String>;
-const PARTS: [(&str, Part); 4] = [
+const PARTS: [(&str, Part); 5] = [
     ("raw", |g| vm::run(g, "raw")),
     ("qcow2", |g| vm::run(g, "qcow2")),
     ("container", container::run),
+    ("overlay", overlay::run),
     ("device", block_device::run),
 ];
 

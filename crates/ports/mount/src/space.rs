@@ -1,0 +1,43 @@
+//! Free space, for statfs(2) and fallocate(2).
+
+use fuse::Errno;
+use fuse::reply::StatFs;
+use wire::details::{Quota, Space, Usage};
+use wire::names::MetaOutcome;
+
+/// Block size reported by statfs, in bytes.
+const BLOCK: u64 = 4096;
+/// Free inode count reported by statfs. The cluster has no separate inode limit.
+const INODES_FREE: u64 = 1 << 40;
+
+/// Returns the space in the reply of a leader of any release.
+pub(crate) fn of(outcome: MetaOutcome) -> Option<Space> {
+    match outcome {
+        MetaOutcome::Space(space) => Some(space),
+        MetaOutcome::Statfs { total, free, files } => {
+            Some(Space { total, free, files, used: Usage::default(), quotas: vec![] })
+        }
+        _ => None,
+    }
+}
+
+/// The nearest quota gives the size and the use. The quotas above it and the cluster may leave less available.
+pub(crate) fn statfs(space: &Space) -> StatFs {
+    let nearest_bytes = space.quotas.iter().find_map(|q| Some((q.limit.bytes, q.bytes_left()?)));
+    let (total, free) = nearest_bytes.unwrap_or((space.total, space.free));
+    let available = space.quotas.iter().filter_map(Quota::bytes_left).fold(space.free, u64::min);
+    let nearest_files = space.quotas.iter().find_map(|q| Some((q.limit.files, q.files_left()?)));
+    let (files, files_free) = nearest_files.unwrap_or((space.files.saturating_add(INODES_FREE), INODES_FREE));
+    let [blocks, free, available] = [total, free, available].map(|bytes| bytes / BLOCK);
+    StatFs { block_size: BLOCK as u32, blocks, free, available, files, files_free, name_max: 255 }
+}
+
+/// Fails if `length` bytes of a file cannot all be written now, even if its allocated part lies within them. `growth` is by how
+/// much they extend the file.
+pub(crate) fn check_allocation(space: &Space, length: u64, growth: u64) -> Result<(), Errno> {
+    if space.quotas.iter().filter_map(Quota::bytes_left).any(|left| growth > left) {
+        return Err(Errno::DQUOT);
+    }
+    let needed = length.saturating_sub(space.used.bytes).max(growth.min(length));
+    if needed > space.free { Err(Errno::NOSPC) } else { Ok(()) }
+}

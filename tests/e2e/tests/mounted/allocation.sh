@@ -1,0 +1,16 @@
+# Holes do not count as allocated, and fallocate checks the free space.
+pstorage set-attr "$A" chunk-size=1M
+allocated() { du -k "$1" | cut -f1; }
+truncate -s 1G "$A/image"
+test "$(allocated "$A/image")" = 4
+dd if=/dev/urandom of="$A/image" bs=1M count=2 seek=500 conv=notrunc,fsync
+test "$(allocated "$A/image")" = 2048
+test "$(allocated "$B/image")" = 2048
+tar -C "$B" -Scf "$L/image.tar" image
+test "$(stat -c %s "$L/image.tar")" -lt 3000000
+head -c 1500000 /dev/urandom >"$A/dense"
+test "$(allocated "$B/dense")" = 1465
+fails_with "No space left" fallocate -l 1P "$A/dense"
+fails_with "No space left" fallocate -n -l 1P "$A/dense"
+fallocate -l 2M "$A/dense"
+test "$(stat -c %s "$B/dense")" = 2097152
