@@ -1,6 +1,7 @@
 # The mount is the upper layer of overlayfs, and can be id-mapped.
 mkdir -p "$A/lower/tmp" "$A/upper" "$A/work" "$L/merged" "$L/mapped"
 chmod 1777 "$A/lower/tmp"; echo old >"$A/lower/a"; as_user 1234 touch "$A/lower/tmp/own"
+pstorage set-attr "$A/upper" quota-bytes=1M
 mount -t overlay overlay -o "lowerdir=$A/lower,upperdir=$A/upper,workdir=$A/work" "$L/merged"
 mv "$L/merged/a" "$L/merged/b"
 test "$(ls "$L/merged" | xargs)" = "b tmp"

@@ -97,9 +97,13 @@ impl Namespace {
             (_, Some((parent, _))) => fit(self.quotas_from(parent), Usage { bytes: 0, files: 1 }),
             (MetaOp::Truncate { ino, size, end, .. }, _) => grow(ino, *size, *end),
             (MetaOp::Setattr { ino, set: SetAttr { size: Some(size), .. } }, _) => grow(ino, *size, 0),
-            (MetaOp::Link { ino, parent, .. }, _) => {
-                live(kv, *ino).map_or(Ok(()), |inode| self.check_same_quota(inode.parent, *parent))
-            }
+            (MetaOp::Link { ino, parent, .. }, _) => match live(kv, *ino) {
+                Some(inode) if inode.kind == FileKind::File && inode.nlink > 0 => {
+                    self.check_same_quota(inode.parent, *parent)
+                }
+                Some(inode) => self.check_entry(&(*ino, inode), *parent, None),
+                None => Ok(()),
+            },
             (MetaOp::Rename { parent, name, to_parent, to_name, mode, .. }, _) => {
                 let Ok(source) = find(kv, *parent, name) else { return Ok(()) };
                 if matches!(mode, RenameMode::Whiteout { .. }) {
@@ -114,7 +118,8 @@ impl Namespace {
             _ => Ok(()),
         }
     }
-    /// A file counts only once, so its links must not be under different quotas.
+    /// A file counts only once, so its links must not be under different quotas. Special files are exempt: they hold no
+    /// data, and overlayfs links its whiteouts across directories.
     fn check_same_quota(&self, a: InodeId, b: InodeId) -> Result<(), MetaError> {
         let nearest = |directory| self.quotas_from(directory).next().map(|quota| quota.directory);
         if nearest(a) == nearest(b) { Ok(()) } else { Err(MetaError::CrossQuota) }
@@ -126,10 +131,19 @@ impl Namespace {
         (from, to): (InodeId, InodeId),
         displaced: Option<&(InodeId, Inode)>,
     ) -> Result<(), MetaError> {
-        let has_other_links = |inode: &Inode| inode.kind != FileKind::Dir && inode.nlink > 1;
-        if has_other_links(&moved.1) {
+        if moved.1.kind == FileKind::File && moved.1.nlink > 1 {
             return self.check_same_quota(from, to);
         }
+        self.check_entry(moved, to, displaced)
+    }
+    /// Checks the quotas of `to` under which an inode does not count yet.
+    fn check_entry(
+        &self,
+        moved: &(InodeId, Inode),
+        to: InodeId,
+        displaced: Option<&(InodeId, Inode)>,
+    ) -> Result<(), MetaError> {
+        let has_other_links = |inode: &Inode| inode.kind != FileKind::Dir && inode.nlink > 1;
         let weight = |(ino, inode): &(InodeId, Inode)| {
             let below = self.usage.below(*ino);
             Usage { bytes: below.bytes.saturating_add(inode.footprint().size), files: below.files.saturating_add(1) }
@@ -139,6 +153,11 @@ impl Namespace {
         let net =
             Usage { bytes: added.bytes.saturating_sub(freed.bytes), files: added.files.saturating_sub(freed.files) };
         let left: Vec<InodeId> = self.quotas_from(moved.1.parent).map(|quota| quota.directory).collect();
-        fit(self.quotas_from(to).filter(|quota| !left.contains(&quota.directory)), net)
+        let entered = || self.quotas_from(to).filter(|quota| !left.contains(&quota.directory));
+        // A file that was just written may be larger than its writer has reported, so an exceeded quota accepts no more.
+        if net.files > 0 && entered().any(|q| q.limit.bytes > 0 && q.used.bytes > q.limit.bytes) {
+            return Err(MetaError::QuotaExceeded);
+        }
+        fit(entered(), net)
     }
 }
