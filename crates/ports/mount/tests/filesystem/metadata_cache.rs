@@ -1,11 +1,9 @@
 //! Tests which lookups are served from the metadata cache and which go to the cluster.
 
-mod recorder;
-
+use crate::recorder::{Harness, file, removed};
 use client::{ClientAnswer, ClientOp};
 use fuse::request::Op;
 use mount::Settings;
-use recorder::{Harness, file, removed};
 use std::time::Duration;
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};

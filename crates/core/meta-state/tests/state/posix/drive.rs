@@ -1,6 +1,6 @@
 //! Applies random operations from several sessions to both the state and the model, and reports the first difference.
 
-use crate::model::{Answer, CHUNK, Errno, INLINE_MAX, Model};
+use super::model::{Answer, CHUNK, Errno, INLINE_MAX, Model};
 use crate::world::{Rng, World};
 use meta_state::{Command, EndSource, Outcome, State};
 use std::collections::BTreeMap;
@@ -99,7 +99,7 @@ impl Driver {
         InodeId(*self.r.pick(&all))
     }
     fn file(&mut self) -> InodeId {
-        let is_file = |n: &crate::model::Node| n.kind == FileKind::File;
+        let is_file = |n: &super::model::Node| n.kind == FileKind::File;
         let all: Vec<u64> = self.m.nodes.iter().filter(|(_, n)| is_file(n)).map(|(i, _)| *i).collect();
         if all.is_empty() || self.r.one_in(25) { self.ino() } else { InodeId(*self.r.pick(&all)) }
     }
@@ -117,7 +117,7 @@ impl Driver {
     /// Like `known`, but usually picks an entry whose inode satisfies `fits`.
     fn known_where(&mut self, fits: impl Fn(&Model, u64) -> bool) -> (InodeId, Vec<u8>) {
         let any = self.r.one_in(8);
-        let of = |(d, n): (&u64, &crate::model::Node)| {
+        let of = |(d, n): (&u64, &super::model::Node)| {
             let fitting = n.entries.iter().filter(|(_, i)| any || fits(&self.m, **i));
             fitting.map(|(k, _)| (InodeId(*d), k.clone())).collect::<Vec<_>>()
         };

@@ -1,13 +1,11 @@
 //! Golden snapshots of format version 1, which every later version must read, and the commands that produce them.
 
-mod world;
-
+use crate::world::{World, create, new, unlink};
 use meta_state::{AdminState, Command, Outcome, State, ViewChange};
 use std::path::Path;
 use types::{ChunkId, LeaseEpoch, Seq, Term, ViewVer};
 use wire::locks::{Lock, LockFamily, LockKind, LockOwner, TO_END};
 use wire::names::{MetaOp, MetaOutcome};
-use world::{World, create, new, unlink};
 
 /// Builds a state with at least one row in every original table.
 fn build() -> World {

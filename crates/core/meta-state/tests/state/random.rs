@@ -1,15 +1,13 @@
 //! Applies random commands and compares the result with a naive tree. Checks all invariants after each command, and
 //! that the same commands produce the same bytes.
 
-mod world;
-
+use crate::world::{Rng, World, new, register};
 use meta_state::{Command, EndSource, Outcome, State, ViewChange};
 use std::collections::BTreeMap;
 use types::{ChunkId, InodeId, LeaseEpoch, Member, OpId, ReplicaId, Seq, SessionId, Term, ViewVer};
 use wire::locks::{Lock, LockFamily, LockKind, LockOwner, TO_END};
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr, SetTime, XattrMode};
-use world::{Rng, World, new, register};
 
 #[derive(Clone, PartialEq, Debug)]
 enum Node {

@@ -1,6 +1,6 @@
 //! Checks every cell of the Linux DLM's tables. Rows and columns are in the order NL, CR, CW, PR, PW, EX.
 
-use crate::*;
+use super::*;
 
 /// `+` where a granted mode (row) and a requested mode (column) may coexist.
 const COMPATIBILITY: [&str; 6] = ["++++++", "+++++-", "+++---", "++-+--", "++----", "+-----"];

@@ -1,11 +1,9 @@
 //! Random and corrupted input must yield either an error or a command that applies with a typed outcome.
 
-mod world;
-
+use crate::world::{Rng, World, create};
 use meta_state::{Command, LoadError, SNAPSHOT_HEADER_LEN, State};
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaOp, RenameMode};
-use world::{Rng, World, create};
 
 #[test]
 fn random_commands_are_refused_or_applied() {
@@ -44,9 +42,9 @@ fn mutated_commands_are_refused_or_applied() {
         MetaOp::Unbody { ino: f, epoch },
         MetaOp::Setxattr { ino: f, name: name.clone(), value: vec![1, 2], mode: Default::default() },
         MetaOp::Removexattr { ino: f, name: name.clone() },
-        MetaOp::Tmpfile { parent, new: world::new(), layout: None },
+        MetaOp::Tmpfile { parent, new: crate::world::new(), layout: None },
         MetaOp::Forget { ino: f },
-        MetaOp::Mknod { parent, name: name.clone(), new: world::new(), kind: FileKind::CharDev, rdev: 7 },
+        MetaOp::Mknod { parent, name: name.clone(), new: crate::world::new(), kind: FileKind::CharDev, rdev: 7 },
         MetaOp::Unlink { parent, name: name.clone(), keep: true },
         MetaOp::Rename {
             parent,
@@ -62,8 +60,8 @@ fn mutated_commands_are_refused_or_applied() {
         Command::SetEnds { ends: vec![end], source: meta_state::EndSource::Former, time: 5 }.encode(),
         Command::Reap { steps: 3 }.encode(),
         w.command(create("f", Some(b"body"))).encode(),
-        world::register(w.cs[0], 5, 6).encode(),
-        world::init().encode(),
+        crate::world::register(w.cs[0], 5, 6).encode(),
+        crate::world::init().encode(),
         Command::Batch(vec![w.command(create("g", None)), Command::Event { time: 1, text: "e".into() }]).encode(),
     ];
     good.extend(ops.into_iter().map(|op| w.command(op).encode()));
@@ -133,7 +131,7 @@ fn forged_snapshots_never_panic() {
         let mut x = World { state: s.clone(), index: u64::MAX - 100, ..World::new() };
         for c in [
             x.command(create("g", None)),
-            x.command(world::unlink("f")),
+            x.command(crate::world::unlink("f")),
             Command::AllocChunks { ino: f, chunks: vec![(1, w.cs.clone()), (0, vec![])] },
             Command::MintReplicaIds { chunk: types::ChunkId(1), count: 64 },
             Command::LowWater { session: types::SessionId(u64::MAX) },

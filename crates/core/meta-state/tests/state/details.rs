@@ -158,6 +158,27 @@ fn quotas_cover_creation_growth_moves_and_links() {
     assert_eq!(rows + 1 - w.state.counts().rows, 3, "one reply is added; the entry, inode and removed directory go");
 }
 
+#[test]
+fn temporary_files_and_whiteouts_enter_a_quota_unless_it_is_exceeded() {
+    let mut w = world();
+    let upper = make(&mut w, ROOT, "upper", FileKind::Dir).unwrap();
+    w.op(MetaOp::SetQuota { ino: upper, bytes: Some(100), files: None }).unwrap();
+    let temporary = w.op(MetaOp::MakeTmpfile { parent: ROOT, new: new(), umask: 0 }).unwrap();
+    let temporary = temporary.inodes().next().unwrap().ino;
+    w.op(resize(temporary, 101)).unwrap();
+    assert_eq!(w.op(link(temporary, upper, "copy")), Err(QuotaExceeded));
+    w.op(resize(temporary, 100)).unwrap();
+    w.op(link(temporary, upper, "copy")).unwrap();
+    let whiteout = make(&mut w, ROOT, "shared", FileKind::CharDev).unwrap();
+    w.op(link(whiteout, ROOT, "next")).unwrap();
+    w.op(rename((ROOT, "next"), (upper, "hidden"), RenameMode::Replace)).unwrap();
+    assert_eq!(w.state.quotas(upper)[0].used, Usage { bytes: 100, files: 2 });
+
+    w.op(MetaOp::SetQuota { ino: upper, bytes: Some(99), files: None }).unwrap();
+    w.file("unreported", None);
+    assert_eq!(w.op(rename((ROOT, "unreported"), (upper, "f"), RenameMode::Replace)), Err(QuotaExceeded));
+}
+
 /// The world compares the usage with a recount after every command.
 #[test]
 fn the_root_counts_every_inode_after_random_changes() {

@@ -1,6 +1,6 @@
 //! Queues, cancellation, deadlocks, orphans and limits of the lock manager.
 
-use crate::*;
+use super::*;
 use wire::coordination::Limit;
 use wire::coordination::locks::Mode::{Cr, Cw, Ex, Nl, Pr, Pw};
 

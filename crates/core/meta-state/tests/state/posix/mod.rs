@@ -2,8 +2,6 @@
 
 mod drive;
 mod model;
-#[path = "../world/mod.rs"]
-mod world;
 
 use drive::{Tally, run};
 use meta_state::NAME_RULES;

@@ -1,5 +1,4 @@
 //! A test harness that runs the file system without a kernel or a cluster, and records its replies and operations.
-#![allow(dead_code)]
 
 use bytes::Bytes;
 use client::{ClientAnswer, ClientError, ClientOp, FileView};

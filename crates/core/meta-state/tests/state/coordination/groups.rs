@@ -1,6 +1,6 @@
 //! Membership changes, ports, and the sessions of fenced nodes.
 
-use crate::*;
+use super::*;
 use meta_state::Outcome;
 use wire::coordination::groups::{GroupEvent, GroupOp, GroupOptions, View};
 use wire::coordination::{Limit, Origin, SessionDenial};

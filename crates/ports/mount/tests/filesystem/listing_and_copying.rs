@@ -1,13 +1,11 @@
 //! Tests directory listings and copy_file_range.
 
-mod recorder;
-
+use crate::recorder::{Harness, file, removed};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::Errno;
 use fuse::request::{CopyRange, Op, Read};
 use mount::Settings;
-use recorder::{Harness, file, removed};
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 

@@ -1,14 +1,11 @@
 //! Tests of effects that span modules, and of the rules for ordering, retries and sessions.
 
-mod details;
-mod world;
-
+use crate::world::{World, create, init, new, register, unlink};
 use meta_state::{
     AllocError, Command, EndSource, Outcome, Refused, RegisterResult, SessionRefusal, State, ViewChange, ViewResult,
 };
 use types::{CsId, Incarnation, LeaseEpoch, OpId, Seq, SessionId, Term, ViewVer};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
-use world::{World, create, init, new, register, unlink};
 
 fn alloc(w: &World, ino: types::InodeId, list: &[(u32, &[usize])]) -> Command {
     let chunks = list.iter().map(|(i, p)| (*i, p.iter().map(|n| w.cs[*n]).collect())).collect();
@@ -184,7 +181,7 @@ fn only_a_session_that_references_an_orphan_can_link_it() {
     let mine = w.session;
     let (other, third) = (w.open(8), w.open(9));
     let Ok(MetaOutcome::Attr { attr, .. }) =
-        w.op(MetaOp::Tmpfile { parent: meta_state::ROOT, new: world::new(), layout: None })
+        w.op(MetaOp::Tmpfile { parent: meta_state::ROOT, new: crate::world::new(), layout: None })
     else {
         panic!()
     };

@@ -1,7 +1,7 @@
 //! Pins the commands and rows of feature levels 3 and 4, which every later release must read. `PSTORAGE_WRITE_GOLDEN=1` writes the
 //! files.
 
-use crate::*;
+use super::*;
 use meta_state::{Kv, RestoreRequest, State};
 use wire::coordination::query::NodeState;
 use wire::coordination::{Epoch, Origin};

@@ -1,13 +1,11 @@
 //! Tests the lifecycle of files and requests: orphans, lease revocation, appends, retries and abandoned requests.
 
-mod recorder;
-
+use crate::recorder::{Harness, file, removed};
 use client::{ClientAnswer, ClientError, ClientOp, Event, FileView};
 use fuse::Errno;
 use fuse::notify::Notice;
 use fuse::request::{Op, Write};
 use mount::{After, Settings, Shell};
-use recorder::{Harness, file, removed};
 use std::time::Duration;
 use types::{InodeId, LeaseEpoch, Nanos};
 use wire::LeaseKind;

@@ -1,13 +1,11 @@
 //! Orders of events that a real kernel produces only by chance: lost writes, signals, races and blocked notifications.
 
-mod recorder;
-
+use crate::recorder::{Harness, file};
 use client::{ClientAnswer, ClientError, ClientOp, Event};
 use fuse::Errno;
 use fuse::notify::Notice;
 use fuse::request::{Lock, LockKind, Op, SetAttr, Write};
 use mount::Settings;
-use recorder::{Harness, file};
 use std::time::Duration;
 use types::{InodeId, Nanos};
 use wire::locks::LockResult;

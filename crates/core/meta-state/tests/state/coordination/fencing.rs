@@ -1,6 +1,6 @@
 //! Which storage clients a node fence keeps out.
 
-use crate::*;
+use super::*;
 use meta_state::Outcome;
 use types::LeaseEpoch;
 use wire::coordination::{Origin, SessionDenial};

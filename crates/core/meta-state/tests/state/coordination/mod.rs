@@ -5,9 +5,8 @@ mod format;
 mod groups;
 mod queues;
 mod tables;
-#[path = "../world/mod.rs"]
-mod world;
 
+use crate::world::World;
 use meta_state::Command;
 use meta_state::coordination::{CoordinationCommand, NodeChange, deliveries, stream};
 use types::Incarnation;
@@ -15,7 +14,6 @@ use wire::coordination::locks::{Flags, Grant, LockId, LockOp, Mode, SpaceId, Val
 use wire::coordination::{
     Batch, BootId, Epoch, HostId, Lane, NodeIdentity, Notice, Op, Owner, ProgramId, Refusal, Reply, Request, Timing,
 };
-use world::World;
 
 const fn owner(host: u32, program: u32) -> Owner {
     Owner { host: HostId(host), program: ProgramId(program) }

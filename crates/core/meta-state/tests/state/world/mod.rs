@@ -1,5 +1,4 @@
 //! Shared test fixture: an initialized cluster with chunk servers and a session, and a random number generator.
-#![allow(dead_code, reason = "each test uses only part of this module")]
 
 use meta_state::{Command, Outcome, RegisterResult, State};
 use types::{BootVerifier, ClusterId, CsId, Incarnation, InodeId, Layout, MdsId, OpId, SessionId};

@@ -1,0 +1,13 @@
+//! Tests the replicated state through its commands and queries.
+
+mod coordination;
+mod details;
+mod garbage;
+mod golden;
+mod locks;
+mod modules;
+mod posix;
+mod random;
+mod router;
+mod speed;
+mod world;

@@ -1,0 +1,7 @@
+//! Drives the file system with kernel requests, and checks its replies and what it submits.
+
+mod guarantees;
+mod lifecycle;
+mod listing_and_copying;
+mod metadata_cache;
+mod recorder;
