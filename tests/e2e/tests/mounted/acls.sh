@@ -14,3 +14,10 @@ getfacl -np "$B/shared/sub/new" | grep user:1234:rwx
 as_user 1234 sh -c "echo x >>$A/shared/sub/new"
 setfacl -b "$B/shared/sub"
 fails_with "Permission denied" as_user 1234 ls "$A/shared/sub"
+
+# The file commands give a mask to no group, and respect a default list.
+mkdir "$A/tree"; cp -a "$L/file" "$A/tree"
+pstorage fs cp -r /acls/tree /acls/copy; pstorage fs cp /acls/tree/file /acls/single; pstorage fs get -r /acls/tree "$L"
+pstorage fs cp -a /acls/tree /acls/archive; pstorage fs mkdir /acls/shared/made; pstorage fs mkdir /acls/made
+test "$(stat -c %a "$B/copy/file" "$B/single" "$L/tree/file" "$B/shared/made" "$B/made" | xargs)" = "600 600 600 770 755"
+test "$(getfacl -cnp "$B/archive/file")" = "$(getfacl -cnp "$L/file")"

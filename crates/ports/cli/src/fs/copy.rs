@@ -1,5 +1,6 @@
 //! `fs cp`: copies files within the cluster. Data passes through this host, many files at a time, in bounded memory.
 
+use super::acl::GroupPermissions;
 use super::partial_upload::{ATTRIBUTE, PREFIX};
 use super::path;
 use super::progress::bar;
@@ -30,7 +31,7 @@ pub struct Cp {
     /// Copy directories recursively.
     #[arg(short, long)]
     recursive: bool,
-    /// Like -r, and also preserve extended attributes and access times.
+    /// Like -r, and also preserve ACLs, extended attributes and access times.
     #[arg(short, long)]
     archive: bool,
     /// Treat the target as the new name, even if it is an existing directory.
@@ -64,10 +65,11 @@ pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
     let mut c =
         Copy { to: Uploader::new(link, bar), archive: a.archive, first: BTreeMap::new(), links: vec![], dirs: vec![] };
     for source in sources {
-        let from = match path::components(source)?.is_empty() {
+        let mut from = match path::components(source)?.is_empty() {
             true => bail!("cannot copy the root directory `{source}`; copy its entries instead"),
             false => resolve_source(c.to.link, source)?,
         };
+        from.attr = c.group_permissions([&from.attr])?.restrict(from.attr);
         let to = resolve_destination(c.to.link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
         if from.attr.kind == FileKind::Dir && !(a.recursive || a.archive) {
             bail!("`{source}` is a directory; use -r");
@@ -89,6 +91,11 @@ pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
 }
 
 impl Copy<'_> {
+    /// An archive copy keeps the access control lists, and so the modes.
+    fn group_permissions<'a>(&mut self, inodes: impl IntoIterator<Item = &'a Attr>) -> Result<GroupPermissions> {
+        if self.archive { Ok(GroupPermissions::default()) } else { GroupPermissions::fetch(self.to.link, inodes) }
+    }
+
     fn copy_source(&mut self, from: &SourceEntry, to: &Destination) -> Result<()> {
         let dir = from.attr.kind == FileKind::Dir;
         match &to.old {
@@ -120,11 +127,13 @@ impl Copy<'_> {
         while let Some((from, to)) = todo.pop_front() {
             let mut pages = path::DirReader::of(from);
             while let Some(entries) = pages.next(self.to.link)? {
-                let (dirs, files): (Vec<_>, Vec<_>) = entries.into_iter().partition(|e| e.attr.kind == FileKind::Dir);
+                let groups = self.group_permissions(entries.iter().map(|e| &e.attr))?;
+                let entries = entries.into_iter().map(|e| DirEntry { attr: groups.restrict(e.attr), ..e });
+                let (dirs, files): (Vec<_>, Vec<_>) = entries.partition(|e| e.attr.kind == FileKind::Dir);
                 self.make_dirs(dirs, to, &mut todo)?;
                 let mut files: Vec<_> = files.into_iter().filter(|e| !e.name.starts_with(PREFIX)).collect();
                 for e in &mut files {
-                    e.attr = path::current_attr(self.to.link, e)?;
+                    e.attr = groups.restrict(path::current_attr(self.to.link, e)?);
                 }
                 let mut small = self.read_small_files(files.iter().map(|e| &e.attr))?;
                 for e in files {

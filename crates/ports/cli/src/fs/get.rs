@@ -1,5 +1,6 @@
 //! `fs get` and `fs cat`: download files from the cluster. Blocks of zeros become holes.
 
+use super::acl::GroupPermissions;
 use super::partial_download::{PartialFile, PartialTree, Version};
 use super::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
 use super::path;
@@ -73,6 +74,7 @@ struct Get<'a> {
 pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Result<()> {
     let started = Instant::now();
     let (attr, _) = path::resolve(link, source)?;
+    let attr = GroupPermissions::fetch(link, [&attr])?.restrict(attr);
     if attr.kind == FileKind::Dir && !how.recursive {
         bail!("`{source}` is a directory; use -r");
     }
@@ -144,16 +146,19 @@ impl Get<'_> {
                 Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists && target.is_dir() => {}
                 Err(e) => return Err(e).with_context(|| format!("failed to create directory `{}`", target.display())),
             }
-            let entries = path::list(self.link, attr.ino)?;
-            for e in entries {
-                let to = target.join(OsStr::from_bytes(&e.name));
-                if e.attr.kind == FileKind::Dir {
-                    todo.push_back((e.attr, to));
-                } else if !e.name.starts_with(PREFIX) {
-                    let attr = self.current_attr(e)?;
-                    self.bar.inc_length(attr.size);
-                    self.drain(MAX_FILES_IN_FLIGHT)?;
-                    self.get_entry(attr, to)?;
+            let mut pages = path::DirReader::of(attr.ino);
+            while let Some(entries) = pages.next(self.link)? {
+                let groups = GroupPermissions::fetch(self.link, entries.iter().map(|e| &e.attr))?;
+                for e in entries {
+                    let to = target.join(OsStr::from_bytes(&e.name));
+                    if e.attr.kind == FileKind::Dir {
+                        todo.push_back((groups.restrict(e.attr), to));
+                    } else if !e.name.starts_with(PREFIX) {
+                        let attr = groups.restrict(self.current_attr(e)?);
+                        self.bar.inc_length(attr.size);
+                        self.drain(MAX_FILES_IN_FLIGHT)?;
+                        self.get_entry(attr, to)?;
+                    }
                 }
             }
             dirs.push((attr, target));

@@ -1,5 +1,6 @@
 //! `fs`: file operations on a cluster without mounting it.
 
+mod acl;
 mod copy;
 mod get;
 mod list_partial;

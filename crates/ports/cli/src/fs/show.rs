@@ -70,10 +70,11 @@ pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
 pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
-    let new = NewInode { mode: 0o755, uid, gid, mtime: None, exact: true };
+    let new = NewInode { mode: 0o777, uid, gid, mtime: None, exact: false };
     let make = |link: &mut Link, p: &str| -> Result<Option<MetaError>> {
         let (parent, name) = path::parent(link, p)?;
-        Ok(link.meta(MetaOp::Mkdir { parent, name: name.to_vec(), new: new.clone() })?.err())
+        let (name, new) = (name.to_vec(), new.clone());
+        Ok(link.meta(MetaOp::MakeNode { parent, name, new, umask: 0o022, kind: FileKind::Dir, rdev: 0 })?.err())
     };
     if !parents {
         return match make(link, at)? {
