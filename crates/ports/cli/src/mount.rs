@@ -337,7 +337,7 @@ fn run(a: &MountArgs, mut w: MountConfig, ready: impl FnOnce(Incarnation)) -> Re
             other => {
                 link.close()?;
                 let cause = other.map_or_else(|e| e, |_| anyhow!("`{path}` is not a directory"));
-                bail!("cannot mount `{}`: {cause:#}; create the directory with `pstorage fs mkdir`", w.options.fsname);
+                bail!("cannot mount `{}`: {cause:#}; name an existing directory by its full path", w.options.fsname);
             }
         }
     }

@@ -248,6 +248,11 @@ impl FileSystem {
             (Continuation::Linked { .. }, ClientError::Meta(MetaError::IsDir)) => {
                 sh.reply(unique, Reply::error(Errno::PERM))
             }
+            // The kernel would go on serving what was stored through a mapping.
+            (Continuation::Written { ino, .. }, ClientError::Meta(MetaError::NotPermitted)) => {
+                sh.reply(unique, Reply::error(Errno::PERM));
+                self.drop_pages(ino, After::Nothing, sh);
+            }
             (Continuation::CopyRead(c) | Continuation::CopyWritten(c, _), e) => self.copy_failed(unique, &c, e, sh),
             (_, e) => sh.reply(unique, Reply::error(errors::of(e))),
         }

@@ -182,7 +182,9 @@ impl FileSystem {
             // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
             // that it looks the file up itself.
             let known = (e.certain && page.cache_generation == sh.cache_generation()) || sh.view(e.attr.ino).is_some();
-            let entry = (plus && known).then(|| self.entry(Some(directory), &e.attr, sh));
+            // A file handle can lead to the parent of a mounted subdirectory, and the kernel rejects its root as an entry.
+            let entry =
+                (plus && known && e.attr.ino != self.settings.root()).then(|| self.entry(Some(directory), &e.attr, sh));
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
                 break;
             }

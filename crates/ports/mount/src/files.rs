@@ -298,7 +298,7 @@ impl FileSystem {
         }
     }
     /// Makes the kernel drop the file's attributes and all pages that may be populated.
-    fn drop_pages(&mut self, ino: InodeId, after: After, sh: &mut impl Shell) {
+    pub(crate) fn drop_pages(&mut self, ino: InodeId, after: After, sh: &mut impl Shell) {
         self.cached.remove(&ino);
         for (offset, len) in self.pages.remove(&ino).unwrap_or_default().ranges() {
             let (offset, len) = (offset.min(FILE_MAX) as i64, len.min(FILE_MAX) as i64);

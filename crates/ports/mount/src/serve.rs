@@ -162,7 +162,7 @@ fn protect_memory() {
     if let Err(e) = host::allocator::lock_memory().and_then(|()| Ok(configure_io_flusher_behavior(true)?)) {
         tracing::warn!(
             "failed to lock memory and set PR_SET_IO_FLUSHER: {e}; this mount may be slow under memory \
-             pressure; run it as root"
+             pressure; run it as root, with CAP_IPC_LOCK and CAP_SYS_RESOURCE"
         );
     }
 }
@@ -399,9 +399,12 @@ impl Server {
             return self.files.request(now, &head, data, &mut self.kernel);
         }
         let interrupt = matches!(request.op, Op::Interrupt { .. });
+        let ticket = incoming.ticket();
         if interrupt || request.op.needs_reply() {
-            let ticket = incoming.ticket();
             self.kernel.tickets.insert(ticket.unique(), (ticket, caller));
+        } else if ticket.entry() != 0 {
+            // The FORGET for a rejected entry of a listing arrives over io_uring, where its caller waits for the commit.
+            let _ = self.kernel.queue.reply(ticket, &Reply::empty());
         }
         self.files.request(now, &request, Bytes::new(), &mut self.kernel);
         if interrupt {

@@ -26,8 +26,10 @@ pub(crate) fn statfs(space: &Space) -> StatFs {
     let nearest_bytes = space.quotas.iter().find_map(|q| Some((q.limit.bytes, q.bytes_left()?)));
     let (total, free) = nearest_bytes.unwrap_or((space.total, space.free));
     let available = space.quotas.iter().filter_map(Quota::bytes_left).fold(space.free, u64::min);
-    let nearest_files = space.quotas.iter().find_map(|q| Some((q.limit.files, q.files_left()?)));
-    let (files, files_free) = nearest_files.unwrap_or((space.files.saturating_add(INODES_FREE), INODES_FREE));
+    // FUSE has no separate count of available inodes, so an outer quota lowers the total.
+    let files_used = space.quotas.iter().find(|q| q.limit.files > 0).map_or(space.files, |q| q.used.files);
+    let files_free = space.quotas.iter().filter_map(Quota::files_left).min().unwrap_or(INODES_FREE);
+    let files = files_used.saturating_add(files_free);
     let [blocks, free, available] = [total, free, available].map(|bytes| bytes / BLOCK);
     StatFs { block_size: BLOCK as u32, blocks, free, available, files, files_free, name_max: 255 }
 }

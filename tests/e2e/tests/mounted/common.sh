@@ -1,6 +1,6 @@
 # Precedes each script. $A and $B are its directory on the two mounts, and $L is a local one.
 A=$PWD/a/$0 B=$PWD/b/$0 L=$PWD/$0 PSTORAGE=$1 PATH=$PATH:/usr/sbin:/sbin
-export OPEN_TREE=$2 MOUNT_SETATTR=$3 MOVE_MOUNT=$4 NAME_TO_HANDLE=$5 OPEN_BY_HANDLE=$6
+export OPEN_TREE=$2 MOUNT_SETATTR=$3 MOVE_MOUNT=$4 NAME_TO_HANDLE=$5 OPEN_BY_HANDLE=$6 MMAP=$7 READ=$8
 umask 022
 mkdir "$A" "$L"
 pstorage() { "$PSTORAGE" "$@"; }

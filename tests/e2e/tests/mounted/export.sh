@@ -21,3 +21,12 @@ perl -e 'my ($here, $there) = @ARGV;
 	} "x/y/file", "x/y";
 	open my $file, "<", $opened[0] or die; <$file> eq "content\n" or die;
 	readlink($opened[1]) eq "$there/x/y" or die readlink $opened[1]' "$A" "$B"
+
+# The handle of a directory outside a mounted subdirectory is stale.
+mkdir -p "$A/x/outside/z" "$L/mnt"
+pstorage mount "pstorage://$PSTORAGE_NAME/$0/x/y" "$L/mnt"
+fails_with "Stale file handle" perl -e 'my ($path, $there, $handle, $id) = (@ARGV, pack("Lx132", 128), "\0" x 8);
+	open my $mount, "<", $there or die;
+	syscall($ENV{NAME_TO_HANDLE} + 0, -100, $path, $handle, $id, 0) == 0 or die;
+	syscall($ENV{OPEN_BY_HANDLE} + 0, fileno $mount, $handle, 0) >= 0 or die $!' "$A/x/outside/z" "$L/mnt"
+umount "$L/mnt"

@@ -1,7 +1,9 @@
 //! Runs the scripts in this directory against two mounts of one cluster.
 
 use crate::fixture::{Fixture, TIMEOUT, program};
-use nix::libc::{SYS_mount_setattr, SYS_move_mount, SYS_name_to_handle_at, SYS_open_by_handle_at, SYS_open_tree};
+use nix::libc::{
+    SYS_mmap, SYS_mount_setattr, SYS_move_mount, SYS_name_to_handle_at, SYS_open_by_handle_at, SYS_open_tree, SYS_read,
+};
 use std::fs;
 use std::process::Command;
 use testkit::process::Process;
@@ -35,7 +37,15 @@ fn containers_backups_and_nfs_find_what_they_need() {
         fs::create_dir(fx.path(mount)).unwrap();
         fx.start(mount, &["-c", NAME, "mount", "-f", mount], "mounted");
     }
-    let calls = [SYS_open_tree, SYS_mount_setattr, SYS_move_mount, SYS_name_to_handle_at, SYS_open_by_handle_at];
+    let calls = [
+        SYS_open_tree,
+        SYS_mount_setattr,
+        SYS_move_mount,
+        SYS_name_to_handle_at,
+        SYS_open_by_handle_at,
+        SYS_mmap,
+        SYS_read,
+    ];
     let running = SCRIPTS.map(|(name, script)| {
         // What a script mounts ends with its namespaces.
         let mut shell = Command::new("unshare");

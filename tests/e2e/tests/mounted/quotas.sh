@@ -14,6 +14,7 @@ fails_with "Disk quota exceeded" mkdir "$B/limited/fourth"
 truncate -s 0 "$A/limited/first"
 head -c 524288 /dev/zero >"$B/limited/third"
 eventually 'pstorage get-event | grep "/quotas/limited holds"'
-pstorage set-attr "$A/limited" quota-bytes=none
+pstorage set-attr "$A" quota-files=10; pstorage set-attr "$A/limited" quota-bytes=none quota-files=100
+test "$(df --output=iused,iavail "$B/limited" | tail -1 | xargs)" = "3 5"
 head -c 1048576 /dev/zero >>"$B/limited/third"
 fails_with "not a directory" pstorage set-attr "$A/outside" quota-files=1
