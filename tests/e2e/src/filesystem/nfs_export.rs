@@ -62,7 +62,7 @@ const FEATURES: &str = r#"
     setfacl -d -m u:1234:r lower; touch lower/new; getfacl -n lower/new | grep -q user:1234:r--
     chattr +i lower/new; if rm -f lower/new 2>/dev/null; then exit 1; fi
     echo 0 >/proc/sys/fs/leases-enable; flock /nfs/locked pstorage -c $CLUSTER locks | grep -q 'fcntl *write'
-    umount /nfs; uname -r"#;
+    uname -r"#;
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
