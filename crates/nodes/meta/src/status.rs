@@ -4,9 +4,10 @@ use crate::MetaServer;
 use crate::census::Census;
 use crate::leader::{Attached, Server, SessionFence};
 use host::node::Effects;
-use meta_state::AdminState;
-use std::collections::BTreeSet;
+use meta_state::{AdminState, State};
+use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, Durability, Incarnation, Nanos, NodeId, SessionId};
+use wire::events::{Kind, parse_line};
 use wire::integrity::IntegrityMsg;
 use wire::load::{Load, ResourceUsage};
 use wire::share::Sharing;
@@ -16,8 +17,27 @@ use wire::status::{
 };
 use wire::{FromMds, Msg};
 
+/// Number of recent events that are searched for disk failures.
+const SEARCHED_EVENTS: usize = 1024;
 /// Number of recent events in a report.
 const REPORTED_EVENTS: usize = 100;
+
+/// Returns the chunk servers whose last run ended with a disk failure, each with the reason. Such a server exits before its next
+/// heartbeat, so only the event log has the reason.
+fn disk_failures(state: &State) -> BTreeMap<CsId, String> {
+    let mut failures = BTreeMap::new();
+    for stored in state.events(SEARCHED_EVENTS) {
+        let event = parse_line(&stored.text);
+        let Ok(cs) = event.subject.parse().map(CsId) else { continue };
+        match event.kind {
+            // The rest of the text is advice.
+            Kind::CsFailed => failures.insert(cs, event.text.split("; chunk server").next().unwrap_or_default().into()),
+            Kind::CsStarted | Kind::CsBack => failures.remove(&cs),
+            _ => None,
+        };
+    }
+    failures
+}
 
 impl MetaServer {
     /// Replies to a status query.
@@ -110,6 +130,9 @@ impl MetaServer {
         // A released server that never registered is listed until it is dropped.
         let never = s.releasing().filter(|cs| !self.servers.contains_key(cs));
         let never: Vec<(CsId, Server)> = never.map(|cs| (cs, crate::server::unregistered("", "", now))).collect();
+        let is_alive = |server: &Server| server.registered && !server.is_dead(now);
+        let are_all_alive = never.is_empty() && self.servers.values().all(is_alive);
+        let disk_failures = if are_all_alive { BTreeMap::new() } else { disk_failures(s) };
         let cs = self
             .servers
             .iter()
@@ -120,7 +143,7 @@ impl MetaServer {
                 host: x.host.clone(),
                 site: x.site.clone().unwrap_or_default(),
                 trash: x.space.trash,
-                alive: x.registered && !x.is_dead(now),
+                alive: is_alive(x),
                 state: self.cs_state(*id, x, &offline),
                 capacity: x.space.capacity,
                 allocated: x.space.allocated,
@@ -129,7 +152,10 @@ impl MetaServer {
                 copies: s.replicas_on(*id),
                 unclean: x.space.unclean,
                 fetched: x.space.fetched,
-                trouble: x.last_error.clone(),
+                trouble: match disk_failures.get(id) {
+                    Some(reason) if !is_alive(x) => format!("disk failed: {reason}"),
+                    _ => x.last_error.clone(),
+                },
                 integrity: self.reports.get(id).map(|r| r.integrity).unwrap_or_default(),
                 load: x.load,
             })
