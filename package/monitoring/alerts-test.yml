@@ -1,6 +1,6 @@
 # Unit tests of the alert rules: `promtool test rules alerts-test.yml`.
 rule_files: [alerts.yml]
-evaluation_interval: 30s
+evaluation_interval: 1m
 
 tests:
   - name: a healthy cluster raises nothing, even with a host in maintenance
@@ -64,16 +64,22 @@ tests:
   - name: steady growth is announced before the cluster is nearly full
     interval: 5m
     input_series:
-      - {series: 'pstorage_allocatable_free_bytes{cluster="c"}', values: 900-1x800}
-      - {series: 'pstorage_allocatable_total_bytes{cluster="c"}', values: 1000x800}
+      - {series: 'pstorage_allocatable_free_bytes{cluster="c"}', values: 480-0.5x320}
+      - {series: 'pstorage_allocatable_total_bytes{cluster="c"}', values: 1000x320}
     promql_expr_test:
-      - {expr: ALERTS, eval_time: 30h, exp_samples: []}
+      - {expr: ALERTS, eval_time: 20h, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
-        eval_time: 40h
+        eval_time: 26h
         exp_samples: [{labels: '{alertname="PstorageFillingUp"}', value: 1}]
+
+  - name: a nearly full cluster is reported with its usage
+    interval: 1m
+    input_series:
+      - {series: 'pstorage_allocatable_free_bytes{cluster="c"}', values: 150x10}
+      - {series: 'pstorage_allocatable_total_bytes{cluster="c"}', values: 1000x10}
     alert_rule_test:
       - alertname: PstorageNearlyFull
-        eval_time: 62h30m
+        eval_time: 5m
         exp_alerts:
           - exp_labels: {cluster: c, severity: warning}
             exp_annotations:

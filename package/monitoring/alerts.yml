@@ -159,8 +159,8 @@ groups:
       - alert: PstorageWarning
         expr: >-
           max by (cluster, code) (pstorage_warning{
-            code!~"lost|lost-chunks|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader",
-            code!~"cs-unreachable|mds-unreachable|cs-slow|node-down|ha-down|maintenance"
+            code!~"lost|lost-chunks|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
+            code!~"cs-unreachable|mds-unreachable|cs-slow|node-down|ha-down|maintenance|cleanup"
           })
         for: 15m
         labels:

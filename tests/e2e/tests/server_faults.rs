@@ -171,6 +171,11 @@ fn servers_exit_when_their_files_are_deleted_or_replaced() {
     assert_exits(&mut fx, "a", "was deleted");
     assert_exits(&mut fx, "b", "was replaced");
     wait_for_event(&fx, "was deleted");
+    wait_until("the cause in `status`", TIMEOUT, || {
+        let status = run_on_cluster(&fx, &["status"]).text;
+        status.contains("chunk server 1025: disk failed: ") && status.contains("rm-cs 1025")
+    })
+    .unwrap();
     fs::remove_dir_all(fx.path("mds/store")).unwrap();
     assert_exits(&mut fx, "mds", "was deleted");
 }

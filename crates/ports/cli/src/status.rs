@@ -3,7 +3,7 @@
 mod metadata;
 mod verdict;
 
-pub use verdict::{Verdict, evaluate};
+pub use verdict::{Verdict, evaluate, has_disk_failed};
 
 use crate::cluster::ClusterSpec;
 use crate::compat;

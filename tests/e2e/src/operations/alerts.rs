@@ -29,6 +29,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     require_program("promtool", "prometheus")?;
     let work_dir = WorkDir::create(a)?;
     let mut c = ManualCluster::new(&work_dir.dir().join("cluster"), Product::install(work_dir.dir())?.exe())?;
+    c.keep_files();
     c.sh(&format!(
         "promtool check rules {:?}; promtool test rules {:?}",
         packaged("alerts.yml"),

@@ -4,9 +4,10 @@ use crate::compat::WARNING_CODES;
 use crate::monitor::Snapshot;
 use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
-use wire::health::{Health, Task};
+use std::collections::BTreeSet;
+use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
-use wire::status::{ClusterReport, CsState};
+use wire::status::{ClusterReport, CsReport, CsState};
 
 /// The `safe`, `available` and `next` lines of `status`, and the overall result.
 pub struct Verdict {
@@ -73,6 +74,11 @@ fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
     Some(((taken * 100).checked_div(all)?, run().filter(|c| c.free > 0).count()))
 }
 
+/// It stays true after the server has exited, until the server starts again or the event has left the log.
+pub fn has_disk_failed(server: &CsReport) -> bool {
+    server.trouble.starts_with("disk failed")
+}
+
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health);
     snapshot.nodes.iter().for_each(|nodes| crate::node::show::evaluate(name, &snapshot.report, nodes, &mut verdict));
@@ -85,7 +91,11 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
 }
 
 fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
-    let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(|c| format!("{} ({})", c.id, c.addr)).collect();
+    let describe = |c: &CsReport| match c.host.as_str() {
+        "" => format!("{} ({})", c.id, c.addr),
+        host => format!("{} ({}) on {host}", c.id, c.addr),
+    };
+    let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(describe).collect();
     let dead_mds: Vec<String> =
         r.mds.iter().filter(|m| !m.alive && !m.leaving).map(|m| format!("{} ({})", m.id, m.addr)).collect();
     let alive = r.cs.iter().filter(|c| c.alive).count();
@@ -129,10 +139,16 @@ fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
         ));
     } else if let Some(limit) = lack_of_space(r, health) {
         limits.push(limit);
-        next.push(format!(
-            "[full] no space is left for new data: delete files, or add a server with `pstorage -c {name} \
-             make-cs -r DIR`"
-        ));
+        next.push(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
+            Some(Shortage { needed, tier, .. }) => format!(
+                "[too-few-cs] a write in the last minute needed {needed} replicas on tier {tier}, which has fewer running \
+                 hosts: start or add chunk servers, or lower the replicas of that file or volume"
+            ),
+            None => format!(
+                "[full] no space is left for new data: delete files, or add a server with `pstorage -c {name} \
+                 make-cs -r DIR`"
+            ),
+        });
     } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
         next.push(format!(
             "[space-low] {percent} % of the space is used: delete files soon, or add a server with `pstorage \
@@ -141,6 +157,7 @@ fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     }
     healthy &= !too_few && limits.is_empty();
     let available = match limits[..] {
+        _ if too_few && alive == 1 => format!("no: 1 chunk server is running, but a write needs {}", r.min),
         _ if too_few => format!("no: {alive} chunk servers are running, but a write needs {}", r.min),
         [] => "yes".into(),
         _ => format!("partly: {}", limits.join("; ")),
@@ -180,7 +197,12 @@ fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     }
     for c in r.cs.iter().filter(|c| !c.trouble.is_empty()) {
         healthy = false;
-        next.push(format!("[cs-error] chunk server {}: {}; see `pstorage -c {name} get-event`", c.id, c.trouble));
+        let remedy = if has_disk_failed(c) {
+            format!("check its disk on {}, and if it is lost, run `pstorage -c {name} rm-cs {}`", c.host, c.id)
+        } else {
+            format!("see `pstorage -c {name} get-event`")
+        };
+        next.push(format!("[cs-error] chunk server {}: {}; {remedy}", c.id, c.trouble));
     }
     for c in &r.cleanups {
         let servers: Vec<String> = c.servers.iter().map(|s| s.to_string()).collect();
@@ -200,6 +222,7 @@ fn safety(r: &ClusterReport, health: &Health) -> String {
     let all = r.chunks;
     let single = match r.single {
         0 => String::new(),
+        1 => "; 1 chunk has only one reachable replica".into(),
         n => format!("; {n} chunks have only one reachable replica"),
     };
     if r.offline > 0 {
@@ -215,8 +238,13 @@ fn safety(r: &ClusterReport, health: &Health) -> String {
         format!("yes; {} of {all} chunks have a replica on a server that is not responding{single}", r.standby)
     } else if r.norm == 1 && r.single == all {
         "yes, but only while no disk fails: every chunk has only one replica".into()
+    } else if r.single > 0 {
+        format!(
+            "yes; all {all} chunks have all their replicas, but a disk failure loses the {} with replicas=1",
+            r.single
+        )
     } else {
-        format!("yes; all {all} chunks have all their replicas{single}")
+        format!("yes; all {all} chunks have all their replicas")
     }
 }
 
@@ -231,6 +259,13 @@ fn repair_state(r: &ClusterReport, health: &Health) -> String {
         _ if r.braked.is_some() => ", and repair is suspended because many hosts are offline".into(),
         _ => " and are waiting for repair".into(),
     }
+}
+
+/// Whether files with a layout of their own cannot grow although every host of their tier has space.
+fn lacks_hosts(r: &ClusterReport, shortage: &Shortage) -> bool {
+    let on_tier = r.cs.iter().filter(|c| c.alive && c.site.tier == shortage.tier);
+    let hosts: BTreeSet<&str> = on_tier.map(|c| c.host.as_str()).collect();
+    !shortage.default_layout && hosts.len() <= usize::from(shortage.found)
 }
 
 /// Explains why writes fail with ENOSPC, if they do.
@@ -294,7 +329,7 @@ mod tests {
     use super::*;
     use types::{CsId, MdsId, SessionId};
     use wire::jobs::JobReport;
-    use wire::status::{CleanupReport, CsReport, MdsReport};
+    use wire::status::{CleanupReport, MdsReport};
 
     fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
         evaluate_servers(name, r, &Health::default())
@@ -355,6 +390,17 @@ mod tests {
         assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
         let v = evaluate_servers("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
         assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
+    }
+
+    #[test]
+    fn a_lack_of_hosts_is_not_reported_as_a_lack_of_space() {
+        let servers = [1025, 1026].map(|id| CsReport { host: id.to_string(), ..cs(id, true) });
+        let r = ClusterReport { norm: 2, min: 2, cs: servers.into(), ..ClusterReport::default() };
+        for (found, code) in [(2, "[too-few-cs]"), (1, "[full]")] {
+            let shortage = Some(Shortage { default_layout: false, tier: 0, needed: 4, found });
+            let verdict = evaluate_servers("x", &r, &Health { shortage, ..Health::default() });
+            assert!(verdict.next[0].starts_with(code), "{:?}", verdict.next);
+        }
     }
 
     #[test]

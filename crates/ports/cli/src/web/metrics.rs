@@ -3,7 +3,7 @@
 use crate::monitor::Snapshot;
 use crate::prometheus::{Metrics, label};
 use crate::stat::view;
-use crate::status::Verdict;
+use crate::status::{Verdict, has_disk_failed};
 use crate::volume::show::Totals;
 use std::collections::BTreeSet;
 use wire::jobs::{Job, JobReport};
@@ -60,9 +60,8 @@ fn add_chunk_servers_by_host(m: &mut Metrics, r: &ClusterReport) {
     m.gauge("cs_info", "Always 1. The labels describe the chunk server.", r.cs.iter().map(describe));
     let in_maintenance = r.cs.iter().map(|c| (labels(c), f64::from(c.state == CsState::Maintenance)));
     m.gauge("cs_maintenance", "1 if the chunk server is in maintenance.", in_maintenance);
-    // Unlike `cs_failed`, this outlasts the server's process, which exits when its disk fails.
-    let has_failed = r.cs.iter().map(|c| (labels(c), f64::from(c.trouble.starts_with("disk failed"))));
-    m.gauge("cs_disk_failed", "1 if the chunk server's last report said that its disk has failed.", has_failed);
+    let has_failed = r.cs.iter().map(|c| (labels(c), f64::from(has_disk_failed(c))));
+    m.gauge("cs_disk_failed", "1 if the chunk server has exited because its disk has failed.", has_failed);
     // The leader has only old figures of the others.
     let running = |op: &str, value: fn(&CsReport) -> f64| -> Vec<(String, f64)> {
         let op = if op.is_empty() { String::new() } else { label("op", op) };
