@@ -80,6 +80,21 @@ pub fn socket(text: &str, default_port: u16) -> Result<SocketAddr, String> {
     Ok(Address::parse(text, default_port)?.resolve()?[0])
 }
 
+/// Like [`socket`], for a server. `:PORT` and `*:PORT` mean all IPv4 addresses, and a bare port means loopback.
+pub fn listen(text: &str, default_port: u16) -> Result<SocketAddr, String> {
+    socket(&with_listen_host(text), default_port)
+}
+
+fn with_listen_host(text: &str) -> String {
+    let text = text.trim();
+    let is_ports = |ports: &str| ports.parse::<PortRange>().is_ok();
+    match text.strip_prefix("*:").or_else(|| text.strip_prefix(':')) {
+        Some(ports) if is_ports(ports) => format!("0.0.0.0:{ports}"),
+        _ if is_ports(text) => format!("127.0.0.1:{text}"),
+        _ => text.into(),
+    }
+}
+
 /// Parses and resolves a host without a port.
 pub fn ip(text: &str) -> Result<IpAddr, String> {
     match Address::parse(text, 0) {
@@ -130,10 +145,11 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// Parses and resolves `HOST:PORT` or `HOST:FIRST-LAST`. The address has the first port.
+/// Parses and resolves `HOST:PORT` or `HOST:FIRST-LAST`, with the short forms of [`listen`]. The address has the first port.
 pub fn with_ports(text: &str) -> Result<(SocketAddr, PortRange), String> {
     let parse = || {
-        let (host, ports) = text.rsplit_once(':')?;
+        let full = with_listen_host(text);
+        let (host, ports) = full.rsplit_once(':')?;
         let ports: PortRange = ports.parse().ok()?;
         Some((Address::parse(&format!("{host}:{}", ports.first), 0).ok().filter(|a| a.port() == ports.first)?, ports))
     };
@@ -169,11 +185,19 @@ mod tests {
     }
 
     #[test]
+    fn a_listen_address_may_omit_its_host() {
+        let shown = [":9", "*:9", "9", "::1", "localhost"].map(|text| listen(text, 7).unwrap().to_string());
+        assert_eq!(shown, ["0.0.0.0:9", "0.0.0.0:9", "127.0.0.1:9", "[::1]:7", "127.0.0.1:7"]);
+        assert!(listen(":", 7).is_err() && listen("8-9", 7).is_err());
+    }
+
+    #[test]
     fn port_ranges_are_parsed() {
         let shown = |text| with_ports(text).map(|(address, ports)| format!("{} {ports}", address.ip()));
         assert_eq!(shown("localhost:2530").unwrap(), "127.0.0.1 2530");
         assert_eq!(shown("[::1]:2530 - 2549").unwrap(), "::1 2530-2549");
-        for wrong in ["2530", "localhost", "::1", "127.0.0.1:9-8", "127.0.0.1:1-2-3"] {
+        assert_eq!(shown("2530-2549").unwrap(), "127.0.0.1 2530-2549");
+        for wrong in ["", "localhost", "::1", "127.0.0.1:9-8", "127.0.0.1:1-2-3"] {
             assert!(shown(wrong).is_err(), "{wrong}");
         }
     }

@@ -103,7 +103,7 @@ A store grows while it is in use, and never shrinks.")]
         /// The limit, such as 50G, or `unlimited`.
         #[arg(short, long, value_parser = parse_limit, group = "change")]
         size: Option<u64>,
-        #[arg(long, value_name = "POLICY", group = "change")]
+        #[arg(long, value_name = "POLICY", ignore_case = true, group = "change")]
         when_full: Option<Policy>,
     },
     Check(stores::Check),
@@ -127,7 +127,7 @@ impl From<Policy> for FullPolicy {
 }
 
 fn parse_limit(text: &str) -> Result<u64, String> {
-    if text == "unlimited" { Ok(UNLIMITED) } else { input::size::bytes(text) }
+    if text.eq_ignore_ascii_case("unlimited") { Ok(UNLIMITED) } else { input::size::bytes(text) }
 }
 
 /// Returns the servers that every agent runs.

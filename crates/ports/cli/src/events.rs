@@ -45,9 +45,16 @@ pub struct GetEvent {
 }
 
 fn severities() -> impl TypedValueParser<Value = Severity> {
-    let named =
-        |n: String| Severity::ALL.into_iter().find(|s| s.name().eq_ignore_ascii_case(&n)).unwrap_or(Severity::Info);
-    PossibleValuesParser::new(Severity::ALL.map(Severity::name)).map(named)
+    let long_name = |severity| match severity {
+        Severity::Info => "information",
+        Severity::Warn => "warning",
+        Severity::Err => "error",
+    };
+    let all = Severity::ALL.map(|severity| PossibleValue::new(severity.name()).alias(long_name(severity)));
+    PossibleValuesParser::new(all).map(|text| {
+        let is_named = |severity: &Severity| text.to_ascii_lowercase().starts_with(severity.name());
+        Severity::ALL.into_iter().find(is_named).unwrap_or(Severity::Info)
+    })
 }
 fn kinds() -> impl TypedValueParser<Value = Kind> {
     let all = Kind::ALL
@@ -136,7 +143,7 @@ mod tests {
         assert_eq!(wanted(&[]), [1, 2, 3, 4]);
         assert_eq!((wanted(&["-k", "cs-unreachable"]), wanted(&["-k", "cs-silent"])), (vec![2], vec![2]));
         assert_eq!(wanted(&["-s", "warn"]), [2, 3]);
-        assert_eq!((wanted(&["-s", "WARN"]), wanted(&["-k", "CS-Unreachable"])), (vec![2, 3], vec![2]));
+        assert_eq!((wanted(&["-s", "Warning"]), wanted(&["-k", "CS-Unreachable"])), (vec![2, 3], vec![2]));
         assert_eq!(wanted(&["-k", "cs-started,lost"]), [1, 3]);
         assert_eq!(wanted(&["--since", "1970-01-02", "--until", "1970-01-03 00:00:01"]), [2, 3]);
         assert!(Line::try_parse_from(["get-event", "-k", "nonsense"]).is_err());

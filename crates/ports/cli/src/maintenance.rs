@@ -60,7 +60,8 @@ pub fn maintenance(at: &ClusterSpec, a: &Maintenance) -> Result<()> {
         return Ok(());
     }
     println!("Chunk servers in maintenance: {}.", format_ids(&ids));
-    println!("When finished, run: pstorage -c {name} maintenance --end {}", a.which.join(" "));
+    let which = shlex::try_join(a.which.iter().map(String::as_str))?;
+    println!("When finished, run: pstorage -c {name} maintenance --end {which}");
     if report.single + report.degraded + report.standby + report.blocked > 0 {
         eprintln!(
             "pstorage: some chunks are already degraded or have only one replica; check `pstorage -c {name} \

@@ -263,7 +263,7 @@ fn resolve_id(list: &str, what: &str, name: &str) -> Result<u32> {
     if let Ok(n) = name.parse() {
         return Ok(n);
     }
-    let text = std::fs::read_to_string(list).with_context(|| format!("failed to read `{list}`"))?;
+    let text = input::config::decode(&std::fs::read(list).with_context(|| format!("failed to read `{list}`"))?);
     let mut lines = text.lines().map(|l| l.split(':').collect::<Vec<_>>());
     let line = lines.find(|f| f.first() == Some(&name));
     let number = line.and_then(|f| f.get(2)?.parse().ok());

@@ -1,6 +1,6 @@
 //! `nbd`: serves volumes over the Network Block Device protocol.
 
-use crate::cluster::{ClusterSpec, parse_address};
+use crate::cluster::ClusterSpec;
 use crate::serve::GatewayArgs;
 use crate::volume::Outcome;
 use anyhow::{Result, ensure};
@@ -63,7 +63,7 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         Config { exports: a.export.iter().cloned().collect(), read_only: a.read_only, tls, ..Config::default() };
     let (name, mut listeners) = (at.name()?, Vec::new());
     for text in &a.listen {
-        let address = parse_address(text, nbd::DEFAULT_PORT)?;
+        let address = input::address::listen(text, nbd::DEFAULT_PORT).map_err(anyhow::Error::msg)?;
         config.check_listen_address(address, a.insecure)?;
         listeners.push(Listener::tcp(address)?);
     }

@@ -47,10 +47,12 @@ pub fn compact_utc(seconds: u64) -> String {
 }
 
 /// Parses a point in time to nanoseconds since the Unix epoch. It accepts an age (`30m`), a time within the last 24
-/// hours (`08:00`), or a date with an optional time, all in UTC.
+/// hours (`08:00`), a date with an optional time, all in UTC, or seconds since the epoch.
 pub fn parse_time(text: &str) -> Result<i64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs().cast_signed());
-    let seconds = parse_age(text).map(|s| now - s).or_else(|| parse_date(text)).or_else(|| {
+    // A small number is an age whose unit was forgotten.
+    let since_epoch = || text.parse().ok().filter(|seconds: &i64| *seconds >= 1_000_000_000);
+    let seconds = parse_age(text).map(|s| now - s).or_else(since_epoch).or_else(|| parse_date(text)).or_else(|| {
         let today = now - now % DAY + parse_time_of_day(text)?;
         Some(if today > now { today - DAY } else { today })
     });
@@ -104,6 +106,7 @@ mod tests {
         assert_eq!(super::parse_time("2026-12-01"), super::parse_time("2026-12-01T00:00"));
         let (hour, minutes) = (super::parse_time("1h").unwrap(), super::parse_time("60m").unwrap());
         assert!((minutes - hour).abs() < 10_000_000_000);
+        assert_eq!(super::parse_time("1798347000"), Ok(1_798_347_000_000_000_000));
         let clock = super::parse_time("08:00").unwrap();
         assert!(super::time(clock).ends_with(" 08:00:00") && clock > super::parse_time("25h").unwrap());
         for wrong in ["", "h", "-3h", "2026", "2026-13-01", "25:00", "2026-12-01 8", "2400-01-01", "ä"] {

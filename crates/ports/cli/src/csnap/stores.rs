@@ -55,7 +55,7 @@ pub struct Make {
     /// The size up to which the store grows, or `unlimited`. The default is its present size.
     #[arg(long, value_parser = parse_limit)]
     size: Option<u64>,
-    #[arg(long, value_name = "POLICY", default_value = "fail")]
+    #[arg(long, value_name = "POLICY", ignore_case = true, default_value = "fail")]
     when_full: Policy,
     /// Overwrite a store device that is not empty.
     #[arg(long)]

@@ -17,7 +17,7 @@ pub fn has_switched() -> bool {
 /// Returns if the process already runs as `user`. Otherwise re-executes the program as that user, which guarantees that
 /// none of root's threads or groups remain.
 pub fn switch_to(user: &str, repository: &Path) -> Result<()> {
-    let list = std::fs::read_to_string("/etc/passwd").context("failed to read `/etc/passwd`")?;
+    let list = input::config::decode(&std::fs::read("/etc/passwd").context("failed to read `/etc/passwd`")?);
     let ids = list.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
         [name, _, uid, gid, ..] if name == user || uid == user => uid.parse().ok().zip(gid.parse().ok()),
         _ => None,

@@ -5,7 +5,7 @@ use super::lockspace;
 use super::restart::Predecessor;
 use super::sessions::Publisher;
 use super::store::{self, GATEWAY_LOCK, PortState, StoredTarget};
-use crate::cluster::{ClusterSpec, parse_address};
+use crate::cluster::ClusterSpec;
 use crate::exit::Fenced;
 use crate::leader::Leader;
 use crate::link::Link;
@@ -149,9 +149,10 @@ pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
 
 /// A gateway that has restarted itself waits for the cluster as long as it takes.
 fn start(at: &ClusterSpec, a: &Serve, predecessor: Option<&Predecessor>) -> Result<(Link, Prepared)> {
+    let parse = |text: &String| input::address::listen(text, iscsi::DEFAULT_PORT).map_err(anyhow::Error::msg);
     let portals = match predecessor {
         Some(predecessor) => predecessor.portals.clone(),
-        None => a.portal.iter().map(|text| parse_address(text, iscsi::DEFAULT_PORT)).collect::<Result<Vec<_>>>()?,
+        None => a.portal.iter().map(parse).collect::<Result<Vec<_>>>()?,
     };
     let (mut last_error, mut watchdog) = (String::new(), crate::notify::Watchdog::new());
     loop {

@@ -90,7 +90,7 @@ pub fn generate(normal: &Path) -> Result<()> {
             symlink(template, &link).with_context(|| format!("failed to create `{}`", link.display()))?;
         }
     }
-    let fstab = std::fs::read_to_string(FSTAB).unwrap_or_default();
+    let fstab = input::config::decode(&std::fs::read(FSTAB).unwrap_or_default());
     for point in mounts(&fstab) {
         let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
         std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;

@@ -35,7 +35,7 @@ pub struct Export {
     /// The image file or block device, or - for standard output.
     file: PathBuf,
     /// The format of the image.
-    #[arg(short, long)]
+    #[arg(short, long, ignore_case = true)]
     format: Option<Format>,
     /// Do not show a progress bar.
     #[arg(short, long)]

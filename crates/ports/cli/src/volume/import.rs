@@ -46,7 +46,7 @@ pub struct Import {
     /// The image file or block device, or - for standard input.
     file: PathBuf,
     /// The format of the image.
-    #[arg(short, long)]
+    #[arg(short, long, ignore_case = true)]
     format: Option<Format>,
     /// Do not show a progress bar.
     #[arg(short, long)]
