@@ -315,7 +315,7 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
         }),
         Command::AccountAdd { of, user, mutual } => {
             let secret = at.name().and_then(|_| read_secret())?;
-            update(at, of, &format!("account-add -u {user}"), |_, target| {
+            update(at, of, "account-add", |_, target| {
                 if *mutual {
                     target.set_target_account(user, secret)?
                 } else {
@@ -331,11 +331,11 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             }
             Ok("Removed the CHAP account.".into())
         }),
-        Command::AclAdd { of, initiator } => update(at, of, &format!("acl-add -i {initiator}"), |_, target| {
+        Command::AclAdd { of, initiator } => update(at, of, "acl-add", |_, target| {
             target.allow_initiator(initiator)?;
             Ok(format!("Added {initiator} to the ACL."))
         }),
-        Command::AclDelete { of, initiator } => update(at, of, &format!("acl-delete -i {initiator}"), |_, target| {
+        Command::AclDelete { of, initiator } => update(at, of, "acl-delete", |_, target| {
             target.remove_initiator(initiator)?;
             Ok(format!("Removed {initiator} from the ACL."))
         }),

@@ -11,6 +11,7 @@ use crate::{logging, notify, units};
 use anyhow::{Context, Result, ensure};
 use dashboard::tokens::{Token, TokenFile};
 use dashboard::{Config, Dashboard, Tls};
+use input::address::Address;
 use serde_json::json;
 use source::Source;
 use std::net::SocketAddr;
@@ -32,7 +33,7 @@ const DEV_TOKEN: &str = "pstorage-dev";
   curl -s localhost:2520/metrics
   curl -s localhost:2520/api/v1/volumes -H \"Authorization: Bearer $TOKEN\" -d '{\"name\": \"vm1\", \"size\": \"10G\"}'
   openssl req -x509 -newkey rsa:3072 -nodes -days 365 -subj /CN=host1 -addext subjectAltName=DNS:host1 -keyout web.key -out web.crt
-  pstorage -c mycl web --listen host1 --tls-cert web.crt --tls-key web.key --require-login
+  pstorage -c mycl web --listen 0.0.0.0 --tls-cert web.crt --tls-key web.key --require-login
 
 `/` is the dashboard, `/metrics` serves Prometheus metrics, and `/status.json` is the `report` object of `status --json`. The
 server keeps running while the cluster is down. SIGHUP reloads the certificate.
@@ -45,8 +46,8 @@ ha/resources/NAME/placement. POST to volumes, volumes/NAME/resize, volumes/NAME/
 action. POST begins, and DELETE ends, session, maintenance/HOST, chunk-servers/ID/drain, ha/nodes/NAME/standby and jobs/NAME/pause.")]
 pub struct Web {
     /// Listen address. The default port is 2520.
-    #[arg(long, value_name = "ADDR[:PORT]", default_value = "127.0.0.1:2520", value_parser = parse_listen)]
-    listen: SocketAddr,
+    #[arg(long, value_name = "ADDR[:PORT]", default_value = "127.0.0.1:2520", value_parser = Listen::parse)]
+    listen: Listen,
     /// Serve HTTPS with the certificate chain in this PEM file.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
@@ -94,15 +95,33 @@ enum TokenCommand {
     Revoke { name: String },
 }
 
+#[derive(Clone)]
+struct Listen {
+    address: SocketAddr,
+    /// The host name that was typed, which a certificate has to match.
+    name: Option<String>,
+}
+
+impl Listen {
+    fn parse(text: &str) -> Result<Listen, String> {
+        let name = match Address::parse(text, DEFAULT_PORT) {
+            Ok(Address::Named(name, _)) => Some(name),
+            _ => None,
+        };
+        Ok(Listen { address: parse_listen(text)?, name })
+    }
+}
+
 pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    input::address::socket(text, DEFAULT_PORT)
+    input::address::listen(text, DEFAULT_PORT)
 }
 
 pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     if let Some(Command::Token { command, json }) = &a.command {
         return manage_tokens(at, command, *json);
     }
-    let (name, is_exposed) = (at.name()?, !a.listen.ip().to_canonical().is_loopback());
+    let Listen { address: listen, name: host } = a.listen.clone();
+    let (name, is_exposed) = (at.name()?, !listen.ip().to_canonical().is_loopback());
     let tls = a
         .tls_cert
         .as_ref()
@@ -116,16 +135,22 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
     let (tokens, state_dir) = (token_file(name)?, a.state_dir.clone());
-    let config = Config { listen: a.listen, tls: tls.clone(), requires_login: a.require_login, tokens, state_dir };
+    let config = Config { listen, tls: tls.clone(), requires_login: a.require_login, tokens, state_dir };
     let dashboard = Dashboard::start(Arc::new(Source::open(at)?), config)?;
     if is_exposed && !a.require_login {
         eprintln!(
-            "pstorage: warning: any host that can reach {} can read the cluster's status without a login; to prevent \
-             that, add --require-login and a TLS certificate",
-            a.listen
+            "pstorage: warning: any host that can reach {listen} can read the cluster's status without a login; to prevent \
+             that, add --require-login and a TLS certificate"
         );
     }
-    let banner = format!("Serving the status of cluster `{name}` at {}", dashboard.url());
+    // Debian maps a host's own name to 127.0.1.1.
+    if let Some(host) = host.as_ref().filter(|host| !is_exposed && !host.eq_ignore_ascii_case("localhost")) {
+        eprintln!(
+            "pstorage: warning: `{host}` is {} here, which other hosts cannot reach; to serve them, use --listen 0.0.0.0",
+            listen.ip()
+        );
+    }
+    let banner = format!("Serving the status of cluster `{name}` at {}", dashboard.url(host.as_deref()));
     println!("{banner}");
     logging::log_as_server("web".into());
     notify::ready(&banner);
@@ -146,7 +171,7 @@ pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result
     let secret = tokens.create(DEV_TOKEN)?;
     let config = Config { listen, tls: None, requires_login: false, tokens, state_dir: Some(dir.into()) };
     let dashboard = Dashboard::start(Arc::new(Source::open(at)?), config)?;
-    let url = format!("{}/#token={secret}", dashboard.url());
+    let url = format!("{}/#token={secret}", dashboard.url(None));
     Ok((dashboard, url))
 }
 

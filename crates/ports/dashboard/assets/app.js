@@ -29,7 +29,8 @@ function poller(load, store) {
   let running = null;
   return async force => {
     if (running && !force) return;
-    const call = (running = load().then(value => ({ value }), error => ({ error })));
+    const { hash } = location;
+    const call = (running = load().then(value => ({ value, hash }), error => ({ error, hash })));
     const result = await call;
     if (call !== running) return;
     running = null;
@@ -59,7 +60,9 @@ function poll(force) {
 const loginPrompt = text => h("section.card.prompt", empty(text), button("Log in", null, logIn, ".primary"));
 
 function body({ name, page, argument }) {
-  const { status, error, content, updated } = state;
+  const { status, error, updated } = state;
+  // The address changes before its event arrives, so the content may still be that of the previous page.
+  const content = state.content?.hash === location.hash ? state.content : null;
   if (error) {
     const since = updated ? ` The last update was at ${utc(updated)} UTC.` : "";
     return alert("idle", `The state of the cluster is unknown. ${error.message}${since}`);

@@ -2,7 +2,7 @@
 
 import { get, path } from "./api.js";
 import { action } from "./dialogs.js";
-import { UNKNOWN, badge, bar, button, bytes, card, count, duration, empty, filter, h, latency, matches, message, note, number, rates, sentence, table, usageTone, utc } from "./ui.js";
+import { UNKNOWN, badge, bar, button, bytes, card, compareNames, count, duration, empty, filter, h, latency, matches, message, note, number, rates, sentence, table, usageTone, utc } from "./ui.js";
 
 const DISK_STATES = {
   active: ["good", "Active"],
@@ -19,7 +19,7 @@ const NO_LEADER = "This is unknown while the cluster has no leader.";
 const hostFilter = { host: "" };
 
 function diskState({ state, alive, last_error: error, integrity }) {
-  const [tone, name] = DISK_STATES[state] ?? ["idle", state];
+  const [tone, name] = DISK_STATES[error.startsWith("disk failed") && state !== "releasing" ? "failed" : state] ?? ["idle", state];
   const isSilent = !alive && tone !== "bad";
   return [badge(tone, name), isSilent && note("not responding"), error && note(error), integrity.lost > 0 && note(count(integrity.lost, "lost block"))];
 }
@@ -120,7 +120,7 @@ export const hosts = {
     const byHost = [...Map.groupBy(status.report.cs, server => server.host)];
     const hasProblem = ([, servers]) => servers.some(server => server.state !== "active");
     const shown = byHost.filter(([host]) => matches(host, hostFilter.host));
-    shown.sort((a, b) => hasProblem(b) - hasProblem(a) || a[0].localeCompare(b[0], "en", { numeric: true }));
+    shown.sort((a, b) => hasProblem(b) - hasProblem(a) || compareNames(a[0], b[0]));
     return [
       h("div.heading", h("h2", `${count(status.report.cs.length, "disk")} on ${count(byHost.length, "host")}`), filter("Find a host", hostFilter, "host")),
       h("div.page", byHost.length ? shown.map(hostCard) : empty("There are no chunk servers. Create one with `pstorage make-cs`.")),
@@ -214,7 +214,7 @@ export const events = {
     const kinds = [...new Set([kind, ...events.map(event => event.type)])].filter(Boolean).sort();
     const shown = events.filter(isWanted).reverse();
     const filters = [
-      filter("Search the messages", eventFilter, "text"),
+      filter("Search", eventFilter, "text"),
       filter("Severity", eventFilter, "severity", [["", "All severities"], ["warn err", "Warnings and errors"], ["err", "Errors"]]),
       filter("Kind", eventFilter, "kind", [["", "All kinds"], ...kinds.map(name => [name, name])]),
       filter("Age", eventFilter, "age", [["", "Any time"], ["3600", "Last hour"], ["86400", "Last day"], ["604800", "Last week"]]),

@@ -26,7 +26,9 @@ function ask({ title, text, fields = [], verb, isDangerous, submit }) {
   const cancel = button("Cancel", null, () => dialog.close());
   const onsubmit = async event => {
     event.preventDefault();
-    const values = [...new FormData(event.target)].filter(([, value]) => value !== "");
+    // The keyboards of phones add a space after a word.
+    const trim = ([name, value]) => [name, name === "secret" ? value : value.trim()];
+    const values = [...new FormData(event.target)].map(trim).filter(([, value]) => value !== "");
     problem.replaceChildren();
     [confirm.disabled, confirm.textContent, cancel.textContent] = [true, "Working…", "Hide"];
     try {

@@ -34,12 +34,12 @@ function reason(resource, placement) {
   const [first] = placement.instances;
   if (!first) return UNKNOWN;
   const choice = ({ winner, runner_up: second, decided_by: rule }) =>
-    winner ? `${winner}${second ? `, ahead of ${second}` : ""}: ${rule}` : `No node: ${rule}`;
+    winner ? `Node ${winner}${second ? `, ahead of ${second}` : ""}: ${rule}` : `No node: ${rule}`;
   const scores = ({ node, score: total, terms }) =>
     note(`${node}: ${score(total)}${terms.length ? ` (${terms.map(term => `${score(term.score)} ${term.source}`).join(", ")})` : ""}`);
   const details = instance => h("div.instance", h("b", instance.resource), ` → ${choice(instance)}`, instance.nodes.map(scores));
   const isElsewhere = first.winner && !resource.nodes.includes(first.winner);
-  return h("details", h("summary", isElsewhere && "Planned for ", choice(first)), placement.instances.map(details));
+  return h("details", h("summary", isElsewhere && "Planned: ", choice(first)), placement.instances.map(details));
 }
 
 function moveButton(resource, nodes) {

@@ -2,7 +2,7 @@
 
 import { get, path } from "./api.js";
 import { action } from "./dialogs.js";
-import { UNKNOWN, alert, badge, bar, button, bytes, card, count, empty, filter, h, matches, note, number, sentence, table } from "./ui.js";
+import { UNKNOWN, alert, badge, bar, button, bytes, card, compareNames, count, empty, filter, h, matches, note, number, sentence, table } from "./ui.js";
 
 const volumeFilter = { volume: "" };
 
@@ -49,8 +49,8 @@ function volumeList(status, { volumes }) {
   const store = volume => status.snapshot_stores?.find(store => store.volume === volume.name);
   const snapshots = volume => [number(store(volume)?.snapshots ?? 0), store(volume)?.problem && [" ", badge("bad", "Problem")]];
   const columns = [
-    ["Volume", volume => h("b", volumeLink(volume.name))],
-    ["Used", usage, ".wide"],
+    ["Volume", volume => h("b", volumeLink(volume.name)), ".name"],
+    ["Used", usage, ".medium"],
     ["Replicas", volume => `${volume.replicas}:${volume.min_replicas}`, ".number"],
     ["Snapshots", snapshots, ".number"],
     ["Open by", users],
@@ -58,6 +58,7 @@ function volumeList(status, { volumes }) {
   ];
   const tools = [filter("Find a volume", volumeFilter, "volume"), button("Create volume", null, createVolume, ".primary")];
   const shown = volumes.filter(volume => matches(volume.name, volumeFilter.volume));
+  shown.sort((a, b) => compareNames(a.name, b.name));
   return card(count(volumes.length, "volume"), tools, table(columns, shown, volumes.length ? "No volume matches." : "There are no volumes yet."));
 }
 

@@ -46,7 +46,8 @@ export const UNKNOWN = "–";
 export const number = n => Math.round(n).toLocaleString("en");
 export const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? "" : "s"}`;
 export const sum = (items, value) => items.reduce((total, item) => total + value(item), 0);
-export const sentence = text => text.charAt(0).toUpperCase() + text.slice(1);
+/** Capitalises an ordinary first word, but not a name such as `iSCSI`, `vm1` or `db:`. */
+export const sentence = text => text.replace(/^[a-z](?=[a-z-]*(?:[ ,.]|$))/, letter => letter.toUpperCase());
 export const short = n => String(Number(n.toFixed(n >= 100 ? 0 : n >= 10 ? 1 : 2)));
 
 export function bytes(n) {
@@ -123,7 +124,10 @@ export const card = (title, extra, ...body) => h("section.card", h("header", h("
 export function table(columns, rows, whenEmpty) {
   if (!rows.length) return empty(whenEmpty);
   const head = columns.map(([title, , style = ""]) => h(`th${style}`, { scope: "col" }, title || h("span.hidden", "Actions")));
-  const cell = (row, [title, value, style = ""]) => h(`td${style}`, { "data-label": title }, h("div", value(row)));
+  const cell = (row, [title, value, style = ""]) => {
+    const content = value(row);
+    return h(`td${style}${content === UNKNOWN ? ".unknown" : ""}`, { "data-label": title }, h("div", content));
+  };
   const body = rows.slice(0, ROWS_MAX).map(row => h("tr", columns.map(column => cell(row, column))));
   const rest = rows.length > ROWS_MAX && empty(`Showing the first ${ROWS_MAX} of ${number(rows.length)}.`);
   return [h("table", h("thead", h("tr", head)), h("tbody", body)), rest];
@@ -141,3 +145,4 @@ export function filter(label, state, key, choices) {
 }
 
 export const matches = (text, search) => text.toLowerCase().includes(search.trim().toLowerCase());
+export const compareNames = new Intl.Collator("en", { numeric: true }).compare;

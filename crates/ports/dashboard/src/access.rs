@@ -48,10 +48,19 @@ struct Session {
     started: Instant,
 }
 
+/// Who may read without a login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Readers {
+    None,
+    /// The server listens on loopback. A site that has rebound its name to that address must not count as this host.
+    ThisHost,
+    All,
+}
+
 pub struct Access {
     cluster: Arc<dyn Cluster>,
     tokens: TokenFile,
-    pub requires_login: bool,
+    readers: Readers,
     sessions: Mutex<VecDeque<Session>>,
     throttle: Mutex<Throttle>,
     /// Hashing a password takes much memory, so only one is checked at a time.
@@ -59,9 +68,9 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn new(cluster: Arc<dyn Cluster>, tokens: TokenFile, requires_login: bool) -> Access {
+    pub fn new(cluster: Arc<dyn Cluster>, tokens: TokenFile, readers: Readers) -> Access {
         let (sessions, throttle, password_check) = Default::default();
-        Access { cluster, tokens, requires_login, sessions, throttle, password_check }
+        Access { cluster, tokens, readers, sessions, throttle, password_check }
     }
 
     /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
@@ -93,8 +102,21 @@ impl Access {
         self.user(request)?.ok_or_else(|| Failure::new(401, missing))
     }
 
+    /// For `/`, `/metrics` and `/status.json`, which have always answered under any host name.
+    pub fn allow_status_page(&self, request: &Request) -> Result<(), Failure> {
+        if self.readers == Readers::None { self.require_user(request).map(drop) } else { Ok(()) }
+    }
+
+    pub fn requires_login_for_api(&self, request: &Request) -> bool {
+        self.readers == Readers::None || self.readers == Readers::ThisHost && !names_loopback(request)
+    }
+
     pub fn allow_reading(&self, request: &Request) -> Result<(), Failure> {
-        if self.requires_login { self.require_user(request).map(drop) } else { self.user(request).map(drop) }
+        if self.requires_login_for_api(request) {
+            self.require_user(request).map(drop)
+        } else {
+            self.user(request).map(drop)
+        }
     }
 
     /// For data that helps to get at volumes, such as the initiator names of an ACL.
@@ -159,15 +181,19 @@ fn require_private(request: &Request) -> Result<(), Failure> {
     if request.peer.is_private { Ok(()) } else { Err(Failure::new(403, message)) }
 }
 
-/// Whether the request is from this host, and not through a proxy or from a site whose name was rebound to a loopback address.
-fn is_local(request: &Request) -> bool {
-    let names_loopback = request.header("host").is_none_or(|host| match Address::parse(host, 80) {
+/// An IP address cannot be rebound, and neither can `localhost`.
+fn names_loopback(request: &Request) -> bool {
+    request.header("host").is_none_or(|host| match Address::parse(host, 80) {
         Ok(Address::Numeric(address)) => address.ip().is_loopback(),
         Ok(Address::Named(name, _)) => name.eq_ignore_ascii_case("localhost"),
         Err(_) => false,
-    });
+    })
+}
+
+/// Whether the request is from this host, and not through a proxy or from a site whose name was rebound to a loopback address.
+fn is_local(request: &Request) -> bool {
     let is_proxied = ["forwarded", "x-forwarded-for"].iter().any(|name| request.header(name).is_some());
-    request.peer.ip.is_loopback() && names_loopback && !is_proxied
+    request.peer.ip.is_loopback() && names_loopback(request) && !is_proxied
 }
 
 /// Refuses what a browser sends on behalf of another site. Scripts send neither header.

@@ -1,9 +1,11 @@
 //! The routes of the API that are commands. `docs/reference/web-api.md` describes them.
 
 use crate::commands::CommandLine;
+use crate::history::RANGES;
 use crate::http::{Failure, Request};
 use serde::Deserialize;
 use serde_json::Value;
+use std::time::Duration;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Query {
@@ -49,6 +51,27 @@ fn as_typed(value: Value) -> String {
     if let Value::String(text) = value { text } else { value.to_string() }
 }
 
+/// Other dashboards count in GiB, so `10` is unlikely to mean ten bytes.
+fn volume_size(value: Value) -> Result<Option<String>, Failure> {
+    let text = as_typed(value);
+    match text.trim().parse::<f64>() {
+        Ok(bytes) if bytes < f64::from(1 << 20) => {
+            Err(Failure::new(400, format!("a size without a unit is in bytes; for GiB, write `{}G`", text.trim())))
+        }
+        _ => Ok(Some(text)),
+    }
+}
+
+pub fn history_range(request: &Request) -> Result<Duration, Failure> {
+    request.parameters().try_fold(input::duration::HOUR, |_, (name, value)| {
+        if name != "range" {
+            return Err(Failure::new(400, format!("unknown parameter `{name}`; use range")));
+        }
+        let range = input::duration::seconds(&value).ok().filter(|range| RANGES.contains(&range.as_secs()));
+        range.ok_or_else(|| Failure::new(400, format!("invalid range `{value}`: expected a duration from 1m to 30d")))
+    })
+}
+
 fn not_found(request: &Request) -> Failure {
     Failure::new(404, format!("the API has no route {} {}; see pstorage-web(1)", request.method, request.path))
 }
@@ -82,13 +105,13 @@ pub fn action(path: &[&str], request: &Request) -> Result<CommandLine, Failure> 
         ("DELETE", ["maintenance", target]) => without_body("maintenance --end", target),
         ("POST", ["chunk-servers", id, "drain"]) => without_body("rm-cs", id),
         ("DELETE", ["chunk-servers", id, "drain"]) => without_body("rm-cs --undo", id),
-        ("POST", ["volumes"]) => request.json().map(|NewVolume { name, size, replicas }| {
-            let line = command("volume create").option("size", Some(as_typed(size)));
-            line.option("replicas", replicas.map(as_typed)).operand(name)
+        ("POST", ["volumes"]) => request.json().and_then(|NewVolume { name, size, replicas }| {
+            let line = command("volume create").option("size", volume_size(size)?);
+            Ok(line.option("replicas", replicas.map(as_typed)).operand(name))
         }),
         ("POST", ["volumes", name, "resize"]) => request
             .json()
-            .map(|NewSize { size }| command("volume resize").option("size", Some(as_typed(size))).operand(name)),
+            .and_then(|NewSize { size }| Ok(command("volume resize").option("size", volume_size(size)?).operand(name))),
         ("POST", ["volumes", volume, "snapshots"]) => {
             request.json().map(|NewSnapshot { name }| command("volume snapshot").operand(format!("{volume}@{name}")))
         }
@@ -115,6 +138,7 @@ mod tests {
         assert_eq!(line.words(), ["volume", "create", "--size=1G --tier 3", "--replicas=2", "--", "--help"]);
         let shrink = action(&["volumes", "a", "resize"], &post(r#"{"size": 1, "shrink": true}"#));
         assert!(shrink.unwrap_err().message.contains("unknown field `shrink`"));
+        assert!(action(&["volumes", "a", "resize"], &post(r#"{"size": "+5"}"#)).unwrap_err().message.contains("`+5G`"));
         assert_eq!(query(&["events"], &request(LOCAL, "GET /?follow=1", &[], "")).unwrap_err().status, 400);
     }
 }

@@ -140,7 +140,11 @@ impl Commands {
             stderr.lines().map(|line| line.trim_start_matches("pstorage: ").trim_start_matches("error: "));
         match status.code() {
             Some(0) => Ok(Output { stdout, warnings: messages.map(String::from).collect() }),
-            Some(EXIT_USAGE) => Err(Failure::new(400, messages.next().unwrap_or_default())),
+            Some(EXIT_USAGE) => {
+                // The first paragraph has the cause and the valid values.
+                let cause: Vec<&str> = messages.take_while(|line| !line.is_empty()).map(str::trim).collect();
+                Err(Failure::new(400, cause.join(" ")))
+            }
             Some(_) => Err(Failure::new(422, messages.next_back().unwrap_or_default())),
             None => Err(Failure::new(500, format!("the command has ended with {status}"))),
         }

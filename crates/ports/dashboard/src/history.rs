@@ -12,6 +12,8 @@ const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 const COARSE_INTERVAL: u64 = 300;
 const RETENTION: u64 = 30 * DAY;
+/// The lengths of time that can be requested.
+pub const RANGES: std::ops::RangeInclusive<u64> = 60..=RETENTION;
 /// The most points in a response.
 const POINTS_MAX: u64 = 240;
 const TREND_WINDOW: u64 = 7 * DAY;
@@ -69,9 +71,16 @@ impl History {
 
     /// Returns whether a coarse interval has been completed.
     pub fn record(&mut self, now: u64, m: Measurement) -> bool {
+        // A host may boot with a date that is years off, which must not erase days of history. Old samples therefore expire by
+        // their number.
+        if self.coarse.len() as u64 > DAY / COARSE_INTERVAL && self.coarse.front().is_some_and(|oldest| now < oldest.0)
+        {
+            return false;
+        }
+        self.coarse.drain(..self.coarse.len().saturating_sub((RETENTION / COARSE_INTERVAL) as usize));
         // The clock may have been set back.
         self.recent.retain(|sample| sample.0 < now);
-        self.coarse.retain(|sample| sample.0 < now && now - sample.0 <= RETENTION);
+        self.coarse.retain(|sample| sample.0 < now);
         let completed = self.open_interval().filter(|mean| mean.0 / COARSE_INTERVAL != now / COARSE_INTERVAL);
         self.coarse.extend(completed);
         self.recent.retain(|sample| now - sample.0 <= HOUR);
@@ -91,9 +100,8 @@ impl History {
         self.coarse.iter().copied().chain(self.open_interval()).filter(|sample| sample.0 >= start).collect()
     }
 
-    /// Returns the last `range` seconds. Times without a sample have no point.
+    /// Returns the last `range` seconds, which is one of [`RANGES`]. Times without a sample have no point.
     pub fn to_json(&self, now: u64, range: u64) -> Value {
-        let range = range.clamp(60, RETENTION);
         let start = now.saturating_sub(range);
         let (samples, interval) = match range {
             ..=HOUR => (self.recent.iter().copied().filter(|sample| sample.0 >= start).collect(), SAMPLE_INTERVAL),
@@ -164,6 +172,16 @@ mod tests {
         let points = json["points"].as_array().unwrap();
         assert_eq!((points.len(), &json["step"]), (24, &json!(COARSE_INTERVAL)));
         assert!(points.iter().all(|point| point["reads"] == 4.0 && point["latency"].is_null()));
+    }
+
+    #[test]
+    fn a_wrong_date_does_not_erase_the_history() {
+        let mut history = History::default();
+        record(&mut history, 0..DAY + HOUR);
+        for now in [0, 10 * START, START + DAY + HOUR] {
+            history.record(now, Measurement::default());
+        }
+        assert!(history.trend(START + DAY + HOUR).is_some());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 const HEAD_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 100;
@@ -39,7 +40,7 @@ pub struct Request {
 
 impl Request {
     /// The inner error is the response to a malformed request.
-    pub fn read(stream: &mut dyn Read, peer: Peer) -> io::Result<Result<Request, Failure>> {
+    pub fn read(stream: &mut (impl Read + Write), peer: Peer) -> io::Result<Result<Request, Failure>> {
         let (mut buffer, mut length) = (vec![0; HEAD_MAX], 0);
         let (mut request, head_length) = loop {
             match Request::parse_head(&buffer[..length], peer) {
@@ -55,9 +56,18 @@ impl Request {
                 count => length += count,
             }
         };
+        let is_repeated =
+            |name: &&str| request.headers.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name)).count() > 1;
+        if let Some(name) = ["Host", "Content-Length", "Authorization"].into_iter().find(is_repeated) {
+            return Ok(Err(Failure::new(400, format!("the request has more than one {name} header"))));
+        }
         match request.header("content-length").map_or(Ok(0), str::parse) {
             _ if request.header("transfer-encoding").is_some() => Ok(Err(Failure::new(411, "send a Content-Length"))),
             Ok(size @ ..=BODY_MAX) => {
+                if request.header("expect").is_some_and(|value| value.eq_ignore_ascii_case("100-continue")) {
+                    stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+                    stream.flush()?;
+                }
                 request.body = vec![0; size];
                 buffer[head_length..length].chain(stream).read_exact(&mut request.body)?;
                 Ok(Ok(request))
@@ -72,6 +82,9 @@ impl Request {
         let mut head = httparse::Request::new(&mut headers);
         let httparse::Status::Complete(length) = head.parse(bytes)? else { return Ok(None) };
         let target = head.path.unwrap_or_default();
+        // The absolute form (RFC 9112, section 3.2.2).
+        let absolute = ["http://", "https://"].into_iter().find_map(|scheme| target.strip_prefix(scheme));
+        let target = absolute.map_or(target, |rest| rest.find('/').map_or("/", |start| &rest[start..]));
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let headers = head.headers.iter().map(|h| (h.name.into(), String::from_utf8_lossy(h.value).into())).collect();
         let method = head.method.unwrap_or_default().into();
@@ -143,6 +156,11 @@ impl Response {
         Response { status, content_type, headers: String::new(), body: body.into() }
     }
 
+    /// Adds the methods that a response with the status 405 must list.
+    pub fn allowing(self, methods: &str) -> Response {
+        Response { headers: format!("Allow: {methods}\r\n"), ..self }
+    }
+
     pub fn json(value: &Value) -> Response {
         Response::new(200, JSON, format!("{value}\n"))
     }
@@ -151,9 +169,10 @@ impl Response {
         let Response { status, content_type, headers, body } = self;
         let head = format!(
             "HTTP/1.1 {status} {}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\
-             {SECURITY_HEADERS}{headers}\r\n",
+             Date: {}\r\n{SECURITY_HEADERS}{headers}\r\n",
             describe(*status).0,
-            body.len()
+            body.len(),
+            httpdate::fmt_http_date(SystemTime::now())
         );
         stream.write_all((head + if with_body { body } else { "" }).as_bytes())?;
         stream.flush()
@@ -198,10 +217,15 @@ pub mod tests {
 
     pub const LOCAL: Peer = Peer { ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_private: true };
 
+    /// What the server writes goes after the request.
+    fn connection(text: String) -> io::Cursor<Vec<u8>> {
+        io::Cursor::new(text.into())
+    }
+
     pub fn request(peer: Peer, line: &str, headers: &[&str], body: &str) -> Request {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let text = format!("{line} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
-        Request::read(&mut text.as_bytes(), peer).unwrap().unwrap()
+        Request::read(&mut connection(text), peer).unwrap().unwrap()
     }
 
     #[test]
@@ -213,16 +237,24 @@ pub mod tests {
     }
 
     #[test]
+    fn an_absolute_target_and_an_expectation_are_understood() {
+        let mut stream = connection("POST http://h:1/a?b HTTP/1.1\r\nExpect: 100-continue\r\n\r\n".into());
+        assert_eq!(Request::read(&mut stream, LOCAL).unwrap().unwrap().path, "/a");
+        assert!(stream.get_ref().ends_with(b"HTTP/1.1 100 Continue\r\n\r\n"));
+    }
+
+    #[test]
     fn requests_beyond_the_limits_are_refused() {
         for (rest, status) in [
             (format!("A: {}", "a".repeat(HEAD_MAX)), 431),
             ("Content-Length: 99999999999\r\n\r\n".into(), 413),
             ("Content-Length: -1\r\n\r\n".into(), 400),
+            ("Content-Length: 0\r\ncontent-length: 9\r\n\r\n".into(), 400),
             ("Transfer-Encoding: chunked\r\n\r\n".into(), 411),
             ("\0\r\n\r\n".into(), 400),
         ] {
             let text = format!("POST / HTTP/1.1\r\n{rest}");
-            assert_eq!(Request::read(&mut text.as_bytes(), LOCAL).unwrap().unwrap_err().status, status);
+            assert_eq!(Request::read(&mut connection(text), LOCAL).unwrap().unwrap_err().status, status);
         }
     }
 }

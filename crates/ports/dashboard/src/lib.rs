@@ -18,7 +18,7 @@ pub mod tokens;
 pub use history::Measurement;
 pub use tls::Tls;
 
-use access::Access;
+use access::{Access, Readers};
 use anyhow::{Context, Result};
 use commands::Commands;
 use observer::Observer;
@@ -73,7 +73,8 @@ pub struct Config {
 
 /// A running dashboard. Its threads end with the process.
 pub struct Dashboard {
-    url: String,
+    scheme: &'static str,
+    address: SocketAddr,
     site: Arc<Site>,
 }
 
@@ -81,10 +82,15 @@ impl Dashboard {
     pub fn start(cluster: Arc<dyn Cluster>, config: Config) -> Result<Dashboard> {
         let Config { listen, tls, requires_login, tokens, state_dir } = config;
         let socket = TcpListener::bind(listen).with_context(|| format!("failed to listen on {listen}"))?;
-        let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
+        let (scheme, address) = (if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
+        let readers = match requires_login {
+            true => Readers::None,
+            false if listen.ip().to_canonical().is_loopback() => Readers::ThisHost,
+            false => Readers::All,
+        };
         let site = Arc::new(Site {
             observer: Observer::new(cluster.clone(), state_dir)?,
-            access: Access::new(cluster.clone(), tokens, requires_login),
+            access: Access::new(cluster.clone(), tokens, readers),
             commands: Commands::new(cluster.clone()),
             cluster,
         });
@@ -92,11 +98,13 @@ impl Dashboard {
         std::thread::Builder::new().name("history".into()).spawn(move || sampled.observer.record_history())?;
         let serve = move || listener::serve(&socket, tls.as_ref(), &|request| served.respond(request));
         std::thread::Builder::new().name("http".into()).spawn(serve)?;
-        Ok(Dashboard { url, site })
+        Ok(Dashboard { scheme, address, site })
     }
 
-    pub fn url(&self) -> &str {
-        &self.url
+    /// `host` is a name to show instead of the IP address.
+    pub fn url(&self, host: Option<&str>) -> String {
+        let authority = host.map_or(self.address.to_string(), |host| format!("{host}:{}", self.address.port()));
+        format!("{}://{authority}", self.scheme)
     }
 }
 

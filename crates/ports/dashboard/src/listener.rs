@@ -94,7 +94,7 @@ fn serve_connection(stream: &TcpStream, ip: IpAddr, tls: Option<&Tls>, handler: 
 }
 
 /// Returns the response, and whether the client wants its body.
-fn answer(stream: &mut dyn Read, peer: Peer, handler: Handler<'_>) -> io::Result<(Response, bool)> {
+fn answer(stream: &mut (impl Read + Write), peer: Peer, handler: Handler<'_>) -> io::Result<(Response, bool)> {
     Ok(match Request::read(stream, peer)? {
         Ok(request) => (handler(&request), request.method != "HEAD"),
         Err(failure) => (failure.into(), true),

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const API: &str = "/api/v1/";
+const API_METHODS: &str = "GET, HEAD, POST, DELETE";
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -41,20 +42,22 @@ pub struct Site {
 impl Site {
     pub fn respond(&self, request: &Request) -> Response {
         let response = match request.path.strip_prefix(API) {
+            Some(_) if !API_METHODS.split(", ").any(|method| method == request.method) => {
+                Ok(Response::from(Failure::new(405, format!("use one of {API_METHODS}"))).allowing(API_METHODS))
+            }
             Some(rest) => {
                 let segments: Vec<String> = rest.trim_end_matches('/').split('/').map(percent_decode).collect();
                 self.api(&segments.iter().map(String::as_str).collect::<Vec<_>>(), request)
                     .map(|value| Response::json(&value))
             }
             None if request.is_read() => self.page(request),
-            None => Ok(Response::new(405, TEXT, "method not allowed; use GET\n")),
+            None => Ok(Response::new(405, TEXT, "method not allowed; use GET\n").allowing("GET, HEAD")),
         };
         response.unwrap_or_else(Response::from)
     }
 
     fn page(&self, request: &Request) -> Result<Response, Failure> {
-        let state = || if self.access.requires_login { self.access.require_user(request).map(drop) } else { Ok(()) };
-        let state = || state().map(|()| self.observer.current());
+        let state = || self.access.allow_status_page(request).map(|()| self.observer.current());
         Ok(match request.path.as_str() {
             "/" => {
                 let (status, summary) = match state().map(|state| state.html()) {
@@ -90,7 +93,7 @@ impl Site {
                 "cluster": self.cluster.name(),
                 "version": env!("CARGO_PKG_VERSION"),
                 "user": self.access.user(request)?.map(|user| user.to_string()),
-                "login_required": self.access.requires_login,
+                "login_required": self.access.requires_login_for_api(request),
                 "login_possible": request.peer.is_private,
                 "has_password": self.cluster.password_id().is_some(),
             })),
@@ -106,18 +109,16 @@ impl Site {
         let object = |line| self.require_leader().and_then(|()| parse(&self.commands.query(&line)?));
         match path {
             ["status"] => Ok(self.observer.current().status()),
-            ["history"] => {
-                let range =
-                    request.parameters().find(|(name, _)| name == "range").map_or("1h".into(), |(_, value)| value);
-                let range = input::duration::seconds(&range)
-                    .map_err(|why| Failure::new(400, format!("invalid range: {why}")))?;
-                Ok(self.observer.history(range.as_secs()))
-            }
+            ["history"] => Ok(self.observer.history(api::history_range(request)?.as_secs())),
             _ => match api::query(path, request)? {
                 Query::Object(line) => object(line),
                 Query::Sensitive(line) => self.access.allow_reading_sensitive(request).and_then(|()| object(line)),
                 Query::Events(line) => {
-                    let events = self.commands.query(&line)?.lines().map(parse).collect::<Result<Vec<Value>, _>>()?;
+                    let output = self.commands.query(&line).map_err(|e| match e.status {
+                        422 => self.require_leader().err().unwrap_or(e),
+                        _ => e,
+                    })?;
+                    let events = output.lines().map(parse).collect::<Result<Vec<Value>, _>>()?;
                     Ok(json!({ "events": events }))
                 }
             },

@@ -45,9 +45,9 @@ fn actions_need_a_valid_token_and_the_same_origin() -> Result<()> {
     call(&script, create, 200);
     assert!(call(&script, create, 422)["error"]["message"].as_str().unwrap().contains("already exists"));
     call(&script, r#"POST volumes/vm1/resize {"size": "+1G"}"#, 200);
-    call(&script, r#"POST volumes/vm1/resize {"size": 4096}"#, 422);
+    call(&script, r#"POST volumes/vm1/resize {"size": 1048576}"#, 422);
     call(&script, r#"POST volumes/vm1/resize {"size": "large"}"#, 400);
-    call(&script, r#"POST volumes {"name": "a\u0000", "size": 512}"#, 400);
+    call(&script, r#"POST volumes {"name": "a\u0000", "size": "1G"}"#, 400);
     assert_eq!(call(&anonymous, "GET volumes", 200)["volumes"][0]["size"], 2u64 << 30);
     assert_eq!(call(&anonymous, "GET events?kind=volume&lines=1", 200)["events"][0]["type"], "volume");
 
@@ -58,9 +58,18 @@ fn actions_need_a_valid_token_and_the_same_origin() -> Result<()> {
     assert_eq!(state(), "active");
     call(&script, "POST maintenance/--end", 422);
     call(&anonymous, "GET iscsi/targets", 200);
-    call(&anonymous.with("Host: rebound.example"), "GET iscsi/targets", 401);
+    call(&anonymous.with("X-Forwarded-For: 192.0.2.1"), "GET iscsi/targets", 401);
+    let rebound = anonymous.with("Host: rebound.example");
+    call(&rebound, "GET events", 401);
+    assert_eq!(call(&rebound, "GET session", 200)["login_required"], true);
+    assert_eq!(rebound.get("/metrics")?.status, 200);
     assert!(anonymous.get("/")?.head.contains("Content-Security-Policy: default-src 'none'"));
-    call(&anonymous, "GET history?range=soon", 400);
+    for wrong in ["range=soon", "range=90d", "rnge=1d"] {
+        call(&anonymous, &format!("GET history?{wrong}"), 400);
+    }
+    let error = call(&anonymous, "GET events?severity=loud", 400)["error"].to_string();
+    assert!(error.contains("info, warn, err"), "{error}");
+    call(&script, "PUT status", 405);
 
     let session = call(&anonymous, &format!("POST session {}", json!({ "token": token })), 200);
     let browser = anonymous.with_token(session["token"].as_str().unwrap());

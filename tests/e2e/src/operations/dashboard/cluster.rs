@@ -52,7 +52,7 @@ pub fn generate_load(initiator: &mut IscsiClient, stop: &AtomicBool) -> Result<(
             initiator.write(u64::from(step) << 8, &data)?;
         }
         initiator.query(&[0x28, 0, 0, 0, step, 0, 0, 0, BLOCKS, 0], data.len() as u32)?;
-        std::thread::sleep(Duration::from_secs_f64(0.03 + 0.02 * (started.elapsed().as_secs_f64() / 7.0).sin()));
+        std::thread::sleep(Duration::from_secs_f64(0.012 + 0.008 * (started.elapsed().as_secs_f64() / 7.0).sin()));
     }
     Ok(())
 }

@@ -45,6 +45,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     require_program("chromium", "chromium")?;
     let work_dir = WorkDir::create(a)?;
     let mut cluster = ManualCluster::new(&work_dir.dir().join("cluster"), Product::install(work_dir.dir())?.exe())?;
+    cluster.keep_files();
     let mut initiator = cluster::create(&mut cluster)?;
     let (address, screenshots) = (SocketAddr::from((cluster.address(1), 2520)), work_dir.dir().join("screenshots"));
     cluster.start_gateway("web", &format!("web --listen {address}"))?;
@@ -217,7 +218,7 @@ impl Test {
         for screen in [DESKTOP, PHONE] {
             self.set_scene("degraded", screen)?;
             self.browser.click("Overview")?;
-            self.shows("main", &["cs-unreachable", "1027", "1029", "5 of 7"])?;
+            self.shows("main", &["Act", "cs-unreachable", "1027", "1029", "5 of 7"])?;
             self.shows(".answer:first-child:not(.good)", &["safe?"])?;
             self.visit_pages()?;
             self.run_actions()?;
