@@ -1,6 +1,7 @@
 //! The driver of the Raft library. It turns `Ready` states into messages, log appends and entries to apply, with
 //! several `Ready` states in flight at once.
 
+mod backoff;
 mod snapshots;
 
 pub use snapshots::Retain;
@@ -12,6 +13,7 @@ use crate::open::OpenOptions;
 use crate::ram::{RamLog, RamSnapshot};
 use crate::receiver::Receiver;
 use crate::sender::Sender;
+use backoff::ElectionBackoff;
 use bytes::Bytes;
 use host::disk::{DiskDone, Tag};
 use raft::eraftpb::{self as pb, MessageType};
@@ -49,6 +51,7 @@ pub struct Consensus {
     me: MdsId,
     seed: u64,
     election: u32,
+    backoff: ElectionBackoff,
     keep_entries: u64,
     piece_bytes: u32,
     pub(crate) node: RawNode<RamLog>,
@@ -103,6 +106,7 @@ impl Consensus {
             me,
             seed: o.seed,
             election: o.election_ticks,
+            backoff: ElectionBackoff::new(role.term),
             keep_entries: o.keep_entries,
             piece_bytes: o.piece_bytes,
             node,
@@ -165,7 +169,9 @@ impl Consensus {
         if self.installing > 0 {
             return;
         }
-        self.node.tick();
+        if self.backoff.tick(self.node.raft.term, &self.node.raft.soft_state()) {
+            self.node.tick();
+        }
         self.tick_transfers();
         self.pin_election_timeout();
     }

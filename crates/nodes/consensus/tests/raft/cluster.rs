@@ -34,6 +34,9 @@ struct Node {
     disk: MemoryDisk,
     core: Option<Consensus>,
     in_flight: Vec<(Tag, DiskOp)>,
+    /// The number of steps that each disk operation takes at least, and the step at which the disk began the next one.
+    latency: u64,
+    busy_since: u64,
     index: u64,
     hash: u64,
     snapshot_at: u64,
@@ -107,6 +110,8 @@ impl Cluster {
                 disk,
                 core: None,
                 in_flight: Vec::new(),
+                latency: 0,
+                busy_since: 0,
                 index: 1,
                 hash: 0,
                 snapshot_at: 1,
@@ -183,6 +188,9 @@ impl Cluster {
         assert_eq!(out.fatal, None);
         self.trace =
             mix(self.trace, format!("{i}{:?}{:?}{:?}{:?}", out.messages, out.apply, out.reads, out.role).as_bytes());
+        if node.in_flight.is_empty() {
+            node.busy_since = self.now;
+        }
         node.in_flight.append(&mut out.disk);
         let (group, wanted) = (out.group.take(), out.snapshot_wanted);
         for a in out.apply {
@@ -287,6 +295,10 @@ impl Cluster {
                 if self.are_disks_stalled || self.nodes[i].in_flight.is_empty() || self.nodes[i].core.is_none() {
                     continue;
                 }
+                if self.now < self.nodes[i].busy_since + self.nodes[i].latency {
+                    continue;
+                }
+                self.nodes[i].busy_since = self.now;
                 let k = self.rng.below(self.nodes[i].in_flight.len() as u64) as usize;
                 let (tag, op) = self.nodes[i].in_flight.swap_remove(k);
                 let done = self.nodes[i].disk.run(op);
@@ -597,4 +609,22 @@ fn stalled_disks_cause_no_election() {
     w.are_disks_stalled = false;
     w.settle();
     assert_eq!(w.leaders.len(), terms);
+}
+
+#[test]
+fn a_leader_is_elected_although_a_flush_outlasts_the_election_timeout() {
+    // An append is a write and a flush, and a tick has four steps. So it takes one or two of the longest usual timeouts.
+    let cases = [40, 80].map(|latency| [(3, 1, 1), (3, 1, 2), (5, 1, 4), (5, 2, 1), (5, 2, 3)].map(|n| (latency, n)));
+    for (seed, (latency, (voters, lost, slow))) in (0..).zip(cases.concat()) {
+        let mut w = Cluster::new(seed, voters);
+        w.run(400, NO_FAULTS);
+        let mut members = (0..w.nodes.len()).cycle().skip(w.leader().unwrap());
+        members.by_ref().take(lost).for_each(|i| w.crash(i));
+        members.take(slow).for_each(|i| w.nodes[i].latency = latency);
+        let limit = w.now + 100 * latency;
+        while w.leader().is_none() {
+            assert!(w.now < limit, "no leader among {voters} voters with {lost} lost and {slow} at latency {latency}");
+            w.step(NO_FAULTS);
+        }
+    }
 }
