@@ -59,6 +59,15 @@ pub struct AgentStats {
     pub suspensions: u64,
 }
 
+/// Whether the node may join, and so regain the storage after a fence.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Clearance {
+    Granted,
+    /// The caller has yet to find out.
+    Pending,
+    Refused(String),
+}
+
 /// One epoch of the node.
 #[derive(Debug)]
 struct Membership {
@@ -99,8 +108,7 @@ pub struct Agent {
     is_join_pending: bool,
     /// Why the node is not a member.
     obstacle: Option<String>,
-    /// Why the node must not join.
-    veto: Option<String>,
+    clearance: Clearance,
     stats: AgentStats,
 }
 
@@ -116,7 +124,7 @@ impl Agent {
             stop_by: None,
             is_join_pending: false,
             obstacle: None,
-            veto: None,
+            clearance: Clearance::Granted,
             stats: AgentStats::default(),
         }
     }
@@ -143,9 +151,9 @@ impl Agent {
         self.obstacle.as_deref()
     }
 
-    /// Keeps the node from joining, and so from regaining the storage after a fence, until this is called with `None`.
-    pub fn set_veto(&mut self, reason: Option<String>) {
-        self.veto = reason;
+    /// It has no effect on a member until its epoch has ended.
+    pub fn set_clearance(&mut self, clearance: Clearance) {
+        self.clearance = clearance;
     }
 
     pub fn stats(&self) -> AgentStats {
@@ -374,9 +382,10 @@ impl Node for Agent {
                 self.phase = Phase::Stopped { has_left: false };
             }
             Phase::Member(_) => self.run_membership(fx),
-            Phase::Joining { .. } if self.veto.is_some() => {
+            Phase::Joining { .. } if self.clearance == Clearance::Pending => {}
+            Phase::Joining { .. } if let Clearance::Refused(reason) = self.clearance.clone() => {
                 self.leader.slow_down(now);
-                self.report(self.veto.clone().unwrap_or_default(), fx);
+                self.report(reason, fx);
             }
             Phase::Joining { since } => {
                 let (identity, after, sent) = (&self.config.identity, self.ended, fx.send.len());

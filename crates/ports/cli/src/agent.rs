@@ -4,11 +4,11 @@ mod services;
 
 pub use services::base_command;
 
-use crate::cluster::ClusterSpec;
+use crate::cluster::{ClusterSpec, own_address};
 use crate::observe::{Observer, Ports};
 use crate::probe::{ClusterInfo, ProbeIdentity};
-use crate::{daemon, find, keys, known, logging, make, notify};
-use agent::{Agent, AgentConfig, AgentRules};
+use crate::{daemon, find, keys, known, logging, notify};
+use agent::{Agent, AgentConfig, AgentRules, Clearance};
 use agentd::Server;
 use anyhow::{Context, Result, bail, ensure};
 use connect::node::{self, SocketPath};
@@ -107,7 +107,12 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let mut observer = Observer::new(&mut server.event_loop, cluster, logging::DEFAULT_LEVEL, a.metrics.as_ref());
     let (mut reported, mut watchdog) = (None, notify::Watchdog::new());
     loop {
-        server.event_loop.node_mut().set_veto(leftovers.describe());
+        let agent = server.event_loop.node_mut();
+        // A member reads no files, which could delay its heartbeats.
+        agent.set_clearance(match agent.member_as() {
+            Some(_) => Clearance::Pending,
+            None => leftovers.describe().map_or(Clearance::Granted, Clearance::Refused),
+        });
         server.turn(TURN_LIMIT)?;
         watchdog.tick();
         observer.tick(&mut server.event_loop);
@@ -193,7 +198,7 @@ fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) 
         .all_peer_addresses()
         .into_iter()
         .filter(|_| given.is_empty())
-        .filter_map(|server| make::own_address(server).ok());
+        .filter_map(|server| own_address(server).ok());
     let mut addresses: Vec<IpAddr> = Vec::new();
     for address in given.iter().copied().chain(routed) {
         addresses.extend((!addresses.contains(&address) && addresses.len() < ADDRESSES_MAX).then_some(address));

@@ -656,7 +656,7 @@ fn boot_verifier(boot: &BootId) -> BootVerifier {
 /// Returns the configured address. If this host no longer has it, returns the local address that routes to the cluster.
 fn listen_address(cs: CsId, configured: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
     let moved = std::net::UdpSocket::bind(configured).is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable);
-    let Some(ip) = mds.iter().filter(|_| moved).find_map(|(_, a)| crate::make::own_address(*a).ok()) else {
+    let Some(ip) = mds.iter().filter(|_| moved).find_map(|(_, a)| crate::cluster::own_address(*a).ok()) else {
         return configured;
     };
     eprintln!("chunk server {cs}: {} is not an address of this host; listening on {ip} instead", configured.ip());

@@ -1,6 +1,6 @@
 //! `make-mds`, `make-cs` and `rm-mds`: create server repositories and remove metadata servers.
 
-use crate::cluster::{ClusterSpec, MDS_PORT, check_name, client_address, parse_address};
+use crate::cluster::{ClusterSpec, MDS_PORT, check_name, client_address, own_address, parse_address};
 use crate::known;
 use crate::link::Link;
 use crate::probe::ClusterInfo;
@@ -583,16 +583,9 @@ fn default_address(group: &ClusterInfo) -> Result<IpAddr> {
         .mds
         .iter()
         .find(|(id, first)| group.address_book.alternatives(NodeId::Mds(*id), *first).contains(&probed));
-    first.and_then(|(_, first)| own_address(*first).ok()).map_or_else(|| own_address(probed), Ok)
+    Ok(first.and_then(|(_, first)| own_address(*first).ok()).map_or_else(|| own_address(probed), Ok)?)
 }
 
-/// Returns the local address from which this host reaches `to`.
-pub fn own_address(to: SocketAddr) -> Result<std::net::IpAddr> {
-    let any: SocketAddr = if to.is_ipv4() { "0.0.0.0:0".parse()? } else { "[::]:0".parse()? };
-    let s = std::net::UdpSocket::bind(any)?;
-    s.connect(to)?;
-    Ok(s.local_addr()?.ip())
-}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use crate::find::DiscoveryMethod;
 use anyhow::{Error, Result, bail};
 pub use discovery::MDS_PORT;
 use input::address::{Address, split_list};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 /// File name of the bootstrap list in a cluster's configuration directory.
@@ -124,6 +124,14 @@ pub fn client_address(a: SocketAddr) -> SocketAddr {
 /// Converts a metadata server's client address to its peer address.
 pub fn peer_address(a: SocketAddr) -> SocketAddr {
     SocketAddr::new(a.ip(), a.port().wrapping_sub(1))
+}
+
+/// Returns the local address from which this host reaches `to`. No packet is sent.
+pub fn own_address(to: SocketAddr) -> std::io::Result<IpAddr> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(to)?;
+    Ok(socket.local_addr()?.ip())
 }
 
 #[cfg(test)]

@@ -5,14 +5,14 @@ use crate::columns::count;
 use crate::scenario::present;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cib::Severity;
-use connect::cluster::peer_address;
+use connect::cluster::{own_address, peer_address};
 use connect::leader::{Leader, require_server_key};
 use connect::monitor::Connection;
 use ha::documents::{Requests, encode};
 use ha::status::{Service, State, Status};
 use ha::{Situation, View};
 use ha_policy::model::{self, AgentClass, Cluster, Configuration, Node, first_value, set_value};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::NodeId;
@@ -219,11 +219,8 @@ fn is_local(address: SocketAddr) -> bool {
     if !setting.is_ok_and(|value| value.trim() != "0") || address.ip().is_loopback() {
         return UdpSocket::bind((address.ip(), 0)).is_ok();
     }
-    // Any address can be bound. Connecting sends nothing, and shows from which address this host would send.
-    let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let source =
-        UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(address).and_then(|()| socket.local_addr()));
-    source.is_ok_and(|source| source.ip() == address.ip())
+    // Any address can be bound, so only the route tells.
+    own_address(address).is_ok_and(|source| source == address.ip())
 }
 
 fn read_token(directory: &Path) -> Option<BackupToken> {
