@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::rules::{Clock, Values};
-use crate::model::{Agent, Configuration, Millis, State, Task, Timestamp};
+use crate::model::{Agent, Configuration, Millis, OnFail, State, Task, Timestamp};
 use std::collections::BTreeMap;
 
 /// One operation of a primitive on one node.
@@ -17,6 +17,12 @@ pub struct Definition {
     pub meta: BTreeMap<String, String>,
     pub timeout: Millis,
     pub start_delay: Millis,
+    /// The primitive lists this operation, and has not disabled it.
+    pub is_listed: bool,
+    /// Neither `is-managed` nor any kind of maintenance keeps the planner from recovering the primitive.
+    pub is_managed: bool,
+    /// `None` leaves the response to the planner's default.
+    pub on_fail: Option<OnFail>,
 }
 
 /// Looks up definitions in one configuration.
@@ -68,6 +74,9 @@ impl Definitions<'_, '_> {
             meta,
             timeout: operations.timeout(task, interval),
             start_delay: operation.and_then(|own| own.start_delay).unwrap_or_default(),
+            is_listed: operation.is_some(),
+            is_managed: tree[id].meta.managed && !node.maintenance,
+            on_fail: operations.on_fail(task, interval),
         })
     }
 }

@@ -14,7 +14,7 @@ use crate::work::{Call, CallId, CallResult, Fence, Resource, Work};
 use ha_policy::model::{AgentClass, Digest, ExecutionStatus, Millis, ReturnCode, Task};
 use ha_policy::recorder::primitive_of;
 use history::History;
-use jobs::{Invocation, Prepared};
+use jobs::{Invocation, Prepared, with_preparer};
 use monitors::Monitors;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{Incarnation, Nanos};
@@ -158,6 +158,7 @@ impl Executor {
     fn accept_orders(&mut self, time: Time, view: &View) {
         if std::mem::replace(&mut self.configuration, view.stored.revision) != view.stored.revision {
             self.history.configure(&view.configuration);
+            self.update_policies(time, view);
         }
         let is_in_use = |name: &str| {
             self.held.contains_key(name)
@@ -171,8 +172,20 @@ impl Executor {
         let new: Vec<_> = own().filter(|order| order.id > self.last_order).collect();
         let Some(last) = new.last() else { return };
         self.last_order = last.id;
-        let prepared = jobs::prepare(&new, view, &self.node, self.history.attributes(), time.wall, self.rules);
-        self.queue.extend(new.iter().map(|order| order.id).zip(prepared));
+        with_preparer(view, &self.node, self.history.attributes(), time.wall, |preparer| {
+            self.queue.extend(new.iter().map(|order| (order.id, preparer.order(order, self.rules))));
+        });
+    }
+
+    /// A change of what is to happen after a failure restarts neither a resource nor its monitors.
+    fn update_policies(&mut self, time: Time, view: &View) {
+        if self.held.is_empty() {
+            return;
+        }
+        with_preparer(view, &self.node, self.history.attributes(), time.wall, |preparer| {
+            self.monitors.calls_mut().for_each(|call| preparer.update_policy(call));
+            self.held.values_mut().for_each(|held| preparer.update_stop_policy(&mut held.resource));
+        });
     }
 
     /// The controller cannot know of a resource that was removed from the configuration while its state was unknown.
@@ -183,7 +196,7 @@ impl Executor {
                 view.orders.open.iter().flat_map(|o| o.job.primitives()).any(|id| id == primitive_of(&name));
             if !is_ordered && busy.insert(primitive_of(&name).into()) {
                 let Held { resource, digest, .. } = &self.held[&name];
-                let probe = Call { task: Task::Monitor, ..Call::stop(resource.clone()) };
+                let probe = Call::once(Task::Monitor, resource.clone());
                 self.invoke(None, Invocation::new(probe, ReturnCode::NOT_RUNNING, *digest));
             }
         }
@@ -250,7 +263,7 @@ impl Executor {
                 self.history.forget_state(&resource.name);
                 // The guest's disks must be there before it arrives.
                 if Builtin::of(&resource.agent) == Some(Builtin::VirtualMachine) {
-                    let notice = Call { task: Task::Notify, ..Call::stop(*resource) };
+                    let notice = Call::once(Task::Notify, *resource);
                     return self.invoke(Some(order), Invocation::new(notice, ReturnCode::OK, None));
                 }
                 Outcome::AsExpected

@@ -153,7 +153,12 @@ impl Situation {
         let needed = self.proof_for(self.components.of(id));
         let lost =
             self.standings.iter().find(|(_, standing)| matches!(standing, Standing::Lost(proof) if *proof < needed));
-        lost.map(|(name, _)| name).or(self.unseen.first().filter(|_| self.needs_power(id)))
+        lost.map(|(name, _)| name).or(self.awaited_unseen_node(id))
+    }
+
+    /// A node that has never had a manager, if the resource needs more proof than the storage can give.
+    pub(crate) fn awaited_unseen_node(&self, id: &str) -> Option<&String> {
+        self.unseen.first().filter(|_| self.needs_power(id))
     }
 
     /// Whether the node is fenced in the storage, but may still be using other storage.

@@ -169,7 +169,7 @@ impl Status {
 
 /// Whether the resource cannot start because of a node whose manager is not about to enrol.
 fn awaits_unseen(view: &View, situation: &Situation, id: &str) -> bool {
-    !situation.unseen.is_empty() && view.nodes.len() >= view.agents as usize && situation.needs_power(id)
+    situation.awaited_unseen_node(id).is_some() && view.nodes.len() >= view.agents as usize
 }
 
 fn unsettled(view: &View, situation: &Situation, plan: &Plan) -> BTreeSet<Component> {

@@ -1,6 +1,6 @@
 //! What a manager asks of its host, and the results that it expects.
 
-use ha_policy::model::{Agent, ExecutionStatus, FenceAction, Millis, ReturnCode, Task};
+use ha_policy::model::{Agent, ExecutionStatus, FenceAction, Millis, OnFail, ReturnCode, Task};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use wire::ha::Event;
@@ -38,6 +38,8 @@ pub struct Resource {
     pub parameters: BTreeMap<String, String>,
     pub meta: BTreeMap<String, String>,
     pub stop_timeout: Millis,
+    #[serde(default)]
+    pub stop_on_fail: Option<OnFail>,
 }
 
 impl Resource {
@@ -53,12 +55,25 @@ pub struct Call {
     pub task: Task,
     pub interval: Millis,
     pub timeout: Millis,
+    pub on_fail: Option<OnFail>,
+    pub is_managed: bool,
     pub is_held: bool,
 }
 
 impl Call {
+    /// A call for a held resource that needs no configuration. It gets the timeout of a stop.
+    pub fn once(task: Task, resource: Resource) -> Call {
+        let (timeout, on_fail) = (resource.stop_timeout, resource.stop_on_fail.filter(|_| task == Task::Stop));
+        Call { resource, task, interval: Millis::ZERO, timeout, on_fail, is_managed: true, is_held: true }
+    }
+
     pub fn stop(resource: Resource) -> Call {
-        Call { timeout: resource.stop_timeout, resource, task: Task::Stop, interval: Millis::ZERO, is_held: true }
+        Call::once(Task::Stop, resource)
+    }
+
+    /// Whether the operator wants nothing done about a failure of this call.
+    pub fn is_left_after_failure(&self) -> bool {
+        !self.is_managed || matches!(self.on_fail, Some(OnFail::Ignore | OnFail::Block))
     }
 }
 

@@ -59,11 +59,6 @@ fn misconfigured(reason: impl Into<String>) -> CallResult {
     CallResult::failure(ReturnCode::NOT_CONFIGURED, reason)
 }
 
-/// Whether the operator wants nothing done about a failure of this call.
-fn is_left_after_failure(call: &Call) -> bool {
-    matches!(call.resource.meta.get("on-fail").map(String::as_str), Some("ignore" | "nothing" | "block"))
-}
-
 fn required<'a>(call: &'a Call, name: &str) -> Result<&'a str, CallResult> {
     call.resource.parameter(name).ok_or_else(|| misconfigured(format!("the parameter `{name}` is missing")))
 }
@@ -93,7 +88,7 @@ impl Agents {
         let result = self.call_once(call);
         // A process cannot be killed while it waits for a volume, as on a full cluster. That is no reason to fence the node.
         let is_stuck =
-            call.task == Task::Stop && result.status == ExecutionStatus::Timeout && !is_left_after_failure(call);
+            call.task == Task::Stop && result.status == ExecutionStatus::Timeout && !call.is_left_after_failure();
         if is_stuck && self.filesystems.detach_volumes_of(&self.site, &call.resource.service) {
             self.call_once(call)
         } else {

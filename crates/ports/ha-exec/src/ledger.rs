@@ -99,3 +99,37 @@ impl Leftovers {
         Some(format!("the HA resource {name} has not stopped; if that lasts, stop it yourself and remove `{path}`"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ha_policy::model::{Agent, Millis, OnFail};
+
+    const STORED: &str = concat!(
+        r#"{"resource":{"name":"db:1","service":"both","position":2,"#,
+        r#""agent":{"class":"Ocf","provider":"heartbeat","kind":"pgsql"},"parameters":{"port":"5432"},"#,
+        r#""meta":{"clone":"1"},"stop_timeout":20000,"stop_on_fail":"Block"},"has_run":true,"since":7,"boot":"ab"}"#
+    );
+
+    #[test]
+    fn a_stored_entry_keeps_its_meaning() {
+        let resource = Resource {
+            name: "db:1".into(),
+            service: "both".into(),
+            position: 2,
+            agent: Agent::ocf("heartbeat", "pgsql"),
+            parameters: [("port".into(), "5432".into())].into(),
+            meta: [("clone".into(), "1".into())].into(),
+            stop_timeout: Millis::from_secs(20),
+            stop_on_fail: Some(OnFail::Block),
+        };
+        let entry = Entry { resource: resource.clone(), has_run: true, since: Nanos(7), boot: Some("ab".into()) };
+        assert_eq!(serde_json::to_string(&entry).unwrap(), STORED);
+
+        let read = |text: &str| serde_json::from_str::<Entry>(text).unwrap().resource;
+        assert_eq!(read(STORED), resource);
+        let older = STORED.replace(r#""position":2,"#, "").replace(r#","stop_on_fail":"Block""#, "");
+        assert_eq!(read(&older), Resource { position: 0, stop_on_fail: None, ..resource.clone() });
+        assert_eq!(read(&STORED.replace(r#""position""#, r#""added_later":1,"position""#)), resource);
+    }
+}

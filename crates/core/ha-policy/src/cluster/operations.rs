@@ -67,18 +67,21 @@ impl<'a> Operations<'_, 'a> {
         own().or_else(of_monitor).or_else(inherited).unwrap_or(DEFAULT_TIMEOUT)
     }
 
-    pub fn response(self, task: &Task, interval: Millis) -> Response {
-        let definition = self.find(task, interval);
+    /// The policy that the configuration gives, if any.
+    pub fn on_fail(self, task: &Task, interval: Millis) -> Option<OnFail> {
         let of_promoted_monitor = || {
             let monitors = self.enabled().filter(|operation| *task == Task::Demote && is_promoted_monitor(operation));
             monitors.filter_map(|monitor| monitor.on_fail).filter(|&on_fail| on_fail != OnFail::Demote).last()
         };
-        let on_fail = definition
+        self.find(task, interval)
             .and_then(|operation| operation.on_fail)
             .or_else(|| OnFail::parse(self.meta(task, interval).get("on-fail")?))
-            .or_else(of_promoted_monitor);
-        let fencing = self.cluster.options.fencing;
-        match on_fail {
+            .or_else(of_promoted_monitor)
+    }
+
+    pub fn response(self, task: &Task, interval: Millis) -> Response {
+        let (definition, fencing) = (self.find(task, interval), self.cluster.options.fencing);
+        match self.on_fail(task, interval) {
             Some(OnFail::Ignore) => Response::Ignore,
             Some(OnFail::Block) => Response::Block,
             Some(OnFail::Restart) => Response::Restart,

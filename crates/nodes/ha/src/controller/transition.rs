@@ -211,9 +211,8 @@ impl Split {
                     own.follows_fence |= may_activate(operation);
                     let awaits_orphans = || has_orphans && !is_recovery(situation, view, &instance.resource, *digest);
                     own.is_deferred |= may_activate(operation) && awaits_orphans() || !situation.is_online(node);
-                    own.is_deferred |= may_activate(operation)
-                        && !situation.unseen.is_empty()
-                        && situation.needs_power(&instance.resource);
+                    own.is_deferred |=
+                        may_activate(operation) && situation.awaited_unseen_node(&instance.resource).is_some();
                     let peers = peers.get(instance.resource.as_str()).cloned().unwrap_or_default();
                     let (instance, operation) = (instance.clone(), operation.clone());
                     Some((node.clone(), Job::Operate { instance, operation, digest: *digest, peers }))

@@ -4,10 +4,7 @@ use crate::HaRules;
 use crate::documents::{Job, Order};
 use crate::view::View;
 use crate::work::{Call, CallResult, Fence, Power, Resource};
-use ha_policy::model::{
-    self, AgentClass, Configuration, Digest, Keyword, Millis, NodeState, ReturnCode, Role, State, Task, Timestamp,
-    first_value,
-};
+use ha_policy::model::{AgentClass, Digest, Millis, NodeState, ReturnCode, Role, State, Task, Timestamp, first_value};
 use ha_policy::recorder::primitive_of;
 use ha_policy::{Definition, Definitions, Instance, NotifyPhase, Operation, with_definitions};
 use std::collections::BTreeMap;
@@ -89,42 +86,49 @@ impl Prepared {
     }
 }
 
-struct Preparer<'a> {
+pub struct Preparer<'a> {
     view: &'a View,
-    /// The view's configuration, with its templates expanded.
-    expanded: &'a Configuration,
     node: &'a str,
     definitions: &'a Definitions<'a, 'a>,
 }
 
-pub fn prepare(
-    orders: &[&Order],
+/// Evaluates the view's configuration for a node that has these attributes.
+pub fn with_preparer(
     view: &View,
     node: &str,
     attributes: BTreeMap<String, String>,
     now: Timestamp,
-    rules: HaRules,
-) -> Vec<Prepared> {
+    work: impl FnOnce(Preparer),
+) {
     let dc = view.controller().map(|controller| controller.row.name.clone());
     let state = State { dc, nodes: vec![NodeState { attributes, ..NodeState::online(node) }], ..State::default() };
-    let expanded = &*view.configuration.expanded();
-    with_definitions(expanded, &state, now, |definitions| {
-        let prepare = |order: &&Order| {
-            // These only bring the history up to date.
-            let is_harmless =
-                matches!(order.job, Job::Forget(_) | Job::Operate { operation: Operation::MigrateFrom { .. }, .. });
-            let is_stale =
-                order.configuration != view.stored.revision && !is_harmless && rules.stale_orders_are_refused;
-            Preparer { view, expanded, node, definitions }
-                .job(&order.job)
-                .filter(|_| !is_stale)
-                .unwrap_or(Prepared::Refuse)
-        };
-        orders.iter().map(prepare).collect()
-    })
+    with_definitions(&view.configuration, &state, now, |definitions| work(Preparer { view, node, definitions }));
 }
 
 impl Preparer<'_> {
+    pub fn order(&self, order: &Order, rules: HaRules) -> Prepared {
+        // These only bring the history up to date.
+        let is_harmless =
+            matches!(order.job, Job::Forget(_) | Job::Operate { operation: Operation::MigrateFrom { .. }, .. });
+        let is_stale =
+            order.configuration != self.view.stored.revision && !is_harmless && rules.stale_orders_are_refused;
+        self.job(&order.job).filter(|_| !is_stale).unwrap_or(Prepared::Refuse)
+    }
+
+    /// A resource that has left the configuration keeps its last policy.
+    pub fn update_policy(&self, call: &mut Call) {
+        if let Some(own) = self.definitions.get(primitive_of(&call.resource.name), self.node, &call.task, call.interval)
+        {
+            (call.on_fail, call.is_managed) = (own.on_fail, own.is_managed);
+        }
+    }
+
+    pub fn update_stop_policy(&self, resource: &mut Resource) {
+        if let Some(stop) = self.definitions.get(primitive_of(&resource.name), self.node, &Task::Stop, Millis::ZERO) {
+            resource.stop_on_fail = stop.on_fail;
+        }
+    }
+
     fn job(&self, job: &Job) -> Option<Prepared> {
         let devices = |ids: &Vec<String>| ids.iter().map(|id| self.device(id)).collect::<Option<Vec<_>>>();
         let timeout = first_value(&self.view.configuration.properties, "stonith-timeout").and_then(Millis::parse);
@@ -172,12 +176,14 @@ impl Preparer<'_> {
     fn resource(&self, instance: &Instance, task: &Task, interval: Millis) -> Option<(Resource, Definition)> {
         let definition = self.definitions.get(&instance.resource, self.node, task, interval)?;
         let Definition { agent, service, parameters, mut meta, .. } = definition.clone();
-        let stop_timeout = self.definitions.get(&instance.resource, self.node, &Task::Stop, Millis::ZERO)?.timeout;
+        let Definition { timeout: stop_timeout, on_fail: stop_on_fail, .. } =
+            self.definitions.get(&instance.resource, self.node, &Task::Stop, Millis::ZERO)?;
         meta.extend(instance.number.map(|number| ("clone".into(), number.to_string())));
         let members =
             self.view.configuration.resources.iter().find(|top| top.id() == service).map(|top| top.primitives());
         let position = members.and_then(|all| all.iter().position(|p| p.id == instance.resource)).unwrap_or(0);
-        Some((Resource { name: instance.name(), service, position, agent, parameters, meta, stop_timeout }, definition))
+        let name = instance.name();
+        Some((Resource { name, service, position, agent, parameters, meta, stop_timeout, stop_on_fail }, definition))
     }
 
     fn operation(
@@ -228,28 +234,16 @@ impl Preparer<'_> {
             }
         };
         let interval = Millis(interval);
-        let configured = self.configured_operation(&instance.resource, &task, interval);
-        if matches!(operation, Operation::Recurring { .. }) && configured.is_none() {
-            return None;
-        }
         let Some((mut resource, definition)) = self.resource(instance, &task, interval) else {
             return (task == Task::Stop).then(|| Prepared::StopOrphan(instance.history_id()));
         };
-        resource.meta.extend(self.on_fail(configured).map(|policy| ("on-fail".into(), policy)));
+        let Definition { timeout, start_delay, is_listed, is_managed, on_fail, .. } = definition;
+        if matches!(operation, Operation::Recurring { .. }) && !is_listed {
+            return None;
+        }
         resource.meta.extend(meta.into_iter().chain(self.peer_lists(instance, peers)));
-        let call = Call { resource, task, interval, timeout: definition.timeout, is_held: false };
-        let start_delay = definition.start_delay;
+        let call = Call { resource, task, interval, timeout, on_fail, is_managed, is_held: false };
         Some(Prepared::Invoke(Box::new(Invocation { start_delay, ..Invocation::new(call, expected, digest) })))
-    }
-
-    fn configured_operation(&self, primitive: &str, task: &Task, interval: Millis) -> Option<&model::Operation> {
-        let mut operations = self.expanded.primitives().filter(|p| p.id == primitive).flat_map(|p| &p.operations);
-        operations.find(|operation| (&operation.task, operation.interval) == (task, interval))
-    }
-
-    fn on_fail(&self, configured: Option<&model::Operation>) -> Option<String> {
-        let own = configured.and_then(|own| own.on_fail.map(Keyword::as_str).or(first_value(&own.meta, "on-fail")));
-        own.or(first_value(&self.expanded.operation_defaults, "on-fail")).map(String::from)
     }
 
     /// Agents expect a blank for an empty list.

@@ -1,7 +1,7 @@
 //! The recurring operations of a node. Only a result that differs from the previous one is recorded.
 
 use super::jobs::Invocation;
-use crate::work::CallResult;
+use crate::work::{Call, CallResult};
 use ha_policy::model::{ExecutionStatus, Millis, ReturnCode, Task};
 use std::collections::{BTreeMap, BTreeSet};
 use types::Nanos;
@@ -47,6 +47,10 @@ impl Monitors {
 
     pub fn retain(&mut self, keep: impl Fn(&Invocation) -> bool) {
         self.0.retain(|_, monitor| keep(&monitor.invocation));
+    }
+
+    pub fn calls_mut(&mut self) -> impl Iterator<Item = &mut Call> {
+        self.0.values_mut().map(|monitor| &mut monitor.invocation.call)
     }
 
     pub fn hasten(&mut self, name: &str) {

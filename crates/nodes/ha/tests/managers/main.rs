@@ -2,6 +2,7 @@
 
 mod configuration;
 mod format;
+mod policies;
 mod proofs;
 mod simulation;
 

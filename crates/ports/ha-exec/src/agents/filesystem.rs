@@ -1,14 +1,13 @@
 //! The built-in agent for a file system on a volume or on any block device. Its monitor also reads from the device.
 
 use super::mounts::{self, Mount};
-use super::{OnChange, Outcome, duration, is_left_after_failure, lock, misconfigured, required, watch_exit};
+use super::{OnChange, Outcome, duration, lock, misconfigured, required, watch_exit};
 use crate::Site;
 use crate::command::{self, time_until};
 use blockdev::{Mapping, State, Target};
 use connect::leader::Leader;
 use connect::monitor::{Connection, Monitor};
 use ha::work::{Call, CallResult};
-use ha_policy::model::value::{is_true, parse_bool};
 use ha_policy::model::{ExecutionStatus, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use std::collections::BTreeMap;
@@ -219,7 +218,7 @@ impl Filesystem<'_> {
         if matches!(self.source, Source::Volume(_)) && (is_stuck || time_until(self.until).is_zero()) {
             if self.is_cluster_blocked() {
                 return Ok(CallResult::OK);
-            } else if self.is_recovered_after_failure() {
+            } else if self.call.interval.0 > 0 && !self.call.is_left_after_failure() {
                 // The processes that wait for the volume could not be stopped otherwise.
                 let until = command::deadline(DETACH_TIMEOUT);
                 let _ = Filesystem { until, point: PathBuf::new(), ..*self }.detach("it cannot be read");
@@ -228,29 +227,28 @@ impl Filesystem<'_> {
         Err(hard(format!("cannot read from the storage: {reason}")))
     }
 
-    fn is_recovered_after_failure(&self) -> bool {
-        let meta = |name| self.call.resource.meta.get(name).map(String::as_str);
-        let is_managed =
-            meta("is-managed").and_then(parse_bool) != Some(false) && !meta("maintenance").is_some_and(is_true);
-        is_managed && self.call.interval.0 > 0 && !is_left_after_failure(self.call)
-    }
-
     /// Whether I/O waits for servers that are down, while this host reaches the others. No host would do better then.
     fn is_cluster_blocked(&self) -> bool {
         let Ok(mut monitor) = Monitor::open(&self.site.at, Duration::ZERO) else { return false };
         let report = monitor.poll().ok().map(|snapshot| snapshot.report).filter(|r| r.current && r.blocked > 0);
         let Some((report, cluster)) = report.zip(monitor.cluster()) else { return false };
+        let alive = report.cs.iter().filter(|server| server.alive).take(SAMPLED_SERVERS);
+        let servers: Vec<_> = alive
+            .filter_map(|server| {
+                Some((server.id, monitor.addresses_of(NodeId::Cs(server.id), server.addr.parse().ok()?)))
+            })
+            .collect();
         std::thread::scope(|scope| {
-            let alive = report.cs.iter().filter(|server| server.alive).take(SAMPLED_SERVERS);
-            let connect =
-                |server: &wire::status::CsReport| {
-                    let (id, addresses) =
-                        (server.id, monitor.addresses_of(NodeId::Cs(server.id), server.addr.parse().ok()?));
-                    Some(scope.spawn(move || {
-                        Connection::open_chunk_server(&self.site.cluster, &addresses, cluster, id).is_ok()
-                    }))
-                };
-            Vec::from_iter(alive.filter_map(connect)).into_iter().all(|attempt| attempt.join().unwrap_or(false))
+            let attempts = servers.iter().map(|(id, addresses)| {
+                let connect =
+                    move || Connection::open_chunk_server(&self.site.cluster, addresses, cluster, *id).is_ok();
+                (std::thread::Builder::new().spawn_scoped(scope, connect), connect)
+            });
+            // An attempt that gets no thread runs on this one.
+            Vec::from_iter(attempts).into_iter().all(|(thread, connect)| match thread {
+                Ok(thread) => thread.join().unwrap_or(false),
+                Err(_) => connect(),
+            })
         })
     }
 

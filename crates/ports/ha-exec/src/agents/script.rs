@@ -84,6 +84,7 @@ pub fn ocf(site: &Site, call: &Call) -> Outcome {
         ("on_node", site.node.clone()),
     ];
     meta.extend(own.map(|(name, value)| (name.into(), value)));
+    meta.extend(call.on_fail.map(|policy| ("on_fail".into(), policy.to_string())));
     set_variables(&mut command, "OCF_RESKEY_", &resource.parameters);
     set_variables(&mut command, "OCF_RESKEY_CRM_meta_", &meta);
     command.envs(resource.parameter("OCF_CHECK_LEVEL").map(|level| ("OCF_CHECK_LEVEL", level)));
