@@ -28,7 +28,7 @@ A group or a clone is explained member by member.";
 
 impl Explain {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let simulation = self.scenario.load_running(console)?;
+        let (simulation, _) = self.scenario.load_running(console)?;
         let Cluster { configuration, state } = &simulation.cluster;
         let explanations = ha_policy::explain(configuration, state, simulation.now, simulation.rules, &self.resource);
         let explanations = explanations.ok_or_else(|| {

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use cib::Severity;
 use cib::limits::MAX_ID_BYTES;
 use clap::builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser};
+use ha::Situation;
 use ha_policy::Warning;
 use ha_policy::model::{Cluster, Keyword, PlacementRules, Role, Task, Timestamp, first_value};
 use ha_policy::scenario::{OperationResult, Simulation};
@@ -123,14 +124,15 @@ pub fn present() -> Timestamp {
 impl Scenario {
     /// Reads the file and plays the events.
     pub fn load(&self, console: &mut dyn Console) -> Result<Simulation> {
-        let mut simulation = self.open(console)?;
+        let (mut simulation, _) = self.open(console)?;
         self.play(&mut simulation, console)?;
         Ok(simulation)
     }
 
     /// Like [`Self::load`], but for questions about a running cluster: a file without state gets all its nodes online.
-    pub fn load_running(&self, console: &mut dyn Console) -> Result<Simulation> {
-        let mut simulation = self.open(console)?;
+    /// Without a file, this also returns the manager's view of the cluster.
+    pub fn load_running(&self, console: &mut dyn Console) -> Result<(Simulation, Option<Situation>)> {
+        let (mut simulation, situation) = self.open(console)?;
         let Cluster { configuration, state } = &simulation.cluster;
         if state.nodes.is_empty() && self.node_up.is_empty() && !configuration.nodes.is_empty() {
             console.warn("note: the file has no state, so all nodes are taken to be online");
@@ -138,23 +140,18 @@ impl Scenario {
             names.iter().for_each(|name| simulation.node_up(name));
         }
         self.play(&mut simulation, console)?;
-        Ok(simulation)
+        Ok((simulation, situation))
     }
 
-    /// The manager's view of the running cluster, unless a file is used.
-    pub fn situation(&self, console: &dyn Console) -> Result<Option<ha::Situation>> {
-        let view = self.cib.is_none().then(|| Store::open_configured(console)).transpose()?.map(|store| store.view);
-        Ok(view.map(|view| ha::Situation::new(&view, &view.orders)))
-    }
-
-    fn open(&self, console: &mut dyn Console) -> Result<Simulation> {
+    fn open(&self, console: &mut dyn Console) -> Result<(Simulation, Option<Situation>)> {
         let Some(path) = &self.cib else {
             let view = Store::open_configured(console).context("without --cib FILE, the running cluster is used")?.view;
-            let cluster = ha::Situation::new(&view, &view.orders).cluster;
-            let mut simulation = Simulation::new(cluster, self.now.unwrap_or_else(present), self.rules);
+            let situation = Situation::new(&view, &view.orders);
+            let mut simulation =
+                Simulation::new(situation.cluster.clone(), self.now.unwrap_or_else(present), self.rules);
             // The quorum is that of the metadata servers, which need not run on these nodes.
             simulation.set_quorum(true);
-            return Ok(simulation);
+            return Ok((simulation, Some(situation)));
         };
         let name = files::display_name(path);
         let cib::Document { cluster, findings } =
@@ -167,7 +164,7 @@ impl Scenario {
             bail!("{name} has {}; correct the lines listed above", count(errors, "error"));
         }
         let now = self.now.or(cluster.state.recorded_at).unwrap_or_else(present);
-        Ok(Simulation::new(cluster, now, self.rules))
+        Ok((Simulation::new(cluster, now, self.rules), None))
     }
 
     fn play(&self, simulation: &mut Simulation, console: &mut dyn Console) -> Result<()> {

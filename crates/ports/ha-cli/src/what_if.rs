@@ -39,7 +39,7 @@ each of its primitives that ran before still runs somewhere, and if it is still 
 
 impl WhatIf {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let simulation = self.scenario.load_running(console)?;
+        let (simulation, situation) = self.scenario.load_running(console)?;
         match simulation.cluster.state.nodes.iter().filter(|node| node.is_online()).count() {
             0 => bail!("there is no online node that could fail; name the nodes with --node-up NODE,NODE,..."),
             online if online > MAX_NODES_FOR_PAIRS && self.failures == 2 => {
@@ -59,7 +59,7 @@ impl WhatIf {
             failures.extend(baseline.online[index + 1..].iter().map(|second| vec![first.as_str(), second]));
         }
         let mut results = try_all(&baseline, &failures, console)?;
-        if let Some(situation) = self.scenario.situation(console)? {
+        if let Some(situation) = situation {
             account_for_power_fences(&situation, &simulation, &baseline, &mut results);
             results.sort_by(|a, b| (a.failed.len(), &a.failed).cmp(&(b.failed.len(), &b.failed)));
             console.warn(

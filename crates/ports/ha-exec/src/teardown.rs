@@ -73,16 +73,29 @@ pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<Stoppe
     tracing::warn!("stopping {} without the cluster", names.join(", "));
     let progress = Mutex::new(Progress { phase: Phase::InOrder, results: BTreeMap::new() });
     let teardown = &Teardown { agents: Agents::for_teardown(site.clone()), ledger, progress, changed: Condvar::new() };
+    let mut postponed = Vec::new();
     std::thread::scope(|scope| {
         let mut latest: BTreeMap<&str, &str> = BTreeMap::new();
         for entry @ Entry { resource, .. } in &entries {
-            let is_address = Builtin::of(&resource.agent) == Some(Builtin::Address);
-            let before = if is_address { None } else { latest.insert(&resource.service, &resource.name) };
-            scope.spawn(move || teardown.stop(entry, before));
+            let is_ordered = Builtin::of(&resource.agent) != Some(Builtin::Address);
+            let before = latest.get(resource.service.as_str()).copied().filter(|_| is_ordered);
+            let thread = std::thread::Builder::new().name("stop".into());
+            if thread.spawn_scoped(scope, move || teardown.stop(entry, before)).is_err() {
+                postponed.push(entry);
+                continue;
+            }
+            latest.extend(is_ordered.then_some((resource.service.as_str(), resource.name.as_str())));
         }
-        teardown.supervise(&entries, expires, &mut tick);
+        // If the host has run out of processes, killing the services at once makes room for their stops.
+        let expires = if postponed.is_empty() { expires } else { Nanos::ZERO };
+        teardown.supervise(&entries, entries.len() - postponed.len(), expires, &mut tick);
     });
     kill_descendants();
+    teardown.update(|progress| progress.phase = Phase::Hurried);
+    for entry in postponed {
+        teardown.stop(entry, None);
+        kill_descendants();
+    }
     Ok(teardown.lock().results.values().copied().max().unwrap_or(Stopped::All))
 }
 
@@ -110,11 +123,11 @@ impl Teardown {
         self.changed.wait_while(self.lock(), is_waiting).unwrap_or_else(PoisonError::into_inner).phase
     }
 
-    /// Returns when each entry has a result.
-    fn supervise(&self, entries: &[Entry], expires: Nanos, tick: &mut impl FnMut()) {
+    /// Returns when the stops that have `begun` have their results.
+    fn supervise(&self, entries: &[Entry], begun: usize, expires: Nanos, tick: &mut impl FnMut()) {
         loop {
             let (progress, now) = (self.lock(), clock::now());
-            if progress.results.len() == entries.len() {
+            if progress.results.len() == begun {
                 return;
             }
             let is_harmless = |entry: &Entry| {

@@ -1,6 +1,7 @@
 //! The process that drives the manager for one enrolment. It never cleans up after a fault: it exits, and its guard does.
 
 use crate::agents::Agents;
+use crate::command::wait_readable;
 use crate::ledger::Ledger;
 use crate::{Site, resignation};
 use agentd::signals::{self, Caught};
@@ -15,9 +16,10 @@ use ha_policy::model::Task;
 use host::clock;
 use host::node::Effects;
 use net::{Loop, LoopConfig, Stop};
+use rustix::fs::inotify;
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 use std::collections::BTreeMap;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,6 +33,7 @@ pub(crate) const LOCK: &str = "worker.lock";
 pub(crate) const LEASE_RECORD: usize = 16;
 const TURN_LIMIT: Duration = Duration::from_millis(250);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between attempts to learn of a new metadata server.
 const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
 /// Alerts beyond this many running ones are dropped.
 const CONCURRENT_ALERTS: usize = 64;
@@ -208,7 +211,7 @@ fn serve(
 
 /// The agent gets the metadata servers with each lease, and stores their addresses.
 fn follow_servers(site: &Site, incarnation: Incarnation, inbox: &Inbox) {
-    let mut followed = None;
+    let (mut followed, changes) = (None, watch_known(&site.cluster));
     loop {
         let stored = known::read(&site.cluster).map(|known| known.mds);
         if stored != followed
@@ -216,11 +219,22 @@ fn follow_servers(site: &Site, incarnation: Incarnation, inbox: &Inbox) {
         {
             // The server that has answered may not know of a new one yet.
             let is_complete = stored.iter().flatten().all(|address| found.all_peer_addresses().contains(address));
-            followed = if is_complete { stored } else { followed };
+            followed = if is_complete { stored.clone() } else { followed };
             inbox.send(Notice::Servers(Box::new(found)));
         }
         std::thread::sleep(SERVERS_INTERVAL);
+        if let Some(changes) = changes.as_ref().filter(|_| stored == followed) {
+            wait_readable(changes, Duration::MAX);
+            let _ = rustix::io::read(changes, &mut [0; 4096]);
+        }
     }
+}
+
+/// Returns a descriptor that becomes readable when the stored addresses are replaced. Without one, they are polled.
+fn watch_known(cluster: &str) -> Option<OwnedFd> {
+    let dir = connect::cluster::config_dirs().first()?.join("clusters").join(cluster);
+    let changes = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok()?;
+    inotify::add_watch(&changes, dir, inotify::WatchFlags::MOVED_TO).ok().map(|_| changes)
 }
 
 /// Each attribute is a file, which `crm_attribute` writes.

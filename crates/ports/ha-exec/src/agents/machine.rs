@@ -8,6 +8,7 @@ use ha::builtin::{Builtin, GUEST_DESTROY_TIME, gateway_socket};
 use ha::work::{Call, CallResult};
 use ha_policy::model::{ExecutionStatus, Millis, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::Write;
@@ -41,6 +42,8 @@ struct Machine<'a> {
     domain: &'a str,
     uuid: &'a str,
     until: Instant,
+    /// The process that was last found to be the guest. It is checked first, to save a scan of all processes.
+    last_seen: Cell<Option<Pid>>,
 }
 
 struct Qemu {
@@ -58,6 +61,7 @@ impl Machines {
     /// A notification announces a live migration to this node.
     pub fn call(&self, site: &Site, gateways: &Processes, call: &Call) -> Outcome {
         let machine = Machine::new(site, call)?;
+        machine.last_seen.set(lock(&self.watched).get(&call.resource.name).copied());
         let result = match call.task {
             Task::Start => machine.start(gateways)?,
             Task::Monitor | Task::MigrateFrom => machine.monitor(gateways)?,
@@ -69,7 +73,11 @@ impl Machines {
             }
             _ => return Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
         };
-        machine.qemu().into_iter().for_each(|qemu| self.watch(&call.resource.name, qemu));
+        if result.is(ReturnCode::OK)
+            && let Some(qemu) = machine.qemu()
+        {
+            self.watch(&call.resource.name, qemu);
+        }
         Ok(result)
     }
 
@@ -91,7 +99,8 @@ impl<'a> Machine<'a> {
         if !uuid.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-')) {
             return Err(misconfigured("`uuid` must consist of lower-case hexadecimal digits and dashes"));
         }
-        Ok(Machine { site, call, domain, uuid, until: command::deadline(duration(call.timeout)) })
+        let until = command::deadline(duration(call.timeout));
+        Ok(Machine { site, call, domain, uuid, until, last_seen: Cell::new(None) })
     }
 
     fn virsh(&self, args: &[&str], limit: Duration) -> Result<String, CallResult> {
@@ -107,14 +116,18 @@ impl<'a> Machine<'a> {
     /// Finds the guest's process, which outlives a restart of libvirt.
     fn qemu(&self) -> Option<Qemu> {
         let (socket, uuid_option) = (gateway_socket(self.uuid), format!("\0-uuid\0{}\0", self.uuid));
-        let inspect = |entry: fs::DirEntry| {
-            let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-            let line = String::from_utf8_lossy(&fs::read(entry.path().join("cmdline")).ok()?).into_owned();
+        let inspect = |pid: Pid| {
+            let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).ok()?;
+            let line = String::from_utf8_lossy(&line);
             let is_guest = line.contains(&uuid_option);
             let process = is_guest.then(|| pidfd_open(pid, PidfdFlags::empty()).ok())??;
             Some(Qemu { pid, process, uses_gateway: line.contains(&socket) })
         };
-        fs::read_dir("/proc").ok()?.flatten().find_map(inspect)
+        let pid_of = |entry: fs::DirEntry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
+        let scan = || fs::read_dir("/proc").ok()?.flatten().filter_map(pid_of).find_map(inspect);
+        let qemu = self.last_seen.get().and_then(inspect).or_else(scan);
+        self.last_seen.set(qemu.as_ref().map(|qemu| qemu.pid));
+        qemu
     }
 
     /// Returns `None` if the guest is not active.

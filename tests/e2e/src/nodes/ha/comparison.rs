@@ -3,7 +3,7 @@
 use super::echo::{ADDRESS, Client};
 use super::pacemaker::Pacemaker;
 use crate::nodes::{Fixture, TIMEOUT};
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use std::path::Path;
 use std::time::Duration;
 use testkit::arguments::Arguments;
@@ -107,9 +107,11 @@ fn measure_pstorage(dir: &Path, a: &Arguments) -> Result<(Vec<Outages>, Outages)
     fx.run(1, &format!("ha add echo --vip {ADDRESS}/24 -- {} ha-echo", std::env::current_exe()?.display()))?;
     let client = Client::start(&fx.hosts)?;
     let defaults = EVENTS.iter().map(|event| measure(&mut fx, &client, *event, a)).collect::<Result<_>>()?;
+    let nodes: serde_json::Value = fx.run(1, "node list --json")?.parse()?;
+    let old_timeout = nodes["failure_timeout_ms"].as_u64().context("`node list` shows no failure timeout")?;
     fx.run(1, &format!("set-config mds.failover.budget={SHORTEST_BUDGET_MS}"))?;
     // The leader goes by the old budget until the leases under that have expired.
-    std::thread::sleep(Duration::from_secs(5));
+    std::thread::sleep(Duration::from_millis(old_timeout));
     Ok((defaults, measure(&mut fx, &client, Event::KilledNode, a)?))
 }
 
