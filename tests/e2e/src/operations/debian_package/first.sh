@@ -55,11 +55,12 @@ gateway_pids=$(systemctl show -p MainPID $gateways)
 upgrade
 must 0 "" pstorage service csd restart
 must 0 "" test "$gateway_pids" = "$(systemctl show -p MainPID $gateways)"
-for gateway in $gateways pstorage-agent; do
+for gateway in $gateways; do
 	old=$(server "$gateway")
 	kill -9 "$old"
 	expect_restart "$gateway" "$old"
 done
+must 0 "" systemctl restart pstorage-agent
 gateways_serve
 
 # The HA manager runs in its own unit, and takes over a unit and an init script.
@@ -97,11 +98,33 @@ must 3 "inactive" systemctl is-active clock
 must 1 "" test -e /run/marker
 must 0 "" systemctl start pstorage-ha
 expect_restart clock 0
-# The resources end with a killed agent, and return with the next one.
-old=$(server clock)
-kill -9 "$(server pstorage-agent)"
-expect_restart clock "$old"
-must 0 "" sh -c '! pstorage get-event --kind node-fenced | grep .'
+# The resources end with a killed agent, and return with the next one. A node without locks needs no fence for that.
+kill_agent() {
+	old_agent=$(server pstorage-agent) old=$(server clock)
+	kill -9 "$old_agent"
+	expect_restart pstorage-agent "$old_agent"
+	expect_restart clock "$old"
+}
+must 0 "" systemctl stop pstorage-iscsi@store
+kill_agent
+must 0 "" sh -c '! pstorage get-event --kind node-fenced | grep "is fenced"'
+# The iSCSI gateway holds locks, so now the node is fenced, and systemd must not restart any gateway.
+must 0 "" systemctl start pstorage-iscsi@store
+kill_agent
+must 0 "is fenced" pstorage get-event --kind node-fenced
+for gateway in $gateways; do
+	for _ in $(seq 600); do
+		systemctl --quiet is-failed "$gateway" && break
+		sleep 0.1
+	done
+	must 0 "77" systemctl show -p ExecMainStatus --value "$gateway"
+	must 3 "failed" systemctl is-active "$gateway"
+done
+must 1 "not connected" cat /mnt/testcl/test
+must 0 "" umount /mnt/testcl
+must 0 "" mount /mnt/testcl
+must 0 "" systemctl start $gateways
+gateways_serve
 
 # The unit must be allowed to write to its journal directory, both now and after the next boot.
 mkdir "/srv/fast disk"
