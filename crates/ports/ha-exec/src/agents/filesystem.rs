@@ -31,7 +31,8 @@ const SAMPLED_SERVERS: usize = 64;
 pub struct Filesystems {
     /// With the call that found each mounted.
     mounted: Arc<Mutex<BTreeMap<String, Call>>>,
-    /// Failures of the path to the storage. A later, milder result would get the resource restarted on this node.
+    /// Why each volume or device first became unreadable. What its monitor finds later is a consequence, and must not
+    /// change whether the resource may restart on this node.
     cut_off: Mutex<BTreeMap<String, CallResult>>,
     on_change: OnChange,
     watcher: Once,
@@ -112,6 +113,9 @@ impl Filesystems {
             Vec::from_iter(lock(&self.mounted).values().filter(|call| call.resource.service == service).cloned());
         let detach = |call: &&Call| {
             let Some(volume) = call.resource.parameter("volume") else { return false };
+            // A read that the monitor has begun fails too, which is no fault of this node's path to the storage.
+            let cause = || error("the volume was detached, because a process of its service could not exit");
+            lock(&self.cut_off).entry(call.resource.name.clone()).or_insert_with(cause);
             let (source, until) = (Source::Volume(volume), command::deadline(DETACH_TIMEOUT));
             Filesystem { site, call, source, point: PathBuf::new(), until }
                 .detach("a process of its service cannot exit")
@@ -126,7 +130,7 @@ impl Filesystems {
         match &outcome {
             Ok(result) if result.is(ReturnCode::OK) => _ = cut_off.remove(name),
             Err(result) if result.status == ExecutionStatus::HardError => {
-                _ = cut_off.insert(name.clone(), result.clone())
+                cut_off.entry(name.clone()).or_insert_with(|| result.clone());
             }
             _ => {}
         }
