@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod ci;
+mod components;
 mod counts;
 mod deb;
 mod docs;

@@ -1,5 +1,6 @@
 //! Rules for source files and documentation that the compiler does not check.
 
+use crate::components;
 use crate::layers::{self, VAGUE_NAMES};
 use crate::source::Source;
 use std::path::{Path, PathBuf};
@@ -119,6 +120,7 @@ fn check_rust(path: &Path, text: &str, problems: &mut Vec<String>) {
     if is_test {
         return;
     }
+    problems.extend(components::check(path, &source));
     let lines = source.lines_without_tests();
     if lines > MAX_LINES {
         problems.push(format!("{name}: {lines} lines excluding tests, but the limit is {MAX_LINES}; split the file"));
