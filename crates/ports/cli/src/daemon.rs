@@ -1,6 +1,7 @@
 //! `mdsd` and `csd`: run a metadata server or a chunk server.
 
 mod backups;
+mod file_limit;
 mod file_watch;
 mod options;
 mod paths;
@@ -22,6 +23,7 @@ use chunk::{ChunkConfig, ChunkServer, Pace};
 use chunk_store::MAP_CACHE_BYTES;
 use client::{Client, ClientConfig};
 use discovery::zeroconf::{Announcement, responder::Service};
+use file_limit::FileLimit;
 use file_watch::FileWatch;
 use host::boot::BootId;
 use host::disk::{DiskErrorKind, Ring};
@@ -218,7 +220,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Mds(me), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![own, client_address(own)];
-    config.max_connections = max_connections();
+    config.max_connections = FileLimit::of_process().connections();
     config.disk = Some(disk);
     config.addresses = peers.iter().filter(|p| p.0 != me).map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     logging::log_as_server(format!("mds {me}"));
@@ -369,6 +371,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
             .with_context(|| format!("chunk server {cs} at {listen}"))?;
     update_proxy(ProxyUpdate::Addresses(address_book.clone()));
     let mut own_pace = configured_scrub_pace(&path, desc.scrub_days)?;
+    let mut file_limit = FileLimit::of_process();
     let cfg = ChunkConfig {
         addr: listen.to_string(),
         host,
@@ -376,22 +379,28 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         wall_base: link::wall_base(),
         mds: mds.iter().map(|m| m.0).collect(),
         cache_bytes: desc.cache_bytes as usize,
-        map_cache_bytes: desc.map_cache_bytes.map_or(MAP_CACHE_BYTES, |bytes| bytes as usize),
+        map_cache_bytes: desc.map_cache_bytes.map_or(MAP_CACHE_BYTES, |bytes| bytes.clamp(1 << 20, 1 << 40) as usize),
         pace: own_pace,
         disk_free: space.free(),
-        max_files: store_files(),
+        max_files: file_limit.store_files(),
         write_proxy: proxy,
         ..ChunkConfig::new(cs, cluster, incarnation_id, boot_verifier(&boot), host::clock::now())
     };
     let mut node = ChunkServer::open(&mut disk.directory(), Some(ring), cfg)
         .map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     node.set_disk_exhausted(space.is_exhausted());
-    explain_limits(cs, &node, &space);
+    file_limit.log_changes(cs, &node, space.free());
+    if space.is_copy_on_write() {
+        eprintln!(
+            "chunk server {cs}: its files are copy-on-write, so a quarter of the disk is reserved for \
+             overwrites; on btrfs, a chunk server newly created with `make-cs` does not need this reserve"
+        );
+    }
     node.set_disk_id(crate::disk_id::of(dir, boot.as_str()));
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![listen];
-    config.max_connections = max_connections();
+    config.max_connections = file_limit.connections_beside_store();
     config.disk = Some(disk);
     config.addresses = peers;
     logging::log_as_server(format!("cs {cs}"));
@@ -428,6 +437,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
             event_loop.node_mut().set_load(load);
             if let Some(free) = space.free() {
                 event_loop.node_mut().set_disk_free(free);
+                file_limit.log_changes(cs, event_loop.node(), Some(free));
             }
             let wanted = SCRUB_DAYS.value_in(event_loop.node().settings());
             if std::mem::replace(&mut days, wanted) != wanted {
@@ -605,36 +615,6 @@ fn shut_down<N: Node>(
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Overwrites use up a copy-on-write file system at the speed of the disk, so its free space is read this often.
 const COW_CHECK: Duration = Duration::from_millis(20);
-
-/// Returns how many file descriptors the store may use. The rest of the limit is left for connections.
-fn store_files() -> u32 {
-    let limit = host::open_files::limit();
-    u32::try_from(limit - (limit / 2).min(max_connections() as u64)).unwrap_or(u32::MAX)
-}
-
-/// Returns how many connections a server accepts: a quarter of its limit on open files, but at least 4,096.
-fn max_connections() -> usize {
-    usize::try_from(host::open_files::limit() / 4).unwrap_or(usize::MAX).max(4096)
-}
-
-/// Logs the limits of the host that keep a chunk server from using its whole disk.
-fn explain_limits(cs: CsId, node: &ChunkServer, space: &Space) {
-    if space.free().is_some_and(|free| node.store().is_limited_by_files(free)) {
-        eprintln!(
-            "chunk server {cs}: the hard limit of {} open files caps its capacity at {} MiB{}; raise it \
-             (`ulimit -Hn`, or LimitNOFILE for a service) to use the whole disk",
-            host::open_files::limit(),
-            node.space().capacity >> 20,
-            if node.store().format_version() == 1 { " until its store is upgraded at feature level 4" } else { "" }
-        );
-    }
-    if space.is_copy_on_write() {
-        eprintln!(
-            "chunk server {cs}: its files are copy-on-write, so a quarter of the disk is reserved for \
-             overwrites; on btrfs, a chunk server newly created with `make-cs` does not need this reserve"
-        );
-    }
-}
 
 fn open_disk(dir: &Path, options: Options) -> Result<RealDisk> {
     let store = repo::store_dir(dir);

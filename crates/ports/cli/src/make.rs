@@ -503,6 +503,9 @@ pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
     check_name(name)?;
     let journal = journal::size(a.journal_size)?;
     let device = a.journal_dir.as_deref().map(journal::device).transpose()?;
+    if a.segment > 1024 {
+        bail!("invalid --segment {}: the maximum is 1024 MiB", a.segment);
+    }
     for (what, mib, least) in [("segment", a.segment, 8), ("ring", a.ring, 1)] {
         if mib < least {
             bail!("invalid --{what} {mib}: the minimum is {least} MiB");
