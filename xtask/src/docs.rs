@@ -13,7 +13,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/meta-state.md", "crates/core/meta-state/src/snapshot.rs", "SNAPSHOT_VERSION"),
     ("docs/internals/formats/journal.md", "crates/data/journal/src/batch.rs", "BATCH_VERSION"),
     ("docs/internals/formats/journal.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
-    ("docs/internals/formats/chunk-store.md", "crates/data/chunk-store/src/superblock.rs", "FORMAT"),
+    ("docs/internals/formats/chunk-store.md", "crates/data/chunk-store/src/formats/superblock.rs", "FORMAT"),
     ("docs/internals/formats/raft-log.md", "crates/data/raft-log/src/block.rs", "FORMAT"),
     ("docs/internals/formats/write-header.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
     ("docs/internals/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),

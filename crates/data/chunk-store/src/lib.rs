@@ -12,51 +12,71 @@
 //! *journal-resident* blocks, whose newest content has not been merged yet.
 //!
 //! In format 2 the locations and checksums of large replicas are in *pages*, which are read on demand and cached.
+//!
+//! # Components
+//!
+//! [`ChunkStore`] owns the components and routes between them. Each has a directory and private fields, and uses only those
+//! above it in this table. Work that spans several is done by a *handler*, a short-lived struct that borrows them.
+//!
+//! | Component | State | Handlers |
+//! |---|---|---|
+//! | `disk` | The files, the superblock and the operations in flight. | |
+//! | `lifecycle` | Whether the store is recovering, stopping or has failed. | |
+//! | `cache` | Data blocks that were read recently. | |
+//! | `space` | Free and quarantined blocks. | |
+//! | `journal_writer` | Queued records, batches and the shared ring. | |
+//! | `durability` | Flush rounds, and the requests that wait for them or for writes. | |
+//! | `leaves` | Which leaf holds each item of the map. | |
+//! | `replicas` | States, unit tables and overlays, and what has changed since the last checkpoint. | |
+//! | `reads` | Reads in flight, for clients and for the components below. | `Reader` |
+//! | `pages` | Which pages are in memory, being read or being written. | `PageLoader`, `Pager` |
+//! | `merge` | Queued and running merges. | `Merger` |
+//! | `growth` | Segments and map files that are being added or returned. | `Limits`, `Grower` |
+//! | `migration` | The progress of the upgrade to format 2. | |
+//! | `checkpoint` | The running checkpoint, and space that waits to be freed. | `Capturer` |
+//! | `throttle` | Acknowledgements that wait for a checkpoint's progress. | |
+//! | `writes` | | `Admission`, `Applier`, `Writer` |
+//! | `scrub` | Checks in flight, and the stored progress. | `BlockScrub`, `MetadataScrub` |
+//! | `recovery` | | `Replayer` |
 #![forbid(unsafe_code)]
 
-mod accept;
-mod alloc;
 mod block_set;
 mod cache;
 mod checkpoint;
 mod config;
 pub mod crash;
-mod durable;
+mod disk;
+mod durability;
 mod error;
+mod formats;
 mod growth;
 mod journal_file;
-mod leaf;
-mod limits;
-mod lineage;
-mod load;
+mod journal_writer;
+mod leaves;
+mod lifecycle;
 mod merge;
-mod metadata_scrub;
 mod migration;
-mod open;
-mod page;
-mod page_cache;
-mod page_loads;
-mod read;
-mod record;
-mod replay;
+mod pages;
+mod reads;
+mod recovery;
+mod replicas;
+mod request;
 mod rules;
 mod scrub;
+mod space;
 mod store;
-mod superblock;
 mod survey;
-mod table;
 mod throttle;
-mod totals;
+mod writes;
 
 pub use config::{MAP_CACHE_BYTES, OpenOptions, StoreConfig};
+pub use disk::{format, switch_journal};
 pub use error::StoreError;
-pub use journal_file::{JournalFile, switch_journal};
-pub use metadata_scrub::Structure;
-pub use open::{OpenReport, format, open};
-pub use record::Extent;
+pub use formats::superblock::ScrubProgress;
+pub use journal_file::JournalFile;
+pub use recovery::OpenReport;
+pub use replicas::ReplicaTotals;
+pub use request::{BadBlock, Done, Effects, Extent, Structure, Ticket, UnitRange, Usage};
 pub use rules::StoreRules;
-pub use scrub::{BadBlock, UnitRange};
-pub use store::{ChunkStore, Done, Effects, Ticket, Usage};
-pub use superblock::ScrubProgress;
+pub use store::{ChunkStore, open};
 pub use survey::{LiveBlock, Survey, survey};
-pub use totals::ReplicaTotals;

@@ -1,15 +1,13 @@
 //! Read-only listing of a store's on-disk layout, for tools and tests that inspect or corrupt a server's disk.
 
-use crate::checkpoint::decode_state;
 use crate::config::map_name;
+use crate::disk::read_super;
 use crate::error::StoreError;
-use crate::journal_file::JournalFile;
-use crate::leaf::{self, UNIT_PARTS};
-use crate::load::live_leaves;
-use crate::open::read_super;
-use crate::page;
-use crate::record::Ext;
-use crate::superblock::Superblock;
+use crate::formats::leaf::{self, UNIT_PARTS, live_leaves};
+use crate::formats::page;
+use crate::formats::record::Ext;
+use crate::formats::state::decode_state;
+use crate::formats::superblock::{Superblock, superblock_offset};
 use host::disk::Directory;
 use journal::{Space, scan};
 use std::collections::BTreeMap;
@@ -64,7 +62,7 @@ pub fn survey(dir: &mut dyn Directory) -> Result<Survey, StoreError> {
     if checksum::crc32c(&bitmap) != sb.bitmap_crc {
         return Err(corrupt("the bitmap of live leaves does not match its checksum"));
     }
-    let mut out = Survey { superblock: crate::checkpoint::superblock_offset(sb.generation), ..Survey::default() };
+    let mut out = Survey { superblock: superblock_offset(sb.generation), ..Survey::default() };
     let place = |loc| {
         let (file, offset) = geo.locate(loc);
         (geo.data_file_name(file), offset)
@@ -117,7 +115,7 @@ pub fn survey(dir: &mut dyn Directory) -> Result<Survey, StoreError> {
 }
 
 fn survey_journal(dir: &mut dyn Directory, sb: &Superblock, out: &mut Survey) -> Result<(), StoreError> {
-    let file = dir.open(&JournalFile::of(sb).name())?;
+    let file = dir.open(&sb.journal().name())?;
     let found = scan(dir, file, sb.geometry.journal_bytes, sb.replay)?;
     let space = Space { size: sb.geometry.journal_bytes, tail: sb.replay.pos, head: found.end.pos };
     let mut newest: BTreeMap<(ChunkId, u32), (u64, u32)> = BTreeMap::new();

@@ -3,7 +3,7 @@
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
 use super::{CrashingDirectory, Report, Rng};
-use crate::leaf::UNITS_PER_PART;
+use crate::formats::leaf::UNITS_PER_PART;
 use crate::rules::StoreRules;
 use crate::{
     ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket, format, open,
@@ -36,6 +36,7 @@ struct InFlightOp {
 
 struct Sim<'a> {
     w: &'a Workload,
+    rules: StoreRules,
     rng: Rng,
     disk: MemoryDisk,
     ring: Option<MemoryRing>,
@@ -91,6 +92,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
     let (store, _) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| e.to_string())?;
     let mut s = Sim {
         w,
+        rules,
         rng,
         disk,
         ring,
@@ -124,7 +126,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
             s.check_crash_image(report)?;
         }
     }
-    report.checkpoints += s.store.superblock.generation;
+    report.checkpoints += s.store.generation();
     s.finish()
 }
 
@@ -435,7 +437,7 @@ impl Sim<'_> {
                 continue;
             }
             report.recovery_crashes += 1;
-            let o = options(boot, &mut self.rng, self.store.options.rules);
+            let o = options(boot, &mut self.rng, self.rules);
             let mut crashing = CrashingDirectory { disk: disk.clone(), left: self.rng.below(60) };
             let opened = open(&mut crashing, boxed(&ring), o);
             // If the open succeeded, dropping the store simulates a kill right after startup.
@@ -447,7 +449,7 @@ impl Sim<'_> {
                 ring = self.fresh_ring();
             }
         }
-        let o = options(boot, &mut self.rng, self.store.options.rules);
+        let o = options(boot, &mut self.rng, self.rules);
         let (store, found) =
             open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: failed to open: {e}"))?;
         report.replayed += found.replayed;
@@ -458,7 +460,7 @@ impl Sim<'_> {
         let mut store = store;
         if self.rng.percent(30) {
             drop(store);
-            let o = options(boot, &mut self.rng, self.store.options.rules);
+            let o = options(boot, &mut self.rng, self.rules);
             let (second, f2) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("second open: {e}"))?;
             let same = self.check(&second, &disk, &f2, lost).map_err(|e| format!("second open: {e}"))?;
             let unmerged = found.events.iter().any(|e| e.contains("stay in the journal"));
@@ -581,7 +583,7 @@ impl Sim<'_> {
         }
         self.disk.power_cut(|| false);
         let before = self.store.usage();
-        let o = options(self.boot + 1, &mut self.rng, self.store.options.rules);
+        let o = options(self.boot + 1, &mut self.rng, self.rules);
         let (store, found) =
             open(&mut self.disk.clone(), None, o).map_err(|e| format!("after a clean shutdown: {e}"))?;
         let picked =

@@ -1,0 +1,106 @@
+//! Makes a capture durable, switches the superblock, and frees the space that the old one needed.
+
+use super::{Checkpoints, DeferredFree, Phase};
+use crate::disk::{Disk, Pending};
+use crate::durability::Durability;
+use crate::formats::superblock::{ScrubProgress, superblock_offset};
+use crate::journal_writer::JournalWriter;
+use crate::leaves::Leaves;
+use crate::lifecycle::Lifecycle;
+use crate::reads::Reads;
+use crate::request::Effects;
+use crate::space::FreeSpace;
+use host::buffer::AlignedBuf;
+use host::disk::DiskOp;
+
+const IS_CAPTURED: &str = "the capture precedes the commit";
+
+impl Checkpoints {
+    /// Leaves [`Phase::Leaves`].
+    pub fn flush_map(&mut self, durability: &Durability, disk: &mut Disk, fx: &mut Effects) -> bool {
+        let (captured, rules) = (self.captured.as_ref().expect(IS_CAPTURED), self.rules);
+        if (rules.map_before_super && self.ops_left > 0)
+            || (rules.data_before_leaves && !durability.is_round_done(captured.round))
+            || (rules.covered_is_durable && durability.durable() < captured.superblock.covered)
+        {
+            return false;
+        }
+        if rules.map_before_super {
+            self.ops_left += disk.flush_maps(fx);
+        }
+        if rules.data_before_leaves {
+            self.ops_left += disk.flush_merges(fx);
+        }
+        self.enter(Phase::MapFlush)
+    }
+
+    /// Leaves [`Phase::MapFlush`].
+    pub fn write_superblock(
+        &mut self,
+        scrub: ScrubProgress,
+        journal: &JournalWriter,
+        disk: &mut Disk,
+        fx: &mut Effects,
+    ) -> bool {
+        if self.ops_left > 0 {
+            return false;
+        }
+        let captured = self.captured.as_mut().expect(IS_CAPTURED);
+        let next = &mut captured.superblock;
+        next.replay = journal.replay_start(captured.oldest_record, &disk.superblock().replay);
+        next.scrub = scrub;
+        let (offset, data) =
+            (superblock_offset(next.generation), vec![AlignedBuf::from_slice(&next.encode()).freeze()]);
+        disk.submit(Pending::Checkpoint, DiskOp::Write { file: disk.super_file(), offset, data }, fx);
+        self.ops_left += 1;
+        self.enter(Phase::Super)
+    }
+
+    /// Leaves [`Phase::Super`].
+    pub fn flush_superblock(&mut self, disk: &mut Disk, fx: &mut Effects) -> bool {
+        if self.ops_left > 0 {
+            return false;
+        }
+        disk.submit(Pending::Checkpoint, DiskOp::Flush { file: disk.super_file() }, fx);
+        self.ops_left += 1;
+        self.enter(Phase::SuperFlush)
+    }
+
+    /// Leaves [`Phase::SuperFlush`], and acknowledges the requests that waited for this checkpoint.
+    pub fn finish(
+        &mut self,
+        disk: &mut Disk,
+        leaves: &mut Leaves,
+        reads: &Reads,
+        lifecycle: &mut Lifecycle,
+        fx: &mut Effects,
+    ) -> bool {
+        if self.ops_left > 0 {
+            return false;
+        }
+        let captured = self.captured.take().expect(IS_CAPTURED);
+        disk.commit_superblock(captured.superblock);
+        leaves.release(captured.old_leaves);
+        self.deferred_frees.push_back(DeferredFree {
+            barrier: reads.next_gather(),
+            extents: captured.quarantine,
+            journal_tail: captured.superblock.replay.pos,
+        });
+        self.tickets.drain(..).for_each(|ticket| fx.acknowledge(ticket));
+        if let Some(ticket) = self.stop.take() {
+            lifecycle.finish_stop();
+            fx.acknowledge(ticket);
+        }
+        self.enter(Phase::Idle)
+    }
+
+    /// Frees the extents and journal space of committed checkpoints that no in-flight read can access any more.
+    pub fn release_freed(&mut self, reads: &Reads, space: &mut FreeSpace, journal: &mut JournalWriter) {
+        while self.deferred_frees.front().is_some_and(|freed| reads.is_finished_before(freed.barrier))
+            && let Some(freed) = self.deferred_frees.pop_front()
+        {
+            space.release_quarantined(freed.extents);
+            journal.release_before(freed.journal_tail);
+        }
+    }
+}

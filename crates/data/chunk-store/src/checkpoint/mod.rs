@@ -1,0 +1,234 @@
+//! Checkpoints: wait for outstanding I/O, merge, capture the state, write leaves copy-on-write, then switch the
+//! superblock.
+//!
+//! The capture is a snapshot of the in-memory state that includes every record up to some number A. The superblock that
+//! commits it is written only after all records up to A are durable. That superblock stores A (`covered`) and the
+//! replay start, which is the oldest record that still has blocks only in the journal.
+//!
+//! Each [`Phase`] has a method that takes what the phase needs, and returns true if it has entered the next one.
+
+mod capture;
+mod commit;
+
+pub(crate) use capture::Capturer;
+
+use crate::config::Geometry;
+use crate::durability::Durability;
+use crate::formats::leaf::Key;
+use crate::formats::superblock::Superblock;
+use crate::journal_writer::JournalWriter;
+use crate::lifecycle::Lifecycle;
+use crate::merge::Merges;
+use crate::reads::Reads;
+use crate::replicas::ReplicaTable;
+use crate::request::Ticket;
+use crate::rules::StoreRules;
+use crate::space::FreeSpace;
+use std::collections::VecDeque;
+use types::{ChunkId, UNIT};
+
+/// Replay reads back every unit that was written past the journal since the last checkpoint. Such units take hardly any
+/// journal space, so this many bytes of them start a checkpoint too.
+const REDIRECTED_BYTES_MAX: u64 = 1 << 30;
+/// The progress value of a checkpoint that has written everything.
+pub(crate) const PROGRESS_COMPLETE: u64 = 1 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    Idle,
+    /// Waiting for records up to the target to become durable and for earlier reads to finish.
+    Settle,
+    Merge,
+    /// Changed pages are being written, up to this one so far.
+    WritePages(Key),
+    /// Waiting until the remaining changed pages are complete in memory and have no write in flight.
+    AwaitPages,
+    /// Leaves and the bitmap are being written, and a flush round is making the data durable.
+    Leaves,
+    /// Map files and merged data are being flushed, separately from the flush rounds that writers wait for.
+    MapFlush,
+    Super,
+    SuperFlush,
+}
+
+/// What a checkpoint has captured and not yet committed.
+struct Captured {
+    /// The superblock to write. Its replay start and scrub progress are filled in last.
+    superblock: Superblock,
+    /// The oldest record that replay needs.
+    oldest_record: u64,
+    /// The flush round that covers the headers of new segments.
+    round: u64,
+    /// The leaves and extents that the commit frees.
+    old_leaves: Vec<u32>,
+    quarantine: Vec<(u64, u32)>,
+}
+
+/// Space that a committed checkpoint has freed, but that the gathers before `barrier` may still read.
+struct DeferredFree {
+    barrier: u64,
+    extents: Vec<(u64, u32)>,
+    journal_tail: u64,
+}
+
+pub(crate) struct Checkpoints {
+    rules: StoreRules,
+    phase: Phase,
+    /// Another checkpoint must start after the running one.
+    is_requested: bool,
+    /// The requests that wait for that one, and for the running one.
+    next_tickets: Vec<Ticket>,
+    tickets: Vec<Ticket>,
+    /// The request to stop, if the running checkpoint is the last.
+    stop: Option<Ticket>,
+    /// The last record, the next gather and the journal's end position when the checkpoint began.
+    target: u64,
+    barrier: u64,
+    begun_at: u64,
+    /// The number of units or leaves to process at the start of the current phase.
+    planned: usize,
+    ops_left: u32,
+    captured: Option<Captured>,
+    /// The units that were written past the journal since the last capture.
+    redirected_units: u64,
+    deferred_frees: VecDeque<DeferredFree>,
+}
+
+impl Checkpoints {
+    pub fn new(rules: StoreRules) -> Checkpoints {
+        Checkpoints {
+            rules,
+            phase: Phase::Idle,
+            is_requested: false,
+            next_tickets: Vec::new(),
+            tickets: Vec::new(),
+            stop: None,
+            target: 0,
+            barrier: 0,
+            begun_at: 0,
+            planned: 0,
+            ops_left: 0,
+            captured: None,
+            redirected_units: 0,
+            deferred_frees: VecDeque::new(),
+        }
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// Returns true if no checkpoint is in progress.
+    pub fn is_idle(&self) -> bool {
+        self.phase == Phase::Idle
+    }
+
+    pub fn is_waiting_for_pages(&self) -> bool {
+        self.phase == Phase::AwaitPages
+    }
+
+    /// Returns the journal's end position when the running checkpoint began.
+    pub fn begun_at(&self) -> u64 {
+        self.begun_at
+    }
+
+    /// Returns the progress as a fraction of [`PROGRESS_COMPLETE`], or `None` if no checkpoint is in progress. The
+    /// final flushes report no progress, so the last quarter is credited when they begin.
+    pub fn progress(&self, merges: &Merges) -> Option<u64> {
+        let done =
+            |left: usize| PROGRESS_COMPLETE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
+        match self.phase {
+            Phase::Idle => None,
+            Phase::Settle => Some(0),
+            Phase::Merge => Some(done(merges.remaining()) * 5 / 8),
+            Phase::WritePages(_) | Phase::AwaitPages => Some(PROGRESS_COMPLETE * 5 / 8),
+            Phase::Leaves => Some((PROGRESS_COMPLETE * 5 + done(self.ops_left as usize)) / 8),
+            Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(PROGRESS_COMPLETE),
+        }
+    }
+
+    /// Makes another checkpoint start as soon as none is running.
+    pub fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Like [`Self::request`], and acknowledges `ticket` when that checkpoint is durable.
+    pub fn request_for(&mut self, ticket: Ticket) {
+        self.next_tickets.push(ticket);
+        self.request();
+    }
+
+    pub fn count_redirected(&mut self, units: usize) {
+        self.redirected_units += units as u64;
+    }
+
+    /// Requests a checkpoint if the journal, the time for a replay or the quarantined space calls for one.
+    pub fn request_if_due(&mut self, journal: &JournalWriter, space: &FreeSpace, geo: &Geometry) {
+        let is_replay_too_long = self.redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX;
+        // Only a checkpoint frees quarantined space, so without this the data area would grow with every overwrite.
+        let should_reclaim = space.quarantined() >= space.free_blocks().max(u64::from(geo.segment_blocks) / 4);
+        self.is_requested |= journal.is_over_half_full() || (self.is_idle() && (is_replay_too_long || should_reclaim));
+    }
+
+    /// Handles the completion of a write or flush that the running checkpoint waits for.
+    pub fn on_completion(&mut self) {
+        self.ops_left -= 1;
+    }
+
+    /// Removes all waiting requests, except the one to stop.
+    pub fn take_tickets(&mut self) -> impl Iterator<Item = Ticket> {
+        self.next_tickets.drain(..).chain(self.tickets.drain(..))
+    }
+
+    fn enter(&mut self, phase: Phase) -> bool {
+        self.phase = phase;
+        true
+    }
+
+    /// Leaves [`Phase::Idle`] if a checkpoint was requested, or if the upgrade or a shutdown needs one.
+    pub fn begin(
+        &mut self,
+        is_upgrading: bool,
+        lifecycle: &Lifecycle,
+        journal: &JournalWriter,
+        reads: &Reads,
+        durability: &mut Durability,
+    ) -> bool {
+        if !self.is_requested && !is_upgrading && !lifecycle.is_stopping() {
+            return false;
+        }
+        self.is_requested = false;
+        self.tickets = std::mem::take(&mut self.next_tickets);
+        self.stop = lifecycle.stop_request();
+        (self.target, self.barrier, self.begun_at) = (journal.last_record(), reads.next_gather(), journal.end());
+        durability.request(self.target);
+        self.enter(Phase::Settle)
+    }
+
+    /// Leaves [`Phase::Settle`] by queuing the merges.
+    pub fn settle(
+        &mut self,
+        durability: &Durability,
+        reads: &Reads,
+        replicas: &ReplicaTable,
+        merges: &mut Merges,
+    ) -> bool {
+        if durability.durable() < self.target || !reads.is_finished_before(self.barrier) {
+            return false;
+        }
+        merges.queue_all(self.target, replicas);
+        self.planned = merges.remaining();
+        self.enter(Phase::Merge)
+    }
+
+    /// Leaves [`Phase::Merge`], whose merges must have finished.
+    pub fn on_merged(&mut self) -> bool {
+        self.enter(Phase::WritePages((ChunkId::NONE, 0)))
+    }
+
+    /// Records how far [`Phase::WritePages`] has come, and leaves it if it `is_done`.
+    pub fn on_pages_submitted(&mut self, cursor: Key, is_done: bool) -> bool {
+        self.phase = if is_done { Phase::AwaitPages } else { Phase::WritePages(cursor) };
+        is_done
+    }
+}

@@ -1,0 +1,167 @@
+//! Map leaves: 4 KiB blocks of items, each holding part of a replica's state or unit table. Leaves are copy-on-write: a
+//! leaf is never overwritten while a committed bitmap marks it live.
+
+use super::unit::Unit;
+use host::buffer::AlignedBuf;
+use std::collections::BTreeMap;
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
+
+const MAGIC: u32 = 0x464c_5350; // "PSLF"
+pub(crate) const HEADER: usize = 32;
+pub(crate) const ITEM_HEADER: usize = 12;
+/// Maximum size of an item in bytes.
+pub(crate) const ITEM_MAX: usize = BLOCK as usize - HEADER - ITEM_HEADER;
+/// Part numbers below this one are fragments of the state. Higher ones are parts of the unit table.
+pub(crate) const UNIT_PARTS: u16 = 256;
+/// The part of an item that holds the free blocks of one region. The region's number stands in place of a chunk.
+pub(crate) const FREE_PART: u16 = u16::MAX;
+/// The bytes that a leaf has for items.
+pub(crate) const CAPACITY: u64 = BLOCK as u64 - HEADER as u64;
+/// The number of units in one part of the unit table.
+pub(crate) const UNITS_PER_PART: u32 = 48;
+/// Maximum size of an encoded state in bytes.
+pub(crate) const STATE_MAX: usize = (UNIT_PARTS as usize) * (ITEM_MAX - 2);
+
+/// Identifies an item as (chunk, part). Chunk 0 holds the server state.
+pub(crate) type Key = (ChunkId, u16);
+
+/// Returns the part of the unit table that contains `unit`.
+pub(crate) fn part_of(unit: u32) -> u16 {
+    UNIT_PARTS + (unit / UNITS_PER_PART) as u16
+}
+
+/// Returns the units of a part of the unit table.
+pub(crate) fn units_of(part: u16) -> std::ops::Range<u32> {
+    let first = u32::from(part - UNIT_PARTS) * UNITS_PER_PART;
+    first..first + UNITS_PER_PART
+}
+
+/// Returns true if `part` is a part of a unit table.
+pub(crate) fn has_units(part: u16) -> bool {
+    (UNIT_PARTS..FREE_PART).contains(&part)
+}
+
+/// Splits an encoded state into items.
+pub(crate) fn fragments(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let n = bytes.len().div_ceil(ITEM_MAX - 2).max(1);
+    (0..n)
+        .map(|i| {
+            let s = &bytes[i * (ITEM_MAX - 2)..bytes.len().min((i + 1) * (ITEM_MAX - 2))];
+            let mut v = (n as u16).to_le_bytes().to_vec();
+            v.extend_from_slice(s);
+            v
+        })
+        .collect()
+}
+
+/// Reassembles a state from its numbered fragments. Returns `None` if one is missing.
+pub(crate) fn join(parts: &BTreeMap<u16, Vec<u8>>) -> Option<Vec<u8>> {
+    let mut out = Vec::new();
+    for (i, (k, v)) in parts.iter().enumerate() {
+        let n = u16::from_le_bytes([*v.first()?, *v.get(1)?]);
+        if usize::from(*k) != i || usize::from(n) != parts.len() {
+            return None;
+        }
+        out.extend_from_slice(&v[2..]);
+    }
+    (!parts.is_empty()).then_some(out)
+}
+
+/// Encodes the units of one part.
+pub(crate) fn encode_units<'a>(units: impl Iterator<Item = (u32, &'a Unit)>) -> Vec<u8> {
+    let mut v = Vec::new();
+    for (n, u) in units {
+        v.push((n % UNITS_PER_PART) as u8);
+        v.extend_from_slice(&u.mask.to_le_bytes());
+        v.extend_from_slice(&u.loc.to_le_bytes());
+        for b in 0..BLOCKS_PER_UNIT {
+            if u.mask >> b & 1 == 1 {
+                v.extend_from_slice(&u.crcs[b as usize].to_le_bytes());
+            }
+        }
+    }
+    v
+}
+
+/// Decodes the units of one part. Returns `None` if the bytes are malformed.
+pub(crate) fn decode_units(part: u16, mut b: &[u8]) -> Option<Vec<(u32, Unit)>> {
+    let first = u32::from(part.checked_sub(UNIT_PARTS)?) * UNITS_PER_PART;
+    let mut out: Vec<(u32, Unit)> = Vec::new();
+    while !b.is_empty() {
+        let (h, rest) = b.split_at_checked(11)?;
+        let mask = u16::from_le_bytes([h[1], h[2]]);
+        let mut u = Unit { mask, loc: u64::from_le_bytes(*h.last_chunk()?), crcs: [0; BLOCKS_PER_UNIT as usize] };
+        let (crcs, rest) = rest.split_at_checked(4 * mask.count_ones() as usize)?;
+        let mut at = crcs.chunks_exact(4);
+        for i in 0..BLOCKS_PER_UNIT {
+            if mask >> i & 1 == 1 {
+                let c = at.next()?;
+                u.crcs[i as usize] = u32::from_le_bytes([c[0], c[1], c[2], c[3]]);
+            }
+        }
+        let n = first + u32::from(h[0]);
+        if u32::from(h[0]) >= UNITS_PER_PART || mask == 0 || out.last().is_some_and(|l| l.0 >= n) {
+            return None;
+        }
+        out.push((n, u));
+        b = rest;
+    }
+    Some(out)
+}
+
+/// Encodes leaf `number` as one checksummed block.
+pub(crate) fn encode(number: u32, generation: u64, items: &[(Key, Vec<u8>)]) -> AlignedBuf {
+    let mut b = AlignedBuf::zeroed(BLOCK as usize);
+    b[0..4].copy_from_slice(&MAGIC.to_le_bytes());
+    b[8..12].copy_from_slice(&number.to_le_bytes());
+    b[12..14].copy_from_slice(&(items.len() as u16).to_le_bytes());
+    b[16..24].copy_from_slice(&generation.to_le_bytes());
+    let mut at = HEADER;
+    for ((chunk, part), v) in items {
+        b[at..at + 8].copy_from_slice(&chunk.0.to_le_bytes());
+        b[at + 8..at + 10].copy_from_slice(&part.to_le_bytes());
+        b[at + 10..at + 12].copy_from_slice(&(v.len() as u16).to_le_bytes());
+        b[at + 12..at + 12 + v.len()].copy_from_slice(v);
+        at += ITEM_HEADER + v.len();
+    }
+    let crc = checksum::crc32c(&b);
+    b[4..8].copy_from_slice(&crc.to_le_bytes());
+    b
+}
+
+/// Decodes leaf `number` into its generation and items. The error describes what is invalid.
+pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>), &'static str> {
+    if b.len() != BLOCK as usize || b[0..4] != MAGIC.to_le_bytes() {
+        return Err("invalid magic number");
+    }
+    let c = checksum::crc32c_with_zeroed_field(b, 4);
+    if c.to_le_bytes() != b[4..8] {
+        return Err("checksum mismatch");
+    }
+    if b[8..12] != number.to_le_bytes() {
+        return Err("leaf number does not match its location");
+    }
+    let mut generation = [0; 8];
+    generation.copy_from_slice(&b[16..24]);
+    let mut at = HEADER;
+    let mut items = Vec::new();
+    for _ in 0..u16::from_le_bytes([b[12], b[13]]) {
+        let h = b.get(at..at + ITEM_HEADER).ok_or("item extends past the end of the leaf")?;
+        let mut chunk = [0; 8];
+        chunk.copy_from_slice(&h[..8]);
+        let n = usize::from(u16::from_le_bytes([h[10], h[11]]));
+        let v = b.get(at + ITEM_HEADER..at + ITEM_HEADER + n).ok_or("item extends past the end of the leaf")?;
+        items.push(((ChunkId(u64::from_le_bytes(chunk)), u16::from_le_bytes([h[8], h[9]])), v.to_vec()));
+        at += ITEM_HEADER + n;
+    }
+    if b[14..16] != [0; 2] || b[24..32] != [0; 8] || b[at..].iter().any(|x| *x != 0) {
+        return Err("reserved bytes are not zero");
+    }
+    Ok((u64::from_le_bytes(generation), items))
+}
+
+/// Returns the leaves whose bits are set.
+pub(crate) fn live_leaves(bitmap: &[u8]) -> impl Iterator<Item = u32> {
+    let bytes = (0..).step_by(8).zip(bitmap).filter(|(_, byte)| **byte != 0);
+    bytes.flat_map(|(first, byte)| (0..8).filter(move |bit| byte >> bit & 1 == 1).map(move |bit| first + bit))
+}

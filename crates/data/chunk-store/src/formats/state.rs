@@ -1,0 +1,59 @@
+//! The states of the server and of its replicas, as the leaves store them.
+
+use super::leaf;
+use super::page::Page;
+use super::record::{decode_trailing_ended, take_ops, with_ended, with_ops};
+use replica::lineage::Lineage;
+use replica::state::{ReplicaState, ServerState};
+use serde::{Deserialize, Serialize};
+
+/// The per-replica data that leaves store in addition to the unit table.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StateItem {
+    pub state: ReplicaState,
+    /// The parts of the unit table that are in leaves. A part that is missing at startup indicates corruption.
+    pub parts: Vec<u16>,
+    /// The other parts. If there are any, the stored `parts` end with [`HAS_PAGES`], and the pages follow.
+    #[serde(skip)]
+    pub pages: Vec<Page>,
+}
+
+const HAS_PAGES: u16 = 0;
+const ALWAYS_ENCODES: &str = "postcard can serialize every state";
+
+/// Encodes the server's state as fragments.
+pub(crate) fn encode_server_state(server: &ServerState, lineage: &Lineage) -> Vec<Vec<u8>> {
+    // The first release ignores trailing bytes after the server state, so appending the lineage is compatible.
+    let is_alone = lineage.is_empty() && !server.ended.below.is_some();
+    let bytes = if is_alone { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
+    leaf::fragments(&with_ended(bytes.expect(ALWAYS_ENCODES), server))
+}
+
+/// Decodes the server's state as written by [`encode_server_state`]. Returns `None` if it is corrupt.
+pub(crate) fn decode_server_state(bytes: &[u8]) -> Option<(ServerState, Lineage)> {
+    let (mut server, rest) = postcard::take_from_bytes::<ServerState>(bytes).ok()?;
+    let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+    // The next registration supplies the ended sessions again before anything is served.
+    server.ended = decode_trailing_ended(rest).unwrap_or_default();
+    Some((server, lineage))
+}
+
+/// Encodes a replica's state as fragments.
+pub(crate) fn encode_state(mut item: StateItem) -> Vec<Vec<u8>> {
+    item.parts.extend((!item.pages.is_empty()).then_some(HAS_PAGES));
+    let mut bytes = postcard::to_allocvec(&item).expect(ALWAYS_ENCODES);
+    if !item.pages.is_empty() {
+        bytes = postcard::to_extend(&item.pages, bytes).expect(ALWAYS_ENCODES);
+    }
+    leaf::fragments(&with_ops(bytes, &item.state))
+}
+
+/// Decodes a replica's state as written by [`encode_state`]. Returns `None` if it is corrupt.
+pub(crate) fn decode_state(bytes: &[u8]) -> Option<StateItem> {
+    let (mut item, mut rest) = postcard::take_from_bytes::<StateItem>(bytes).ok()?;
+    if item.parts.pop_if(|part| *part == HAS_PAGES).is_some() {
+        (item.pages, rest) = postcard::take_from_bytes(rest).ok()?;
+    }
+    item.state.ops = take_ops(rest)?;
+    Some(item)
+}

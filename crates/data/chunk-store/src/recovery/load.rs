@@ -1,0 +1,238 @@
+//! Loads the leaves at startup: the states, the unit tables or their pages, and the free blocks.
+
+use super::{OpenReport, mark_corrupt};
+use crate::block_set::BlockSet;
+use crate::config::OpenOptions;
+use crate::disk::Disk;
+use crate::error::StoreError;
+use crate::formats::leaf::{self, FREE_PART, UNIT_PARTS, live_leaves};
+use crate::formats::page::Page;
+use crate::formats::state::{decode_server_state, decode_state};
+use crate::formats::unit::Unit;
+use crate::leaves::Leaves;
+use crate::replicas::{Replica, ReplicaTable};
+use crate::space::FreeSpace;
+use bytes::Bytes;
+use host::disk::{Directory, DiskError};
+use replica::state::ReplicaState;
+use std::collections::BTreeMap;
+use types::{BLOCK, ChunkId, ReplicaId};
+
+/// The most leaves that one read covers.
+const READ_MAX: u32 = 256;
+const INVALID_EXTENTS: &str = "the block map refers to invalid or overlapping extents";
+
+/// The items of each chunk, by part.
+type Items = BTreeMap<ChunkId, BTreeMap<u16, Vec<u8>>>;
+
+/// Returns the store as its last checkpoint has left it.
+pub(crate) fn load(
+    dir: &mut dyn Directory,
+    disk: &Disk,
+    options: &OpenOptions,
+    report: &mut OpenReport,
+) -> Result<(Leaves, ReplicaTable, FreeSpace), StoreError> {
+    let (leaves, items) = read_leaves(dir, disk, report)?;
+    let mut replicas = ReplicaTable::new(options.incarnation, options.overlay_bytes);
+    let mut loader = Loader { disk, leaves: &leaves, replicas: &mut replicas, report };
+    let (mut unmapped, mut is_intact) = (BlockSet::default(), disk.is_paged());
+    for (chunk, mut parts) in items {
+        if let Some(region) = parts.remove(&FREE_PART) {
+            is_intact &= unmapped.insert_encoded(chunk.0, &region).is_some();
+        }
+        if !parts.is_empty() {
+            loader.load_chunk(chunk, parts);
+        }
+    }
+    // The segments that were added after the checkpoint are empty.
+    let mut changed = disk.geo().segment(disk.superblock().segments).start..disk.geo().segment(disk.segments()).start;
+    unmapped.truncate(changed.start);
+    unmapped.insert(changed.clone());
+    if !is_intact || loader.report.replicas_lost || !loader.report.corrupt.is_empty() || loader.uses_any(&unmapped) {
+        (unmapped, changed.start) = (loader.find_free_blocks(dir), 0);
+    }
+    let mut space = FreeSpace::new(unmapped, disk, options.rules);
+    space.mark_changed(&changed);
+    Ok((leaves, replicas, space))
+}
+
+fn read_leaves(dir: &mut dyn Directory, disk: &Disk, report: &mut OpenReport) -> Result<(Leaves, Items), StoreError> {
+    let (sb, per_map, (file, offset, len)) = (disk.superblock(), disk.geo().leaves(), disk.bitmap_range());
+    let bitmap = dir.read(file, offset, len as usize)?;
+    if checksum::crc32c(&bitmap) != sb.bitmap_crc {
+        return Err(StoreError::CorruptMetadata("the bitmap of live leaves does not match its checksum".into()));
+    }
+    let (mut leaves, mut items, count) = (Leaves::default(), Items::new(), per_map * disk.map_count());
+    leaves.grow(count);
+    let live: Vec<u32> = live_leaves(&bitmap).take_while(|n| *n < count).collect();
+    let mut read = |first: u32, last: u32| -> Result<Bytes, DiskError> {
+        let (file, offset) = disk.leaf_at(first);
+        dir.read(file, offset, ((last - first + 1) * BLOCK) as usize)
+    };
+    for group in live.chunk_by(|a, b| a / READ_MAX == b / READ_MAX && a / per_map == b / per_map) {
+        let all = read(group[0], group[group.len() - 1]);
+        for &n in group {
+            let at = ((n - group[0]) * BLOCK) as usize;
+            let block = all.as_ref().map(|all| all.slice(at..at + BLOCK as usize)).or_else(|_| read(n, n));
+            match block.map_err(|e| e.to_string()).and_then(|b| leaf::decode(n, &b).map_err(str::to_string)) {
+                Ok((generation, found)) if generation <= sb.generation => {
+                    leaves.add_loaded(n, found.iter().map(|(key, bytes)| (*key, bytes.len() as u16)).collect());
+                    for ((chunk, part), bytes) in found {
+                        items.entry(chunk).or_default().insert(part, bytes);
+                    }
+                }
+                other => {
+                    let why = other.err().unwrap_or_else(|| "its generation is newer than the superblock's".into());
+                    report.events.push(format!(
+                        "map leaf {n} is corrupt ({why}); the replicas it describes are unclean or lost"
+                    ));
+                    report.replicas_lost = true;
+                    leaves.add_corrupt(n);
+                }
+            }
+        }
+    }
+    Ok((leaves, items))
+}
+
+struct Loader<'a> {
+    disk: &'a Disk,
+    leaves: &'a Leaves,
+    replicas: &'a mut ReplicaTable,
+    report: &'a mut OpenReport,
+}
+
+impl Loader<'_> {
+    fn load_chunk(&mut self, chunk: ChunkId, mut parts: BTreeMap<u16, Vec<u8>>) {
+        let tables = parts.split_off(&UNIT_PARTS);
+        let state = leaf::join(&parts);
+        if chunk.is_some() {
+            self.load_replica(chunk, state, &tables);
+        } else if let Some((server, lineage)) = state.as_deref().and_then(decode_server_state) {
+            self.replicas.restore_server(server, lineage);
+        } else {
+            self.report.events.push("the stored server state is corrupt".into());
+            self.report.replicas_lost = true;
+        }
+    }
+
+    fn load_replica(&mut self, chunk: ChunkId, state: Option<Vec<u8>>, tables: &BTreeMap<u16, Vec<u8>>) {
+        let (geo, segments, is_paged) = (self.disk.geo(), self.disk.segments(), self.disk.is_paged());
+        let has_valid_pages = |pages: &[Page]| {
+            pages.is_sorted_by(|a, b| a.part < b.part)
+                && pages.iter().all(|page| is_paged && page.is_valid(geo, segments) && !tables.contains_key(&page.part))
+        };
+        let item = state.and_then(|bytes| decode_state(&bytes));
+        let (state, pages, mut fault) = match item
+            .filter(|item| item.state.chunk == chunk && has_valid_pages(&item.pages))
+        {
+            Some(item) => {
+                let fault = (!item.parts.iter().eq(tables.keys())).then_some("part of the block map is missing");
+                (item.state, item.pages, fault)
+            }
+            None => {
+                (ReplicaState::new(chunk, ReplicaId::NONE), Vec::new(), Some("the replica state is missing or corrupt"))
+            }
+        };
+        let mut units = BTreeMap::new();
+        for (part, bytes) in tables {
+            let Some(decoded) = leaf::decode_units(*part, bytes) else {
+                fault = Some("part of the block map is corrupt");
+                continue;
+            };
+            for (n, unit) in decoded {
+                match geo.is_valid_extent(unit.loc, unit.len(), segments) || (unit.is_lost() && is_paged) {
+                    true => _ = units.insert(n, unit),
+                    false => fault = Some(INVALID_EXTENTS),
+                }
+            }
+        }
+        self.replicas.insert(Replica::loaded(state, units, pages));
+        if let Some(why) = fault {
+            self.mark_map_corrupt(chunk, why);
+        }
+    }
+
+    fn mark_map_corrupt(&mut self, chunk: ChunkId, why: &str) {
+        mark_corrupt(chunk, why, self.replicas, self.report);
+        self.replicas.mark_state_changed(chunk);
+        self.replicas.mark_parts_changed(self.leaves.keys(chunk, UNIT_PARTS..=FREE_PART - 1));
+    }
+
+    /// Returns true if a unit in the leaves occupies any of these blocks.
+    fn uses_any(&self, blocks: &BlockSet) -> bool {
+        let mut units = self.replicas.iter().flat_map(|replica| replica.units(..));
+        units.any(|(_, unit)| !unit.is_lost() && blocks.contains_any(unit.loc..unit.loc + u64::from(unit.len())))
+    }
+
+    /// Derives the free blocks from all unit tables, and drops the units and pages that overlap others. Format 1 does not
+    /// store them. Format 2 needs this only after corruption, and then reads every page.
+    fn find_free_blocks(&mut self, dir: &mut dyn Directory) -> BlockSet {
+        let mut claims = Claims::new(self.disk);
+        for chunk in self.replicas.iter().map(Replica::chunk).collect::<Vec<_>>() {
+            let Some(mut replica) = self.replicas.edit(chunk) else { continue };
+            let has_lost_units =
+                replica.drop_invalid_units(|unit| unit.is_lost() || claims.claim(unit.loc, unit.len()));
+            let has_lost_pages = replica.drop_invalid_pages(|page| {
+                self.disk.read_page_blocking(dir, chunk, page).is_some_and(|units| claims.claim_page(page, &units))
+            });
+            if has_lost_units || has_lost_pages {
+                self.mark_map_corrupt(chunk, INVALID_EXTENTS);
+            }
+        }
+        claims.free
+    }
+}
+
+/// The blocks that no unit and no page has claimed so far.
+struct Claims<'a> {
+    disk: &'a Disk,
+    free: BlockSet,
+}
+
+impl Claims<'_> {
+    fn new(disk: &Disk) -> Claims<'_> {
+        let mut free = BlockSet::default();
+        free.insert(0..disk.geo().segment(disk.segments()).start);
+        Claims { disk, free }
+    }
+
+    /// Takes an extent out of the free blocks. Returns false if it is invalid or in use.
+    fn claim(&mut self, loc: u64, len: u32) -> bool {
+        let is_free = self.disk.geo().is_valid_extent(loc, len, self.disk.segments())
+            && self.free.contains_all(loc..loc + u64::from(len));
+        if is_free {
+            self.free.remove(loc..loc + u64::from(len));
+        }
+        is_free
+    }
+
+    /// Claims the blocks of a page and of all its units, or none of them.
+    fn claim_page(&mut self, page: &Page, units: &[(u32, Unit)]) -> bool {
+        let extents = units.iter().filter(|(_, unit)| !unit.is_lost()).map(|(_, unit)| (unit.loc, unit.len()));
+        let extents: Vec<(u64, u32)> = extents.chain(page.blocks.map(|block| (block, 1))).collect();
+        let claimed = extents.iter().take_while(|(loc, len)| self.claim(*loc, *len)).count();
+        if claimed < extents.len() {
+            extents[..claimed].iter().for_each(|(loc, len)| self.free.insert(*loc..loc + u64::from(*len)));
+        }
+        claimed == extents.len()
+    }
+}
+
+/// Returns true if the free blocks of a store without unmerged changes are those that its tables leave.
+pub(crate) fn has_consistent_free_map(
+    dir: &mut dyn Directory,
+    disk: &Disk,
+    replicas: &ReplicaTable,
+    space: &FreeSpace,
+) -> bool {
+    let (mut claims, mut extents) = (Claims::new(disk), Vec::new());
+    for replica in replicas.iter() {
+        let stored =
+            replica.pages().iter().filter_map(|page| disk.read_page_blocking(dir, replica.chunk(), page)).flatten();
+        extents.extend(stored.filter(|(n, _)| replica.cold_mask(*n) != 0).map(|(_, unit)| (unit.loc, unit.len())));
+        extents.extend(replica.units(..).map(|(_, unit)| (unit.loc, unit.len())));
+        extents.extend(replica.pages().iter().flat_map(|page| page.blocks).map(|block| (block, 1)));
+    }
+    extents.into_iter().all(|(loc, len)| claims.claim(loc, len)) && claims.free == *space.unmapped()
+}

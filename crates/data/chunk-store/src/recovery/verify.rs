@@ -1,0 +1,163 @@
+//! Reads the records of the journal and verifies them against their checksums, without changing the store.
+
+use crate::disk::Disk;
+use crate::error::StoreError;
+use crate::formats::record::Ext;
+use bytes::Bytes;
+use host::disk::Directory;
+use journal::{RecordHead, RingEntry, ScannedBatch, Space, read_at};
+use std::collections::BTreeMap;
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, UNIT};
+
+/// For each chunk that has one, the first record that must not be applied, with the reason.
+pub(super) type Faults = BTreeMap<ChunkId, (u64, String)>;
+
+/// A record that has been read and verified in isolation.
+pub(super) struct Item {
+    pub number: u64,
+    pub head: RecordHead,
+    pub ext: Result<Ext, &'static str>,
+    /// The payload, if the record is only in the shared ring.
+    pub ring_payload: Option<Bytes>,
+    /// For each inline block, whether it fails its checksum.
+    pub bad: Vec<bool>,
+    /// Blocks of redirected units that fail their checksums, because they were never written or a merge has overwritten
+    /// them.
+    stale: Vec<u32>,
+    fault: Option<String>,
+}
+
+/// Reads the records of `batches` that replay needs, and removes them from `ring`.
+pub(super) fn read_journal(
+    dir: &mut dyn Directory,
+    disk: &Disk,
+    space: &Space,
+    batches: Vec<ScannedBatch>,
+    ring: &mut BTreeMap<u64, RingEntry>,
+) -> Result<Vec<Item>, StoreError> {
+    let records = batches.into_iter().flat_map(|batch| (batch.header.first..).zip(batch.records));
+    let mut items = Vec::new();
+    for (number, record) in records.filter(|(number, _)| *number >= disk.superblock().replay.record) {
+        let mut payload = read_at(dir, disk.journal_file(), space, record.payload, record.head.payload_len as usize)?;
+        if let Some(entry) = ring.remove(&number).filter(|entry| entry.head == record.head && entry.payload != payload)
+        {
+            // The journal write was in flight when the process died. Complete it from the ring.
+            for (mut offset, pieces) in space.split(record.payload, vec![entry.payload.clone()]) {
+                for piece in pieces {
+                    dir.write(disk.journal_file(), offset, &piece)?;
+                    offset += piece.len() as u64;
+                }
+            }
+            payload = entry.payload;
+        }
+        items.push(verify_record(dir, disk, number, record.head, &payload)?);
+    }
+    Ok(items)
+}
+
+/// Verifies a record that is only in the shared ring.
+pub(super) fn verify_ring_entry(dir: &mut dyn Directory, disk: &Disk, entry: RingEntry) -> Result<Item, StoreError> {
+    let item = verify_record(dir, disk, entry.record, entry.head, &entry.payload)?;
+    Ok(Item { ring_payload: Some(entry.payload), ..item })
+}
+
+/// Verifies a record's payload and redirected units against its checksums.
+fn verify_record(
+    dir: &mut dyn Directory,
+    disk: &Disk,
+    number: u64,
+    head: RecordHead,
+    payload: &[u8],
+) -> Result<Item, StoreError> {
+    let mut item =
+        Item { number, ext: decode(&head), head, ring_payload: None, bad: Vec::new(), stale: Vec::new(), fault: None };
+    let ext = match &item.ext {
+        Ok(ext) => ext,
+        Err(e) => {
+            item.fault = Some(format!("record {number} has an invalid {e}"));
+            return Ok(item);
+        }
+    };
+    let (inline, units) = split_crcs(ext, &item.head.crcs);
+    item.bad = bad_blocks(payload, &inline);
+    if number <= disk.superblock().covered {
+        return Ok(item);
+    }
+    if item.bad.contains(&true) {
+        item.fault = Some(format!("payload of record {number} does not match its checksums"));
+    }
+    for ((unit, _), (loc, crcs)) in ext.redirects.iter().zip(&units) {
+        if !disk.geo().is_valid_extent(*loc, BLOCKS_PER_UNIT, disk.segments()) {
+            item.fault = Some(format!("record {number} refers to a location outside the data area"));
+            break;
+        }
+        let (file, offset) = disk.block_at(*loc);
+        let bad = bad_blocks(&dir.read(file, offset, UNIT as usize)?, crcs);
+        item.stale.extend((unit * BLOCKS_PER_UNIT..).zip(bad).filter_map(|(block, is_bad)| is_bad.then_some(block)));
+    }
+    Ok(item)
+}
+
+/// Returns the first record of each chunk that must not be applied, with the reason.
+///
+/// A stale block is not a fault if a later valid record of the chunk covers it, because merges overwrite units that the
+/// journal still refers to with blocks from durable records.
+pub(super) fn find_faults(items: &[Item]) -> Faults {
+    let mut out = Faults::new();
+    let mut by_chunk: BTreeMap<ChunkId, Vec<&Item>> = BTreeMap::new();
+    for item in items {
+        by_chunk.entry(item.head.header.chunk).or_default().push(item);
+    }
+    for (chunk, list) in by_chunk {
+        let mut end = list.iter().find(|item| item.fault.is_some()).map_or(u64::MAX, |item| item.number);
+        let mut why = list.iter().find_map(|item| item.fault.clone()).unwrap_or_default();
+        // Scan backwards: the truncation point only moves to earlier records, and a record is excused only by later
+        // ones.
+        for (n, item) in list.iter().enumerate().rev() {
+            let covered = |b: &u32| {
+                let later = list[n + 1..].iter().take_while(|l| l.number < end).filter_map(|l| l.ext.as_ref().ok());
+                later.flat_map(|e| &e.spans).any(|s| s.first <= *b && *b < s.end())
+            };
+            if item.number < end && !item.stale.iter().all(covered) {
+                end = item.number;
+                why = format!("data of record {} does not match its checksums", item.number);
+            }
+        }
+        if end < u64::MAX {
+            out.insert(chunk, (end, why));
+        }
+    }
+    out
+}
+
+/// Splits a record's checksums into those of its inline blocks and those of each redirected unit.
+pub(super) fn split_crcs(ext: &Ext, crcs: &[u32]) -> (Vec<u32>, Vec<(u64, Vec<u32>)>) {
+    let (mut inline, mut units, mut at) = (Vec::new(), Vec::new(), 0);
+    for s in ext.spans.iter().filter(|s| s.data) {
+        for u in s.units() {
+            let (a, b) = s.within(u);
+            let part = &crcs[at..at + (b - a) as usize];
+            at += part.len();
+            match ext.redirect(u).filter(|_| s.covers(u)) {
+                Some(loc) => units.push((loc, part.to_vec())),
+                None => inline.extend_from_slice(part),
+            }
+        }
+    }
+    (inline, units)
+}
+
+fn bad_blocks(bytes: &[u8], crcs: &[u32]) -> Vec<bool> {
+    crcs.iter().zip(bytes.chunks(BLOCK as usize)).map(|(c, b)| checksum::crc32c(b) != *c).collect()
+}
+
+/// Decodes a record's extension and checks that its lengths match its ranges, so that later indexing cannot panic.
+fn decode(head: &RecordHead) -> Result<Ext, &'static str> {
+    let ext = Ext::decode(&head.header, &head.ext)?;
+    let blocks = ext.data_blocks();
+    let inline = blocks - ext.redirects.len() as u32 * BLOCKS_PER_UNIT;
+    if head.crcs.len() != blocks as usize || head.payload_len != inline * BLOCK {
+        return Err("payload length or checksum count");
+    }
+    Ok(ext)
+}

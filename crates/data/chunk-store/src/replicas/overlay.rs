@@ -1,0 +1,122 @@
+//! The journal-resident blocks, and an index over those of all replicas.
+
+use super::{Replica, ReplicaTable};
+use crate::formats::leaf::{Key, units_of};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
+
+/// The content of a journal-resident block.
+#[derive(Clone, Debug)]
+pub(crate) enum OverlayContent {
+    /// A data block: its checksum, its index among the record's inline blocks, and its bytes while they are in memory.
+    Data { crc: u32, nth: u32, mem: Option<Bytes> },
+    /// Zeros that hide a block of the data area.
+    Zero,
+    /// Recovery found the block's payload corrupt.
+    Bad,
+}
+
+/// An overlay block and the number of the record that wrote it.
+#[derive(Clone, Debug)]
+pub(crate) struct OverlayEntry {
+    pub record: u64,
+    pub content: OverlayContent,
+}
+
+#[derive(Default)]
+pub(super) struct OverlayIndex {
+    /// The number of overlay blocks per record. The first key is the oldest record that the journal must retain.
+    counts: BTreeMap<u64, u32>,
+    blocks: u64,
+    /// Units that have overlay entries.
+    units: BTreeSet<(ChunkId, u32)>,
+    /// Blocks whose data is in memory, as (chunk, block, record), in the order in which they were accepted.
+    resident: VecDeque<(ChunkId, u32, u64)>,
+    resident_max: usize,
+}
+
+impl OverlayIndex {
+    pub fn new(memory_bytes: usize) -> OverlayIndex {
+        OverlayIndex { resident_max: memory_bytes / BLOCK as usize, ..OverlayIndex::default() }
+    }
+
+    /// Inserts or replaces the overlay entry of `block`.
+    pub fn put(&mut self, replica: &mut Replica, block: u32, entry: OverlayEntry) {
+        *self.counts.entry(entry.record).or_default() += 1;
+        self.blocks += 1;
+        if matches!(entry.content, OverlayContent::Data { mem: Some(_), .. }) {
+            self.resident.push_back((replica.chunk(), block, entry.record));
+        }
+        match replica.overlay.insert(block, entry) {
+            Some(old) => self.uncount(old.record),
+            None => _ = self.units.insert((replica.chunk(), block / BLOCKS_PER_UNIT)),
+        }
+    }
+
+    /// Removes the overlay entry of `block`.
+    pub fn remove(&mut self, replica: &mut Replica, block: u32) {
+        if let Some(old) = replica.overlay.remove(&block) {
+            self.uncount(old.record);
+            let unit = block / BLOCKS_PER_UNIT;
+            if replica.unit_overlay(unit).next().is_none() {
+                self.units.remove(&(replica.chunk(), unit));
+            }
+        }
+    }
+
+    fn uncount(&mut self, record: u64) {
+        self.blocks -= 1;
+        let count = self.counts.get_mut(&record).expect("every overlay block is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.counts.remove(&record);
+        }
+    }
+}
+
+impl ReplicaTable {
+    /// Returns the oldest record that still has a journal-resident block.
+    pub fn oldest_overlay_record(&self) -> Option<u64> {
+        self.overlay.counts.keys().next().copied()
+    }
+
+    /// Returns the number of journal-resident blocks.
+    pub fn overlay_blocks(&self) -> u64 {
+        self.overlay.blocks
+    }
+
+    /// Returns the units that have journal-resident blocks.
+    pub fn overlay_units(&self) -> impl Iterator<Item = (ChunkId, u32)> {
+        self.overlay.units.iter().copied()
+    }
+
+    pub fn has_overlay_in(&self, (chunk, part): Key) -> bool {
+        let units = units_of(part);
+        self.overlay.units.range((chunk, units.start)..(chunk, units.end)).next().is_some()
+    }
+
+    /// Returns the blocks that recovery found corrupt in the journal.
+    pub fn bad_overlay_blocks(&self) -> Vec<(ChunkId, u32)> {
+        let entries = self.iter().flat_map(|replica| replica.overlay.iter().map(|entry| (replica.chunk(), entry)));
+        let bad = entries.filter(|(_, (_, entry))| matches!(entry.content, OverlayContent::Bad));
+        bad.map(|(chunk, (block, _))| (chunk, *block)).collect()
+    }
+
+    /// Evicts the oldest journal-resident blocks from memory until they are within the limit. Only the blocks of records up to
+    /// `journaled` are evicted, because they can be read back.
+    pub fn trim_overlay(&mut self, journaled: u64) {
+        while self.overlay.resident.len() > self.overlay.resident_max
+            && let Some(&(chunk, block, record)) = self.overlay.resident.front()
+            && record <= journaled
+        {
+            self.overlay.resident.pop_front();
+            if let Some(entry) = self.replicas.get_mut(&chunk).and_then(|replica| replica.overlay.get_mut(&block))
+                && entry.record == record
+                && let OverlayContent::Data { mem, .. } = &mut entry.content
+            {
+                *mem = None;
+            }
+        }
+    }
+}

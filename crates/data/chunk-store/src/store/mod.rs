@@ -1,0 +1,227 @@
+//! The `ChunkStore` type. It owns the components, routes I/O completions to them, and runs their background work in order.
+
+mod handlers;
+mod open;
+mod queries;
+mod requests;
+
+pub use open::open;
+
+use crate::cache::Cache;
+use crate::checkpoint::{Checkpoints, Phase};
+use crate::disk::{Disk, Pending, WRONG_RESULT};
+use crate::durability::Durability;
+use crate::error::StoreError;
+use crate::growth::Growth;
+use crate::journal_writer::JournalWriter;
+use crate::leaves::Leaves;
+use crate::lifecycle::Lifecycle;
+use crate::merge::Merges;
+use crate::migration::Migration;
+use crate::pages::{LoadedPage, MapRequest, Pages, Waiter};
+use crate::reads::{Consumer, Reads};
+use crate::replicas::ReplicaTable;
+use crate::request::{Done, Effects, Ticket};
+use crate::scrub::Scrubs;
+use crate::space::FreeSpace;
+use crate::throttle::Throttle;
+use bytes::Bytes;
+use host::disk::{DiskDone, DiskError, Tag};
+
+/// All replicas on one disk. See the crate documentation for an overview.
+pub struct ChunkStore {
+    disk: Disk,
+    lifecycle: Lifecycle,
+    cache: Cache,
+    space: FreeSpace,
+    journal: JournalWriter,
+    durability: Durability,
+    leaves: Leaves,
+    replicas: ReplicaTable,
+    reads: Reads,
+    pages: Pages,
+    merges: Merges,
+    growth: Growth,
+    migration: Migration,
+    checkpoints: Checkpoints,
+    throttle: Throttle,
+    scrubs: Scrubs,
+}
+
+impl ChunkStore {
+    /// Handles the completion of the disk operation `tag`. Unknown tags are ignored.
+    pub fn complete(&mut self, tag: Tag, done: DiskDone, fx: &mut Effects) {
+        let Some(purpose) = self.disk.complete(tag) else { return };
+        match (purpose, done) {
+            (Pending::Read { gather, slot }, DiskDone::Data(data)) => self.on_read(gather, slot, Ok(data), fx),
+            (Pending::Read { gather, slot }, DiskDone::Failed(e)) => self.on_read(gather, slot, Err(e), fx),
+            (Pending::Growth, done) => {
+                if let Err(reason) = self.grower().on_completion(done, fx) {
+                    self.fail(&reason, fx);
+                }
+            }
+            (_, DiskDone::Failed(e)) => self.fail(&e.to_string(), fx),
+            (_, DiskDone::Data(_) | DiskDone::Created(_)) | (Pending::Read { .. }, _) => self.fail(WRONG_RESULT, fx),
+            (Pending::Journal { seq }, DiskDone::Ok) => {
+                if self.journal.on_written(seq) {
+                    self.durability.on_journaled(&mut self.journal, fx);
+                    self.replicas.trim_overlay(self.journal.journaled());
+                }
+            }
+            (Pending::Units { chunk, record, units, .. }, DiskDone::Ok) => {
+                self.replicas.on_units_written(chunk, record, units);
+                self.durability.on_units_written(chunk, record, &mut self.journal, fx);
+            }
+            (Pending::Flush, DiskDone::Ok) => self.durability.on_flushed(fx),
+            (Pending::Merge { job, .. }, DiskDone::Ok) => self.merger().on_written(job),
+            (Pending::Checkpoint, DiskDone::Ok) => self.checkpoints.on_completion(),
+            (Pending::Page { key, block, is_captured }, DiskDone::Ok) => {
+                self.pager().on_written(key, block);
+                if is_captured {
+                    self.checkpoints.on_completion();
+                }
+            }
+            (Pending::Rewrite, DiskDone::Ok) => {}
+        }
+        self.pump(fx);
+    }
+
+    fn on_read(&mut self, gather: u64, slot: usize, result: Result<Bytes, DiskError>, fx: &mut Effects) {
+        let Some((consumer, pieces)) = self.reads.on_read(gather, slot, result, &mut self.cache, fx) else { return };
+        match consumer {
+            Consumer::Merge { job } => self.merger().on_read(job, pieces, fx),
+            Consumer::Page { block } => {
+                if let Some(page) = self.page_loader().on_read(block, pieces.into_iter().flatten().next(), fx) {
+                    self.on_page_loaded(&page, fx);
+                }
+            }
+            Consumer::BlockScrub(_) => self.block_scrub().finish(gather, pieces, fx),
+            Consumer::MetadataScrub(_) => {
+                if self.metadata_scrub().finish(gather, pieces, fx) {
+                    self.pump(fx);
+                }
+            }
+        }
+    }
+
+    /// Continues the reads, merges and requests that have waited for a page.
+    fn on_page_loaded(&mut self, page: &LoadedPage, fx: &mut Effects) {
+        let (chunk, part) = page.key;
+        if self.pager().install(page, fx) {
+            self.checkpoints.request();
+        }
+        for waiter in &page.waiters {
+            match *waiter {
+                Waiter::Read(gather) => self.reader().resume(gather, part, |unit| page.find(unit), fx),
+                Waiter::Merge(unit) => self.merger().resume(chunk, unit, fx),
+            }
+        }
+        self.pages.take_requests(chunk).into_iter().for_each(|request| self.run_map_request(request, fx));
+    }
+
+    /// Runs a request as soon as its pages are in memory.
+    fn run_map_request(&mut self, request: MapRequest, fx: &mut Effects) {
+        let Some(MapRequest { ticket, chunk, units, scrub }) = self.page_loader().load(request, fx) else { return };
+        match scrub {
+            Some(per_block) => self.block_scrub().start(ticket, chunk, units, per_block, fx),
+            None => fx.acknowledge(ticket),
+        }
+    }
+
+    /// Runs background work: starts a checkpoint if the journal is more than half full, and grows the data area. Call
+    /// it when there is spare time; completions drive the work from there.
+    pub fn idle(&mut self, fx: &mut Effects) {
+        self.pump(fx);
+    }
+
+    /// Advances all pending work as far as possible.
+    fn pump(&mut self, fx: &mut Effects) {
+        if self.lifecycle.failure().is_some() {
+            return;
+        }
+        self.journal.form_batches(self.durability.reportable(), &mut self.disk, fx);
+        self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);
+        self.checkpoints.request_if_due(&self.journal, &self.space, self.disk.geo());
+        while self.step_checkpoint(fx) {
+            self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
+        }
+        self.page_loader().start_queued(fx);
+        let is_capture_waiting = self.checkpoints.is_waiting_for_pages();
+        self.pager().trim(is_capture_waiting, fx);
+        while let Some(ack) =
+            self.throttle.pop_admitted(&self.checkpoints, &self.merges, &self.journal, &self.lifecycle)
+        {
+            self.durability.acknowledge(ack, &self.journal, fx);
+        }
+        self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
+        self.grower().start_if_due(fx);
+    }
+
+    /// Runs the current phase of the checkpoint. Returns true if the next one has begun.
+    fn step_checkpoint(&mut self, fx: &mut Effects) -> bool {
+        match self.checkpoints.phase() {
+            Phase::Idle => {
+                let is_upgrading =
+                    self.migration.needs_checkpoint(&self.disk, &self.space, &self.growth, &self.lifecycle);
+                self.checkpoints.begin(is_upgrading, &self.lifecycle, &self.journal, &self.reads, &mut self.durability)
+            }
+            Phase::Settle => self.checkpoints.settle(&self.durability, &self.reads, &self.replicas, &mut self.merges),
+            Phase::Merge => {
+                if !self.merger().start_queued(fx) {
+                    return false;
+                }
+                self.migration.move_tables(&mut self.replicas, &self.leaves, &self.space, &self.lifecycle);
+                self.checkpoints.on_merged()
+            }
+            Phase::WritePages(mut cursor) => {
+                let is_done = self.pager().write_changed(&mut cursor, fx);
+                self.checkpoints.on_pages_submitted(cursor, is_done)
+            }
+            Phase::AwaitPages => {
+                if !self.pages.is_ready_for_capture(&self.replicas)
+                    || self.limits().is_adding_needed_map(&self.lifecycle)
+                {
+                    return false;
+                }
+                let page_writes = self.pager().capture(fx);
+                self.migration.switch_format(
+                    &mut self.disk,
+                    &mut self.space,
+                    &self.growth,
+                    &self.replicas,
+                    &self.leaves,
+                );
+                let captured = self.capturer().capture(page_writes, fx);
+                captured.inspect_err(|e| self.fail(&format!("checkpoint failed: {e}"), fx)).is_ok()
+            }
+            Phase::Leaves => self.checkpoints.flush_map(&self.durability, &mut self.disk, fx),
+            Phase::MapFlush => {
+                self.checkpoints.write_superblock(self.scrubs.progress(), &self.journal, &mut self.disk, fx)
+            }
+            Phase::Super => self.checkpoints.flush_superblock(&mut self.disk, fx),
+            Phase::SuperFlush => {
+                if !self.checkpoints.finish(&mut self.disk, &mut self.leaves, &self.reads, &mut self.lifecycle, fx) {
+                    return false;
+                }
+                self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);
+                self.growth.unblock();
+                self.pages.on_commit();
+                true
+            }
+        }
+    }
+
+    /// Fails the store permanently, along with its waiting requests.
+    fn fail(&mut self, reason: &str, fx: &mut Effects) {
+        if !self.lifecycle.fail(reason) {
+            return;
+        }
+        let mut tickets: Vec<Ticket> = self.durability.take_tickets().collect();
+        tickets.extend(self.throttle.take_tickets());
+        tickets.extend(self.checkpoints.take_tickets());
+        tickets.extend(self.pages.take_tickets());
+        tickets.extend(self.lifecycle.stop_request());
+        tickets.extend(self.reads.take_tickets());
+        fx.done.extend(tickets.into_iter().map(|ticket| (ticket, Done::Failed(StoreError::Failed(reason.into())))));
+    }
+}

@@ -1,0 +1,151 @@
+//! Validates requests, and turns them into journal records.
+
+use crate::error::StoreError;
+use crate::formats::record::{Ext, Span, is_valid_range, span_of};
+use crate::replicas::ReplicaTable;
+use crate::request::Extent;
+use bytes::Bytes;
+use journal::RecordHead;
+use replica::state::{ReplicaState, ServerState};
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
+use wire::{WriteHeader, WriteKind, flags};
+
+/// A change, in the form in which a journal record stores it.
+pub(crate) struct Change {
+    pub(super) header: WriteHeader,
+    pub(super) ext: Ext,
+    pub(super) crcs: Vec<u32>,
+    /// The data of each span, or `None` for a span of zeros.
+    data: Vec<Option<Bytes>>,
+}
+
+impl Change {
+    pub fn write(
+        header: &WriteHeader,
+        crcs: Vec<u32>,
+        payload: Bytes,
+        replicas: &ReplicaTable,
+    ) -> Result<Change, StoreError> {
+        let replica = replicas.get(header.chunk).ok_or(StoreError::NoReplica(header.chunk))?;
+        if header.seq != replica.state().last.next() {
+            return Err(StoreError::BadRequest("sequence number is not the next one for this replica"));
+        }
+        if is_state_change(header) {
+            return Err(StoreError::BadRequest("write kind must be Data, Zero or Discard"));
+        }
+        if !is_valid_range(header.offset, header.length) {
+            return Err(StoreError::BadRequest("range is empty, not block-aligned or outside the chunk"));
+        }
+        let span = span_of(header);
+        let expected = if span.data { (header.length as usize, span.count as usize) } else { (0, 0) };
+        if (payload.len(), crcs.len()) != expected {
+            return Err(StoreError::BadRequest("payload length or checksum count does not match the range"));
+        }
+        let header = WriteHeader { flags: header.flags & !flags::REDIRECTED, ..*header };
+        Ok(Change {
+            header,
+            ext: Ext { spans: vec![span], ..Ext::default() },
+            crcs,
+            data: vec![span.data.then_some(payload)],
+        })
+    }
+
+    pub fn patch(
+        chunk: ChunkId,
+        state: Option<ReplicaState>,
+        extents: Vec<Extent>,
+        replicas: &ReplicaTable,
+    ) -> Result<Change, StoreError> {
+        if state.is_none() && !replicas.contains(chunk) {
+            return Err(StoreError::NoReplica(chunk));
+        }
+        if !chunk.is_some() || state.as_ref().is_some_and(|state| state.chunk != chunk) {
+            return Err(StoreError::BadRequest("chunk id is zero or does not match the replica state"));
+        }
+        let mut change = Change::without_data(WriteKind::State, chunk, Ext { state, ..Ext::default() });
+        for Extent { offset, length, crcs, payload } in extents {
+            if !is_valid_range(offset, length) {
+                return Err(StoreError::BadRequest("extent is empty, not block-aligned or outside the chunk"));
+            }
+            let span = Span { first: offset / BLOCK, count: length / BLOCK, data: payload.is_some() };
+            let expected_crcs = if span.data { span.count as usize } else { 0 };
+            if payload.as_ref().is_some_and(|data| data.len() != length as usize) || crcs.len() != expected_crcs {
+                return Err(StoreError::BadRequest("payload length or checksum count does not match the extent"));
+            }
+            if change.ext.spans.last().is_some_and(|last| span.first < last.end()) {
+                return Err(StoreError::BadRequest("extents are not in ascending order"));
+            }
+            change.ext.spans.push(span);
+            change.crcs.extend(crcs);
+            change.data.push(payload);
+        }
+        Ok(change)
+    }
+
+    pub fn remove(chunk: ChunkId, replicas: &ReplicaTable) -> Result<Change, StoreError> {
+        if !replicas.contains(chunk) {
+            return Err(StoreError::NoReplica(chunk));
+        }
+        Ok(Change::without_data(WriteKind::State, chunk, Ext { remove: true, ..Ext::default() }))
+    }
+
+    pub fn server(server: ServerState) -> Change {
+        Change::without_data(WriteKind::Server, ChunkId::NONE, Ext { server: Some(server), ..Ext::default() })
+    }
+
+    fn without_data(kind: WriteKind, chunk: ChunkId, ext: Ext) -> Change {
+        Change {
+            header: WriteHeader { kind, chunk, ..WriteHeader::default() },
+            ext,
+            crcs: Vec::new(),
+            data: Vec::new(),
+        }
+    }
+
+    pub fn chunk(&self) -> ChunkId {
+        self.header.chunk
+    }
+
+    pub(super) fn data_spans(&self) -> impl Iterator<Item = (&Span, &Bytes)> {
+        self.ext.spans.iter().zip(&self.data).filter_map(|(span, data)| Some((span, data.as_ref()?)))
+    }
+
+    /// Returns the record's payload: the blocks that are not redirected to the data area.
+    pub(super) fn inline_payload(&self) -> Vec<Bytes> {
+        let mut payload = Vec::new();
+        for (span, data) in self.data_spans() {
+            let mut push = |first: u32, end: u32| {
+                if first < end {
+                    let offset = |block: u32| ((block - span.first) * BLOCK) as usize;
+                    payload.push(data.slice(offset(first)..offset(end)));
+                }
+            };
+            let mut first = span.first;
+            for unit in span.units().filter(|unit| span.covers(*unit) && self.ext.redirect(*unit).is_some()) {
+                push(first, unit * BLOCKS_PER_UNIT);
+                first = (unit + 1) * BLOCKS_PER_UNIT;
+            }
+            push(first, span.end());
+        }
+        payload
+    }
+
+    /// Returns the head of the record with this payload.
+    pub(super) fn into_head(mut self, payload: &[Bytes]) -> RecordHead {
+        let has_redirects = !self.ext.redirects.is_empty();
+        if has_redirects {
+            self.header.flags |= flags::REDIRECTED;
+        }
+        let is_write = !is_state_change(&self.header);
+        if is_write {
+            self.ext.spans.clear();
+        }
+        let ext = if is_write && !has_redirects { Vec::new() } else { self.ext.encode() };
+        let payload_len = payload.iter().map(|piece| piece.len() as u32).sum();
+        RecordHead { header: self.header, ext, crcs: self.crcs, payload_len }
+    }
+}
+
+fn is_state_change(header: &WriteHeader) -> bool {
+    matches!(header.kind, WriteKind::State | WriteKind::Server)
+}
