@@ -33,13 +33,13 @@ impl Budget {
 /// The budgets of one turn. They are separate so that no kind of work can starve another.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budgets {
-    /// For the messages of the [backlog](crate::backlog).
+    /// For the messages of the backlog.
     pub messages: Budget,
     /// For serving the waiters of files.
     pub files: Budget,
     /// For marking chunks as suspect.
     pub suspects: Budget,
-    /// For the [census](crate::census).
+    /// For the census.
     pub census: Budget,
 }
 

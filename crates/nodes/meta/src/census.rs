@@ -4,9 +4,9 @@
 //! The servers fall into three groups: reachable, awaited and offline. A count walks the index entries of the two
 //! smaller groups, over several turns if needed. All other chunks are entirely on the largest group.
 
-use crate::MetaServer;
 use crate::budget::{Budget, ENTRIES_PER_UNIT};
-use host::node::Effects;
+use crate::context::Context;
+use crate::servers::ChunkServers;
 use meta_state::{Redundancy, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, Nanos};
@@ -19,7 +19,7 @@ const AWAITED: usize = 1;
 const OFFLINE: usize = 2;
 
 /// The members of a chunk in each group of servers.
-type Members = [u8; 3];
+type MemberCounts = [u8; 3];
 
 /// Every chunk is counted in exactly one state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -48,7 +48,7 @@ impl Census {
         self.healthy + self.standby + self.degraded + self.urgent + self.blocked + self.offline
     }
 
-    fn add(&mut self, redundancy: Redundancy, members: Members, chunks: u64) {
+    fn add(&mut self, redundancy: Redundancy, members: MemberCounts, chunks: u64) {
         *match members[REACHABLE] {
             0 => &mut self.offline,
             n if n < redundancy.min => &mut self.blocked,
@@ -71,17 +71,18 @@ struct Servers {
 }
 
 impl Servers {
-    fn of(m: &MetaServer) -> Servers {
-        let (offline, mut servers) = (m.offline(), Servers { groups: Default::default(), unclean: BTreeSet::new() });
-        for cs in m.state.replicas().servers() {
-            let group = match m.is_running(cs) {
+    fn of(cx: &Context, registry: &ChunkServers) -> Servers {
+        let (offline, mut servers) =
+            (registry.offline(cx), Servers { groups: Default::default(), unclean: BTreeSet::new() });
+        for cs in cx.state.replicas().servers() {
+            let group = match registry.is_running(cx, cs) {
                 true => REACHABLE,
                 false if offline.contains(&cs) => OFFLINE,
                 false => AWAITED,
             };
             servers.groups[group].insert(cs);
             // An inventory can be out of date, so it counts only while the server's heartbeats confirm unclean replicas.
-            let is_unclean = group == REACHABLE && m.servers.get(&cs).is_some_and(|s| s.space.unclean > 0);
+            let is_unclean = group == REACHABLE && registry.get(cs).is_some_and(|s| s.space.unclean > 0);
             servers.unclean.extend(is_unclean.then_some(cs));
         }
         servers
@@ -104,7 +105,7 @@ struct Count {
     largest: usize,
     cursor: Cursor,
     /// Corrections to the assumption that every chunk is entirely on the largest group.
-    moved: BTreeMap<(Redundancy, Members), i64>,
+    moved: BTreeMap<(Redundancy, MemberCounts), i64>,
 }
 
 impl Count {
@@ -115,15 +116,15 @@ impl Count {
     }
 
     /// Continues until the budget is spent. Returns the result at the end.
-    fn step(&mut self, state: &State, unusable: &BTreeSet<(CsId, ChunkId)>, budget: &mut Budget) -> Option<Census> {
+    fn step(&mut self, state: &State, registry: &ChunkServers, budget: &mut Budget) -> Option<Census> {
         while !budget.is_spent() {
             self.cursor = match self.cursor {
                 Cursor::Index(from) => self.walk_index(state, from, budget),
-                Cursor::Unclean(cs, chunk) => match unusable.range((cs, chunk)..).next() {
-                    Some(&(cs, chunk)) if self.servers.unclean.contains(&cs) => {
+                Cursor::Unclean(cs, chunk) => match registry.unusable_from(cs, chunk).next() {
+                    Some((cs, chunk)) if self.servers.unclean.contains(&cs) => {
                         budget.charge(1);
                         if !state.lost_chunks().contains(&chunk) {
-                            self.correct(state, chunk, Some(cs), |cs| unusable.contains(&(cs, chunk)));
+                            self.correct(state, chunk, Some(cs), |cs| registry.is_unusable(cs, chunk));
                         }
                         Cursor::Unclean(cs, ChunkId(chunk.0 + 1))
                     }
@@ -171,11 +172,11 @@ impl Count {
         }
     }
 
-    fn on_largest(&self, redundancy: Redundancy) -> Members {
+    fn on_largest(&self, redundancy: Redundancy) -> MemberCounts {
         std::array::from_fn(|group| if group == self.largest { redundancy.members } else { 0 })
     }
 
-    fn move_chunk(&mut self, redundancy: Redundancy, from: Members, to: Members) {
+    fn move_chunk(&mut self, redundancy: Redundancy, from: MemberCounts, to: MemberCounts) {
         *self.moved.entry((redundancy, from)).or_default() -= 1;
         *self.moved.entry((redundancy, to)).or_default() += 1;
     }
@@ -198,49 +199,66 @@ impl Count {
 pub(crate) struct Counting {
     running: Option<Count>,
     latest: Option<(Servers, Nanos, Census)>,
-    requests: BTreeSet<(Incarnation, u64)>,
+    requests: BTreeSet<StatusRequest>,
     /// Requests that arrived after a server changed its state, and need the next count.
-    later_requests: BTreeSet<(Incarnation, u64)>,
+    later_requests: BTreeSet<StatusRequest>,
 }
 
-/// Returns the census if it is available in this turn. Otherwise a count continues in the background.
-pub(crate) fn current(m: &mut MetaServer) -> Option<Census> {
-    let servers = Servers::of(m);
-    let l = m.leader.as_mut()?;
-    let is_recent = |(of, at, _): &&(Servers, Nanos, Census)| *of == servers && m.now.since(*at) < RESULT_TTL;
-    if let Some((.., census)) = l.census.latest.as_ref().filter(is_recent) {
-        return Some(*census);
-    }
-    if l.census.running.is_some() {
-        return None;
-    }
-    let mut count = Count::new(&m.state, servers);
-    let census = count.step(&m.state, &l.unusable, &mut m.budgets.census);
-    l.census.running = census.is_none().then_some(count);
-    census
-}
+/// A client and the id of its request.
+pub(crate) type StatusRequest = (Incarnation, u64);
 
-/// Replies to a status request, now or at the end of a count.
-pub(crate) fn serve_status(m: &mut MetaServer, request: (Incarnation, u64), fx: &mut Effects) {
-    // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
-    let census = if m.is_leader() { current(m) } else { Some(Census { healthy: 0, ..Census::of_views(&m.state) }) };
-    if let Some(census) = census {
-        return m.send_status(request, census, fx);
+impl Counting {
+    /// Returns the census if it is available in this turn. Otherwise a count continues in the background.
+    pub fn current(&mut self, cx: &Context, registry: &ChunkServers, budget: &mut Budget) -> Option<Census> {
+        let servers = Servers::of(cx, registry);
+        let is_recent = |(of, at, _): &&(Servers, Nanos, Census)| *of == servers && cx.now.since(*at) < RESULT_TTL;
+        if let Some((.., census)) = self.latest.as_ref().filter(is_recent) {
+            return Some(*census);
+        }
+        if self.running.is_some() {
+            return None;
+        }
+        let mut count = Count::new(&cx.state, servers);
+        let census = count.step(&cx.state, registry, budget);
+        self.running = census.is_none().then_some(count);
+        census
     }
-    let servers = Servers::of(m);
-    let Some(Counting { running, requests, later_requests, .. }) = m.leader.as_mut().map(|l| &mut l.census) else {
-        return;
-    };
-    if running.as_ref().is_some_and(|count| count.servers == servers) { requests } else { later_requests }
-        .insert(request);
-}
 
-pub(crate) fn continue_counting(m: &mut MetaServer, fx: &mut Effects) {
-    let Some(l) = &mut m.leader else { return };
-    let step = |count: &mut Count| count.step(&m.state, &l.unusable, &mut m.budgets.census);
-    let Some(census) = l.census.running.as_mut().and_then(step) else { return };
-    let Counting { running, requests, later_requests, .. } = std::mem::take(&mut l.census);
-    l.census.latest = running.map(|count| (count.servers, m.now, census));
-    requests.into_iter().for_each(|request| m.send_status(request, census, fx));
-    later_requests.into_iter().for_each(|request| serve_status(m, request, fx));
+    /// Returns the census for a status request, or keeps the request until the end of a count.
+    pub fn request(
+        &mut self,
+        cx: &Context,
+        registry: &ChunkServers,
+        budget: &mut Budget,
+        request: StatusRequest,
+    ) -> Option<Census> {
+        if !cx.is_leader() {
+            // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
+            return Some(Census { healthy: 0, ..Census::of_views(&cx.state) });
+        }
+        let census = self.current(cx, registry, budget);
+        if census.is_none() {
+            let is_counted = self.running.as_ref().is_some_and(|count| count.servers == Servers::of(cx, registry));
+            if is_counted { &mut self.requests } else { &mut self.later_requests }.insert(request);
+        }
+        census
+    }
+
+    /// Continues the count in progress. Returns the requests that can be answered now.
+    pub fn resume(
+        &mut self,
+        cx: &Context,
+        registry: &ChunkServers,
+        budget: &mut Budget,
+    ) -> Vec<(StatusRequest, Census)> {
+        let Some(census) = self.running.as_mut().and_then(|count| count.step(&cx.state, registry, budget)) else {
+            return vec![];
+        };
+        let Counting { running, requests, later_requests, .. } = std::mem::take(self);
+        self.latest = running.map(|count| (count.servers, cx.now, census));
+        let later = later_requests
+            .into_iter()
+            .filter_map(|request| Some((request, self.request(cx, registry, budget, request)?)));
+        requests.into_iter().map(|request| (request, census)).chain(later).collect()
+    }
 }

@@ -1,8 +1,10 @@
 //! The leader's part in the [details](wire::details) of inodes. It adds them to replies and grants, and keeps clients that do
 //! not know them from bypassing access control lists, flags and quotas.
 
-use crate::MetaServer;
-use crate::namespace::OpResult;
+use crate::context::Context;
+use crate::log::RaftLog;
+use crate::requests::OpResult;
+use crate::sessions::Sessions;
 use host::node::Effects;
 use meta_state::{State, messages};
 use std::collections::BTreeMap;
@@ -11,7 +13,7 @@ use wire::details::{AclKind, ByteQuota, DETAILS_LEVEL, DetailedReply, Details, L
 use wire::hello::Features;
 use wire::meta::{AttrCacheGrant, FileEnd, Grant};
 use wire::names::{MetaError, MetaOp};
-use wire::{FromMds, LeaseKind};
+use wire::{FromMds, LeaseKind, Msg};
 
 /// The share of a quota at which an event is logged, in percent.
 const WARNING_PERCENT: u128 = 90;
@@ -24,6 +26,32 @@ const WARNINGS_MAX: usize = 100;
 pub(crate) struct QuotaWarnings(BTreeMap<InodeId, Nanos>);
 
 impl QuotaWarnings {
+    /// Logs an event if an applied operation has brought a directory close to its quota.
+    pub fn on_applied(&mut self, cx: &Context, log: &mut RaftLog, op: &MetaOp) {
+        match (op, op.creation()) {
+            (_, Some((parent, _))) => self.warn(cx, log, parent),
+            (MetaOp::ReportSizes { ino, .. } | MetaOp::Truncate { ino, .. }, _) => self.warn(cx, log, *ino),
+            _ => {}
+        }
+    }
+
+    fn warn(&mut self, cx: &Context, log: &mut RaftLog, ino: InodeId) {
+        for quota in cx.state.quotas(ino) {
+            let both = [(quota.used.bytes, quota.limit.bytes, "bytes"), (quota.used.files, quota.limit.files, "files")];
+            let is_low = |&(used, limit, _): &(u64, u64, _)| {
+                limit > 0 && u128::from(used) * 100 >= u128::from(limit) * WARNING_PERCENT
+            };
+            if let Some((used, limit, unit)) = both.into_iter().find(is_low)
+                && self.take(quota.directory, cx.now)
+            {
+                log.record_event(
+                    cx,
+                    messages::quota_low(cx.state.describe_directory(quota.directory), used, limit, unit),
+                );
+            }
+        }
+    }
+
     fn take(&mut self, directory: InodeId, now: Nanos) -> bool {
         self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
         let is_due = self.0.len() < WARNINGS_MAX && !self.0.contains_key(&directory);
@@ -32,12 +60,12 @@ impl QuotaWarnings {
     }
 }
 
-pub(crate) fn is_aware(m: &MetaServer, client: Incarnation) -> bool {
-    m.versions.of(NodeId::Client(client)).is_some_and(|features| features.contains(Features::INODE_DETAILS))
+pub(crate) fn is_aware(cx: &Context, client: Incarnation) -> bool {
+    cx.client_supports(client, Features::INODE_DETAILS)
 }
 
-pub(crate) fn is_session_aware(m: &MetaServer, session: SessionId) -> bool {
-    m.leader.as_ref().and_then(|l| l.attached.get(&session)).is_some_and(|a| is_aware(m, a.incarnation))
+pub(crate) fn is_session_aware(cx: &Context, sessions: &Sessions, session: SessionId) -> bool {
+    sessions.supports(cx, session, Features::INODE_DETAILS)
 }
 
 /// Returns the form of a write that the feature level allows.
@@ -75,9 +103,9 @@ fn terms(state: &State, grant: &Grant) -> LeaseTerms {
     if grant.kind == LeaseKind::Write { state.lease_terms(grant.ino) } else { LeaseTerms::default() }
 }
 
-pub(crate) fn grant_message(m: &MetaServer, grant: Grant) -> FromMds {
-    match terms(&m.state, &grant) {
-        terms if terms != LeaseTerms::default() && is_aware(m, grant.incarnation) => {
+pub(crate) fn grant_message(cx: &Context, grant: Grant) -> FromMds {
+    match terms(&cx.state, &grant) {
+        terms if terms != LeaseTerms::default() && is_aware(cx, grant.incarnation) => {
             FromMds::GrantWithTerms(Box::new(grant), terms)
         }
         _ => FromMds::Grant(grant),
@@ -85,20 +113,20 @@ pub(crate) fn grant_message(m: &MetaServer, grant: Grant) -> FromMds {
 }
 
 pub(crate) fn reply_message(
-    m: &MetaServer,
+    cx: &Context,
     client: Incarnation,
     OpId { session, slot, seq }: OpId,
     outcome: OpResult,
     grant: Option<Grant>,
     cacheable: Option<AttrCacheGrant>,
 ) -> FromMds {
-    if !is_aware(m, client) {
+    if !is_aware(cx, client) {
         let outcome = outcome.map_err(MetaError::without_details);
         return FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable };
     }
-    let all = outcome.iter().flat_map(|outcome| outcome.inodes()).map(|attr| (attr.ino, m.state.details(attr)));
+    let all = outcome.iter().flat_map(|outcome| outcome.inodes()).map(|attr| (attr.ino, cx.state.details(attr)));
     let details: Vec<_> = all.filter(|(_, details)| *details != Details::default()).collect();
-    let terms = grant.as_ref().map(|grant| terms(&m.state, grant)).unwrap_or_default();
+    let terms = grant.as_ref().map(|grant| terms(&cx.state, grant)).unwrap_or_default();
     if details.is_empty() && terms == LeaseTerms::default() {
         return FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable };
     }
@@ -106,43 +134,15 @@ pub(crate) fn reply_message(
 }
 
 /// Tells a session which of the files that it writes are under a quota.
-pub(crate) fn notify_quotas(m: &MetaServer, session: SessionId, ends: &[FileEnd], fx: &mut Effects) {
+pub(crate) fn notify_quotas(cx: &Context, sessions: &Sessions, session: SessionId, ends: &[FileEnd], fx: &mut Effects) {
     let quotas: Vec<_> =
-        ends.iter().filter_map(|end| Some((end.ino, ByteQuota::of(&m.state.quotas(end.ino))?))).collect();
-    if !quotas.is_empty() && is_session_aware(m, session) {
-        m.send_session(session, FromMds::Quotas(quotas), fx);
+        ends.iter().filter_map(|end| Some((end.ino, ByteQuota::of(&cx.state.quotas(end.ino))?))).collect();
+    if !quotas.is_empty() && is_session_aware(cx, sessions, session) {
+        sessions.send(session, FromMds::Quotas(quotas), fx);
     }
 }
 
-/// Follows up on an operation that has been applied.
-pub(crate) fn on_applied(m: &mut MetaServer, op: &MetaOp) {
-    match (op, op.creation()) {
-        (_, Some((parent, _))) => warn_about_quotas(m, parent),
-        (MetaOp::ReportSizes { ino, .. } | MetaOp::Truncate { ino, .. }, _) => warn_about_quotas(m, *ino),
-        (MetaOp::SetFlags { ino, .. }, _) => drop_unaware_waiters(m, *ino),
-        _ => {}
-    }
-}
-
-fn warn_about_quotas(m: &mut MetaServer, ino: InodeId) {
-    for quota in m.state.quotas(ino) {
-        let both = [(quota.used.bytes, quota.limit.bytes, "bytes"), (quota.used.files, quota.limit.files, "files")];
-        let is_low = |&(used, limit, _): &(u64, u64, _)| {
-            limit > 0 && u128::from(used) * 100 >= u128::from(limit) * WARNING_PERCENT
-        };
-        if let Some((used, limit, unit)) = both.into_iter().find(is_low)
-            && m.quota_warnings.take(quota.directory, m.now)
-        {
-            m.record_event(messages::quota_low(m.state.describe_directory(quota.directory), used, limit, unit));
-        }
-    }
-}
-
-/// Makes the older clients that were queued behind a change of flags repeat their requests, which are then checked again.
-fn drop_unaware_waiters(m: &mut MetaServer, ino: InodeId) {
-    let waiters = m.leader.iter().filter_map(|l| l.files.get(&ino)).flat_map(|f| &f.queue).map(|w| w.session);
-    let unaware: Vec<SessionId> = waiters.filter(|s| *s != SessionId::GROUP && !is_session_aware(m, *s)).collect();
-    if let Some(f) = m.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) {
-        f.queue.retain(|w| !unaware.contains(&w.session));
-    }
+/// Sends a reply that has neither a lease nor cacheable attributes.
+pub(crate) fn send_reply(cx: &Context, client: Incarnation, id: OpId, outcome: OpResult, fx: &mut Effects) {
+    fx.send.push((NodeId::Client(client), Msg::FromMds(reply_message(cx, client, id, outcome, None, None))));
 }

@@ -1,10 +1,10 @@
 //! Detects divergence of the replicated state. Every metadata server records a digest at the same log indexes, and the
 //! leader compares them. A server that differs from the majority exits instead of serving a wrong state.
 
-use crate::MetaServer;
-use crate::propose::OnApply;
+use crate::context::Context;
+use crate::log::{OnApply, RaftLog};
 use host::node::Effects;
-use meta_state::Command;
+use meta_state::{Command, messages};
 use std::collections::BTreeMap;
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
@@ -31,7 +31,7 @@ pub(crate) struct Digests {
 
 /// The result of comparing the digests at one log index.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+enum Verdict {
     /// All digests received so far are equal.
     Same,
     /// A majority has this digest, and the listed servers have a different one.
@@ -41,7 +41,7 @@ pub(crate) enum Verdict {
 }
 
 /// Compares the digests at one log index in a Raft group with `members` voters.
-pub(crate) fn compare(digests: &BTreeMap<MdsId, u64>, members: usize) -> Verdict {
+fn compare(digests: &BTreeMap<MdsId, u64>, members: usize) -> Verdict {
     let votes = |d: u64| digests.values().filter(|x| **x == d).count();
     let Some(first) = digests.values().next() else { return Verdict::Same };
     if votes(*first) == digests.len() {
@@ -55,6 +55,11 @@ pub(crate) fn compare(digests: &BTreeMap<MdsId, u64>, members: usize) -> Verdict
     }
 }
 
+/// Returns true if a digest is recorded after this entry.
+fn is_digest_point(index: u64, cmd: &Command) -> bool {
+    index.is_multiple_of(DIGEST_INDEX_INTERVAL) || matches!(cmd, Command::Batch(list) if list.is_empty())
+}
+
 impl Digests {
     fn record(&mut self, who: MdsId, index: u64, digest: u64) {
         self.by_index.entry(index).or_default().insert(who, digest);
@@ -62,94 +67,92 @@ impl Digests {
             self.by_index.pop_first();
         }
     }
+
     fn own(&self, me: MdsId, index: u64) -> Option<u64> {
         self.by_index.get(&index)?.get(&me).copied()
     }
-}
 
-/// Returns true if a digest is recorded after this entry.
-pub(crate) fn is_digest_point(index: u64, cmd: &Command) -> bool {
-    index.is_multiple_of(DIGEST_INDEX_INTERVAL) || matches!(cmd, Command::Batch(list) if list.is_empty())
-}
-
-impl MetaServer {
-    /// Records the digest after entry `index` was applied, and compares it or sends it to the leader.
-    pub(crate) fn record_digest(&mut self, index: u64, fx: &mut Effects) {
-        let (me, digest) = (self.cfg.id, self.state.digest());
-        self.digests.record(me, index, digest);
-        match self.leader_hint.filter(|l| *l != me) {
+    /// Records the digest if entry `index` calls for one, and compares it or sends it to the leader.
+    pub fn on_applied(&mut self, cx: &Context, log: &mut RaftLog, index: u64, command: &Command, fx: &mut Effects) {
+        if !is_digest_point(index, command) {
+            return;
+        }
+        let digest = cx.state.digest();
+        self.record(cx.id, index, digest);
+        match cx.other_leader() {
             Some(leader) => {
                 fx.send.push((NodeId::Mds(leader), Msg::Integrity(IntegrityMsg::StateDigest { index, digest })))
             }
-            None => self.compare_digests(index, fx),
+            None => self.compare_at(cx, log, index, fx),
         }
     }
-    /// Handles a digest, metrics or event message from another metadata server.
-    pub(crate) fn handle_peer_message(&mut self, from: MdsId, m: IntegrityMsg, fx: &mut Effects) {
-        match m {
-            IntegrityMsg::StateDigest { index, digest } if self.is_peer(from) => {
-                self.digests.record(from, index, digest);
-                self.compare_digests(index, fx);
+
+    /// Handles a peer's digest, or the leader's verdict on this server's.
+    pub fn handle(&mut self, cx: &Context, log: &mut RaftLog, from: MdsId, message: IntegrityMsg, fx: &mut Effects) {
+        match message {
+            IntegrityMsg::StateDigest { index, digest } if cx.is_peer(from) => {
+                self.record(from, index, digest);
+                self.compare_at(cx, log, index, fx);
             }
             IntegrityMsg::StateDiverged { index, digest }
-                if self.leader_hint == Some(from)
-                    && self.digests.own(self.cfg.id, index).is_some_and(|own| own != digest) =>
+                if cx.leader_hint == Some(from) && self.own(cx.id, index).is_some_and(|own| own != digest) =>
             {
-                self.exit_diverged(index, fx);
+                exit_diverged(cx, index, fx);
             }
-            IntegrityMsg::Vitals(vitals) if self.is_peer(from) => drop(self.vitals.insert(from, vitals)),
-            IntegrityMsg::Event { text } if self.leader.is_some() && self.is_peer(from) => self.event_line(text),
             _ => {}
         }
     }
-    fn exit_diverged(&mut self, index: u64, fx: &mut Effects) {
-        fx.fatal = Some(format!(
-            "metadata server {}: state at log index {index} differs from the majority; exiting. Restart the \
-             server to rebuild its state from its snapshot and log. If this error recurs, its directory is \
-             corrupt: run the cluster without this server and keep the directory for a bug report",
-            self.cfg.id
-        ));
-    }
-    fn compare_digests(&mut self, index: u64, fx: &mut Effects) {
-        let me = self.cfg.id;
-        if self.leader.is_none() || self.digests.own(me, index).is_none() {
+
+    fn compare_at(&mut self, cx: &Context, log: &mut RaftLog, index: u64, fx: &mut Effects) {
+        let me = cx.id;
+        if !cx.is_leader() || self.own(me, index).is_none() {
             return; // The comparison runs once this server has applied the index too.
         }
-        let Some(digests) = self.digests.by_index.get(&index) else { return };
-        match compare(digests, self.consensus.membership().voters.len()) {
+        let Some(digests) = self.by_index.get(&index) else { return };
+        match compare(digests, log.raft().membership().voters.len()) {
             Verdict::Same => {}
-            Verdict::Diverged(digest, odd) => {
-                for m in odd {
-                    if m == me {
-                        return self.exit_diverged(index, fx);
+            Verdict::Diverged(digest, diverged) => {
+                for server in diverged {
+                    if server == me {
+                        return exit_diverged(cx, index, fx);
                     }
-                    self.record_event(meta_state::messages::mds_diverged(m, index));
+                    log.record_event(cx, messages::mds_diverged(server, index));
                     // Remove the digest so that the divergence is reported only once.
-                    if let Some(s) = self.digests.by_index.get_mut(&index) {
-                        s.remove(&m);
+                    if let Some(digests) = self.by_index.get_mut(&index) {
+                        digests.remove(&server);
                     }
-                    fx.send.push((NodeId::Mds(m), Msg::Integrity(IntegrityMsg::StateDiverged { index, digest })));
+                    fx.send.push((NodeId::Mds(server), Msg::Integrity(IntegrityMsg::StateDiverged { index, digest })));
                 }
             }
-            Verdict::NoMajority if self.digests.reported_index < index => {
-                self.digests.reported_index = index;
-                self.record_event(meta_state::messages::states_diverged(index));
+            Verdict::NoMajority if self.reported_index < index => {
+                self.reported_index = index;
+                log.record_event(cx, messages::states_diverged(index));
             }
             Verdict::NoMajority => {}
         }
     }
+
     /// Periodically proposes an entry that triggers a digest, if anything was committed since the last one.
-    pub(crate) fn request_digests(&mut self) {
-        let applied = self.state.position().index;
-        if self.now.since(self.digests.requested_at) < DIGEST_TIME_INTERVAL {
+    pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog) {
+        let applied = cx.state.position().index;
+        if cx.now.since(self.requested_at) < DIGEST_TIME_INTERVAL {
             return;
         }
-        self.digests.requested_at = self.now;
-        if applied > self.digests.requested_index + 1 {
-            self.digests.requested_index = applied;
-            self.propose(&Command::Batch(vec![]), OnApply::Nothing);
+        self.requested_at = cx.now;
+        if applied > self.requested_index + 1 {
+            self.requested_index = applied;
+            log.propose(cx, &Command::Batch(vec![]), OnApply::Nothing);
         }
     }
+}
+
+fn exit_diverged(cx: &Context, index: u64, fx: &mut Effects) {
+    fx.fatal = Some(format!(
+        "metadata server {}: state at log index {index} differs from the majority; exiting. Restart the \
+             server to rebuild its state from its snapshot and log. If this error recurs, its directory is \
+             corrupt: run the cluster without this server and keep the directory for a bug report",
+        cx.id
+    ));
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Serves the HA store: proposes its changes, and sends them to the managers. See `docs/internals/protocols/ha.md`.
 
-use crate::MetaServer;
-use crate::propose::OnApply;
+use crate::context::Context;
+use crate::log::{OnApply, RaftLog};
+use crate::members::Members;
 use host::node::Effects;
 use meta_state::coordination::{HaCommand, timing_bound};
 use meta_state::{Command, State};
@@ -38,40 +39,50 @@ impl Watchers {
             is_watching || store.is_manager(*client)
         });
     }
-}
 
-/// Whether the node may be running resources that no manager looks after. Letting its lease expire gets it fenced.
-pub(crate) fn is_abandoned(m: &MetaServer, host: HostId) -> bool {
-    let (Some(l), Some(manager)) = (&m.leader, m.state.coordination().ha.manager_of(host)) else { return false };
-    let heard = l.ha_watchers.0.get(&manager).map_or(l.since, |watcher| watcher.heard);
-    m.now.since(heard).as_millis() > SILENT_BUDGETS * u64::from(timing_bound(m.state.kv()).0)
-}
+    /// Whether the node may be running resources that no manager looks after. Letting its lease expire gets it fenced.
+    pub fn is_abandoned(&self, cx: &Context, host: HostId) -> bool {
+        let Some(manager) = cx.state.coordination().ha.manager_of(host) else { return false };
+        let heard = self.0.get(&manager).map_or(cx.leader_since(), |watcher| watcher.heard);
+        cx.now.since(heard).as_millis() > SILENT_BUDGETS * u64::from(timing_bound(cx.state.kv()).0)
+    }
 
-pub(crate) fn handle(m: &mut MetaServer, from: NodeId, message: HaMsg, fx: &mut Effects) {
-    let reply = match (from, message, &mut m.leader) {
-        (NodeId::Mds(peer), HaMsg::Forward(edit), _) if m.state.member(peer).is_some() => {
-            propose(m, HaCommand::Edit(edit));
-            return;
-        }
-        (NodeId::Client(_), HaMsg::Edit { token, edit }, _) => match crate::admin::has_proved_access(m, token) {
-            true => submit(m, edit, fx),
-            false => HaMsg::NeedsToken { directory: m.options.directory.clone() },
-        },
-        (NodeId::Client(_), HaMsg::Read { .. } | HaMsg::Watch { .. }, None) => HaMsg::NotLeader { mds: m.peers() },
-        (NodeId::Client(_), HaMsg::Read { after }, _) => HaMsg::Update(m.state.coordination().ha_update(after)),
-        (NodeId::Client(client), HaMsg::Watch { after }, Some(l)) => {
-            let update = m.state.coordination().ha_update(after);
-            l.ha_watchers.0.insert(client, Watcher { sent: update.revision, heard: m.now });
-            l.ha_watchers.push(&m.state, m.now, fx);
-            HaMsg::Update(update)
-        }
-        (NodeId::Client(manager), HaMsg::Change(change), Some(_)) if is_within_limits(&change) => {
-            propose(m, HaCommand::Change { manager, change });
-            return;
-        }
-        _ => return,
-    };
-    fx.send.push((from, reply.into()));
+    pub fn handle(
+        &mut self,
+        cx: &Context,
+        log: &mut RaftLog,
+        members: &Members,
+        from: NodeId,
+        message: HaMsg,
+        fx: &mut Effects,
+    ) {
+        let reply = match (from, message) {
+            (NodeId::Mds(peer), HaMsg::Forward(edit)) if cx.state.member(peer).is_some() => {
+                propose(cx, log, HaCommand::Edit(edit));
+                return;
+            }
+            (NodeId::Client(_), HaMsg::Edit { token, edit }) => match cx.has_proved_access(token) {
+                true => submit(cx, log, edit, fx),
+                false => HaMsg::NeedsToken { directory: cx.options.directory.clone() },
+            },
+            (NodeId::Client(_), HaMsg::Read { .. } | HaMsg::Watch { .. }) if !cx.is_leader() => {
+                HaMsg::NotLeader { mds: members.addresses(cx) }
+            }
+            (NodeId::Client(_), HaMsg::Read { after }) => HaMsg::Update(cx.state.coordination().ha_update(after)),
+            (NodeId::Client(client), HaMsg::Watch { after }) => {
+                let update = cx.state.coordination().ha_update(after);
+                self.0.insert(client, Watcher { sent: update.revision, heard: cx.now });
+                self.push(&cx.state, cx.now, fx);
+                HaMsg::Update(update)
+            }
+            (NodeId::Client(manager), HaMsg::Change(change)) if cx.is_leader() && is_within_limits(&change) => {
+                propose(cx, log, HaCommand::Change { manager, change });
+                return;
+            }
+            _ => return,
+        };
+        fx.send.push((from, reply.into()));
+    }
 }
 
 fn is_within_limits(change: &Change) -> bool {
@@ -83,23 +94,23 @@ fn is_within_limits(change: &Change) -> bool {
 }
 
 /// Takes an edit from a client that may make it.
-fn submit(m: &mut MetaServer, edit: Edit, fx: &mut Effects) -> HaMsg {
-    if m.state.feature_level() < HA_LEVEL {
+fn submit(cx: &Context, log: &mut RaftLog, edit: Edit, fx: &mut Effects) -> HaMsg {
+    if cx.state.feature_level() < HA_LEVEL {
         let remedy = "upgrade the servers and run `pstorage upgrade finalize`";
         return HaMsg::Refused(format!("the HA manager needs feature level {HA_LEVEL}; {remedy}"));
     } else if edit.xml.len() + edit.requests.len() > DOCUMENT_MAX {
         return HaMsg::Refused(format!("the configuration exceeds {} MiB; remove resources", DOCUMENT_MAX >> 20));
     }
-    match m.leader_hint.filter(|leader| *leader != m.cfg.id) {
+    match cx.other_leader() {
         Some(leader) => fx.send.push((NodeId::Mds(leader), HaMsg::Forward(edit).into())),
-        None => propose(m, HaCommand::Edit(edit)),
+        None => propose(cx, log, HaCommand::Edit(edit)),
     }
     HaMsg::Accepted
 }
 
 /// Senders repeat what does not take effect.
-fn propose(m: &mut MetaServer, command: HaCommand) {
-    if m.leader.is_some() {
-        m.propose(&Command::Ha { command, time: m.wall_time() }, OnApply::Nothing);
+fn propose(cx: &Context, log: &mut RaftLog, command: HaCommand) {
+    if cx.is_leader() {
+        log.propose(cx, &Command::Ha { command, time: cx.wall_time() }, OnApply::Nothing);
     }
 }

@@ -95,10 +95,16 @@ pub const VERIFY_RETRY_INTERVAL: Nanos = Nanos::from_millis(2_000);
 pub const DEGRADED_SCAN_BATCH: usize = 128;
 /// Number of chunks scanned per sweep for each leaving server.
 pub const LEAVING_SCAN_BATCH: usize = 64;
+
 /// Returns the number of chunks per step of a full scan, which runs when servers have changed or usage is unbalanced.
 /// Up to two million chunks, a scan takes at most a minute.
 pub fn full_scan_batch(chunks: u64) -> usize {
     (chunks / 1024).clamp(256, 2048) as usize
+}
+
+/// Returns the number of files with suspects at which background marking pauses.
+pub fn suspect_files_max(turn_budget: usize) -> usize {
+    turn_budget.div_ceil(4)
 }
 /// A join is cancelled if its server makes no progress for this long.
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
@@ -106,6 +112,12 @@ pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
 pub const JOIN_IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
 /// Maximum number of rows and chunks removed by one `Reap` command.
 pub const REAP_STEPS: u32 = 256;
+/// The default size of the log below which no snapshot is taken, in bytes.
+pub const LOG_BYTES_MIN: u64 = 4 << 20;
+/// The default time after its fence at which a settled session is retired.
+pub const SESSION_RETENTION: Nanos = Nanos::from_secs(600);
+/// Up to this many chunks, reading a file's chunk records costs less than asking the index of replicas.
+pub const FEW_CHUNKS: usize = 64;
 /// Maximum number of orphan notifications sent to a session at once.
 pub const ORPHAN_NOTICES_MAX: usize = 1024;
 

@@ -1,9 +1,8 @@
 //! Fences a node or one client: ends its storage sessions, and decides when none of its writes can take effect.
 
-use crate::MetaServer;
-use crate::grant_checks::{FEW_CHUNKS, servers_without};
-use crate::leader::{Leader, SessionFence};
-use crate::limits::ATTACH_TIMEOUT;
+use super::NodeHandler;
+use crate::fences::SessionFence;
+use crate::limits::{ATTACH_TIMEOUT, FEW_CHUNKS};
 use host::node::Effects;
 use meta_state::coordination::{Node, NodeChange, timing_bound};
 use meta_state::{AdminState, ChunkRecord, State};
@@ -48,78 +47,85 @@ fn sessions_of<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = Ses
     own.map(|(session, _)| session).chain(unknown.map(|(session, _)| session))
 }
 
-/// Takes the next steps of the sessions' fences. A host that is powered off sends nothing more, and needs no witnesses.
-fn end_sessions(m: &mut MetaServer, sessions: &[SessionId], is_powered_off: bool, fx: &mut Effects) {
-    let Some(l) = &m.leader else { return };
-    // C5: a session that has not attached may still serve pages that it cached under the previous leader.
-    let may_block = |session: &SessionId| l.attached.contains_key(session) || m.now.since(l.since) >= ATTACH_TIMEOUT;
-    let is_live = |session: &SessionId| m.state.session(*session).is_some_and(|row| row.block.is_none());
-    for session in sessions.iter().copied().filter(is_live).filter(may_block).collect::<Vec<_>>() {
-        m.block(session, fx);
-    }
-    if let Some(l) = &mut m.leader {
-        l.coordinator.coverage.0.retain(|session, _| l.fences.contains_key(session));
+impl NodeHandler<'_> {
+    /// Takes the next steps of the sessions' fences. A host that is powered off sends nothing more, and needs no witnesses.
+    fn end_sessions(&mut self, sessions: &[SessionId], is_powered_off: bool, fx: &mut Effects) {
+        // C5: a session that has not attached may still serve pages that it cached under the previous leader.
+        let may_block =
+            |session: &SessionId| self.sessions.is_attached(*session) || self.cx.time_as_leader() >= ATTACH_TIMEOUT;
+        let is_live = |session: &SessionId| self.cx.is_session_live(*session);
+        for session in sessions.iter().copied().filter(is_live).filter(may_block).collect::<Vec<_>>() {
+            self.fences.block(self.cx, self.log, self.sessions, self.leases, session, fx);
+        }
+        self.coordinator.coverage.0.retain(|session, _| self.fences.get(*session).is_some());
         for &session in sessions {
-            let fence = l.fences.get(&session).filter(|fence| fence.committed);
-            fence.into_iter().for_each(|fence| l.coordinator.coverage.update(&m.state, session, fence, m.now));
+            if let Some(fence) = self.fences.get(session).filter(|fence| fence.committed) {
+                self.coordinator.coverage.update(&self.cx.state, session, fence, self.cx.now);
+            }
+        }
+        let is_covered = |session: &SessionId| self.coverage_delay(*session).is_none();
+        let is_open = |session: &SessionId| !is_powered_off && !is_final(&self.cx.state, *session);
+        for session in sessions.iter().copied().filter(is_open).filter(is_covered).collect::<Vec<_>>() {
+            self.fences.make_final(self.cx, session);
         }
     }
-    let is_covered =
-        |session: &SessionId| m.leader.as_ref().is_some_and(|l| coverage_delay(&m.state, l, *session).is_none());
-    let is_open = |session: &SessionId| !is_powered_off && !is_final(&m.state, *session);
-    for session in sessions.iter().copied().filter(is_open).filter(is_covered).collect::<Vec<_>>() {
-        crate::fencing::make_final(m, session);
-    }
-}
 
-/// Continues the fence of one client, and returns what it waits for. The requester repeats the call.
-pub(super) fn advance_client(m: &mut MetaServer, client: Incarnation, fx: &mut Effects) -> Option<FenceDelay> {
-    let own = m.state.sessions().filter(|(_, row)| row.incarnation == client);
-    let sessions: Vec<SessionId> = own.map(|(session, _)| session).collect();
-    end_sessions(m, &sessions, false, fx);
-    let Some(l) = &m.leader else { return Some(FenceDelay::Sessions) };
-    sessions.into_iter().find_map(|session| session_delay(&m.state, l, session))
-}
-
-pub(super) fn advance(m: &mut MetaServer, host: HostId, fx: &mut Effects) {
-    let node = m.state.coordination().nodes.get(host).filter(|node| node.state == NodeState::Fencing);
-    let Some(node) = node.cloned() else { return };
-    end_sessions(m, &sessions_of(&m.state, &node).collect::<Vec<_>>(), node.is_powered_off, fx);
-    let is_due = |l: &Leader| {
-        l.coordinator.finishing.get(&host) != Some(&node.version) && delay(&m.state, l, host, &node, m.now).is_none()
-    };
-    if m.leader.as_ref().is_some_and(is_due) && super::propose_change(m, host, node.version, NodeChange::FinishFence) {
-        m.leader.iter_mut().for_each(|l| _ = l.coordinator.finishing.insert(host, node.version));
+    /// Continues the fence of one client, and returns what it waits for. The requester repeats the call.
+    pub(super) fn advance_client_fence(&mut self, client: Incarnation, fx: &mut Effects) -> Option<FenceDelay> {
+        let own = self.cx.state.sessions().filter(|(_, row)| row.incarnation == client);
+        let sessions: Vec<SessionId> = own.map(|(session, _)| session).collect();
+        self.end_sessions(&sessions, false, fx);
+        sessions.into_iter().find_map(|session| self.session_delay(session))
     }
-}
 
-/// Returns what keeps the node's locks and memberships from being released.
-pub(super) fn delay(state: &State, l: &Leader, host: HostId, node: &Node, now: Nanos) -> Option<FenceDelay> {
-    let coordination = state.coordination();
-    // A session from before the feature level was raised may belong to any host.
-    if state.sessions().any(|(session, row)| row.block.is_none() && coordination.origins.get(session).is_none()) {
-        return Some(FenceDelay::Sessions);
-    }
-    for session in sessions_of(state, node).filter(|_| coordination.rules.fences_wait_for_storage) {
-        let is_blocked = state.session(session).is_none_or(|row| row.block.is_some());
-        if !(is_blocked && node.is_powered_off)
-            && let Some(delay) = session_delay(state, l, session)
-        {
-            return Some(delay);
+    pub(super) fn advance_fence(&mut self, host: HostId, fx: &mut Effects) {
+        let node = self.cx.state.coordination().nodes.get(host).filter(|node| node.state == NodeState::Fencing);
+        let Some(node) = node.cloned() else { return };
+        self.end_sessions(&sessions_of(&self.cx.state, &node).collect::<Vec<_>>(), node.is_powered_off, fx);
+        let is_due = self.coordinator.finishing.get(&host) != Some(&node.version) && self.delay(host, &node).is_none();
+        if is_due && self.propose_change(host, node.version, NodeChange::FinishFence) {
+            self.coordinator.finishing.insert(host, node.version);
         }
     }
-    let has_lease = !(node.is_lease_over
-        || node.is_powered_off
-        || l.coordinator.liveness.has_expired(host, timing_bound(state.kv()), now));
-    (has_lease && coordination.has_holdings(host) && coordination.rules.fences_wait_for_leases)
-        .then_some(FenceDelay::Lease)
+
+    /// Returns what keeps the node's locks and memberships from being released.
+    pub(super) fn delay(&self, host: HostId, node: &Node) -> Option<FenceDelay> {
+        let (state, now) = (&self.cx.state, self.cx.now);
+        let coordination = state.coordination();
+        // A session from before the feature level was raised may belong to any host.
+        if state.sessions().any(|(session, row)| row.block.is_none() && coordination.origins.get(session).is_none()) {
+            return Some(FenceDelay::Sessions);
+        }
+        for session in sessions_of(state, node).filter(|_| coordination.rules.fences_wait_for_storage) {
+            let is_blocked = state.session(session).is_none_or(|row| row.block.is_some());
+            if !(is_blocked && node.is_powered_off)
+                && let Some(delay) = self.session_delay(session)
+            {
+                return Some(delay);
+            }
+        }
+        let has_lease = !(node.is_lease_over
+            || node.is_powered_off
+            || self.coordinator.liveness.has_expired(host, timing_bound(state.kv()), now));
+        (has_lease && coordination.has_holdings(host) && coordination.rules.fences_wait_for_leases)
+            .then_some(FenceDelay::Lease)
+    }
+
+    fn session_delay(&self, session: SessionId) -> Option<FenceDelay> {
+        self.coverage_delay(session).or((!is_final(&self.cx.state, session)).then_some(FenceDelay::Sessions))
+    }
+
+    /// Returns `None` once no write of the session can be acknowledged.
+    fn coverage_delay(&self, session: SessionId) -> Option<FenceDelay> {
+        match self.coordinator.coverage.0.get(&session) {
+            _ if is_settled(&self.cx.state, session) => None,
+            Some(check) => check.unfenced.clone().map(FenceDelay::ChunkServers),
+            None => Some(FenceDelay::Sessions),
+        }
+    }
 }
 
-fn session_delay(state: &State, l: &Leader, session: SessionId) -> Option<FenceDelay> {
-    coverage_delay(state, l, session).or((!is_final(state, session)).then_some(FenceDelay::Sessions))
-}
-
-/// Whether takeovers know which servers rejected the session in time. See [`crate::fencing`].
+/// Whether takeovers know which servers rejected the session in time. See [`crate::fences::Fences::make_final`].
 fn is_final(state: &State, session: SessionId) -> bool {
     is_settled(state, session) || state.fence_witnesses(session).is_some()
 }
@@ -128,20 +134,11 @@ fn is_settled(state: &State, session: SessionId) -> bool {
     state.session(session).is_none_or(|row| row.block.is_some_and(|block| block.settled))
 }
 
-/// Returns `None` once no write of the session can be acknowledged.
-fn coverage_delay(state: &State, l: &Leader, session: SessionId) -> Option<FenceDelay> {
-    match l.coordinator.coverage.0.get(&session) {
-        _ if is_settled(state, session) => None,
-        Some(check) => check.unfenced.clone().map(FenceDelay::ChunkServers),
-        None => Some(FenceDelay::Sessions),
-    }
-}
-
 /// Returns the servers of a chunk that the session may write, and none of whose members has stored the fence. A write
 /// needs every member, so one member that rejects it is enough.
 fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence) -> Option<Vec<CsId>> {
     let witnesses = state.fence_witnesses(session).unwrap_or_default();
-    let mut open = servers_without(state, fence);
+    let mut open = fence.servers_without(state);
     open.retain(|cs| !witnesses.contains(cs) && state.admin_state(*cs) != AdminState::Dropped);
     let servers_if_open = |chunk: ChunkRecord| {
         let servers: BTreeSet<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();

@@ -1,8 +1,7 @@
 //! Serves operators' requests about nodes, groups and locks.
 
-use super::{configured_timing, fence, propose, propose_change};
-use crate::MetaServer;
-use crate::propose::OnApply;
+use super::NodeHandler;
+use crate::log::OnApply;
 use host::node::Effects;
 use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange};
 use meta_state::{ROOT, State};
@@ -19,37 +18,137 @@ const ITEM_BYTES: usize = 64;
 /// The version of a directory covers this many pages of its listing, which bounds the time for one query.
 const VERSION_PAGES_MAX: usize = 16;
 
-pub(super) fn answer(m: &mut MetaServer, query: Query, fx: &mut Effects) -> Answer {
-    if m.state.feature_level() < COORDINATION_LEVEL {
-        let remedy = "upgrade the servers and run `pstorage upgrade finalize`";
-        return Answer::Refused(format!("nodes, groups and locks need feature level {COORDINATION_LEVEL}; {remedy}"));
+impl NodeHandler<'_> {
+    pub(super) fn answer(&mut self, query: Query, fx: &mut Effects) -> Answer {
+        if self.cx.state.feature_level() < COORDINATION_LEVEL {
+            let remedy = "upgrade the servers and run `pstorage upgrade finalize`";
+            return Answer::Refused(format!(
+                "nodes, groups and locks need feature level {COORDINATION_LEVEL}; {remedy}"
+            ));
+        }
+        let state = self.cx.state.coordination();
+        let result = match query {
+            Query::Overview => Ok(Answer::Overview(self.overview())),
+            Query::Groups { after } => {
+                Ok(Answer::Groups(page(state.groups.after(&after), |g| g.members.len() * ITEM_BYTES)))
+            }
+            Query::Group { name } => {
+                state.groups.get(&name).map(|group| Answer::Groups(vec![group])).ok_or(Refusal::NoGroup.to_string())
+            }
+            Query::Resolve { node, group } => {
+                state.resolve(&node, &group).map(Answer::Resolved).map_err(|e| e.to_string())
+            }
+            Query::Spaces => Ok(Answer::Spaces(state.dlm.spaces().cloned().collect())),
+            Query::Resources { space, after } => find_space(&self.cx.state, &space).map(|space| {
+                let all = resources(&self.cx.state, space, &after).skip_while(|resource| resource.name <= after);
+                Answer::Resources(page(all, |resource| resource.value.bytes.len() + resource.locks.len() * ITEM_BYTES))
+            }),
+            Query::Fence { node, is_powered_off } => self.change_node(&node, NodeChange::Fence { is_powered_off }),
+            Query::Unfence { node } => self.change_node(&node, NodeChange::Unfence),
+            Query::Remove { node } if state.nodes.by_name(&node).is_none() => Ok(Answer::Done),
+            Query::Remove { node } => self.change_node(&node, NodeChange::Remove),
+            Query::Purge { space, resources } => Ok(self.purge(&space, resources)),
+            Query::FenceClient { client } => {
+                Ok(self.advance_client_fence(client, fx).map_or(Answer::Done, |delay| Answer::Pending(Some(delay))))
+            }
+            Query::DirectoryVersion { name } => Ok(Answer::Version(directory_version(&self.cx.state, name))),
+        };
+        result.unwrap_or_else(Answer::Refused)
     }
-    let state = m.state.coordination();
-    let result = match query {
-        Query::Overview => Ok(Answer::Overview(overview(m))),
-        Query::Groups { after } => {
-            Ok(Answer::Groups(page(state.groups.after(&after), |g| g.members.len() * ITEM_BYTES)))
+
+    fn purge(&mut self, space: &str, mut names: Vec<String>) -> Answer {
+        let Ok(space) = find_space(&self.cx.state, space) else { return Answer::Done };
+        names.truncate(BATCH_REQUESTS_MAX);
+        names.retain(|name| {
+            let resource = resources(&self.cx.state, space, name).next().filter(|resource| resource.name == *name);
+            resource.is_some_and(|resource| resource.locks.iter().any(|lock| lock.pid.is_none()))
+        });
+        if names.is_empty() {
+            return Answer::Done;
         }
-        Query::Group { name } => {
-            state.groups.get(&name).map(|group| Answer::Groups(vec![group])).ok_or(Refusal::NoGroup.to_string())
+        self.propose(CoordinationCommand::PurgeOrphans { space, resources: names }, OnApply::Nothing);
+        Answer::Pending(None)
+    }
+
+    fn change_node(&mut self, name: &str, change: NodeChange) -> Result<Answer, String> {
+        let state = self.cx.state.coordination();
+        let (host, node) = state.nodes.by_name(name).ok_or(Refusal::NoNode.to_string())?;
+        match (change, node.state) {
+            (NodeChange::Fence { is_powered_off }, NodeState::Fenced)
+                if node.is_fenced_by_operator && is_powered_off <= node.is_powered_off =>
+            {
+                return Ok(Answer::Done);
+            }
+            (NodeChange::Fence { is_powered_off }, NodeState::Fencing)
+                if node.is_fenced_by_operator && is_powered_off <= node.is_powered_off =>
+            {
+                return Ok(Answer::Pending(self.fence_delay(host, node)));
+            }
+            (NodeChange::Unfence | NodeChange::Remove, NodeState::Fencing) => {
+                return Err("its fence is not complete yet; see `pstorage node list`, and try again afterwards".into());
+            }
+            (NodeChange::Unfence, NodeState::Online | NodeState::Offline | NodeState::Failed) => {
+                return Ok(Answer::Done);
+            }
+            (NodeChange::Remove, NodeState::Online) => return Err("it is online; stop its agent first".into()),
+            (NodeChange::Remove, _) if node.is_fenced_by_operator => {
+                return Err("an operator has fenced it, and removing it would lift the fence; unfence it first".into());
+            }
+            (NodeChange::Remove, _) if state.has_holdings(host) => {
+                return Err(
+                    "it has orphan locks; release them with `pstorage lock purge`, or fence the node first".into()
+                );
+            }
+            _ => {}
         }
-        Query::Resolve { node, group } => state.resolve(&node, &group).map(Answer::Resolved).map_err(|e| e.to_string()),
-        Query::Spaces => Ok(Answer::Spaces(state.dlm.spaces().cloned().collect())),
-        Query::Resources { space, after } => find_space(&m.state, &space).map(|space| {
-            let all = resources(&m.state, space, &after).skip_while(|resource| resource.name <= after);
-            Answer::Resources(page(all, |resource| resource.value.bytes.len() + resource.locks.len() * ITEM_BYTES))
-        }),
-        Query::Fence { node, is_powered_off } => change_node(m, &node, NodeChange::Fence { is_powered_off }),
-        Query::Unfence { node } => change_node(m, &node, NodeChange::Unfence),
-        Query::Remove { node } if state.nodes.by_name(&node).is_none() => Ok(Answer::Done),
-        Query::Remove { node } => change_node(m, &node, NodeChange::Remove),
-        Query::Purge { space, resources } => Ok(purge(m, &space, resources)),
-        Query::FenceClient { client } => {
-            Ok(fence::advance_client(m, client, fx).map_or(Answer::Done, |delay| Answer::Pending(Some(delay))))
+        self.propose_change(host, node.version, change);
+        Ok(Answer::Pending(None))
+    }
+
+    fn fence_delay(&self, host: HostId, node: &Node) -> Option<FenceDelay> {
+        (node.state == NodeState::Fencing).then(|| self.delay(host, node).unwrap_or(FenceDelay::Locks))
+    }
+
+    fn overview(&self) -> Overview {
+        let state = self.cx.state.coordination();
+        let mut memberships: BTreeMap<HostId, u64> = BTreeMap::new();
+        state.groups.member_hosts().for_each(|host| *memberships.entry(host).or_default() += 1);
+        let mut sessions: BTreeMap<&str, u64> = BTreeMap::new();
+        let live = state
+            .origins
+            .iter()
+            .filter(|(session, _)| self.cx.state.session(*session).is_some_and(|s| s.block.is_none()));
+        live.filter(|(_, origin)| !origin.name.is_empty())
+            .for_each(|(_, o)| *sessions.entry(&o.name).or_default() += 1);
+        let describe = |(host, node): (HostId, &Node)| {
+            let (name, host_name) = (&node.identity.name, &node.identity.host_name);
+            let names = [Some(name), Some(host_name).filter(|other| *other != name)];
+            let silence = self.coordinator.liveness.silence(host, self.cx.now);
+            NodeInfo {
+                id: host,
+                name: name.clone(),
+                addresses: node.identity.addresses.clone(),
+                state: node.state,
+                fenced_by_operator: node.is_fenced_by_operator,
+                epoch: node.epoch,
+                since: node.since,
+                silent_ms: silence.filter(|_| node.is_online()).map(|silence| silence.as_millis()),
+                sessions: names.into_iter().flatten().filter_map(|name| sessions.get(name.as_str())).sum(),
+                locks: state.dlm.locks_on(host),
+                memberships: memberships.get(&host).copied().unwrap_or(0),
+                fence_delay: self.fence_delay(host, node),
+            }
+        };
+        Overview {
+            timing: self.configured_timing(),
+            nodes: state.nodes.iter().map(describe).collect(),
+            groups: state.groups.phases().len() as u64,
+            changing_groups: state.groups.phases().filter(|phase| *phase != Phase::Running).count() as u64,
+            spaces: state.dlm.spaces().count() as u64,
+            locks: state.dlm.spaces().map(|space| space.locks).sum(),
+            waiting_locks: state.dlm.spaces().map(|space| space.waiting).sum(),
         }
-        Query::DirectoryVersion { name } => Ok(Answer::Version(directory_version(&m.state, name))),
-    };
-    result.unwrap_or_else(Answer::Refused)
+    }
 }
 
 fn page<T>(mut items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<T> {
@@ -88,91 +187,4 @@ fn find_space(state: &State, name: &str) -> Result<SpaceId, String> {
 
 fn resources<'a>(state: &'a State, space: SpaceId, first: &str) -> impl Iterator<Item = ResourceInfo> + use<'a> {
     Dlm::resources(state.kv(), &state.coordination().nodes, space, first)
-}
-
-fn purge(m: &mut MetaServer, space: &str, mut names: Vec<String>) -> Answer {
-    let Ok(space) = find_space(&m.state, space) else { return Answer::Done };
-    names.truncate(BATCH_REQUESTS_MAX);
-    names.retain(|name| {
-        let resource = resources(&m.state, space, name).next().filter(|resource| resource.name == *name);
-        resource.is_some_and(|resource| resource.locks.iter().any(|lock| lock.pid.is_none()))
-    });
-    if names.is_empty() {
-        return Answer::Done;
-    }
-    propose(m, CoordinationCommand::PurgeOrphans { space, resources: names }, OnApply::Nothing);
-    Answer::Pending(None)
-}
-
-fn change_node(m: &mut MetaServer, name: &str, change: NodeChange) -> Result<Answer, String> {
-    let state = m.state.coordination();
-    let (host, node) = state.nodes.by_name(name).ok_or(Refusal::NoNode.to_string())?;
-    match (change, node.state) {
-        (NodeChange::Fence { is_powered_off }, NodeState::Fenced)
-            if node.is_fenced_by_operator && is_powered_off <= node.is_powered_off =>
-        {
-            return Ok(Answer::Done);
-        }
-        (NodeChange::Fence { is_powered_off }, NodeState::Fencing)
-            if node.is_fenced_by_operator && is_powered_off <= node.is_powered_off =>
-        {
-            return Ok(Answer::Pending(fence_delay(m, host, node)));
-        }
-        (NodeChange::Unfence | NodeChange::Remove, NodeState::Fencing) => {
-            return Err("its fence is not complete yet; see `pstorage node list`, and try again afterwards".into());
-        }
-        (NodeChange::Unfence, NodeState::Online | NodeState::Offline | NodeState::Failed) => return Ok(Answer::Done),
-        (NodeChange::Remove, NodeState::Online) => return Err("it is online; stop its agent first".into()),
-        (NodeChange::Remove, _) if node.is_fenced_by_operator => {
-            return Err("an operator has fenced it, and removing it would lift the fence; unfence it first".into());
-        }
-        (NodeChange::Remove, _) if state.has_holdings(host) => {
-            return Err("it has orphan locks; release them with `pstorage lock purge`, or fence the node first".into());
-        }
-        _ => {}
-    }
-    propose_change(m, host, node.version, change);
-    Ok(Answer::Pending(None))
-}
-
-fn fence_delay(m: &MetaServer, host: HostId, node: &Node) -> Option<FenceDelay> {
-    let l = m.leader.as_ref().filter(|_| node.state == NodeState::Fencing)?;
-    Some(fence::delay(&m.state, l, host, node, m.now).unwrap_or(FenceDelay::Locks))
-}
-
-fn overview(m: &MetaServer) -> Overview {
-    let state = m.state.coordination();
-    let mut memberships: BTreeMap<HostId, u64> = BTreeMap::new();
-    state.groups.member_hosts().for_each(|host| *memberships.entry(host).or_default() += 1);
-    let mut sessions: BTreeMap<&str, u64> = BTreeMap::new();
-    let live = state.origins.iter().filter(|(session, _)| m.state.session(*session).is_some_and(|s| s.block.is_none()));
-    live.filter(|(_, origin)| !origin.name.is_empty()).for_each(|(_, o)| *sessions.entry(&o.name).or_default() += 1);
-    let describe = |(host, node): (HostId, &Node)| {
-        let (name, host_name) = (&node.identity.name, &node.identity.host_name);
-        let names = [Some(name), Some(host_name).filter(|other| *other != name)];
-        let silence = m.leader.as_ref().and_then(|l| l.coordinator.liveness.silence(host, m.now));
-        NodeInfo {
-            id: host,
-            name: name.clone(),
-            addresses: node.identity.addresses.clone(),
-            state: node.state,
-            fenced_by_operator: node.is_fenced_by_operator,
-            epoch: node.epoch,
-            since: node.since,
-            silent_ms: silence.filter(|_| node.is_online()).map(|silence| silence.as_millis()),
-            sessions: names.into_iter().flatten().filter_map(|name| sessions.get(name.as_str())).sum(),
-            locks: state.dlm.locks_on(host),
-            memberships: memberships.get(&host).copied().unwrap_or(0),
-            fence_delay: fence_delay(m, host, node),
-        }
-    };
-    Overview {
-        timing: configured_timing(m),
-        nodes: state.nodes.iter().map(describe).collect(),
-        groups: state.groups.phases().len() as u64,
-        changing_groups: state.groups.phases().filter(|phase| *phase != Phase::Running).count() as u64,
-        spaces: state.dlm.spaces().count() as u64,
-        locks: state.dlm.spaces().map(|space| space.locks).sum(),
-        waiting_locks: state.dlm.spaces().map(|space| space.waiting).sum(),
-    }
 }

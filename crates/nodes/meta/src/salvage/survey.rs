@@ -7,7 +7,7 @@ use types::{ChunkId, CsId, InodeId, Member, Nanos};
 use wire::admin::{AdminMsg, ReplicaSummary};
 
 /// A replica and the server that listed it.
-pub(crate) type Found = (CsId, ReplicaSummary);
+pub(super) type Found = (CsId, ReplicaSummary);
 
 /// The progress of one server's listing.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ struct Listing {
 }
 
 #[derive(Debug)]
-pub(crate) struct Survey {
+pub(super) struct Survey {
     id: u64,
     /// The chunks of interest, or `None` for all.
     scope: Option<BTreeSet<ChunkId>>,
@@ -81,13 +81,13 @@ impl Survey {
 }
 
 /// Returns the replica with the newest content. A corrupt one is chosen only if all are.
-pub(crate) fn newest(found: &[Found]) -> Option<&ReplicaSummary> {
+pub(super) fn newest(found: &[Found]) -> Option<&ReplicaSummary> {
     found.iter().map(|(_, r)| r).max_by_key(|r| (!r.corrupt, r.written, r.last, r.ver))
 }
 
 /// Chooses the members of a view: the newest replica, those with the same content, and those that have seen its view.
 /// The latter can differ only by unacknowledged writes, which a takeover merges. Any other replica was dropped earlier.
-pub(crate) fn choose_view(found: &[Found]) -> Option<RebuiltView> {
+pub(super) fn choose_view(found: &[Found]) -> Option<RebuiltView> {
     let best = newest(found)?;
     let mut ranked: Vec<&Found> = found.iter().collect();
     ranked.sort_by_key(|(cs, r)| (std::cmp::Reverse((!r.corrupt, r.written, r.last, r.ver)), *cs));

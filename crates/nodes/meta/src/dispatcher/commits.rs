@@ -1,0 +1,191 @@
+//! Routes Raft's output: changes of leadership, applied commands, and reads that are ready.
+
+use super::{Leader, MetaServer};
+use crate::attr_caches::AttrCaches;
+use crate::context::Leadership;
+use crate::fences::Fences;
+use crate::grants::Declarations;
+use crate::hold::Hold;
+use crate::leases::Leases;
+use crate::log::{Applied, OnApply, Polled, ReadBatch};
+use crate::requests::{InFlightOp, OpRequest};
+use crate::{log, namespace, servers};
+use consensus::Apply;
+use host::node::Effects;
+use meta_state::Outcome;
+use types::Term;
+use wire::FromMds;
+use wire::names::MetaOp;
+
+impl MetaServer {
+    /// Drives Raft until it is idle: applies committed entries, serves ready reads, and emits messages and disk writes.
+    pub(super) fn drive_consensus(&mut self, fx: &mut Effects) {
+        self.log.request_read_index(&self.cx);
+        for _ in 0..16 {
+            let Polled { has_moved, role, apply, group, wants_snapshot } = self.log.poll(&mut self.cx, fx);
+            if let Some(role) = &role {
+                self.cx.leader_hint = role.leader;
+                if !role.leading {
+                    self.step_down();
+                }
+            }
+            for update in apply {
+                if matches!(update, Apply::InstallSnapshot { .. }) {
+                    self.members.on_snapshot_installed();
+                }
+                if fx.fatal.is_none()
+                    && let Some(applied) = self.log.apply(&mut self.cx, update, fx)
+                {
+                    self.on_applied(applied, fx);
+                }
+            }
+            if let Some(group) = group {
+                self.members.on_group_changed(&self.cx, &mut self.log, &group, fx);
+            }
+            if wants_snapshot {
+                self.log.request_snapshot(&self.cx);
+            }
+            if let Some(role) = role.filter(|role| role.ready && !self.is_leader()) {
+                self.become_leader(Term(role.term), fx);
+            }
+            if self.is_leader() {
+                self.serve_reads(fx);
+            }
+            if !has_moved || fx.fatal.is_some() {
+                break;
+            }
+        }
+    }
+
+    fn become_leader(&mut self, term: Term, fx: &mut Effects) {
+        fx.log.push(format!("leading in term {}", term.0));
+        self.cx.leadership = Some(Leadership { term, since: self.cx.now });
+        let (cx, mut leases) = (&self.cx, Leases::new(term));
+        self.servers.begin_term(cx);
+        self.leader = Leader {
+            hold: Hold::new(&cx.state),
+            attr_caches: AttrCaches::new(cx),
+            fences: Fences::new(cx, &mut leases),
+            declarations: Declarations::new(cx),
+            leases,
+            ..Leader::default()
+        };
+        if let (None, Some(init)) = (cx.state.cluster(), &self.init) {
+            self.log.propose(cx, init, OnApply::Initialized);
+        }
+        self.log.propose(cx, &log::skip_chunk_ids(cx), OnApply::Nothing);
+        self.next_sweep = cx.now;
+    }
+
+    fn step_down(&mut self) {
+        if self.cx.leadership.take().is_some() {
+            let Leader { leases, takeovers, .. } = std::mem::take(&mut self.leader);
+            leases.discard(&mut self.discarded);
+            takeovers.discard(&mut self.discarded);
+            self.servers.end_term(&mut self.discarded);
+            self.observations.end_term();
+            self.recovery.end_term();
+            self.log.note("stepped down as leader".into());
+        }
+        self.log.step_down();
+    }
+
+    fn on_applied(&mut self, Applied { index, command, outcome, then }: Applied, fx: &mut Effects) {
+        self.members.on_applied(&command);
+        for waiter in self.cx.state.take_granted() {
+            // This does nothing on followers, which have no attached sessions.
+            self.leader.sessions.send(waiter.session, FromMds::Locked { number: waiter.number }, fx);
+        }
+        self.digests.on_applied(&self.cx, &mut self.log, index, &command, fx);
+        if !self.is_leader() {
+            return;
+        }
+        self.namespace().drop_removed_inodes(&outcome, fx);
+        if let Outcome::Coordination(changes) = &outcome {
+            self.nodes().on_applied(changes, fx);
+            self.leader.watchers.push(&self.cx.state, self.cx.now, fx);
+        }
+        if let Some(then) = then {
+            self.run_continuation(then, outcome, fx);
+        }
+    }
+
+    fn run_continuation(&mut self, then: OnApply, outcome: Outcome, fx: &mut Effects) {
+        let MetaServer { cx, log, members, servers, leader, .. } = self;
+        let Leader { hold, sessions, leases, fences, joins, namespace, .. } = leader;
+        match then {
+            OnApply::Nothing => {}
+            OnApply::Initialized => _ = log.propose(cx, &log::skip_chunk_ids(cx), OnApply::Nothing),
+            OnApply::Op(op) => self.on_op_applied(&op, outcome, fx),
+            OnApply::Reaped => namespace.on_reaped(cx, log),
+            OnApply::Attach { client, who } => {
+                if let Outcome::Session(Ok(session)) = outcome {
+                    self.clients().attach(client, session, &who, fx);
+                }
+            }
+            OnApply::Blocked { session } => fences.on_blocked(cx, log, sessions, leases, session, fx),
+            OnApply::Settled { session } => fences.on_settled(session),
+            OnApply::Return(lease) => leases.complete_return(cx, sessions, lease, fx),
+            OnApply::Ends { ends, notify } => leases.on_ends_applied(sessions, &ends, notify, fx),
+            OnApply::MinLeaseEpoch { ino, session, epoch } => {
+                leases.on_min_lease_epoch_applied(cx, ino, session, epoch)
+            }
+            OnApply::ProxyEnd(queries) => queries.iter().for_each(|query| self.reply_to_query(query, fx)),
+            OnApply::Alloc(request) => self.maps().on_allocated(request, outcome, fx),
+            OnApply::View { chunk } => self.joins().on_view_changed(chunk, outcome, fx),
+            OnApply::JoinCancelled { chunk } => {
+                joins.abandon(chunk);
+                self.joins().on_view_changed(chunk, outcome, fx);
+            }
+            OnApply::Takeover { chunk, epoch } => self.takeovers().on_committed(chunk, epoch, outcome, fx),
+            OnApply::Register { cs, incarnation, lost_memory, is_new } => {
+                if servers.on_registered(cx, members, hold, (cs, incarnation), is_new, outcome, fx) && lost_memory {
+                    log.note(format!(
+                        "chunk server {cs} restarted after a host crash or power loss; checking all its replicas"
+                    ));
+                    self.suspects().on_memory_lost(cs);
+                }
+            }
+            OnApply::Scrub { client, id } => servers::on_scrub_requested(cx, log, client, id, fx),
+            OnApply::ServerEvent { cs, incarnation, number } => servers.on_event_logged(cs, incarnation, number),
+            OnApply::Salvaged(chunks) => self.salvage().on_chunks_changed(&chunks),
+            OnApply::LossAccepted(chunks) => self.salvage().on_loss_accepted(&chunks),
+            OnApply::LockBatch => self.nodes().on_lock_batch_applied(),
+            OnApply::TimingBound => self.nodes().on_timing_bound_applied(),
+        }
+    }
+
+    fn on_op_applied(&mut self, done: &InFlightOp, outcome: Outcome, fx: &mut Effects) {
+        let deferred = self.leader.namespace.take_deferred();
+        self.recovery.on_op_applied(&done.op);
+        if let (MetaOp::ReleaseCs { cs, force }, Outcome::Op { result: Ok(_), .. }) = (&done.op, &outcome) {
+            self.salvage().on_removal(*cs, *force);
+        }
+        self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
+        if let Some(result) = self.namespace().on_applied(done, outcome, fx) {
+            self.grants().reply(done.client, done.id, &done.op, done.want, result, fx);
+        }
+        deferred.into_iter().for_each(|request| self.route_op(request, fx));
+    }
+
+    fn serve_reads(&mut self, fx: &mut Effects) {
+        self.leader.declarations.check(&self.cx, &self.leader.sessions, &self.leader.fences);
+        for ReadBatch { maps, queries } in self.log.take_ready_reads(&self.cx) {
+            maps.into_iter().for_each(|request| self.maps().serve(request, fx));
+            for query in queries {
+                // While another session is writing the file, the query is queued until the size is known.
+                if !self.grants().queue_for_size(&query) {
+                    self.reply_to_query(&query, fx);
+                }
+            }
+        }
+    }
+
+    fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
+        let grants = self.grants();
+        let result = namespace::evaluate(grants.cx, grants.servers, grants.sessions, &grants.sizes(), query);
+        if !self.leader.namespace.defer_if_unlinking(&self.log, &self.leader.leases, query, &result) {
+            self.grants().reply(query.client, query.id(), &query.op, query.want, result, fx);
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! [`MetaServer`] owns the components, routes inputs and commits to them, and calls their timers.
+
+mod commits;
+mod handlers;
+mod messages;
+
+use crate::attr_caches::AttrCaches;
+use crate::backlog::Backlog;
+use crate::budget::{Budgets, Discarded};
+use crate::capacity::Pressure;
+use crate::census::Counting;
+use crate::clients::Origins;
+use crate::config::{HostOptions, MetaConfig};
+use crate::context::Context;
+use crate::details::QuotaWarnings;
+use crate::divergence::Digests;
+use crate::fences::Fences;
+use crate::grants::Declarations;
+use crate::ha::Watchers;
+use crate::hold::Hold;
+use crate::joins::{JoinHandler, Joins};
+use crate::leases::Leases;
+use crate::log::{OnApply, RaftLog};
+use crate::members::Members;
+use crate::namespace::Namespace;
+use crate::nodes::Coordinator;
+use crate::observations::Observations;
+use crate::recovery::Recovery;
+use crate::reporting::{Monitor, Reporter};
+use crate::salvage::Salvage;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use crate::suspects::Marking;
+use crate::takeovers::Takeovers;
+use crate::views::Views;
+use crate::volumes::EventBudget;
+use consensus::{Consensus, Membership};
+use host::node::{Effects, Input, Node};
+use meta_state::{Command, State};
+use std::collections::BTreeMap;
+use types::{MdsId, Nanos, NodeId};
+use wire::events::Kind;
+use wire::hello::Features;
+use wire::load::ResourceUsage;
+
+/// The interval between the leader's sweeps.
+const SWEEP_INTERVAL: Nanos = Nanos::from_millis(50);
+
+/// A metadata server.
+pub struct MetaServer {
+    cx: Context,
+    /// See [`MetaConfig::init`].
+    init: Option<Command>,
+    log: RaftLog,
+    digests: Digests,
+    members: Members,
+    observations: Observations,
+    servers: ChunkServers,
+    volume_events: EventBudget,
+    quota_warnings: QuotaWarnings,
+    origins: Origins,
+    recovery: Recovery,
+    monitor: Monitor,
+    leader: Leader,
+    next_sweep: Nanos,
+    budgets: Budgets,
+    /// When to continue the work that the last turn had no budget for.
+    resume_at: Nanos,
+    discarded: Discarded,
+}
+
+/// The components that last for one term of leadership. They are empty on a follower. A new leader fills them from what
+/// sessions and servers report when they attach and register (L6).
+#[derive(Default)]
+struct Leader {
+    backlog: Backlog,
+    pressure: Pressure,
+    hold: Hold,
+    sessions: Sessions,
+    attr_caches: AttrCaches,
+    leases: Leases,
+    fences: Fences,
+    views: Views,
+    joins: Joins,
+    takeovers: Takeovers,
+    marking: Marking,
+    declarations: Declarations,
+    namespace: Namespace,
+    salvage: Salvage,
+    watchers: Watchers,
+    coordinator: Coordinator,
+    counting: Counting,
+}
+
+impl MetaServer {
+    /// Creates a server from an opened log and the state loaded from its snapshot.
+    pub fn new(cfg: MetaConfig, consensus: Consensus, state: State, now: Nanos) -> MetaServer {
+        MetaServer::with_options(cfg, HostOptions::default(), consensus, state, now)
+    }
+
+    /// Like [`Self::new`], with information about the host.
+    pub fn with_options(
+        cfg: MetaConfig,
+        options: HostOptions,
+        consensus: Consensus,
+        state: State,
+        now: Nanos,
+    ) -> MetaServer {
+        let MetaConfig { id, peers, wall_base, nonce, rules, init } = cfg;
+        let cx = Context {
+            id,
+            configured_peers: peers,
+            rules,
+            options,
+            now,
+            wall_base,
+            state,
+            leadership: None,
+            leader_hint: None,
+            features: BTreeMap::new(),
+        };
+        let log = RaftLog::new(&cx, consensus, nonce);
+        MetaServer {
+            init,
+            digests: Digests::default(),
+            members: Members::new(&cx, &log),
+            observations: Observations::default(),
+            servers: ChunkServers::default(),
+            volume_events: EventBudget::default(),
+            quota_warnings: QuotaWarnings::default(),
+            origins: Origins::default(),
+            recovery: Recovery::default(),
+            monitor: Monitor::default(),
+            leader: Leader::default(),
+            next_sweep: now,
+            budgets: Budgets::new(cx.options.turn_budget),
+            resume_at: Nanos::NEVER,
+            discarded: Discarded::default(),
+            log,
+            cx,
+        }
+    }
+
+    /// Returns the replicated state.
+    pub fn state(&self) -> &State {
+        &self.cx.state
+    }
+
+    /// Returns true if this server is the leader and has applied all entries of earlier terms.
+    pub fn is_leader(&self) -> bool {
+        self.cx.is_leader()
+    }
+
+    /// Returns the current leader, if known.
+    pub fn leader_hint(&self) -> Option<MdsId> {
+        self.cx.leader_hint
+    }
+
+    /// Returns the last applied log index.
+    pub fn applied(&self) -> u64 {
+        self.cx.state.position().index
+    }
+
+    /// Returns the voters other than this server.
+    pub fn other_voters(&self) -> Vec<MdsId> {
+        let Membership { voters, outgoing, .. } = self.log.raft().membership();
+        voters.into_iter().chain(outgoing).filter(|id| *id != self.cx.id).collect()
+    }
+
+    /// Returns the number of takeovers and joins in progress. Always 0 on a follower.
+    pub fn tasks_in_progress(&self) -> usize {
+        self.leader.takeovers.len() + self.leader.joins.len()
+    }
+
+    /// Returns the durable snapshot if it includes log index `index`. Otherwise starts one, if that index has been
+    /// applied.
+    pub fn snapshot_including(&mut self, index: u64) -> Option<consensus::SnapshotInfo> {
+        self.log.snapshot_including(&self.cx, index)
+    }
+
+    /// Sets the reason why the latest automatic backup failed, for `status`. An empty text means that it succeeded.
+    pub fn set_backup_error(&mut self, error: String) {
+        self.members.set_backup_error(error);
+    }
+
+    /// Stores this server's resource metrics, which the host process measures, and forwards them to the leader for
+    /// status reports.
+    pub fn set_vitals(&mut self, vitals: ResourceUsage, fx: &mut Effects) {
+        self.members.record_vitals(&self.cx, self.cx.id, vitals, fx);
+    }
+
+    /// Adds an event from the host process to the cluster's event log.
+    pub fn notice(&mut self, kind: Kind, text: &str, fx: &mut Effects) {
+        self.log.report_text(&self.cx, kind, format!("metadata server {}: {text}", self.cx.id), fx);
+    }
+
+    /// Finishes a password change, which invalidates the old keys. The leader calls this once every host has a new key
+    /// or the grace period has expired.
+    pub fn finish_password_change(&mut self) {
+        if let Some(trust) = self.cx.state.trust() {
+            let time = self.cx.wall_time();
+            self.log.propose(&self.cx, &Command::KeysRenewed { since: trust.password_since, time }, OnApply::Nothing);
+        }
+    }
+
+    /// Writes events about changes in the cluster if this server is the leader. The host process calls this after each
+    /// loop iteration. Returns true if it proposed an event, which the next iteration sends.
+    pub fn report_events(&mut self, now: Nanos) -> bool {
+        if !self.is_leader() {
+            return false;
+        }
+        self.recovery.count_jobs(&self.cx, &self.servers);
+        if !self.monitor.is_due(now) {
+            return false;
+        }
+        self.cx.now = self.cx.now.max(now);
+        let MetaServer { cx, log, members, observations, servers, recovery, monitor, leader, budgets, .. } = self;
+        let Leader { hold, sessions, leases, fences, takeovers, salvage, counting, .. } = leader;
+        observations.prune_failures(cx, takeovers.started());
+        let cluster = Reporter { cx, log, members, hold, servers, sessions, leases, fences, recovery, salvage };
+        let events = monitor.check(cluster, observations, || counting.current(cx, servers, &mut budgets.census));
+        let has_events = !events.is_empty();
+        events.into_iter().for_each(|event| log.record_event(cx, event));
+        has_events
+    }
+
+    /// Starts a clean shutdown. [`Self::is_stopped`] returns true once the log is marked clean.
+    pub fn stop(&mut self, now: Nanos, fx: &mut Effects) {
+        self.cx.now = self.cx.now.max(now);
+        self.log.begin_stop(&self.cx, self.members.successor(&self.cx, &self.log));
+        self.step_stop(fx);
+    }
+
+    /// Returns true once shutdown is complete.
+    pub fn is_stopped(&self) -> bool {
+        self.log.is_stopped()
+    }
+
+    fn step_stop(&mut self, fx: &mut Effects) {
+        if !self.log.is_stopping() {
+            self.log.step_stop(&self.cx, self.members.successor(&self.cx, &self.log));
+            self.drive_consensus(fx);
+        }
+    }
+
+    /// Continues the work that earlier turns had no budget for.
+    fn resume(&mut self, fx: &mut Effects) {
+        self.discarded.free_some();
+        while !self.budgets.messages.is_spent()
+            && let Some((from, message, cost)) = self.leader.backlog.pop()
+        {
+            self.budgets.messages.charge(cost);
+            self.route(from, message, fx);
+        }
+        self.suspects().continue_marking();
+        for (request, census) in self.leader.counting.resume(&self.cx, &self.servers, &mut self.budgets.census) {
+            self.reporter().send_status(request, census, fx);
+        }
+    }
+
+    fn handle_time(&mut self, fx: &mut Effects) {
+        if self.log.is_stopping() {
+            return;
+        }
+        if self.log.tick(&self.cx) {
+            self.members.send_report(&self.cx, &mut self.log, fx);
+        }
+        if self.is_leader() && self.cx.now >= self.next_sweep {
+            self.next_sweep = self.cx.now + SWEEP_INTERVAL;
+            self.sweep(fx);
+        }
+    }
+
+    /// Runs the leader's periodic tasks.
+    fn sweep(&mut self, fx: &mut Effects) {
+        let Leader { leases, sessions, takeovers, .. } = &mut self.leader;
+        leases.sweep_shares(|ino| takeovers.all_in(ino).next().is_some());
+        self.origins.record_missing(&self.cx, &mut self.log, sessions);
+        self.nodes().sweep(fx);
+        self.clients().sweep(fx);
+
+        let MetaServer { cx, log, servers, leader, .. } = self;
+        let Leader { backlog, hold, sessions, leases, fences, takeovers, .. } = leader;
+        fences.sweep(cx, log, servers, leases, backlog, |chunk| takeovers.contains(chunk), fx);
+        fences.send_paced(cx, servers, leases, backlog, fx);
+        fences.sweep_witnesses(cx, log, servers);
+        servers.announce_deaths(cx, sessions.iter().map(|(_, client)| client.incarnation), fx);
+        servers.sweep_deletions(cx, hold, fx);
+        if self.salvage().sweep(fx) {
+            self.suspects().check_all_servers();
+        }
+        match self.leader.hold.is_active(&self.cx) {
+            true => self.servers.sweep_admin_states(&self.cx, &mut self.log),
+            false => self.sweep_chunks(fx),
+        }
+
+        self.clients().check_capacity(fx);
+        self.recovery.sweep_throttle(&self.cx, &self.leader.sessions);
+        self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
+        self.namespace().sweep(fx);
+        self.digests.sweep(&self.cx, &mut self.log);
+        self.leader.namespace.reap(&self.cx, &mut self.log);
+        self.members.sweep(&self.cx, &mut self.log);
+    }
+
+    /// Runs the periodic tasks that rely on the views, and so pause during a hold.
+    fn sweep_chunks(&mut self, fx: &mut Effects) {
+        self.takeovers().sweep(fx);
+        let MetaServer { cx, log, servers, leader, .. } = self;
+        let Leader { sessions, leases, fences, views, joins, takeovers, .. } = leader;
+        JoinHandler { cx, log, servers, sessions, leases, fences, views, joins }
+            .sweep(|chunk| takeovers.contains(chunk), fx);
+        self.leader.views.expire_complaints(&self.cx);
+        self.servers.sweep_admin_states(&self.cx, &mut self.log);
+        for (ino, chunk) in self.recovery().sweep(fx) {
+            let Leader { hold, leases, views, joins, takeovers, .. } = &mut self.leader;
+            takeovers.start(&self.cx, hold, leases, views, joins, ino, chunk);
+        }
+        self.leader.fences.retire_sessions(&self.cx, &mut self.log);
+    }
+}
+
+impl Node for MetaServer {
+    fn id(&self) -> NodeId {
+        NodeId::Mds(self.cx.id)
+    }
+
+    fn connected(&mut self, peer: NodeId, features: Features) {
+        self.cx.features.insert(peer, features);
+        if let NodeId::Mds(id) = peer {
+            self.log.peer_connected(id, features);
+        }
+    }
+
+    fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
+        self.cx.now = self.cx.now.max(now);
+        match input {
+            Input::Message(from, msg) => self.receive(from, msg, fx),
+            Input::Reset(node) => self.handle_reset(node),
+            Input::Disk(tag, done) => self.log.complete_io(tag, done, fx),
+            Input::Time => {}
+        }
+    }
+
+    fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        self.cx.now = self.cx.now.max(now);
+        // A client must have a server's address before it gets a chunk on that server.
+        if self.servers.take_address_news() {
+            self.clients().notify_all(fx);
+        }
+        self.resume(fx);
+        self.handle_time(fx);
+        self.log.step_snapshot(&mut self.cx, fx);
+        // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
+        for _ in 0..4 {
+            self.grants().serve_woken_files(fx);
+            self.takeovers().step_new(fx);
+            self.drive_consensus(fx);
+            if !self.nodes().serve_confirmed(fx) && !self.leader.leases.has_woken_files() {
+                break;
+            }
+        }
+        if self.log.is_handing_over() {
+            self.step_stop(fx);
+        }
+        // Clients may need the metadata servers' addresses to find the next leader.
+        if self.members.publish_addresses(&self.cx, fx) {
+            self.clients().notify_all(fx);
+        }
+        self.log.flush_notes(fx);
+        let has_work = self.budgets.is_any_spent() || self.leader.takeovers.has_new();
+        self.resume_at = if has_work { self.cx.now + Nanos(1) } else { Nanos::NEVER };
+        self.budgets = Budgets::new(self.cx.options.turn_budget);
+    }
+
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.cx.wall_base = wall_base;
+    }
+
+    fn deadline(&self) -> Nanos {
+        let sweep = if self.is_leader() { self.next_sweep } else { Nanos::NEVER };
+        self.log.next_tick().min(sweep).min(self.resume_at)
+    }
+}

@@ -1,0 +1,261 @@
+//! Session fences, which end a session against its will: it is blocked in the log, loses its leases, and every chunk
+//! server rejects it. See `docs/internals/protocols/sessions-and-leases.md`.
+
+mod delivery;
+mod finality;
+mod pacing;
+mod retirement;
+mod revoke;
+
+pub(crate) use delivery::FenceReply;
+
+use crate::chunk_set::ChunkSet;
+use crate::context::Context;
+use crate::leases::Leases;
+use crate::limits::SESSION_TIMEOUT;
+use crate::log::{OnApply, RaftLog};
+use crate::sessions::Sessions;
+use finality::FinalFences;
+use host::node::Effects;
+use marks::mark;
+use meta_state::{Command, Session, State};
+use pacing::FencePacing;
+use retirement::Retirement;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, SessionId, View};
+use wire::FromMds;
+use wire::share::Sharing;
+
+/// A session fence in progress. See `docs/internals/protocols/sessions-and-leases.md`.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionFence {
+    epoch: LeaseEpoch,
+    pub acked_by: BTreeSet<CsId>,
+    sent: Nanos,
+    /// How often the fence has been sent.
+    attempts: u32,
+    /// When a sweep last had the budget for it.
+    checked: Nanos,
+    pub committed: bool,
+    settling: bool,
+    /// True if the client process is known to be dead.
+    dead: bool,
+    /// Until this time, a client that is unaware of the fence may still read from servers that have not received it
+    /// either.
+    reads_until: Nanos,
+    /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
+    /// are unknown.
+    pub chunks: ChunkSet,
+    /// The files that the session may still write, itself or through a proxy. `None` if they were not declared to this
+    /// leader.
+    pub writable: Option<Vec<InodeId>>,
+}
+
+impl SessionFence {
+    /// Creates a fence that no server has acknowledged yet, for a session whose last message arrived at `last_seen`.
+    fn new(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> SessionFence {
+        SessionFence {
+            epoch,
+            reads_until: last_seen + SESSION_TIMEOUT,
+            acked_by: BTreeSet::new(),
+            sent: Nanos::ZERO,
+            attempts: 0,
+            checked: Nanos::ZERO,
+            committed,
+            settling: false,
+            dead: false,
+            chunks: ChunkSet::default(),
+            writable: None,
+        }
+    }
+
+    /// Returns the servers that have replicas but lack the fence.
+    pub fn servers_without(&self, state: &State) -> BTreeSet<CsId> {
+        state.replicas().servers().filter(|cs| !self.acked_by.contains(cs)).collect()
+    }
+
+    /// Returns true for about a second, in which running servers normally acknowledge the fence.
+    pub fn is_recent(&self) -> bool {
+        self.attempts < 5
+    }
+
+    /// Returns true if the client may still be reading, unaware of the fence.
+    pub fn may_still_read(&self, now: Nanos) -> bool {
+        !self.dead && now < self.reads_until
+    }
+}
+
+/// The session fences that this leader is working on.
+#[derive(Default)]
+pub(crate) struct Fences {
+    fences: BTreeMap<SessionId, SessionFence>,
+    /// The number of fences that were started in this term.
+    started: u64,
+    /// Sessions to block as soon as no write proxy can execute operations for them.
+    pending_blocks: BTreeSet<SessionId>,
+    pacing: FencePacing,
+    final_fences: FinalFences,
+    retirement: Retirement,
+}
+
+impl Fences {
+    /// Starts a term by repeating the fence of every blocked session that is not yet settled.
+    pub fn new(cx: &Context, leases: &mut Leases) -> Fences {
+        let unsettled = cx.state.blocked().filter(|(_, block)| !block.settled);
+        let fences = unsettled.map(|(session, _)| (session, SessionFence::new(leases.mint(), true, cx.now))).collect();
+        Fences { fences, retirement: Retirement::new(cx.now), ..Fences::default() }
+    }
+
+    pub fn get(&self, session: SessionId) -> Option<&SessionFence> {
+        self.fences.get(&session)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (SessionId, &SessionFence)> {
+        self.fences.iter().map(|(session, fence)| (*session, fence))
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &SessionFence> {
+        self.fences.values()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.fences.is_empty()
+    }
+
+    /// Returns the number of fences that were started in this term.
+    pub fn started(&self) -> u64 {
+        self.started
+    }
+
+    /// Returns true if a block is proposed but not yet applied.
+    pub fn has_uncommitted(&self) -> bool {
+        self.values().any(|fence| !fence.committed)
+    }
+
+    /// Returns the sessions whose block is waiting for a write proxy.
+    pub fn pending_blocks(&self) -> &BTreeSet<SessionId> {
+        &self.pending_blocks
+    }
+
+    /// Returns true if the session is being fenced, or is about to be.
+    pub fn is_ending(&self, session: SessionId) -> bool {
+        self.fences.contains_key(&session) || self.pending_blocks.contains(&session)
+    }
+
+    /// Returns true if the session has not attached in this term, and is not ending either.
+    pub fn is_absent(&self, sessions: &Sessions, session: SessionId, row: &Session) -> bool {
+        row.block.is_none()
+            && !sessions.is_attached(session)
+            && !self.fences.contains_key(&session)
+            && !sessions.is_closing(session)
+    }
+
+    /// Returns the live sessions that have not attached in this term.
+    pub fn absent_sessions(&self, cx: &Context, sessions: &Sessions) -> impl Iterator<Item = SessionId> {
+        cx.state.sessions().filter(|(session, row)| self.is_absent(sessions, *session, row)).map(|(session, _)| session)
+    }
+
+    /// Returns true if a replica may be added to this view, with or without replacing others.
+    ///
+    /// A fenced session that is unaware of its fence can keep reading with read leases from members that have not
+    /// received the fence either, and a later fence on a view with different members need not reach those. Once `min`
+    /// members have acknowledged the fence, the rest are too few for a read in this view or in any larger earlier one
+    /// (L5).
+    pub fn allow_growth(&self, view: &View, min: u8, now: Nanos) -> bool {
+        self.fences.values().filter(|fence| fence.committed && fence.may_still_read(now)).all(|fence| {
+            let heard = view.members.iter().filter(|m| fence.acked_by.contains(&m.cs)).count();
+            heard >= usize::from(min)
+        })
+    }
+
+    /// Like [`Self::allow_growth`], for the chunk's current view.
+    pub fn may_grow(&self, cx: &Context, chunk: ChunkId) -> bool {
+        if !cx.rules.fences_seen_before_growth {
+            return true;
+        }
+        let Some(record) = cx.state.chunk(chunk) else { return false };
+        let may = self.allow_growth(&record.view, record.min, cx.now);
+        if !may {
+            mark!("views.fences-first");
+        }
+        may
+    }
+
+    /// Ends an unresponsive session. It is rejected permanently once the block is committed.
+    pub fn block(
+        &mut self,
+        cx: &Context,
+        log: &mut RaftLog,
+        sessions: &Sessions,
+        leases: &mut Leases,
+        session: SessionId,
+        fx: &mut Effects,
+    ) {
+        if self.fences.contains_key(&session) {
+            return;
+        }
+        if leases.end_shares_of(cx, sessions, session, fx) {
+            self.pending_blocks.insert(session);
+            return;
+        }
+        self.pending_blocks.remove(&session);
+        let epoch = leases.mint();
+        let (dead, last_seen) =
+            sessions.get(session).map_or((false, cx.leader_since()), |client| (client.dead, client.last_seen));
+        self.started += 1;
+        if log.propose(
+            cx,
+            &Command::BlockSession { session, epoch, time: cx.wall_time() },
+            OnApply::Blocked { session },
+        ) {
+            self.fences.insert(session, SessionFence { dead, ..SessionFence::new(epoch, false, last_seen) });
+        }
+    }
+
+    /// Records that the client of a session that is being fenced has died.
+    pub fn confirm_death(&mut self, session: SessionId) {
+        self.fences.entry(session).and_modify(|fence| fence.dead = true);
+    }
+
+    /// Releases the leases of a session once its block is committed. The next sweep sends the fence to all servers.
+    pub fn on_blocked(
+        &mut self,
+        cx: &Context,
+        log: &mut RaftLog,
+        sessions: &mut Sessions,
+        leases: &mut Leases,
+        session: SessionId,
+        fx: &mut Effects,
+    ) {
+        if let Some(fence) = self.fences.get_mut(&session) {
+            fence.committed = true;
+            fence.writable = writers_for(&cx.state, sessions, session).map(|writers| leases.writable_files(&writers));
+        }
+        leases.release_session(cx, sessions, session);
+        sessions.send(session, FromMds::SessionGone { session, term: cx.term() }, fx);
+        sessions.remove(session);
+        log.note(format!("session {session} ended; fencing it"));
+    }
+
+    pub fn on_settled(&mut self, session: SessionId) {
+        self.fences.remove(&session);
+    }
+}
+
+/// Returns the sessions that may write for `session`: itself, and the write proxies if it can share files. Returns `None`
+/// if this leader does not know the leases of them all.
+fn writers_for(state: &State, sessions: &Sessions, session: SessionId) -> Option<Vec<SessionId>> {
+    let mut writers = vec![session];
+    if sessions.get(session)?.sharing != Sharing::No {
+        let origins = &state.coordination().origins;
+        let may_be_proxy = |other: SessionId| origins.get(other).is_none_or(|origin| origin.name.is_empty());
+        let open =
+            state.sessions().filter(|(other, row)| may_be_proxy(*other) && !row.block.is_some_and(|b| b.settled));
+        writers.extend(open.map(|(other, _)| other));
+    }
+    let mut known = Vec::new();
+    for writer in writers {
+        known.extend((sessions.get(writer)?.sharing == Sharing::WriteProxy || writer == session).then_some(writer));
+    }
+    Some(known)
+}

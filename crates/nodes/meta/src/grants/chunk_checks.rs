@@ -1,0 +1,73 @@
+//! What has to be settled about a file's chunks before the leader grants a lease on it.
+
+use super::GrantHandler;
+use crate::leases::FenceScan;
+use types::{ChunkId, CsId, InodeId};
+use wire::LeaseKind;
+
+/// While a file has more takeovers than this running, its chunks are not scanned again.
+const TAKEOVERS_WITHOUT_SCAN: usize = 8;
+
+impl GrantHandler<'_> {
+    /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to write.
+    /// Returns true if the grant has to wait.
+    pub(super) fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
+        let cx = self.cx;
+        if !self.leases.has_suspects(ino) && self.takeovers.running_in(ino).count() > TAKEOVERS_WITHOUT_SCAN {
+            if want.is_some() {
+                self.takeovers.prioritize(ino);
+            }
+            return true;
+        }
+        let mut due = self.leases.take_suspects(&cx.state, ino, self.budget.left());
+        self.budget.charge(due.len());
+        let is_for_reader = want == Some(LeaseKind::Read) && !self.leases.has_revocations(ino);
+        let is_complete = !self.leases.has_suspects(ino) && self.scan_for_fences(ino, &mut due);
+        if want.is_some() && !is_for_reader {
+            self.joins.cancel_in_file(cx, self.log, self.views, ino);
+        }
+        for chunk in due {
+            self.takeovers.start(cx, self.hold, self.leases, self.views, self.joins, ino, chunk);
+        }
+        let is_queued = want.is_some() && self.takeovers.prioritize(ino);
+        if !is_complete {
+            self.leases.wake(ino);
+            return true;
+        }
+        // The previous holder may have requested a join commit. The next holder would still treat that replica as joining
+        // and not wait for its acknowledgements.
+        let is_joining =
+            |chunk| cx.rules.joins_end_before_grants && cx.state.chunk(chunk).is_some_and(|r| r.view.joiner.is_some());
+        is_queued
+            || self.is_busy(ino)
+            || self.joins.blocks_grant(cx, ino, is_for_reader)
+            || self.views.changing_in(ino).any(|chunk| self.takeovers.has_running() || is_joining(chunk))
+    }
+
+    /// Adds the chunks that a fenced session may still read on a server that has not received the fence. They have to be
+    /// fenced individually. Returns false if the scan continues in the next turn.
+    fn scan_for_fences(&mut self, ino: InodeId, due: &mut Vec<ChunkId>) -> bool {
+        if self.hold.is_active(self.cx) {
+            return true; // No takeover would start.
+        }
+        if !self.fences.values().any(|fence| fence.committed) {
+            return true;
+        }
+        let fences_started = self.fences.started();
+        let resumed = self.leases.fence_scan(ino).filter(|scan| scan.fences_started == fences_started);
+        let Some(first) = resumed.map_or(Some(0), |scan| scan.next) else { return true };
+        let mut chunks = self.cx.state.file_chunks(ino, first, usize::MAX);
+        for (_, chunk, record) in chunks.by_ref().take(self.budget.left()) {
+            self.budget.charge(1);
+            let lacks_fence = |cs: CsId| self.fences.values().any(|fence| !fence.acked_by.contains(&cs));
+            if !self.leases.is_last_known(ino, chunk) && record.view.members.iter().any(|member| lacks_fence(member.cs))
+            {
+                due.push(chunk);
+            }
+        }
+        let next = chunks.next().map(|(index, ..)| index);
+        let is_kept = resumed.is_some() || next.is_some();
+        self.leases.set_fence_scan(ino, is_kept.then_some(FenceScan { fences_started, next }));
+        next.is_none()
+    }
+}

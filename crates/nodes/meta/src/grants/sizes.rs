@@ -1,0 +1,79 @@
+//! Decides whether the committed size and times of a file are current.
+
+use super::Declarations;
+use crate::context::Context;
+use crate::fences::{Fences, SessionFence};
+use crate::leases::Leases;
+use crate::limits::FEW_CHUNKS;
+use crate::takeovers::Takeovers;
+use meta_state::ChunkRecord;
+use types::{ChunkId, InodeId, SessionId};
+use wire::LeaseKind;
+use wire::names::FileKind;
+
+/// Everything that can hide a write from the replicated state.
+pub(crate) struct FileSizes<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) leases: &'a Leases,
+    pub(super) fences: &'a Fences,
+    pub(super) takeovers: &'a Takeovers,
+    pub(super) declarations: &'a Declarations,
+}
+
+impl FileSizes<'_> {
+    /// Returns true if the size of a file without a writer is known. A writer that was fenced, or disappeared before this
+    /// term, may have written beyond the committed size. The size is then unknown until the replicas have reported it.
+    pub(super) fn is_known(&self, ino: InodeId) -> bool {
+        let state = &self.cx.state;
+        let is_busy = || self.leases.has_pending_update(ino) || self.takeovers.all_in(ino).next().is_some();
+        if self.leases.is_recovering_end(ino, is_busy) {
+            return false;
+        }
+        // Readers are granted a lease only once the size is known.
+        if self.leases.has_holders(ino) {
+            return true;
+        }
+        if !self.declarations.is_complete || self.leases.has_pending_update(ino) || self.fences.has_uncommitted() {
+            return false;
+        }
+        if self.fences.is_empty() {
+            return true;
+        }
+        let is_unknown =
+            |chunk: ChunkId| !self.leases.is_last_known(ino, chunk) && !state.lost_chunks().contains(&chunk);
+        let listed = self.fences.values().flat_map(|fence| fence.chunks.of_file(ino));
+        let (takeovers, suspects) = (self.takeovers.all_in(ino), self.leases.suspects(state, ino));
+        if takeovers.chain(listed).chain(suspects).any(|chunk| is_unknown(chunk) && state.chunk(chunk).is_some()) {
+            return false;
+        }
+        // Every member has all acknowledged writes, so one server's reply to a session fence suffices if its replica is
+        // clean and has no tail.
+        let is_unheard = |(_, chunk, record): (u32, ChunkId, ChunkRecord)| {
+            is_unknown(chunk)
+                && self.fences.values().any(|fence| !record.view.members.iter().any(|m| fence.acked_by.contains(&m.cs)))
+        };
+        let mut chunks = state.all_chunks(ino).peekable();
+        if chunks.by_ref().take(FEW_CHUNKS).any(is_unheard) {
+            return false;
+        }
+        if chunks.peek().is_none() {
+            return true;
+        }
+        let may_be_unheard =
+            |fence: &&SessionFence| state.replicas().may_have_chunks_within(&fence.servers_without(state));
+        let incomplete: Vec<&SessionFence> = self.fences.values().filter(may_be_unheard).collect();
+        // Waiting for the remaining acknowledgements is cheaper than reading all chunks.
+        incomplete.is_empty() || (!incomplete.iter().any(|fence| fence.is_recent()) && !chunks.any(is_unheard))
+    }
+
+    /// Returns true if no other session is writing the inode or waiting to write it, so that its attributes are current
+    /// for `session`.
+    pub fn has_no_other_writer(&self, ino: InodeId, session: SessionId) -> bool {
+        if self.cx.state.inode(ino).is_none_or(|inode| inode.attr.kind != FileKind::File) {
+            return true;
+        }
+        let is_awaited =
+            self.leases.waiters(ino).any(|waiter| waiter.want == LeaseKind::Write && waiter.session != session);
+        !is_awaited && self.leases.writer(ino).map_or_else(|| self.is_known(ino), |(writer, _)| writer == session)
+    }
+}

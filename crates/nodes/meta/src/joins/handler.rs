@@ -1,0 +1,204 @@
+//! Advances joins on replies, committed view changes and timeouts.
+
+use super::{Joins, LeaderJoin};
+use crate::context::Context;
+use crate::fences::Fences;
+use crate::leases::Leases;
+use crate::limits::{JOIN_IDLE_TIMEOUT, JOIN_TIMEOUT};
+use crate::log::RaftLog;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use crate::views::Views;
+use host::node::Effects;
+use marks::mark;
+use meta_state::{Outcome, ViewChange, ViewResult};
+use replica::sequencer::{SeqOut, Sequencer};
+use types::{ChunkId, CsId, NodeId, SessionId, View};
+use wire::DataCtl;
+use wire::meta::ViewRequest;
+
+/// Works on the joins, and on the views and leases that they affect.
+pub(crate) struct JoinHandler<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub servers: &'a ChunkServers,
+    pub sessions: &'a Sessions,
+    pub leases: &'a mut Leases,
+    pub fences: &'a Fences,
+    pub views: &'a mut Views,
+    pub joins: &'a mut Joins,
+}
+
+impl JoinHandler<'_> {
+    /// Handles the outcome of a view change requested by a holder or by the leader.
+    pub fn on_view_changed(&mut self, chunk: ChunkId, outcome: Outcome, fx: &mut Effects) {
+        let now = self.cx.now;
+        let rules = self.cx.rules;
+        self.views.end_change(chunk);
+        let Outcome::View(result) = outcome else { return };
+        let view: View = match result {
+            ViewResult::Ok(view) => view,
+            ViewResult::Gone => {
+                self.joins.driven.remove(&chunk);
+                return;
+            }
+            ViewResult::Stale(_) | ViewResult::BelowMin(_) | ViewResult::Refused(..) => {
+                mark!("views.change-refused");
+                // The join continues if the view has not changed.
+                let current = self.cx.state.chunk(chunk).map(|r| (r.view.ver, r.view.joiner));
+                match self.joins.driven.get_mut(&chunk) {
+                    Some(join) if current == Some((join.seq.ver(), Some(join.member))) => join.committing = false,
+                    _ => _ = self.joins.driven.remove(&chunk),
+                }
+                return self.leases.announce_view(self.cx, self.sessions, chunk, fx);
+            }
+        };
+        let Some(record) = self.cx.state.chunk(chunk) else { return };
+        let ino = record.ino;
+        let written = self.leases.writer(ino).is_some();
+        match (self.joins.driven.contains_key(&chunk), view.joiner) {
+            (true, None) => {
+                self.joins.driven.remove(&chunk); // The join was committed or cancelled.
+                self.leases.wake(ino);
+            }
+            (false, Some(member)) if !written => {
+                // Without a writer, the leader drives the join under its own epoch.
+                if let Some(last) = self.leases.last_record(ino, chunk) {
+                    let epoch = self.leases.mint();
+                    let (norm, min) = (usize::from(record.norm), usize::from(record.min));
+                    let group = SessionId::GROUP;
+                    let seq = Sequencer::new(rules, chunk, ino, group, epoch, norm, min, view.clone(), last, now);
+                    let join = LeaderJoin { ino, seq, member, since: now, ready: false, committing: false };
+                    self.joins.driven.insert(chunk, join);
+                }
+            }
+            _ => {}
+        }
+        self.leases.announce_view(self.cx, self.sessions, chunk, fx);
+        if view.joiner.is_none() && rules.suspicions_end {
+            // An inventory that was taken during the join lists the new member as unusable.
+            self.leases.recheck_unusable_members(self.cx, self.servers, chunk);
+        }
+    }
+
+    /// Handles a chunk server's reply in a join that the leader drives.
+    pub fn handle_message(&mut self, cs: CsId, message: DataCtl, fx: &mut Effects) {
+        let now = self.cx.now;
+        let mut out = SeqOut::default();
+        let chunk = match message {
+            DataCtl::JoinState { ans: reply, copied, .. } => {
+                let Some(join) = self.joins.driven.get_mut(&reply.chunk) else { return };
+                if copied {
+                    join.since = now;
+                }
+                join.seq.on_join_state(cs, &reply, copied, now, &mut out);
+                reply.chunk
+            }
+            DataCtl::Ack(reply) => {
+                let Some(join) = self.joins.driven.get_mut(&reply.chunk) else { return };
+                join.seq.on_reply(cs, &reply, now, &mut out);
+                reply.chunk
+            }
+            _ => return,
+        };
+        self.process_output(chunk, out, fx);
+    }
+
+    fn process_output(&mut self, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
+        fx.send.extend(out.send.into_iter().map(|(cs, message)| (NodeId::Cs(cs), message)));
+        let Some(join) = self.joins.driven.get_mut(&chunk) else { return };
+        if out.fenced {
+            return self.joins.cancel(self.cx, self.log, self.views, chunk);
+        }
+        for request in out.view_changes {
+            match request {
+                ViewRequest::Add(member) if member == join.member => {
+                    mark!("views.group-join-done");
+                    let ino = join.ino;
+                    // The sequencer repeats the request if it has to wait.
+                    if !self.fences.may_grow(self.cx, chunk) {
+                        return;
+                    }
+                    // Readers must return their leases before the view grows. The join also waits until every revoked
+                    // holder has acknowledged the revocation, because it could otherwise read from a member that no
+                    // later fence has to reach.
+                    if self.cx.rules.readers_leave_before_join {
+                        if self.leases.has_revocations(ino) {
+                            return;
+                        }
+                        if self.leases.has_holders(ino) {
+                            mark!("views.readers-leave-first");
+                            join.ready = true;
+                            return self.leases.recall_all(self.cx, ino);
+                        }
+                    }
+                    return self.joins.commit(self.cx, self.log, self.views, chunk);
+                }
+                ViewRequest::Cancel(_) => return self.joins.cancel(self.cx, self.log, self.views, chunk),
+                _ => {}
+            }
+        }
+    }
+
+    /// Advances the joins that the leader drives, and checks the others for timeouts.
+    pub fn sweep(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, fx: &mut Effects) {
+        let now = self.cx.now;
+        let mut outs = vec![];
+        let mut cancel = vec![];
+        for (chunk, join) in &mut self.joins.driven {
+            let cs = join.member.cs;
+            let lost = self.servers.is_dead(self.cx, cs) || self.servers.is_leaving(cs);
+            if lost || now.since(join.since) >= JOIN_TIMEOUT {
+                cancel.push(*chunk);
+                continue;
+            }
+            let mut out = SeqOut::default();
+            join.seq.tick(now, &mut out);
+            outs.push((*chunk, out));
+        }
+        for chunk in cancel {
+            self.joins.cancel(self.cx, self.log, self.views, chunk);
+        }
+        for (chunk, out) in outs {
+            self.process_output(chunk, out, fx);
+        }
+        self.supervise(is_taking_over, fx);
+    }
+
+    /// Cancels joins that have no driver, and resends the view to lease holders that may have missed their join.
+    fn supervise(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, fx: &mut Effects) {
+        let now = self.cx.now;
+        let joining: Vec<ChunkId> = self.cx.state.joining().collect();
+        self.joins.supervised.retain(|chunk, _| joining.contains(chunk));
+        let mut cancel = vec![];
+        let mut resend = vec![];
+        let mut recall = vec![];
+        for chunk in joining {
+            if self.joins.driven.contains_key(&chunk) || self.views.is_changing(chunk) || is_taking_over(chunk) {
+                continue;
+            }
+            let Some(record) = self.cx.state.chunk(chunk) else { continue };
+            let Some(joiner) = record.view.joiner else { continue };
+            let written = self.leases.writer(record.ino).is_some();
+            let began = *self.joins.supervised.entry(chunk).or_insert(now);
+            let lost = self.servers.is_dead(self.cx, joiner.cs) || self.servers.is_leaving(joiner.cs);
+            if !written || lost || now.since(began) >= JOIN_TIMEOUT {
+                cancel.push((chunk, record.view.ver, joiner));
+            } else if now.since(began) >= JOIN_IDLE_TIMEOUT {
+                mark!("views.join-of-idle-holder");
+                recall.push(record.ino); // The holder is not using this chunk, so the leader will drive the next join.
+            } else if now.since(began).as_millis() % 1000 < 60 && now != began {
+                resend.push(chunk);
+            }
+        }
+        for chunk in resend {
+            self.leases.announce_view(self.cx, self.sessions, chunk, fx);
+        }
+        for ino in recall {
+            self.leases.recall_all(self.cx, ino);
+        }
+        for (chunk, ver, joiner) in cancel {
+            self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCancel(joiner));
+        }
+    }
+}

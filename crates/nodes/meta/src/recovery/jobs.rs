@@ -1,0 +1,254 @@
+//! Progress of background jobs. There is no work queue, so while work remains the leader repeatedly scans all chunks in
+//! small batches and counts it. Progress, rate and remaining time are derived from how the counts decrease.
+
+use crate::context::Context;
+use crate::limits::{TICK, full_scan_batch};
+use crate::servers::ChunkServers;
+use std::collections::{BTreeMap, VecDeque};
+use types::{ChunkId, CsId, Nanos};
+use wire::jobs::{Job, JobReport};
+use wire::server::REPLICA_OVERHEAD_BYTES;
+
+/// Pause between the end of one scan and the start of the next.
+const SCAN_PAUSE: Nanos = Nanos::from_millis(500);
+/// The window over which the rate is averaged.
+const RATE_WINDOW: Nanos = Nanos::from_secs(120);
+/// Minimum observation time before a rate is reported.
+const RATE_WINDOW_MIN: Nanos = Nanos::from_secs(2);
+/// A runnable job that makes no progress for this long is reported as stalled.
+const STALL_TIMEOUT: Nanos = Nanos::from_secs(600);
+
+/// The remaining work of a job.
+#[derive(Clone, Copy, Default, PartialEq, Debug)]
+struct Remaining {
+    replicas: u64,
+    bytes: u64,
+    stuck: u64,
+}
+
+impl Remaining {
+    fn work(&self) -> u64 {
+        self.bytes + self.replicas * REPLICA_OVERHEAD_BYTES
+    }
+}
+
+/// The progress of a job that has work.
+#[derive(Default)]
+struct Progress {
+    left: Remaining,
+    /// Completed work, in the units of [`Remaining::work`].
+    done: u64,
+    /// Samples of the remaining work since it started to decrease, oldest first.
+    counts: VecDeque<(Nanos, Remaining)>,
+    /// When the job last advanced or had a known reason not to.
+    advanced: Nanos,
+}
+
+impl Progress {
+    fn record(&mut self, now: Nanos, left: Remaining) {
+        if left.work() < self.left.work() || self.left.work() == 0 || left.stuck > 0 {
+            self.advanced = now;
+        }
+        self.done += self.left.work().saturating_sub(left.work());
+        // Restart the rate estimate if the work has grown or has not started to decrease.
+        let grown = left.work() > self.left.work() + self.left.work() / 20;
+        if grown || self.counts.front().is_some_and(|(_, first)| left.work() >= first.work()) {
+            self.counts.clear();
+        }
+        self.left = left;
+        self.counts.push_back((now, left));
+        while self.counts.get(1).is_some_and(|(at, _)| now.since(*at) >= RATE_WINDOW) {
+            self.counts.pop_front();
+        }
+    }
+
+    fn report(&self, job: Job, paused: bool) -> JobReport {
+        let Remaining { replicas, bytes, stuck } = self.left;
+        let work = self.left.work();
+        let span = self.counts.front().zip(self.counts.back()).map(|(a, b)| (b.0.since(a.0), a.1));
+        let span =
+            span.filter(|(time, _)| *time >= RATE_WINDOW_MIN && !paused).map(|(time, first)| (time.as_millis(), first));
+        let rate = span.map_or(0, |(ms, first)| first.bytes.saturating_sub(bytes) / ms * 1000);
+        let pace = span.filter(|_| stuck == 0).map(|(ms, first)| first.work().saturating_sub(work) / ms * 1000);
+        let done = (u128::from(self.done) * 1000 / u128::from(self.done + work).max(1)) as u64;
+        JobReport {
+            job,
+            paused,
+            copies: replicas,
+            bytes,
+            stuck,
+            done,
+            rate,
+            eta: pace.filter(|p| *p > 0).map(|p| work.div_ceil(p)),
+        }
+    }
+}
+
+/// The progress of all jobs and the state of the current scan.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    open: BTreeMap<Job, Progress>,
+    /// The last chunk scanned, and the work found so far.
+    at: ChunkId,
+    found: BTreeMap<Job, Remaining>,
+    next: Nanos,
+    /// Number of scans completed since the last change. The first of them may have started before the change.
+    ended: u8,
+    priority_moves: bool,
+}
+
+impl Jobs {
+    /// Invalidates the counts after a change that the current scan may have missed.
+    pub(super) fn invalidate_counts(&mut self) {
+        self.ended = 0;
+    }
+
+    /// Returns true if the remaining work is not known yet.
+    pub fn is_counting(&self) -> bool {
+        self.ended < 2
+    }
+
+    /// Returns the stalled jobs and their idle times. Jobs that yield to others or are slow by design are not checked.
+    pub fn stalled(&self, now: Nanos) -> impl Iterator<Item = (Job, Nanos)> {
+        let idle = move |job| Some((job, now.since(self.open.get(&job)?.advanced)));
+        [Job::Replicate, Job::Release, Job::Trim]
+            .into_iter()
+            .filter_map(idle)
+            .filter(|(_, idle)| *idle >= STALL_TIMEOUT)
+    }
+
+    /// Returns true if a job with a higher priority than balancing is moving replicas.
+    pub fn has_priority_moves(&self) -> bool {
+        self.priority_moves
+    }
+
+    /// Returns the jobs that have work or are paused. Empty on a follower.
+    pub fn reports(&self, cx: &Context) -> Vec<JobReport> {
+        if !cx.is_leader() {
+            return Vec::new();
+        }
+        let idle = Progress::default();
+        let report = |job: Job| self.open.get(&job).unwrap_or(&idle).report(job, cx.is_paused(job));
+        Job::ALL.into_iter().map(report).filter(|r| r.paused || r.is_open()).collect()
+    }
+
+    /// Scans the next batch of chunks.
+    pub(super) fn count(&mut self, cx: &Context, servers: &ChunkServers, has_placement_scan: bool) {
+        let now = cx.now;
+        if now < self.next {
+            return;
+        }
+        let known = cx.state.degraded().len() + cx.state.surplus().len() + servers.leaving().len() > 0;
+        let any = known
+            || has_placement_scan
+            || self.is_counting()
+            || self.at.is_some()
+            || self.open.keys().any(|j| *j != Job::Scrub);
+        let batch = full_scan_batch(cx.state.counts().chunks);
+        let chunks: Vec<ChunkId> = cx.state.chunks_after(self.at).take(if any { batch } else { 0 }).collect();
+        chunks.iter().for_each(|chunk| count_chunk(cx, servers, *chunk, &mut self.found));
+        (self.at, self.next) = match chunks.get(batch - 1) {
+            Some(last) => (*last, now + TICK),
+            None => {
+                self.end_count(cx, servers);
+                (ChunkId::NONE, now + SCAN_PAUSE)
+            }
+        };
+    }
+
+    fn end_count(&mut self, cx: &Context, servers: &ChunkServers) {
+        let mut found = std::mem::take(&mut self.found);
+        // Many chunks are candidates for balancing, but only the total deficit has to move.
+        found
+            .entry(Job::Balance)
+            .and_modify(|left| *left = Remaining { bytes: servers.imbalance(cx), ..Remaining::default() });
+        found.insert(Job::Scrub, Remaining { bytes: servers.unscrubbed_bytes(cx), ..Remaining::default() });
+        found.retain(|_, left| left.work() > 0);
+        let moves =
+            |(job, left): (&Job, &Remaining)| *job < Job::Balance && left.stuck < left.replicas && !cx.is_paused(*job);
+        self.priority_moves = found.iter().any(moves);
+        self.ended = self.ended.saturating_add(1);
+        self.open.retain(|job, _| found.contains_key(job));
+        for (job, left) in found {
+            let progress = self.open.entry(job).or_default();
+            if cx.is_paused(job) {
+                progress.counts.clear();
+                progress.advanced = cx.now;
+            }
+            progress.record(cx.now, left);
+        }
+    }
+}
+
+/// Adds the work that one chunk needs to `found`.
+fn count_chunk(cx: &Context, servers: &ChunkServers, chunk: ChunkId, found: &mut BTreeMap<Job, Remaining>) {
+    let Some(record) = cx.state.chunk(chunk) else { return };
+    let (placing, rule) = (servers.placing(cx), cx.rule_of(chunk));
+    let size = placing.replica_bytes(chunk);
+    let filling = record.view.joiner.and_then(|j| servers.get(j.cs)?.resyncing.iter().find(|f| f.0 == chunk));
+    let mut copied = filling.map_or(0, |f| f.1);
+    let mut add = |job: Job, stuck: bool| {
+        let left = found.entry(job).or_default();
+        left.replicas += 1;
+        left.bytes += size.saturating_sub(std::mem::take(&mut copied));
+        left.stuck += u64::from(stuck);
+    };
+    let (mut stay, go): (Vec<CsId>, Vec<CsId>) =
+        record.view.members.iter().map(|m| m.cs).partition(|cs| !servers.is_leaving(*cs));
+    let missing = rule.replicas.saturating_sub(stay.len());
+    if missing > 0 {
+        let source = record.view.members.iter().any(|m| servers.is_running(cx, m.cs));
+        let places = if source { placing.choose_excluding(&go, missing, rule, &stay, chunk.0).len() } else { 0 };
+        return (0..missing).for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| cx.job_for(*cs)), n >= places));
+    }
+    (rule.replicas..record.view.members.len()).for_each(|_| add(Job::Trim, false));
+    if servers.stable_servers(cx, &record).is_none() {
+        return;
+    }
+    while stay.len() > rule.replicas
+        && let Some(worst) = placing.worst(rule, &stay)
+    {
+        stay.retain(|cs| *cs != worst);
+    }
+    // Each move strictly improves the placement, so the loop terminates.
+    while let Some((from, to)) = placing.relocate(rule, &stay, chunk.0) {
+        stay.retain(|cs| *cs != from);
+        stay.push(to);
+        add(Job::Relocate, false);
+    }
+    if placing.rebalance(rule, &stay, chunk.0).is_some() {
+        add(Job::Balance, false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_stalls_when_it_could_advance_and_does_not() {
+        let mut jobs = Jobs::default();
+        let mut stalled = |minute: u64, replicas: u64, stuck: u64| {
+            let now = Nanos::from_secs(60 * minute);
+            jobs.open.entry(Job::Trim).or_default().record(now, Remaining { replicas, bytes: 0, stuck });
+            jobs.stalled(now).count() == 1
+        };
+        assert_eq!([stalled(20, 5, 0), stalled(29, 6, 0), stalled(31, 6, 0)], [false, false, true]);
+        assert_eq!([stalled(32, 5, 0), stalled(50, 5, 5)], [false, false]);
+    }
+
+    #[test]
+    fn rate_and_eta_follow_the_counts() {
+        let mut p = Progress::default();
+        let mut note = |second: u64, gb: u64, stuck: u64| {
+            p.record(Nanos::from_secs(second), Remaining { replicas: 0, bytes: gb * 1_000_000_000, stuck });
+            let r = p.report(Job::Release, false);
+            (r.done, r.rate / 1_000_000, r.eta)
+        };
+        assert_eq!([note(0, 100, 0), note(30, 100, 0)], [(0, 0, None); 2], "the job has not started");
+        assert_eq!(note(40, 90, 0), (100, 1000, Some(90)));
+        assert_eq!(note(41, 190, 0), (50, 0, None), "new work resets the estimate");
+        assert_eq!(note(51, 170, 0), (150, 2000, Some(85)));
+        assert_eq!(note(52, 168, 1).2, None, "a job with unplaceable replicas has no ETA");
+    }
+}

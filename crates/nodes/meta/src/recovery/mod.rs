@@ -1,0 +1,129 @@
+//! Decides which chunks gain a replica and which lose a surplus one. In order of priority, it handles degraded chunks,
+//! replicas on leaving or offline servers, replicas that needlessly share a domain or are on the wrong tier, and
+//! unbalanced usage.
+
+mod jobs;
+mod planner;
+mod throttle;
+mod trim;
+
+use crate::context::Context;
+use crate::leases::Leases;
+use crate::log::RaftLog;
+use crate::observations::Observations;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use crate::takeovers::Takeovers;
+use crate::views::Views;
+use host::node::Effects;
+use jobs::Jobs;
+use meta_state::ViewChange;
+use planner::{Planner, Scans};
+use std::collections::BTreeMap;
+use throttle::Throttle;
+use trim::Trim;
+use types::{ChunkId, InodeId};
+use wire::names::MetaOp;
+use wire::server::REPLICA_OVERHEAD_BYTES;
+
+/// The scans for work, and the work in progress.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    /// The only part that outlives a term.
+    scans: Scans,
+    /// Surplus members to drop once the other members have verified their replicas.
+    trims: BTreeMap<ChunkId, Trim>,
+    /// Number of verification requests so far.
+    verifications: u64,
+    throttle: Throttle,
+    jobs: Jobs,
+}
+
+impl Recovery {
+    pub fn end_term(&mut self) {
+        *self = Recovery { scans: std::mem::take(&mut self.scans), ..Recovery::default() };
+    }
+
+    /// Rescans all chunks if an applied operation may have changed the placement requirements.
+    pub fn on_op_applied(&mut self, op: &MetaOp) {
+        if matches!(
+            op,
+            MetaOp::SetLayout { .. } | MetaOp::SetTier { .. } | MetaOp::Configure { .. } | MetaOp::ReleaseCs { .. }
+        ) {
+            self.jobs.invalidate_counts();
+            self.scans.request_placement_scan();
+        }
+    }
+
+    /// Adjusts the rate limit to the clients' latency.
+    pub fn sweep_throttle(&mut self, cx: &Context, sessions: &Sessions) {
+        self.throttle.sweep(cx, sessions);
+    }
+
+    /// Accounts for the bytes that a server has fetched since its last heartbeat, and returns its rate limit.
+    pub fn charge_fetched(&mut self, bytes: u64) -> Option<u64> {
+        self.throttle.charge(bytes);
+        self.throttle.rate_limit_per_server()
+    }
+
+    /// Returns the cluster-wide rate limit in bytes per second, or `None` if there is no limit.
+    pub fn rate_limit(&self) -> Option<u64> {
+        self.throttle.rate_limit()
+    }
+
+    /// Counts the remaining work in the next batch of chunks.
+    pub fn count_jobs(&mut self, cx: &Context, servers: &ChunkServers) {
+        self.jobs.count(cx, servers, self.scans.has_placement_scan());
+    }
+
+    /// Returns the progress of the jobs.
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+}
+
+/// Plans recovery actions and carries them out.
+pub(crate) struct RecoveryHandler<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub observations: &'a mut Observations,
+    pub servers: &'a mut ChunkServers,
+    pub leases: &'a mut Leases,
+    pub views: &'a mut Views,
+    pub takeovers: &'a Takeovers,
+    pub recovery: &'a mut Recovery,
+}
+
+impl RecoveryHandler<'_> {
+    /// Starts the most urgent recovery actions, up to the concurrency limits. Returns the takeovers to start.
+    pub fn sweep(&mut self, fx: &mut Effects) -> Vec<(InodeId, ChunkId)> {
+        let cx = self.cx;
+        // Unapplied view changes of any kind count too.
+        let in_flight = cx.state.joining().len() + self.views.changes_in_flight();
+        let mut scans = std::mem::take(&mut self.recovery.scans);
+        let plan = self.planner().plan(&mut scans, in_flight);
+        self.recovery.scans = scans;
+        if !plan.joins.is_empty() {
+            self.recovery.throttle.charge(plan.joins.len() as u64 * REPLICA_OVERHEAD_BYTES);
+            self.servers.invalidate_placement();
+        }
+        for (chunk, ver, to) in plan.joins {
+            if let Some(record) = cx.state.chunk(chunk) {
+                self.observations.record_copy(cx.now, chunk, record.view.members);
+                // The server's inventory described an earlier replica, which this join replaces.
+                if cx.rules.suspicions_end {
+                    self.servers.clear_unusable(to, chunk);
+                }
+            }
+            self.views.propose_change(cx, self.log, chunk, ver, ViewChange::JoinBegin(to));
+        }
+        self.begin_trims(plan.trims, fx);
+        plan.suspects.into_iter().for_each(|chunk| self.leases.mark_suspect(cx, chunk));
+        plan.takeovers
+    }
+
+    fn planner(&self) -> Planner<'_> {
+        let RecoveryHandler { cx, log, servers, leases, views, takeovers, recovery, .. } = self;
+        Planner { cx, log, servers, leases, views, takeovers, jobs: &recovery.jobs }
+    }
+}

@@ -1,0 +1,54 @@
+//! Asks the chunk servers to delete the replicas that have a tombstone.
+
+use super::ChunkServers;
+use crate::budget::Budget;
+use crate::context::Context;
+use crate::hold::Hold;
+use host::node::Effects;
+use types::{ChunkId, CsId, Nanos, NodeId, ReplicaId};
+use wire::{MdsToCs, Msg};
+
+/// The time between the starts of two passes over the servers.
+const PASS_INTERVAL: Nanos = Nanos::from_millis(500);
+/// The number of tombstones of one server that a pass examines.
+const TOMBSTONES_PER_SERVER: usize = 256;
+/// Deciding on a tombstone takes this many lookups.
+const TOMBSTONE_COST: usize = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    next_pass: Nanos,
+    /// The server at which the current pass continues.
+    next_server: Option<CsId>,
+}
+
+impl ChunkServers {
+    pub fn sweep_deletions(&mut self, cx: &Context, hold: &Hold, fx: &mut Effects) {
+        let pass = &mut self.term.deletions;
+        if pass.next_server.is_none() && cx.now >= pass.next_pass {
+            (pass.next_server, pass.next_pass) = (Some(CsId::default()), cx.now + PASS_INTERVAL);
+        }
+        let (mut next, mut budget) = (pass.next_server, Budget::new(cx.options.turn_budget));
+        while let Some(from) = next.filter(|_| !budget.is_spent()) {
+            let running = self.servers.range_mut(from..).find(|(_, s)| s.is_running(cx.now));
+            next = running.as_ref().map(|(cs, _)| CsId(cs.0 + 1));
+            let Some((&cs, server)) = running else { break };
+            let mut all = cx.state.tombstones_from(cs, server.next_deletion);
+            let batch: Vec<_> = all.by_ref().take(TOMBSTONES_PER_SERVER).collect();
+            server.next_deletion = all.next().map(|(chunk, replica, _)| (chunk, replica)).unwrap_or_default();
+            budget.charge(1 + TOMBSTONE_COST * batch.len());
+            for (chunk, replica, _) in batch.into_iter().filter(|(.., obsolete_since)| obsolete_since.is_some()) {
+                delete(cx, hold, cs, chunk, replica, fx);
+            }
+        }
+        pass.next_server = next;
+    }
+}
+
+pub(super) fn delete(cx: &Context, hold: &Hold, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
+    // An obsolete replica of a lost chunk may be the best one left.
+    if !hold.is_active(cx) && !cx.state.lost_chunks().contains(&chunk) {
+        let request = MdsToCs::Delete { chunk, replica, term: cx.term(), trash: cx.state.chunk(chunk).is_none() };
+        fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(request)));
+    }
+}

@@ -1,0 +1,196 @@
+//! Chooses servers for replicas by passing the leader's view of the chunk servers to [`placement`].
+
+use super::{ChunkServers, Server};
+use crate::context::Context;
+use meta_state::{ROOT, State};
+use placement::{Domain, Rule, Tiers};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{ChunkId, CsId, Nanos};
+use wire::server::Site;
+
+/// Interval for rebuilding the placement table from server reports. Only liveness has to be more current than that.
+const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
+
+/// A placement table and the conditions under which it was built.
+struct CachedTable {
+    at: Nanos,
+    servers: usize,
+    table: Tiers,
+}
+
+/// The cached placement table, which is rebuilt when it is stale.
+#[derive(Default)]
+pub(super) struct PlacementCache(RefCell<Option<CachedTable>>);
+
+/// A view of the current servers for placement decisions.
+#[derive(Clone, Copy)]
+pub(crate) struct Placing<'a> {
+    servers: &'a BTreeMap<CsId, Server>,
+    cache: &'a PlacementCache,
+    /// Servers that accept no replicas because theirs are being rebuilt elsewhere.
+    excluded: &'a BTreeSet<CsId>,
+    state: &'a State,
+    now: Nanos,
+}
+
+impl Placing<'_> {
+    /// Chooses up to `n` more servers for a chunk with replicas on `members`, in separate domains where possible.
+    pub fn choose(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        self.choose_excluding(&[], n, rule, members, seed)
+    }
+    /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
+    pub fn choose_excluding(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        self.with(|cached| cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed))
+    }
+    /// Like [`Self::choose`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
+    /// and any tier.
+    pub fn choose_urgent(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        let mut all = self.choose(n, rule, members, seed);
+        if all.len() < n {
+            let taken = [members, all.as_slice()].concat();
+            let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.is_running(self.now));
+            all.extend(
+                self.with(|cached| {
+                    cached.table.choose(n - all.len(), Rule { strict: false, ..rule }, &taken, runs, seed)
+                }),
+            );
+        }
+        all
+    }
+    /// Returns the number of distinct domains that contain these servers.
+    pub fn spread(&self, domain: Domain, members: &[CsId]) -> usize {
+        self.with(|cached| cached.table.spread(domain, members))
+    }
+    /// Returns a move `(from, to)` that improves the spread or brings a replica closer to its tier.
+    pub fn relocate(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<(CsId, CsId)> {
+        self.with(|cached| cached.table.relocate(rule, members, |cs| self.is_eligible(cs), seed))
+    }
+    /// Returns the server to which one of these replicas should move to improve the balance.
+    pub fn rebalance(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<CsId> {
+        self.with(|cached| cached.table.rebalance(rule, members, |cs| self.is_eligible(cs), seed))
+    }
+    /// Returns the servers' total deficit in bytes for files with this rule. 0 means sufficiently balanced.
+    pub fn total_deficit(&self, rule: Rule) -> u64 {
+        self.with(|cached| cached.table.total_deficit(rule))
+    }
+    /// Returns the best member to drop: one that shares a domain, is on the wrong tier, or is the fullest.
+    pub fn worst(&self, rule: Rule, members: &[CsId]) -> Option<CsId> {
+        self.with(|cached| cached.table.worst(rule, members))
+    }
+    /// Returns all servers that accept new replicas.
+    pub fn eligible_servers(&self) -> impl Iterator<Item = CsId> {
+        self.servers.keys().copied().filter(|cs| self.is_eligible(*cs))
+    }
+    /// Returns true if the server accepts new replicas.
+    fn is_eligible(&self, cs: CsId) -> bool {
+        self.servers.get(&cs).is_some_and(|s| self.is_responsive(s) && self.is_in_use(cs, s) && s.free() > 0)
+    }
+    fn is_responsive(&self, s: &Server) -> bool {
+        s.is_running(self.now) && !s.is_slow(self.now)
+    }
+    /// Returns true unless the server has failed or is being emptied.
+    fn is_in_use(&self, cs: CsId, s: &Server) -> bool {
+        s.last_error.is_empty() && s.admin_state.is_in_service() && !self.excluded.contains(&cs)
+    }
+    /// Returns true if a server has neither registered with this leader nor timed out.
+    pub fn has_unregistered_servers(&self) -> bool {
+        self.servers.values().any(|s| !s.is_running(self.now))
+    }
+    /// Counts the servers that take no replicas under `rule` now but are expected to again without an operator's help.
+    /// The `offline` ones count only if the caller `waits_for_offline`.
+    pub fn awaited_servers(&self, rule: Rule, offline: &BTreeSet<CsId>, waits_for_offline: bool) -> usize {
+        let awaited = self.servers.iter().filter(|(cs, s)| {
+            // The capacity and tier of a server that has not reported to this leader are unknown.
+            let may_fit = (s.free() > 0 || s.space.capacity == 0) && (s.site.is_none() || rule.allows(s.tier()));
+            let may_return = match offline.contains(cs) {
+                true => waits_for_offline && s.last_error.is_empty() && s.admin_state.is_in_service(),
+                false => self.is_in_use(**cs, s),
+            };
+            may_fit && !self.is_responsive(s) && may_return
+        });
+        awaited.count()
+    }
+    /// Reserves space on a server for a new replica of this chunk that has not been proposed yet.
+    pub fn reserve(&self, cs: CsId, chunk: ChunkId) {
+        let bytes = self.replica_bytes(chunk);
+        self.with(|cached| cached.table.reserve(cs, bytes));
+    }
+    /// Returns an upper bound for the size of a replica of this chunk, based on the committed file size.
+    pub fn replica_bytes(&self, chunk: ChunkId) -> u64 {
+        let file = self.state.chunk(chunk).and_then(|c| Some((c.index, self.state.inode(c.ino)?)));
+        file.map_or(0, |(index, i)| {
+            let log2 = u32::from(i.layout.chunk_log2);
+            i.attr.size.saturating_sub(u64::from(index) << log2).min(1 << log2)
+        })
+    }
+    fn with<T>(&self, f: impl FnOnce(&mut CachedTable) -> T) -> T {
+        let mut places = self.cache.0.borrow_mut();
+        let good =
+            |cached: &CachedTable| self.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len();
+        let made = match places.take().filter(good) {
+            Some(cached) => places.insert(cached),
+            None => places.insert(CachedTable { at: self.now, servers: self.servers.len(), table: self.table() }),
+        };
+        f(made)
+    }
+    fn table(&self) -> Tiers {
+        // Count joining replicas in full. Their servers have reported little of them so far, and concurrent joins would
+        // overfill a server.
+        let mut coming: BTreeMap<CsId, (u64, u64)> = BTreeMap::new();
+        for (c, j) in self.state.joining().filter_map(|c| Some((c, self.state.chunk(c)?.view.joiner?))) {
+            let (n, bytes) = coming.entry(j.cs).or_default();
+            (*n, *bytes) = (*n + 1, *bytes + self.replica_bytes(c));
+        }
+        let there = self.servers.iter().filter(|(cs, s)| s.admin_state.is_in_service() && !self.excluded.contains(cs));
+        // A server that has been offline since before this term is assumed to be at the site of other servers on its
+        // host.
+        let sites: BTreeMap<&str, &Site> =
+            self.servers.values().filter_map(|s| Some((&*s.host, s.site.as_ref()?))).collect();
+        let nowhere = Site::default();
+        let all = there.map(|(cs, s)| {
+            // Replica counts change faster than servers report, so extrapolate the usage. A replica that was joining at
+            // the time of the report is partly included in it.
+            let (n, bytes) = coming.get(cs).copied().unwrap_or_default();
+            let (replicas, then) = (self.state.replicas_on(*cs), s.replicas);
+            let each = s.space.allocated / then.max(1);
+            let new = replicas.saturating_sub(then).saturating_sub(n);
+            let used = s.space.allocated.saturating_add(new * each).saturating_add(bytes);
+            let used = used.saturating_sub(then.saturating_sub(replicas) * each);
+            let site = s.site.as_ref().or_else(|| sites.get(&*s.host).copied()).unwrap_or(&nowhere);
+            let ([room, row, rack], host) =
+                (&site.location, if site.host_id.is_empty() { &s.host } else { &site.host_id });
+            let server = placement::Server { cs: *cs, capacity: s.space.capacity, used };
+            ([room, row, rack, host].map(String::as_str), s.tier(), server)
+        });
+        Tiers::new(&all.collect::<Vec<_>>())
+    }
+}
+
+impl ChunkServers {
+    pub fn placing<'a>(&'a self, cx: &'a Context) -> Placing<'a> {
+        let (servers, cache, excluded) = (&self.servers, &self.placement_cache, &self.leaving);
+        Placing { servers, cache, excluded, state: &cx.state, now: cx.now }
+    }
+    /// Discards the placement table after a change of servers, their capacities or their replicas.
+    pub fn invalidate_placement(&mut self) {
+        *self.placement_cache.0.get_mut() = None;
+    }
+    /// Chooses the server for a new replica. A server with a former replica is preferred, because it needs only a small
+    /// resync.
+    pub fn place_joiner(&self, cx: &Context, chunk: ChunkId, members: &[CsId], seed: u64) -> Option<CsId> {
+        let (placing, rule) = (self.placing(cx), cx.rule_of(chunk));
+        let chosen = *placing.choose(1, rule, members, seed).first()?;
+        let former =
+            placing.eligible_servers().filter(|cs| !members.contains(cs) && cx.state.has_resync_base(*cs, chunk));
+        let mut former = former.filter(|cs| rule.allows(self.servers[cs].tier()));
+        former
+            .find(|cs| placing.with(|cached| cached.table.is_at_least_as_good(rule, members, *cs, chosen)))
+            .or(Some(chosen))
+    }
+    /// Returns the servers' total deficit in bytes under the root directory's layout.
+    pub fn imbalance(&self, cx: &Context) -> u64 {
+        let root = cx.state.inode(ROOT).map(|i| i.layout).unwrap_or_default();
+        self.placing(cx).total_deficit(cx.rule(&root))
+    }
+}

@@ -1,0 +1,84 @@
+//! Computes how much data the chunk servers can store.
+
+use super::ChunkServers;
+use crate::context::Context;
+use meta_state::ROOT;
+use types::Layout;
+
+impl ChunkServers {
+    /// Returns the total and the free space for files with this layout, in bytes.
+    pub fn space(&self, cx: &Context, layout: &Layout) -> (u64, u64) {
+        let rule = cx.rule(layout);
+        let usable_servers = self
+            .servers
+            .values()
+            .filter(|s| s.is_running(cx.now) && s.admin_state.is_in_service() && rule.allows(s.tier()));
+        let (total, free): (Vec<u64>, Vec<u64>) = usable_servers
+            .map(|s| {
+                let usable = s.space.capacity.saturating_sub(s.reserved);
+                let free = if s.last_error.is_empty() { s.free() } else { 0 };
+                (usable, free)
+            })
+            .unzip();
+        let replicas = |v| placeable(v, layout.norm.into(), layout.min.into());
+        (replicas(total), replicas(free))
+    }
+
+    /// Like [`Self::space`], for the layout of the root directory.
+    pub fn default_space(&self, cx: &Context) -> (u64, u64) {
+        cx.state.inode(ROOT).map_or((0, 0), |root| self.space(cx, &root.layout))
+    }
+}
+
+/// Returns the bytes that can be stored with `norm` replicas on distinct servers. If fewer servers have space, the
+/// replica count drops to their number, but not below `min`.
+fn placeable(mut space: Vec<u64>, norm: usize, min: usize) -> u64 {
+    space.retain(|s| *s > 0);
+    if space.len() < min {
+        return 0;
+    }
+    space.sort_unstable_by(|a, b| b.cmp(a));
+    let replicas = norm.min(space.len());
+    // The k largest servers hold at most one replica of everything each, so the others must hold the remaining
+    // replicas.
+    let most = |k: usize| space[k..].iter().fold(0, |sum: u64, s| sum.saturating_add(*s)) / (replicas - k) as u64;
+    (0..replicas).map(most).min().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::placeable;
+
+    /// Reference implementation that places one unit at a time on the emptiest servers.
+    fn greedy(mut space: Vec<u64>, replicas: usize) -> u64 {
+        let mut n = 0;
+        loop {
+            space.sort_unstable_by(|a, b| b.cmp(a));
+            if space.len() < replicas || space[..replicas].contains(&0) {
+                return n;
+            }
+            space[..replicas].iter_mut().for_each(|s| *s -= 1);
+            n += 1;
+        }
+    }
+
+    #[test]
+    fn placeable_space_requires_distinct_servers() {
+        assert_eq!(placeable(vec![10, 10, 10], 3, 2), 10);
+        assert_eq!(placeable(vec![100, 10, 10], 2, 1), 20, "the large server cannot hold two replicas of a chunk");
+        assert_eq!(placeable(vec![30, 30, 30], 2, 2), 45);
+        assert_eq!(placeable(vec![10, 20, 0], 3, 2), 10, "two servers are enough to write");
+        assert_eq!(placeable(vec![10, 0, 0], 3, 2), 0);
+        assert_eq!(placeable(vec![], 3, 2), 0);
+        let mut x = 7u64;
+        for _ in 0..500 {
+            let mut next = || {
+                x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                (x >> 40) % 40 + 1
+            };
+            let replicas = (next() % 3 + 1) as usize;
+            let space: Vec<u64> = (0..3 + next() % 4).map(|_| next()).collect();
+            assert_eq!(placeable(space.clone(), replicas, 1), greedy(space, replicas));
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Steps the running takeovers on replies, commits and timeouts.
+
+use super::{DelayedTakeover, Running, Takeovers};
+use crate::context::Context;
+use crate::fences::Fences;
+use crate::hold::Hold;
+use crate::joins::Joins;
+use crate::leases::Leases;
+use crate::limits::SEALS_MAX;
+use crate::log::{OnApply, RaftLog};
+use crate::observations::Observations;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use crate::views::Views;
+use host::node::Effects;
+use marks::mark;
+use meta_state::{AdminState, ChunkRecord, Command, EndSource, Outcome, ViewChange, ViewResult, messages};
+use placement::Rule;
+use replica::takeover::{Action, Servers};
+use types::{ChunkId, CsId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, View};
+use wire::meta::FileEnd;
+use wire::{Msg, ReplicaReport};
+
+/// Carries out what the takeovers decide.
+pub(crate) struct TakeoverHandler<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub observations: &'a mut Observations,
+    pub hold: &'a Hold,
+    pub servers: &'a mut ChunkServers,
+    pub sessions: &'a Sessions,
+    pub leases: &'a mut Leases,
+    pub fences: &'a Fences,
+    pub views: &'a mut Views,
+    pub joins: &'a mut Joins,
+    pub takeovers: &'a mut Takeovers,
+}
+
+impl TakeoverHandler<'_> {
+    /// Starts the takeovers that are due, and steps all that are running.
+    pub fn sweep(&mut self, fx: &mut Effects) {
+        self.takeovers.start_queued(self.cx, self.leases, self.views, self.joins);
+        self.takeovers.restart_due(self.cx, self.leases, self.views, self.joins);
+        self.takeovers.new = self.takeovers.running.keys().copied().collect();
+        self.step_new(fx);
+    }
+
+    /// Sends the first messages of the takeovers that have just begun.
+    pub fn step_new(&mut self, fx: &mut Effects) {
+        let chunks = std::mem::take(&mut self.takeovers.new);
+        if !self.hold.is_active(self.cx) {
+            chunks.into_iter().for_each(|chunk| self.step(chunk, fx));
+        }
+    }
+
+    /// Handles a server's reply to a chunk fence.
+    pub fn on_fenced(&mut self, cs: CsId, epoch: LeaseEpoch, report: ReplicaReport, fx: &mut Effects) {
+        let chunk = report.chunk;
+        let Some(running) = self.takeovers.running.get_mut(&chunk) else {
+            // The takeover finished without this server. A server may have no trace of a lost replica and so cannot list it
+            // in its inventory.
+            let member = self.cx.state.chunk(chunk).and_then(|c| c.view.on(cs));
+            if report.unclean && member.is_some_and(|x| x.copy == report.replica) {
+                mark!("takeover.answered-too-late");
+                self.servers.mark_unusable(cs, chunk);
+                if !self.takeovers.contains(chunk) {
+                    self.leases.mark_suspect(self.cx, chunk);
+                }
+            }
+            return;
+        };
+        running.takeover.on_fenced(cs, epoch, report);
+        self.step(chunk, fx);
+    }
+
+    /// Handles a server's reply to a request to mark an unclean replica as clean.
+    pub fn on_marked_clean(&mut self, cs: CsId, epoch: LeaseEpoch, ok: bool, report: ReplicaReport, fx: &mut Effects) {
+        let chunk = report.chunk;
+        let Some(running) = self.takeovers.running.get_mut(&chunk) else { return };
+        running.takeover.on_cleared(cs, epoch, report, ok);
+        self.step(chunk, fx);
+    }
+
+    pub fn on_converged(
+        &mut self,
+        cs: CsId,
+        chunk: ChunkId,
+        replica: ReplicaId,
+        epoch: LeaseEpoch,
+        ok: bool,
+        fx: &mut Effects,
+    ) {
+        let Some(running) = self.takeovers.running.get_mut(&chunk) else { return };
+        let actions = running.takeover.on_converged(cs, epoch, replica, ok);
+        self.run_actions(chunk, actions, fx);
+    }
+
+    pub fn on_replaced(&mut self, cs: CsId, epoch: LeaseEpoch, ok: bool, report: ReplicaReport, fx: &mut Effects) {
+        let now = self.cx.now;
+        let chunk = report.chunk;
+        let Some(running) = self.takeovers.running.get_mut(&chunk) else { return };
+        let actions = running.takeover.on_replaced(cs, epoch, report, ok, now);
+        self.run_actions(chunk, actions, fx);
+        self.step(chunk, fx);
+    }
+
+    /// Passes the outcome of an applied command to the takeover that proposed it.
+    pub fn on_committed(&mut self, chunk: ChunkId, epoch: LeaseEpoch, outcome: Outcome, fx: &mut Effects) {
+        let now = self.cx.now;
+        let outcome = match outcome {
+            Outcome::Batch(v) => v.into_iter().rev().find(|o| matches!(o, Outcome::View(_))).unwrap_or(Outcome::Done),
+            o => o,
+        };
+        let changed = matches!(outcome, Outcome::View(ViewResult::Ok(_)));
+        let gone = matches!(outcome, Outcome::View(ViewResult::Gone) | Outcome::ReplicaIds(None));
+        if gone {
+            self.takeovers.running.remove(&chunk);
+            self.views.forget_unwanted(chunk);
+            return;
+        }
+        let Some(running) = self.takeovers.running.get_mut(&chunk).filter(|running| running.takeover.epoch() == epoch)
+        else {
+            return;
+        };
+        let actions = match outcome {
+            Outcome::View(ViewResult::Ok(view)) => running.takeover.on_committed(view, now),
+            Outcome::ReplicaIds(Some(ids)) => running.takeover.on_ids_allocated(&ids, now),
+            _ => running.takeover.on_commit_refused(),
+        };
+        if changed {
+            self.leases.announce_view(self.cx, self.sessions, chunk, fx);
+        }
+        self.run_actions(chunk, actions, fx);
+        self.step(chunk, fx);
+    }
+
+    fn step(&mut self, chunk: ChunkId, fx: &mut Effects) {
+        let cx = self.cx;
+        let Some(running) = self.takeovers.running.get_mut(&chunk) else { return };
+        let ino = running.ino;
+        let Some(record) = cx.state.chunk(chunk) else {
+            mark!("views.cut-while-taken-over");
+            // The chunk was removed or truncated in the meantime.
+            self.takeovers.running.remove(&chunk);
+            self.takeovers.seals.remove(&chunk);
+            self.views.forget_unwanted(chunk);
+            self.servers.forget_chunk(chunk);
+            return self.leases.wake(ino);
+        };
+        let fences_acked =
+            !cx.rules.fences_seen_before_growth || self.fences.allow_growth(&record.view, record.min, cx.now);
+        let holders_gone = self.leases.is_unheld(ino) && fences_acked;
+        let (rule, seed) = (cx.rule_of(chunk), running.takeover.epoch().0);
+        let actions =
+            running.takeover.step(cx.now, &ServersFor { cx, servers: self.servers, rule, seed, holders_gone });
+        if running.takeover.has_no_replica() && !actions.is_empty() {
+            self.log.propose_lost_mark(cx, chunk, true);
+        }
+        self.run_actions(chunk, actions, fx);
+    }
+
+    fn run_actions(&mut self, chunk: ChunkId, actions: Vec<Action>, fx: &mut Effects) {
+        let cx = self.cx;
+        for action in actions {
+            let Some(running) = self.takeovers.running.get(&chunk) else { return };
+            let (ino, epoch) = (running.ino, running.takeover.epoch());
+            match action {
+                Action::Send(cs, message) => fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(message))),
+                Action::Change { drop, add, loss } => {
+                    let Some(ChunkRecord { view, .. }) = cx.state.chunk(chunk) else { return }; // The next step cleans up.
+                    let commands = match loss {
+                        Some((written, last)) => {
+                            let epoch = if cx.rules.losses_name_takeovers { epoch } else { LeaseEpoch(written.0 + 1) };
+                            let change = ViewChange::Reset { survivors: add };
+                            vec![
+                                Command::ChangeView { chunk, ver: view.ver, change },
+                                Command::Loss { chunk, epoch, written, last, time: cx.wall_time() },
+                                self.log.event_command(cx, messages::writes_lost(chunk, ino, last)),
+                            ]
+                        }
+                        None => {
+                            let why = "the server was unresponsive or had lost the data";
+                            for member in drop.iter().filter(|member| !add.iter().any(|added| added.cs == member.cs)) {
+                                self.observations.record_drop(
+                                    cx,
+                                    self.log,
+                                    (chunk, view.ver),
+                                    member.cs,
+                                    why,
+                                    "a takeover",
+                                );
+                            }
+                            replacement_commands(chunk, &view, ViewChange::Replace { drop, add })
+                        }
+                    };
+                    self.log.propose(cx, &Command::Batch(commands), OnApply::Takeover { chunk, epoch });
+                }
+                Action::AllocateIds(count) => {
+                    self.log.propose(cx, &Command::MintReplicaIds { chunk, count }, OnApply::Takeover { chunk, epoch });
+                }
+                Action::Done { last, winner } => {
+                    let (size, mtime, truncate_gen) = (winner.file_end, winner.mtime, winner.truncate_gen);
+                    self.finish(chunk, last, FileEnd { ino, epoch, size, mtime, truncate_gen, zeroed: false });
+                }
+                Action::Restart(why) => return self.schedule_restart(chunk, why),
+            }
+        }
+    }
+
+    /// Records the result of a takeover: the chunk's last record, and the file size in that record.
+    fn finish(&mut self, chunk: ChunkId, last: Seq, end: FileEnd) {
+        let cx = self.cx;
+        let Some(Running { takeover, ino, .. }) = self.takeovers.running.remove(&chunk) else { return };
+        let seals = &mut self.takeovers.seals;
+        seals.remove(&chunk);
+        if let Some(seal) = takeover.seal() {
+            if seals.len() >= SEALS_MAX {
+                seals.retain(|chunk, _| cx.state.chunk(*chunk).is_some());
+            }
+            // Omitting the seal is safe. It only causes a needless resync of an up-to-date replica.
+            if seals.len() < SEALS_MAX {
+                seals.insert(chunk, seal);
+            }
+        }
+        // Every participant is clean now, whatever its server reported about the previous replica.
+        for cs in takeover.clean_servers().filter(|_| cx.rules.suspicions_end) {
+            self.servers.clear_unusable(cs, chunk);
+        }
+        self.views.forget_unwanted(chunk);
+        self.leases.set_last_record(ino, chunk, last);
+        self.leases.wake(ino);
+        if end.size > 0 && cx.state.end_may_change_state(&end, EndSource::Fence) {
+            self.leases.propose_ends(cx, self.log, vec![end], None);
+        }
+        self.leases.recheck_unusable_members(cx, self.servers, chunk);
+        self.takeovers.start_queued(cx, self.leases, self.views, self.joins);
+    }
+
+    fn schedule_restart(&mut self, chunk: ChunkId, why: &'static str) {
+        let Some(Running { takeover, ino, restarts }) = self.takeovers.running.remove(&chunk) else { return };
+        let (now, restarts) = (self.cx.now, restarts + 1);
+        self.observations.record_failed_takeover(now, chunk, restarts, why);
+        if restarts % 20 == 0 {
+            self.log.note(format!("restarting takeover of chunk {chunk} (restart {restarts}): {why}"));
+        }
+        // Restart immediately at first, then with increasing delays.
+        let wait = Nanos::from_millis(if restarts < 3 { 0 } else { u64::from(restarts.min(20)) * 50 });
+        self.takeovers
+            .delayed
+            .insert(chunk, DelayedTakeover { ino, at: now + wait, restarts, retry: takeover.retry() });
+    }
+}
+
+/// Returns the commands that replace members. They first cancel a partly resynced replica, so that its server can
+/// receive a complete one.
+fn replacement_commands(chunk: ChunkId, view: &View, replace: ViewChange) -> Vec<Command> {
+    let cancel = view.joiner.map(|joiner| (view.ver, ViewChange::JoinCancel(joiner)));
+    let ver = if cancel.is_some() { view.ver.next() } else { view.ver };
+    cancel.into_iter().chain([(ver, replace)]).map(|(ver, change)| Command::ChangeView { chunk, ver, change }).collect()
+}
+
+/// The chunk servers as seen by a takeover in one file.
+struct ServersFor<'a> {
+    cx: &'a Context,
+    servers: &'a ChunkServers,
+    rule: Rule,
+    seed: u64,
+    holders_gone: bool,
+}
+
+impl Servers for ServersFor<'_> {
+    fn is_dead(&self, cs: CsId) -> bool {
+        self.servers.is_dead(self.cx, cs)
+    }
+
+    fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId> {
+        self.servers.placing(self.cx).choose_urgent(n, self.rule, members, self.seed)
+    }
+
+    fn have_holders_stopped(&self) -> bool {
+        self.holders_gone
+    }
+
+    fn has_ended(&self, session: SessionId) -> bool {
+        self.cx.state.session(session).is_none_or(|s| s.block.is_some())
+    }
+
+    fn witnesses(&self, session: SessionId) -> Vec<CsId> {
+        let state = &self.cx.state;
+        let in_service = |cs: &CsId| !matches!(state.admin_state(*cs), AdminState::Releasing | AdminState::Dropped);
+        state.fence_witnesses(session).into_iter().flatten().filter(in_service).collect()
+    }
+}

@@ -1,0 +1,150 @@
+//! The requests of lease holders to add, cancel or drop a member.
+
+use super::{Complaint, Views};
+use crate::context::Context;
+use crate::fences::Fences;
+use crate::leases::Leases;
+use crate::log::RaftLog;
+use crate::observations::Observations;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use host::node::Effects;
+use marks::mark;
+use meta_state::ViewChange;
+use types::{ChunkId, InodeId, LeaseEpoch, Member, SessionId, ViewVer};
+use wire::meta::{DropReason, ViewRequest};
+use wire::{FromMds, Refusal};
+
+/// Decides on a holder's requests.
+pub(crate) struct ViewHandler<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub observations: &'a mut Observations,
+    pub servers: &'a mut ChunkServers,
+    pub sessions: &'a Sessions,
+    pub leases: &'a mut Leases,
+    pub fences: &'a Fences,
+    pub views: &'a mut Views,
+}
+
+impl ViewHandler<'_> {
+    /// Handles a lease holder's request to change a view.
+    pub fn handle_request(
+        &mut self,
+        session: SessionId,
+        ino: InodeId,
+        epoch: LeaseEpoch,
+        chunk: ChunkId,
+        ver: ViewVer,
+        request: ViewRequest,
+        fx: &mut Effects,
+    ) {
+        if self.leases.held(ino, session, epoch).is_none() {
+            return self.sessions.send(session, FromMds::Revoke { ino, epoch }, fx);
+        }
+        let Some(record) = self.cx.state.chunk(chunk).filter(|r| r.ino == ino) else { return };
+        let view = record.view.clone();
+        if view.ver != ver {
+            return self.sessions.send(session, FromMds::ViewUpdate { ino, epoch, chunk, view }, fx);
+        }
+        if self.views.is_changing(chunk) {
+            return;
+        }
+        match request {
+            ViewRequest::Add(member) if view.joiner == Some(member) && self.fences.may_grow(self.cx, chunk) => {
+                self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCommit(member));
+            }
+            ViewRequest::Cancel(member) if view.joiner == Some(member) => {
+                self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCancel(member))
+            }
+            ViewRequest::Drop(member, DropReason::Late) if view.has(member) => {
+                self.drop_if_slow(session, chunk, member)
+            }
+            ViewRequest::Drop(member, reason) if view.has(member) => {
+                self.handle_complaint(session, chunk, member, reason, fx);
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles a holder's request to drop a member. It requires an explicit refusal by the member, a dead server or
+    /// independent confirmation.
+    fn handle_complaint(
+        &mut self,
+        by: SessionId,
+        chunk: ChunkId,
+        member: Member,
+        reason: DropReason,
+        fx: &mut Effects,
+    ) {
+        let now = self.cx.now;
+        let Some(record) = self.cx.state.chunk(chunk) else { return };
+        let (ino, view) = (record.ino, record.view);
+        let proof = matches!(reason, DropReason::Refused(_));
+        let dead = |other: &Member| self.servers.is_dead(self.cx, other.cs);
+        let others = || view.members.iter().filter(|other| other.cs != member.cs);
+        let (gone, alone) = (dead(&member), others().all(dead));
+        let complaint = self.views.complaints.entry((chunk, member)).or_insert(Complaint { first: now, newest: now });
+        complaint.newest = now;
+        let first = complaint.first;
+        if !(proof || gone || self.servers.confirm_complaint(self.cx, &view, member.cs, by, first, fx)) {
+            return;
+        }
+        if !proof && alone && self.cx.rules.one_member_stays {
+            // If all members are unresponsive, this one may hold the last good replica. Wait until the state of the
+            // others is known before dropping it or revoking the lease. The holder keeps its in-flight writes
+            // meanwhile.
+            mark!("views.all-silent");
+            return;
+        }
+        self.views.complaints.remove(&(chunk, member));
+        // A replica that is unclean or has an unexpected id may hold the last of some data, which only a takeover can
+        // determine. Likewise, dropping an unresponsive member while another is unclean may drop the last good replica.
+        let doubtful = others().any(|other| self.servers.is_unverified(chunk, other));
+        let lost = matches!(reason, DropReason::Refused(Refusal::Unclean | Refusal::NoReplica)) || doubtful;
+        if view.members.len() > usize::from(record.min) && !lost {
+            self.drop_member(by, chunk, view.ver, member, reason);
+        } else {
+            // The member cannot simply be dropped. Revoke the lease, so that a takeover repairs the chunk by merging or
+            // replacing.
+            mark!("views.at-its-smallest");
+            self.views.unwanted.insert((chunk, member));
+            self.leases.mark_unsettled(ino, chunk);
+            self.leases.revoke_all(self.cx, self.sessions, ino, fx);
+        }
+    }
+
+    /// Handles a holder's report that a member is slow. The member is dropped only if its server also measures a slow
+    /// disk and enough clean members remain.
+    fn drop_if_slow(&mut self, by: SessionId, chunk: ChunkId, member: Member) {
+        let now = self.cx.now;
+        let Some(record) = self.cx.state.chunk(chunk) else { return };
+        let dead = |other: &Member| self.servers.is_dead(self.cx, other.cs);
+        let others = || record.view.members.iter().filter(|other| other.cs != member.cs);
+        let slow = self.servers.get(member.cs).is_some_and(|s| s.is_slow(now));
+        let enough = record.view.members.len() > usize::from(record.min) && !others().all(dead);
+        if slow && enough && !others().any(|other| self.servers.is_unverified(chunk, other)) {
+            mark!("views.spared");
+            self.drop_member(by, chunk, record.view.ver, member, DropReason::Late);
+        }
+    }
+
+    fn drop_member(&mut self, by: SessionId, chunk: ChunkId, ver: ViewVer, member: Member, reason: DropReason) {
+        let reporter = format!("client {} ({})", by.0, self.sessions.description(by));
+        self.observations.record_drop(self.cx, self.log, (chunk, ver), member.cs, describe_drop(reason), &reporter);
+        self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::Drop(member));
+    }
+}
+
+/// Describes the reason for a drop in logs and events.
+fn describe_drop(reason: DropReason) -> &'static str {
+    match reason {
+        DropReason::Silent => "the server is not responding",
+        DropReason::Reset => "connections to the server are being reset",
+        DropReason::Late => "the server's disk is slow",
+        DropReason::Refused(Refusal::NoSpace) => "the server is out of space",
+        DropReason::Refused(Refusal::Failed) => "the server's disk has failed",
+        DropReason::Refused(Refusal::Unclean | Refusal::NoReplica) => "the server has lost the data",
+        DropReason::Refused(_) => "the server is missing data that other replicas have",
+    }
+}

@@ -1,0 +1,158 @@
+//! Lists volumes and logs their events. Everything else that happens to a volume is an ordinary file operation.
+
+mod stores;
+
+pub(crate) use stores::{bypasses_snapshots, check_removal};
+
+use crate::context::Context;
+use crate::log::RaftLog;
+use crate::sessions::{Attached, Sessions};
+use host::node::Effects;
+use meta_state::{EventRecord, ROOT, State, messages};
+use std::collections::BTreeSet;
+use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
+use wire::locks::{LockFamily, LockKind};
+use wire::names::{FileKind, MetaOp, MetaOutcome};
+use wire::volume::{
+    ATTACHED_BYTE, DIRECTORY, LIMITS_XATTR, LunEvent, VolumeEvent, VolumeMsg, VolumeSummary, VolumeUser,
+};
+
+const VOLUMES_PER_PAGE: u32 = 1024;
+const CHUNKS_PER_PAGE: usize = 4096;
+/// A client that has sent nothing for this long is reported as not responding.
+const SILENCE: Nanos = Nanos::from_secs(10);
+/// Longer text from a client is cut to this many characters.
+const TEXT_MAX: usize = 255;
+const EVENT_WINDOW: Nanos = Nanos::from_secs(60);
+const EVENTS_PER_WINDOW: u32 = 100;
+
+/// Limits the events from clients, which would otherwise push the warnings out of the event log.
+#[derive(Debug, Default)]
+pub(crate) struct EventBudget {
+    window_end: Nanos,
+    used: u32,
+}
+
+impl EventBudget {
+    pub fn take(&mut self, now: Nanos) -> bool {
+        if now >= self.window_end {
+            *self = EventBudget { window_end: now + EVENT_WINDOW, used: 0 };
+        }
+        self.used = self.used.saturating_add(1);
+        self.used <= EVENTS_PER_WINDOW
+    }
+}
+
+/// Handles a request about volumes or stores. `events` limits the events that clients report.
+pub(crate) fn handle(
+    cx: &Context,
+    log: &mut RaftLog,
+    sessions: &Sessions,
+    events: &mut EventBudget,
+    client: Incarnation,
+    message: VolumeMsg,
+    fx: &mut Effects,
+) {
+    let reply = match message {
+        VolumeMsg::List { .. } | VolumeMsg::ListChunks { .. } | VolumeMsg::Store(_) if !cx.is_leader() => {
+            VolumeMsg::NotLeader
+        }
+        VolumeMsg::List { after } => list(&cx.state, sessions, cx.now, after),
+        VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
+        VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
+            Some(reply) => VolumeMsg::Store(reply),
+            None => return,
+        },
+        VolumeMsg::Report(event) => {
+            if let Some(sender) = sessions.of_client(client)
+                && events.take(cx.now)
+            {
+                log.record_event(cx, record_of(&event, &sender.description));
+            }
+            return;
+        }
+        _ => return,
+    };
+    fx.send.push((NodeId::Client(client), reply.into()));
+}
+
+/// Returns the sessions that have the file open as a volume.
+pub(crate) fn attached_sessions(state: &State, ino: InodeId) -> impl Iterator<Item = SessionId> {
+    let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+    held.iter().filter(|lock| (lock.start..lock.end).contains(&ATTACHED_BYTE)).map(|lock| lock.owner.session)
+}
+
+/// Whether the session serves the file as a gateway. A gateway never changes the size.
+pub(crate) fn is_gateway_of(state: &State, ino: InodeId, session: SessionId) -> bool {
+    let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+    held.iter().any(|lock| (lock.owner.session, lock.start, lock.kind) == (session, ATTACHED_BYTE, LockKind::Read))
+}
+
+fn is_responding(client: &Attached, now: Nanos) -> bool {
+    client.reset.is_none() && now.since(client.last_seen) < SILENCE
+}
+
+fn list(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> VolumeMsg {
+    let page = match state.query(&MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() }) {
+        Ok(MetaOutcome::Attr { attr, .. }) => {
+            state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: VOLUMES_PER_PAGE }).ok()
+        }
+        _ => None,
+    };
+    let Some(MetaOutcome::Names { entries, end }) = page else {
+        return VolumeMsg::Volumes { volumes: Vec::new(), next: None };
+    };
+    let user = |session: SessionId| {
+        let client = sessions.get(session);
+        VolumeUser {
+            description: client.map(|c| c.description.clone()).unwrap_or_default(),
+            is_responding: client.is_some_and(|client| is_responding(client, now)),
+        }
+    };
+    let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
+    let volumes = entries.into_iter().filter(|entry| entry.attr.kind == FileKind::File).filter_map(|entry| {
+        let ino = entry.attr.ino;
+        let limits = match state.query(&MetaOp::Getxattr { ino, name: LIMITS_XATTR.into() }) {
+            Ok(MetaOutcome::Body(value)) if value.len() <= TEXT_MAX => value,
+            _ => Vec::new(),
+        };
+        let users = attached_sessions(state, ino).collect::<BTreeSet<_>>().into_iter().map(user).collect();
+        let (size, created, layout) = (entry.attr.size, entry.attr.btime, state.inode(ino)?.layout);
+        Some(VolumeSummary { name: entry.name, ino, size, layout, created, limits, users })
+    });
+    VolumeMsg::Volumes { volumes: volumes.collect(), next }
+}
+
+fn list_chunks(state: &State, ino: InodeId, first: u32) -> VolumeMsg {
+    let mut all = state.file_chunks(ino, first, CHUNKS_PER_PAGE + 1);
+    let page = all.by_ref().take(CHUNKS_PER_PAGE);
+    let chunks = page.map(|(_, chunk, record)| (chunk, record.view.members.iter().map(|m| m.cs).collect())).collect();
+    VolumeMsg::Chunks { chunks, next: all.next().map(|(index, ..)| index) }
+}
+
+fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
+    let text = |text: &str| text.chars().take(TEXT_MAX).collect::<String>();
+    let client = text(client);
+    match event {
+        VolumeEvent::Created { volume, size } => messages::volume_created(text(volume), size, client),
+        VolumeEvent::Resized { volume, size } => messages::volume_resized(text(volume), size, client),
+        VolumeEvent::Renamed { volume, new_name } => messages::volume_renamed(text(volume), text(new_name), client),
+        VolumeEvent::Overwritten { volume } => messages::volume_overwritten(text(volume), client),
+        VolumeEvent::Deleted { volume } => messages::volume_deleted(text(volume), client),
+        VolumeEvent::TargetCreated { target } => messages::target_created(text(target), client),
+        VolumeEvent::TargetChanged { target, command } => messages::target_changed(text(target), text(command), client),
+        VolumeEvent::TargetDeleted { target } => messages::target_deleted(text(target), client),
+        VolumeEvent::Snapshot { volume, event } => stores::record_of(text(volume), event, client, text),
+        VolumeEvent::GatewayStarted => messages::gateway_started(client),
+        VolumeEvent::GatewayStopped => messages::gateway_stopped(client),
+        VolumeEvent::GatewayFailed { reason } => messages::gateway_failed(client, text(reason)),
+        VolumeEvent::Lun { target, lun, event } => match event {
+            LunEvent::Preempted { initiator, key } => {
+                messages::lun_preempted(text(target), lun, text(initiator), format_args!("{key:#x}"))
+            }
+            LunEvent::Cleared { initiator } => messages::lun_cleared(text(target), lun, text(initiator)),
+            LunEvent::GatewayFenced { port } => messages::lun_gateway_fenced(text(target), lun, port),
+            LunEvent::PathOptimized { port } => messages::lun_path_optimized(text(target), lun, port),
+        },
+    }
+}
