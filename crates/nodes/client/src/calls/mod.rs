@@ -1,0 +1,233 @@
+//! Calls to the metadata leader. Each occupies one of the session's slots, which makes the leader execute it exactly
+//! once however often it is sent.
+
+use crate::env::Env;
+use crate::session::{CALL_RETRY_INTERVAL, Session};
+use host::node::Effects;
+use marks::mark;
+use std::collections::{BTreeSet, VecDeque};
+use types::{InodeId, LeaseEpoch, Nanos, SessionId};
+use wire::details::{DetailedReply, LeaseTerms};
+use wire::hello::Features;
+use wire::meta::{AttrCacheGrant, Grant};
+use wire::names::{MetaError, MetaOp, MetaOutcome, Remover};
+use wire::{LeaseKind, ToMds};
+
+/// Number of slots per session, which limits the calls in flight.
+const SLOTS: usize = 64;
+
+/// The purpose of a metadata call, which determines how its reply is handled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallPurpose {
+    /// An application operation, identified by its ticket.
+    Application(u64),
+    /// A request for a lease on a file.
+    Lease(InodeId),
+    /// A read of a file's inline data.
+    LoadInline(InodeId, LeaseEpoch),
+    /// A size change for the operation with this ticket.
+    Truncate { ino: InodeId, epoch: LeaseEpoch, ticket: u64, size: u64 },
+    /// A write-out of a small file's inline data.
+    SetInline { ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64 },
+    /// The removal of inline data that has been moved to chunks.
+    RemoveInline(InodeId, LeaseEpoch),
+    /// A query for the cluster's free space.
+    Space,
+    /// A report of the sizes of files below a directory with a quota.
+    Quota(InodeId),
+    /// A probe that confirms contact with a leader.
+    Contact,
+    /// The cancellation of a lock wait.
+    CancelLockWait(u64),
+    /// A poll for whether a lock has been granted.
+    PollLock(u64),
+}
+
+pub(crate) type Outcome = Result<MetaOutcome, MetaError>;
+
+/// A call to the leader.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub purpose: CallPurpose,
+    pub op: MetaOp,
+    /// The lease to acquire with it.
+    pub want: LeaseKind,
+    /// The user on whose behalf it removes an entry.
+    pub remover: Option<Remover>,
+}
+
+/// A call that the leader has answered.
+#[derive(Debug)]
+pub(crate) struct AnsweredCall {
+    pub call: Call,
+    pub first_sent: Nanos,
+    /// Files whose write lease ended after the call was sent. The reply may contain a stale size for them.
+    pub written: BTreeSet<InodeId>,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    seq: u32,
+    call: Option<Call>,
+    first_sent: Nanos,
+    last_sent: Nanos,
+    /// See [`AnsweredCall::written`].
+    written: BTreeSet<InodeId>,
+}
+
+/// The calls that are queued or in flight.
+///
+/// The methods that send return a refusal for each call that the current leader is too old to understand. The caller
+/// handles it like a reply.
+#[derive(Debug)]
+pub(crate) struct Calls {
+    slots: Vec<Slot>,
+    queue: VecDeque<Call>,
+}
+
+impl Calls {
+    pub fn new() -> Calls {
+        Calls { slots: (0..SLOTS).map(|_| Slot::default()).collect(), queue: VecDeque::new() }
+    }
+    fn all(&self) -> impl Iterator<Item = &Call> {
+        self.queue.iter().chain(self.slots.iter().filter_map(|slot| slot.call.as_ref()))
+    }
+    pub fn is_empty(&self) -> bool {
+        self.all().next().is_none()
+    }
+    /// Whether a lease request for this file is queued or in flight.
+    pub fn is_opening(&self, ino: InodeId) -> bool {
+        self.all().any(|call| call.purpose == CallPurpose::Lease(ino))
+    }
+
+    /// Queues a call that acquires no lease.
+    pub fn call(&mut self, purpose: CallPurpose, op: MetaOp) {
+        self.call_with_lease(purpose, op, LeaseKind::None);
+    }
+    pub fn call_with_lease(&mut self, purpose: CallPurpose, op: MetaOp, want: LeaseKind) {
+        self.queue.push_back(Call { purpose, op, want, remover: None });
+    }
+    /// Queues an application's call that removes an entry on behalf of a user.
+    pub fn call_remove(&mut self, ticket: u64, op: MetaOp, remover: Remover) {
+        let purpose = CallPurpose::Application(ticket);
+        self.queue.push_back(Call { purpose, op, want: LeaseKind::None, remover: Some(remover) });
+    }
+    /// Queues a query in place of an answered call whose reply has stale attributes of `ino`.
+    pub fn refresh_attrs(&mut self, call: Call, ino: InodeId) {
+        // A repeated lookup may find another file, on which the caller has no lease yet.
+        let want = if matches!(call.op, MetaOp::Lookup { .. }) { call.want } else { LeaseKind::None };
+        let op = if call.op.is_write() { MetaOp::Getattr { ino } } else { call.op };
+        self.queue.push_front(Call { op, want, ..call });
+    }
+    /// Removes the lock requests that have not been sent from the queue and returns their tickets.
+    pub fn take_unsent_locks(&mut self) -> Vec<u64> {
+        let ticket = |call: &Call| match (&call.op, call.purpose) {
+            (MetaOp::Lock { .. }, CallPurpose::Application(ticket)) => Some(ticket),
+            _ => None,
+        };
+        let tickets = self.queue.iter().filter_map(ticket).collect();
+        self.queue.retain(|call| ticket(call).is_none());
+        tickets
+    }
+    /// Notes that a write lease has ended. Replies to calls already in flight may not reflect the file's final size.
+    pub fn note_write_lease_ended(&mut self, ino: InodeId) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.call.is_some()) {
+            slot.written.insert(ino);
+        }
+    }
+
+    /// Puts queued calls into free slots and sends them.
+    #[must_use]
+    pub fn send_queued(&mut self, session: &mut Session, now: Nanos, fx: &mut Effects) -> Vec<DetailedReply> {
+        let mut refusals = Vec::new();
+        if !session.is_attached() || self.queue.is_empty() {
+            return refusals;
+        }
+        for (index, slot) in self.slots.iter_mut().enumerate().filter(|(_, slot)| slot.call.is_none()) {
+            let Some(call) = self.queue.pop_front() else { break };
+            *slot = Slot { seq: slot.seq + 1, call: Some(call), first_sent: now, ..Slot::default() };
+            refusals.extend(slot.send(index as u16, session, now, fx));
+        }
+        refusals
+    }
+    /// Resends the calls that have been unanswered for too long.
+    #[must_use]
+    pub fn resend_overdue(&mut self, session: &mut Session, env: &Env, fx: &mut Effects) -> Vec<DetailedReply> {
+        self.resend(CALL_RETRY_INTERVAL, session, env, fx)
+    }
+    /// Resends all unanswered calls, after the session has attached to a leader.
+    #[must_use]
+    pub fn resend_all(&mut self, session: &mut Session, env: &Env, fx: &mut Effects) -> Vec<DetailedReply> {
+        self.resend(Nanos::ZERO, session, env, fx)
+    }
+    /// A call that is resent keeps its id, so it is executed only once.
+    fn resend(&mut self, min_age: Nanos, session: &mut Session, env: &Env, fx: &mut Effects) -> Vec<DetailedReply> {
+        let mut refusals = Vec::new();
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            if slot.call.is_some() && env.now().since(slot.last_sent) >= min_age {
+                if !env.rules().one_id_per_request {
+                    slot.seq += 1;
+                }
+                mark!("client.call-again");
+                refusals.extend(slot.send(index as u16, session, env.now(), fx));
+            }
+        }
+        refusals
+    }
+
+    /// Frees the slot of the call that `reply` answers. Returns `None` for a stale or duplicate reply.
+    pub fn on_reply(&mut self, reply: &DetailedReply, session: SessionId) -> Option<AnsweredCall> {
+        let slot = self.slots.get_mut(usize::from(reply.slot))?;
+        if slot.seq != reply.seq || reply.session != session {
+            return None;
+        }
+        let call = slot.call.take()?;
+        Some(AnsweredCall { call, first_sent: slot.first_sent, written: std::mem::take(&mut slot.written) })
+    }
+    /// Frees all slots after the session has ended, and returns the calls that fail with it. An application's queries
+    /// are repeated in the next session.
+    pub fn on_session_ended(&mut self) -> Vec<Call> {
+        let mut failed = Vec::new();
+        for call in self.slots.iter_mut().filter_map(|slot| std::mem::take(slot).call) {
+            match call.purpose {
+                _ if call.op.is_write() => failed.push(call),
+                CallPurpose::Application(_) => self.queue.push_front(call),
+                CallPurpose::Space | CallPurpose::Contact => failed.push(call),
+                _ => {}
+            }
+        }
+        failed
+    }
+}
+
+impl Slot {
+    /// Sends the slot's call, or returns a refusal if the leader does not know the operation.
+    fn send(&mut self, slot: u16, link: &mut Session, now: Nanos, fx: &mut Effects) -> Option<DetailedReply> {
+        let call = self.call.as_ref()?;
+        self.last_sent = now;
+        let (session, incarnation) = link.identity();
+        let (op, want, seq) = (call.op.clone().asked_by(session), call.want, self.seq);
+        let Some(op) = (if link.leader_supports(Features::INODE_DETAILS) { Some(op) } else { op.without_details() })
+        else {
+            return Some(plain_reply(session, slot, seq, Err(MetaError::LevelTooLow), None, None));
+        };
+        let message = match call.remover.clone().filter(|_| link.leader_supports(Features::STICKY_CHECK)) {
+            Some(remover) => ToMds::Remove { session, incarnation, slot, seq, op, remover },
+            None => ToMds::Meta { session, incarnation, slot, seq, op, want },
+        };
+        link.send(message, now, fx);
+        None
+    }
+}
+
+/// Returns a reply without details or lease terms.
+pub(crate) fn plain_reply(
+    session: SessionId,
+    slot: u16,
+    seq: u32,
+    outcome: Outcome,
+    grant: Option<Grant>,
+    cacheable: Option<AttrCacheGrant>,
+) -> DetailedReply {
+    DetailedReply { session, slot, seq, outcome, grant, cacheable, details: Vec::new(), terms: LeaseTerms::default() }
+}

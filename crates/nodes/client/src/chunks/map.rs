@@ -1,0 +1,161 @@
+//! The chunk map: which chunk is at which index of the file, and where there is none.
+
+use super::{Chunk, ChunkHandler, Ready};
+use crate::durability::Unflushed;
+use host::node::Effects;
+use std::collections::BTreeMap;
+use types::{ChunkId, LeaseEpoch, Nanos, View};
+use wire::ToMds;
+use wire::meta::ChunkGrant;
+use wire::names::MetaError;
+
+const MAP_RETRY_INTERVAL: Nanos = Nanos::from_millis(500);
+/// Number of chunks mapped by one request for a read.
+const MAP_AHEAD: u32 = 16;
+/// Maximum number of chunks per file that are remembered as holes. Forgetting them only costs another `Map` request.
+const HOLES_MAX: usize = 1 << 16;
+
+/// A chunk map request in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mapping {
+    id: u64,
+    first: u32,
+    count: u32,
+    allocate: bool,
+    sent_at: Nanos,
+}
+
+/// The result of a chunk map request for the chunks from `index` on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Mapped {
+    Found,
+    Allocated { index: u32 },
+    Failed { index: u32, error: MetaError },
+}
+
+impl ChunkHandler<'_> {
+    /// Returns whether the chunk at `index` is ready for an operation begun at `since`, and requests whatever is
+    /// missing if it is not. The absence of a chunk must be confirmed by the leader after that time, because no chunk
+    /// read lease covers a hole (R3).
+    pub fn prepare(&mut self, index: u32, allocate: bool, since: Nanos, fx: &mut Effects) -> Ready {
+        match self.chunks.get(index) {
+            Some(chunk) if chunk.sequencer.is_some() => return Ready::Yes,
+            Some(_) => self.query_positions(index, fx),
+            None if self.chunks.lost.contains(&index) => return Ready::Lost,
+            None if !allocate && self.chunks.absent.get(&index).is_some_and(|queried| *queried >= since) => {
+                return Ready::Hole;
+            }
+            None => self.request_map(index, allocate, fx),
+        }
+        Ready::Wait
+    }
+    /// Asks the leader to confirm the lease. No chunk read lease covers the file size, or the range beyond it (R3).
+    pub fn request_confirmation(&mut self, fx: &mut Effects) {
+        self.request_map(0, false, fx);
+    }
+    /// Requests the chunk map from index `first`, or the allocation of that chunk.
+    fn request_map(&mut self, first: u32, allocate: bool, fx: &mut Effects) {
+        let (now, id) = (self.env.now(), self.env.allocate_id());
+        let Some(epoch) = self.lease.epoch() else { return };
+        if self.chunks.mapping.is_some_and(|mapping| now.since(mapping.sent_at) < MAP_RETRY_INTERVAL) {
+            return;
+        }
+        let count = if allocate { 1 } else { MAP_AHEAD };
+        self.chunks.mapping = Some(Mapping { id, first, count, allocate, sent_at: now });
+        let ((session, incarnation), ino) = (self.session.identity(), self.lease.ino());
+        self.session.send(ToMds::Map { session, incarnation, ino, epoch, first, count, allocate, id }, now, fx);
+    }
+    /// Handles the reply to a map request, unless it is stale. See [`Self::install`] for `needs_ops`.
+    pub fn on_mapped(
+        &mut self,
+        (epoch, id): (LeaseEpoch, u64),
+        reply: Result<Vec<ChunkGrant>, MetaError>,
+        needs_ops: bool,
+        unflushed: &mut Unflushed,
+    ) -> Option<Mapped> {
+        let is_current = self.lease.epoch() == Some(epoch);
+        let Mapping { first, count, allocate, sent_at, .. } =
+            self.chunks.mapping.take_if(|mapping| mapping.id == id && is_current)?;
+        self.env.resume(self.lease.ino());
+        let grants = match reply {
+            Ok(grants) => grants,
+            Err(error) => return Some(Mapped::Failed { index: first, error }),
+        };
+        let range = first..first.saturating_add(count);
+        self.chunks.confirmed_at = sent_at;
+        if !allocate {
+            if self.chunks.absent.len() >= HOLES_MAX {
+                self.chunks.absent.clear();
+            }
+            self.chunks.absent.extend(range.clone().map(|index| (index, sent_at)));
+        }
+        self.install(grants, needs_ops, unflushed);
+        unflushed
+            .drop_truncated(|id, index| range.contains(&index) && self.chunks.get(index).is_none_or(|c| c.id != id));
+        Some(if allocate { Mapped::Allocated { index: first } } else { Mapped::Found })
+    }
+    /// Adds chunks to the map. Only the replicas know which shared-writer operations were applied, so with `needs_ops`
+    /// they are queried even if the leader knows the last record.
+    pub fn install(&mut self, grants: Vec<ChunkGrant>, needs_ops: bool, unflushed: &mut Unflushed) {
+        if self.lease.current().is_none() {
+            return;
+        }
+        for ChunkGrant { index, chunk: id, view, last, .. } in grants {
+            if self.chunks.mapped.contains_key(&index) {
+                continue;
+            }
+            self.chunks.absent.remove(&index);
+            if view.members.is_empty() {
+                self.chunks.lost.insert(index);
+                continue;
+            }
+            self.servers.register_chunk(id, self.lease.ino(), index);
+            let chunk = Chunk {
+                id,
+                view: self.view_for_lease(view),
+                sequencer: None,
+                known_last: last,
+                positions: BTreeMap::new(),
+                reported_ops: vec![],
+                ops: None,
+                queried_at: Nanos::ZERO,
+                since: self.env.now(),
+                locks: vec![],
+                full: false,
+            };
+            self.chunks.mapped.insert(index, Box::new(chunk));
+            if let Some(last) = last.filter(|_| !needs_ops) {
+                self.start_sequencer(index, last, unflushed);
+            }
+            self.chunks.update_busy(index);
+        }
+    }
+    /// Removes the joining replica from a reader's view, because only the writer drives a join. Before the leader
+    /// commits a join of its own, it waits for readers to return their leases.
+    pub(super) fn view_for_lease(&self, view: View) -> View {
+        View { joiner: view.joiner.filter(|_| self.lease.is_write()), ..view }
+    }
+
+    /// Removes the chunks that lie beyond a new file size, and returns them.
+    pub fn truncate(&mut self, size: u64) -> Vec<ChunkId> {
+        let first_removed = size.div_ceil(1 << self.chunks.chunk_log2());
+        let is_kept = |index: &u32| u64::from(*index) < first_removed;
+        let removed: Vec<ChunkId> = self.chunks.mapped.extract_if(.., |i, _| !is_kept(i)).map(|(_, c)| c.id).collect();
+        removed.iter().for_each(|chunk| self.servers.unregister_chunk(*chunk));
+        self.chunks.busy.retain(is_kept);
+        self.chunks.lost.retain(is_kept);
+        self.chunks.absent.retain(|index, _| is_kept(index));
+        removed
+    }
+    /// Drops the map, which is valid only under the lease.
+    pub fn on_lease_ended(&mut self) {
+        for chunk in std::mem::take(&mut self.chunks.mapped).into_values() {
+            self.servers.unregister_chunk(chunk.id);
+        }
+        self.chunks.mapping = None;
+        self.chunks.absent.clear();
+        self.chunks.lost.clear();
+        self.chunks.busy.clear();
+        self.chunks.takeover_requested_at = Nanos::ZERO;
+    }
+}

@@ -1,0 +1,242 @@
+//! The chunks of one leased file: their map, and for each chunk its view and the sequencer that replicates its records.
+
+mod map;
+mod position;
+mod replication;
+
+pub(crate) use map::Mapped;
+pub(crate) use position::POSITION_TIMEOUT;
+
+use crate::env::Env;
+use crate::lease::FileLease;
+use crate::servers::ChunkServers;
+use crate::session::Session;
+use bytes::Bytes;
+use map::Mapping;
+use replica::ops::Ops;
+use replica::sequencer::Sequencer;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{ChunkId, CsId, Layout, LeaseEpoch, Nanos, Seq, View};
+use wire::{CompletedOp, WriteMsg};
+
+/// Whether a chunk is ready for use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Ready {
+    Yes,
+    /// The chunk does not exist and reads as zeros.
+    Hole,
+    /// The chunk has no usable replica, and is not waited for.
+    Lost,
+    /// The missing information has been requested.
+    Wait,
+}
+
+/// A range of bytes within the chunk at `index`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChunkRange {
+    pub index: u32,
+    pub offset: u32,
+    pub length: u32,
+}
+
+impl ChunkRange {
+    /// Whether it overlaps the given range of the same chunk.
+    pub fn overlaps(self, offset: u32, length: u32) -> bool {
+        offset < self.offset + self.length && self.offset < offset + length
+    }
+    /// The offset of its first byte in the file.
+    pub fn file_offset(self, chunk_log2: u8) -> u64 {
+        (u64::from(self.index) << chunk_log2) + u64::from(self.offset)
+    }
+}
+
+/// An in-doubt write: one that was in flight when its lease was revoked.
+#[derive(Debug)]
+pub(crate) struct InDoubtWrite {
+    pub index: u32,
+    pub chunk: ChunkId,
+    pub epoch: LeaseEpoch,
+    pub seq: Seq,
+    pub token: u64,
+    pub msg: WriteMsg,
+    /// A member had no space for it and could not be replaced.
+    pub full: bool,
+}
+
+/// Blocks that a read-modify-write has locked.
+#[derive(Debug)]
+struct BlockLock {
+    offset: u32,
+    length: u32,
+    token: u64,
+}
+
+/// A chunk of a leased file.
+#[derive(Debug)]
+pub(crate) struct Chunk {
+    id: ChunkId,
+    view: View,
+    /// The sequencer, created once the position of all members is known.
+    sequencer: Option<Sequencer>,
+    /// The last record according to the leader. If set, only the applied operations are missing, and one member's reply
+    /// suffices.
+    known_last: Option<Seq>,
+    /// The position that each member has reported, used if the leader does not know the last record.
+    positions: BTreeMap<CsId, (LeaseEpoch, Seq)>,
+    /// The shared-writer operations reported by the first member to reply. They become `ops` once the position is
+    /// known.
+    reported_ops: Vec<CompletedOp>,
+    ops: Option<Ops>,
+    /// When the positions were last queried, or zero. `since` is the time of the first query.
+    queried_at: Nanos,
+    since: Nanos,
+    locks: Vec<BlockLock>,
+    /// A member of this view refused a write because its disk is full.
+    full: bool,
+}
+
+impl Chunk {
+    pub fn id(&self) -> ChunkId {
+        self.id
+    }
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+    /// The shared-writer operations that have been applied, if the members were asked for them.
+    pub fn applied_ops(&self) -> Option<&Ops> {
+        self.ops.as_ref()
+    }
+    /// Whether one more record of `length` bytes fits. With `reserves`, partial writes that are still reading count.
+    pub fn has_capacity(&self, length: u32, reserves: bool) -> bool {
+        let Some(sequencer) = &self.sequencer else { return false };
+        if !reserves {
+            return sequencer.has_capacity(length);
+        }
+        let reserved = self.locks.iter().map(|lock| u64::from(lock.length)).sum();
+        sequencer.has_capacity_after(self.locks.len(), reserved, length)
+    }
+    /// Whether a read-modify-write has locked any part of the range.
+    pub fn is_locked(&self, range: ChunkRange) -> bool {
+        self.locks.iter().any(|lock| range.overlaps(lock.offset, lock.length))
+    }
+    /// Whether the chunk has a pending timer or is waiting for a reply.
+    fn is_busy(&self) -> bool {
+        match &self.sequencer {
+            Some(s) => !s.is_idle() || s.joiner().is_some() || s.has_unannounced_stable(),
+            None => self.queried_at != Nanos::ZERO || self.view.joiner.is_some(),
+        }
+    }
+}
+
+/// The chunks of one file, as known under its current lease.
+#[derive(Debug, Default)]
+pub(crate) struct FileChunks {
+    layout: Layout,
+    /// Chunks by index. They are boxed because most files have one, while a map node reserves space for eleven.
+    mapped: BTreeMap<u32, Box<Chunk>>,
+    /// Indices of chunks with a pending timer or reply.
+    busy: BTreeSet<u32>,
+    /// Indices without a chunk, and when the leader was queried. The result is valid only for reads begun before then.
+    absent: BTreeMap<u32, Nanos>,
+    /// The indexes of the chunks that have no usable replica, as reported under the current lease.
+    lost: BTreeSet<u32>,
+    /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
+    confirmed_at: Nanos,
+    mapping: Option<Mapping>,
+    /// When the leader was last asked to take over one of the chunks under the current lease.
+    takeover_requested_at: Nanos,
+}
+
+impl FileChunks {
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+    pub fn set_layout(&mut self, layout: Layout) {
+        self.layout = layout;
+    }
+    pub fn chunk_log2(&self) -> u8 {
+        self.layout.chunk_log2
+    }
+    pub fn is_empty(&self) -> bool {
+        self.mapped.is_empty()
+    }
+    pub fn get(&self, index: u32) -> Option<&Chunk> {
+        self.mapped.get(&index).map(|chunk| &**chunk)
+    }
+    /// The sequencer of a chunk that is ready for use.
+    pub fn sequencer(&self, index: u32) -> Option<&Sequencer> {
+        self.get(index)?.sequencer.as_ref()
+    }
+    /// Whether the chunk at `index` is mapped and is not `id`, which must then have been truncated away.
+    pub fn is_replaced(&self, index: u32, id: ChunkId) -> bool {
+        self.get(index).is_some_and(|chunk| chunk.id != id)
+    }
+    /// Whether the leader has confirmed the lease, and so the file size, since that time.
+    pub fn is_confirmed_since(&self, since: Nanos) -> bool {
+        self.confirmed_at >= since
+    }
+    /// Whether any chunk has a pending timer or is waiting for a reply.
+    pub fn is_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+    pub fn is_querying_positions(&self) -> bool {
+        self.busy_chunks().any(|(_, chunk)| chunk.sequencer.is_none() && chunk.queried_at != Nanos::ZERO)
+    }
+    /// Whether all sequencers are idle.
+    pub fn is_settled(&self) -> bool {
+        self.busy_chunks().all(|(_, chunk)| chunk.sequencer.as_ref().is_none_or(Sequencer::is_idle))
+    }
+    /// Returns the last acknowledged record of each chunk in use.
+    pub fn last_records(&self) -> Vec<(ChunkId, Seq)> {
+        self.mapped.values().filter_map(|chunk| chunk.sequencer.as_ref()).map(|s| (s.chunk(), s.done())).collect()
+    }
+    /// Returns the unacknowledged records that were issued under the lease `epoch`.
+    pub fn unfinished_writes(&self, epoch: LeaseEpoch) -> impl Iterator<Item = InDoubtWrite> {
+        self.busy_chunks().flat_map(move |(index, chunk)| {
+            let records = chunk.sequencer.iter().flat_map(Sequencer::unfinished);
+            let (id, full) = (chunk.id, chunk.full);
+            records.map(move |(seq, token, msg)| InDoubtWrite { index, chunk: id, epoch, seq, token, msg, full })
+        })
+    }
+
+    /// Locks blocks against reads and other writes, on behalf of the read-modify-write `token`.
+    pub fn lock_blocks(&mut self, ChunkRange { index, offset, length }: ChunkRange, token: u64) {
+        if let Some(chunk) = self.mapped.get_mut(&index) {
+            chunk.locks.push(BlockLock { offset, length, token });
+        }
+    }
+    pub fn unlock_blocks(&mut self, index: u32, token: u64) {
+        if let Some(chunk) = self.mapped.get_mut(&index) {
+            chunk.locks.retain(|lock| lock.token != token);
+        }
+    }
+
+    fn busy_chunks(&self) -> impl Iterator<Item = (u32, &Chunk)> {
+        self.busy.iter().filter_map(|index| Some((*index, self.get(*index)?)))
+    }
+    fn sequencer_mut(&mut self, index: u32) -> Option<&mut Sequencer> {
+        self.mapped.get_mut(&index)?.sequencer.as_mut()
+    }
+    /// Updates whether the chunk at `index` is in `busy`.
+    fn update_busy(&mut self, index: u32) {
+        if self.get(index).is_some_and(Chunk::is_busy) {
+            self.busy.insert(index);
+        } else {
+            self.busy.remove(&index);
+        }
+    }
+}
+
+/// Exchanges the messages about one file's chunks with the leader and the chunk servers.
+pub(crate) struct ChunkHandler<'a> {
+    pub chunks: &'a mut FileChunks,
+    pub lease: &'a FileLease,
+    pub servers: &'a mut ChunkServers,
+    pub session: &'a mut Session,
+    pub env: &'a mut Env,
+}
+
+/// Returns the CRC32C of every block of `data`, which must consist of whole blocks.
+pub(crate) fn block_crcs(data: &Bytes) -> Vec<u32> {
+    data.chunks(types::BLOCK as usize).map(checksum::crc32c).collect()
+}

@@ -1,0 +1,140 @@
+//! The public methods of the [`Client`], other than those of a node. Each asks one component.
+
+use super::Client;
+use crate::event::Event;
+use crate::files::FileView;
+use crate::op::{ClientAnswer, ClientError, ClientOp};
+use host::node::Effects;
+use types::{CsId, InodeId, MdsId, Nanos};
+
+/// Counters for monitoring.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ClientStats {
+    /// Writes acknowledged to the application.
+    pub writes: u64,
+    /// Reads completed.
+    pub reads: u64,
+    /// Reads that had to be repeated, for example because they overlapped a write.
+    pub repeated: u64,
+    /// Leases that the leader revoked.
+    pub gone: u64,
+    /// Read replies whose checksums did not match.
+    pub bad_crc: u64,
+}
+
+impl Client {
+    /// Starts an operation. `ticket` identifies it in [`Self::finished`]; it must be below 2^63 and unique among the
+    /// operations in flight.
+    pub fn submit(&mut self, now: Nanos, ticket: u64, op: ClientOp, fx: &mut Effects) {
+        self.env.advance_clock(now);
+        self.start(ticket, op, fx);
+        self.pump(fx);
+    }
+    /// Returns the tickets and results of the operations that have ended since the last call.
+    pub fn finished(&mut self) -> Vec<(u64, Result<ClientAnswer, ClientError>)> {
+        self.ops.take_finished()
+    }
+    /// Returns the events since the last call. Lease events cover only files whose content is cached (see
+    /// [`crate::ClientOp::Cached`]).
+    pub fn events(&mut self) -> Vec<Event> {
+        self.env.take_events()
+    }
+    /// Number of application operations in flight.
+    pub fn outstanding(&self) -> usize {
+        self.ops.outstanding()
+    }
+    /// Returns the client's counters.
+    pub fn stats(&self) -> ClientStats {
+        ClientStats {
+            writes: self.ops.completed_writes(),
+            reads: self.ops.completed_reads(),
+            repeated: self.data.fetches.repeated(),
+            gone: self.files.revocations(),
+            bad_crc: self.data.fetches.corrupt_replies(),
+        }
+    }
+    /// Returns the recent I/O load and latency of the client's applications.
+    pub fn load(&mut self, now: Nanos) -> wire::load::Load {
+        self.ops.load(now)
+    }
+    /// The meter behind [`Self::load`].
+    pub fn meter(&self) -> &wire::load::Meter {
+        self.ops.meter()
+    }
+
+    /// Whether the session is attached to a responsive leader.
+    pub fn attached(&self) -> bool {
+        self.session.is_attached()
+    }
+    /// The session id, or `SessionId::NONE` if there is no session.
+    pub fn session(&self) -> types::SessionId {
+        self.session.id()
+    }
+    /// The cluster settings for clients as (name, value) pairs, from the last renewal.
+    pub fn settings(&self) -> &[(String, String)] {
+        self.session.settings()
+    }
+    /// Returns all metadata servers with their client addresses, once after each change. The caller should persist them
+    /// for the next start.
+    pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
+        self.session.take_changed_addresses()
+    }
+    /// Takes note of a chunk server that was declared dead before this client attached. The leader announces only later ones.
+    pub fn note_server_down(&mut self, cs: CsId) {
+        self.data.servers.note_down(cs, self.env.now());
+    }
+
+    /// Number of files on which a lease is held.
+    pub fn leases(&self) -> usize {
+        self.files.lease_count()
+    }
+    /// Returns the file's attributes under the current lease, or `None` without a lease. They include buffered writes
+    /// and may be newer than the leader's. The lease may have been revoked since the leader last confirmed it, so use
+    /// this for attributes only, not for decisions about content.
+    pub fn view_of(&self, ino: InodeId) -> Option<FileView> {
+        self.files.get(ino).filter(|file| file.lease().held().is_some())?.view()
+    }
+    /// Number of bytes acknowledged to the application but held only in memory, including those being written out.
+    pub fn buffered(&self) -> u64 {
+        self.data.writes.pool().bytes()
+    }
+    /// Flushes acknowledged writes to disk in the background, once per `interval`.
+    pub fn flush_every(&mut self, interval: Nanos) {
+        self.data.schedule.flush_every(interval, self.env.now());
+    }
+    /// Flushes a file before returning its write lease, and a write through a write proxy before it completes. The flush of
+    /// another client that has a lease then has nothing of this one's left to cover.
+    pub fn flush_before_returning_leases(&mut self) {
+        self.data.schedule.flush_before_returning_leases();
+    }
+
+    /// Whether the front end may serve its cached content and cache more.
+    pub fn in_contact(&self, now: Nanos) -> bool {
+        self.data.contact.is_valid(now, &self.env)
+    }
+    /// Probes until a leader answers. Call this when the front end delays a reply because [`Self::in_contact`] is
+    /// false.
+    pub fn seek_contact(&mut self) {
+        self.data.contact.seek(&mut self.env);
+    }
+    /// Returns how long the attributes received so far for this inode may be served from a cache; zero means not at
+    /// all. Further replies extend the time, and [`Event::Forget`] ends it immediately.
+    pub fn attr_cache_ttl(&self, ino: InodeId, now: Nanos) -> Nanos {
+        self.attr_cache.time_left(ino, now, &self.session, &self.env)
+    }
+    /// Returns the cache generation, which changes whenever cached attributes may have become invalid. Attributes are
+    /// current if they were received in the present generation and [`Self::attr_cache_ttl`] is non-zero.
+    pub fn cache_generation(&self) -> u64 {
+        self.attr_cache.generation()
+    }
+    /// The former name of [`Self::attr_cache_ttl`], kept for existing programs.
+    #[doc(hidden)]
+    pub fn kept(&self, ino: InodeId, now: Nanos) -> Nanos {
+        self.attr_cache_ttl(ino, now)
+    }
+    /// The former name of [`Self::cache_generation`], kept for existing programs.
+    #[doc(hidden)]
+    pub fn spell(&self) -> u64 {
+        self.cache_generation()
+    }
+}

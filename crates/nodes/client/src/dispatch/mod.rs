@@ -1,0 +1,165 @@
+//! The [`Client`]. It owns the components, routes operations, messages and timers to them, and routes their results.
+
+mod api;
+mod messages;
+mod replies;
+mod session;
+mod submit;
+#[cfg(test)]
+mod tests;
+
+pub use api::ClientStats;
+
+use crate::attr_cache::{AttrCache, DetailsCache};
+use crate::calls::Calls;
+use crate::config::ClientConfig;
+use crate::env::{BUSY_TICK, Env};
+use crate::files::{DataPath, Files, FilesHandler};
+use crate::flush::{FlushHandler, Flushes};
+use crate::inspections::Inspections;
+use crate::locks::{LockHandler, Locks};
+use crate::operations::Operations;
+use crate::queries::ClusterQueries;
+use crate::session::{Admission, Session};
+use host::node::{Effects, Input, Node};
+use types::{Nanos, NodeId};
+
+/// Interval of the timers while no operation is in flight.
+const IDLE_TICK: Nanos = Nanos::from_millis(500);
+
+/// A client of a pstorage cluster. See the [crate documentation](crate) for an overview.
+pub struct Client {
+    /// Set its origin before the first input.
+    pub admission: Admission,
+    /// The allocation, flags and other details that came with the attributes of inodes.
+    pub details: DetailsCache,
+    env: Env,
+    ops: Operations,
+    session: Session,
+    calls: Calls,
+    queries: ClusterQueries,
+    attr_cache: AttrCache,
+    inspections: Inspections,
+    locks: Locks,
+    data: DataPath,
+    files: Files,
+    flushes: Flushes,
+}
+
+impl Client {
+    /// Creates a client that has not contacted any server yet.
+    pub fn new(mut cfg: ClientConfig, now: Nanos) -> Client {
+        cfg.record_max = cfg.record_max.min(replica::state::TAIL_BYTES_MAX as u32);
+        Client {
+            admission: Admission::default(),
+            details: DetailsCache::default(),
+            session: Session::new(&cfg),
+            env: Env::new(cfg, now),
+            ops: Operations::new(now),
+            calls: Calls::new(),
+            queries: ClusterQueries::default(),
+            attr_cache: AttrCache::default(),
+            inspections: Inspections::default(),
+            locks: Locks::default(),
+            data: DataPath::new(),
+            files: Files::default(),
+            flushes: Flushes::default(),
+        }
+    }
+
+    fn lock_handler(&mut self) -> LockHandler<'_> {
+        let Client { locks, calls, ops, env, .. } = self;
+        LockHandler { locks, calls, ops, env }
+    }
+    fn files_handler(&mut self) -> FilesHandler<'_> {
+        let Client { files, data, session, calls, ops, env, .. } = self;
+        FilesHandler { files, data, session, calls, ops, env }
+    }
+    fn flush_handler(&mut self) -> FlushHandler<'_> {
+        let Client { flushes, files, data, session, calls, ops, env, .. } = self;
+        FlushHandler::new(flushes, FilesHandler { files, data, session, calls, ops, env })
+    }
+
+    /// Runs all work that has become possible.
+    fn pump(&mut self, fx: &mut Effects) {
+        self.files_handler().run_steps(fx);
+        self.flush_handler().advance_all(fx);
+        self.data.writes.report_growth(|ino| self.files.growth(ino), &mut self.calls, self.env.now());
+        self.send_queued_calls(fx);
+        self.detach_if_done(fx);
+    }
+
+    fn tick(&mut self, fx: &mut Effects) {
+        let now = self.env.now();
+        // This must match `deadline`: anything due there but skipped here would be due again at once.
+        if now < self.env.wake_time().min(self.session.deadline()) {
+            return;
+        }
+        if self.env.config().is_write_proxy() && self.sleep_if_dormant(fx) {
+            return;
+        }
+        self.data.contact.tick(|| self.files.is_any_cached(), &mut self.calls, &mut self.env);
+        self.tick_session(fx);
+        self.files_handler().tick_files(fx);
+        self.files_handler().tick_fetches(fx);
+        self.flush_handler().start_periodic();
+        self.flush_handler().advance_all(fx);
+        self.files_handler().tick_buffers();
+        self.inspections.tick(&mut self.ops, now, fx);
+        let session = self.session.id();
+        self.lock_handler().tick(session);
+
+        let is_idle = self.ops.is_empty() && !self.files.has_timers();
+        self.env.sleep_until(now + if is_idle { IDLE_TICK } else { BUSY_TICK });
+        if let Some((due, _)) = self.data.writes.pool().oldest() {
+            self.env.wake_at(due);
+        }
+        self.env.wake_at(self.data.contact.deadline());
+    }
+}
+
+impl Node for Client {
+    fn id(&self) -> NodeId {
+        NodeId::Client(self.env.config().incarnation)
+    }
+    fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
+        if let NodeId::Mds(mds) = peer {
+            self.session.on_connected(mds, features);
+        }
+    }
+    fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
+        self.env.advance_clock(now);
+        match input {
+            Input::Message(from, message) => {
+                if self.env.wake_time() == Nanos::NEVER {
+                    self.env.wake_within(Nanos::ZERO);
+                }
+                self.on_message(from, message, fx);
+            }
+            Input::Reset(node) => self.on_reset(node, fx),
+            Input::Disk(..) | Input::Time => {}
+        }
+    }
+    fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        self.env.advance_clock(now);
+        self.tick(fx);
+        self.pump(fx);
+        if self.env.config().is_write_proxy() {
+            for (ticket, result) in self.ops.take_finished() {
+                self.data.proxy.reply(ticket, result, |ino| self.files.size_of(ino), fx);
+            }
+        }
+    }
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.env.set_wall_base(wall_base);
+    }
+    fn deadline(&self) -> Nanos {
+        if self.env.has_runnable() {
+            self.env.now()
+        } else if self.env.wake_time() == Nanos::NEVER {
+            Nanos::NEVER
+        } else {
+            self.env.wake_time().min(self.session.deadline())
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Sends fetches: chooses the member, obtains read leases, and turns to other members when one is slow.
+
+use super::{Fetch, Fetched, Fetcher, Found, HEDGE_DELAY, Purpose, RmwKind};
+use crate::chunks::{ChunkRange, Ready};
+use crate::env::BUSY_TICK;
+use crate::servers::READ_LEASE_DURATION;
+use host::node::Effects;
+use marks::mark;
+use types::{CsId, Member, Nanos, NodeId};
+use wire::{DataCtl, Msg};
+
+/// How long a server that caused such a hedged read is tried last.
+const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
+/// Each time all members have been asked in vain, the part of the delay that depends on the outstanding bytes doubles, up
+/// to this many times. Otherwise an overloaded server would be sent the same reads faster than it can serve them.
+const HEDGE_DOUBLINGS_MAX: u32 = 3;
+/// A member that does not answer a read within this time is reported as unresponsive.
+const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
+const READ_LEASE_RETRY_INTERVAL: Nanos = Nanos::from_millis(30);
+/// A read lease that ends within this time may have ended when the reply to a new read arrives.
+const READ_LEASE_MARGIN: Nanos = Nanos::from_millis(100);
+
+impl Fetcher<'_> {
+    /// Sends a stalled fetch if its chunk is ready and no write is in its way. A hole needs no request.
+    #[must_use]
+    pub fn try_send(&mut self, id: u64, fx: &mut Effects) -> Option<Fetched> {
+        let Fetch { purpose, range, begun, .. } = self.fetches.window.get(&id)?;
+        let (is_rmw, is_extents, range, begun) = (purpose.is_rmw(), purpose.is_extents(), *range, *begun);
+        if !is_rmw && self.chunks.get(range.index).is_some_and(|chunk| chunk.is_locked(range)) {
+            return None;
+        }
+        match self.chunk_handler().prepare(range.index, false, begun, fx) {
+            Ready::Wait => return None,
+            Ready::Lost => return self.finish(id, Found::Lost, true),
+            Ready::Hole if is_extents => return self.finish(id, Found::Extents(vec![]), true),
+            Ready::Hole => return self.finish(id, Found::Data(vec![0; range.length as usize].into()), true),
+            Ready::Yes => {}
+        }
+        let sequencer = self.chunks.sequencer(range.index)?;
+        if self.env.rules().reads_wait_for_writes && sequencer.overlaps(range.offset, range.length) {
+            mark!("client.read-waits");
+            return None; // R1
+        }
+        self.stalled.0.remove(&id);
+        let fetch = self.fetches.window.get_mut(&id)?;
+        fetch.reset();
+        fetch.chunk = Some(sequencer.chunk());
+        fetch.since = self.env.now();
+        if !is_rmw {
+            self.fetches.window.occupy(id, if is_extents { 0 } else { range.length });
+        }
+        self.send_to_next_member(id, fx);
+        None
+    }
+    pub(super) fn send_to_next_member(&mut self, id: u64, fx: &mut Effects) {
+        let now = self.env.now();
+        let Some(fetch) = self.fetches.window.get_mut(&id) else { return };
+        let ChunkRange { index, offset, length } = fetch.range;
+        let Some(sequencer) = self.chunks.sequencer(index) else { return };
+        let members = &sequencer.view().members;
+        if members.is_empty() {
+            return;
+        }
+        // Choose the member by position, so that sequential reads of nearby blocks share one server's cache.
+        let start = (offset >> 20) as usize + index as usize;
+        let order = (0..members.len()).map(|i| members[(start + i) % members.len()]);
+        // A server's disk may be slow for hours. Prefer other members, and retry that server only occasionally.
+        let is_slow = |member: &Member| self.fetches.slow_servers.get(&member.cs).is_some_and(|until| now < *until);
+        let member = match order.filter(|member| !fetch.tried.contains(&member.cs)).min_by_key(is_slow) {
+            Some(member) => member,
+            None => {
+                fetch.tried.clear();
+                fetch.rounds = HEDGE_DOUBLINGS_MAX.min(fetch.rounds + 1);
+                members[start % members.len()]
+            }
+        };
+        fetch.tried.push(member.cs);
+        fetch.sent_at = now;
+        let req = sequencer.request(member, now);
+        let request = match fetch.purpose.is_extents() {
+            true => DataCtl::Allocation { req, id, offset, length },
+            false => DataCtl::Read { req, id, offset, length },
+        };
+        fx.send.push((NodeId::Cs(member.cs), Msg::Data(request)));
+        // Request read leases from other members now if too few would be valid when the reply arrives.
+        self.request_read_leases(id, READ_LEASE_MARGIN, fx);
+        self.env.wake_within(BUSY_TICK);
+    }
+
+    /// Requests read leases if too few members have one that is valid for more than `margin`.
+    pub(super) fn request_read_leases(&mut self, id: u64, margin: Nanos, fx: &mut Effects) {
+        let now = self.env.now();
+        let Some(fetch) = self.fetches.window.get(&id) else { return };
+        let Some(sequencer) = self.chunks.sequencer(fetch.range.index) else { return };
+        if self.is_only_for_record(&fetch.purpose, None) {
+            return;
+        }
+        let has_lease = |cs: CsId| self.servers.has_usable_read_lease(cs, margin, self.session, self.env);
+        // The reply to the read itself brings a read lease.
+        let awaited = fetch.tried.last().copied().filter(|_| fetch.reply.is_none());
+        let members = &sequencer.view().members;
+        let expected =
+            members.iter().filter(|m| has_lease(m.cs)).count() + usize::from(awaited.is_some_and(|cs| !has_lease(cs)));
+        if expected >= sequencer.read_leases_needed()
+            || now.since(fetch.leases_requested_at) < READ_LEASE_RETRY_INTERVAL
+        {
+            return;
+        }
+        for member in members.iter().filter(|member| !has_lease(member.cs) && awaited != Some(member.cs)) {
+            fx.send.push((NodeId::Cs(member.cs), Msg::Data(DataCtl::ReadLease(sequencer.request(*member, now)))));
+        }
+        if let Some(fetch) = self.fetches.window.get_mut(&id) {
+            fetch.leases_requested_at = now;
+        }
+    }
+    /// Whether the data, if `found` already, is used only in a record. Such a fetch needs no read leases: if the file's
+    /// lease has ended and another client has written, a fenced member refuses the record. When read leases are
+    /// unavailable, zeros are written even if they may be there already, and a matching compare-and-write proceeds.
+    pub(super) fn is_only_for_record(&self, purpose: &Purpose, found: Option<&[u8]>) -> bool {
+        let Purpose::Rmw { kind, .. } = purpose else { return false };
+        match kind {
+            RmwKind::Pad => true,
+            RmwKind::Edge => self.lease.lacks_read_leases(self.session),
+            RmwKind::Compare { .. } => {
+                let matches = found.is_some_and(|found| kind.first_mismatch(found).is_none());
+                matches && self.lease.lacks_read_leases(self.session)
+            }
+        }
+    }
+
+    /// Sends a fetch to another member, because the connection to the last one has broken.
+    pub fn on_server_reset(&mut self, id: u64, fx: &mut Effects) {
+        self.send_to_next_member(id, fx);
+        if let Some(fetch) = self.fetches.window.get_mut(&id) {
+            fetch.rounds = 0;
+        }
+    }
+    /// Runs the timers of a fetch. `hedge_delay` is from [`super::Fetches::hedge_delay`].
+    #[must_use]
+    pub fn tick(&mut self, id: u64, hedge_delay: Nanos, fx: &mut Effects) -> Option<Fetched> {
+        if let Some(fetched) = self.deliver(id, fx) {
+            return Some(fetched);
+        }
+        let now = self.env.now();
+        if now.since(self.fetches.window.get(&id)?.since) >= UNRESPONSIVE_TIMEOUT {
+            self.report_unresponsive(id, fx);
+        }
+        let fetch = self.fetches.window.get(&id)?;
+        // One other member is always tried. Further attempts on busy servers would only lengthen their queues.
+        let is_queued = fetch.corrupt.is_empty()
+            && fetch.tried.len() > 1
+            && fetch.tried.iter().any(|cs| self.servers.is_catching_up(*cs, fetch.sent_at, now));
+        let delay = HEDGE_DELAY + Nanos(hedge_delay.since(HEDGE_DELAY).0 << fetch.rounds);
+        if fetch.reply.is_none() && now.since(fetch.sent_at) >= delay && !is_queued {
+            if let Some(cs) = fetch.tried.last() {
+                self.fetches.slow_servers.insert(*cs, now + SLOW_SERVER_PENALTY);
+            }
+            self.send_to_next_member(id, fx);
+        }
+        None
+    }
+    /// Reports members that neither answer reads nor grant read leases, as a writer would.
+    fn report_unresponsive(&mut self, id: u64, fx: &mut Effects) {
+        let now = self.env.now();
+        let Some(fetch) = self.fetches.window.get(&id) else { return };
+        let (index, has_reply) = (fetch.range.index, fetch.reply.is_some());
+        let Some(sequencer) = self.chunks.sequencer(index) else { return };
+        // A minimal view needs the read lease of only one member. A report would just get the file's lease revoked, and
+        // with one member dead no client could read until it is replaced.
+        if has_reply && sequencer.read_leases_needed() <= 1 {
+            return;
+        }
+        // A reply that spent long in a queue carries an expired read lease, but its server is not unresponsive.
+        let is_responsive = |cs: CsId| {
+            self.servers.has_read_lease(cs, now) || self.servers.is_catching_up(cs, now.since(READ_LEASE_DURATION), now)
+        };
+        let members = sequencer.view().members.iter().map(|member| member.cs);
+        let silent: Vec<CsId> =
+            members.filter(|cs| (has_reply || fetch.tried.contains(cs)) && !is_responsive(*cs)).collect();
+        self.chunk_handler().report_unresponsive(index, &silent, fx);
+    }
+}

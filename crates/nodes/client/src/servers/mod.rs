@@ -1,0 +1,151 @@
+//! What the client knows about each chunk server: its responsiveness, its backlog, its write credit and its read lease,
+//! whether relaying works, and to which files the chunks in its replies belong.
+
+use crate::env::Env;
+use crate::session::Session;
+use replica::sequencer::{SeqOut, Sequencer};
+use std::collections::BTreeMap;
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Nanos};
+use wire::ReplicaReply;
+
+/// Duration of a chunk read lease on the client's clock, counted from the sending of the request.
+pub(crate) const READ_LEASE_DURATION: Nanos = Nanos::from_millis(500);
+
+/// Initial time for which relaying is disabled after a failure. It doubles with each further failure, because servers
+/// that all reach the client may be unable to reach each other.
+const RELAY_BACKOFF: Nanos = Nanos::from_millis(100);
+const RELAY_BACKOFF_MAX: Nanos = Nanos::from_secs(600);
+/// The backoff resets once relaying has worked for this long and for at least the last backoff.
+const RELAY_BACKOFF_RESET: Nanos = Nanos::from_secs(2);
+
+/// A request that took this long has waited in a queue.
+const QUEUED_THRESHOLD: Nanos = Nanos::from_millis(50);
+/// A server that sends no reply for this long is stalled rather than busy.
+const STALLED_THRESHOLD: Nanos = Nanos::from_millis(500);
+
+/// How long a server counts as down after the front end has said so, unless it replies.
+const DOWN_TTL: Nanos = Nanos::from_secs(30);
+
+/// A chunk server's guarantee that it replies to no fence before `until`, by this client's clock.
+#[derive(Clone, Copy, Debug)]
+struct ReadLease {
+    until: Nanos,
+    fence: LeaseEpoch,
+}
+
+/// The chunk servers that this client has used.
+#[derive(Debug, Default)]
+pub(crate) struct ChunkServers {
+    /// For each connected server, the send and reply times of the newest request that it has answered.
+    newest: BTreeMap<CsId, (Nanos, Nanos)>,
+    /// When each server last reported a backlog.
+    backlogged: BTreeMap<CsId, Nanos>,
+    /// When the front end reported each server as down.
+    down: BTreeMap<CsId, Nanos>,
+    /// The write credit in bytes that each server last granted.
+    credits: BTreeMap<CsId, u64>,
+    read_leases: BTreeMap<CsId, ReadLease>,
+    /// The file and index of each mapped chunk.
+    chunks: BTreeMap<ChunkId, (InodeId, u32)>,
+    /// The current relay backoff, and its end.
+    pause: Nanos,
+    paused_until: Nanos,
+}
+
+impl ChunkServers {
+    /// Returns the file and index of a mapped chunk.
+    pub fn locate(&self, chunk: ChunkId) -> Option<(InodeId, u32)> {
+        self.chunks.get(&chunk).copied()
+    }
+    pub fn register_chunk(&mut self, chunk: ChunkId, ino: InodeId, index: u32) {
+        self.chunks.insert(chunk, (ino, index));
+    }
+    pub fn unregister_chunk(&mut self, chunk: ChunkId) {
+        self.chunks.remove(&chunk);
+    }
+
+    /// Records what a reply says about its server.
+    pub fn note_reply(&mut self, cs: CsId, reply: &ReplicaReply, now: Nanos) {
+        self.credits.insert(cs, reply.credit);
+        self.down.remove(&cs);
+        let (sent, newest) = (Nanos(reply.stamp), self.newest.entry(cs).or_default());
+        if sent >= newest.0 {
+            *newest = (sent, now);
+        }
+    }
+    /// Returns the lowest write credit of these members, or `None` unless all have granted one.
+    pub fn credit(&self, members: &[Member]) -> Option<u64> {
+        members.iter().map(|member| self.credits.get(&member.cs).copied()).min().flatten()
+    }
+
+    /// Records the read lease in the reply to a request sent at `sent`.
+    pub fn note_read_lease(&mut self, cs: CsId, sent: Nanos, fence: LeaseEpoch) {
+        let until = sent + READ_LEASE_DURATION;
+        let lease = self.read_leases.entry(cs).or_insert(ReadLease { until, fence });
+        lease.until = lease.until.max(until);
+        lease.fence = lease.fence.max(fence);
+    }
+    /// Whether the server's read lease is valid for more than `margin` from now. Using it requires knowing every file
+    /// lease that was lost up to its fence.
+    pub fn has_usable_read_lease(&self, cs: CsId, margin: Nanos, session: &Session, env: &Env) -> bool {
+        self.read_leases.get(&cs).is_some_and(|lease| {
+            lease.until > env.now() + margin
+                && (session.is_settled(lease.fence) || !env.rules().read_leases_name_fences)
+        })
+    }
+    /// Whether the server's read lease has not expired, whatever its fence.
+    pub fn has_read_lease(&self, cs: CsId, now: Nanos) -> bool {
+        self.read_leases.get(&cs).is_some_and(|lease| lease.until > now)
+    }
+    pub fn clear_read_leases(&mut self) {
+        self.read_leases.clear();
+    }
+
+    /// Clears the state of a server whose connection has broken.
+    pub fn reset(&mut self, cs: CsId) {
+        self.newest.remove(&cs);
+        self.backlogged.remove(&cs);
+    }
+    pub fn note_down(&mut self, cs: CsId, now: Nanos) {
+        self.down.insert(cs, now);
+    }
+    /// Lets a new sequencer report the servers that are down with its first write, instead of after a timeout.
+    pub fn prime(&self, sequencer: &mut Sequencer, now: Nanos) {
+        for (cs, _) in self.down.iter().filter(|(_, since)| now.since(**since) < DOWN_TTL) {
+            // It has issued no record yet, so it has nothing to send.
+            sequencer.on_server_down(*cs, now, &mut SeqOut::default());
+        }
+    }
+    pub fn note_backlog(&mut self, cs: CsId, now: Nanos) {
+        self.backlogged.insert(cs, now);
+    }
+    /// Whether the server is overloaded but working, by its own recent report.
+    pub fn is_backlogged(&self, cs: CsId, now: Nanos) -> bool {
+        self.backlogged.get(&cs).is_some_and(|at| now.since(*at) < replica::sequencer::UNRESPONSIVE_TIMEOUT)
+    }
+    /// See [`replica::sequencer::Sequencer::note_queue_progress`].
+    pub fn newest(&self, cs: CsId) -> Option<(Nanos, Nanos)> {
+        self.newest.get(&cs).copied()
+    }
+    /// Whether the server is working through a backlog: it has just answered, late, a request sent at `sent` or earlier.
+    pub fn is_catching_up(&self, cs: CsId, sent: Nanos, now: Nanos) -> bool {
+        self.newest(cs).is_some_and(|(newest, answered)| {
+            newest <= sent && answered.since(newest) >= QUEUED_THRESHOLD && now.since(answered) < STALLED_THRESHOLD
+        })
+    }
+    /// Whether records may be relayed among these members. All need an open connection, because a server cannot connect
+    /// to a client to reply.
+    pub fn may_relay(&self, members: &[Member], now: Nanos) -> bool {
+        now >= self.paused_until && members.iter().all(|m| self.newest.contains_key(&m.cs))
+    }
+    /// Backs off from relaying after relayed records had to be resent.
+    pub fn relay_failed(&mut self, now: Nanos) {
+        if now < self.paused_until {
+            return;
+        }
+        let again = now.since(self.paused_until) < RELAY_BACKOFF_RESET.max(self.pause);
+        self.pause =
+            if again { (self.pause + self.pause).clamp(RELAY_BACKOFF, RELAY_BACKOFF_MAX) } else { RELAY_BACKOFF };
+        self.paused_until = now + self.pause;
+    }
+}
