@@ -493,6 +493,9 @@ impl Directory for RealDirectory {
     fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError> {
         self.get(file)?.allocate(offset, len)
     }
+    fn is_allocated(&mut self, file: FileId, offset: u64) -> Result<bool, DiskError> {
+        Ok(crate::holes::is_allocated(self.get(file)?.as_fd(), offset))
+    }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.remove_file(name)
     }

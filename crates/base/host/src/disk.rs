@@ -101,6 +101,10 @@ pub trait Directory {
     fn flush(&mut self, file: FileId) -> Result<(), DiskError>;
     /// As [`DiskOp::Allocate`].
     fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError>;
+    /// Returns false if the block at `offset` takes no space, as after [`DiskOp::Deallocate`]. This is a hint for accounting.
+    fn is_allocated(&mut self, _file: FileId, _offset: u64) -> Result<bool, DiskError> {
+        Ok(true)
+    }
     /// As [`DiskOp::Remove`].
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 }

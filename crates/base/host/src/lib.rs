@@ -14,6 +14,7 @@ pub mod directory;
 pub mod disk;
 pub mod disk_load;
 mod errno;
+mod holes;
 mod iovec;
 mod large;
 pub mod lock;

@@ -274,6 +274,9 @@ impl Directory for MemoryDisk {
         f.durable.resize(f.durable.len().max(range.end as usize), 0);
         Ok(())
     }
+    fn is_allocated(&mut self, file: FileId, offset: u64) -> Result<bool, DiskError> {
+        Ok(!self.lock().files[file.0 as usize].holes.contains(&offset))
+    }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut inner = self.lock();
         let f = inner.files.iter_mut().find(|f| f.name == name && !f.removed).ok_or_else(|| missing(name))?;

@@ -269,6 +269,23 @@ fn full_file_system_is_reported_and_leaves_no_partial_file() {
 }
 
 #[test]
+fn returned_space_is_told_from_allocated_space() {
+    const MIB: u64 = 1 << 20;
+    let in_memory = PathBuf::from(format!("/dev/shm/pstorage-holes-{}", std::process::id()));
+    std::fs::create_dir_all(&in_memory).unwrap();
+    for path in [test_dir("holes"), in_memory] {
+        let mut disk = RealDisk::open(&path, Options::default()).unwrap();
+        let file = disk.directory().create("a", 4 * MIB).unwrap();
+        for offset in [MIB, 3 * MIB] {
+            assert!(matches!(run_one(&mut disk, DiskOp::Deallocate { file, offset, len: MIB }), DiskDone::Ok));
+        }
+        let found = [0, 1, 2, 3].map(|n| disk.directory().is_allocated(file, n * MIB + MIB / 2).unwrap());
+        assert_eq!(found, [true, false, true, false], "{}", path.display());
+        std::fs::remove_dir_all(&path).unwrap();
+    }
+}
+
+#[test]
 fn an_interrupted_creation_leaves_nothing() {
     let path = test_dir("interrupted");
     std::fs::write(path.join("segment7.creating"), [0; 100]).unwrap();
