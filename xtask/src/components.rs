@@ -4,8 +4,26 @@ use crate::source::Source;
 use std::path::Path;
 
 /// The top-level modules of each crate, lowest first.
-const COMPONENTS: &[(&str, &str)] =
-    &[("crates/nodes/chunk", "pace config validation work storage replicas requests resync fences link scrub server")];
+const COMPONENTS: &[(&str, &str)] = &[
+    ("crates/nodes/chunk", "pace config validation work storage replicas requests resync fences link scrub server"),
+    (
+        "crates/data/chunk-store",
+        "block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
+         durability leaves replicas reads pages merge growth migration checkpoint throttle writes scrub recovery \
+         store survey crash",
+    ),
+    (
+        "crates/nodes/client",
+        "window config op event env operations session calls queries attr_cache inspections locks quota servers \
+         lease page_cache durability chunks fetch size buffer proxy write read share files flush dispatch",
+    ),
+    (
+        "crates/nodes/meta",
+        "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
+         servers sessions volumes details attr_caches leases fences views joins takeovers suspects maps grants \
+         namespace clients recovery salvage ha nodes census reporting dispatcher",
+    ),
+];
 
 /// Returns the problems of one source file. `path` is relative to the root of the workspace.
 pub fn check(path: &Path, source: &Source) -> Vec<String> {
