@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+mod changes;
 pub mod coordination;
 pub mod data;
 pub mod details;

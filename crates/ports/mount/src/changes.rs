@@ -35,11 +35,6 @@ impl ChangeSet {
     pub fn creates(&self, ino: InodeId) -> bool {
         !self.names.is_empty() && !self.inodes.contains(&ino)
     }
-    /// A name is added to or removed from `parent`, which also changes the inodes in `others`.
-    fn name(parent: InodeId, name: &[u8], others: &[InodeId]) -> ChangeSet {
-        let inodes = [&[parent], others].concat();
-        ChangeSet { inodes, names: vec![(parent, name.to_vec())], ..ChangeSet::default() }
-    }
 }
 
 /// Returns what `op` changes, or `None` if it changes nothing. `resolve` returns the inode a name was last seen to
@@ -76,28 +71,20 @@ fn meta_change_set(
     if matches!(op, MetaOp::Lookup { .. }) || (!op.is_write() && want == LeaseKind::None) {
         return None;
     }
+    let (mut inodes, names) = (op.changed_inodes(), op.changed_entries());
     Some(match op {
-        MetaOp::Create { parent, name, .. }
-        | MetaOp::Mkdir { parent, name, .. }
-        | MetaOp::Mknod { parent, name, .. }
-        | MetaOp::MakeNode { parent, name, .. }
-        | MetaOp::Symlink { parent, name, .. } => ChangeSet::name(*parent, name, &[]),
-        MetaOp::Link { ino, parent, name } => ChangeSet::name(*parent, name, &[*ino]),
+        MetaOp::Open { ino } | MetaOp::Forget { ino } => ChangeSet::one(*ino),
         MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => match resolve(*parent, name) {
-            Some(ino) => ChangeSet::name(*parent, name, &[ino]),
-            None => ChangeSet::anything(vec![(*parent, name.clone())]),
+            Some(ino) => {
+                inodes.push(ino);
+                ChangeSet { inodes, names, ..ChangeSet::default() }
+            }
+            None => ChangeSet::anything(names),
         },
-        MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
-            ChangeSet::anything(vec![(*parent, name.clone()), (*to_parent, to_name.clone())])
-        }
-        MetaOp::Open { ino }
-        | MetaOp::Setattr { ino, .. }
-        | MetaOp::Setxattr { ino, .. }
-        | MetaOp::SetAcl { ino, .. }
-        | MetaOp::SetFlags { ino, .. }
-        | MetaOp::Removexattr { ino, .. }
-        | MetaOp::Forget { ino } => ChangeSet::one(*ino),
-        _ => ChangeSet::anything(vec![]),
+        // The mount does not know which inodes a rename moves or replaces.
+        MetaOp::Rename { .. } => ChangeSet::anything(names),
+        _ if inodes.is_empty() => ChangeSet::anything(names),
+        _ => ChangeSet { inodes, names, ..ChangeSet::default() },
     })
 }
 

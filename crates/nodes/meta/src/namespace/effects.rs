@@ -8,73 +8,11 @@ use wire::names::{FileKind, MetaOp, MetaOutcome};
 /// A directory entry: the parent inode and the name.
 pub(super) type Name = (InodeId, Vec<u8>);
 
-/// Returns the directory entries that an operation creates, removes or renames.
-pub(super) fn modified_entries(op: &MetaOp) -> Vec<Name> {
-    match op {
-        MetaOp::Create { parent, name, .. }
-        | MetaOp::Mkdir { parent, name, .. }
-        | MetaOp::Mknod { parent, name, .. }
-        | MetaOp::MakeNode { parent, name, .. }
-        | MetaOp::Symlink { parent, name, .. }
-        | MetaOp::Link { parent, name, .. }
-        | MetaOp::Unlink { parent, name, .. }
-        | MetaOp::Rmdir { parent, name } => vec![(*parent, name.clone())],
-        MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
-            vec![(*parent, name.clone()), (*to_parent, to_name.clone())]
-        }
-        _ => vec![],
-    }
-}
-
 /// Returns the entries that determine which inodes an operation affects. They must have no pending changes.
 pub(super) fn resolved_entries(op: &MetaOp) -> Vec<Name> {
     match op {
-        MetaOp::Unlink { .. } | MetaOp::Rmdir { .. } | MetaOp::Rename { .. } => modified_entries(op),
+        MetaOp::Unlink { .. } | MetaOp::Rmdir { .. } | MetaOp::Rename { .. } => op.changed_entries(),
         _ => vec![],
-    }
-}
-
-/// Returns the inodes whose attributes an operation changes, except those found through [`resolved_entries`].
-pub(super) fn direct_inodes(op: &MetaOp) -> Vec<InodeId> {
-    match op {
-        MetaOp::Create { parent, .. }
-        | MetaOp::Mkdir { parent, .. }
-        | MetaOp::Mknod { parent, .. }
-        | MetaOp::MakeNode { parent, .. }
-        | MetaOp::Symlink { parent, .. }
-        | MetaOp::Unlink { parent, .. }
-        | MetaOp::Rmdir { parent, .. } => vec![*parent],
-        MetaOp::Rename { parent, to_parent, .. } => vec![*parent, *to_parent],
-        MetaOp::Link { ino, parent, .. } => vec![*ino, *parent],
-        MetaOp::Setattr { ino, .. }
-        | MetaOp::Truncate { ino, .. }
-        | MetaOp::SetBody { ino, .. }
-        | MetaOp::Unbody { ino, .. }
-        | MetaOp::Setxattr { ino, .. }
-        | MetaOp::SetAcl { ino, .. }
-        | MetaOp::SetFlags { ino, .. }
-        | MetaOp::Removexattr { ino, .. } => vec![*ino],
-        // No other session can know an unlinked file, and the remaining operations do not change cached attributes.
-        MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
-        MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
-        MetaOp::MakeTmpfile { .. } | MetaOp::SetQuota { .. } | MetaOp::ReportSizes { .. } => vec![],
-        MetaOp::SetTier { .. } | MetaOp::MaintainCs { .. } => vec![],
-        MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
-        MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
-        MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
-        MetaOp::Lockers { .. } | MetaOp::EndSession { .. } => vec![],
-        MetaOp::Lookup { .. }
-        | MetaOp::Getattr { .. }
-        | MetaOp::Parent { .. }
-        | MetaOp::Getxattr { .. }
-        | MetaOp::Listxattr { .. }
-        | MetaOp::Statfs
-        | MetaOp::Space { .. }
-        | MetaOp::Settings
-        | MetaOp::Readdir { .. }
-        | MetaOp::ReadBody { .. }
-        | MetaOp::Open { .. }
-        | MetaOp::Info { .. } => vec![],
     }
 }
 
@@ -90,7 +28,7 @@ pub(super) fn required_lease(op: &MetaOp) -> Option<(InodeId, LeaseEpoch)> {
 
 /// Returns all inodes whose attributes an operation changes.
 pub(super) fn affected_inodes(cx: &Context, op: &MetaOp) -> Vec<InodeId> {
-    let mut touches = direct_inodes(op);
+    let mut touches = op.changed_inodes();
     for (parent, name) in resolved_entries(op) {
         if let Ok(MetaOutcome::Attr { attr, .. }) = cx.state.query(&MetaOp::Lookup { parent, name }) {
             touches.push(attr.ino);

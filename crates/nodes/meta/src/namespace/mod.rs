@@ -14,7 +14,7 @@ use crate::leases::Leases;
 use crate::limits::REAP_STEPS;
 use crate::log::{OnApply, RaftLog};
 use crate::requests::{OpRequest, OpResult};
-use effects::{Name, modified_entries, resolved_entries};
+use effects::{Name, resolved_entries};
 use meta_state::Command;
 use std::collections::BTreeMap;
 use types::InodeId;
@@ -53,7 +53,7 @@ impl Namespace {
         self.held_back
             .iter()
             .flat_map(|h| resolved_entries(&h.request.op))
-            .any(|name| modified_entries(op).contains(&name))
+            .any(|name| op.changed_entries().contains(&name))
     }
 
     /// Sets a request aside until the next operation has been applied. It replaces an earlier try.
@@ -63,7 +63,7 @@ impl Namespace {
     }
 
     fn begin_op(&mut self, attr_caches: &mut AttrCaches, op: &MetaOp, touches: &[InodeId]) {
-        for name in modified_entries(op) {
+        for name in op.changed_entries() {
             *self.pending_entries.entry(name).or_default() += 1;
         }
         attr_caches.begin_change(touches);
@@ -71,7 +71,7 @@ impl Namespace {
 
     fn end_op(&mut self, attr_caches: &mut AttrCaches, op: &MetaOp, touches: &[InodeId]) {
         attr_caches.end_change(touches);
-        for name in modified_entries(op) {
+        for name in op.changed_entries() {
             let left = self.pending_entries.get(&name).map_or(0, |c| c.saturating_sub(1));
             if left == 0 {
                 self.pending_entries.remove(&name);

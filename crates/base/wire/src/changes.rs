@@ -1,0 +1,69 @@
+//! What a namespace operation changes. The leader and the mount use it to decide which cached state is affected.
+
+use crate::names::MetaOp;
+use types::InodeId;
+
+impl MetaOp {
+    /// Returns the directory entries that an operation creates, removes or renames.
+    pub fn changed_entries(&self) -> Vec<(InodeId, Vec<u8>)> {
+        match self {
+            MetaOp::Create { parent, name, .. }
+            | MetaOp::Mkdir { parent, name, .. }
+            | MetaOp::Mknod { parent, name, .. }
+            | MetaOp::MakeNode { parent, name, .. }
+            | MetaOp::Symlink { parent, name, .. }
+            | MetaOp::Link { parent, name, .. }
+            | MetaOp::Unlink { parent, name, .. }
+            | MetaOp::Rmdir { parent, name } => vec![(*parent, name.clone())],
+            MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
+                vec![(*parent, name.clone()), (*to_parent, to_name.clone())]
+            }
+            _ => vec![],
+        }
+    }
+
+    /// Returns the inodes whose attributes an operation changes, directories first. It also changes
+    /// those to which the entries that it removes or renames refer.
+    pub fn changed_inodes(&self) -> Vec<InodeId> {
+        match self {
+            MetaOp::Create { parent, .. }
+            | MetaOp::Mkdir { parent, .. }
+            | MetaOp::Mknod { parent, .. }
+            | MetaOp::MakeNode { parent, .. }
+            | MetaOp::Symlink { parent, .. }
+            | MetaOp::Unlink { parent, .. }
+            | MetaOp::Rmdir { parent, .. } => vec![*parent],
+            MetaOp::Rename { parent, to_parent, .. } => vec![*parent, *to_parent],
+            MetaOp::Link { ino, parent, .. } => vec![*parent, *ino],
+            MetaOp::Setattr { ino, .. }
+            | MetaOp::Truncate { ino, .. }
+            | MetaOp::SetBody { ino, .. }
+            | MetaOp::Unbody { ino, .. }
+            | MetaOp::Setxattr { ino, .. }
+            | MetaOp::SetAcl { ino, .. }
+            | MetaOp::SetFlags { ino, .. }
+            | MetaOp::Removexattr { ino, .. } => vec![*ino],
+            // No other session can know an unlinked file, and the remaining operations do not change cached attributes.
+            MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
+            MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
+            MetaOp::MakeTmpfile { .. } | MetaOp::SetQuota { .. } | MetaOp::ReportSizes { .. } => vec![],
+            MetaOp::SetTier { .. } | MetaOp::MaintainCs { .. } => vec![],
+            MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
+            MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
+            MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
+            MetaOp::Lockers { .. } | MetaOp::EndSession { .. } => vec![],
+            MetaOp::Lookup { .. }
+            | MetaOp::Getattr { .. }
+            | MetaOp::Parent { .. }
+            | MetaOp::Getxattr { .. }
+            | MetaOp::Listxattr { .. }
+            | MetaOp::Statfs
+            | MetaOp::Space { .. }
+            | MetaOp::Settings
+            | MetaOp::Readdir { .. }
+            | MetaOp::ReadBody { .. }
+            | MetaOp::Open { .. }
+            | MetaOp::Info { .. } => vec![],
+        }
+    }
+}
