@@ -2,6 +2,7 @@
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
 use crate::context::Context;
+use crate::details;
 use crate::hold::Hold;
 use crate::leases::Leases;
 use crate::limits::MAP_CHUNKS;
@@ -10,7 +11,7 @@ use crate::observations::Observations;
 use crate::requests::MapRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
-use crate::{details, volumes};
+use crate::volumes;
 use host::node::Effects;
 use meta_state::{AllocError, Command, Outcome};
 use types::Seq;

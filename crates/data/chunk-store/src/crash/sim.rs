@@ -3,11 +3,14 @@
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
 use super::{CrashingDirectory, Report, Rng};
+use crate::config::{OpenOptions, StoreConfig};
+use crate::disk::format;
+use crate::error::StoreError;
 use crate::formats::leaf::UNITS_PER_PART;
+use crate::recovery::OpenReport;
+use crate::request::{Done, Effects, Extent, Ticket};
 use crate::rules::StoreRules;
-use crate::{
-    ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket, format, open,
-};
+use crate::store::{ChunkStore, open};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::{Directory, DiskDone, DiskOp, FileId, Ring, Tag};

@@ -3,9 +3,11 @@
 use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
 use crate::log::OnApply;
+use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, ReturnedLease};
+use crate::servers;
 use crate::servers::{Heartbeat, Registration};
-use crate::{reporting, servers, volumes};
+use crate::volumes;
 use host::node::Effects;
 use marks::mark;
 use meta_state::Command;

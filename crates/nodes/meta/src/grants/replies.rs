@@ -1,8 +1,9 @@
 //! The replies to namespace operations and queries, which can include a lease and the right to cache attributes.
 
 use super::GrantHandler;
+use crate::details;
 use crate::requests::{OpRequest, OpResult};
-use crate::{details, volumes};
+use crate::volumes;
 use host::node::Effects;
 use types::{Incarnation, NodeId, OpId, SessionId};
 use wire::meta::AttrCacheGrant;

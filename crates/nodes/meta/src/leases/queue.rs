@@ -3,12 +3,13 @@
 use super::file::{Held, Waiter};
 use super::reclaim::{ReclaimStep, RevokedWriter};
 use super::{Leases, share};
+use crate::attr_caches;
 use crate::attr_caches::AttrCaches;
 use crate::context::Context;
+use crate::details;
 use crate::limits::GRANT_CHUNKS;
 use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
-use crate::{attr_caches, details};
 use host::node::Effects;
 use marks::mark;
 use meta_state::{ChunkRecord, Command};

@@ -2,8 +2,11 @@
 
 use super::effects::{affected_inodes, is_protected_by_sticky_bit, layout_target, required_lease};
 use super::{HeldBack, Namespace};
+use crate::attr_caches;
 use crate::attr_caches::AttrCaches;
+use crate::capacity;
 use crate::context::Context;
+use crate::details;
 use crate::fences::Fences;
 use crate::hold::Hold;
 use crate::leases::Leases;
@@ -13,7 +16,7 @@ use crate::members::Members;
 use crate::requests::{InFlightOp, OpRequest, OpResult, unlink_target};
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
-use crate::{attr_caches, capacity, details, volumes};
+use crate::volumes;
 use host::node::Effects;
 use marks::mark;
 use meta_state::Outcome;
