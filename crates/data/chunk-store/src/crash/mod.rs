@@ -146,6 +146,9 @@ impl Directory for CrashingDirectory {
         self.step()?;
         self.disk.allocate(file, offset, len)
     }
+    fn is_allocated(&mut self, file: FileId, offset: u64) -> Result<bool, DiskError> {
+        self.disk.is_allocated(file, offset)
+    }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.step()?;
         self.disk.remove(name)

@@ -152,14 +152,23 @@ impl Grower<'_> {
         true
     }
 
-    /// Takes all empty segments out of use.
-    pub fn withdraw_empty(&mut self) {
-        (0..self.disk.segments()).for_each(|segment| _ = self.withdraw(segment));
+    /// Takes all empty segments out of use at startup, because the space of any of them may have been returned. The file system
+    /// counts such space as free, so it must not count as space to return too.
+    pub fn withdraw_empty(&mut self, dir: &mut dyn Directory) -> Result<(), DiskError> {
+        for segment in 0..self.disk.segments() {
+            // A file system with large blocks keeps the edges of a returned range.
+            let middle = self.disk.geo().segment(segment).start + u64::from(self.disk.geo().segment_blocks / 2);
+            let (file, offset) = self.disk.block_at(middle);
+            if self.withdraw(segment) && !dir.is_allocated(file, offset)? {
+                self.growth.to_return.remove(&segment);
+            }
+        }
+        Ok(())
     }
 
     /// Makes an empty store forget all segments but its last.
     pub fn use_only_last_segment(&mut self) {
-        self.withdraw_empty();
+        (0..self.disk.segments()).for_each(|segment| _ = self.withdraw(segment));
         self.growth.returned.retain(|segment| *segment + 1 == self.disk.segments());
         self.growth.to_return.clear();
     }

@@ -64,8 +64,7 @@ pub fn open(
         pages,
     };
     if store.disk.is_paged() {
-        // The space of any empty segment may have been returned.
-        store.grower().withdraw_empty();
+        store.grower().withdraw_empty(dir)?;
     }
     if report.memory_lost || report.replicas_lost {
         store.replicas.mark_all_unclean(report.replicas_lost);

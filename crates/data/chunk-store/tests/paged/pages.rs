@@ -87,6 +87,17 @@ impl Fixture {
         }
     }
 
+    /// Writes this many MiB to a chunk in whole units.
+    fn fill(&mut self, chunk: ChunkId, mib: u32) {
+        (0..mib * 16).for_each(|unit| self.write(chunk, unit * UNIT, UNIT, 1).unwrap());
+        self.checkpoint();
+    }
+
+    /// Returns the capacity in blocks on a file system of 64 MiB.
+    fn capacity(&self) -> u64 {
+        self.store.usage().capacity_blocks + self.store.blocks_to_gain(64 * MIB - self.disk.used())
+    }
+
     fn corrupt_first_page(&self) {
         let (file, offset) = survey(&mut self.disk.clone()).unwrap().pages.remove(0);
         self.disk.flip_bits(&file, offset + 60, 1);
@@ -210,4 +221,20 @@ fn a_full_disk_takes_overwrites_and_gets_back_the_space_of_deleted_replicas() {
     assert!(f.disk.used() <= empty + 5 * MIB, "{}", f.disk.used() - empty);
     let mut f = Fixture::open(f.disk);
     assert!(fill(&mut f) >= units - 2 && f.is_intact());
+}
+
+#[test]
+fn a_restart_does_not_change_the_capacity() {
+    let (mut f, filler) = (Fixture::upgraded(), ChunkId(8));
+    f.fill(filler, 16);
+    f.run(|store, fx| store.remove(Ticket(5), filler, true, fx).unwrap());
+    f.checkpoint();
+    let (capacity, full) = (f.capacity(), f.disk.used());
+    let mut f = Fixture::open(f.disk);
+    assert_eq!(f.capacity(), capacity, "the empty segments still have their space");
+
+    f.run(ChunkStore::return_free_space);
+    assert!(f.disk.used() < full - 10 * MIB);
+    let capacity = f.capacity();
+    assert_eq!(Fixture::open(f.disk).capacity(), capacity, "most empty segments are holes");
 }
