@@ -50,6 +50,8 @@ pub(crate) struct Growth {
     can_return: Option<bool>,
     /// The fewest available blocks since space was last returned.
     least_available: u64,
+    /// The quarantined blocks at that time.
+    last_quarantined: u64,
     /// A write was rejected with the prospect of a new segment. There may still be much free space, but in extents that
     /// are too short.
     is_requested: bool,
@@ -65,6 +67,7 @@ impl Growth {
             to_return: BTreeSet::new(),
             can_return: None,
             least_available: 0,
+            last_quarantined: 0,
             is_requested: false,
         }
     }
@@ -99,6 +102,15 @@ impl Growth {
         if limits::segments_in(bytes, disk) > 0 {
             self.unblock();
         }
+    }
+
+    /// Returns true if space could be returned after a checkpoint. Call it before each [`Grower::withdraw_unneeded`].
+    pub fn check_quarantine(&mut self, disk: &Disk, space: &FreeSpace) -> bool {
+        let (quarantined, segment) = (space.quarantined(), u64::from(disk.geo().data_blocks()));
+        // A few blocks can keep many segments in use, but a busy store gets no extra checkpoints for them.
+        let is_quiet = std::mem::replace(&mut self.last_quarantined, quarantined) == quarantined;
+        let is_worthwhile = quarantined >= segment || (quarantined > 0 && is_quiet);
+        is_worthwhile && (space.available() + quarantined) / segment > SPARE_SEGMENTS
     }
 
     /// Returns the usage of the data area, without the figures of the journal.

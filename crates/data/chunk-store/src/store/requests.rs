@@ -303,9 +303,13 @@ impl ChunkStore {
 /// Disk space.
 impl ChunkStore {
     /// Returns the space of empty segments to the file system, as far as it has not been needed since the last call. Call it
-    /// a few times per minute. Does nothing in format 1.
+    /// a few times per minute. Starts a checkpoint if that would let a later call return more. Does nothing in format 1.
     pub fn return_free_space(&mut self, fx: &mut Effects) {
+        let needs_checkpoint = self.growth.check_quarantine(&self.disk, &self.space) && self.checkpoints.is_idle();
         if self.grower().withdraw_unneeded() {
+            if needs_checkpoint {
+                self.checkpoints.request();
+            }
             self.pump(fx);
         }
     }

@@ -238,3 +238,34 @@ fn a_restart_does_not_change_the_capacity() {
     let capacity = f.capacity();
     assert_eq!(Fixture::open(f.disk).capacity(), capacity, "most empty segments are holes");
 }
+
+#[test]
+fn an_idle_store_returns_discarded_space() {
+    let (mut f, volume) = (Fixture::upgraded(), ChunkId(8));
+    let empty = f.disk.used();
+    f.fill(volume, 24);
+    let discard = |f: &mut Fixture, offset: u32, length: u32| {
+        let zeros = Extent { offset, length, crcs: Vec::new(), payload: None };
+        f.run(|store, fx| store.patch(Ticket(1), volume, None, vec![zeros], true, fx).unwrap());
+    };
+    // The second half frees too little to start a checkpoint by itself.
+    discard(&mut f, 0, 13 << 20);
+    discard(&mut f, 13 << 20, 11 << 20);
+    assert!(f.store.usage().quarantined_blocks >= 11 * 256);
+    (0..3).for_each(|_| _ = f.run(ChunkStore::return_free_space));
+    assert!(f.disk.used() <= empty + 5 * MIB, "{}", f.disk.used() - empty);
+    assert!(f.is_intact());
+}
+
+#[test]
+fn little_freed_space_gets_a_checkpoint_only_once_the_store_is_quiet() {
+    let (mut f, filler) = (Fixture::upgraded(), ChunkId(8));
+    f.fill(filler, 16);
+    f.run(|store, fx| store.remove(Ticket(5), filler, true, fx).unwrap());
+    f.checkpoint();
+    f.write(CHUNK, 10 * UNIT, UNIT, 10).unwrap();
+    f.run(ChunkStore::return_free_space);
+    assert_eq!(f.store.usage().quarantined_blocks, 16);
+    f.run(ChunkStore::return_free_space);
+    assert_eq!(f.store.usage().quarantined_blocks, 0);
+}
