@@ -1,7 +1,7 @@
 //! Errors of the chunk store.
 
 use crate::journal_file::JournalFile;
-use host::disk::DiskError;
+use host::disk::{DiskError, DiskErrorKind};
 use types::{ChunkId, ClusterId, CsId};
 
 /// A chunk store error. Each message names the object, the cause and the next step.
@@ -66,8 +66,8 @@ pub enum StoreError {
     /// The configuration is invalid.
     #[error("invalid chunk store configuration: {0}")]
     Config(&'static str),
-    /// Disk I/O failed while opening or formatting the store.
-    #[error("{0}; check the disk")]
+    /// Disk I/O failed while opening or formatting the store. The errors that are not the disk's fault name their own remedy.
+    #[error("{0}{remedy}", remedy = if .0.kind == DiskErrorKind::Io { "; check the disk" } else { "" })]
     Disk(DiskError),
     /// There is not enough free space. Nothing was applied.
     #[error("{}", no_space_message(*.need, *.free, *.coming))]

@@ -5,7 +5,7 @@ use crate::error::StoreError;
 use crate::formats::page::{self, Page};
 use crate::formats::superblock::{BadSuper, SLOT, Superblock, superblock_offset};
 use crate::formats::unit::Unit;
-use host::disk::{Directory, DiskDone, DiskError, DiskOp, FileId};
+use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId};
 use types::{BLOCK, ChunkId};
 
 impl Disk {
@@ -38,9 +38,14 @@ impl Disk {
     }
 }
 
+/// Opens a file without which the store cannot be used.
+pub(super) fn open_required(dir: &mut dyn Directory, name: &str) -> Result<FileId, StoreError> {
+    dir.open(name).map_err(|e| if e.kind == DiskErrorKind::Missing { StoreError::Missing(e.detail) } else { e.into() })
+}
+
 /// Returns the file `super`, its current superblock, and log messages about a corrupt slot.
 pub(crate) fn read_super(dir: &mut dyn Directory) -> Result<(FileId, Superblock, Vec<String>), StoreError> {
-    let f = dir.open("super").map_err(|e| StoreError::Missing(e.detail))?;
+    let f = open_required(dir, "super")?;
     if dir.size(f)? < 2 * SLOT as u64 {
         return Err(StoreError::CorruptMetadata("`super` is too short to hold two superblock slots".into()));
     }

@@ -10,7 +10,7 @@ use crate::config::check_journal;
 use crate::error::StoreError;
 use crate::formats::superblock::{FileKind, SLOT, Superblock, file_header};
 use crate::journal_file::JournalFile;
-use host::disk::{Directory, FileId};
+use host::disk::{Directory, DiskErrorKind, FileId};
 use std::ops::Range;
 
 /// Byte ranges of the fields in the file header.
@@ -76,11 +76,14 @@ pub(super) fn stamp(dir: &mut dyn Directory, file: FileId, sb: &mut Superblock) 
     Ok(dir.flush(file)?)
 }
 
-/// Opens and validates a replacement journal without modifying it. Errors: `Journal`.
+/// Opens and validates a replacement journal without modifying it. Errors: `Journal`, `Disk`.
 pub(super) fn open(dir: &mut dyn Directory, sb: &Superblock) -> Result<FileId, StoreError> {
     let journal = sb.journal();
     let refuse = |why: String| StoreError::Journal { journal, why };
-    let file = dir.open(&journal.name()).map_err(|e| refuse(format!("cannot be opened ({e})")))?;
+    let file = dir.open(&journal.name()).map_err(|e| match e.kind {
+        DiskErrorKind::Full | DiskErrorKind::Denied => e.into(),
+        DiskErrorKind::Missing | DiskErrorKind::Io => refuse(format!("cannot be opened ({e})")),
+    })?;
     let size = dir.size(file)?;
     if size != journal.file_bytes() {
         return Err(refuse(format!("has {size} bytes instead of {}", journal.file_bytes())));

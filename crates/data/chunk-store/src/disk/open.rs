@@ -1,6 +1,6 @@
 //! Creates the files of a store, and opens and validates them.
 
-use super::blocking::{read_super, write_super};
+use super::blocking::{open_required, read_super, write_super};
 use super::{Disk, journal_switch};
 use crate::config::{Geometry, OpenOptions, SHARED_PREFIX, StoreConfig, map_name};
 use crate::error::StoreError;
@@ -104,7 +104,7 @@ fn open_file(
     sb: &Superblock,
     events: &mut Vec<String>,
 ) -> Result<FileId, StoreError> {
-    let f = dir.open(name).map_err(|e| StoreError::Missing(e.detail))?;
+    let f = open_required(dir, name)?;
     let found = dir.size(f)?;
     if found != size {
         return Err(StoreError::Missing(format!("`{name}` has {found} bytes, but the superblock specifies {size}")));

@@ -40,6 +40,8 @@ enum Step {
 pub(crate) struct Growth {
     max_files: u32,
     step: Step,
+    /// Why the last attempt to grow has failed.
+    error: Option<DiskError>,
     /// A map file that was created for a segment that did not fit. The next attempt reuses it.
     spare_map: Option<FileId>,
     /// Empty segments that must be allocated before they are used.
@@ -62,6 +64,7 @@ impl Growth {
         Growth {
             max_files,
             step: Step::Idle,
+            error: None,
             spare_map: None,
             returned: BTreeSet::new(),
             to_return: BTreeSet::new(),
@@ -74,6 +77,10 @@ impl Growth {
 
     pub fn is_growing(&self) -> bool {
         !matches!(self.step, Step::Idle | Step::Blocked)
+    }
+
+    pub fn error(&self) -> Option<&DiskError> {
+        self.error.as_ref()
     }
 
     /// Returns true if the disk is full, and the store has no space to return to it.
@@ -312,11 +319,15 @@ impl Grower<'_> {
                     .chain([segment])
                     .for_each(|n| self.use_segment(n));
             }
-            (Step::DataFile(Some(map)), _, Some(DiskErrorKind::Full)) => {
-                (self.growth.spare_map, self.growth.step) = (Some(map), Step::Blocked);
+            (Step::DataFile(Some(map)), DiskDone::Failed(e), Some(DiskErrorKind::Full)) => {
+                (self.growth.spare_map, self.growth.step, self.growth.error) = (Some(map), Step::Blocked, Some(e));
             }
-            (Step::Map | Step::DataFile(None) | Step::Allocating(_), _, Some(DiskErrorKind::Full)) => {
-                self.growth.step = Step::Blocked;
+            (
+                Step::Map | Step::DataFile(None) | Step::Allocating(_),
+                DiskDone::Failed(e),
+                Some(DiskErrorKind::Full),
+            ) => {
+                (self.growth.step, self.growth.error) = (Step::Blocked, Some(e));
             }
             (_, DiskDone::Failed(e), _) => return Err(e.to_string()),
             _ => return Err(WRONG_RESULT.into()),
@@ -326,6 +337,7 @@ impl Grower<'_> {
 
     fn adopt_files(&mut self, map: Option<FileId>, data: Option<FileId>) {
         if let Some(map) = map {
+            self.growth.error = None;
             self.disk.add_map_file(map);
             self.leaves.grow(self.disk.map_count() * self.disk.geo().leaves());
         }
@@ -338,6 +350,7 @@ impl Grower<'_> {
     /// Makes the blocks of a new or returned segment available.
     fn use_segment(&mut self, segment: u32) {
         let blocks = self.disk.geo().segment(segment);
+        self.growth.error = None;
         self.growth.returned.remove(&segment);
         self.growth.to_return.remove(&segment);
         self.space.release(blocks.start + 1, self.disk.geo().data_blocks());

@@ -8,7 +8,7 @@ use crate::recovery;
 use crate::replicas::{Replica, ReplicaTotals};
 use crate::request::{UnitRange, Usage};
 use bytes::Bytes;
-use host::disk::{Directory, Tag};
+use host::disk::{Directory, DiskError, Tag};
 use replica::lineage::Lineage;
 use replica::state::{ReplicaState, ServerState, TRASHED};
 use types::ChunkId;
@@ -131,6 +131,12 @@ impl ChunkStore {
     /// Returns true if less than one segment is free or about to be freed, so the data area must grow soon.
     pub fn is_low_on_space(&self) -> bool {
         self.space.is_low(self.disk.geo())
+    }
+
+    /// Returns why the last attempt to grow has failed, such as a full disk or too many open files. It is the cause of
+    /// [`StoreError::NoSpace`].
+    pub fn growth_error(&self) -> Option<&DiskError> {
+        self.growth.error()
     }
 
     /// See [`Self::set_disk_exhausted`].

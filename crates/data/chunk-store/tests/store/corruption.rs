@@ -3,7 +3,7 @@
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket};
 use chunk_store::{format, open};
 use host::buffer::AlignedBuf;
-use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, Ring};
+use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Ring};
 use host::memory::{MemoryDisk, MemoryRing};
 use replica::state::ReplicaState;
 use types::{BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
@@ -127,6 +127,75 @@ fn superblocks() {
     let gone = d.fork();
     gone.clone().remove("seg-00000").unwrap();
     assert!(matches!(start(&gone, None, 1).err(), Some(StoreError::Missing(_))));
+}
+
+fn too_many_files() -> DiskError {
+    DiskError { kind: DiskErrorKind::Full, detail: "Too many open files; raise the limit".into() }
+}
+
+/// A directory in which only this many files can be opened.
+struct FileLimit(MemoryDisk, u32);
+
+impl Directory for FileLimit {
+    fn open(&mut self, name: &str) -> Result<FileId, DiskError> {
+        self.1 = self.1.checked_sub(1).ok_or_else(too_many_files)?;
+        self.0.open(name)
+    }
+    fn list(&mut self) -> Result<Vec<(String, u64)>, DiskError> {
+        self.0.list()
+    }
+    fn create(&mut self, _: &str, _: u64) -> Result<FileId, DiskError> {
+        Err(too_many_files())
+    }
+    fn size(&mut self, file: FileId) -> Result<u64, DiskError> {
+        self.0.size(file)
+    }
+    fn read(&mut self, file: FileId, offset: u64, len: usize) -> Result<bytes::Bytes, DiskError> {
+        self.0.read(file, offset, len)
+    }
+    fn write(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        self.0.write(file, offset, data)
+    }
+    fn flush(&mut self, file: FileId) -> Result<(), DiskError> {
+        self.0.flush(file)
+    }
+    fn allocate(&mut self, file: FileId, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.0.allocate(file, offset, len)
+    }
+    fn remove(&mut self, name: &str) -> Result<(), DiskError> {
+        self.0.remove(name)
+    }
+}
+
+#[test]
+fn too_many_open_files_are_not_blamed_on_the_disk() {
+    let (original, replaced) = (new_disk(2), new_disk(2));
+    let journal = chunk_store::JournalFile::read(&mut replaced.clone()).unwrap().successor(1 << 20);
+    replaced.clone().create(&journal.name(), journal.file_bytes()).unwrap();
+    chunk_store::switch_journal(&mut replaced.clone(), journal.bytes).unwrap();
+    for (disk, files) in [original, replaced].iter().flat_map(|disk| (0..4).map(move |files| (disk, files))) {
+        let error = open(&mut FileLimit(disk.fork(), files), None, OpenOptions::new(BootVerifier(1))).err().unwrap();
+        assert_eq!(error.to_string(), too_many_files().detail);
+    }
+}
+
+#[test]
+fn the_cause_of_failed_growth_is_known_until_growth_succeeds() {
+    let (d, mut fx) = (new_disk(2), Effects::default());
+    let (mut s, _) = start(&d, None, 1).unwrap();
+    let (crcs, payload) = block(1, 48);
+    let extent = Extent { offset: 0, length: 48 * 4096, crcs, payload: Some(payload) };
+    s.patch(Ticket(1), ChunkId(1), Some(ReplicaState::new(ChunkId(1), ReplicaId(1))), vec![extent], true, &mut fx)
+        .unwrap();
+    while let Some((tag, op)) = fx.ops.pop() {
+        let done = if matches!(op, DiskOp::Create { .. }) { DiskDone::Failed(too_many_files()) } else { d.run(op) };
+        s.complete(tag, done, &mut fx);
+    }
+    assert_eq!(s.growth_error(), Some(&too_many_files()));
+    s.report_disk_free(1 << 30);
+    s.idle(&mut fx);
+    drain(&mut s, &d, &mut fx);
+    assert_eq!((s.growth_error(), s.usage().capacity_blocks), (None, 2 * 63));
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub(crate) struct Storage {
     oldest_request: Option<(Tag, Nanos)>,
     /// The error for the next heartbeat.
     last_error: String,
+    has_logged_growth_error: bool,
     failure: Option<String>,
 }
 
@@ -46,6 +47,7 @@ impl Storage {
             disk_reporter: DiskReporter::default(),
             oldest_request: None,
             last_error: String::new(),
+            has_logged_growth_error: false,
             failure: None,
         }
     }
@@ -95,6 +97,7 @@ impl Storage {
 
     pub fn on_disk_completion(&mut self, tag: Tag, completion: DiskDone) {
         self.store.complete(tag, completion, &mut self.effects);
+        self.has_logged_growth_error &= self.store.growth_error().is_some();
     }
     /// Ends an event loop turn. The journal batch is written, unless `hold_batch` is set.
     pub fn end_turn(&mut self, hold_batch: bool) {
@@ -162,7 +165,12 @@ impl Storage {
                 None
             }
             StoreError::NoSpace { .. } => {
-                self.last_error = error.to_string();
+                let cause = self.store.growth_error();
+                self.last_error =
+                    cause.map_or_else(|| error.to_string(), |cause| format!("the store cannot grow: {cause}"));
+                if cause.is_some() && !std::mem::replace(&mut self.has_logged_growth_error, true) {
+                    log.push(format!("rejecting writes: {}", self.last_error));
+                }
                 self.disk_reporter.refused = true;
                 Some(Refusal::NoSpace)
             }

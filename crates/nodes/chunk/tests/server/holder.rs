@@ -196,6 +196,27 @@ fn a_full_disk_refuses_writes_and_still_serves_reads() {
 }
 
 #[test]
+fn the_reason_why_the_store_cannot_grow_is_logged_once() {
+    let mut w = World::new(&[1025]);
+    let disk = w.procs[&CsId(1025)].disk.clone();
+    disk.set_capacity(Some(disk.used()));
+    let (mut last, mut refusals) = (0, 0);
+    for unit in 0..80 {
+        w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, last), last + 1, unit * 16, 16, 1)));
+        w.run(ms(20));
+        for ack in w.acks() {
+            last = ack.last.0;
+            refusals += u32::from(ack.refusal == Some(Refusal::NoSpace));
+        }
+    }
+    let lines: Vec<_> = w.procs[&CsId(1025)].log.iter().filter(|line| line.contains("cannot grow")).collect();
+    assert!(
+        refusals > 1 && lines.len() == 1 && lines[0].contains("failed to create `map-00001`"),
+        "{refusals} {lines:?}"
+    );
+}
+
+#[test]
 fn a_failed_disk_ends_the_process() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
