@@ -61,6 +61,7 @@ mod reads;
 mod recovery;
 mod replicas;
 mod request;
+mod rng;
 mod rules;
 mod scrub;
 mod space;

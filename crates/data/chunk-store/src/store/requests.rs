@@ -18,7 +18,7 @@ use wire::{ReplicaRequest, WriteHeader, flags};
 /// Reads and changes.
 impl ChunkStore {
     /// Reads `len` bytes at `offset` of `chunk`; both must be block-aligned. With `verify`, every block is checked
-    /// against its checksum. Completes with [`Done::Read`](crate::Done::Read), or fails with `Corrupt` or `ReadFailed`,
+    /// against its checksum. Completes with [`Done::Read`](crate::request::Done::Read), or fails with `Corrupt` or `ReadFailed`,
     /// neither of which stops the store.
     ///
     /// Errors: `NoReplica`, `BadRequest`, `Stopped`, `Failed`.
@@ -202,7 +202,7 @@ impl ChunkStore {
 /// The block map and scrubbing.
 impl ChunkStore {
     /// Reads the block map of `chunk`, and keeps it in memory until [`Self::retain_maps`] releases it. Completes with
-    /// [`Done::Ok`](crate::Done::Ok). Errors: `Stopped`, `Failed`.
+    /// [`Done::Ok`](crate::request::Done::Ok). Errors: `Stopped`, `Failed`.
     pub fn load_map(&mut self, ticket: Ticket, chunk: ChunkId, fx: &mut Effects) -> Result<(), StoreError> {
         self.lifecycle.check_usable()?;
         self.run_map_request(MapRequest { ticket, chunk, units: 0..u32::MAX, scrub: None }, fx);
@@ -227,7 +227,7 @@ impl ChunkStore {
     }
 
     /// Reads `units` units of `chunk` from disk, starting at `unit`, and verifies their checksums. Completes with
-    /// [`Done::Scrubbed`](crate::Done::Scrubbed).
+    /// [`Done::Scrubbed`](crate::request::Done::Scrubbed).
     ///
     /// With `per_block`, each block is read separately, so that an unreadable block does not fail its neighbours. If a
     /// block is corrupt in the journal but still in memory, a checkpoint is started to rewrite it.
@@ -256,7 +256,7 @@ impl ChunkStore {
 
     /// Compares on-disk metadata with memory, starting at `what`. A corrupt file header is rewritten immediately; for
     /// anything else, a checkpoint is started to rewrite it. Completes with
-    /// [`Done::MetadataScrubbed`](crate::Done::MetadataScrubbed).
+    /// [`Done::MetadataScrubbed`](crate::request::Done::MetadataScrubbed).
     ///
     /// Errors: `Stopped`, `Failed`.
     pub fn check_structures(&mut self, ticket: Ticket, what: Structure, fx: &mut Effects) -> Result<(), StoreError> {
