@@ -89,7 +89,10 @@ impl Fixture {
 
     /// Writes this many MiB to a chunk in whole units.
     fn fill(&mut self, chunk: ChunkId, mib: u32) {
-        (0..mib * 16).for_each(|unit| self.write(chunk, unit * UNIT, UNIT, 1).unwrap());
+        for offset in (0..mib << 20).step_by(UNIT as usize) {
+            // If the free extents are too short, only a rejected write makes the store grow.
+            self.write(chunk, offset, UNIT, 1).or_else(|_| self.write(chunk, offset, UNIT, 1)).unwrap();
+        }
         self.checkpoint();
     }
 
