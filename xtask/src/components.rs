@@ -8,7 +8,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     ("crates/nodes/chunk", "pace config validation work storage replicas requests resync fences link scrub server"),
     (
         "crates/data/chunk-store",
-        "block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
+        "rng block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
          durability leaves replicas reads pages merge growth migration checkpoint throttle writes scrub recovery \
          store survey crash",
     ),

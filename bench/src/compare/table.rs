@@ -73,7 +73,7 @@ pub fn median(mut all: Vec<f64>) -> f64 {
 }
 
 /// Returns the report. `chart` is the file name of the chart that it embeds.
-pub fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> String {
+pub(super) fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> String {
     let mut out = String::from("# pstorage compared with other systems\n\n");
     if let Some(why) = publish::interference(lines) {
         out += &format!("**Not for publication: {why}.**\n\n");

@@ -220,7 +220,7 @@ mod tests {
         let mut c = Changes::default();
         let since = c.now();
         for i in 0..MAX_TRACKED as u64 {
-            let t = ChangeSet::name(InodeId(i), b"x", &[]);
+            let t = ChangeSet { names: vec![(InodeId(i), b"x".to_vec())], ..ChangeSet::one(InodeId(i)) };
             let begun = c.begin(&t);
             c.end(&t, begun);
         }
