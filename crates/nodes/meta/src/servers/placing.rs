@@ -95,7 +95,7 @@ impl Placing<'_> {
     }
     /// Returns true if a server has neither registered with this leader nor timed out.
     pub fn has_unregistered_servers(&self) -> bool {
-        self.servers.values().any(|s| !s.is_running(self.now))
+        self.servers.values().any(|s| !s.registered && !s.is_dead(self.now))
     }
     /// Counts the servers that take no replicas under `rule` now but are expected to again without an operator's help.
     /// The `offline` ones count only if the caller `waits_for_offline`.
