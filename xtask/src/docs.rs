@@ -27,8 +27,8 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/volumes.md", "crates/ports/iscsi/src/config.rs", "VERSION"),
     ("docs/internals/formats/snapshot-store.md", "crates/data/csnap-store/src/page.rs", "FORMAT"),
     ("docs/internals/formats/snapshot-stream.md", "crates/data/csnap-stream/src/lib.rs", "STREAM_VERSION"),
-    ("docs/internals/formats/repository.md", "crates/ports/cli/src/repo.rs", "REPO_VERSION"),
-    ("docs/internals/formats/repository.md", "crates/ports/cli/src/registry.rs", "REGISTRY_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/ports/daemon/src/repo.rs", "REPO_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/ports/daemon/src/registry.rs", "REGISTRY_VERSION"),
 ];
 const FORMATS_DIR: &str = "docs/internals/formats/";
 

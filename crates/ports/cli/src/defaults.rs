@@ -1,10 +1,10 @@
 //! Per-host defaults for commands: the contents of `pstorage.conf`, and the default cluster.
 
-use crate::cluster::{config_dirs, read_config};
-use crate::find::DiscoveryMethod;
-use crate::registry;
 use anyhow::{Result, anyhow, bail};
 use clap::ValueEnum;
+use connect::cluster::{config_dirs, read_config};
+use connect::find::DiscoveryMethod;
+use daemon::registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 

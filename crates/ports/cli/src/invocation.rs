@@ -1,11 +1,12 @@
 //! How the program was called, which decides how its arguments are parsed and how a failure is reported.
 
-use crate::{escape, exit, mount, output};
+use crate::files::mount;
 use clap::{Arg, ArgAction, ArgMatches, Command, Parser};
 use serde_json::json;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+use terminal::{escape, exit, output};
 
 /// The names of links to the program, each with the command that it runs: `mdsd -r DIR` is `pstorage mdsd -r DIR`.
 const LINKS: [(&str, &str); 10] = [

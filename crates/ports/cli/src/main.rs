@@ -3,75 +3,31 @@
 // Help texts put optional parts in brackets, which rustdoc would mistake for links.
 #![allow(rustdoc::broken_intra_doc_links)]
 
-// Declared first, so that its macros are in scope in every other module.
 #[macro_use]
-mod output;
+extern crate terminal;
 
-mod agent;
-mod attributes;
-mod auth;
-mod bench;
-mod compat;
-mod config;
-mod confirm;
-mod csnap;
-mod daemon;
+mod admin;
 mod defaults;
-mod dev;
-mod discover;
-mod disk_id;
-mod escape;
-mod events;
-mod exit;
-mod fs;
-mod group;
-mod ha;
-mod hwflush;
+mod files;
 mod invocation;
-mod iscsi;
-mod jobs;
-mod lock;
-mod locks;
-mod logging;
-mod maintenance;
-mod make;
 mod man_pages;
-mod map;
-mod metadata;
-mod mount;
-mod nbd;
-mod node;
-mod notify;
-mod observe;
-mod prometheus;
-mod registry;
-mod release;
-mod repo;
-mod report;
-mod revoke;
-mod scrub;
-mod scrub_path;
-mod serve;
-mod service;
-mod site;
-mod ssd;
-mod stat;
-mod status;
-mod table;
-mod trash;
-mod trust_setup;
-mod units;
-mod upgrade;
-mod vhost_user;
-mod vitals;
-mod volume;
-mod web;
+mod monitoring;
+mod nodes;
+mod setup;
+mod volumes;
 
+use admin::{config, jobs, maintenance, metadata, release, revoke, scrub, trash, upgrade};
 use clap::{CommandFactory, Parser, Subcommand};
-use connect::{cluster, find, keys, known, leader, link, monitor, probe};
+use connect::{cluster, find};
+use daemon::logging;
+use files::{attributes, fs, locks, mount};
 use invocation::Invocation;
+use monitoring::{bench, events, report, stat, status, web};
+use nodes::{agent, group, ha, lock, node};
+use setup::{auth, dev, discover, hwflush, make, service, ssd};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use volumes::{csnap, iscsi, map, nbd, vhost_user, volume};
 
 /// Highly available storage for virtual machines and containers on ordinary Linux hosts.
 #[derive(Parser)]

@@ -1,12 +1,12 @@
 //! Generates man pages and shell completions for packaging, from the same definitions as `--help`.
 
-use crate::exit;
 use anyhow::{Context, Result};
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use terminal::exit;
 
 /// Generate man pages and shell completions.
 #[derive(clap::Args)]
@@ -109,7 +109,7 @@ fn page(name: &str, command: &Command) -> Result<Vec<u8>> {
         for (code, meaning) in exit::CODES {
             text.push_str(&format!(".TP\n.B {code}\n{}\n", escape_roff(meaning)));
         }
-    } else if name == crate::ha::CRM_VERIFY {
+    } else if name == crate::nodes::ha::CRM_VERIFY {
         text.push_str("See the notes above.\n");
     } else {
         text.push_str("See\n.BR pstorage (1).\n");

@@ -1,0 +1,12 @@
+//! Commands that change or repair a running cluster.
+
+pub mod config;
+pub mod jobs;
+pub mod maintenance;
+pub mod metadata;
+pub mod release;
+pub mod revoke;
+pub mod scrub;
+pub mod scrub_path;
+pub mod trash;
+pub mod upgrade;

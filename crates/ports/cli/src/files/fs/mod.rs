@@ -1,0 +1,205 @@
+//! `fs`: file operations on a cluster without mounting it.
+
+mod acl;
+mod copy;
+mod get;
+mod list_partial;
+mod partial_download;
+mod partial_upload;
+pub mod path;
+pub mod progress;
+mod put;
+mod rename;
+mod show;
+mod source;
+mod target;
+mod uploader;
+mod usage;
+
+use anyhow::{Result, anyhow};
+use clap::Subcommand;
+use connect::cluster::ClusterSpec;
+use connect::link::Link;
+use std::path::PathBuf;
+use std::time::Duration;
+use wire::names::Attr;
+
+/// Work with files in the cluster without mounting it.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c dev fs put -r /usr/share /share
+  pstorage -c dev fs ls -l /share
+  pstorage -c dev fs get -r /share /tmp/share
+  pstorage -c dev fs cp -r /share /copy
+  pstorage -c dev fs du -sh /share
+
+To continue an interrupted put or get (killed, network failure, Ctrl-C), repeat the command with --resume. Files that already
+exist with the same size and modification time are skipped, and large files continue where they stopped. A file gets its final
+name only once it is complete. `fs partial-uploads` lists partial uploads.")]
+pub struct Fs {
+    #[command(subcommand)]
+    command: FsCommand,
+}
+
+#[derive(Subcommand)]
+enum FsCommand {
+    /// Upload local files and directories to the cluster, and flush them.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs put -r /usr/share/doc /doc")]
+    Put {
+        /// Upload directories recursively.
+        #[arg(short, long)]
+        recursive: bool,
+        /// Durability of acknowledged writes to the new files: `flush` or `sync`. Inherited by default.
+        #[arg(long, value_name = "flush|sync")]
+        durability: Option<String>,
+        /// Treat the target as the new name, even if it is an existing directory.
+        #[arg(short = 'T', long)]
+        no_target_directory: bool,
+        /// Resume an interrupted upload, keeping unchanged data that was already transferred.
+        #[arg(long)]
+        resume: bool,
+        /// Local file or directory.
+        source: PathBuf,
+        /// Path in the cluster. If it is an existing directory, the source is placed inside it.
+        target: String,
+        /// Do not show a progress bar.
+        #[arg(short, long)]
+        quiet: bool,
+        /// Print a summary as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Download files and directories from the cluster.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs get -r /doc /tmp/doc")]
+    Get {
+        /// Download directories recursively.
+        #[arg(short, long)]
+        recursive: bool,
+        /// Treat the target as the new name, even if it is an existing directory.
+        #[arg(short = 'T', long)]
+        no_target_directory: bool,
+        /// Resume an interrupted download, keeping unchanged data that was already transferred.
+        #[arg(long)]
+        resume: bool,
+        /// Path in the cluster.
+        source: String,
+        /// Local path. If it is an existing directory, the source is placed inside it.
+        target: PathBuf,
+        /// Do not show a progress bar.
+        #[arg(short, long)]
+        quiet: bool,
+        /// Print a summary as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    Cp(copy::Cp),
+    Mv(rename::Mv),
+    Du(usage::Du),
+    #[command(alias = "leftovers")]
+    PartialUploads(list_partial::PartialUploads),
+    /// List a directory.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs ls -l /doc")]
+    Ls {
+        /// Also show mode, owner, size and modification time.
+        #[arg(short, long)]
+        long: bool,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        /// Path in the cluster.
+        #[arg(default_value = "/")]
+        path: String,
+    },
+    /// Write a file's content to standard output.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs cat /doc/bash/README | head")]
+    Cat {
+        /// Path in the cluster.
+        path: String,
+    },
+    /// Remove files or directories.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs rm -r /doc")]
+    Rm {
+        /// Remove directories and their contents.
+        #[arg(short, long)]
+        recursive: bool,
+        /// Paths in the cluster.
+        #[arg(required = true)]
+        paths: Vec<String>,
+    },
+    /// Create a directory.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs mkdir -p /images/old")]
+    Mkdir {
+        /// Create missing parent directories, and succeed if the directory exists.
+        #[arg(short, long)]
+        parents: bool,
+        /// Path in the cluster.
+        path: String,
+    },
+    /// Show a file's attributes, layout, chunks and replica locations.
+    #[command(after_help = "Example:\n  pstorage -c mycl fs info /images/vm.img")]
+    Info {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        /// Path in the cluster.
+        path: String,
+    },
+}
+
+pub use path::DirReader;
+/// Returns the attributes of the file at `path`, which must exist.
+pub fn attributes(link: &mut Link, path: &str) -> Result<Attr> {
+    Ok(path::resolve(link, path)?.0)
+}
+/// Creates a progress bar whose length grows as work is discovered.
+pub fn progress_bar(quiet: bool, what: &'static str) -> indicatif::ProgressBar {
+    progress::bar(quiet, 0, what)
+}
+
+/// Time after which an unresponsive cluster is reported.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    if matches!(a.command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {
+        link.stop_on_signals()?;
+    }
+    let hint = match &a.command {
+        FsCommand::Put { .. } | FsCommand::Get { .. } => "; run the same command with --resume to continue",
+        _ => "",
+    };
+    let done = run_command(&mut link, a.command);
+    let done = match done {
+        Err(_) if link.was_interrupted() => Err(anyhow!("interrupted{hint}")),
+        Err(e) if is_resumable(&e) => Err(anyhow!("{e:#}{hint}")),
+        done => done,
+    };
+    // Close the session even if the command failed, but report the command's error first.
+    let closed = link.close();
+    done.and(closed)
+}
+/// Whether the error is a lost lease, session or write, after which the same command can succeed.
+fn is_resumable(e: &anyhow::Error) -> bool {
+    use client::ClientError::{LeaseLost, SessionLost, WritesLost};
+    e.chain().any(|c| matches!(c.downcast_ref(), Some(LeaseLost | SessionLost | WritesLost)))
+}
+fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
+    match c {
+        FsCommand::Put { recursive, durability, no_target_directory: exact, resume, source, target, quiet, json } => {
+            let durability = durability.as_deref().map(crate::setup::make::parse_durability).transpose()?;
+            put::put(link, &source, &target, &put::Options { recursive, durability, exact, resume, quiet, json })
+        }
+        FsCommand::Get { recursive, no_target_directory: exact, resume, source, target, quiet, json } => {
+            get::get(link, &source, &target, &get::Options { recursive, exact, resume, quiet, json })
+        }
+        FsCommand::Cp(a) => copy::cp(link, &a),
+        FsCommand::Mv(a) => rename::mv(link, &a),
+        FsCommand::Du(a) => usage::du(link, &a),
+        FsCommand::PartialUploads(a) => list_partial::partial_uploads(link, &a),
+        FsCommand::Ls { long, json, path } => show::ls(link, &path, long, json),
+        FsCommand::Cat { path } => get::cat(link, &path),
+        FsCommand::Rm { recursive, paths } => show::rm(link, &paths, recursive),
+        FsCommand::Mkdir { parents, path } => show::mkdir(link, &path, parents),
+        FsCommand::Info { json, path } => show::info(link, &path, json),
+    }
+}

@@ -1,0 +1,6 @@
+//! Commands for the file system.
+
+pub mod attributes;
+pub mod fs;
+pub mod locks;
+pub mod mount;

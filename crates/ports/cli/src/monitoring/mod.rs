@@ -1,0 +1,8 @@
+//! Commands that report the health, load and speed of a cluster.
+
+pub mod bench;
+pub mod events;
+pub mod report;
+pub mod stat;
+pub mod status;
+pub mod web;

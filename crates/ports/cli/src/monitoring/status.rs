@@ -1,0 +1,227 @@
+//! `status`: reports whether data is safe and available, and what the operator should do next.
+
+mod metadata;
+mod verdict;
+
+pub use verdict::{Verdict, evaluate, has_disk_failed};
+
+use crate::monitoring::stat::view;
+use crate::volumes::csnap::show::Stores;
+use crate::volumes::volume::show::Totals;
+use anyhow::Result;
+use connect::cluster::ClusterSpec;
+use connect::find;
+use connect::link::Link;
+use connect::monitor::{Monitor, Snapshot};
+use connect::quorum::NoQuorum;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::Duration;
+use terminal::compat;
+use terminal::exit::UNHEALTHY;
+use terminal::units;
+use wire::coordination::SessionDenial;
+use wire::status::ClusterReport;
+
+/// `pstorage stat` lists all of them among the clients.
+const GATEWAYS_SHOWN: usize = 8;
+
+/// Show whether data is safe and available, and what to do next.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl status
+  pstorage -c mycl status --json | jq .warnings
+
+Exit codes: 0 healthy; 3 the cluster responds but is not healthy; 1 it does not respond or has no quorum. Without a quorum, the
+output lists the metadata servers that are down.")]
+pub struct Status {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Lists the non-empty chunk states, which add up to the total. Work in progress follows the semicolon.
+fn chunk_states(r: &ClusterReport) -> String {
+    let list = |counts: &[(u64, &str)]| -> String {
+        counts.iter().filter(|(n, _)| *n > 0).map(|(n, name)| format!(", {n} {name}")).collect()
+    };
+    let states = list(&[
+        (view::healthy_chunks(r), "healthy"),
+        (r.standby, "standby"),
+        (r.degraded.saturating_sub(r.urgent), "degraded"),
+        (r.urgent, "urgent"),
+        (r.blocked.saturating_sub(r.offline), "blocked"),
+        (r.offline, "offline"),
+    ]);
+    let work = list(&[(r.joining, "replicating"), (r.overcommitted, "overcommitted")]).replacen(',', "; of these,", 1);
+    format!("{} total{states}{work}", r.chunks)
+}
+
+/// Fetches the leader's report, and whether connections are encrypted.
+fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
+    // Opening a session takes a commit, which proves that the leader has a working quorum.
+    let (snapshot, sealed) = match Link::open(at, Duration::from_secs(5)) {
+        Ok(link) => {
+            let found = (Monitor::of(at, &link.group).poll_with_space()?, link.key().is_some());
+            link.close().map(|()| found)?
+        }
+        Err(e) if e.is::<SessionDenial>() => {
+            eprintln!("pstorage: {e}");
+            (Monitor::open(at, Duration::ZERO)?.poll_with_space()?, connect::keys::find(at.name()?)?.is_some())
+        }
+        Err(e) => return Err(e),
+    };
+    if !snapshot.report.current {
+        return Err(NoQuorum::from_report(at.name()?, &snapshot.report).into());
+    }
+    Ok((snapshot, sealed))
+}
+
+pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
+    let name = at.name()?;
+    let (snapshot, sealed) = fetch_report(at).inspect_err(|e| match e.downcast_ref() {
+        Some(outage) => print_outage(name, outage, e, a.json),
+        None if find::is_down(e) => {
+            print_outage(name, &NoQuorum::all_down(name, find::unreachable_addresses(e)), e, a.json)
+        }
+        None => {}
+    })?;
+    let v = evaluate(name, &snapshot);
+    if a.json {
+        println!("{}", to_json(&snapshot, &v, sealed));
+    } else {
+        print(name, &snapshot, &v, sealed);
+    }
+    Ok(if v.healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
+}
+
+/// The output of `status --json`.
+pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
+    let mut out = v.to_json();
+    out["quorum"] = json!(true);
+    out["security"] = json!(if sealed { "encrypted" } else { "none" });
+    out["report"] = json!(snapshot.report);
+    out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
+    out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::nodes::node::show::to_json));
+    out["ha"] = json!(crate::nodes::ha::show::status_of(snapshot).as_ref().map(ha_cli::status_json));
+    out["snapshot_stores"] = json!(Stores::of(snapshot));
+    out["volumes"] = json!(Totals::of(snapshot));
+    out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
+    compat::json("status", out)
+}
+
+/// The same without a leader.
+pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
+    let mut out = Verdict::of_outage(outage).to_json();
+    out["quorum"] = json!(false);
+    out["mds"] = json!(outage.members);
+    out["error"] = json!({ "kind": "failure", "message": error });
+    out
+}
+
+fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: bool) {
+    if as_json {
+        return println!("{}", outage_json(outage, &format!("{error:#}")));
+    }
+    println!("cluster {name}");
+    print_verdict(&Verdict::of_outage(outage));
+    println!("\n  MDS  address                state");
+    for m in &outage.members {
+        let id = m.id.map_or("?".into(), |id| id.to_string());
+        println!("  {id:<4} {:<22} {}", m.addr, if m.alive { "running" } else { "not responding" });
+    }
+}
+
+fn print_verdict(v: &Verdict) {
+    println!("  safe:      {}", v.safe);
+    println!("  available: {}", v.available);
+    println!("  next:      {}", v.next.first().map_or("nothing to do", String::as_str));
+    v.next.iter().skip(1).for_each(|step| println!("             {step}"));
+}
+
+/// Describes how the cluster is secured. Neither end of a connection accepts a downgrade, so this host's mode applies
+/// to all hosts.
+fn protection(r: &ClusterReport, sealed: bool) -> &'static str {
+    let local = |a: &str| a.parse::<SocketAddr>().is_ok_and(|a| a.ip().is_loopback());
+    let reached = r.mds.iter().map(|m| &m.addr).chain(r.cs.iter().map(|c| &c.addr)).any(|a| !local(a));
+    match (sealed, reached) {
+        (true, _) => "password; all connections are mutually authenticated and encrypted",
+        (false, false) => "none; reachable only from this host",
+        (false, true) => "NONE: any host that can reach the servers can read, modify and delete all data",
+    }
+}
+
+fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
+    let (r, status) = (&snapshot.report, snapshot.metadata.as_ref());
+    println!(
+        "cluster {name} ({}), replicas {}:{}, durability {}",
+        r.id,
+        r.norm,
+        r.min,
+        if r.sync { "sync" } else { "flush" }
+    );
+    print_verdict(v);
+    println!("  chunks:    {}", chunk_states(r));
+    r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::admin::jobs::line(j)));
+    status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
+    if let Some(totals) = Totals::of(snapshot) {
+        totals.line().iter().for_each(|line| println!("  volumes:   {line}"));
+        totals.gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
+    }
+    Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
+    if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
+        println!("  nodes:     {}", crate::nodes::node::show::summary(nodes));
+    }
+    crate::nodes::ha::show::status_of(snapshot)
+        .iter()
+        .for_each(|ha| println!("  resources: {}", crate::nodes::ha::show::summary(ha)));
+    println!("  protected: {}", protection(r, sealed));
+    println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
+    if r.locks_held + r.locks_waited > 0 {
+        let more = format!("pstorage -c {name} locks");
+        println!("  {} locks held, {} waiting; see `{more}`", r.locks_held, r.locks_waited);
+    }
+    println!("\n  MDS  address                state            lag");
+    for m in &r.mds {
+        let state = match (m.alive, m.leader, m.leaving, m.voter) {
+            (_, _, true, _) => "leaving",
+            (true, true, ..) => "leader",
+            (true, false, _, true) => "follower",
+            (true, false, _, false) => "non-voter",
+            (false, _, _, true) => "not responding",
+            (false, _, _, false) => "not responding (non-voter)",
+        };
+        let member = status.and_then(|s| s.members.iter().find(|member| member.id == m.id));
+        println!("  {:<4} {:<22} {state:<16} {}", m.id.0, m.addr, member.map_or("unknown".into(), metadata::lag));
+    }
+    println!("\n  CS    address                state            used        capacity    replicas  tier  location");
+    for c in &r.cs {
+        let state = view::state(c.state);
+        let (used, of) = (units::bytes(c.allocated), units::bytes(c.capacity));
+        let place: Vec<&str> =
+            c.site.location.iter().chain([&c.host]).map(String::as_str).filter(|n| !n.is_empty()).collect();
+        let (id, addr, copies, tier, place) = (c.id.0, &c.addr, c.copies, c.site.tier, place.join("."));
+        println!("  {id:<5} {addr:<22} {state:<16} {used:<11} {of:<11} {copies:<9} {tier:<5} {place}");
+    }
+    println!("\n  CS    scrub progress          corrupt    repaired     pending  lost     passes");
+    for c in &r.cs {
+        let i = &c.integrity;
+        let share = format!("{}.{} %", i.done / 10, i.done % 10);
+        println!(
+            "  {:<5} {share:<23} {:<10} {:<12} {:<8} {:<8} {}",
+            c.id.0,
+            i.found + i.rewritten,
+            i.mended + i.overtaken + i.rewritten,
+            i.pending,
+            i.lost,
+            i.passes
+        );
+    }
+    if !r.events.is_empty() {
+        println!("\n  recent events (see `pstorage -c {name} get-event` for more)");
+        for e in r.events.iter().rev().take(5).rev() {
+            println!("  {} {:<4} {}", units::time(e.time), e.severity, e.text);
+        }
+    }
+}

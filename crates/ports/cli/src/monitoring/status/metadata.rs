@@ -1,0 +1,211 @@
+//! Evaluates the leader's metadata status: versions, sizes, lagging servers and disaster recovery.
+
+use super::verdict::Verdict;
+use crate::admin::metadata::{describe, file_json};
+use crate::admin::release::format_ids;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use terminal::units;
+use types::NodeId;
+use wire::admin::{FileProblem, MemberStatus, MetadataStatus};
+use wire::hello::FEATURE_LEVEL;
+use wire::status::ClusterReport;
+
+/// The share of the memory limit at which `status` starts to warn, in percent.
+const MEMORY_WARNING_PERCENT: u64 = 80;
+/// The lag, in log entries, beyond which a server is reported. A busy follower lags by less.
+const LAG_WARNING: u64 = 16_384;
+
+/// Adds the findings about the metadata to a verdict.
+pub fn evaluate(name: &str, r: &ClusterReport, s: &MetadataStatus, v: &mut Verdict) {
+    check_memory(name, s, v);
+    s.members.iter().filter(|m| r.mds.iter().any(|x| x.id == m.id && x.alive)).for_each(|m| check_member(m, v));
+    check_files(name, s, v);
+    check_versions(name, s, v);
+    let (held, step) = if !s.servers_ahead.is_empty() {
+        let step = format!(
+            "[metadata-behind] chunk servers {} have seen newer metadata, so a metadata directory was probably restored \
+             from a copy. If newer metadata servers exist, start those instead and restart the chunk servers. Otherwise \
+             stop all metadata servers, check the clock, and run `pstorage metadata recover -r DIR` on one",
+            format_ids(&s.servers_ahead)
+        );
+        ("the metadata is older than the data", step)
+    } else if let Some(restore) = s.restore.as_ref().filter(|restore| !restore.is_finished) {
+        let step = match restore.awaited[..] {
+            [] => "[restoring] no action needed: the restored metadata is being compared with the chunk servers".into(),
+            _ => format!(
+                "[restoring] waiting for chunk servers {} to list their replicas: start or restart them with this \
+                 release. Only if they are gone for good, give them up with `pstorage -c {name} rm-cs --force ID`",
+                format_ids(&restore.awaited)
+            ),
+        };
+        ("the restore has not finished", step)
+    } else {
+        return;
+    };
+    (v.safe, v.available, v.healthy) = (format!("unknown: {held}"), format!("no: {held}"), false);
+    v.next.insert(0, step);
+}
+
+fn check_memory(name: &str, s: &MetadataStatus, v: &mut Verdict) {
+    let (used, limit) = (s.usage.memory, s.usage.memory_limit);
+    let figures = format!("the metadata uses {} of its limit of {}", units::bytes(used), units::bytes(limit));
+    let remedy = format!("delete files, or raise the limit with `pstorage -c {name} set-config mds.memory.limit=MIB`");
+    if used >= limit {
+        v.limit("no files can be created because the metadata is at its memory limit");
+        v.next.push(format!("[metadata-full] {figures}: {remedy}"));
+    } else if used >= limit / 100 * MEMORY_WARNING_PERCENT {
+        v.next.push(format!("[metadata-memory] {figures}, at which creating files fails: {remedy}"));
+    }
+}
+
+fn check_member(m: &MemberStatus, v: &mut Verdict) {
+    let (id, report) = (m.id, &m.report);
+    let is_behind = m.needs_snapshot || m.lag.is_some_and(|lag| lag > LAG_WARNING);
+    if m.is_stuck {
+        v.next.push(format!(
+            "[mds-behind] metadata server {id} needs a snapshot that is too large for its release: upgrade it"
+        ));
+    } else if is_behind {
+        v.next.push(format!(
+            "[mds-behind] metadata server {id} has not caught up ({}): keep the other servers running",
+            lag(m)
+        ));
+    }
+    if !report.snapshot_error.is_empty() {
+        v.next.push(format!(
+            "[snapshot-failing] the log of metadata server {id} keeps growing: {}",
+            report.snapshot_error
+        ));
+    }
+    if !report.backup_error.is_empty() {
+        v.next.push(format!(
+            "[backup-failing] the automatic backup of metadata server {id} failed: {}",
+            report.backup_error
+        ));
+    }
+    v.healthy &= !is_behind && report.snapshot_error.is_empty();
+}
+
+fn check_files(name: &str, s: &MetadataStatus, v: &mut Verdict) {
+    let names =
+        |problem| s.unreadable.iter().filter(|f| f.problem == problem).map(describe).collect::<Vec<_>>().join(", ");
+    let list = format!("`pstorage -c {name} metadata lost` lists all files");
+    if s.lost_chunks > 0 {
+        (v.safe, v.healthy) = (format!("no: {} chunks have no usable replica", s.lost_chunks), false);
+        let files = Some(names(FileProblem::Lost))
+            .filter(|names| !names.is_empty())
+            .map_or(String::new(), |names| format!(" of {names}"));
+        v.next.push(format!(
+            "[lost-chunks] reading parts{files} fails; {list}. Bring their servers back, restore or delete the files, or \
+             run `pstorage -c {name} metadata accept-loss`"
+        ));
+    }
+    let offline = names(FileProblem::Offline);
+    if !offline.is_empty() {
+        let level = if s.level < 2 { ", which needs `upgrade finalize` to take effect on reads" } else { "" };
+        v.next.push(format!(
+            "[offline-chunks] reads of {offline} wait for their chunk servers; {list}. Start the servers, or give them \
+             up with `pstorage -c {name} rm-cs --force ID`{level}"
+        ));
+    }
+}
+
+fn check_versions(name: &str, s: &MetadataStatus, v: &mut Verdict) {
+    let servers = s.processes.iter().filter(|p| !matches!(p.node, NodeId::Client(_)));
+    let releases: BTreeSet<_> = servers.filter_map(|p| p.support).map(|support| support.release).collect();
+    if releases.len() > 1 {
+        let releases: Vec<String> = releases.iter().map(ToString::to_string).collect();
+        v.next.push(format!(
+            "[mixed-versions] the servers run releases {}; see `pstorage -c {name} upgrade status`",
+            releases.join(" and ")
+        ));
+    } else if s.level < FEATURE_LEVEL && s.blockers(FEATURE_LEVEL).next().is_none() {
+        v.next.push(format!(
+            "[upgrade-pending] all servers are upgraded: run `pstorage -c {name} upgrade finalize` once you no longer \
+             need to roll back"
+        ));
+    }
+}
+
+/// Describes how far a server is behind the leader.
+pub fn lag(m: &MemberStatus) -> String {
+    match (m.report.receiving.filter(|_| m.needs_snapshot), m.lag) {
+        (Some((received, total)), _) => {
+            format!("receiving a snapshot, {} %", received.saturating_mul(100) / total.max(1))
+        }
+        _ if m.needs_snapshot => "needs a snapshot".into(),
+        (None, Some(entries)) => format!("{entries} entries"),
+        (None, None) => "unknown".into(),
+    }
+}
+
+/// Summarizes the size of the metadata in one line.
+pub fn usage(s: &MetadataStatus) -> String {
+    let [memory, limit, log] = [s.usage.memory, s.usage.memory_limit, s.usage.log].map(units::bytes);
+    format!("feature level {}, {memory} of {limit} memory, log {log}", s.level)
+}
+
+pub fn to_json(s: &MetadataStatus) -> Value {
+    let member = |m: &MemberStatus| {
+        json!({
+            "id": m.id, "lag": m.lag, "needs_snapshot": m.needs_snapshot,
+            "snapshot_error": m.report.snapshot_error, "backup_error": m.report.backup_error,
+        })
+    };
+    json!({
+        "feature_level": s.level, "usage": s.usage, "mds": s.members.iter().map(member).collect::<Value>(),
+        "restore": s.restore, "servers_ahead": s.servers_ahead, "lost_chunks": s.lost_chunks,
+        "unreadable": s.unreadable.iter().map(file_json).collect::<Value>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{CsId, MdsId};
+    use wire::admin::{MemberReport, MetadataUsage, ProcessVersion, Support};
+    use wire::hello::Release;
+    use wire::status::MdsReport;
+
+    fn verdict(change: impl FnOnce(&mut MetadataStatus)) -> Verdict {
+        let (id, addr, vitals) = (MdsId(1), String::new(), Default::default());
+        let mds = vec![MdsReport { id, addr, leader: true, alive: true, voter: true, leaving: false, vitals }];
+        let member =
+            MemberStatus { id, lag: Some(0), needs_snapshot: false, is_stuck: false, report: MemberReport::default() };
+        let usage = MetadataUsage { memory: 10, memory_limit: 1000, ..MetadataUsage::default() };
+        let mut status =
+            MetadataStatus { level: FEATURE_LEVEL, members: vec![member], usage, ..MetadataStatus::default() };
+        change(&mut status);
+        let mut v = Verdict { safe: "yes".into(), available: "yes".into(), next: vec![], healthy: true };
+        evaluate("x", &ClusterReport { mds, ..ClusterReport::default() }, &status, &mut v);
+        v
+    }
+    fn summary(v: Verdict) -> (bool, String) {
+        (v.healthy, v.next.iter().filter_map(|line| line.split(' ').next()).collect())
+    }
+
+    #[test]
+    fn notes_leave_the_cluster_healthy_and_problems_do_not() {
+        let process = |release, level| ProcessVersion {
+            node: NodeId::Cs(CsId(1)),
+            location: String::new(),
+            support: Some(Support { release, level }),
+        };
+        let (old, new) = (process(Release::FIRST, 1), process(Release::CURRENT, FEATURE_LEVEL));
+        assert_eq!(summary(verdict(|_| {})), (true, String::new()));
+        assert_eq!(
+            summary(verdict(|s| (s.level, s.processes) = (1, vec![old, new.clone()]))),
+            (true, "[mixed-versions]".into())
+        );
+        assert_eq!(summary(verdict(|s| (s.level, s.processes) = (1, vec![new]))), (true, "[upgrade-pending]".into()));
+        assert_eq!(summary(verdict(|s| s.usage.memory = 800)), (true, "[metadata-memory]".into()));
+        assert_eq!(summary(verdict(|s| s.usage.memory = 1000)), (false, "[metadata-full]".into()));
+        assert_eq!(summary(verdict(|s| s.members[0].needs_snapshot = true)), (false, "[mds-behind]".into()));
+        assert_eq!(
+            summary(verdict(|s| s.members[0].report.snapshot_error = "full".into())),
+            (false, "[snapshot-failing]".into())
+        );
+        assert_eq!(verdict(|s| s.servers_ahead = vec![CsId(1)]).safe, "unknown: the metadata is older than the data");
+    }
+}

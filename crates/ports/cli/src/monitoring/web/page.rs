@@ -1,0 +1,74 @@
+//! Renders the summary that browsers without JavaScript show instead of the dashboard.
+
+use crate::monitoring::stat::view::{self, LowSpaceThreshold};
+use connect::monitor::Snapshot;
+use std::fmt::Write;
+use terminal::escape::markup;
+use terminal::table::Table;
+use terminal::units;
+
+pub fn html(name: &str, snapshot: &Snapshot) -> String {
+    let r = &*snapshot.report;
+    let mut out = format!("<h1>{}</h1>", markup(name));
+    for line in view::summary(name, snapshot, LowSpaceThreshold::default()).iter().chain(&view::verbose_summary(r)) {
+        let _ = write!(out, "<div>{}</div>", markup(line));
+    }
+    if r.current {
+        for warning in crate::monitoring::status::evaluate(name, snapshot).next {
+            let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
+        }
+    }
+    for (title, t) in [
+        ("Metadata servers", view::mds(r, false)),
+        ("Chunk servers", view::cs(r, false)),
+        ("Clients", view::clients(r)),
+    ] {
+        let _ = write!(out, "<h2>{title}</h2>");
+        table(&mut out, &t);
+    }
+    if let Some(volumes) = snapshot.volumes.as_ref().filter(|volumes| !volumes.is_empty()) {
+        out.push_str("<h2>Volumes</h2>");
+        table(&mut out, &crate::volumes::volume::show::table(volumes));
+    }
+    let stores = crate::volumes::csnap::show::Stores::of(snapshot);
+    if let Some(line) = stores.line() {
+        let _ = write!(out, "<h2>Snapshots</h2><div>{}</div>", markup(&line));
+        table(&mut out, &stores.table());
+    }
+    if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
+        let _ = write!(out, "<h2>Nodes</h2><div>{}</div>", markup(&crate::nodes::node::show::summary(nodes)));
+        table(&mut out, &crate::nodes::node::show::table(nodes));
+    }
+    if let Some(ha) = crate::nodes::ha::show::status_of(snapshot).filter(|ha| !ha.services.is_empty()) {
+        out.push_str("<h2>HA resources</h2>");
+        table(&mut out, &crate::nodes::ha::show::table(&ha));
+    }
+    out.push_str("<h2>Events</h2><table>");
+    for e in r.events.iter().rev() {
+        let _ = write!(
+            out,
+            "<tr class={}><td>{}<td>{}<td>{}",
+            markup(&e.severity),
+            units::time(e.time),
+            markup(&e.source),
+            markup(&e.text)
+        );
+    }
+    out.push_str("</table>");
+    out
+}
+
+fn table(out: &mut String, t: &Table) {
+    let class = |right: bool| if right { " class=n" } else { "" };
+    out.push_str("<table><tr>");
+    for (i, title) in t.columns.iter().enumerate() {
+        let _ = write!(out, "<th{}>{}", class(t.is_right_aligned(i)), markup(title));
+    }
+    for row in &t.rows {
+        out.push_str("<tr>");
+        for (i, cell) in row.iter().enumerate() {
+            let _ = write!(out, "<td{}>{}", class(t.is_right_aligned(i)), markup(&cell.shown));
+        }
+    }
+    out.push_str("</table>");
+}

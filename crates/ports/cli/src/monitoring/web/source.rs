@@ -1,0 +1,160 @@
+//! The cluster as the dashboard sees it.
+
+use super::{metrics, page};
+use crate::monitoring::status;
+use crate::setup::auth;
+use anyhow::Result;
+use clap::ValueEnum;
+use connect::cluster::ClusterSpec;
+use connect::monitor::{Monitor, Snapshot};
+use connect::quorum::NoQuorum;
+use connect::{find, keys};
+use dashboard::{Cluster, Measurement, Observation, PasswordFailure};
+use serde_json::Value;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use terminal::{compat, escape};
+
+pub struct Source {
+    at: ClusterSpec,
+    name: String,
+    monitor: Mutex<Monitor>,
+}
+
+impl Source {
+    pub fn open(at: &ClusterSpec) -> Result<Source> {
+        Ok(Source { at: at.clone(), name: at.name()?.into(), monitor: Mutex::new(Monitor::open_even_if_down(at)?) })
+    }
+}
+
+impl Cluster for Source {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn observe(&self) -> Arc<dyn Observation> {
+        let result = self.monitor.lock().unwrap_or_else(PoisonError::into_inner).poll_with_space();
+        Arc::new(Poll { name: self.name.clone(), is_encrypted: self.password_id().is_some(), result })
+    }
+
+    fn command(&self) -> Command {
+        // This is still the running program after an upgrade has replaced its file.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("pstorage").arg(format!("--cluster={}", self.name));
+        command.args(self.at.bootstrap.iter().map(|address| format!("--bootstrap={address}")));
+        let methods = self.at.methods.iter().filter_map(ValueEnum::to_possible_value);
+        command.args(methods.map(|method| format!("--find-by={}", method.get_name())));
+        command.args(self.at.node.iter().map(|node| format!("--node={node}")));
+        command
+    }
+
+    /// A password change replaces the certificate authority.
+    fn password_id(&self) -> Option<Vec<u8>> {
+        keys::find(&self.name).ok()?.map(|key| key.authority)
+    }
+
+    fn check_password(&self, password: &str) -> Result<(), PasswordFailure> {
+        match auth::is_password(&self.at, password.as_bytes()) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(PasswordFailure::Wrong),
+            Err(e) => Err(PasswordFailure::Unavailable(format!("{e:#}"))),
+        }
+    }
+}
+
+struct Poll {
+    name: String,
+    is_encrypted: bool,
+    result: Result<Snapshot>,
+}
+
+impl Poll {
+    fn current(&self) -> Result<&Snapshot, NoQuorum> {
+        match &self.result {
+            Ok(snapshot) if snapshot.report.current => Ok(snapshot),
+            Ok(snapshot) => Err(NoQuorum::from_report(&self.name, &snapshot.report)),
+            Err(e) => Err(NoQuorum::all_down(&self.name, find::unreachable_addresses(e))),
+        }
+    }
+
+    fn snapshot(&self) -> Result<&Snapshot, String> {
+        self.result.as_ref().map_err(|e| escape::text(&format!("{e:#}")).into_owned())
+    }
+}
+
+impl Observation for Poll {
+    fn outage(&self) -> Option<String> {
+        self.current().err().map(|outage| format!("the cluster has no leader: {}", outage.cause()))
+    }
+
+    fn status(&self) -> Value {
+        match self.current() {
+            Ok(snapshot) => status::to_json(snapshot, &status::evaluate(&self.name, snapshot), self.is_encrypted),
+            Err(outage) => status::outage_json(&outage, &self.snapshot().err().unwrap_or_else(|| outage.to_string())),
+        }
+    }
+
+    fn report(&self) -> Result<String, String> {
+        Ok(escape::text(&compat::json("report", &self.snapshot()?.report).to_string()).into_owned())
+    }
+
+    fn html(&self) -> Result<String, String> {
+        self.snapshot().map(|snapshot| page::html(&self.name, snapshot)).map_err(|why| escape::markup(&why))
+    }
+
+    fn metrics(&self) -> String {
+        let verdict = self
+            .current()
+            .map_or_else(|outage| status::Verdict::of_outage(&outage), |s| status::evaluate(&self.name, s));
+        metrics::text(&self.name, &verdict, self.result.as_ref().ok())
+    }
+
+    fn measurement(&self) -> Option<Measurement> {
+        let Snapshot { report, health, .. } = self.current().ok()?;
+        let (load, total) = (&report.load, health.allocatable_total);
+        let seconds = |micros: u64| (micros > 0).then_some(micros as f64 / 1e6);
+        // The leader counts only running servers, so an outage would look like a change in use.
+        let is_complete = total > 0 && report.cs.iter().all(|server| server.alive && server.trouble.is_empty());
+        Some(Measurement {
+            operations: [load.reads, load.writes].map(|count| load.rate(count)),
+            bytes: [load.read_bytes, load.write_bytes].map(|count| load.rate(count)),
+            latency: seconds(load.average()),
+            p99_latency: seconds(load.p99[0].max(load.p99[1])),
+            space: is_complete.then_some((total.saturating_sub(health.allocatable_free), total)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{CsId, SessionId};
+    use wire::health::Health;
+    use wire::status::{ClientReport, ClusterReport, CsReport};
+
+    #[test]
+    fn each_form_has_its_content() {
+        let mut poll = Poll { name: "mycl".into(), is_encrypted: false, result: Err(anyhow::anyhow!("<down>")) };
+        assert_eq!(poll.html(), Err("&lt;down&gt;".into()));
+        assert!(poll.metrics().contains("pstorage_answers{cluster=\"mycl\"} 0\n") && poll.measurement().is_none());
+        assert_eq!(poll.status()["level"], "critical");
+        let cs = CsReport { id: CsId(1025), alive: true, capacity: 7, host: "a\"\\\n".into(), ..CsReport::default() };
+        let about = "<script>".into();
+        let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
+        let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
+        let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
+        poll.result = Ok(Snapshot { report: Box::new(r), health, ..Snapshot::default() });
+        let page = poll.html().unwrap();
+        assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
+        let metrics = poll.metrics();
+        for line in [
+            r#"pstorage_allocatable_free_bytes{cluster="mycl"} 5"#,
+            r#"pstorage_cs_capacity_bytes{cluster="mycl",cs="1025"} 7"#,
+            r#"pstorage_cs_maintenance{cluster="mycl",cs="1025",host="a\"\\\\n"} 0"#,
+        ] {
+            assert!(metrics.lines().any(|l| l == line), "{line} is missing: {metrics}");
+        }
+        assert!(poll.report().unwrap().starts_with('{') && poll.measurement().unwrap().space == Some((4, 9)));
+    }
+}

@@ -1,0 +1,129 @@
+//! Runs the services that the cluster's configuration assigns to this node.
+//!
+//! One thread follows the configuration and another supervises the processes, because both can block and the agent's
+//! heartbeats must not wait. The agent has a storage session only while it reads a configuration that has changed.
+
+use crate::nodes::{ha, node};
+use crate::volumes::iscsi;
+use agentd::{Services, Supervisor};
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use connect::cluster::ClusterSpec;
+use connect::leader::Leader;
+use connect::link::Link;
+use daemon::notify;
+use std::ffi::OsString;
+use std::process::Command;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+use wire::coordination::query::{Answer, Query};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(100);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A kind of service.
+struct Source {
+    /// The directory below the root whose files configure it.
+    directory: &'static str,
+    /// Returns the `pstorage` commands that a node should run. Each must accept `--exit-with-parent`. A service without
+    /// arguments has an unreadable configuration, and stays as it is.
+    read: fn(&mut Link, node: &str) -> Result<Services>,
+}
+
+const SOURCES: &[Source] = &[
+    Source { directory: iscsi::DIRECTORY, read: iscsi::services },
+    Source { directory: connect::snapshots::registry::SERVICES_DIRECTORY, read: crate::volumes::csnap::services },
+];
+
+/// The services that are wanted now, or `None` once the agent is stopping.
+type Update = Option<Services>;
+
+pub struct NodeServices(Sender<Update>);
+
+impl NodeServices {
+    /// `ha_manager` is the command to run once the cluster has an HA configuration.
+    pub fn start(at: &ClusterSpec, node: &str, ha_manager: Option<Vec<OsString>>) -> Result<NodeServices> {
+        let (sender, updates) = channel();
+        let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
+        let (own, node, updater) = (at.clone(), node.to_owned(), sender.clone());
+        let thread = |name: &str| std::thread::Builder::new().name(name.into());
+        let started = thread("supervisor").spawn(move || supervise(own, &updates));
+        let started =
+            started.and_then(|_| thread("configuration").spawn(move || follow(&at, &node, ha_manager, &updater)));
+        started.context("failed to start a thread")?;
+        Ok(NodeServices(sender))
+    }
+
+    pub fn stop(&self) {
+        _ = self.0.send(None);
+    }
+}
+
+/// Returns the start of a command that acts for the same cluster and node as this process.
+pub fn base_command(at: &ClusterSpec) -> Command {
+    let mut command = notify::this_program();
+    let methods = at.methods.iter().filter_map(|method| Some(method.to_possible_value()?.get_name().to_owned()));
+    command.args(at.name.iter().map(|name| format!("--cluster={name}")));
+    command.args(at.bootstrap.iter().map(|address| format!("--bootstrap={address}")));
+    command.args(methods.map(|method| format!("--find-by={method}")));
+    command.args(at.node.iter().map(|node| format!("--node={node}")));
+    command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
+    command
+}
+
+fn supervise(at: ClusterSpec, updates: &Receiver<Update>) {
+    let (mut supervisor, mut is_stopping) = (Supervisor::new(move || base_command(&at)), false);
+    loop {
+        match updates.recv_timeout(if supervisor.is_idle() { Duration::MAX } else { SUPERVISION_INTERVAL }) {
+            Ok(update) if !is_stopping => {
+                is_stopping = update.is_none();
+                let mut wanted = update.unwrap_or_default();
+                wanted.values_mut().for_each(|arguments| arguments.push("--exit-with-parent".into()));
+                supervisor.set_wanted(wanted);
+            }
+            Err(RecvTimeoutError::Disconnected) => return,
+            _ => {}
+        }
+        supervisor.tick();
+    }
+}
+
+fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, updates: &Sender<Update>) {
+    let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
+    let (mut leader, mut has_failed) = (None, false);
+    loop {
+        let result = SOURCES.iter().zip(&mut known).try_fold(false, |has_changed, (source, known)| {
+            let leader = match &mut leader {
+                Some(leader) => leader,
+                none => none.insert(Leader::open(at)?),
+            };
+            // The agent itself reports a cluster that is down or too old.
+            let Ok(answer) = leader.query(&Query::DirectoryVersion { name: source.directory.into() }) else {
+                return Ok(has_changed);
+            };
+            let Answer::Version(version) = answer else { return Err(node::unexpected(&answer)) };
+            if version == known.0 {
+                return Ok(has_changed);
+            }
+            let services = (source.read)(&mut Link::open(at, SESSION_TIMEOUT)?, node)?.into_iter();
+            let or_previous = |(name, arguments): (String, Vec<_>)| match arguments.is_empty() {
+                true => known.1.remove_entry(&name),
+                false => Some((name, arguments)),
+            };
+            *known = (version, services.filter_map(or_previous).collect());
+            Ok(true)
+        });
+        let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| ha::manager::is_wanted(at, leader));
+        let manager = ha_manager.take_if(is_wanted);
+        if result.as_ref().ok() != Some(&false) || manager.is_some() {
+            known.extend(manager.map(|command| (None, Services::from([("HA manager".into(), command)]))));
+            _ = updates.send(Some(known.iter().flat_map(|(_, services)| services.clone()).collect()));
+        }
+        if let Some(e) = result.as_ref().err().filter(|_| !has_failed) {
+            tracing::warn!("cannot read the node's services, and will keep trying: {e:#}");
+        }
+        has_failed = result.is_err();
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

@@ -1,0 +1,53 @@
+//! HA resources in `status`, on the web page and in the metrics.
+
+use crate::monitoring::status::Verdict;
+use connect::monitor::Snapshot;
+use ha::View;
+use ha::status::{Service, State, Status};
+use terminal::prometheus::Metrics;
+use terminal::table::{Cell, Table};
+
+/// Returns `None` if the cluster has no HA configuration, or this host may not read it.
+pub fn status_of(snapshot: &Snapshot) -> Option<Status> {
+    let mut view = View::default();
+    view.apply(snapshot.ha.clone()?, ha_cli::parse);
+    Some(Status::new(&view, ha_cli::present()))
+}
+
+fn count(status: &Status, state: State) -> usize {
+    status.services.iter().filter(|service| service.state == state).count()
+}
+
+pub fn summary(status: &Status) -> String {
+    let present = State::ALL.into_iter().filter(|state| count(status, *state) > 0);
+    let parts: Vec<String> = present.map(|state| format!("{} {}", count(status, state), state.name())).collect();
+    if parts.is_empty() { "none".into() } else { parts.join(", ") }
+}
+
+pub fn table(status: &Status) -> Table {
+    let row =
+        |s: &Service| vec![Cell::text(s.name.clone()), Cell::text(s.state.name()), Cell::text(s.nodes.join(", "))];
+    Table { columns: &["RESOURCE", "STATE", "NODE"], rows: status.services.iter().map(row).collect() }
+}
+
+pub fn evaluate(cluster: &str, status: &Status, verdict: &mut Verdict) {
+    let down: Vec<&str> = status.services.iter().filter(|s| s.state >= State::Failed).map(|s| &*s.name).collect();
+    if !down.is_empty() {
+        verdict.healthy = false;
+        let names = down.join(", ");
+        verdict.next.push(format!("[ha-down] HA resources are down ({names}): run `pstorage -c {cluster} ha status`"));
+    }
+    let own = status.warnings.iter().filter(|(code, _)| code.starts_with("ha-"));
+    verdict.next.extend(own.map(|(code, message)| format!("[{code}] {message}")));
+}
+
+pub fn add_metrics(m: &mut Metrics, status: &Status) {
+    let by_state = State::ALL.map(|state| (format!(",state=\"{}\"", state.name()), count(status, state) as f64));
+    m.gauge("ha_resources", "HA resources by state.", by_state);
+    let is_up = |s: &Service| (format!(",resource=\"{}\"", s.name), f64::from(s.state == State::Running));
+    m.gauge("ha_resource_up", "1 if the HA resource is running.", status.services.iter().map(is_up));
+    let is_down = |s: &Service| (format!(",resource=\"{}\"", s.name), f64::from(s.state >= State::Failed));
+    let help = "1 if the HA resource has failed, is blocked or waits for a fence.";
+    m.gauge("ha_resource_down", help, status.services.iter().map(is_down));
+    m.single_gauge("ha_failures", "Failures of HA resources that are still recorded.", status.failures.len() as f64);
+}

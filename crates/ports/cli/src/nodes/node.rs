@@ -1,0 +1,136 @@
+//! `node`: lists, fences, unfences and removes nodes.
+
+pub mod show;
+
+use crate::volumes::volume::Outcome;
+use anyhow::{Context, Result, bail};
+use connect::cluster::ClusterSpec;
+use connect::leader::{self, Leader};
+use connect::snapshots::presence;
+use serde_json::json;
+use std::time::{Duration, Instant};
+use wire::coordination::query::{Answer, FenceDelay, Query};
+
+/// A fence that takes longer than this reports what it is waiting for.
+const PROGRESS_AFTER: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// List, fence and unfence nodes: the hosts that run an agent.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl node list
+  pstorage -c mycl node fence host2
+  pstorage -c mycl node unfence host2")]
+pub struct Node {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// List the nodes and their states.
+    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c mycl node list")]
+    List,
+    /// Shut a node out of the storage, and release its locks and group memberships.
+    #[command(after_help = "Examples:
+  pstorage -c mycl node fence host2
+  pstorage -c mycl node fence host2 --powered-off
+
+The command returns when no write from the node can take effect any more. The node's mounts and gateways exit, and their
+unacknowledged writes are discarded. Its metadata and chunk servers keep running. The node stays out until `node unfence`.
+
+If the command is interrupted or times out, the fence continues.")]
+    Fence {
+        #[arg(value_name = "NODE")]
+        name: String,
+        /// Confirm that the host is off, so that the fence waits neither for its lease nor for chunk servers. If it is
+        /// still running, this can corrupt data.
+        #[arg(long)]
+        powered_off: bool,
+        /// Give up waiting after this time, such as 30s.
+        #[arg(long, value_name = "TIME", value_parser = input::duration::seconds)]
+        timeout: Option<Duration>,
+    },
+    /// Let a fenced node use the storage and rejoin.
+    #[command(after_help = "Example:
+  pstorage -c mycl node unfence host2
+
+Mounts and gateways that ran on the node when it was fenced stay out. Start them again.")]
+    Unfence {
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+    /// Forget a node whose agent has stopped. Its id is never used again.
+    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl node remove host2")]
+    Remove {
+        #[arg(value_name = "NODE")]
+        name: String,
+    },
+}
+
+pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
+    let mut leader = Leader::open(at)?;
+    let (name, action, state, query, timeout) = match &a.command {
+        Command::List => return leader.overview().map(|overview| show::list(&overview, a.json)),
+        Command::Fence { name, powered_off, timeout } => {
+            (name, "fence", "fenced", Query::Fence { node: name.clone(), is_powered_off: *powered_off }, *timeout)
+        }
+        Command::Unfence { name } => (name, "unfence", "unfenced", Query::Unfence { node: name.clone() }, None),
+        Command::Remove { name } => (name, "remove", "removed", Query::Remove { node: name.clone() }, None),
+    };
+    leader::require_server_key(at.name()?)?;
+    let nodes = leader.overview()?.nodes;
+    if !nodes.iter().any(|node| node.name == *name) {
+        bail!("there is no node `{name}`; `pstorage node list` shows the hosts that have run an agent");
+    }
+    let failed = || format!("cannot {action} node `{name}`");
+    if matches!(query, Query::Remove { .. }) && leader.has_ha_configuration()? {
+        crate::nodes::ha::check_removal(at, name).with_context(failed)?;
+    }
+    if matches!(query, Query::Remove { .. })
+        && let Some((store, process)) = presence::release_node(at, &mut leader, name).with_context(failed)?.first()
+    {
+        bail!(
+            "{}: its process {} may still write a shared disk of snapshot store {store}; if the host is off, run `pstorage \
+             node fence {name} --powered-off` and `node unfence` first",
+            failed(),
+            process.pid
+        );
+    }
+    complete(&mut leader, &query, timeout).with_context(failed)?;
+    // The proof lasts only as long as the fence.
+    if matches!(query, Query::Fence { is_powered_off: true, .. })
+        && let Err(e) = presence::release_node(at, &mut leader, name)
+    {
+        tracing::warn!("cannot release the node's snapshot stores: {e:#}");
+    }
+    Outcome { text: format!("Node `{name}` is {state}."), json: json!({ "name": name, "state": state }) }.print(a.json);
+    Ok(())
+}
+
+pub fn unexpected(answer: &Answer) -> anyhow::Error {
+    anyhow::anyhow!("unexpected reply from the cluster: {answer:?}")
+}
+
+/// Repeats a request until its work is done.
+pub fn complete(leader: &mut Leader, query: &Query, timeout: Option<Duration>) -> Result<()> {
+    let (started, mut reported) = (Instant::now(), None::<FenceDelay>);
+    loop {
+        match leader.query(query)? {
+            Answer::Done => return Ok(()),
+            Answer::Pending(delay) if timeout.is_some_and(|timeout| started.elapsed() > timeout) => {
+                let cause = delay.map_or("the request is not committed yet".into(), |delay| show::explain(&delay));
+                bail!("timed out, because {cause}. The fence continues; see `pstorage node list`");
+            }
+            Answer::Pending(Some(delay)) if started.elapsed() > PROGRESS_AFTER && reported.as_ref() != Some(&delay) => {
+                eprintln!("waiting, because {}", show::explain(&delay));
+                reported = Some(delay);
+            }
+            Answer::Pending(_) => std::thread::sleep(POLL_INTERVAL),
+            other => return Err(unexpected(&other)),
+        }
+    }
+}

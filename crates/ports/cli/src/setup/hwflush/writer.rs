@@ -1,0 +1,132 @@
+//! The disk side of a flush check. It writes until the power is cut, and verifies the disk when it is run again.
+
+use super::blocks::{Run, path};
+use super::protocol::{Connection, Record, Request};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use host::boot::BootId;
+use std::fs::File;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use terminal::exit::DISK_LOST_DATA;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of blocks that each thread must flush before the power may be cut.
+const MIN_FLUSHED_BLOCKS: u64 = 32;
+
+struct Witness(Connection);
+impl Witness {
+    fn connect((host, port): (&str, u16)) -> Result<Witness> {
+        let stream = TcpStream::connect((host, port)).map_err(|e| {
+            anyhow!("failed to connect to {host} port {port}: {e}; run `pstorage-hwflush-check -l` on that host first")
+        })?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        Connection::new(stream).map(Witness)
+    }
+    fn request(&mut self, question: &Request) -> Result<Option<Record>> {
+        let answer = self.0.send(question).and_then(|()| self.0.receive());
+        answer.map_err(|e| anyhow!("no reply from the server: {e}; restart the server, then restart this check"))
+    }
+}
+
+/// Verifies the check that the server has recorded for this directory. If there is none, starts `new`.
+pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
+    let dir_error = |e| anyhow!("failed to open `{}`: {e}; specify an existing directory on the disk", dir.display());
+    let (dir, open) = (dir.canonicalize().map_err(dir_error)?, File::open(dir).map_err(dir_error)?);
+    // A good disk would appear to have lost blocks if it were verified during writing.
+    open.try_lock()
+        .map_err(|e| anyhow!("failed to lock `{}`: {e}; stop the check that is running there", dir.display()))?;
+    let disk = format!("{}:{}", connect::host_name(), dir.display());
+    let boot = BootId::read()?.as_str().to_owned();
+    let mut witness = Witness::connect(server)?;
+    if let Some(record) = witness.request(&Request::Recall { disk: disk.clone() })? {
+        return verify(server, &dir, &record, &boot);
+    }
+    ensure!(
+        !path(&dir, 0).exists(),
+        "`{}` contains files from a check that the server does not know (it may have been restarted); remove \
+         `hwflush-*` there and start again",
+        dir.display()
+    );
+    let create = |thread| File::create_new(path(&dir, thread)).and_then(|f| f.sync_all().map(|()| f));
+    let files = (0..new.threads).map(create).collect::<Result<Vec<_>, _>>().and_then(|f| open.sync_all().map(|()| f));
+    let files = files.map_err(|e| {
+        anyhow!("failed to create files in `{}`: {e}; specify an empty, writable directory", dir.display())
+    })?;
+    witness.request(&Request::Begin { disk, run: new, boot })?;
+
+    let (sender, receiver) = channel();
+    for (thread, file) in (0..).zip(files) {
+        let (witness, sender) = (Witness::connect(server)?, sender.clone());
+        std::thread::Builder::new().spawn(move || sender.send(write(new, thread, &file, witness, &sender)))?;
+    }
+    drop(sender);
+    for (ready, news) in (1..).zip(receiver) {
+        news.with_context(|| format!("the check in `{}` failed", dir.display()))?;
+        if ready == new.threads {
+            println!("Writing and flushing blocks. Cut the power to this host now, then run the same command again.");
+        }
+    }
+    bail!("the writer threads exited; start the check again")
+}
+
+/// Writes blocks until an error occurs. Notifies `sender` once, when enough blocks have been flushed.
+fn write(run: Run, thread: u16, file: &File, mut witness: Witness, sender: &Sender<Result<()>>) -> Result<()> {
+    for number in 1..u64::MAX {
+        run.write(file, thread, number)
+            .map_err(|e| anyhow!("write failed: {e}; check the disk, or use fewer blocks with -n"))?;
+        witness.request(&Request::Flushed { run: run.id, thread, number })?;
+        if number == MIN_FLUSHED_BLOCKS {
+            sender.send(Ok(()))?;
+        }
+    }
+    Ok(())
+}
+
+fn verify(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result<ExitCode> {
+    let run = record.run.validated()?;
+    let (mut required, mut lost) = (0u64, 0u64);
+    for (thread, flushed) in (0..run.threads).zip(&record.flushed) {
+        let path = path(dir, thread);
+        let file = File::open(&path).map_err(|e| {
+            anyhow!(
+                "failed to open `{}`: {e}; mount the disk and try again. If it is mounted, it has lost a \
+                 flushed file; restart the server before running another check",
+                path.display()
+            )
+        })?;
+        for number in run.required_blocks(*flushed) {
+            required += 1;
+            lost += u64::from(!run.has_block(&file, thread, number));
+        }
+    }
+    let inconclusive =
+        |why| (ExitCode::FAILURE, format!("inconclusive: {why}. Start again and cut the power when prompted"));
+    let (code, text) = if lost > 0 {
+        let next = "Disable the volatile write cache of this disk, or do not store data on it";
+        (
+            ExitCode::from(DISK_LOST_DATA),
+            format!("FAILED: {lost} of the last {required} flushed blocks were lost. {next}"),
+        )
+    } else if record.boot == boot {
+        inconclusive("the host was not powered off")
+    } else if record.left {
+        inconclusive("the writer was stopped before the power was cut")
+    } else if record.flushed.iter().any(|n| *n < MIN_FLUSHED_BLOCKS) {
+        inconclusive("the power was cut too early")
+    } else {
+        (ExitCode::SUCCESS, format!("passed: the last {required} flushed blocks are all intact"))
+    };
+    match code == ExitCode::FAILURE {
+        true => eprintln!("pstorage: `{}`: {text}", dir.display()),
+        false => println!("{}: {text}.", dir.display()),
+    }
+    // Reconnect, because verification may have taken longer than the server's idle timeout.
+    Witness::connect(server)?.request(&Request::Verdict { run: run.id, text })?;
+    for path in (0..run.threads).map(|thread| path(dir, thread)) {
+        std::fs::remove_file(&path).with_context(|| format!("failed to remove `{}`", path.display()))?;
+    }
+    Ok(code)
+}

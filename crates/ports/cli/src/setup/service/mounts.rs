@@ -1,0 +1,83 @@
+//! Starts and stops all mounts of this host together. They must stop before the host's servers and start after them.
+
+use anyhow::{Context, Result, bail};
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
+use terminal::exit::NOT_RUNNING;
+
+/// The file system type of pstorage mounts, in the mount table and in fstab.
+pub const FS_TYPE: &str = "fuse.pstorage";
+/// Time allowed for applications to close their files and for buffered writes to reach the servers.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn mounted() -> Result<Vec<PathBuf>> {
+    fuse::mountinfo::points(FS_TYPE).context("failed to read the mount table")
+}
+
+/// Mounts all clusters listed in fstab, except those with `noauto`.
+pub fn start() -> Result<ExitCode> {
+    let status = Command::new("mount").args(["-a", "-t", FS_TYPE]).status().context("failed to run `mount`")?;
+    if !status.success() {
+        bail!("some pstorage entries in /etc/fstab failed to mount; see the errors from mount(8) above");
+    }
+    print_mounts(&mounted()?);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Unmounts all clusters and waits until buffered writes have reached the servers.
+pub fn stop() -> Result<ExitCode> {
+    let started = Instant::now();
+    let mut notified = false;
+    loop {
+        let all = mounted()?;
+        if all.is_empty() && !crate::files::mount::is_any_server_running() {
+            println!("No cluster is mounted.");
+            return Ok(ExitCode::SUCCESS);
+        }
+        let late = started.elapsed() > UNMOUNT_TIMEOUT;
+        for point in all.iter().rev() {
+            let output = Command::new("umount").arg(point).output().context("failed to run `umount`")?;
+            if output.status.success() {
+                continue;
+            }
+            if !notified {
+                let (point, most) = (point.display(), UNMOUNT_TIMEOUT.as_secs());
+                eprintln!("pstorage: `{point}` is busy; waiting up to {most} s for it to be released");
+                notified = true;
+            }
+            if late {
+                let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+                bail!("{why}; run `fuser -vm {}` to see which processes are using it", point.display());
+            }
+        }
+        if late {
+            bail!(
+                "timed out waiting for buffered writes to reach the servers; the mount process keeps \
+                 retrying, see `pstorage status`"
+            );
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn print_mounts(all: &[PathBuf]) {
+    let all: Vec<String> = all.iter().map(|p| p.display().to_string()).collect();
+    match &all[..] {
+        [] => println!("No cluster is mounted."),
+        all => println!("Mounted: {}.", all.join(", ")),
+    }
+}
+pub fn status(as_json: bool) -> Result<ExitCode> {
+    let all = mounted()?;
+    if as_json {
+        println!(
+            "{}",
+            serde_json::json!({ "mounts": all.iter().map(|point| point.to_string_lossy()).collect::<Vec<_>>() })
+        );
+    } else {
+        print_mounts(&all);
+    }
+    Ok(ExitCode::from(if all.is_empty() { NOT_RUNNING } else { 0 }))
+}

@@ -1,0 +1,155 @@
+//! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
+
+use super::mounts::FS_TYPE;
+use anyhow::{Context, Result, bail};
+use connect::cluster::config_dir_override;
+use daemon::registry::{self, Entry, Kind};
+use fuse::mountinfo::unescape;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+/// Directories in which packages and administrators install units.
+const UNITS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+const FSTAB: &str = "/etc/fstab";
+
+fn template(kind: Kind) -> Option<PathBuf> {
+    let name = format!("{}@.service", kind.service());
+    UNITS.iter().map(|d| Path::new(d).join(&name)).find(|p| p.exists())
+}
+
+/// Whether systemd manages this kind of server.
+pub fn is_managed(kind: Kind) -> bool {
+    config_dir_override().is_none() && Path::new("/run/systemd/system").is_dir() && template(kind).is_some()
+}
+
+/// Returns the unit name for a repository.
+fn unit(e: &Entry) -> String {
+    format!("{}@{}.service", e.kind.service(), escape(&e.repository))
+}
+
+/// Escapes a path for use in a unit name, like `systemd-escape --path`.
+fn escape(path: &Path) -> String {
+    let parts: Vec<&[u8]> = path.as_os_str().as_bytes().split(|b| *b == b'/').filter(|p| !p.is_empty()).collect();
+    if parts.is_empty() {
+        return "-".into();
+    }
+    let joined = parts.join(&b'/');
+    let mut out = String::new();
+    for (i, b) in joined.iter().enumerate() {
+        match b {
+            b'/' => out.push('-'),
+            b'.' if i == 0 => out.push_str("\\x2e"),
+            b if b.is_ascii_alphanumeric() || b":_.".contains(b) => out.push(char::from(*b)),
+            b => out.push_str(&format!("\\x{b:02x}")),
+        }
+    }
+    out
+}
+
+/// Runs `systemctl VERB` on these servers. With `whole`, it also includes the umbrella service for their kind.
+pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<ExitCode> {
+    let mut units: Vec<String> = chosen.iter().map(|e| unit(e)).collect();
+    if whole {
+        units.push(format!("{}.service", kind.service()));
+    }
+    let status = Command::new("systemctl").arg(verb).args(&units).status().context("failed to run `systemctl`")?;
+    if !status.success() {
+        bail!("systemctl {verb} failed ({status}); see `journalctl -e -u '{}@*'`", kind.service());
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Makes systemd rerun the generator after the registry has changed.
+pub fn daemon_reload() {
+    if !is_managed(Kind::Mds) && !is_managed(Kind::Cs) {
+        return;
+    }
+    let done = Command::new("systemctl").arg("daemon-reload").status();
+    if !done.is_ok_and(|s| s.success()) {
+        eprintln!("pstorage: failed to reload systemd; run `systemctl daemon-reload`");
+    }
+}
+
+/// Writes units into the generator directory `normal`. systemd calls this at boot and on every daemon-reload.
+pub fn generate(normal: &Path) -> Result<()> {
+    for e in registry::read()? {
+        let Some(template) = template(e.kind) else { continue };
+        let wants = normal.join(format!("{}.service.wants", e.kind.service()));
+        std::fs::create_dir_all(&wants).with_context(|| format!("failed to create `{}`", wants.display()))?;
+        if !e.journals.is_empty() {
+            let dir = normal.join(format!("{}.d", unit(&e)));
+            std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
+            let text: String = e.journals.iter().map(|home| journal_drop_in(home)).collect();
+            std::fs::write(dir.join("50-journal.conf"), text)
+                .context("failed to write the journal drop-in for a chunk server")?;
+        }
+        let link = wants.join(unit(&e));
+        if !link.exists() {
+            symlink(template, &link).with_context(|| format!("failed to create `{}`", link.display()))?;
+        }
+    }
+    let fstab = input::config::decode(&std::fs::read(FSTAB).unwrap_or_default());
+    for point in mounts(&fstab) {
+        let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
+        std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
+        let order = "[Unit]\nAfter=pstorage-mdsd.service pstorage-csd.service\n";
+        std::fs::write(dir.join("50-pstorage.conf"), order)
+            .context("failed to write the ordering drop-in for a mount")?;
+    }
+    Ok(())
+}
+
+/// Returns a drop-in that makes a unit wait for its journal device and allows it to write there. A missing directory is
+/// tolerated, so that the server can report the remedy. The start timeout is disabled, because replaying a large
+/// journal onto a slow disk would restart from the beginning after every timeout.
+fn journal_drop_in(home: &Path) -> String {
+    let path = home.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
+    format!("[Unit]\nRequiresMountsFor=\"{path}\"\n[Service]\nReadWritePaths=\"-{path}\"\nTimeoutStartSec=infinity\n")
+}
+
+/// Returns the pstorage mount points in fstab that have `_netdev`. They must start after this host's servers and stop
+/// before them.
+fn mounts(fstab: &str) -> Vec<String> {
+    let mut out = vec![];
+    for line in fstab.lines().filter(|l| !l.trim_start().starts_with('#')) {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        if let [_, point, FS_TYPE, options, ..] = fields[..] {
+            match options.split(',').any(|o| o == "_netdev") {
+                true => out.push(String::from_utf8_lossy(&unescape(point.as_bytes())).into_owned()),
+                // Without `_netdev` the mount is ordered before the network, so it cannot wait for the servers.
+                false => eprintln!(
+                    "pstorage: {FSTAB}: `{point}` needs the option _netdev, or it will be mounted before the \
+                     network is up"
+                ),
+            }
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_escaped_as_systemd_does() {
+        for (path, name) in [
+            ("/var/lib/pstorage/mds", "var-lib-pstorage-mds"),
+            ("/disk-1//cs/", "disk\\x2d1-cs"),
+            ("/.x/a b", "\\x2ex-a\\x20b"),
+            ("/ü:_.", "\\xc3\\xbc:_."),
+            ("/", "-"),
+        ] {
+            assert_eq!(escape(Path::new(path)), name, "{path}");
+        }
+    }
+
+    #[test]
+    fn mounts_of_fstab_that_wait_for_the_network() {
+        let fstab = "# pstorage://a /no fuse.pstorage _netdev 0 0\nUUID=1 / ext4 defaults 0 1\n\
+                     pstorage://a /mnt/a\\040b fuse.pstorage rw,nofail,_netdev 0 0\npstorage://b /b fuse.pstorage rw\n";
+        assert_eq!(mounts(fstab), ["/mnt/a b"]);
+    }
+}

@@ -1,5 +1,0 @@
-//! SSD support: placing chunk server journals on fast devices, and dividing a device between journals and a read cache.
-
-pub mod advise;
-pub mod configure;
-pub mod journal;

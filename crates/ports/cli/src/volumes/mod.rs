@@ -1,0 +1,9 @@
+//! Commands for volumes, their snapshots and their gateways.
+
+pub mod csnap;
+pub mod iscsi;
+pub mod map;
+pub mod nbd;
+pub mod serve;
+pub mod vhost_user;
+pub mod volume;

@@ -1,0 +1,79 @@
+//! `nbd`: serves volumes over the Network Block Device protocol.
+
+use crate::volumes::serve::GatewayArgs;
+use crate::volumes::volume::Outcome;
+use anyhow::{Result, ensure};
+use connect::cluster::ClusterSpec;
+use connect::snapshots::manage;
+use gateway::Listener;
+use nbd::{ClientCertificates, Config, NbdServer, Tls};
+use serde_json::json;
+use std::path::PathBuf;
+
+/// Serve volumes over NBD, each under its name.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl nbd --socket /run/pstorage-nbd.sock
+  qemu-img info 'nbd+unix:///vm1?socket=/run/pstorage-nbd.sock'
+  pstorage -c mycl nbd --listen 127.0.0.1                          port 10809, for this host only
+  pstorage -c mycl nbd --listen 10.0.0.1 --tls /etc/pki/pstorage-nbd
+
+The gateway runs in the foreground until it receives SIGTERM or SIGINT. Run one on each host that has guests. Every client can read
+and write every exported volume, so a TCP address beyond loopback needs --tls or --insecure. Access to a Unix socket follows its
+file permissions.
+
+The directory of --tls has QEMU's layout: server-cert.pem, server-key.pem and ca-cert.pem. Clients must present a certificate
+signed by that authority.")]
+#[command(group = clap::ArgGroup::new("place").required(true).multiple(true))]
+pub struct Nbd {
+    /// Listen on this Unix socket.
+    #[arg(long, value_name = "PATH", group = "place")]
+    socket: Option<PathBuf>,
+    /// Listen on this TCP address. Can be repeated.
+    #[arg(long, value_name = "ADDR[:PORT]", group = "place")]
+    listen: Vec<String>,
+    /// Require TLS, with the certificates in this directory.
+    #[arg(long, value_name = "DIR")]
+    tls: Option<PathBuf>,
+    /// With --tls, accept clients without a certificate.
+    #[arg(long, requires = "tls")]
+    no_client_certificates: bool,
+    /// Allow unencrypted and unauthenticated connections from other hosts.
+    #[arg(long)]
+    insecure: bool,
+    /// Export only this volume. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    export: Vec<String>,
+    /// Refuse all writes.
+    #[arg(long)]
+    read_only: bool,
+    #[command(flatten)]
+    gateway: GatewayArgs,
+}
+
+pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
+    let clients = if a.no_client_certificates { ClientCertificates::Ignore } else { ClientCertificates::Verify };
+    let tls = a.tls.as_deref().map(|dir| Tls::load(dir, clients)).transpose()?;
+    ensure!(
+        a.no_client_certificates || tls.as_ref().is_none_or(Tls::verifies_clients),
+        "the directory of --tls has no ca-cert.pem, so clients cannot be verified; add it, or accept every client with \
+         --no-client-certificates"
+    );
+    let config =
+        Config { exports: a.export.iter().cloned().collect(), read_only: a.read_only, tls, ..Config::default() };
+    let (name, mut listeners) = (at.name()?, Vec::new());
+    for text in &a.listen {
+        let address = input::address::listen(text, nbd::DEFAULT_PORT).map_err(anyhow::Error::msg)?;
+        config.check_listen_address(address, a.insecure)?;
+        listeners.push(Listener::tcp(address)?);
+    }
+    let addresses: Vec<String> = listeners.iter().filter_map(Listener::address).map(|a| a.to_string()).collect();
+    let socket = a.socket.as_deref().map(std::path::absolute).transpose()?.map(|path| path.display().to_string());
+    let places = addresses.iter().chain(&socket).cloned().collect::<Vec<_>>().join(", ");
+    let mut link = a.gateway.connect(at, &format!("nbd {places}"))?;
+    a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;
+    listeners.extend(a.socket.as_deref().map(Listener::unix).transpose()?);
+    let text = format!("Serving the volumes of cluster `{name}` over NBD on {places}");
+    let mut ready = Some(Outcome { text, json: json!({ "listen": addresses, "socket": socket }) });
+    a.gateway.serve(at, NbdServer::new(config, listeners)?, link, |_| Ok(ready.take()))
+}

@@ -1,0 +1,52 @@
+//! `vhost-user`: serves one volume to a virtual machine through shared memory.
+
+use crate::volumes::serve::GatewayArgs;
+use crate::volumes::volume::Outcome;
+use anyhow::{Result, ensure};
+use connect::cluster::ClusterSpec;
+use connect::snapshots::manage;
+use gateway::{Listener, Server};
+use serde_json::json;
+use std::path::PathBuf;
+use vhost_user::{Config, VhostUserServer};
+
+/// Serve a volume to one virtual machine as a vhost-user-blk device.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl vhost-user vm1 --socket /run/pstorage-vm1.sock &
+  qemu-system-x86_64 -m 1G -object memory-backend-memfd,id=mem,size=1G,share=on -machine memory-backend=mem \\
+    -chardev socket,id=disk,path=/run/pstorage-vm1.sock,reconnect=1 -device vhost-user-blk-pci,chardev=disk
+
+The gateway runs in the foreground until it receives SIGTERM or SIGINT. It can be restarted under a running guest, whose I/O
+pauses in the meantime. The guest's memory must be shared.")]
+pub struct VhostUser {
+    /// The volume.
+    name: String,
+    /// Listen on this Unix socket.
+    #[arg(long, value_name = "PATH")]
+    socket: PathBuf,
+    /// Refuse all writes.
+    #[arg(long)]
+    read_only: bool,
+    #[command(flatten)]
+    gateway: GatewayArgs,
+}
+
+pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
+    let mut link = a.gateway.connect(at, &format!("vhost-user {}", a.name))?;
+    manage::get_device(&mut link, &a.name)?;
+    let config = Config { name: a.name.clone(), read_only: a.read_only || csnap::split_name(&a.name).is_some() };
+    let server = VhostUserServer::new(config, Listener::unix(&a.socket)?)?;
+    let socket = a.socket.display().to_string();
+    let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
+    let mut ready = Some(Outcome { text, json: json!({ "volume": a.name, "socket": socket }) });
+    a.gateway.serve(at, server, link, |gateway| {
+        // While the fenced guest is connected, a restarted gateway would let it write again.
+        ensure!(
+            gateway.storage.volumes().fenced().is_none() || gateway.server.connections().open > 0,
+            "this gateway was cut off from the cluster, and the volume was written elsewhere in the meantime; start the \
+             gateway again"
+        );
+        Ok(ready.take_if(|_| gateway.server.info().is_some()))
+    })
+}

@@ -1,0 +1,80 @@
+//! Server options. The command line overrides `mds.config` or `cs.config`, which apply to all servers of that kind on
+//! the host.
+
+use super::Daemon;
+use super::ports;
+use crate::logging::{DEFAULT_LEVEL, MAX_LEVEL};
+use crate::observe::Ports;
+use crate::registry::Kind;
+use connect::cluster::{config_dirs, read_config};
+use input::address::PortRange;
+use std::path::PathBuf;
+
+/// The socket on which journald and syslog daemons listen.
+const SYSLOG: &str = "/dev/log";
+
+/// Returns the name of the options file for a kind of server.
+pub fn file_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Mds => "mds.config",
+        Kind::Cs => "cs.config",
+    }
+}
+
+/// The effective options of a server.
+pub struct HostOptions {
+    /// Log level to use unless the cluster sets one.
+    pub level: u8,
+    /// Address on which to serve metrics.
+    pub metrics: Option<Ports>,
+    /// Syslog socket to which cluster events are forwarded.
+    pub syslog: Option<PathBuf>,
+    /// The ports from which a chunk server takes those that are not fixed.
+    pub ports: PortRange,
+}
+
+impl HostOptions {
+    /// Reads the options. Invalid lines are reported and skipped, so that a typo cannot stop every server on the host
+    /// from starting.
+    pub fn read(kind: Kind, a: &Daemon) -> HostOptions {
+        // Servers started by `dev` are not host services, so they ignore the host's files.
+        let service = !a.exit_with_parent;
+        let mut o = HostOptions {
+            level: DEFAULT_LEVEL,
+            metrics: None,
+            syslog: service.then(|| SYSLOG.into()),
+            ports: ports::DEFAULT_RANGE,
+        };
+        for path in config_dirs().iter().rev().filter(|_| service).map(|d| d.join(file_name(kind))) {
+            let text = read_config(&path).unwrap_or_default();
+            for why in input::config::apply(&text, |name, value| o.set(kind, name, value)) {
+                eprintln!("pstorage: ignoring `{}` {why}", path.display());
+            }
+        }
+        o.level = a.log_level.unwrap_or(o.level).saturating_add(a.verbose).min(MAX_LEVEL);
+        o.metrics = a.metrics.or(o.metrics);
+        o
+    }
+    fn set(&mut self, kind: Kind, name: &str, value: &str) -> Result<(), String> {
+        let is_off = input::config::boolean(value) == Some(false);
+        match (name, value, kind) {
+            ("log-level" | "metrics", "", _) | ("syslog", "", Kind::Mds) | ("ports", "", Kind::Cs) => {}
+            ("ports", _, Kind::Cs) => self.ports = ports::parse_range(value)?,
+            ("log-level", ..) => {
+                let level = value.parse().ok().filter(|l| (1..=MAX_LEVEL).contains(l));
+                self.level = level.ok_or_else(|| format!("invalid log level `{value}`: expected 1 to {MAX_LEVEL}"))?;
+            }
+            ("metrics", ..) if is_off => self.metrics = None,
+            ("metrics", ..) => self.metrics = Some(value.parse()?),
+            ("syslog", _, Kind::Mds) if is_off => self.syslog = None,
+            ("syslog", _, Kind::Mds) if value.starts_with('/') => self.syslog = Some(value.into()),
+            ("syslog", _, Kind::Mds) => {
+                return Err(format!(
+                    "invalid syslog target `{value}`: expected `off` or a socket path such as {SYSLOG}"
+                ));
+            }
+            _ => return Err(format!("unknown option `{name}`; see pstorage-config-files(7)")),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! The registry of servers configured on this host, stored as `services.json` in the configuration directory.
+//! `make-mds` and `make-cs` add entries, and `service` reads them.
+
+use crate::repo;
+use anyhow::{Context, Result, bail};
+use connect::cluster::config_dirs;
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+/// Format version of the file.
+pub const REGISTRY_VERSION: u32 = 1;
+const FILE: &str = connect::local_servers::REGISTRY;
+
+/// The kind of server that a repository belongs to.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// A metadata server.
+    Mds,
+    /// A chunk server.
+    Cs,
+}
+impl Kind {
+    /// Returns the command that runs this kind of server.
+    pub fn daemon(self) -> &'static str {
+        match self {
+            Kind::Mds => "mdsd",
+            Kind::Cs => "csd",
+        }
+    }
+    /// Returns the name of the system service for all servers of this kind.
+    pub fn service(self) -> &'static str {
+        match self {
+            Kind::Mds => "pstorage-mdsd",
+            Kind::Cs => "pstorage-csd",
+        }
+    }
+    /// Returns the name of the configuration file in the repository.
+    pub fn config_file(self) -> &'static str {
+        match self {
+            Kind::Mds => "mds.json",
+            Kind::Cs => "cs.json",
+        }
+    }
+    /// Returns the command that creates this kind of server.
+    pub fn make_command(self) -> &'static str {
+        match self {
+            Kind::Mds => "make-mds",
+            Kind::Cs => "make-cs",
+        }
+    }
+}
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Kind::Mds => "metadata server",
+            Kind::Cs => "chunk server",
+        })
+    }
+}
+
+/// A server configured on this host.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    pub kind: Kind,
+    /// The cluster name. It and the id are duplicated from the repository, whose disk may not be mounted.
+    pub cluster: String,
+    pub id: u32,
+    pub repository: PathBuf,
+    /// Journal directories outside the repository. They are listed here because systemd units are generated before
+    /// disks are mounted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub journals: Vec<PathBuf>,
+}
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} of cluster `{}`", self.kind, self.id, self.cluster)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Registry {
+    version: u32,
+    services: Vec<Entry>,
+}
+
+fn read_at(dir: &Path) -> Result<Vec<Entry>> {
+    match dir.join(FILE).exists() {
+        // `repo::read` produces errors that name the file and the remedy, including for a newer format version.
+        true => Ok(repo::read::<Registry>(dir, FILE, "make-cs")?.services),
+        false => Ok(vec![]),
+    }
+}
+
+/// Returns all servers configured for this user, in the order in which they were added.
+pub fn read() -> Result<Vec<Entry>> {
+    let mut all = vec![];
+    for dir in config_dirs() {
+        all.extend(read_at(&dir)?);
+    }
+    Ok(all)
+}
+
+/// Modifies the registry under a lock, because several commands may run concurrently.
+fn update<T>(how: impl FnOnce(&mut Vec<Entry>) -> T) -> Result<T> {
+    let Some(dir) = config_dirs().into_iter().next() else {
+        bail!("no configuration directory; set HOME or XDG_CONFIG_HOME");
+    };
+    repo::create_dirs(&dir)?;
+    let held = std::fs::File::open(&dir).with_context(|| format!("failed to open `{}`", dir.display()))?;
+    flock(&held, FlockOperation::LockExclusive).with_context(|| format!("failed to lock `{}`", dir.display()))?;
+    let mut services = read_at(&dir)?;
+    let result = how(&mut services);
+    repo::write(&dir, FILE, &Registry { version: REGISTRY_VERSION, services })?;
+    Ok(result)
+}
+
+/// Adds a server, replacing any entry for the same repository.
+pub fn add(new: Entry) -> Result<()> {
+    update(|all| match all.iter_mut().find(|e| e.repository == new.repository) {
+        Some(old) => *old = new,
+        None => all.push(new),
+    })
+}
+/// Removes the entry for a repository. Returns false if there was none.
+pub fn remove(repository: &Path) -> Result<bool> {
+    update(|all| {
+        let before = all.len();
+        all.retain(|e| e.repository != repository);
+        all.len() < before
+    })
+}
