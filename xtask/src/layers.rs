@@ -31,6 +31,9 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("connect", "gateway"),
     ("daemon", "connect"),
     ("daemon", "terminal"),
+    ("daemon", "gateway"),
+    // The table of exit codes includes that of `ha verify`.
+    ("terminal", "ha-cli"),
     ("pstorage", "daemon"),
     ("pstorage", "terminal"),
     ("pstorage", "connect"),
