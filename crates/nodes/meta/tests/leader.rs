@@ -715,6 +715,20 @@ fn no_member_is_dropped_while_all_are_down() {
     assert_eq!(dropped(3), (false, false), "the holder keeps its lease and its in-flight writes");
 }
 
+#[test]
+fn chunks_are_allocated_while_a_server_is_down() {
+    let mut g = Group::new();
+    g.servers();
+    (0..3).for_each(|n| g.inventory(n));
+    let (ino, epoch) = g.create_with_chunk(A);
+    g.send(C, ToMds::Death { node: NodeId::Cs(CsId(1025)), incarnation: Incarnation::NONE });
+    let session = g.sessions[&A];
+    g.send(A, ToMds::Map { session, incarnation: A, ino, epoch, first: 1, count: 1, allocate: true, id: 7 });
+    g.advance(3);
+    let members: Vec<usize> = g.server.state().all_chunks(ino).map(|(.., record)| record.view.members.len()).collect();
+    assert_eq!(members, [3, 2]);
+}
+
 /// A holder repeatedly reports a member as slow. That has an effect only after the server itself has measured a slow
 /// disk for several seconds.
 #[test]

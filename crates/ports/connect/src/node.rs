@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn an_edited_name_file_is_read() {
         for text in ["db1", "\u{feff}db1\r\n", "# this host\n\n  \"db1\" # since May\n"] {
-            assert_eq!(super::parse_name(text).as_deref(), Some("db1"), "{text}");
+            assert_eq!(super::parse_name(&input::config::decode(text.as_bytes())).as_deref(), Some("db1"), "{text}");
         }
     }
 }
