@@ -193,7 +193,7 @@ impl FileLease {
         self.holders.is_empty() && self.has_only_holders()
     }
 
-    /// Returns true if no timer runs for the file, and nobody waits for it.
+    /// Returns true if no timer runs for the file, and no session waits for it.
     pub fn is_quiet(&self) -> bool {
         self.has_only_holders() && self.invalidating.is_none() && self.holders.values().all(|h| h.recalled.is_none())
     }
