@@ -141,6 +141,7 @@ fn parse_result(job: &Value, reads: bool, fsync: bool) -> Option<LoadResult> {
         p50_us: sum(&|p| p["percentile"]["50.000000"].as_f64())?,
         p99_us: sum(&|p| p["percentile"]["99.000000"].as_f64())?,
         max_us: sum(&|p| p["max"].as_f64())?,
+        synced_s: None,
     })
 }
 

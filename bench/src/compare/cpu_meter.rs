@@ -61,15 +61,14 @@ impl CpuMeter {
     }
 }
 
-/// Waits up to three seconds for the CPUs and disks to become idle.
-pub fn wait_for_idle() -> Result<()> {
-    const POLL_INTERVAL: Duration = Duration::from_millis(200);
-    const MAX_POLLS: u32 = 15;
+/// Waits at most `limit` for the CPUs and disks to become idle.
+pub fn wait_for_idle(limit: Duration) -> Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
     /// The CPU usage that counts as idle. It is not zero, because some systems poll.
     const IDLE_CPUS: f64 = 0.3;
     let waited = || Ok::<_, anyhow::Error>(busy_seconds()? + seconds(field(&stat()?, IO_WAIT))?);
     let mut before = waited()?;
-    for _ in 0..MAX_POLLS {
+    for _ in 0..limit.as_millis() / POLL_INTERVAL.as_millis() {
         std::thread::sleep(POLL_INTERVAL);
         let now = waited()?;
         if now - std::mem::replace(&mut before, now) <= IDLE_CPUS * POLL_INTERVAL.as_secs_f64() {

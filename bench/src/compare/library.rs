@@ -1,5 +1,6 @@
 //! Runs random reads or writes through the client library. The load is a separate process, because it must run in the
-//! cluster's network namespace.
+//! cluster's network namespace. Another build of pstorage is measured with its own load generator, and so with its own
+//! client.
 
 use super::blocks::{BlockLoad, RunParams};
 use super::measurement::LoadResult;
@@ -8,7 +9,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use client::ClientOp;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use testkit::dev_cluster::read_cluster_address;
@@ -18,14 +19,50 @@ use types::InodeId;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the load on inode `ino` of the cluster that has a metadata server in `repository`.
-pub fn run(sandbox: &Sandbox, repository: &str, ino: u64, b: &BlockLoad, e: &RunParams) -> Result<LoadResult> {
-    let tool = std::env::current_exe().context("failed to locate the current executable")?.display().to_string();
-    let numbers = [ino, b.pattern.contains("read").into(), b.bytes, b.depth.into(), e.mib, e.seconds, e.seed]
-        .map(|n| n.to_string());
-    let words: Vec<&str> =
-        [&tool, "library-load", repository].into_iter().chain(numbers.iter().map(String::as_str)).collect();
-    LoadResult::parse(&sandbox.run_ok(&words)?)
+/// The program that holds the load generator in commit a4571e1.
+pub const RELEASE_PROGRAM: &str = "stories";
+/// The programs that hold the load generator, each with its subcommand. Both take the same arguments, run the same loop
+/// and print the same result.
+const GENERATORS: [(&str, &str); 2] = [("bench", "library-load"), (RELEASE_PROGRAM, "versus-library")];
+
+/// A program that links a client library and runs [`load`] with it.
+pub struct Generator {
+    program: PathBuf,
+    subcommand: &'static str,
+}
+
+impl Generator {
+    /// Returns this program.
+    pub fn own() -> Result<Generator> {
+        let program = std::env::current_exe().context("failed to locate the current executable")?;
+        Ok(Generator { program, subcommand: GENERATORS[0].1 })
+    }
+
+    /// Returns the generator in the directory of another `pstorage` binary.
+    pub fn beside(binary: &Path) -> Option<Generator> {
+        let binary = std::path::absolute(binary).ok()?;
+        let all = GENERATORS.map(|(name, subcommand)| Generator { program: binary.with_file_name(name), subcommand });
+        let own = Generator::own().ok()?;
+        all.into_iter().find(|other| other.program.is_file() && other.program != own.program)
+    }
+
+    /// Runs the load on inode `ino` of the cluster that has a metadata server in `repository`.
+    pub fn run(
+        &self,
+        sandbox: &Sandbox,
+        repository: &str,
+        ino: u64,
+        b: &BlockLoad,
+        e: &RunParams,
+    ) -> Result<LoadResult> {
+        let (program, reads) = (self.program.display().to_string(), b.pattern.contains("read").into());
+        // With the offsets of the previous workload, reads would hit the servers' caches.
+        let seed = Rng::from_parts(&[e.seed, reads, b.depth.into()]).next();
+        let numbers = [ino, reads, b.bytes, b.depth.into(), e.mib, e.seconds, seed].map(|n| n.to_string());
+        let words: Vec<&str> =
+            [&program, self.subcommand, repository].into_iter().chain(numbers.iter().map(String::as_str)).collect();
+        LoadResult::parse(&sandbox.run_ok(&words)?)
+    }
 }
 
 /// The command line of [`load`].
@@ -42,7 +79,7 @@ pub struct LoadArguments {
     seed: u64,
 }
 
-/// Implements `library-load REPOSITORY INODE READS BYTES DEPTH MIB SECONDS SEED`, which [`run`] starts.
+/// Implements `library-load REPOSITORY INODE READS BYTES DEPTH MIB SECONDS SEED`, which [`Generator::run`] starts.
 pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
     let LoadArguments { repository, ino, reads, bytes, depth, mib, seconds, seed } = arguments;
     let mut client = LibraryClient::open(&read_cluster_address(&repository)?, TIMEOUT)?;

@@ -1,8 +1,10 @@
 //! Describes the machine, commit and settings of a run, for the header of the report.
 
 use super::options::Options;
+use super::workloads::Load;
 use anyhow::{Context, Result};
 use nix::sys::utsname::uname;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 use testkit::tools::run_in;
@@ -22,20 +24,27 @@ impl Machine {
         let model = value(&processors, "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
         let kernel = uname().context("uname")?.release().to_string_lossy().into_owned();
         let date = run_in(Path::new("/"), "date", ["-u", "+%Y-%m-%d %H:%M UTC"])?.trim().to_owned();
+        let timed = options.workloads().into_iter().filter(|w| matches!(w.load, Load::Blocks(_) | Load::Pgbench));
+        let seconds: BTreeSet<u64> = timed.map(|w| options.seconds(w)).collect();
         let load = format!(
-            "{:.0} minutes; {} interleaved rounds, {} if close to a target; {} s per block workload on a {} \
-             MiB file",
+            "{:.1} minutes; {} interleaved rounds, {} if close to a target; timed loads of {seconds:?} s; a file of {} \
+             MiB; a tree of {} files",
             elapsed.as_secs_f64() / 60.0,
             options.rounds(),
             options.rounds_when_close(),
-            options.seconds(),
-            options.mib()
+            options.mib(),
+            options.files(),
+            seconds = Vec::from_iter(seconds),
         );
+        let commit = match &options.pstorage {
+            Some(binary) => format!("{} for the benchmark; the binary is `{}`", commit()?, binary.display()),
+            None => commit()?,
+        };
         Ok(Machine(vec![
             ("machine", format!("{count} × {model}, {:.1} GiB", memory as f64 / f64::from(1 << 20))),
             ("kernel", kernel),
             ("date", date),
-            ("commit", commit()?),
+            ("commit", commit),
             ("measured", load),
         ]))
     }

@@ -2,6 +2,8 @@
 
 use super::blocks::RunParams;
 use super::cpu_meter::{self, CpuMeter};
+use super::everyday::Round;
+use super::fixtures::Fixtures;
 use super::options::Options;
 use super::profile::Recording;
 use super::systems::{ReplicaState, System};
@@ -10,7 +12,6 @@ use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use std::fmt;
-use std::path::Path;
 use std::time::Duration;
 use testkit::process::wait_until;
 
@@ -32,6 +33,8 @@ pub struct LoadResult {
     pub p99_us: f64,
     /// The maximum latency in microseconds.
     pub max_us: f64,
+    /// For an everyday command, the seconds from its start to the end of a following syncfs.
+    pub synced_s: Option<f64>,
 }
 
 impl LoadResult {
@@ -41,7 +44,22 @@ impl LoadResult {
         let at =
             |part: f64| times.get((times.len().saturating_sub(1) as f64 * part) as usize).copied().unwrap_or(f64::NAN);
         let per_s = times.len() as f64 / elapsed.as_secs_f64();
-        LoadResult { count: times.len() as u64, per_s, p50_us: at(0.5), p99_us: at(0.99), max_us: at(1.0) }
+        LoadResult {
+            count: times.len() as u64,
+            per_s,
+            p50_us: at(0.5),
+            p99_us: at(0.99),
+            max_us: at(1.0),
+            synced_s: None,
+        }
+    }
+    /// Returns the result of a load that reports no latencies.
+    pub fn from_rate(count: u64, per_s: f64) -> LoadResult {
+        LoadResult { count, per_s, p50_us: f64::NAN, p99_us: f64::NAN, max_us: f64::NAN, synced_s: None }
+    }
+    /// Returns the duration of the load in seconds.
+    pub fn seconds(&self) -> f64 {
+        self.count as f64 / self.per_s
     }
     /// Prints the result of a load that runs in its own process.
     pub fn print(&self) {
@@ -51,7 +69,7 @@ impl LoadResult {
     pub fn parse(output: &str) -> Result<LoadResult> {
         let (count, per_s, p50_us, p99_us, max_us) =
             serde_json::from_str(output).with_context(|| format!("unexpected output from the load: {output}"))?;
-        Ok(LoadResult { count, per_s, p50_us, p99_us, max_us })
+        Ok(LoadResult { count, per_s, p50_us, p99_us, max_us, synced_s: None })
     }
 }
 
@@ -77,17 +95,17 @@ pub struct Measurement {
     pub idle_systems: f64,
 }
 
-/// Runs one measurement. `every` holds the processes of all systems, and `scratch` is a directory outside the system.
+/// Runs one measurement. `every` holds the processes of all systems.
 pub fn measure(
     s: &mut dyn System,
     every: &[Pid],
     workload: &Workload,
     round: u64,
     options: &Options,
-    scratch: &Path,
+    fixtures: &Fixtures<'_>,
 ) -> Result<Measurement> {
     s.configure(workload)?;
-    while_fully_replicated(s, System::replica_state, |s| measure_once(s, every, workload, round, options, scratch))
+    while_fully_replicated(s, System::replica_state, |s| measure_once(s, every, workload, round, options, fixtures))
 }
 
 /// Repeats `measure` until the system stays fully replicated throughout. A degraded system writes less, which would
@@ -118,30 +136,37 @@ fn measure_once(
     workload: &Workload,
     round: u64,
     options: &Options,
-    scratch: &Path,
+    fixtures: &Fixtures<'_>,
 ) -> Result<Measurement> {
-    let directory = s.directory();
-    let extent = RunParams { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
+    let (directory, scratch) = (s.directory(), fixtures.scratch);
+    let extent = RunParams { mib: options.mib(), seconds: options.seconds(workload), seed: round + 1 };
     match &workload.load {
         Load::Blocks(_) => s.fill(&extent, scratch)?,
         Load::Metadata(n) => n.prepare(&directory)?,
+        Load::Pgbench => fixtures.postgres().prepare(s.sandbox())?,
+        Load::Everyday(command) => Round::new(fixtures.sources(), s.sandbox(), round).prepare(*command)?,
     }
     // Write back the previous system's dirty pages now, so that they do not slow this one down.
     nix::unistd::sync();
-    cpu_meter::wait_for_idle()?;
+    cpu_meter::wait_for_idle(options.settle_time(workload))?;
     let recording = options.profile.as_ref().map(|_| Recording::start(scratch)).transpose()?;
     let meter = CpuMeter::start(s.processes(), every)?;
     let done = match &workload.load {
         Load::Blocks(b) => s.load(b, &extent, scratch)?,
         Load::Metadata(n) => n.run(&directory)?,
+        Load::Pgbench => fixtures.postgres().run(s.sandbox(), extent.seconds)?,
+        Load::Everyday(command) => Round::new(fixtures.sources(), s.sandbox(), round).run(*command)?,
     };
     if let Some((recording, name)) = recording.zip(options.profile.as_ref()) {
         let to = options.out.join(format!("profiles/{}-{name}.svg", workload.name));
         recording.draw(&format!("{}, {name}: {:.0}/s", workload.title, done.per_s), &to)?;
     }
     // Include the CPU time of work that the system defers.
-    cpu_meter::wait_for_idle()?;
+    cpu_meter::wait_for_idle(options.settle_time(workload))?;
     let spent = meter.stop()?;
+    if let Load::Everyday(command) = workload.load {
+        Round::new(fixtures.sources(), s.sandbox(), round).verify(command)?;
+    }
     let cpu_us = spent.seconds * 1e6 / done.count.max(1) as f64;
     Ok(Measurement {
         workload: workload.name,
@@ -163,23 +188,20 @@ impl Measurement {
         json!({
             "row": self.workload, "system": self.system, "mode": self.mode, "round": self.round, "count": d.count, "per_s": d.per_s,
             "p50_us": d.p50_us, "p99_us": d.p99_us, "max_us": d.max_us, "cpu_us": self.cpu_us, "others": self.others,
-            "stolen": self.stolen, "resting": self.idle_systems,
+            "stolen": self.stolen, "resting": self.idle_systems, "synced_s": d.synced_s,
         })
     }
 }
 impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (d, round) = (&self.done, self.round + 1);
-        write!(
-            f,
-            "round {round}  {:14} {:9} {:9.0}/s  p50 {:8.0} us  ",
-            self.workload, self.system, d.per_s, d.p50_us
-        )?;
-        write!(
-            f,
-            "p99 {:8.0} us  cpu {:6.0} us  stolen {:.2}  others {:.2}",
-            d.p99_us, self.cpu_us, self.stolen, self.others
-        )
+        write!(f, "round {round}  {:18} {:9} {:7.0}/s  ", self.workload, self.system, d.per_s)?;
+        if let Some(synced) = d.synced_s {
+            write!(f, "{:7.3} s, with syncfs {synced:7.3} s  ", d.seconds())?;
+        } else if !d.max_us.is_nan() {
+            write!(f, "p50 {:6.0} us  p99 {:6.0} us  max {:7.0} us  ", d.p50_us, d.p99_us, d.max_us)?;
+        }
+        write!(f, "cpu {:5.0} us  stolen {:.2}  others {:.2}", self.cpu_us, self.stolen, self.others)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Compares pstorage with other storage systems on one machine. The systems run the same workloads in interleaved
 //! rounds, so background noise affects all of them equally.
 //!
-//! `workloads` defines what is compared, and `blocks`, `library`, `protocols` and `metadata_load` generate the load.
+//! `workloads` defines what is compared. `blocks`, `library`, `protocols`, `metadata_load`, `pgbench` and `everyday`
+//! generate the load, the last two from shared `fixtures`.
 //! `systems` starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`,
 //! `chart` and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
 //! reference system `memory`. `snapshots` is a benchmark of its own, which shares the Ceph cluster.
@@ -9,26 +10,32 @@
 mod blocks;
 mod chart;
 mod cpu_meter;
+mod everyday;
+mod fixtures;
 mod interrupt;
 pub mod library;
 mod machine;
 mod measurement;
 mod metadata_load;
 mod options;
+mod pgbench;
 mod profile;
 pub mod protocols;
 mod publish;
 mod sandbox;
 pub mod snapshots;
+mod source_tree;
 mod systems;
 pub mod table;
 mod targets;
 pub mod transport;
+mod vhost_client;
 mod workloads;
 
 pub use systems::packages;
 
 use anyhow::{Context, Result};
+use fixtures::Fixtures;
 use machine::Machine;
 use measurement::Measurement;
 pub use options::CompareFlags;
@@ -42,6 +49,8 @@ struct Results {
     machine: Machine,
     /// One line per system with its name, version and configuration.
     systems: Vec<String>,
+    /// The systems that could not be measured, each with the reason.
+    skipped: Vec<(&'static str, String)>,
     measurements: Vec<Measurement>,
 }
 
@@ -64,7 +73,8 @@ pub fn run(flags: CompareFlags) -> Result<()> {
 
 fn measure(work_dir: &WorkDir, options: &Options) -> Result<Results> {
     let (mut rows, started) = (options.workloads(), Instant::now());
-    let mut all = systems::start(work_dir, options, &rows)?;
+    let systems::Started { mut all, skipped } = systems::start(work_dir, options, &rows)?;
+    let fixtures = Fixtures::create(work_dir.dir(), options, &rows)?;
     let mut measurements = Vec::new();
     for round in 0..options.rounds_when_close() {
         if round == options.rounds() {
@@ -75,21 +85,21 @@ fn measure(work_dir: &WorkDir, options: &Options) -> Result<Results> {
         for workload in &rows {
             let every: Vec<_> = all.iter().flat_map(|s| s.processes()).collect();
             let mut turns: Vec<&mut Box<dyn System>> =
-                all.iter_mut().filter(|s| options.is_measured(s.name(), workload)).collect();
+                all.iter_mut().filter(|s| options.is_measured(s.name(), workload) && s.can_run(workload)).collect();
             turns.retain(|s| round < options.rounds() || targets::needs_system(workload, s.name()));
             if round % 2 == 1 {
                 turns.reverse();
             }
             for system in turns {
                 interrupt::check()?;
-                let measurement =
-                    measurement::measure(system.as_mut(), &every, workload, round, options, work_dir.dir())
-                        .with_context(|| format!("failed to measure {} on {}", workload.name, system.name()))?;
+                let measurement = measurement::measure(system.as_mut(), &every, workload, round, options, &fixtures)
+                    .with_context(|| format!("failed to measure {} on {}", workload.name, system.name()))?;
                 println!("{measurement}");
                 measurements.push(measurement);
             }
         }
     }
-    let systems = all.iter().map(|s| s.describe()).collect::<Result<_>>()?;
-    Ok(Results { machine: Machine::describe(options, started.elapsed())?, systems, measurements })
+    let mut systems: Vec<_> = all.iter().map(|s| s.describe()).collect::<Result<_>>()?;
+    systems.extend(fixtures.describe()?);
+    Ok(Results { machine: Machine::describe(options, started.elapsed())?, systems, skipped, measurements })
 }

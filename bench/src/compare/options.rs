@@ -1,14 +1,22 @@
 //! The command-line options of `bench compare`.
 
 use super::systems::{self, BASELINE, PEERS, PSTORAGE};
-use super::workloads::{self, Workload};
+use super::targets;
+use super::workloads::{self, Load, Workload};
 use anyhow::{Context, Result, bail};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::time::Duration;
 use testkit::arguments::{Arguments, Flags};
 
 const ROUNDS: u64 = 3;
 const ROUNDS_WHEN_CLOSE: u64 = 5;
-const SECONDS: u64 = 3;
+/// The durations of timed loads in seconds, in a full and in a quick run.
+const SECONDS: [u64; 2] = [3, 2];
+const STEADY_SECONDS: [u64; 2] = [30, 8];
+const PGBENCH_SECONDS: [u64; 2] = [15, 3];
+/// The number of files in the everyday workloads, in a full and in a quick run.
+const FILES: [usize; 2] = [4000, 1000];
 const MIB: u64 = 1024;
 /// The default output directory, relative to the workspace.
 const DEFAULT_OUT: &str = "target/bench";
@@ -17,11 +25,27 @@ const DEFAULT_OUT: &str = "target/bench";
 #[derive(clap::Parser)]
 #[command(about = None, long_about = None)]
 pub struct CompareFlags {
-    /// Systems to compare with (comma-separated); all by default.
+    /// Measure the group `targets` in about five minutes, with shorter loads, a smaller tree and no extra rounds.
+    ///
+    /// --only selects other workloads, or the groups library, gateways, block and everyday.
+    #[arg(long = "quick")]
+    quick: bool,
+    /// The pstorage binary to measure; by default the one next to this program. The library workloads always use the
+    /// client that is linked into this program.
+    #[arg(long = "pstorage", value_name = "FILE")]
+    pstorage: Option<PathBuf>,
+    /// Directory with the programs `pstorage` and `stories` of commit a4571e1; by default target/releases/a4571e1,
+    /// where a run under cargo builds them.
+    #[arg(long = "release-dir", value_name = "DIR")]
+    release_dir: Option<PathBuf>,
+    /// Number of files in the everyday workloads.
+    #[arg(long = "files", value_name = "N")]
+    files: Option<NonZeroUsize>,
+    /// Systems to compare with (comma-separated); all by default, and none if the list is empty.
     #[arg(long = "peers", value_name = "NAMES")]
     peers: Option<String>,
     /// Compare with another pstorage binary, such as the last release, instead of other systems. Results go to
-    /// target/baseline by default.
+    /// target/baseline by default. The library workloads need the `bench` program of the same build next to it.
     #[arg(long = "baseline", value_name = "FILE", conflicts_with_all = ["peers", "profile"])]
     baseline: Option<PathBuf>,
     /// Run every workload on every system that supports it.
@@ -46,6 +70,10 @@ pub struct Options {
     pub common: Arguments,
     /// The systems to compare with.
     pub peers: Vec<String>,
+    /// The binary to measure, if it is not the one next to this program.
+    pub pstorage: Option<PathBuf>,
+    /// The programs of the system [`systems::RELEASE`], if they are not in their usual place.
+    pub release_dir: Option<PathBuf>,
     /// The binary of the system [`BASELINE`].
     pub baseline: Option<PathBuf>,
     /// The directory for the report, chart and raw measurements.
@@ -56,23 +84,43 @@ pub struct Options {
     pub profile: Option<String>,
     /// Whether to run every workload on every peer that supports it.
     all: bool,
+    quick: bool,
+    files: Option<NonZeroUsize>,
 }
 
 impl Options {
     /// Validates the command-line options and fills in the defaults.
     pub fn new(flags: CompareFlags) -> Result<Options> {
-        let CompareFlags { peers, baseline, all, out, busy, profile, common } = flags;
+        let CompareFlags { quick, pstorage, release_dir, files, peers, baseline, all, out, busy, profile, common } =
+            flags;
         let peers = peers.map_or_else(|| PEERS.map(String::from).to_vec(), |names| list(&names));
         let default_out = if baseline.is_some() { "target/baseline" } else { DEFAULT_OUT };
         let out = out.unwrap_or_else(|| testkit::tools::workspace().join(default_out));
-        let arguments = Arguments::new("compare", common)?;
-        arguments.validate_parts(&workloads::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
+        let mut arguments = Arguments::new("compare", common)?;
+        let groups = workloads::GROUPS.iter().map(|(name, _)| *name);
+        arguments.validate_parts(&groups.chain(workloads::ALL.iter().map(|r| r.name)).collect::<Vec<_>>())?;
+        if quick && arguments.only.is_empty() {
+            arguments.only.push(workloads::QUICK_GROUP.into());
+        }
+        arguments.only = arguments.only.iter().flat_map(|name| workloads::expand(name)).collect();
         if let Some(other) = peers.iter().find(|p| !PEERS.contains(&p.as_str())) {
             bail!("unknown system in --peers {other}; valid systems are {}", PEERS.join(", "));
         }
         let out = std::path::absolute(out).context("--out")?;
         let (peers, all) = if baseline.is_some() { (vec![BASELINE.into()], true) } else { (peers, all) };
-        let options = Options { common: arguments, peers, baseline, out, busy, profile, all };
+        let options = Options {
+            common: arguments,
+            peers,
+            pstorage,
+            release_dir,
+            baseline,
+            out,
+            busy,
+            profile,
+            all,
+            quick,
+            files,
+        };
         if options.workloads().is_empty() {
             bail!(
                 "none of the selected workloads runs on {} by default; use --all to run them anyway",
@@ -83,7 +131,9 @@ impl Options {
     }
     /// Returns the selected workloads in execution order.
     pub fn workloads(&self) -> Vec<&'static Workload> {
-        let meant = |r: &&Workload| r.others().next().is_none() || self.peers.iter().any(|p| self.is_applicable(p, r));
+        let meant = |r: &&Workload| {
+            self.peers.is_empty() || r.others().next().is_none() || self.peers.iter().any(|p| self.is_applicable(p, r))
+        };
         let chosen: Vec<_> = workloads::ALL.iter().filter(|r| self.common.is_selected(r.name)).filter(meant).collect();
         workloads::ALL.iter().filter(|r| chosen.iter().any(|c| c.name == r.name || c.is_compared_with(r))).collect()
     }
@@ -103,14 +153,29 @@ impl Options {
     }
     /// Returns the number of rounds for a workload whose result is close to a target.
     pub fn rounds_when_close(&self) -> u64 {
-        self.rounds_or(ROUNDS_WHEN_CLOSE)
+        self.rounds_or(if self.quick { ROUNDS } else { ROUNDS_WHEN_CLOSE })
     }
     fn rounds_or(&self, usual: u64) -> u64 {
         if self.profile.is_some() { 1 } else { self.common.rounds.unwrap_or(usual) }
     }
-    /// Returns the duration of each block workload, in seconds.
-    pub fn seconds(&self) -> u64 {
-        self.common.seconds.unwrap_or(SECONDS)
+    /// Returns the duration of a timed workload, in seconds.
+    pub fn seconds(&self, workload: &Workload) -> u64 {
+        let usual = match workload.load {
+            Load::Pgbench => PGBENCH_SECONDS,
+            _ if workload.targets.iter().any(|t| matches!(t, targets::Target::LongestWait(..))) => STEADY_SECONDS,
+            _ => SECONDS,
+        };
+        self.common.seconds.unwrap_or(usual[usize::from(self.quick)])
+    }
+    /// Returns the number of files in the everyday workloads.
+    pub fn files(&self) -> usize {
+        self.files.map_or(FILES[usize::from(self.quick)], NonZeroUsize::get)
+    }
+    /// Returns the longest wait for an idle machine before and after a measurement. Even a quick run waits for the
+    /// work that servers defer after block writes.
+    pub fn settle_time(&self, workload: &Workload) -> Duration {
+        let writes_blocks = matches!(&workload.load, Load::Blocks(b) if b.pattern.contains("write"));
+        Duration::from_millis(if self.quick && !writes_blocks { 500 } else { 3000 })
     }
     /// Returns the size of the test file in MiB.
     pub fn mib(&self) -> u64 {
@@ -129,6 +194,18 @@ mod tests {
 
     fn parse(args: &[&str]) -> Result<Options> {
         Options::new(CompareFlags::try_parse_from(["compare"].iter().chain(args))?)
+    }
+
+    #[test]
+    fn groups_select_their_workloads() {
+        let names = |args: &[&str]| parse(args).unwrap().workloads().iter().map(|r| r.name).collect::<Vec<_>>();
+        assert_eq!(names(&["--quick"]), names(&["--only", "block,pgbench,everyday"]));
+        assert_eq!(names(&["--quick"]).len(), 14);
+        assert_eq!(names(&["--quick", "--only", "gateways"]), ["library-qd32", "nbd-qd32", "vhost-qd32"]);
+        assert_eq!(names(&["--peers", "", "--only", "library"]).len(), 3);
+        for name in workloads::expand(workloads::QUICK_GROUP) {
+            assert!(workloads::ALL.iter().any(|w| w.name == name), "{name}");
+        }
     }
 
     #[test]

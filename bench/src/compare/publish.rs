@@ -28,9 +28,12 @@ pub fn publish(outcome: &Results, options: &Options) -> Result<()> {
     let verdicts = targets::evaluate(&outcome.measurements);
     let missed = verdicts.iter().filter(|v| !v.is_met());
     let missed: Vec<String> = missed
-        .map(|v| format!("; {}, {}: {:.2}, target {}", v.workload.name, v.metric, v.measured, v.required))
+        .map(|v| format!("; {}, {}: {:.2}, target {}", v.workload.name, v.metric, v.measured, v.bound()))
         .collect();
-    println!("compare: {} of {} targets met{}", verdicts.len() - missed.len(), verdicts.len(), missed.concat());
+    println!("compare: {} of {} targets reached{}", verdicts.len() - missed.len(), verdicts.len(), missed.concat());
+    for (system, why) in &outcome.skipped {
+        println!("compare: {system} was skipped, because {why}");
+    }
     ensure!(
         missed.is_empty(),
         "{} targets were missed; use `--profile NAME --only WORKLOAD` to see where the time goes",

@@ -15,6 +15,8 @@ pub struct Summary<'a> {
     pub per_s: f64,
     /// Latencies in microseconds: the medians of p50 and p99, and the maximum over all rounds.
     pub latency_us: [f64; 3],
+    /// For an everyday command, its seconds without and with a following syncfs.
+    pub seconds: Option<[f64; 2]>,
     /// The CPU time per operation, in microseconds.
     pub cpu_us: f64,
     /// The number of CPUs used by unrelated processes.
@@ -51,6 +53,8 @@ pub fn summarize(measurements: &[Measurement]) -> Vec<Summary<'_>> {
                     middle(|c| c.done.p99_us),
                     of(system).map(|c| c.done.max_us).fold(f64::NAN, f64::max),
                 ],
+                seconds: matches!(workload.load, Load::Everyday(_))
+                    .then(|| [middle(|c| c.done.seconds()), middle(|c| c.done.synced_s.unwrap_or(f64::NAN))]),
                 cpu_us: middle(|c| c.cpu_us),
                 others: middle(|c| c.others),
                 stolen: middle(|c| c.stolen),
@@ -86,13 +90,22 @@ pub(super) fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> S
     for system in &outcome.systems {
         out += &format!("* {system}\n");
     }
+    for (system, why) in &outcome.skipped {
+        out += &format!("* {system}: skipped, because {why}\n");
+    }
     out += &format!("\n![operations per second]({chart})\n\n");
     out += "## Targets\n\nA target uses the best competitor, or the lowest limit.\n\n";
     out += "| workload | metric | measured | target | |\n|---|---|---:|---:|---|\n";
     for v in targets::evaluate(&outcome.measurements) {
-        let word = if v.is_met() { "met" } else { "**missed**" };
-        out += &format!("| {} | {} | {:.2} | {} | {word} |\n", v.workload.title, v.metric, v.measured, v.required);
+        let (word, measured) = (if v.is_met() { "reached" } else { "**missed**" }, format_number(v.measured));
+        out += &format!("| {} | {} | {measured} | {} | {word} |\n", v.workload.title, v.metric, v.bound());
     }
+    for (system, _) in &outcome.skipped {
+        for (workload, metric) in targets::unmeasured(&outcome.measurements, system) {
+            out += &format!("| {} | {metric} | | | not measured |\n", workload.title);
+        }
+    }
+    out += &render_commands(lines);
     out += "\n## All measurements\n\n";
     out += "Values are medians over the rounds, except for the maximum latency. The ratio compares rates within \
          the same round; above 1, pstorage is faster.\n\n";
@@ -113,6 +126,20 @@ pub(super) fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> S
         );
     }
     out
+}
+
+/// Returns the section with the times of the everyday commands, if any were measured.
+fn render_commands(lines: &[Summary<'_>]) -> String {
+    let row = |l: &Summary<'_>| {
+        let title = if l.system == PSTORAGE { l.workload.title } else { "" };
+        let [alone, synced] = l.seconds?.map(format_number);
+        Some(format!("| {title} | {} | {alone} | {synced} |\n", l.system))
+    };
+    let rows: String = lines.iter().filter_map(row).collect();
+    if rows.is_empty() {
+        return rows;
+    }
+    format!("\n## Everyday commands\n\n| command | system | seconds | with syncfs |\n|---|---|---:|---:|\n{rows}")
 }
 
 /// Formats the rate in operations per second, or in MB/s for operations larger than 4 KiB.
@@ -151,7 +178,7 @@ pub(super) mod tests {
     use crate::compare::systems::LOCAL;
 
     pub fn measurement(system: &'static str, round: u64, per_s: f64, others: f64) -> Measurement {
-        let done = LoadResult { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s };
+        let done = LoadResult { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s, synced_s: None };
         Measurement {
             workload: "read-qd1",
             system,
@@ -186,7 +213,7 @@ pub(super) mod tests {
                 .map(|(s, n)| measurement(s, 0, n, others))
                 .to_vec();
             let machine = Machine(vec![("kernel", "1.2".into())]);
-            let outcome = Results { machine, systems: vec!["GlusterFS 10".into()], measurements };
+            let outcome = Results { machine, systems: vec!["GlusterFS 10".into()], skipped: vec![], measurements };
             render(&outcome, &summarize(&outcome.measurements), "x.svg")
         };
         let quiet = all(0.1);

@@ -1,7 +1,7 @@
 //! Defines pstorage's performance targets and evaluates them. Each result is the median over the rounds.
 
 use super::measurement::Measurement;
-use super::systems::PSTORAGE;
+use super::systems::{PSTORAGE, WRITEBACK};
 use super::table::median;
 use super::workloads::{self, Load, Workload};
 
@@ -21,6 +21,10 @@ pub enum Target {
     OwnRate(f64, &'static str),
     /// At least this many MB/s.
     Megabytes(f64),
+    /// A maximum latency of at most this multiple of the named system's.
+    LongestWait(f64, &'static str),
+    /// With `metadata=writeback`, at least this multiple of the named system's rate.
+    Writeback(f64, &'static str),
 }
 
 /// The evaluation of one target of one workload.
@@ -30,14 +34,20 @@ pub struct TargetResult {
     pub metric: String,
     /// The measured value.
     pub measured: f64,
-    /// The minimum that meets the target.
+    /// The value that just meets the target.
     pub required: f64,
+    /// Whether `required` is a maximum rather than a minimum.
+    is_maximum: bool,
 }
 
 impl TargetResult {
     /// Returns whether the target is met.
     pub fn is_met(&self) -> bool {
-        self.measured >= self.required
+        if self.is_maximum { self.measured <= self.required } else { self.measured >= self.required }
+    }
+    /// Returns the target for the report.
+    pub fn bound(&self) -> String {
+        format!("{} {}", if self.is_maximum { "≤" } else { "≥" }, self.required)
     }
     /// Returns whether more rounds could change the outcome.
     pub fn is_close(&self) -> bool {
@@ -55,18 +65,40 @@ pub fn evaluate(measurements: &[Measurement]) -> Vec<TargetResult> {
             let own = measurements.iter().filter(|c| c.workload == workload.name && c.system == PSTORAGE);
             let rounds: Vec<f64> = own.filter_map(|own| target.compute(workload, own, measurements)).collect();
             let (metric, required) = target.requirement(workload);
-            (!rounds.is_empty()).then(|| TargetResult { workload, metric, measured: median(rounds), required })
+            let is_maximum = matches!(target, Target::LongestWait(..));
+            (!rounds.is_empty()).then(|| TargetResult {
+                workload,
+                metric,
+                measured: median(rounds),
+                required,
+                is_maximum,
+            })
         })
         .collect()
 }
 
+/// Returns the workload and metric of each target that could not be evaluated because `skipped` was not measured.
+pub fn unmeasured(measurements: &[Measurement], skipped: &str) -> Vec<(&'static Workload, String)> {
+    let measured = workloads::ALL.iter().filter(|workload| measurements.iter().any(|c| c.workload == workload.name));
+    let targets = measured.flat_map(|workload| workload.targets.iter().map(move |target| (workload, target)));
+    targets.filter(|(_, target)| target.needs(skipped)).map(|(w, target)| (w, target.requirement(w).0)).collect()
+}
+
 /// Returns whether any target of the workload needs measurements of `system`.
 pub fn needs_system(workload: &Workload, system: &str) -> bool {
-    let limit = |target: &Target| matches!(target, Target::Limit(_, of) if of.iter().any(|(s, _)| *s == system));
-    system == PSTORAGE || workload.competitors.contains(&system) || workload.targets.iter().any(limit)
+    system == PSTORAGE || workload.competitors.contains(&system) || workload.targets.iter().any(|t| t.needs(system))
 }
 
 impl Target {
+    /// Returns whether the target itself names `system`.
+    fn needs(&self, system: &str) -> bool {
+        match *self {
+            Target::Limit(_, of) => of.iter().any(|(other, _)| *other == system),
+            Target::LongestWait(_, other) => other == system,
+            Target::Writeback(_, other) => [WRITEBACK, other].contains(&system),
+            Target::Rate | Target::Cpu | Target::OwnRate(..) | Target::Megabytes(_) => false,
+        }
+    }
     fn requirement(&self, workload: &Workload) -> (String, f64) {
         let rivals = workload.competitors.join(" or ");
         match *self {
@@ -78,6 +110,8 @@ impl Target {
             }
             Target::OwnRate(part, other) => (format!("rate ÷ rate in {other}"), part),
             Target::Megabytes(least) => ("MB/s".into(), least),
+            Target::LongestWait(most, other) => (format!("longest wait ÷ longest wait of {other}"), most),
+            Target::Writeback(part, other) => (format!("rate of {WRITEBACK} ÷ rate of {other}"), part),
         }
     }
     /// Computes the metric for the round of `own`, which is a measurement of pstorage.
@@ -98,7 +132,9 @@ impl Target {
                 Some(rate / measurements.iter().find(is_other)?.done.per_s)
             }
             (Target::Megabytes(_), Load::Blocks(b)) => Some(rate * b.bytes as f64 / 1e6),
-            (Target::Megabytes(_), Load::Metadata(_)) => None,
+            (Target::Megabytes(_), _) => None,
+            (Target::LongestWait(_, other), _) => Some(own.done.max_us / of(other)?.done.max_us),
+            (Target::Writeback(_, other), _) => Some(of(WRITEBACK)?.done.per_s / of(other)?.done.per_s),
         }
     }
 }
@@ -119,6 +155,26 @@ mod tests {
         };
         assert_eq!(results(&measurements), [(0.9, false, true), (0.9, true, false)]);
         assert_eq!(results(&measurements[..4]), [(0.9, true, false)]);
+    }
+
+    #[test]
+    fn the_longest_wait_is_a_maximum() {
+        // In these measurements, the longest wait equals the rate.
+        for (own, is_met) in [(150.0, true), (250.0, false)] {
+            let measurements = [(PSTORAGE, own), (LOCAL, 100.0)]
+                .map(|(system, wait)| Measurement { workload: "steady-write", ..measurement(system, 0, wait, 0.0) });
+            let results: Vec<_> = evaluate(&measurements).iter().map(|v| (v.measured, v.is_met())).collect();
+            assert_eq!(results, [(own / 100.0, is_met)]);
+        }
+    }
+
+    #[test]
+    fn writeback_targets_use_the_writeback_mount_or_are_unmeasured() {
+        let measurements = [(PSTORAGE, 50.0), (MOOSEFS, 100.0), (LOCAL, 5000.0), (WRITEBACK, 400.0)]
+            .map(|(system, rate)| Measurement { workload: "tar", ..measurement(system, 0, rate, 0.0) });
+        let results: Vec<_> = evaluate(&measurements).iter().map(|v| (v.measured, v.is_met())).collect();
+        assert_eq!(results, [(0.5, false), (4.0, true), (0.08, false)]);
+        assert_eq!((evaluate(&measurements[..3]).len(), unmeasured(&measurements[..3], WRITEBACK).len()), (1, 2));
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! The workloads of the comparison, each with its load, the systems it runs on, and pstorage's targets.
 
 use super::blocks::BlockLoad;
+use super::everyday::TreeCommand;
 use super::metadata_load::{MetadataLoad, Precondition};
-use super::systems::{CEPH, CLASSIC, GLUSTER, LOCAL, MEMORY, MOOSEFS, NBDKIT, SEALED, TGT};
+use super::systems::{CEPH, CLASSIC, GLUSTER, LOCAL, MEMORY, MOOSEFS, NBDKIT, RELEASE, SEALED, TGT, WRITEBACK};
 use super::targets::Target;
 use testkit::file_ops;
 
@@ -35,9 +36,13 @@ pub enum Setup {
     /// I/O goes to a volume through a client library instead of a mount, and a write completes only when it is durable
     /// on all replicas.
     Library,
-    /// I/O goes to the same volume through an NBD gateway on a Unix socket.
+    /// Like [`Setup::Library`], but on an ordinary file, because commit a4571e1 has no volumes.
+    LibraryFile,
+    /// I/O goes to the volume through an NBD gateway on a Unix socket.
     Nbd,
-    /// I/O goes to the same volume, or to a peer's logical unit, over iSCSI.
+    /// I/O goes to the volume through a vhost-user gateway.
+    VhostUser,
+    /// I/O goes to the volume, or to a peer's logical unit, over iSCSI.
     Iscsi,
     /// The client and the servers run on separate hosts with 1 Gbit/s links.
     Gigabit,
@@ -46,7 +51,7 @@ pub enum Setup {
 impl Setup {
     /// Returns whether pstorage serves the load from a volume rather than from its mount.
     pub fn uses_volume(self) -> bool {
-        matches!(self, Setup::Library | Setup::Nbd | Setup::Iscsi)
+        matches!(self, Setup::Library | Setup::Nbd | Setup::VhostUser | Setup::Iscsi)
     }
 }
 
@@ -56,6 +61,10 @@ pub enum Load {
     Blocks(BlockLoad),
     /// One operation on each of many files.
     Metadata(MetadataLoad),
+    /// Transactions in PostgreSQL.
+    Pgbench,
+    /// A command on a tree of source files.
+    Everyday(TreeCommand),
 }
 
 impl Workload {
@@ -86,6 +95,12 @@ const fn blocks(name: &'static str, title: &'static str, load: BlockLoad) -> Wor
 const fn metadata(name: &'static str, title: &'static str, threads: usize, load: MetadataLoad) -> Workload {
     Workload::new(name, title, Load::Metadata(MetadataLoad { threads, ..load })).against(&[MOOSEFS], &[])
 }
+const fn library(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {
+    blocks(name, title, load).against(&[], &[RELEASE]).with_setup(Setup::LibraryFile)
+}
+const fn everyday(name: &'static str, title: &'static str, command: TreeCommand) -> Workload {
+    Workload::new(name, title, Load::Everyday(command)).against(&[MOOSEFS], &[WRITEBACK, LOCAL])
+}
 
 const READ: BlockLoad =
     BlockLoad { pattern: "randread", bytes: 4096, depth: 1, writers: 1, fsync: 0, direct: true, cached: false };
@@ -109,6 +124,27 @@ const SMALL_READ: MetadataLoad =
     MetadataLoad { step: file_ops::read, precondition: Precondition::FilledFiles, ..SMALL_WRITE };
 
 const GLUSTER_AND_MOOSEFS: Systems = &[GLUSTER, MOOSEFS];
+const TWICE_THE_RELEASE: Target = Target::Limit(2.0, &[(RELEASE, 1.0)]);
+const WRITEBACK_THRICE_MOOSEFS: Target = Target::Writeback(3.0, MOOSEFS);
+
+/// The group that `--quick` selects.
+pub const QUICK_GROUP: &str = "targets";
+/// The groups that `--only` accepts. Their members are workloads or other groups.
+pub const GROUPS: &[(&str, &[&str])] = &[
+    (QUICK_GROUP, &["block", "pgbench", "everyday"]),
+    ("block", &["library", "gateways", "steady-write"]),
+    ("library", &["library-read-qd1", "library-read-qd32", "library-write-qd32"]),
+    ("gateways", &["nbd-qd32", "vhost-qd32"]),
+    ("everyday", &["tar", "cp", "chmod", "git-clone", "grep", "rm"]),
+];
+
+/// Returns the workloads of a group, or else the name itself.
+pub fn expand(name: &str) -> Vec<String> {
+    match GROUPS.iter().find(|(group, _)| *group == name) {
+        Some((_, members)) => members.iter().flat_map(|member| expand(member)).collect(),
+        None => vec![name.into()],
+    }
+}
 
 /// All workloads, ordered so that each leaves behind the files that the next one needs.
 pub const ALL: &[Workload] = &[
@@ -118,13 +154,19 @@ pub const ALL: &[Workload] = &[
     blocks("read-qd32", "4K random read, QD32", READ_32)
         .against(GLUSTER_AND_MOOSEFS, &[CLASSIC, SEALED, LOCAL, NBDKIT, TGT])
         .with_targets(&[Target::Cpu, Target::Limit(0.6, &[(LOCAL, 1.0)])]),
-    blocks("library-qd32", "4K random read through the library, QD32", READ_32)
+    library("library-read-qd1", "4K random read, library, QD1", READ)
+        .with_targets(&[Target::Limit(1.4, &[(RELEASE, 1.0)])]),
+    library("library-read-qd32", "4K random read, library, QD32", READ_32).with_targets(&[TWICE_THE_RELEASE]),
+    blocks("library-qd32", "4K random read of a volume, library, QD32", READ_32)
         .against(&[], &[LOCAL])
         .with_targets(&[Target::Limit(0.6, &[(LOCAL, 1.0)])])
         .with_setup(Setup::Library),
     blocks("nbd-qd32", "4K random read over NBD, QD32", READ_32)
-        .with_targets(&[Target::OwnRate(0.8, "library-qd32")])
+        .with_targets(&[Target::OwnRate(0.85, "library-qd32")])
         .with_setup(Setup::Nbd),
+    blocks("vhost-qd32", "4K random read over vhost-user, QD32", READ_32)
+        .with_targets(&[Target::OwnRate(0.85, "library-qd32")])
+        .with_setup(Setup::VhostUser),
     blocks("iscsi-qd32", "4K random read over iSCSI, QD32", READ_32)
         .against(&[], &[TGT])
         .with_targets(&[Target::Limit(1.5, &[(TGT, 1.0)])])
@@ -154,6 +196,10 @@ pub const ALL: &[Workload] = &[
     blocks("sync-qd32", "4K sync write through the library, QD32", WRITE_32)
         .against(&[CEPH], &[])
         .with_setup(Setup::Library),
+    library("library-write-qd32", "4K random write, library, QD32", WRITE_32).with_targets(&[TWICE_THE_RELEASE]),
+    library("steady-write", "steady 4K random writes, library, QD32", WRITE_32)
+        .against(&[], &[LOCAL])
+        .with_targets(&[Target::LongestWait(2.0, LOCAL)]),
     blocks("large-write", "1M sequential write, QD8", LARGE_WRITE)
         .against(GLUSTER_AND_MOOSEFS, &[CLASSIC, SEALED, MEMORY, LOCAL])
         .with_targets(&[Target::Limit(0.7, &[(LOCAL, 3.0), (MEMORY, 1.0)])]),
@@ -188,4 +234,17 @@ pub const ALL: &[Workload] = &[
     metadata("small-read-1", "64 KiB files read, 1 thread", 1, SMALL_READ),
     metadata("small-write-8", "64 KiB files written, 8 threads", 8, SMALL_WRITE),
     metadata("small-read-8", "64 KiB files read, 8 threads", 8, SMALL_READ),
+    Workload::new("pgbench", "pgbench, 8 clients", Load::Pgbench)
+        .against(&[], &[GLUSTER, LOCAL])
+        .with_targets(&[Target::Limit(0.6, &[(LOCAL, 1.0)]), Target::Limit(2.5, &[(GLUSTER, 1.0)])]),
+    everyday("tar", "tar x", TreeCommand::Tar).with_targets(&[WRITEBACK_THRICE_MOOSEFS, Target::Writeback(0.1, LOCAL)]),
+    everyday("cp", "cp -a", TreeCommand::Copy).with_targets(&[WRITEBACK_THRICE_MOOSEFS]),
+    everyday("chmod", "chmod -R", TreeCommand::Chmod)
+        .against(&[], &[WRITEBACK, MOOSEFS, LOCAL])
+        .with_targets(&[WRITEBACK_THRICE_MOOSEFS]),
+    everyday("git-clone", "git clone", TreeCommand::GitClone).with_targets(&[WRITEBACK_THRICE_MOOSEFS]),
+    everyday("grep", "grep -r", TreeCommand::Grep),
+    everyday("rm", "rm -r", TreeCommand::Remove)
+        .against(&[], &[WRITEBACK, MOOSEFS, LOCAL])
+        .with_targets(&[WRITEBACK_THRICE_MOOSEFS]),
 ];

@@ -9,22 +9,35 @@ pub const FIRST_RELEASE: &str = "a4571e1";
 
 /// Returns the `pstorage` binary of `commit`, building it on first use.
 pub fn binary(commit: &str) -> Result<PathBuf> {
-    let dir = tools::target_dir()?.join("releases").join(commit);
-    let (source, kept) = (dir.join("source"), dir.join("pstorage"));
-    if kept.is_file() {
-        return Ok(kept);
+    Ok(build(commit, &["pstorage"])?.join("pstorage"))
+}
+
+/// Returns the directory in which the programs of `commit` are kept once they are built.
+pub fn directory(commit: &str) -> Result<PathBuf> {
+    Ok(tools::target_dir()?.join("releases").join(commit))
+}
+
+/// Builds these programs of `commit` unless they exist, and returns their directory. Each has the name of its package.
+pub fn build(commit: &str, programs: &[&str]) -> Result<PathBuf> {
+    let dir = directory(commit)?;
+    if programs.iter().all(|program| dir.join(program).is_file()) {
+        return Ok(dir);
     }
+    let source = dir.join("source");
     std::fs::create_dir_all(&source)?;
     let archive = dir.join("source.tar").display().to_string();
     run_in(tools::workspace(), "git", ["archive", "--output", &archive, commit])
         .with_context(|| format!("commit {commit} is needed; use a clone with the full history"))?;
     run_in(&source, "tar", ["-xf", &archive])?;
     let mut build = tools::cargo();
-    build.args(["build", "--release", "--locked", "--bin", "pstorage"]).current_dir(&source);
+    build.args(["build", "--release", "--locked"]).current_dir(&source);
+    build.args(programs.iter().flat_map(|program| ["--package", program, "--bin", program]));
     let status = build.env("CARGO_TARGET_DIR", source.join("target")).status().context("failed to run cargo")?;
     ensure!(status.success(), "building commit {commit} failed with {status}");
-    std::fs::rename(source.join("target/release/pstorage"), &kept)?;
+    for program in programs {
+        std::fs::rename(source.join("target/release").join(program), dir.join(program))?;
+    }
     std::fs::remove_dir_all(&source)?;
     std::fs::remove_file(archive)?;
-    Ok(kept)
+    Ok(dir)
 }

@@ -5,8 +5,7 @@ use super::{BlockLoad, FILE, FileAccess, LoadResult, NBDKIT, RunParams, Setup, S
 use crate::compare::protocols::{self, Disk, IQN};
 use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::{Context, Result};
-use nix::unistd::Pid;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use testkit::content::random_file;
 use testkit::process::wait_until;
@@ -58,11 +57,8 @@ impl System for BlockServer {
     fn mode(&self) -> String {
         "one replica, no authentication".into()
     }
-    fn directory(&self) -> PathBuf {
-        self.sandbox.mount_dir()
-    }
-    fn processes(&self) -> Vec<Pid> {
-        self.sandbox.processes()
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
     }
     fn configure(&mut self, workload: &Workload) -> Result<()> {
         self.setup = workload.setup;
@@ -90,12 +86,6 @@ impl System for BlockServer {
         let rate =
             output.rsplit_once("iops average ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<u64>().ok());
         let rate = rate.with_context(|| format!("iscsi-perf reported no rate: {output}"))?;
-        Ok(LoadResult {
-            count: rate * e.seconds,
-            per_s: rate as f64,
-            p50_us: f64::NAN,
-            p99_us: f64::NAN,
-            max_us: f64::NAN,
-        })
+        Ok(LoadResult::from_rate(rate * e.seconds, rate as f64))
     }
 }

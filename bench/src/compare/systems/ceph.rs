@@ -7,8 +7,7 @@ use super::{
 };
 use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::Result;
-use nix::unistd::Pid;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use testkit::isolated_host::new_boot_id;
 use testkit::process::wait_until;
@@ -99,11 +98,8 @@ impl System for Ceph {
     fn mode(&self) -> String {
         format!("{}, no cephx", if self.library { "RBD without client cache" } else { "ceph-fuse, no early replies" })
     }
-    fn directory(&self) -> PathBuf {
-        self.sandbox.mount_dir()
-    }
-    fn processes(&self) -> Vec<Pid> {
-        self.sandbox.processes()
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
     }
     fn configure(&mut self, workload: &Workload) -> Result<()> {
         self.library = workload.setup == Setup::Library;

@@ -5,7 +5,7 @@ use crate::compare::sandbox::{ADDRESS, Sandbox};
 use crate::compare::workloads::{Setup, Workload};
 use anyhow::Result;
 use nix::unistd::Pid;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use testkit::process::wait_until;
 
@@ -55,11 +55,8 @@ impl System for Gluster {
     fn mode(&self) -> String {
         if self.write_behind { "write-behind, no TLS" } else { "no write-behind, no TLS" }.into()
     }
-    fn directory(&self) -> PathBuf {
-        self.sandbox.mount_dir()
-    }
-    fn processes(&self) -> Vec<Pid> {
-        self.sandbox.processes()
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
     }
     /// Write-behind is a volume option, and only a new mount is guaranteed to use the changed value.
     fn configure(&mut self, workload: &Workload) -> Result<()> {

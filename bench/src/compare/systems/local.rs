@@ -1,26 +1,26 @@
 //! The reference system `ext4`: a directory on the local disk, without replication or network.
 
 use super::{BlockLoad, FileAccess, LOCAL, LoadResult, RunParams, System};
-use anyhow::{Context, Result, bail};
-use nix::unistd::Pid;
-use std::path::{Path, PathBuf};
+use crate::compare::sandbox::Sandbox;
+use anyhow::{Result, bail};
+use std::path::Path;
 use testkit::tools::run_in;
 
 /// A directory on the local disk.
 pub struct Local {
-    directory: PathBuf,
+    sandbox: Sandbox,
 }
 
 impl Local {
     /// Creates the directory. Fails unless it is on ext4.
     pub fn start(work_dir: &Path) -> Result<Local> {
-        let directory = work_dir.join("local");
-        std::fs::create_dir(&directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
-        let kind = run_in(&directory, "findmnt", ["-n", "-o", "FSTYPE", "-T", "."])?;
+        let kind = run_in(work_dir, "findmnt", ["-n", "-o", "FSTYPE", "-T", "."])?;
         if kind.trim() != LOCAL {
-            bail!("`{}` is on {}; use --dir to specify a directory on {LOCAL}", directory.display(), kind.trim());
+            bail!("`{}` is on {}; use --dir to specify a directory on {LOCAL}", work_dir.display(), kind.trim());
         }
-        Ok(Local { directory })
+        let sandbox = Sandbox::new(LOCAL, work_dir, &[])?;
+        sandbox.run_ok(&["mount", "--bind", &sandbox.create_dir("files")?, &sandbox.point()])?;
+        Ok(Local { sandbox })
     }
 }
 
@@ -37,13 +37,10 @@ impl System for Local {
     fn mode(&self) -> String {
         "one replica".into()
     }
-    fn directory(&self) -> PathBuf {
-        self.directory.clone()
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
     }
     fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
         b.run(&FileAccess::Directory(self.directory(), "io_uring"), e, scratch)
-    }
-    fn processes(&self) -> Vec<Pid> {
-        Vec::new()
     }
 }

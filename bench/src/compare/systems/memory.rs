@@ -4,8 +4,7 @@ use super::{MEMORY, System};
 use crate::compare::sandbox::Sandbox;
 use crate::compare::transport::{READY, SERVERS};
 use anyhow::{Context, Result};
-use nix::unistd::Pid;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use testkit::process::Process;
 
@@ -45,10 +44,7 @@ impl System for Memory {
     fn mode(&self) -> String {
         "stores nothing, protection none".into()
     }
-    fn directory(&self) -> PathBuf {
-        self.sandbox.mount_dir()
-    }
-    fn processes(&self) -> Vec<Pid> {
-        self.sandbox.processes()
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
     }
 }

@@ -12,12 +12,15 @@ mod pstorage;
 mod volume;
 
 use super::blocks::{self, BlockLoad, FILE, FileAccess, RunParams};
+use super::library::{Generator, RELEASE_PROGRAM};
 use super::measurement::LoadResult;
 use super::options::Options;
+use super::sandbox::Sandbox;
 use super::workloads::{Load, Setup, Workload};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
+use testkit::released::{self, FIRST_RELEASE};
 use testkit::work_dir::WorkDir;
 
 /// The system that all others are compared with.
@@ -26,6 +29,10 @@ pub const PSTORAGE: &str = "pstorage";
 pub const CLASSIC: &str = "classic";
 /// pstorage with a password, so that all its traffic is encrypted.
 pub const SEALED: &str = "sealed";
+/// pstorage mounted with `metadata=writeback`.
+pub const WRITEBACK: &str = "writeback";
+/// The first release of pstorage, with its own client library.
+pub const RELEASE: &str = FIRST_RELEASE;
 /// Another build of pstorage, given with `--baseline`.
 pub const BASELINE: &str = "baseline";
 pub const GLUSTER: &str = "gluster";
@@ -38,16 +45,18 @@ pub const MEMORY: &str = "memory";
 /// The local disk that all systems use.
 pub const LOCAL: &str = "ext4";
 /// The systems that `--peers` accepts.
-pub const PEERS: [&str; 9] = [CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, NBDKIT, TGT, MEMORY, LOCAL];
+pub const PEERS: [&str; 11] = [RELEASE, WRITEBACK, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, NBDKIT, TGT, MEMORY, LOCAL];
 
 /// Returns whether a system replicates data. The others are references that show the machine's limits.
 pub fn is_replicated(system: &str) -> bool {
-    [PSTORAGE, BASELINE, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
+    [PSTORAGE, BASELINE, RELEASE, WRITEBACK, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
 }
 /// Returns whether a peer can run this workload.
 pub fn supports(system: &str, workload: &Workload) -> bool {
     match (system, &workload.load, workload.setup) {
-        (_, _, Setup::Gigabit | Setup::Nbd) | (NBDKIT | TGT | MEMORY, Load::Metadata(_), _) => false,
+        (_, _, Setup::Gigabit | Setup::Nbd | Setup::VhostUser) => false,
+        (NBDKIT | TGT | MEMORY, Load::Metadata(_) | Load::Pgbench | Load::Everyday(_), _) => false,
+        (_, _, Setup::LibraryFile) => [RELEASE, BASELINE, LOCAL].contains(&system),
         (_, _, Setup::Library) => system == CEPH,
         (_, _, Setup::Iscsi) => system == TGT,
         (TGT, Load::Blocks(b), _) => b.pattern.contains("read") && !b.cached,
@@ -75,10 +84,20 @@ pub trait System {
     fn describe(&self) -> Result<String>;
     /// Summarizes the current write guarantee and security settings in a few words.
     fn mode(&self) -> String;
+    /// Returns the sandbox in which the system is mounted.
+    fn sandbox(&self) -> &Sandbox;
     /// Returns the directory with the system's files, as seen from this process.
-    fn directory(&self) -> PathBuf;
+    fn directory(&self) -> PathBuf {
+        self.sandbox().mount_dir()
+    }
     /// Returns the server and mount processes.
-    fn processes(&self) -> Vec<Pid>;
+    fn processes(&self) -> Vec<Pid> {
+        self.sandbox().processes()
+    }
+    /// Returns whether the system has everything that the workload needs.
+    fn can_run(&self, _: &Workload) -> bool {
+        true
+    }
     /// Configures the system for a workload.
     fn configure(&mut self, _: &Workload) -> Result<()> {
         Ok(())
@@ -107,30 +126,80 @@ fn fill_directory(directory: PathBuf, e: &RunParams, scratch: &Path) -> Result<(
     blocks::fill(&mounted_access(directory), e, scratch)
 }
 
+/// The reason why a system cannot be measured with the given programs. The run continues without that system.
+#[derive(Debug)]
+struct Unavailable(String);
+
+impl std::fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+impl std::error::Error for Unavailable {}
+
+/// The running systems, and those that were skipped, each with the reason.
+#[derive(Default)]
+pub struct Started {
+    pub all: Vec<Box<dyn System>>,
+    pub skipped: Vec<(&'static str, String)>,
+}
+
 /// Starts every system that is measured in one of the workloads, pstorage first.
-pub fn start(work_dir: &WorkDir, options: &Options, selected: &[&Workload]) -> Result<Vec<Box<dyn System>>> {
-    packages::install(&["fio"])?;
-    let mut all: Vec<Box<dyn System>> = Vec::new();
+pub fn start(work_dir: &WorkDir, options: &Options, selected: &[&Workload]) -> Result<Started> {
+    packages::install(&["fio", "git"])?;
+    let mut started = Started::default();
     for name in [PSTORAGE, BASELINE].into_iter().chain(PEERS) {
         if !selected.iter().any(|r| options.is_measured(name, r)) {
             continue;
         }
         println!("starting {name}");
-        let started = match name {
-            PSTORAGE | BASELINE | CLASSIC | SEALED => {
-                let binary = options.baseline.as_deref().filter(|_| name == BASELINE);
-                pstorage::Pstorage::start(name, binary, work_dir.dir(), options.mib()).map(|s| all.push(Box::new(s)))
+        match start_one(name, work_dir.dir(), options) {
+            Ok(system) => {
+                for workload in selected.iter().filter(|r| options.is_measured(name, r) && !system.can_run(r)) {
+                    println!("skipping {} on {name}, because no `bench` program is next to its binary", workload.name);
+                }
+                started.all.push(system);
             }
-            GLUSTER => gluster::Gluster::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
-            MOOSEFS => moosefs::Moosefs::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
-            CEPH => ceph::Ceph::start(work_dir.dir(), options.mib()).map(|s| all.push(Box::new(s))),
-            NBDKIT | TGT => {
-                block_servers::BlockServer::start(name, work_dir.dir(), options.mib()).map(|s| all.push(Box::new(s)))
+            Err(e) => {
+                let Unavailable(why) = e.downcast().with_context(|| format!("failed to start {name}"))?;
+                println!("skipping {name}, because {why}");
+                started.skipped.push((name, why));
             }
-            MEMORY => memory::Memory::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
-            _ => local::Local::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
-        };
-        started.with_context(|| format!("failed to start {name}"))?;
+        }
     }
-    Ok(all)
+    Ok(started)
+}
+
+fn start_one(name: &'static str, dir: &Path, options: &Options) -> Result<Box<dyn System>> {
+    let mib = options.mib();
+    Ok(match name {
+        PSTORAGE | WRITEBACK | CLASSIC | SEALED => {
+            Box::new(pstorage::Pstorage::start(name, options.pstorage.as_deref(), Some(Generator::own()?), dir, mib)?)
+        }
+        BASELINE | RELEASE => {
+            let binary = options.baseline.clone().map_or_else(|| release_binary(options), Ok)?;
+            Box::new(pstorage::Pstorage::start(name, Some(&binary), Generator::beside(&binary), dir, mib)?)
+        }
+        GLUSTER => Box::new(gluster::Gluster::start(dir)?),
+        MOOSEFS => Box::new(moosefs::Moosefs::start(dir)?),
+        CEPH => Box::new(ceph::Ceph::start(dir, mib)?),
+        NBDKIT | TGT => Box::new(block_servers::BlockServer::start(name, dir, mib)?),
+        MEMORY => Box::new(memory::Memory::start(dir)?),
+        _ => Box::new(local::Local::start(dir)?),
+    })
+}
+
+/// Returns the binary of [`RELEASE`]. It is built only if cargo has started this program.
+fn release_binary(options: &Options) -> Result<PathBuf> {
+    let programs = [PSTORAGE, RELEASE_PROGRAM];
+    let dir = match &options.release_dir {
+        Some(dir) => dir.clone(),
+        None if std::env::var_os("CARGO").is_some() => released::build(RELEASE, &programs)?,
+        None => released::directory(RELEASE)?,
+    };
+    if let Some(missing) = programs.iter().map(|program| dir.join(program)).find(|path| !path.is_file()) {
+        let why = format!("`{}` is missing; `cargo xtask bench` without --release-dir builds it", missing.display());
+        return Err(Unavailable(why).into());
+    }
+    Ok(dir.join(PSTORAGE))
 }

@@ -3,8 +3,7 @@
 use super::{MOOSEFS, System, packages};
 use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::{Context, Result};
-use nix::unistd::Pid;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use testkit::process::wait_until;
 
@@ -73,11 +72,8 @@ impl System for Moosefs {
     fn mode(&self) -> String {
         "cached writes, no password".into()
     }
-    fn directory(&self) -> PathBuf {
-        self.sandbox.mount_dir()
-    }
-    fn processes(&self) -> Vec<Pid> {
-        self.sandbox.processes()
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
     }
 }
 

@@ -3,13 +3,15 @@
 use super::gigabit::Gigabit;
 use super::volume::Volume;
 use super::{
-    BlockLoad, CLASSIC, LoadResult, ReplicaState, RunParams, SEALED, Setup, System, Workload, fill_directory,
-    mounted_access,
+    BlockLoad, CLASSIC, FILE, LoadResult, ReplicaState, RunParams, SEALED, Setup, System, Unavailable, WRITEBACK,
+    Workload, fill_directory, mounted_access,
 };
+use crate::compare::library::Generator;
 use crate::compare::sandbox::{ADDRESS, Sandbox};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use serde_json::Value;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use testkit::dev_cluster::{wait_healthy, wait_voters};
@@ -20,6 +22,9 @@ use testkit::product::Product;
 pub(super) const CLUSTER: &str = "versus";
 /// The directory in which pstorage registers clusters.
 const CONFIG_DIR: &str = "/etc/pstorage";
+/// The directory of the file for [`Setup::LibraryFile`], with durability `sync`.
+const SYNC_DIR: &str = "sync";
+const WRITEBACK_OPTION: &str = "metadata=writeback";
 /// The number of metadata servers and of chunk servers.
 const SERVERS: usize = 3;
 /// The exit code of `status` when the cluster responds but is not healthy.
@@ -42,12 +47,20 @@ pub struct Pstorage {
     /// A second cluster, started for the first workload that needs it.
     gigabit: Option<Gigabit>,
     volume: Volume,
+    /// The program for the library workloads, if this build has one.
+    generator: Option<Generator>,
 }
 
 impl Pstorage {
     /// Starts a cluster from `binary`, or else from the binary next to this program. [`CLASSIC`] uses the classic FUSE
-    /// queue, and [`SEALED`] uses a password.
-    pub fn start(name: &'static str, binary: Option<&Path>, work_dir: &Path, mib: u64) -> Result<Pstorage> {
+    /// queue, [`SEALED`] a password, and [`WRITEBACK`] the mount option of that name.
+    pub fn start(
+        name: &'static str,
+        binary: Option<&Path>,
+        generator: Option<Generator>,
+        work_dir: &Path,
+        mib: u64,
+    ) -> Result<Pstorage> {
         std::fs::create_dir_all(CONFIG_DIR)
             .with_context(|| format!("failed to create `{CONFIG_DIR}`, which the sandbox mounts over"))?;
         enable_fuse_uring();
@@ -69,17 +82,40 @@ impl Pstorage {
             durability,
             gigabit: None,
             volume,
+            generator,
         };
         own.make_servers()?;
         let servers = own.sandbox.processes();
-        own.run(&format!(
-            "mount -o queue={} {}",
-            if name == CLASSIC { "device" } else { "auto" },
-            own.sandbox.point()
-        ))?;
+        own.mount()?;
         own.queue = fuse_transport(own.sandbox.processes().into_iter().filter(|p| !servers.contains(p)));
         own.protection = own.status()?["protection"].as_str().unwrap_or("unknown").into();
         Ok(own)
+    }
+    fn mount(&self) -> Result<()> {
+        let options = match self.name {
+            CLASSIC => "queue=device",
+            WRITEBACK => WRITEBACK_OPTION,
+            _ => "queue=auto",
+        };
+        match self.run(&format!("mount -o {options} {}", self.sandbox.point())) {
+            Err(e) if e.to_string().contains(&format!("invalid mount option `{WRITEBACK_OPTION}`")) => {
+                Err(Unavailable(format!("the binary refuses the mount option `{WRITEBACK_OPTION}`")).into())
+            }
+            other => other.map(drop),
+        }
+    }
+    /// Returns the path that the current workload uses, relative to the cluster's root.
+    fn path(&self) -> String {
+        match self.setup {
+            Setup::LibraryFile => SYNC_DIR.into(),
+            setup if setup.uses_volume() => Volume::path(),
+            _ => String::new(),
+        }
+    }
+    fn run_library(&self, file: &Path, b: &BlockLoad, e: &RunParams) -> Result<LoadResult> {
+        let ino = file.metadata().with_context(|| format!("failed to stat `{}`", file.display()))?.ino();
+        let generator = self.generator.as_ref().context("this build has no load generator")?;
+        generator.run(&self.sandbox, &format!("{}/mds1", self.dir), ino, b, e)
     }
     fn make_servers(&self) -> Result<()> {
         let trust = if self.name == SEALED { "-P" } else { "--no-password" };
@@ -106,8 +142,7 @@ impl Pstorage {
         self.gigabit.as_ref().filter(|_| self.setup == Setup::Gigabit)
     }
     fn query_durability(&mut self) -> Result<String> {
-        let path = if self.setup.uses_volume() { Volume::path() } else { String::new() };
-        let command = format!("get-attr --json -p /{path}");
+        let command = format!("get-attr --json -p /{}", self.path());
         let output = match &mut self.gigabit {
             Some(other) if self.setup == Setup::Gigabit => other.run(&command)?,
             _ => self.run(&command)?,
@@ -144,14 +179,25 @@ impl System for Pstorage {
     }
     fn mode(&self) -> String {
         let way = match self.setup {
-            Setup::Library => "library",
+            Setup::Library | Setup::LibraryFile => "library",
+            Setup::VhostUser => "vhost-user",
             Setup::Nbd => "NBD",
             Setup::Iscsi => "iSCSI",
             _ => self.queue,
         };
-        format!("durability {}, {way}, protection {}", self.durability, self.protection)
+        let option = if self.name == WRITEBACK { format!(", {WRITEBACK_OPTION}") } else { String::new() };
+        format!("durability {}, {way}, protection {}{option}", self.durability, self.protection)
+    }
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
+    }
+    fn can_run(&self, workload: &Workload) -> bool {
+        workload.setup != Setup::LibraryFile || self.generator.is_some()
     }
     fn directory(&self) -> PathBuf {
+        if self.setup == Setup::LibraryFile {
+            return self.sandbox.mount_dir().join(SYNC_DIR);
+        }
         self.active_gigabit().map_or_else(|| self.sandbox.mount_dir(), |g| g.mount_dir.clone())
     }
     fn processes(&self) -> Vec<Pid> {
@@ -161,6 +207,10 @@ impl System for Pstorage {
         self.setup = workload.setup;
         if workload.setup == Setup::Gigabit && self.gigabit.is_none() {
             self.gigabit = Some(Gigabit::start(&Path::new(&self.dir).with_file_name("hosts"), &self.product)?);
+        }
+        if self.setup == Setup::LibraryFile && !self.directory().exists() {
+            std::fs::create_dir(self.directory()).context("failed to create a directory on the mount")?;
+            self.run(&format!("set-attr -p /{SYNC_DIR} durability=sync"))?;
         }
         self.volume.configure(&self.sandbox, self.setup)?;
         self.durability = self.query_durability()?;
@@ -182,9 +232,11 @@ impl System for Pstorage {
         if self.setup.uses_volume() { Ok(()) } else { fill_directory(self.directory(), e, scratch) }
     }
     fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
-        if self.setup.uses_volume() {
-            return self.volume.load(&self.sandbox, self.setup, b, e);
+        match self.setup {
+            Setup::LibraryFile => self.run_library(&self.directory().join(FILE), b, e),
+            Setup::Library => self.run_library(&self.directory().join(Volume::path()), b, e),
+            Setup::Nbd | Setup::VhostUser | Setup::Iscsi => self.volume.load(&self.sandbox, self.setup, b, e),
+            _ => b.run(&mounted_access(self.directory()), e, scratch),
         }
-        b.run(&mounted_access(self.directory()), e, scratch)
     }
 }

@@ -1,12 +1,10 @@
-//! pstorage's test volume. The library, NBD and iSCSI workloads all use it, so that they read the same replicas.
+//! pstorage's test volume. The library and all gateways use it, so that they read the same replicas.
 
 use super::pstorage::CLUSTER;
 use super::{BlockLoad, FILE, LoadResult, RunParams, Setup};
-use crate::compare::library;
 use crate::compare::protocols::{self, Disk, IQN, LUN, PORTAL};
 use crate::compare::sandbox::{ADDRESS, Sandbox};
-use anyhow::{Context, Result, ensure};
-use std::os::unix::fs::MetadataExt;
+use anyhow::{Result, ensure};
 use std::path::Path;
 use std::time::Duration;
 use testkit::process::Process;
@@ -15,19 +13,30 @@ use testkit::product;
 /// Long enough to fill a large volume.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The volume, which is created for the first workload that needs it, and its gateways.
+/// The volume, which is created for the first workload that needs it, and its gateway.
 pub struct Volume {
     exe: String,
     /// The directory of the servers' repositories.
     dir: String,
     mib: u64,
     exists: bool,
-    gateways: Vec<(Setup, Process)>,
+    has_iscsi_target: bool,
+    /// Only the current workload's gateway runs, so that no other one holds a lease on the volume.
+    gateway: Option<Process>,
+    gateways_started: usize,
 }
 
 impl Volume {
     pub fn new(exe: &str, dir: &str, mib: u64) -> Volume {
-        Volume { exe: exe.into(), dir: dir.into(), mib, exists: false, gateways: Vec::new() }
+        Volume {
+            exe: exe.into(),
+            dir: dir.into(),
+            mib,
+            exists: false,
+            has_iscsi_target: false,
+            gateway: None,
+            gateways_started: 0,
+        }
     }
 
     /// Returns the volume's path, relative to the cluster's root.
@@ -36,11 +45,14 @@ impl Volume {
     }
 
     fn socket(&self) -> String {
-        format!("{}/nbd.sock", self.dir)
+        format!("{}/gateway.sock", self.dir)
     }
 
-    /// Fills the volume and starts a gateway, if `setup` needs them.
+    /// Stops the previous gateway. Then fills the volume and starts a gateway, if `setup` needs them.
     pub fn configure(&mut self, sandbox: &Sandbox, setup: Setup) -> Result<()> {
+        if let Some(mut gateway) = self.gateway.take() {
+            gateway.terminate(TIMEOUT)?;
+        }
         let pstorage = format!("\"$0\" -c {CLUSTER} -b {ADDRESS}");
         let sh = |script: String| {
             let mut shell = sandbox.command("sh");
@@ -54,30 +66,32 @@ impl Volume {
             self.exists = true;
         }
         let command = match setup {
-            _ if self.gateways.iter().any(|(running, _)| *running == setup) => return Ok(()),
             Setup::Nbd => format!("nbd --socket '{}'", self.socket()),
+            Setup::VhostUser => format!("vhost-user {FILE} --socket '{}'", self.socket()),
             Setup::Iscsi => {
-                sh(format!("{pstorage} iscsi create -n {CLUSTER} --iqn {IQN}"))?;
-                sh(format!("{pstorage} iscsi lun-add -t {CLUSTER} -l {LUN} --volume {FILE}"))?;
+                if !std::mem::replace(&mut self.has_iscsi_target, true) {
+                    sh(format!("{pstorage} iscsi create -n {CLUSTER} --iqn {IQN}"))?;
+                    sh(format!("{pstorage} iscsi lun-add -t {CLUSTER} -l {LUN} --volume {FILE}"))?;
+                }
                 format!("iscsi serve -t {CLUSTER} --portal {PORTAL}")
             }
             _ => return Ok(()),
         };
         let mut gateway = sandbox.spawn("sh", &["-c", &format!("exec {pstorage} {command}"), &self.exe])?;
         // All gateways write to the same log.
-        gateway.wait_for("Serving", self.gateways.len(), TIMEOUT)?;
-        self.gateways.push((setup, gateway));
+        gateway.wait_for("Serving", self.gateways_started, TIMEOUT)?;
+        self.gateways_started += 1;
+        self.gateway = Some(gateway);
         Ok(())
     }
 
+    /// Runs a load through the gateway.
     pub fn load(&self, sandbox: &Sandbox, setup: Setup, b: &BlockLoad, e: &RunParams) -> Result<LoadResult> {
-        match setup {
-            Setup::Nbd => protocols::run(sandbox, &Disk::Nbd(self.socket()), b, e),
-            Setup::Iscsi => protocols::run(sandbox, &Disk::Iscsi, b, e),
-            _ => {
-                let file = sandbox.mount_dir().join(Volume::path()).metadata().context("failed to stat the volume")?;
-                library::run(sandbox, &format!("{}/mds1", self.dir), file.ino(), b, e)
-            }
-        }
+        let disk = match setup {
+            Setup::Nbd => Disk::Nbd(self.socket()),
+            Setup::VhostUser => Disk::VhostUser(self.socket()),
+            _ => Disk::Iscsi,
+        };
+        protocols::run(sandbox, &disk, b, e)
     }
 }
