@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::{Duration, UNIX_EPOCH};
 use testkit::file_ops::drop_dentry_cache;
 use testkit::tools::run_in;
 
@@ -103,17 +103,22 @@ impl<'a> Round<'a> {
             TreeCommand::Grep => format!("grep -r {NEEDLE} {TREE}"),
             TreeCommand::Remove => format!("rm -r {TREE}"),
         };
-        let started = Instant::now();
-        let output = self.shell(&script)?;
-        let elapsed = started.elapsed();
+        // The shell reads the clock, because entering the sandbox takes as long as some commands do on ext4.
+        let output = self.shell(&format!("echo $EPOCHREALTIME; {script}; echo $EPOCHREALTIME"))?;
         nix::unistd::syncfs(File::open(self.dir())?).with_context(|| format!("syncfs failed after `{script}`"))?;
-        let synced_s = Some(started.elapsed().as_secs_f64());
+        let synced = UNIX_EPOCH.elapsed()?.as_secs_f64();
+        let mut lines = output.lines();
+        let time = |line: Option<&str>| line.and_then(|l| l.parse::<f64>().ok()).context("bash printed no time");
+        let (started, ended) = (time(lines.next())?, time(lines.next_back())?);
         if command == TreeCommand::Grep {
-            let (found, wanted) = (output.lines().count(), self.sources.tree.needle_count());
+            let (found, wanted) = (lines.count(), self.sources.tree.needle_count());
             ensure!(found == wanted, "`{script}` found {found} lines instead of {wanted}");
         }
         let count = self.sources.tree.file_count() as u64;
-        Ok(LoadResult { synced_s, ..LoadResult::from_rate(count, count as f64 / elapsed.as_secs_f64()) })
+        Ok(LoadResult {
+            synced_s: Some(synced - started),
+            ..LoadResult::from_rate(count, count as f64 / (ended - started))
+        })
     }
 
     /// Fails unless the command has left the right files behind.
@@ -143,7 +148,7 @@ impl<'a> Round<'a> {
     fn shell(&self, script: &str) -> Result<String> {
         let whole = format!("{PREAMBLE}; cd {}/{}; {script}", self.sandbox.point(), self.name);
         let mut command = self.sandbox.command("timeout");
-        command.args(["--verbose", "--signal=KILL", &TIMEOUT.as_secs().to_string(), "sh", "-ec", &whole, "sh"]);
+        command.args(["--verbose", "--signal=KILL", &TIMEOUT.as_secs().to_string(), "bash", "-ec", &whole, "bash"]);
         let output = command.arg(&self.sources.dir).stdin(Stdio::null()).output().context("failed to start a shell")?;
         let errors: Vec<_> = String::from_utf8_lossy(&output.stderr).lines().take(5).map(String::from).collect();
         ensure!(output.status.success(), "`{script}` failed with {}: {}", output.status, errors.join("; "));

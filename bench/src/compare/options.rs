@@ -13,10 +13,10 @@ const ROUNDS: u64 = 3;
 const ROUNDS_WHEN_CLOSE: u64 = 5;
 /// The durations of timed loads in seconds, in a full and in a quick run.
 const SECONDS: [u64; 2] = [3, 2];
-const STEADY_SECONDS: [u64; 2] = [30, 8];
+const STEADY_SECONDS: [u64; 2] = [30, 5];
 const PGBENCH_SECONDS: [u64; 2] = [15, 3];
 /// The number of files in the everyday workloads, in a full and in a quick run.
-const FILES: [usize; 2] = [4000, 1000];
+const FILES: [usize; 2] = [4000, 500];
 const MIB: u64 = 1024;
 /// The default output directory, relative to the workspace.
 const DEFAULT_OUT: &str = "target/bench";

@@ -14,6 +14,7 @@ const CLIENTS: u32 = 8;
 const SCALE: u32 = 10;
 /// The name of the data directory.
 const DATA: &str = "postgres";
+const DATABASE: &str = "postgres";
 /// An abstract socket, which is private to the sandbox.
 const SOCKET: &str = "@bench";
 /// The options of `setpriv`. PostgreSQL refuses to run as root, and its package creates this user.
@@ -89,7 +90,8 @@ impl Postgres {
     }
 
     fn client(&self, sandbox: &Sandbox, name: &str, args: &[&str]) -> Result<String> {
-        sandbox.run_ok(&[&[&self.program(name), "--host", SOCKET, "--username=postgres"][..], args].concat())
+        sandbox
+            .run_ok(&[&[&self.program(name), "--host", SOCKET, "--username=postgres"][..], args, &[DATABASE]].concat())
     }
 
     fn start(&self, sandbox: &Sandbox, data: &str, settings: &[&str]) -> Result<Process> {
