@@ -62,7 +62,7 @@ pub struct LoadArguments {
 /// A connection for reads of one length.
 enum Reader {
     Socket(Box<dyn BlockClient>, u32),
-    VhostUser(VhostClient),
+    VhostUser(Box<VhostClient>),
 }
 
 impl Reader {
@@ -91,7 +91,7 @@ pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
     let LoadArguments { bytes, depth, mib, seconds, seed, nbd, vhost_user } = arguments;
     let mut client = match (&nbd, &vhost_user) {
         (Some(socket), _) => Reader::Socket(Box::new(NbdClient::connect(socket, FILE)?), bytes),
-        (_, Some(socket)) => Reader::VhostUser(VhostClient::connect(socket, bytes, depth)?),
+        (_, Some(socket)) => Reader::VhostUser(Box::new(VhostClient::connect(socket, bytes, depth)?)),
         _ => Reader::Socket(Box::new(IscsiClient::connect(PORTAL, IQN, LUN)?), bytes),
     };
     // With the offsets of the previous workload, the reads would hit the servers' caches.
