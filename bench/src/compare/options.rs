@@ -34,7 +34,7 @@ pub struct CompareFlags {
     /// client that is linked into this program.
     #[arg(long = "pstorage", value_name = "FILE")]
     pstorage: Option<PathBuf>,
-    /// Directory with the programs `pstorage` and `stories` of commit a4571e1; by default target/releases/a4571e1,
+    /// Directory with the binary and the load generator of commit a4571e1; by default target/releases/a4571e1,
     /// where a run under cargo builds them.
     #[arg(long = "release-dir", value_name = "DIR")]
     release_dir: Option<PathBuf>,

@@ -12,7 +12,7 @@ use testkit::file_ops::for_each_path;
 use testkit::rng::Rng;
 
 /// A word that occurs once in every tenth file, on its last line.
-pub const NEEDLE: &str = "FIXME";
+pub const NEEDLE: &str = "deprecated";
 pub const FILE_MODE: u32 = 0o644;
 /// The modification time of every file, in seconds since the epoch.
 pub const MTIME: i64 = 1_700_000_000;
