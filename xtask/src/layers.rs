@@ -34,6 +34,11 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("daemon", "gateway"),
     // The table of exit codes includes that of `ha verify`.
     ("terminal", "ha-cli"),
+    ("overview", "connect"),
+    ("overview", "dashboard"),
+    ("overview", "ha-cli"),
+    ("overview", "terminal"),
+    ("pstorage", "overview"),
     ("pstorage", "daemon"),
     ("pstorage", "terminal"),
     ("pstorage", "connect"),

@@ -170,7 +170,7 @@ fn sources(dir: &Path) -> String {
 #[test]
 fn every_warning_code_is_in_the_troubleshooting_guide() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let text = ["ports/cli", "ports/connect", "ports/ha-cli", "nodes/ha"]
+    let text = ["ports/cli", "ports/overview", "ports/connect", "ports/ha-cli", "nodes/ha"]
         .map(|dir| sources(&crates.join(dir).join("src")))
         .concat();
     // A warning is written as "[code] message", or in the HA crates as ("ha-code", message).

@@ -3,7 +3,7 @@
 //!
 //! The files in `released/` were recorded from feature level 1 (commit a4571e1). Add to them at each release, and never
 //! change or remove a line. Names that are hard to provoke, such as most warning codes, have unit tests in the
-//! `pstorage` package.
+//! `overview` package.
 //!
 //! [`typed_input`] checks the forms that options and files accept, and [`web`] the dashboard's API.
 

@@ -1,9 +1,9 @@
 //! `maintenance`: marks chunk servers as temporarily offline, so that their data is not re-replicated.
 
-use crate::admin::release::format_ids;
 use anyhow::{Result, bail, ensure};
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
+use overview::servers::format_ids;
 use std::time::Duration;
 use types::CsId;
 use wire::names::MetaOp;

@@ -6,8 +6,6 @@ mod files;
 mod rebuild;
 mod restore;
 
-pub use files::{describe, file_json};
-
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
+use overview::servers::format_ids;
 use std::time::Duration;
 use terminal::units;
 use types::CsId;
@@ -71,11 +72,6 @@ pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
     println!("Draining chunk servers: {}.", format_ids(&ids));
     println!("Run `pstorage -c {name} jobs` to see the progress, or use --wait to wait for completion.");
     Ok(())
-}
-
-/// Formats ids as a comma-separated list.
-pub fn format_ids(ids: &[CsId]) -> String {
-    ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 fn explain_refusal(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) -> anyhow::Error {

@@ -100,14 +100,14 @@ pub fn scrub(at: &ClusterSpec, a: &Scrub) -> Result<ExitCode> {
     let finished = is_complete(&report, run);
     if a.json {
         let cs: Vec<_> = report.cs.iter().map(|c| json!({ "id": c.id.0, "integrity": c.integrity })).collect();
-        let unreadable: Vec<_> = unreadable.iter().map(crate::admin::metadata::file_json).collect();
+        let unreadable: Vec<_> = unreadable.iter().map(overview::metadata::file_json).collect();
         let v = json!({ "run": run, "complete": finished, "healthy": healthy, "totals": all, "cs": cs, "unreadable": unreadable });
         println!("{}", compat::json("scrub", v));
     } else {
         print(run, finished, &all);
         if !unreadable.is_empty() {
             println!("Files with a chunk that has no usable replica (`pstorage metadata lost` lists all):");
-            unreadable.iter().for_each(|file| println!("  {}", crate::admin::metadata::describe(file)));
+            unreadable.iter().for_each(|file| println!("  {}", overview::metadata::describe(file)));
         }
     }
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })

@@ -1,24 +1,18 @@
 //! `status`: reports whether data is safe and available, and what the operator should do next.
 
-mod metadata;
-mod verdict;
-
-pub use verdict::{Verdict, evaluate, has_disk_failed};
-
-use crate::monitoring::stat::view;
-use crate::volumes::csnap::show::Stores;
-use crate::volumes::volume::show::Totals;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::find;
 use connect::link::Link;
 use connect::monitor::{Monitor, Snapshot};
 use connect::quorum::NoQuorum;
-use serde_json::{Value, json};
+use overview::status::{evaluate, outage_json, to_json};
+use overview::stores::Stores;
+use overview::volumes::Totals;
+use overview::{Verdict, metadata, nodes, resources, view};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
-use terminal::compat;
 use terminal::exit::UNHEALTHY;
 use terminal::units;
 use wire::coordination::SessionDenial;
@@ -96,30 +90,6 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
     Ok(if v.healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
 
-/// The output of `status --json`.
-pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
-    let mut out = v.to_json();
-    out["quorum"] = json!(true);
-    out["security"] = json!(if sealed { "encrypted" } else { "none" });
-    out["report"] = json!(snapshot.report);
-    out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
-    out["coordination"] = json!(snapshot.nodes.as_ref().map(crate::nodes::node::show::to_json));
-    out["ha"] = json!(crate::nodes::ha::show::status_of(snapshot).as_ref().map(ha_cli::status_json));
-    out["snapshot_stores"] = json!(Stores::of(snapshot));
-    out["volumes"] = json!(Totals::of(snapshot));
-    out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
-    compat::json("status", out)
-}
-
-/// The same without a leader.
-pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
-    let mut out = Verdict::of_outage(outage).to_json();
-    out["quorum"] = json!(false);
-    out["mds"] = json!(outage.members);
-    out["error"] = json!({ "kind": "failure", "message": error });
-    out
-}
-
 fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: bool) {
     if as_json {
         return println!("{}", outage_json(outage, &format!("{error:#}")));
@@ -171,11 +141,9 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     }
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
-        println!("  nodes:     {}", crate::nodes::node::show::summary(nodes));
+        println!("  nodes:     {}", nodes::summary(nodes));
     }
-    crate::nodes::ha::show::status_of(snapshot)
-        .iter()
-        .for_each(|ha| println!("  resources: {}", crate::nodes::ha::show::summary(ha)));
+    resources::status_of(snapshot).iter().for_each(|ha| println!("  resources: {}", resources::summary(ha)));
     println!("  protected: {}", protection(r, sealed));
     println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {

@@ -1,9 +1,6 @@
 //! `web`: runs the dashboard, and manages its tokens.
 
-mod metrics;
-mod page;
-mod source;
-
+use crate::setup::auth;
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result, ensure};
 use connect::cluster::{ClusterSpec, config_dirs};
@@ -11,8 +8,8 @@ use daemon::{logging, notify};
 use dashboard::tokens::{Token, TokenFile};
 use dashboard::{Config, Dashboard, Tls};
 use input::address::Address;
+use overview::Source;
 use serde_json::json;
-use source::Source;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -137,7 +134,7 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
     let (tokens, state_dir) = (token_file(name)?, a.state_dir.clone());
     let config = Config { listen, tls: tls.clone(), requires_login: a.require_login, tokens, state_dir };
-    let dashboard = Dashboard::start(Arc::new(Source::open(at)?), config)?;
+    let dashboard = Dashboard::start(Arc::new(Source::open(at, auth::is_password)?), config)?;
     if is_exposed && !a.require_login {
         eprintln!(
             "pstorage: warning: any host that can reach {listen} can read the cluster's status without a login; to prevent \
@@ -171,7 +168,7 @@ pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result
     tokens.revoke(DEV_TOKEN)?;
     let secret = tokens.create(DEV_TOKEN)?;
     let config = Config { listen, tls: None, requires_login: false, tokens, state_dir: Some(dir.into()) };
-    let dashboard = Dashboard::start(Arc::new(Source::open(at)?), config)?;
+    let dashboard = Dashboard::start(Arc::new(Source::open(at, auth::is_password)?), config)?;
     let url = format!("{}/#token={secret}", dashboard.url(None));
     Ok((dashboard, url))
 }

@@ -1,7 +1,6 @@
 //! Runs the `ha` commands and Pacemaker's tools with this program's output rules.
 
 pub mod manager;
-pub mod show;
 
 use crate::defaults;
 use anyhow::Result;

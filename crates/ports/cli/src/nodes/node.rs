@@ -1,15 +1,14 @@
 //! `node`: lists, fences, unfences and removes nodes.
 
-pub mod show;
-
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
 use connect::leader::{self, Leader};
 use connect::snapshots::presence;
+use overview::nodes;
 use serde_json::json;
 use std::time::{Duration, Instant};
-use wire::coordination::query::{Answer, FenceDelay, Query};
+use wire::coordination::query::{Answer, FenceDelay, Overview, Query};
 
 /// A fence that takes longer than this reports what it is waiting for.
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
@@ -71,10 +70,22 @@ Mounts and gateways that ran on the node when it was fenced stay out. Start them
     },
 }
 
+fn list(o: &Overview, as_json: bool) {
+    if as_json {
+        return println!("{}", nodes::to_json(o));
+    } else if o.nodes.is_empty() {
+        return println!("There are no nodes. Start `pstorage agent` on each host.");
+    }
+    nodes::table(o).print();
+    for (node, delay) in o.nodes.iter().filter_map(|node| Some((node, node.fence_delay.as_ref()?))) {
+        println!("The fence of {} is waiting, because {}.", node.name, nodes::explain(delay));
+    }
+}
+
 pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
     let mut leader = Leader::open(at)?;
     let (name, action, state, query, timeout) = match &a.command {
-        Command::List => return leader.overview().map(|overview| show::list(&overview, a.json)),
+        Command::List => return leader.overview().map(|overview| list(&overview, a.json)),
         Command::Fence { name, powered_off, timeout } => {
             (name, "fence", "fenced", Query::Fence { node: name.clone(), is_powered_off: *powered_off }, *timeout)
         }
@@ -122,11 +133,11 @@ pub fn complete(leader: &mut Leader, query: &Query, timeout: Option<Duration>) -
         match leader.query(query)? {
             Answer::Done => return Ok(()),
             Answer::Pending(delay) if timeout.is_some_and(|timeout| started.elapsed() > timeout) => {
-                let cause = delay.map_or("the request is not committed yet".into(), |delay| show::explain(&delay));
+                let cause = delay.map_or("the request is not committed yet".into(), |delay| nodes::explain(&delay));
                 bail!("timed out, because {cause}. The fence continues; see `pstorage node list`");
             }
             Answer::Pending(Some(delay)) if started.elapsed() > PROGRESS_AFTER && reported.as_ref() != Some(&delay) => {
-                eprintln!("waiting, because {}", show::explain(&delay));
+                eprintln!("waiting, because {}", nodes::explain(&delay));
                 reported = Some(delay);
             }
             Answer::Pending(_) => std::thread::sleep(POLL_INTERVAL),

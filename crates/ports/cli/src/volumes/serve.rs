@@ -13,15 +13,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 use terminal::exit::Fenced;
 use wire::coordination::SessionDenial;
-use wire::status::{ClientReport, ClusterReport};
 use wire::volume::VolumeEvent;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time between checks for a signal.
 const TURN_LIMIT: Duration = Duration::from_millis(250);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The words with which the purpose of a gateway's session starts.
-const KINDS: [&str; 4] = ["nbd", "vhost-user", "iscsi", "map"];
 
 /// The options of every gateway.
 #[derive(clap::Args)]
@@ -38,11 +35,6 @@ pub struct GatewayArgs {
     /// Print the line that reports readiness as JSON.
     #[arg(long)]
     pub json: bool,
-}
-
-/// Returns the clients that are gateways.
-pub fn gateways(report: &ClusterReport) -> impl Iterator<Item = &ClientReport> {
-    report.clients.iter().filter(|client| client.about.split(' ').nth(1).is_some_and(|kind| KINDS.contains(&kind)))
 }
 
 impl GatewayArgs {

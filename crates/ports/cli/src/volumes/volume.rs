@@ -8,7 +8,7 @@ mod receive;
 mod rollback;
 mod send;
 pub mod settings;
-pub mod show;
+mod show;
 pub mod snapshot;
 
 use anyhow::{Result, bail, ensure};

@@ -4,11 +4,12 @@ use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::ClusterSpec;
 use connect::leader::{self, Leader, POLL_INTERVAL};
 use connect::link::Link;
+use overview::metadata::{describe, file_json};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
 use terminal::exit::UNHEALTHY;
-use terminal::{escape, units};
+use terminal::units;
 use types::InodeId;
 use wire::admin::{AffectedFile, FileProblem, Reply, Request};
 
@@ -43,19 +44,6 @@ pub struct AcceptLoss {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-}
-
-/// Names a file by its path, or by its inode number if no path was found.
-pub fn describe(file: &AffectedFile) -> String {
-    file.path.as_deref().map_or_else(|| format!("inode {}", file.ino), escape::bytes)
-}
-
-pub fn file_json(file: &AffectedFile) -> Value {
-    let mut object = json!({ "inode": file.ino, "problem": file.problem, "path": null });
-    if let Some(path) = &file.path {
-        escape::set_json_name(&mut object, "path", path);
-    }
-    object
 }
 
 fn explanation(problem: FileProblem) -> (&'static str, &'static str) {

@@ -1,18 +1,17 @@
 //! `stat`: prints cluster statistics once, as tables, XML or JSON. [`top`] shows the same data continuously.
 
 pub mod top;
-pub mod view;
 
 use crate::defaults;
 use anyhow::{Result, anyhow};
 use connect::cluster::ClusterSpec;
 use connect::monitor::Monitor;
 use connect::quorum::NoQuorum;
+use overview::view::{self, CLIENTS, CS, LowSpaceThreshold, MDS};
 use std::time::Duration;
 use terminal::compat;
 use terminal::escape::markup;
 use terminal::table::{Order, Table, column_name, parse_order};
-use view::{CLIENTS, CS, LowSpaceThreshold, MDS};
 use wire::status::ClusterReport;
 
 /// Tables wider than this are printed with narrower column gaps.

@@ -1,12 +1,13 @@
 //! `top`: a full-screen, periodically refreshed view of the cluster. [`Screen`] holds the display logic and depends on
 //! neither a terminal nor a cluster.
 
-use super::{DisplayArgs, DisplayOptions, view};
+use super::{DisplayArgs, DisplayOptions};
 use crate::defaults;
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
 use connect::monitor::{Monitor, Snapshot};
 use input::duration::{self, MILLISECOND};
+use overview::view;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
@@ -187,7 +188,7 @@ impl Screen {
             Pane::Mds => shown(&mds),
             Pane::Cs => shown(&cs),
             Pane::Clients => shown(&clients),
-            Pane::Volumes => shown(&crate::volumes::volume::show::table(volumes.as_deref().unwrap_or_default())),
+            Pane::Volumes => shown(&overview::volumes::table(volumes.as_deref().unwrap_or_default())),
             Pane::All => [shown(&mds), shown(&cs), shown(&clients)].join(&(false, String::new())),
             Pane::Help => plain(HELP.lines().map(str::to_owned).collect()),
             Pane::Events => {

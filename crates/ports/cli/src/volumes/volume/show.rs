@@ -1,34 +1,17 @@
-//! Shows volumes: `volume list` and `volume info`, and their parts of `status`, `top` and the web page.
+//! Shows volumes: `volume list` and `volume info`.
 
 use crate::files::attributes::DOMAINS;
-use crate::volumes::serve;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::inventory::{Inventory, Usage};
-use connect::monitor::Snapshot;
 use connect::snapshots::rewrite::Rewrite;
 use connect::snapshots::{manage, registry};
+use overview::volumes::{name_of, table, users};
 use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
 use volume::Limits;
-use wire::volume::{DIRECTORY, VolumeSummary, VolumeUser};
-
-fn name_of(volume: &VolumeSummary) -> String {
-    String::from_utf8_lossy(&volume.name).into_owned()
-}
-
-fn describe(user: &VolumeUser) -> String {
-    let description = if user.description.is_empty() { "unknown client" } else { &user.description };
-    format!("{description}{}", if user.is_responding { "" } else { " (not responding)" })
-}
-
-fn users(volume: &VolumeSummary) -> String {
-    match &volume.users[..] {
-        [] => "-".into(),
-        users => users.iter().map(describe).collect::<Vec<_>>().join("; "),
-    }
-}
+use wire::volume::{DIRECTORY, VolumeSummary};
 
 fn used(usage: Usage) -> String {
     format!("{}{}", if usage.is_exact { "" } else { "<= " }, units::bytes(usage.bytes))
@@ -54,22 +37,6 @@ fn to_json(volume: &VolumeSummary, usage: Usage) -> Value {
         "bandwidth_limit": limits.bandwidth,
         "created": units::time(volume.created),
     })
-}
-
-/// Builds the table of volumes without their used space, which would take a query to every chunk server.
-pub fn table(volumes: &[VolumeSummary]) -> Table {
-    let row = |v: &VolumeSummary| {
-        let (size, replicas) = (units::bytes(v.size), format!("{}:{}", v.layout.norm, v.layout.min));
-        let tier = Cell::number(v.layout.tier, v.layout.tier);
-        vec![
-            Cell::text(name_of(v)),
-            Cell::number(size, v.size as f64),
-            Cell::text(replicas),
-            tier,
-            Cell::text(users(v)),
-        ]
-    };
-    Table { columns: &["VOLUME", "SIZE", "REPLICAS", "TIER", "OPEN BY"], rows: volumes.iter().map(row).collect() }
 }
 
 pub fn list(at: &ClusterSpec, as_json: bool) -> Result<()> {
@@ -132,45 +99,4 @@ pub fn info(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
         [("clone of", base), ("incomplete", rewrite)].into_iter().filter_map(|(label, value)| Some((label, value?)));
     lines.into_iter().chain(optional).for_each(|(label, value)| println!("{:<17}{value}", format!("{label}:")));
     Ok(())
-}
-
-/// The volumes and gateways of a cluster in figures.
-#[derive(serde::Serialize)]
-pub struct Totals {
-    pub count: usize,
-    pub attached: usize,
-    /// The sum of their sizes, in bytes.
-    pub provisioned: u64,
-    /// The host, protocol and address of each gateway that has a session.
-    pub gateways: Vec<String>,
-    /// The attached volumes whose gateways are all not responding.
-    pub with_unresponsive_user: Vec<String>,
-}
-
-impl Totals {
-    pub fn of(snapshot: &Snapshot) -> Option<Totals> {
-        let volumes = snapshot.volumes.as_ref()?;
-        // A restarted gateway is listed twice until its old session expires.
-        let is_stalled =
-            |volume: &&VolumeSummary| !volume.users.is_empty() && volume.users.iter().all(|u| !u.is_responding);
-        Some(Totals {
-            count: volumes.len(),
-            attached: volumes.iter().filter(|volume| !volume.users.is_empty()).count(),
-            provisioned: volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size)),
-            gateways: serve::gateways(&snapshot.report).map(|client| client.about.clone()).collect(),
-            with_unresponsive_user: volumes.iter().filter(is_stalled).map(name_of).collect(),
-        })
-    }
-
-    /// Returns a summary line, unless the cluster has neither volumes nor gateways.
-    pub fn line(&self) -> Option<String> {
-        let (provisioned, gateways) = (units::bytes(self.provisioned), self.gateways.len());
-        let stalled = match self.with_unresponsive_user.len() {
-            0 => String::new(),
-            count => format!("; the gateways of {count} are not responding, see `pstorage volume list`"),
-        };
-        let Totals { count, attached, .. } = self;
-        (count + gateways > 0)
-            .then(|| format!("{count} ({attached} attached), {provisioned} provisioned; gateways: {gateways}{stalled}"))
-    }
 }

@@ -1,6 +1,6 @@
 //! HA resources in `status`, on the web page and in the metrics.
 
-use crate::monitoring::status::Verdict;
+use crate::Verdict;
 use connect::monitor::Snapshot;
 use ha::View;
 use ha::status::{Service, State, Status};

@@ -1,8 +1,9 @@
 //! Cluster-wide metrics. No label names a file, a chunk or a client, so the number of series does not grow with the data.
 
-use crate::monitoring::stat::view;
-use crate::monitoring::status::{Verdict, has_disk_failed};
-use crate::volumes::volume::show::Totals;
+use crate::servers::has_disk_failed;
+use crate::stores::Stores;
+use crate::volumes::Totals;
+use crate::{Verdict, nodes, resources, view};
 use connect::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::prometheus::{Metrics, label};
@@ -118,12 +119,9 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
         health.failing.len() as f64,
     );
     metadata.iter().for_each(|status| add_metadata(&mut m, status));
-    current
-        .and_then(crate::nodes::ha::show::status_of)
-        .iter()
-        .for_each(|ha| crate::nodes::ha::show::add_metrics(&mut m, ha));
-    current.iter().flat_map(|s| &s.nodes).for_each(|nodes| crate::nodes::node::show::add_metrics(&mut m, nodes));
-    current.iter().for_each(|snapshot| crate::volumes::csnap::show::Stores::of(snapshot).add_metrics(&mut m));
+    current.and_then(resources::status_of).iter().for_each(|ha| resources::add_metrics(&mut m, ha));
+    current.iter().flat_map(|s| &s.nodes).for_each(|nodes| nodes::add_metrics(&mut m, nodes));
+    current.iter().for_each(|snapshot| Stores::of(snapshot).add_metrics(&mut m));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);

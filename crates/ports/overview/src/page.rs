@@ -1,6 +1,8 @@
 //! Renders the summary that browsers without JavaScript show instead of the dashboard.
 
-use crate::monitoring::stat::view::{self, LowSpaceThreshold};
+use crate::stores::Stores;
+use crate::view::{self, LowSpaceThreshold};
+use crate::{nodes, resources, status, volumes};
 use connect::monitor::Snapshot;
 use std::fmt::Write;
 use terminal::escape::markup;
@@ -14,7 +16,7 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         let _ = write!(out, "<div>{}</div>", markup(line));
     }
     if r.current {
-        for warning in crate::monitoring::status::evaluate(name, snapshot).next {
+        for warning in status::evaluate(name, snapshot).next {
             let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
         }
     }
@@ -28,20 +30,20 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
     }
     if let Some(volumes) = snapshot.volumes.as_ref().filter(|volumes| !volumes.is_empty()) {
         out.push_str("<h2>Volumes</h2>");
-        table(&mut out, &crate::volumes::volume::show::table(volumes));
+        table(&mut out, &volumes::table(volumes));
     }
-    let stores = crate::volumes::csnap::show::Stores::of(snapshot);
+    let stores = Stores::of(snapshot);
     if let Some(line) = stores.line() {
         let _ = write!(out, "<h2>Snapshots</h2><div>{}</div>", markup(&line));
         table(&mut out, &stores.table());
     }
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
-        let _ = write!(out, "<h2>Nodes</h2><div>{}</div>", markup(&crate::nodes::node::show::summary(nodes)));
-        table(&mut out, &crate::nodes::node::show::table(nodes));
+        let _ = write!(out, "<h2>Nodes</h2><div>{}</div>", markup(&nodes::summary(nodes)));
+        table(&mut out, &nodes::table(nodes));
     }
-    if let Some(ha) = crate::nodes::ha::show::status_of(snapshot).filter(|ha| !ha.services.is_empty()) {
+    if let Some(ha) = resources::status_of(snapshot).filter(|ha| !ha.services.is_empty()) {
         out.push_str("<h2>HA resources</h2>");
-        table(&mut out, &crate::nodes::ha::show::table(&ha));
+        table(&mut out, &resources::table(&ha));
     }
     out.push_str("<h2>Events</h2><table>");
     for e in r.events.iter().rev() {

@@ -1,8 +1,6 @@
 //! The cluster as the dashboard sees it.
 
-use super::{metrics, page};
-use crate::monitoring::status;
-use crate::setup::auth;
+use crate::{Verdict, metrics, page, status};
 use anyhow::Result;
 use clap::ValueEnum;
 use connect::cluster::ClusterSpec;
@@ -16,15 +14,20 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use terminal::{compat, escape};
 
+/// Returns whether the bytes are the cluster's password.
+type PasswordCheck = fn(&ClusterSpec, &[u8]) -> Result<bool>;
+
 pub struct Source {
     at: ClusterSpec,
     name: String,
     monitor: Mutex<Monitor>,
+    is_password: PasswordCheck,
 }
 
 impl Source {
-    pub fn open(at: &ClusterSpec) -> Result<Source> {
-        Ok(Source { at: at.clone(), name: at.name()?.into(), monitor: Mutex::new(Monitor::open_even_if_down(at)?) })
+    pub fn open(at: &ClusterSpec, is_password: PasswordCheck) -> Result<Source> {
+        let (name, monitor) = (at.name()?.into(), Mutex::new(Monitor::open_even_if_down(at)?));
+        Ok(Source { at: at.clone(), name, monitor, is_password })
     }
 }
 
@@ -55,7 +58,7 @@ impl Cluster for Source {
     }
 
     fn check_password(&self, password: &str) -> Result<(), PasswordFailure> {
-        match auth::is_password(&self.at, password.as_bytes()) {
+        match (self.is_password)(&self.at, password.as_bytes()) {
             Ok(true) => Ok(()),
             Ok(false) => Err(PasswordFailure::Wrong),
             Err(e) => Err(PasswordFailure::Unavailable(format!("{e:#}"))),
@@ -104,9 +107,8 @@ impl Observation for Poll {
     }
 
     fn metrics(&self) -> String {
-        let verdict = self
-            .current()
-            .map_or_else(|outage| status::Verdict::of_outage(&outage), |s| status::evaluate(&self.name, s));
+        let verdict =
+            self.current().map_or_else(|outage| Verdict::of_outage(&outage), |s| status::evaluate(&self.name, s));
         metrics::text(&self.name, &verdict, self.result.as_ref().ok())
     }
 

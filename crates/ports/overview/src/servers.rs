@@ -1,68 +1,11 @@
-//! Evaluates a leader's report: whether data is safe and available, and what the operator should do next.
+//! Evaluates a leader's report on the servers, the chunks and the free space.
 
-use connect::monitor::Snapshot;
-use connect::quorum::NoQuorum;
-use serde_json::{Value, json};
+use crate::Verdict;
 use std::collections::BTreeSet;
-use terminal::compat::WARNING_CODES;
+use types::CsId;
 use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState};
-
-/// The `safe`, `available` and `next` lines of `status`, and the overall result.
-pub struct Verdict {
-    pub safe: String,
-    pub available: String,
-    /// Warnings, each in the form `[code] message`.
-    pub next: Vec<String>,
-    pub healthy: bool,
-}
-
-/// The overall health. The numbers are the values of the metric `pstorage_health_level`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Level {
-    Healthy = 0,
-    /// Healthy, but with warnings.
-    Warning = 1,
-    /// Not healthy, but all data is safe and available.
-    Degraded = 2,
-    Critical = 3,
-}
-
-impl Verdict {
-    pub fn of_outage(outage: &NoQuorum) -> Verdict {
-        let safe = "unknown: the state of the chunk servers is not available without a leader".into();
-        Verdict { safe, available: format!("no: {}", outage.cause()), next: outage.remedies(), healthy: false }
-    }
-    pub fn level(&self) -> Level {
-        match (self.healthy, self.safe.starts_with("yes") && self.available == "yes") {
-            (true, _) if self.next.is_empty() => Level::Healthy,
-            (true, _) => Level::Warning,
-            (false, true) => Level::Degraded,
-            (false, false) => Level::Critical,
-        }
-    }
-    /// Returns the code and the message of each warning.
-    pub fn warnings(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.next.iter().filter_map(|line| line.strip_prefix('[')?.split_once("] "))
-    }
-    /// Adds a limit on availability.
-    pub fn limit(&mut self, limit: &str) {
-        self.available =
-            if self.available == "yes" { format!("partly: {limit}") } else { format!("{}; {limit}", self.available) };
-        self.healthy = false;
-    }
-    /// Returns the keys of `status --json` that are present with or without a quorum.
-    pub fn to_json(&self) -> Value {
-        let with_old_code = |(code, message)| format!("[{}] {message}", WARNING_CODES.old(code));
-        json!({
-            "healthy": self.healthy, "level": self.level(), "safe": self.safe, "available": self.available,
-            "warnings": self.warnings().map(|(code, message)| json!({"code": code, "message": message})).collect::<Value>(),
-            "next": self.warnings().map(with_old_code).collect::<Value>(),
-        })
-    }
-}
 
 /// Space usage, in percent, at which `status` starts to warn.
 const USAGE_WARNING_PERCENT: u64 = 80;
@@ -79,23 +22,12 @@ pub fn has_disk_failed(server: &CsReport) -> bool {
     server.trouble.starts_with("disk failed")
 }
 
-pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
-    let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health);
-    snapshot
-        .nodes
-        .iter()
-        .for_each(|nodes| crate::nodes::node::show::evaluate(name, &snapshot.report, nodes, &mut verdict));
-    crate::nodes::ha::show::status_of(snapshot)
-        .iter()
-        .for_each(|ha| crate::nodes::ha::show::evaluate(name, ha, &mut verdict));
-    crate::volumes::csnap::show::Stores::of(snapshot).evaluate(&mut verdict);
-    if let Some(status) = &snapshot.metadata {
-        super::metadata::evaluate(name, &snapshot.report, status, &mut verdict);
-    }
-    verdict
+/// Formats ids as a comma-separated list.
+pub fn format_ids(ids: &[CsId]) -> String {
+    ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
+pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let describe = |c: &CsReport| match c.host.as_str() {
         "" => format!("{} ({})", c.id, c.addr),
         host => format!("{} ({}) on {host}", c.id, c.addr),
@@ -332,7 +264,8 @@ fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{CsId, MdsId, SessionId};
+    use crate::Level;
+    use types::{MdsId, SessionId};
     use wire::jobs::JobReport;
     use wire::status::{CleanupReport, MdsReport};
 

@@ -1,7 +1,7 @@
 //! The summary lines and tables shared by `stat`, `top` and `web`.
 
-use crate::monitoring::status::evaluate;
-use crate::volumes::volume::show::Totals;
+use crate::status::evaluate;
+use crate::volumes::Totals;
 use connect::monitor::Snapshot;
 use connect::quorum::NoQuorum;
 use std::collections::BTreeMap;

@@ -1,13 +1,12 @@
 //! Evaluates the leader's metadata status: versions, sizes, lagging servers and disaster recovery.
 
-use super::verdict::Verdict;
-use crate::admin::metadata::{describe, file_json};
-use crate::admin::release::format_ids;
+use crate::Verdict;
+use crate::servers::format_ids;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use terminal::units;
+use terminal::{escape, units};
 use types::NodeId;
-use wire::admin::{FileProblem, MemberStatus, MetadataStatus};
+use wire::admin::{AffectedFile, FileProblem, MemberStatus, MetadataStatus};
 use wire::hello::FEATURE_LEVEL;
 use wire::status::ClusterReport;
 
@@ -126,6 +125,19 @@ fn check_versions(name: &str, s: &MetadataStatus, v: &mut Verdict) {
              need to roll back"
         ));
     }
+}
+
+/// Names a file by its path, or by its inode number if no path was found.
+pub fn describe(file: &AffectedFile) -> String {
+    file.path.as_deref().map_or_else(|| format!("inode {}", file.ino), escape::bytes)
+}
+
+pub fn file_json(file: &AffectedFile) -> Value {
+    let mut object = json!({ "inode": file.ino, "problem": file.problem, "path": null });
+    if let Some(path) = &file.path {
+        escape::set_json_name(&mut object, "path", path);
+    }
+    object
 }
 
 /// Describes how far a server is behind the leader.

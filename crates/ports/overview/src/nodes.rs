@@ -1,6 +1,6 @@
 //! Presents nodes, groups and locks in `node list`, `status`, the web page and the metrics.
 
-use crate::monitoring::status::Verdict;
+use crate::Verdict;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
@@ -87,18 +87,6 @@ pub fn to_json(o: &Overview) -> Value {
         "groups": o.groups, "changing_groups": o.changing_groups,
         "lockspaces": o.spaces, "locks": o.locks, "waiting_locks": o.waiting_locks,
     })
-}
-
-pub fn list(o: &Overview, as_json: bool) {
-    if as_json {
-        return println!("{}", to_json(o));
-    } else if o.nodes.is_empty() {
-        return println!("There are no nodes. Start `pstorage agent` on each host.");
-    }
-    table(o).print();
-    for (node, delay) in o.nodes.iter().filter_map(|node| Some((node, node.fence_delay.as_ref()?))) {
-        println!("The fence of {} is waiting, because {}.", node.name, explain(delay));
-    }
 }
 
 /// Summarizes the nodes, groups and locks in one line.

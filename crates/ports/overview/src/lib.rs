@@ -1,0 +1,19 @@
+//! Presents the state of a cluster: as a verdict, tables, JSON, metrics and a web page. `status`, `stat`, `top` and the
+//! dashboard all use it, so they agree. It prints nothing itself.
+#![forbid(unsafe_code)]
+
+pub mod metadata;
+mod metrics;
+pub mod nodes;
+mod page;
+pub mod resources;
+pub mod servers;
+mod source;
+pub mod status;
+pub mod stores;
+mod verdict;
+pub mod view;
+pub mod volumes;
+
+pub use source::Source;
+pub use verdict::{Level, Verdict};

@@ -1,0 +1,45 @@
+//! The verdict on a whole cluster, and the output of `status --json`.
+
+use crate::servers::evaluate_servers;
+use crate::stores::Stores;
+use crate::volumes::Totals;
+use crate::{Verdict, metadata, nodes, resources};
+use connect::monitor::Snapshot;
+use connect::quorum::NoQuorum;
+use serde_json::{Value, json};
+use terminal::compat;
+
+pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
+    let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health);
+    snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
+    resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
+    Stores::of(snapshot).evaluate(&mut verdict);
+    if let Some(status) = &snapshot.metadata {
+        metadata::evaluate(name, &snapshot.report, status, &mut verdict);
+    }
+    verdict
+}
+
+/// The output of `status --json`.
+pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
+    let mut out = v.to_json();
+    out["quorum"] = json!(true);
+    out["security"] = json!(if sealed { "encrypted" } else { "none" });
+    out["report"] = json!(snapshot.report);
+    out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
+    out["coordination"] = json!(snapshot.nodes.as_ref().map(nodes::to_json));
+    out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
+    out["snapshot_stores"] = json!(Stores::of(snapshot));
+    out["volumes"] = json!(Totals::of(snapshot));
+    out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
+    compat::json("status", out)
+}
+
+/// The same without a leader.
+pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
+    let mut out = Verdict::of_outage(outage).to_json();
+    out["quorum"] = json!(false);
+    out["mds"] = json!(outage.members);
+    out["error"] = json!({ "kind": "failure", "message": error });
+    out
+}

@@ -1,0 +1,88 @@
+//! Volumes and gateways in `volume list`, `status`, `top`, the web page and the metrics.
+
+use connect::monitor::Snapshot;
+use terminal::table::{Cell, Table};
+use terminal::units;
+use wire::status::{ClientReport, ClusterReport};
+use wire::volume::{VolumeSummary, VolumeUser};
+
+/// The words with which the purpose of a gateway's session starts.
+const KINDS: [&str; 4] = ["nbd", "vhost-user", "iscsi", "map"];
+
+/// Returns the clients that are gateways.
+fn gateways(report: &ClusterReport) -> impl Iterator<Item = &ClientReport> {
+    report.clients.iter().filter(|client| client.about.split(' ').nth(1).is_some_and(|kind| KINDS.contains(&kind)))
+}
+
+pub fn name_of(volume: &VolumeSummary) -> String {
+    String::from_utf8_lossy(&volume.name).into_owned()
+}
+
+fn describe(user: &VolumeUser) -> String {
+    let description = if user.description.is_empty() { "unknown client" } else { &user.description };
+    format!("{description}{}", if user.is_responding { "" } else { " (not responding)" })
+}
+
+pub fn users(volume: &VolumeSummary) -> String {
+    match &volume.users[..] {
+        [] => "-".into(),
+        users => users.iter().map(describe).collect::<Vec<_>>().join("; "),
+    }
+}
+
+/// Builds the table of volumes without their used space, which would take a query to every chunk server.
+pub fn table(volumes: &[VolumeSummary]) -> Table {
+    let row = |v: &VolumeSummary| {
+        let (size, replicas) = (units::bytes(v.size), format!("{}:{}", v.layout.norm, v.layout.min));
+        let tier = Cell::number(v.layout.tier, v.layout.tier);
+        vec![
+            Cell::text(name_of(v)),
+            Cell::number(size, v.size as f64),
+            Cell::text(replicas),
+            tier,
+            Cell::text(users(v)),
+        ]
+    };
+    Table { columns: &["VOLUME", "SIZE", "REPLICAS", "TIER", "OPEN BY"], rows: volumes.iter().map(row).collect() }
+}
+
+/// The volumes and gateways of a cluster in figures.
+#[derive(serde::Serialize)]
+pub struct Totals {
+    pub count: usize,
+    pub attached: usize,
+    /// The sum of their sizes, in bytes.
+    pub provisioned: u64,
+    /// The host, protocol and address of each gateway that has a session.
+    pub gateways: Vec<String>,
+    /// The attached volumes whose gateways are all not responding.
+    pub with_unresponsive_user: Vec<String>,
+}
+
+impl Totals {
+    pub fn of(snapshot: &Snapshot) -> Option<Totals> {
+        let volumes = snapshot.volumes.as_ref()?;
+        // A restarted gateway is listed twice until its old session expires.
+        let is_stalled =
+            |volume: &&VolumeSummary| !volume.users.is_empty() && volume.users.iter().all(|u| !u.is_responding);
+        Some(Totals {
+            count: volumes.len(),
+            attached: volumes.iter().filter(|volume| !volume.users.is_empty()).count(),
+            provisioned: volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size)),
+            gateways: gateways(&snapshot.report).map(|client| client.about.clone()).collect(),
+            with_unresponsive_user: volumes.iter().filter(is_stalled).map(name_of).collect(),
+        })
+    }
+
+    /// Returns a summary line, unless the cluster has neither volumes nor gateways.
+    pub fn line(&self) -> Option<String> {
+        let (provisioned, gateways) = (units::bytes(self.provisioned), self.gateways.len());
+        let stalled = match self.with_unresponsive_user.len() {
+            0 => String::new(),
+            count => format!("; the gateways of {count} are not responding, see `pstorage volume list`"),
+        };
+        let Totals { count, attached, .. } = self;
+        (count + gateways > 0)
+            .then(|| format!("{count} ({attached} attached), {provisioned} provisioned; gateways: {gateways}{stalled}"))
+    }
+}
