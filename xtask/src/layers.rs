@@ -32,8 +32,6 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("daemon", "connect"),
     ("daemon", "terminal"),
     ("daemon", "gateway"),
-    // The table of exit codes includes that of `ha verify`.
-    ("terminal", "ha-cli"),
     ("overview", "connect"),
     ("overview", "dashboard"),
     ("overview", "ha-cli"),
@@ -55,6 +53,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("pstorage", "ha-cli"),
     ("ha-cli", "cib"),
     ("ha-cli", "connect"),
+    ("ha-cli", "terminal"),
     ("pstorage", "ha-exec"),
     ("ha-exec", "agentd"),
     ("ha-exec", "blockdev"),

@@ -19,7 +19,7 @@ pub const EXIT_USAGE: u8 = 64;
 /// There is no running cluster to check (`EX_NOINPUT`).
 const EXIT_NO_CLUSTER: u8 = 66;
 /// The configuration has errors or warnings (`EX_CONFIG`).
-pub const EXIT_INVALID: u8 = 78;
+pub const EXIT_INVALID: u8 = terminal::exit::INVALID_CONFIGURATION;
 
 /// Check a high-availability configuration for errors.
 #[derive(clap::Parser)]

@@ -10,6 +10,8 @@ pub const NOT_RUNNING: u8 = 3;
 pub const DISK_LOST_DATA: u8 = 3;
 /// No server of the requested kind is configured on this host. The value follows service(8).
 pub const NOT_CONFIGURED: u8 = 6;
+/// An HA configuration has errors or warnings. The value is `EX_CONFIG`, as in Pacemaker.
+pub const INVALID_CONFIGURATION: u8 = 78;
 /// A gateway's node is fenced. The systemd units do not restart it, because its guests would repeat their writes.
 const FENCED: u8 = 77;
 /// The code that mount(8) expects from a helper after a usage error.
@@ -37,7 +39,7 @@ pub const CODES: [(u8, &str); 8] = [
         FENCED,
         "The node is or was fenced, so the gateway must not be restarted under its guests (nbd, vhost-user, iscsi, map).",
     ),
-    (ha_cli::EXIT_INVALID, "The configuration has errors or warnings (ha verify)."),
+    (INVALID_CONFIGURATION, "The configuration has errors or warnings (ha verify)."),
 ];
 
 /// The error that ends a gateway with [`FENCED`].
