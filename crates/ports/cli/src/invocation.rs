@@ -51,6 +51,9 @@ impl Invocation {
         if self.is_mount_helper() {
             self.args.iter_mut().skip(1).filter(|arg| *arg == "-f").for_each(|arg| *arg = mount::PRETEND.into());
         }
+        if self.args.iter().any(|arg| arg == "--json") {
+            move_json_flag(&self.as_called(A::command()), &mut self.args);
+        }
         let mut expanded = self.args.clone();
         self.link().inspect(|(_, command)| expanded.insert(1, command.into()));
         match A::command().try_get_matches_from(expanded) {
@@ -101,6 +104,31 @@ impl Invocation {
         if self.wants_json && !output::is_used() {
             println!("{}", json!({ "error": { "kind": kind, "message": message } }));
         }
+    }
+}
+
+/// Moves a `--json` that precedes a subcommand behind the innermost one, which accepts or rejects it. As a global option it
+/// would also be accepted by the commands that print no JSON.
+fn move_json_flag(root: &Command, args: &mut [OsString]) {
+    let (mut command, mut flag, mut name, mut next) = (root, None, 0, 1);
+    while let Some(word) = args.get(next).and_then(|word| word.to_str()).filter(|_| command.has_subcommands()) {
+        let is_named = |arg: &&Arg| {
+            arg.get_long().is_some_and(|long| word == format!("--{long}"))
+                || arg.get_short().is_some_and(|short| word == format!("-{short}"))
+        };
+        if let Some(inner) = command.find_subcommand(word) {
+            (command, name) = (inner, next);
+        } else if let Some(option) = command.get_arguments().chain(root.get_arguments()).find(is_named) {
+            next += usize::from(option.get_action().takes_values());
+        } else if word == "--json" {
+            flag = Some(next);
+        } else if word == "--" || !word.starts_with('-') {
+            break;
+        }
+        next += 1;
+    }
+    if let Some(flag) = flag.filter(|flag| *flag < name) {
+        args[flag..=name].rotate_left(1);
     }
 }
 

@@ -61,6 +61,7 @@ const EXAMPLES: &str = "Examples:
   pstorage -c dev ha add web -- ./server         keep a service running when its host fails
   pstorage discover                              list the clusters on this network
   pstorage -c dev status                         check whether data is safe and available
+  pstorage -c dev --json status                  the same as JSON, for commands that have --json
   pstorage -c dev web                            serve the dashboard and the metrics
   pstorage -c dev top                            watch the load of servers and clients
   pstorage -c dev get-event --since 12h          show recent events

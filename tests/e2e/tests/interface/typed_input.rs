@@ -169,6 +169,22 @@ fn errors_are_json_and_global_options_stand_apart() {
 }
 
 #[test]
+fn the_json_flag_may_precede_the_command() {
+    let fx = Fixture::new("early-json");
+    let output = |line: &str| {
+        let output = fx.command(&words(line)).output().unwrap();
+        serde_json::from_slice::<Value>(&output.stdout).unwrap_or_else(|e| panic!("`{line}`: {e}: {output:?}"))
+    };
+    assert_eq!(output("--json service csd status"), json!([]));
+    // These get past the parser, and fail because no cluster is specified.
+    for line in ["--json status", "--json --node status volume list", "--node=a --json ha status", "fs --json ls /"] {
+        assert_eq!(output(line)["error"]["kind"], "failure", "{line}");
+    }
+    let error = &output("--json rm-cs 1025")["error"];
+    assert!(error["kind"] == "usage" && error["message"].as_str().unwrap().contains("--json"), "{error}");
+}
+
+#[test]
 fn dev_belongs_to_its_user_and_prints_an_address_that_logs_in() {
     let mut fx = Fixture::new("owner");
     let uid = if fx.drop_privileges() { UNPRIVILEGED_UID } else { nix::unistd::geteuid().as_raw() };
