@@ -146,6 +146,24 @@ fn a_layout_that_gets_enospc_limits_availability() {
 }
 
 #[test]
+fn cancelling_a_removal_says_whether_there_was_one() {
+    let mut fx = Fixture::new("cancel");
+    start_cluster(&mut fx, "1:1", 1, ".", "host");
+    // This replica has nowhere to go, so the removal cannot finish.
+    put(&fx, "/file", 1 << 20).assert_success();
+    let cancel = || run(&fx, &["rm-cs", "-U", "1025"]).assert_success().text;
+    let text = cancel();
+    assert!(text.contains("No removal was in progress") && !text.contains("cancelled"), "{text}");
+    run(&fx, &["rm-cs", "-f", "1025"]).assert_success();
+    let text = cancel();
+    assert!(text.contains("Removal cancelled") && !text.contains("No removal"), "{text}");
+    run(&fx, &["maintenance", "1025"]).assert_success();
+    let text = cancel();
+    assert!(text.contains("No removal was in progress") && text.contains("Maintenance ended"), "{text}");
+    run(&fx, &["rm-cs", "-U", "1026"]).assert_error(&["no chunk server 1026"]);
+}
+
+#[test]
 fn without_a_quorum_the_servers_that_are_down_are_named() {
     let mut fx = Fixture::new("quorum");
     fx.create_cluster(NAME, "mds1", 0);

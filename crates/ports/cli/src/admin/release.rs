@@ -40,15 +40,14 @@ pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let ids: Vec<CsId> = a.ids.iter().map(|id| CsId(*id)).collect();
+    if a.undo {
+        return cancel(name, &mut link, &ids).and_then(|()| link.close());
+    }
     for (i, cs) in ids.iter().enumerate() {
-        let op = if a.undo { MetaOp::KeepCs { cs: *cs } } else { MetaOp::ReleaseCs { cs: *cs, force: a.force } };
-        if let Err(e) = link.meta(op)? {
-            let error = explain_refusal(name, *cs, a.undo, e, &*link.status()?);
+        if let Err(e) = link.meta(MetaOp::ReleaseCs { cs: *cs, force: a.force })? {
+            let error = explain_refusal(name, *cs, false, e, &*link.status()?);
             return match &ids[..i] {
                 [] => Err(error),
-                before if a.undo => {
-                    Err(error.context(format!("removal was cancelled only for chunk servers {}", format_ids(before))))
-                }
                 before => Err(error.context(format!(
                     "only chunk servers {} are being drained (cancel with `pstorage -c {name} rm-cs -U {}`)",
                     format_ids(before),
@@ -56,11 +55,6 @@ pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
                 ))),
             };
         }
-    }
-    if a.undo {
-        link.close()?;
-        println!("Removal cancelled for chunk servers: {}. They accept replicas again.", format_ids(&ids));
-        return Ok(());
     }
     if a.wait {
         crate::admin::jobs::follow(name, &mut link, &[Job::Release, Job::Trim], |r| are_removed(r, &ids))?;
@@ -71,6 +65,34 @@ pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
     link.close()?;
     println!("Draining chunk servers: {}.", format_ids(&ids));
     println!("Run `pstorage -c {name} jobs` to see the progress, or use --wait to wait for completion.");
+    Ok(())
+}
+
+/// Returns the servers to service. The cluster accepts that in any state, so only the report tells what has changed.
+fn cancel(name: &str, link: &mut Link, ids: &[CsId]) -> Result<()> {
+    let report = link.status()?;
+    let was = |cs: &CsId, state: CsState| report.cs.iter().any(|c| c.id == *cs && c.state == state);
+    let (mut cancelled, mut others) = (Vec::new(), Vec::new());
+    for cs in ids {
+        if let Err(e) = link.meta(MetaOp::KeepCs { cs: *cs })? {
+            let error = explain_refusal(name, *cs, true, e, &report);
+            return Err(match cancelled[..] {
+                [] => error,
+                _ => error.context(format!("removal was cancelled only for chunk servers {}", format_ids(&cancelled))),
+            });
+        }
+        if was(cs, CsState::Releasing) { cancelled.push(*cs) } else { others.push(*cs) }
+    }
+    if !cancelled.is_empty() {
+        println!("Removal cancelled for chunk servers: {}. They accept replicas again.", format_ids(&cancelled));
+    }
+    if !others.is_empty() {
+        println!("No removal was in progress for chunk servers: {}.", format_ids(&others));
+    }
+    others.retain(|cs| was(cs, CsState::Maintenance));
+    if !others.is_empty() {
+        println!("Maintenance ended for chunk servers: {}.", format_ids(&others));
+    }
     Ok(())
 }
 
