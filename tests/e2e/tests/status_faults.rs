@@ -128,10 +128,15 @@ fn a_shared_disk_counts_once_and_a_full_one_is_not_available() {
     wait_status(&fx, |s| (usable / 2..=usable).contains(&capacity(s)) && s["available"] == "yes");
 
     put(&fx, "/fits", 1 << 20).assert_success();
+    let create = |name: &str| run(&fx, &["volume", "create", name, "--size", "1M"]).assert_success().text;
+    let text = create("early");
+    assert!(!text.contains("warning"), "{text}");
     run(&fx, &["set-config", &format!("mds.alloc.free_space_margin={DISK_MIB}")]).assert_success();
     let status = wait_status(&fx, |s| s["available"].as_str().unwrap().starts_with("partly"));
     put(&fx, "/does-not-fit", 1 << 20).assert_error(&["space"]);
     assert!(status["healthy"] == false && status["next"].to_string().contains("[full]"), "{status}");
+    let text = create("late");
+    assert!(text.contains("warning: the cluster has only") && text.contains("Created volume"), "{text}");
 }
 
 #[test]

@@ -20,10 +20,14 @@ use serde_json::{Value, json};
 use settings::Settings;
 use std::time::Duration;
 use terminal::units;
+use wire::details::Space;
+use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const SECTOR: u64 = 512;
+/// With less free space than this, the cluster counts as full for a new volume that is larger.
+const LOW_SPACE: u64 = 64 << 20;
 
 /// Manage volumes: thin-provisioned, replicated disks for virtual machines and hosts.
 #[derive(clap::Args)]
@@ -51,7 +55,7 @@ enum Command {
   pstorage -c mycl volume create db --size 1.5T --replicas 3:2 --tier 1 --iops 5000
 
 A volume takes space only for the blocks that are written, so it may be larger than the cluster. K, M, G, T and P are powers of
-1024. The size is rounded up to a multiple of 512 bytes.")]
+1024. The size is rounded up to a multiple of 512 bytes. On a full cluster the volume is created with a warning.")]
     Create {
         name: String,
         /// The size, such as 10G.
@@ -256,7 +260,24 @@ pub fn create(link: &mut Link, name: &str, size: u64, settings: &Settings) -> Re
     let file = volumes::prepare(link, name, size)?;
     settings.apply(link, &file)?;
     volumes::publish(link, &file)?;
+    warn_if_full(link, &file);
     Ok(file)
+}
+
+/// A new volume takes no space, so a full cluster accepts it. The volume exists by now, so a failed query is not an error.
+fn warn_if_full(link: &mut Link, file: &VolumeFile) {
+    let free = match link.meta(MetaOp::Space { ino: file.ino }) {
+        Ok(Ok(MetaOutcome::Space(Space { free, .. }) | MetaOutcome::Statfs { free, .. })) => free,
+        _ => return,
+    };
+    if free < file.size.min(LOW_SPACE) {
+        eprintln!(
+            "pstorage: warning: the cluster has only {} free for volume `{}`, so writes to it will fail or wait; delete \
+             data, or start or add chunk servers. `pstorage status` shows the cause",
+            units::bytes(free),
+            file.name
+        );
+    }
 }
 
 /// Resizes a volume from [`volumes::get_for_change`], and describes the change.

@@ -166,6 +166,7 @@ pub fn clone(link: &mut Link, a: &MakeClone) -> Result<Outcome> {
     };
     registry::change_marks(link, file.ino, |marks| marks.clone = Some((admin.store.0, id)))?;
     volumes::publish(link, &file)?;
+    super::warn_if_full(link, &file);
     manage::report(link, &origin.name, SnapshotEvent::Cloned { name: snapshot.name, clone: file.name.clone() });
     Ok(Outcome::of(
         &file,
