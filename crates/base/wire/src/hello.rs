@@ -62,6 +62,8 @@ impl Features {
     pub const STORE_LINEAGE: Features = Features(1 << 3);
     /// The messages of [`crate::health`].
     pub const HEALTH: Features = Features(1 << 4);
+    /// [`crate::volume::VolumeMsg::ListIncomplete`] and its reply.
+    pub const INCOMPLETE_VOLUMES: Features = Features(1 << 5);
     /// [`crate::DataCtl::Backlogged`].
     pub const BACKLOG: Features = Features(1 << 6);
     /// [`crate::ToMds::Remove`].
@@ -90,6 +92,7 @@ impl Features {
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
         .union(Features::HEALTH)
+        .union(Features::INCOMPLETE_VOLUMES)
         .union(Features::BACKLOG)
         .union(Features::STICKY_CHECK)
         .union(Features::SNAPSHOT_PIECES)

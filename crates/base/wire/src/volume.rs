@@ -46,6 +46,10 @@ pub enum VolumeMsg {
     Report(VolumeEvent),
     /// Client ↔ leader.
     Store(StoreMsg),
+    /// Client → leader: like [`VolumeMsg::List`], for the incomplete volumes that no command is working on.
+    ListIncomplete { after: Vec<u8> },
+    /// The reply. A page may be empty although the listing continues.
+    Incomplete { volumes: Vec<IncompleteVolume>, next: Option<Vec<u8>> },
 }
 
 impl VolumeMsg {
@@ -53,6 +57,7 @@ impl VolumeMsg {
         match self {
             VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Lun { .. }) => Features::SERVICES,
             VolumeMsg::Store(_) | VolumeMsg::Report(VolumeEvent::Snapshot { .. }) => Features::VOLUME_SNAPSHOTS,
+            VolumeMsg::ListIncomplete { .. } | VolumeMsg::Incomplete { .. } => Features::INCOMPLETE_VOLUMES,
             _ => Features::VOLUMES,
         }
     }
@@ -69,6 +74,14 @@ pub struct VolumeSummary {
     /// The value of [`LIMITS_XATTR`], or empty.
     pub limits: Vec<u8>,
     pub users: Vec<VolumeUser>,
+}
+
+/// A volume that an interrupted command has left unusable.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct IncompleteVolume {
+    pub name: Vec<u8>,
+    /// The value of [`Marks::incomplete`].
+    pub operation: String,
 }
 
 /// A client that has a volume open.

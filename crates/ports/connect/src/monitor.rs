@@ -19,7 +19,7 @@ use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::status::ClusterReport;
-use wire::volume::{StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
+use wire::volume::{IncompleteVolume, StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
 use wire::{FromMds, Msg, ToMds};
 
 /// A server that does not reply within this time counts as down. A poll takes at most three times as long, which is
@@ -35,6 +35,8 @@ pub struct Snapshot {
     pub metadata: Option<MetadataStatus>,
     /// Filled in by [`Monitor::poll_with_space`]. `None` without a leader, or if its release has no volumes.
     pub volumes: Option<Vec<VolumeSummary>>,
+    /// Filled in along with the volumes, if the leader's release lists them.
+    pub incomplete_volumes: Option<Vec<IncompleteVolume>>,
     /// The snapshot stores. Filled in along with the volumes.
     pub stores: Vec<StoreSummary>,
     /// `None` without a leader, or below the feature level that nodes need.
@@ -81,7 +83,7 @@ impl Connection {
             Some(Some(Answer::Overview(overview))) => Some(overview),
             _ => None,
         };
-        Ok(Snapshot { report, health, metadata, volumes: None, stores: Vec::new(), nodes, ha: None })
+        Ok(Snapshot { report, health, metadata, nodes, ..Snapshot::default() })
     }
 
     pub fn release(&self) -> wire::hello::Release {
@@ -137,6 +139,20 @@ impl Connection {
         let (mut all, mut position) = (Vec::new(), Some(Vec::new()));
         while let Some(after) = position {
             let VolumeMsg::Volumes { volumes, next } = self.query_volumes(VolumeMsg::List { after })? else {
+                bail!("the metadata leader has changed; try again");
+            };
+            all.extend(volumes);
+            position = next;
+        }
+        Ok(all)
+    }
+
+    /// Lists the volumes that interrupted commands have left incomplete. Fails if the server is no longer the leader.
+    fn incomplete_volumes(&mut self) -> Result<Vec<IncompleteVolume>> {
+        let (mut all, mut position) = (Vec::new(), Some(Vec::new()));
+        while let Some(after) = position {
+            let VolumeMsg::Incomplete { volumes, next } = self.query_volumes(VolumeMsg::ListIncomplete { after })?
+            else {
                 bail!("the metadata leader has changed; try again");
             };
             all.extend(volumes);
@@ -293,6 +309,10 @@ impl Monitor {
             }
             // A reply that arrives after its timeout would be taken for the answer to the next query.
             self.leader.take_if(|_| snapshot.volumes.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.features.contains(Features::INCOMPLETE_VOLUMES)) {
+            snapshot.incomplete_volumes = leader.incomplete_volumes().ok();
+            self.leader.take_if(|_| snapshot.incomplete_volumes.is_none());
         }
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_ha())
             && crate::leader::require_server_key(self.at.name()?).is_ok()

@@ -9,6 +9,7 @@ const DISK_STATES = {
   inactive: ["bad", "Not responding"],
   offline: ["bad", "Offline"],
   failed: ["bad", "Failed"],
+  full: ["bad", "Full"],
   releasing: ["info", "Draining"],
   slow: ["warn", "Slow"],
   maintenance: ["info", "Maintenance"],
@@ -19,7 +20,8 @@ const NO_LEADER = "This is unknown while the cluster has no leader.";
 const hostFilter = { host: "" };
 
 function diskState({ state, alive, last_error: error, integrity }) {
-  const [tone, name] = DISK_STATES[error.startsWith("disk failed") && state !== "releasing" ? "failed" : state] ?? ["idle", state];
+  const shown = state === "failed" && /no space|no free map leaves/i.test(error) ? "full" : state;
+  const [tone, name] = DISK_STATES[error.startsWith("disk failed") && state !== "releasing" ? "failed" : shown] ?? ["idle", state];
   const isSilent = !alive && tone !== "bad";
   return [badge(tone, name), isSilent && note("not responding"), error && note(error), integrity.lost > 0 && note(count(integrity.lost, "lost block"))];
 }

@@ -22,6 +22,20 @@ pub fn has_disk_failed(server: &CsReport) -> bool {
     server.trouble.starts_with("disk failed")
 }
 
+/// Whether the server's error is a lack of space. The report has only the text, which the first release words differently.
+pub fn reports_no_space(server: &CsReport) -> bool {
+    let error = server.trouble.to_ascii_lowercase();
+    server.alive
+        && !has_disk_failed(server)
+        && ["no space", "no free map leaves"].iter().any(|text| error.contains(text))
+}
+
+/// Returns the servers that refuse writes for lack of space. A server reports the error once, but stays in
+/// [`Health::out_of_space`] until it has gained space.
+pub fn full_servers<'a>(r: &'a ClusterReport, health: &'a Health) -> impl Iterator<Item = &'a CsReport> {
+    r.cs.iter().filter(|c| reports_no_space(c) || health.out_of_space.contains(&c.id))
+}
+
 /// Formats ids as a comma-separated list.
 pub fn format_ids(ids: &[CsId]) -> String {
     ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
@@ -132,7 +146,16 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
             c.id, c.addr
         ));
     }
-    for c in r.cs.iter().filter(|c| !c.trouble.is_empty()) {
+    let full: Vec<String> = full_servers(r, health).map(describe).collect();
+    if !full.is_empty() {
+        healthy = false;
+        next.push(format!(
+            "[cs-full] chunk servers {} are full and refuse writes: delete files, free space on their disks, or add a \
+             server with `pstorage -c {name} make-cs -r DIR`",
+            full.join(", ")
+        ));
+    }
+    for c in r.cs.iter().filter(|c| !c.trouble.is_empty() && !reports_no_space(c)) {
         healthy = false;
         let remedy = if has_disk_failed(c) {
             format!("check its disk on {}, and if it is lost, run `pstorage -c {name} rm-cs {}`", c.host, c.id)
@@ -328,6 +351,25 @@ mod tests {
         assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
         let v = evaluate_servers("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
         assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
+        assert!(v.next[1].starts_with("[cs-full] chunk servers 1026"), "{:?}", v.next);
+    }
+
+    #[test]
+    fn a_full_disk_is_not_reported_as_a_failed_one() {
+        let cases = [
+            ("no space for 8 blocks (0 free, 0 available soon); retry later or add a disk", "full", "[cs-full]"),
+            ("no free map leaves; remove copies or add a disk", "full", "[cs-full]"),
+            ("the store cannot grow: No space left on device", "full", "[cs-full]"),
+            ("the store cannot grow: Too many open files", "failed", "[cs-error]"),
+            ("disk failed: No space left on device", "failed", "[cs-error]"),
+        ];
+        for (error, state, code) in cases {
+            let server = CsReport { state: CsState::Failed, trouble: error.into(), ..cs(1026, true) };
+            assert_eq!(crate::view::state_of(&server), state, "{error}");
+            let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), server], ..ClusterReport::default() };
+            let v = evaluate("x", &r);
+            assert!(!v.healthy && v.next.len() == 1 && v.next[0].starts_with(code), "{error}: {:?}", v.next);
+        }
     }
 
     #[test]

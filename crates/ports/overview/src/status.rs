@@ -1,9 +1,9 @@
 //! The verdict on a whole cluster, and the output of `status --json`.
 
-use crate::servers::evaluate_servers;
+use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
 use crate::volumes::Totals;
-use crate::{Verdict, metadata, nodes, resources};
+use crate::{Verdict, metadata, nodes, resources, volumes};
 use connect::monitor::Snapshot;
 use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
     resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
     Stores::of(snapshot).evaluate(&mut verdict);
+    snapshot.incomplete_volumes.iter().for_each(|all| volumes::evaluate(all, &mut verdict));
     if let Some(status) = &snapshot.metadata {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
     }
@@ -32,6 +33,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["volumes"] = json!(Totals::of(snapshot));
     out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
+    out["space"]["full_servers"] = full_servers(&snapshot.report, &snapshot.health).map(|c| c.id.0).collect();
     compat::json("status", out)
 }
 

@@ -1,5 +1,6 @@
 //! The summary lines and tables shared by `stat`, `top` and `web`.
 
+use crate::servers::reports_no_space;
 use crate::status::evaluate;
 use crate::volumes::Totals;
 use connect::monitor::Snapshot;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use terminal::table::{Cell, Table};
 use terminal::units;
 use wire::load::Load;
-use wire::status::{ClusterReport, CsState, MdsReport};
+use wire::status::{ClusterReport, CsReport, CsState, MdsReport};
 
 pub const MDS: &[&str] = &["MDSID", "STATUS", "%CTIME", "COMMITS", "%CPU", "MEM", "UPTIME", "HOST"];
 pub const CS: &[&str] =
@@ -58,14 +59,15 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
     }
     let (free, total) = (snapshot.health.allocatable_free, snapshot.health.allocatable_total);
     let b = units::bytes;
-    let sum = |f: fn(&wire::status::CsReport) -> u64| r.cs.iter().map(f).sum::<u64>();
+    let sum = |f: fn(&CsReport) -> u64| r.cs.iter().map(f).sum::<u64>();
     let (used, capacity) = (sum(|c| c.allocated), sum(|c| c.capacity));
     let low = free < low_space.bytes || free.saturating_mul(100) < total.saturating_mul(low_space.percent);
     let cs = |s: CsState| r.cs.iter().filter(|c| c.state == s).count();
-    let rare = [CsState::Slow, CsState::Failed, CsState::Releasing].map(|s| match cs(s) {
-        0 => String::new(),
-        n => format!(", {n} {}", state(s)),
-    });
+    let rare =
+        ["slow", FULL, "failed", "releasing"].map(|name| match r.cs.iter().filter(|c| state_of(c) == name).count() {
+            0 => String::new(),
+            n => format!(", {n} {name}"),
+        });
     let rare = rare.concat();
     let moved = |bytes: u64, ops: u64| format!("{}/s ({:.0} ops/s)", b(r.load.rate(bytes) as u64), r.load.rate(ops));
     let mut lines = vec![
@@ -186,10 +188,10 @@ pub fn mds(r: &ClusterReport, numeric: bool) -> Table {
 /// blocks awaiting repair, `l` unrecoverable blocks, `u` unclean replicas awaiting verification.
 pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
     let hosts = Hosts::new(r, numeric);
-    let row = |c: &wire::status::CsReport| {
+    let row = |c: &CsReport| {
         let l = c.load;
         let flags = [
-            (c.state == CsState::Failed, 'H'),
+            (c.state == CsState::Failed && !reports_no_space(c), 'H'),
             (c.integrity.pending > 0, 'h'),
             (c.integrity.lost > 0, 'l'),
             (c.unclean > 0, 'u'),
@@ -197,7 +199,7 @@ pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
         let depth = l.waited as f64 / (l.seconds.max(1) as f64 * 1e6);
         vec![
             Cell::number(c.id.0, c.id.0),
-            Cell::text(state(c.state)),
+            Cell::text(state_of(c)),
             size(c.capacity),
             size(c.free),
             Cell::number(c.copies, c.copies as f64),
@@ -211,9 +213,13 @@ pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
     Table { columns: CS, rows: r.cs.iter().filter(|_| r.current).map(row).collect() }
 }
 
-/// Returns the display name of a chunk server state.
-pub fn state(s: CsState) -> &'static str {
-    match s {
+/// The display name for a chunk server that refuses writes for lack of space. The report has no such state.
+pub const FULL: &str = "full";
+
+/// Returns the display name of a chunk server's state.
+pub fn state_of(server: &CsReport) -> &'static str {
+    match server.state {
+        CsState::Failed if reports_no_space(server) => FULL,
         CsState::Active => "active",
         CsState::Inactive => "inactive",
         CsState::Offline => "offline",
@@ -253,7 +259,7 @@ mod tests {
 
     #[test]
     fn summary_shows_health_and_space() {
-        let cs = wire::status::CsReport { alive: true, free: 1, ..Default::default() };
+        let cs = CsReport { alive: true, free: 1, ..Default::default() };
         let mut r = ClusterReport { current: true, norm: 3, min: 2, cs: vec![cs; 3], ..ClusterReport::default() };
         let lines = |r: &ClusterReport, allocatable_free, allocatable_total| {
             let health = wire::health::Health { allocatable_free, allocatable_total, ..Default::default() };

@@ -1,11 +1,15 @@
 //! Volumes and gateways in `volume list`, `status`, `top`, the web page and the metrics.
 
+use crate::Verdict;
 use connect::monitor::Snapshot;
+use connect::snapshots::rewrite::Rewrite;
 use terminal::table::{Cell, Table};
 use terminal::units;
 use wire::status::{ClientReport, ClusterReport};
-use wire::volume::{VolumeSummary, VolumeUser};
+use wire::volume::{IncompleteVolume, VolumeSummary, VolumeUser};
 
+/// The most incomplete volumes that get a warning of their own.
+const WARNINGS_MAX: usize = 5;
 /// The words with which the purpose of a gateway's session starts.
 const KINDS: [&str; 4] = ["nbd", "vhost-user", "iscsi", "map"];
 
@@ -46,6 +50,19 @@ pub fn table(volumes: &[VolumeSummary]) -> Table {
     Table { columns: &["VOLUME", "SIZE", "REPLICAS", "TIER", "OPEN BY"], rows: volumes.iter().map(row).collect() }
 }
 
+/// Warns of incomplete volumes. The cluster stays healthy, because none of its parts has failed.
+pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
+    for volume in incomplete.iter().take(WARNINGS_MAX) {
+        let (name, cause) = (String::from_utf8_lossy(&volume.name), Rewrite::parse(&volume.operation).explain());
+        verdict.next.push(format!("[volume-incomplete] volume `{name}` cannot be attached, because {cause}"));
+    }
+    if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {
+        verdict
+            .next
+            .push(format!("[volume-incomplete] {more} more volumes are incomplete; `status --json` lists them"));
+    }
+}
+
 /// The volumes and gateways of a cluster in figures.
 #[derive(serde::Serialize)]
 pub struct Totals {
@@ -57,6 +74,8 @@ pub struct Totals {
     pub gateways: Vec<String>,
     /// The attached volumes whose gateways are all not responding.
     pub with_unresponsive_user: Vec<String>,
+    /// The volumes that interrupted commands have left unusable. `None` if the leader does not list them.
+    pub incomplete: Option<Vec<String>>,
 }
 
 impl Totals {
@@ -65,12 +84,14 @@ impl Totals {
         // A restarted gateway is listed twice until its old session expires.
         let is_stalled =
             |volume: &&VolumeSummary| !volume.users.is_empty() && volume.users.iter().all(|u| !u.is_responding);
+        let name = |volume: &IncompleteVolume| String::from_utf8_lossy(&volume.name).into_owned();
         Some(Totals {
             count: volumes.len(),
             attached: volumes.iter().filter(|volume| !volume.users.is_empty()).count(),
             provisioned: volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size)),
             gateways: gateways(&snapshot.report).map(|client| client.about.clone()).collect(),
             with_unresponsive_user: volumes.iter().filter(is_stalled).map(name_of).collect(),
+            incomplete: snapshot.incomplete_volumes.as_ref().map(|all| all.iter().map(name).collect()),
         })
     }
 

@@ -173,9 +173,13 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     refused("pstorage volume receive b < changes", "incomplete");
     let offset = c.json("volume snapshots b")?["resume"].as_u64().unwrap_or_default();
     assert!(offset > 0);
+    let status = c.wait_status("the incomplete volume", |s| s["volumes"]["incomplete"] == json!(["b"]))?;
+    let warnings = status["warnings"].to_string();
+    assert!(warnings.contains("volume-incomplete") && warnings.contains(&format!("--resume {offset}")), "{warnings}");
     c.refused("volume resize b --size 1M --shrink", "incomplete")?;
     refused("truncate -s 0 mnt/.volumes/b", "not supported");
     c.sh(&format!("pstorage volume send a@one --resume {offset} | pstorage volume receive b"))?;
+    assert_eq!(c.json("status")?["volumes"]["incomplete"], json!([]));
     io(&c, "b", "-c 'write -P 9 0 4k'")?;
     refused("pstorage volume receive b < changes", "has changed");
     c.ok("volume rollback b@one")?;

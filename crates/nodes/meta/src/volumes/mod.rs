@@ -12,9 +12,10 @@ use meta_state::{EventRecord, ROOT, State, messages};
 use std::collections::BTreeSet;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::locks::{LockFamily, LockKind};
-use wire::names::{FileKind, MetaOp, MetaOutcome};
+use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
 use wire::volume::{
-    ATTACHED_BYTE, DIRECTORY, LIMITS_XATTR, LunEvent, VolumeEvent, VolumeMsg, VolumeSummary, VolumeUser,
+    ATTACHED_BYTE, DIRECTORY, IncompleteVolume, LIMITS_XATTR, LunEvent, VolumeEvent, VolumeMsg, VolumeSummary,
+    VolumeUser,
 };
 
 const VOLUMES_PER_PAGE: u32 = 1024;
@@ -54,10 +55,16 @@ pub(crate) fn handle(
     fx: &mut Effects,
 ) {
     let reply = match message {
-        VolumeMsg::List { .. } | VolumeMsg::ListChunks { .. } | VolumeMsg::Store(_) if !cx.is_leader() => {
+        VolumeMsg::List { .. }
+        | VolumeMsg::ListIncomplete { .. }
+        | VolumeMsg::ListChunks { .. }
+        | VolumeMsg::Store(_)
+            if !cx.is_leader() =>
+        {
             VolumeMsg::NotLeader
         }
         VolumeMsg::List { after } => list(&cx.state, sessions, cx.now, after),
+        VolumeMsg::ListIncomplete { after } => list_incomplete(&cx.state, sessions, cx.now, after),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
             Some(reply) => VolumeMsg::Store(reply),
@@ -92,16 +99,38 @@ fn is_responding(client: &Attached, now: Nanos) -> bool {
     client.reset.is_none() && now.since(client.last_seen) < SILENCE
 }
 
-fn list(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> VolumeMsg {
+/// Returns a page of the volumes' files, and the name after which the listing continues.
+fn page(state: &State, after: Vec<u8>) -> (Vec<DirEntry>, Option<Vec<u8>>) {
     let page = match state.query(&MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() }) {
         Ok(MetaOutcome::Attr { attr, .. }) => {
             state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: VOLUMES_PER_PAGE }).ok()
         }
         _ => None,
     };
-    let Some(MetaOutcome::Names { entries, end }) = page else {
-        return VolumeMsg::Volumes { volumes: Vec::new(), next: None };
+    let Some(MetaOutcome::Names { mut entries, end }) = page else { return (Vec::new(), None) };
+    let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
+    entries.retain(|entry| entry.attr.kind == FileKind::File);
+    (entries, next)
+}
+
+fn list_incomplete(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> VolumeMsg {
+    // A command holds the change lock while it works. The lock of one that has died stays until its session ends.
+    let is_being_changed = |ino: InodeId| {
+        let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+        let changers = held.iter().filter(|lock| (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)));
+        changers.filter_map(|lock| sessions.get(lock.owner.session)).any(|client| is_responding(client, now))
     };
+    let (entries, next) = page(state, after);
+    let volumes = entries.into_iter().filter_map(|entry| {
+        let operation =
+            stores::marks(state, entry.attr.ino)?.incomplete.filter(|_| !is_being_changed(entry.attr.ino))?;
+        Some(IncompleteVolume { name: entry.name, operation: operation.chars().take(TEXT_MAX).collect() })
+    });
+    VolumeMsg::Incomplete { volumes: volumes.collect(), next }
+}
+
+fn list(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> VolumeMsg {
+    let (entries, next) = page(state, after);
     let user = |session: SessionId| {
         let client = sessions.get(session);
         VolumeUser {
@@ -109,8 +138,7 @@ fn list(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> Volum
             is_responding: client.is_some_and(|client| is_responding(client, now)),
         }
     };
-    let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
-    let volumes = entries.into_iter().filter(|entry| entry.attr.kind == FileKind::File).filter_map(|entry| {
+    let volumes = entries.into_iter().filter_map(|entry| {
         let ino = entry.attr.ino;
         let limits = match state.query(&MetaOp::Getxattr { ino, name: LIMITS_XATTR.into() }) {
             Ok(MetaOutcome::Body(value)) if value.len() <= TEXT_MAX => value,

@@ -22,6 +22,10 @@ fn xattr(state: &State, ino: InodeId, name: &str) -> Option<Vec<u8>> {
     }
 }
 
+pub(super) fn marks(state: &State, ino: InodeId) -> Option<Marks> {
+    xattr(state, ino, MARKS_XATTR).map(|value| Marks::decode(&value))
+}
+
 fn lookup(state: &State, parent: InodeId, name: Vec<u8>) -> Option<InodeId> {
     match state.query(&MetaOp::Lookup { parent, name }) {
         Ok(MetaOutcome::Attr { attr, .. }) => Some(attr.ino),
@@ -31,7 +35,7 @@ fn lookup(state: &State, parent: InodeId, name: Vec<u8>) -> Option<InodeId> {
 
 /// Whether a lease would let a session overwrite what a snapshot or an unfinished stream needs, or misread a clone.
 pub(crate) fn bypasses_snapshots(state: &State, ino: InodeId, session: SessionId, want: LeaseKind) -> bool {
-    let Some(marks) = xattr(state, ino, MARKS_XATTR).map(|value| Marks::decode(&value)) else { return false };
+    let Some(marks) = marks(state, ino) else { return false };
     let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
     // A lock on the whole file proves nothing.
     let has_lock = |byte| held.iter().any(|lock| (lock.owner.session, lock.start) == (session, byte));
@@ -59,7 +63,7 @@ pub(crate) fn check_removal(state: &State, op: &MetaOp) -> Option<MetaError> {
     lookup(state, ROOT, DIRECTORY.into()).filter(|volumes| *volumes == parent)?;
     // A volume that has become a store has a second link by now.
     let ino = lookup(state, parent, name.clone()).filter(|ino| state.inode(*ino).is_some_and(|i| i.attr.nlink == 1))?;
-    Marks::decode(&xattr(state, ino, MARKS_XATTR)?).origin.map(|_| MetaError::Unsupported)
+    marks(state, ino)?.origin.map(|_| MetaError::Unsupported)
 }
 
 pub(super) fn answer(state: &State, sessions: &Sessions, now: Nanos, query: StoreMsg) -> Option<StoreMsg> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use terminal::exit::UNHEALTHY;
 use terminal::units;
 use wire::coordination::SessionDenial;
-use wire::status::ClusterReport;
+use wire::status::{ClusterReport, CsState};
 
 /// `pstorage stat` lists all of them among the clients.
 const GATEWAYS_SHOWN: usize = 8;
@@ -165,7 +165,8 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     }
     println!("\n  CS    address                state            used        capacity    replicas  tier  location");
     for c in &r.cs {
-        let state = view::state(c.state);
+        let is_full = c.state == CsState::Active && snapshot.health.out_of_space.contains(&c.id);
+        let state = if is_full { view::FULL } else { view::state_of(c) };
         let (used, of) = (units::bytes(c.allocated), units::bytes(c.capacity));
         let place: Vec<&str> =
             c.site.location.iter().chain([&c.host]).map(String::as_str).filter(|n| !n.is_empty()).collect();
@@ -190,6 +191,20 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
         println!("\n  recent events (see `pstorage -c {name} get-event` for more)");
         for e in r.events.iter().rev().take(5).rev() {
             println!("  {} {:<4} {}", units::time(e.time), e.severity, e.text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chunk_store::StoreError;
+    use wire::status::CsReport;
+
+    #[test]
+    fn the_chunk_stores_messages_about_space_are_recognized() {
+        for need in [0, 8] {
+            let trouble = StoreError::NoSpace { need, free: 0, coming: 0 }.to_string();
+            assert!(overview::servers::reports_no_space(&CsReport { alive: true, trouble, ..CsReport::default() }));
         }
     }
 }

@@ -142,7 +142,12 @@ fn xml(name: &str, head: &[String], tables: &[Table; 3]) -> String {
         for row in &t.rows {
             let cells = t.columns.iter().zip(row).map(|(c, cell)| {
                 let text = cell.shown.split_whitespace().collect::<Vec<_>>().join(" ");
-                let text = if (element, *c) == ("mds", "STATUS") { compat::MDS_STATES.old(&text) } else { &text };
+                let text = match (element, *c) {
+                    ("mds", "STATUS") => compat::MDS_STATES.old(&text),
+                    // As in the JSON report.
+                    ("cs", "STATUS") if text == view::FULL => "failed",
+                    _ => &text,
+                };
                 format!(" {}=\"{}\"", column_name(c), markup(text))
             });
             out.push_str(&format!("  <{element}{}/>\n", cells.collect::<String>()));
