@@ -7,6 +7,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::http::Client;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
@@ -19,6 +20,8 @@ const WEB_PORT: u16 = 2520;
 /// Three metadata servers, four chunk servers, an agent and a gateway.
 const PROCESS_PORTS: std::ops::RangeInclusive<u16> = 2530..=2538;
 const PROMETHEUS_PORT: u16 = 2590;
+/// Prometheus has new data only every few seconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn packaged(name: &str) -> PathBuf {
     workspace().join("package/monitoring").join(name)
@@ -49,12 +52,15 @@ pub fn run(a: &Arguments) -> Result<String> {
     );
 
     let is_nearly_full = |space: &Value| space["free"].as_u64().map(|free| 6 * free) < space["total"].as_u64();
+    let mut space = c.json("status")?["space"].take();
     for n in 0..100 {
-        if !is_nearly_full(&c.json("status")?["space"]) {
-            c.put(&format!("/fill{n}"), &pattern(n, 2 << 20))?;
-            // Chunk servers report their space with their heartbeats.
-            std::thread::sleep(std::time::Duration::from_millis(500));
+        if is_nearly_full(&space) {
+            break;
         }
+        c.put(&format!("/fill{n}"), &pattern(n, 2 << 20))?;
+        // Chunk servers report their space with their heartbeats.
+        let has_changed = |status: &Value| status["space"]["free"].is_u64() && status["space"]["free"] != space["free"];
+        space = c.wait_status("the free space to change", has_changed)?["space"].take();
     }
     prometheus.wait_for_alerts(&["PstorageDiskFailed", "PstorageNearlyFull"])?;
 
@@ -118,7 +124,7 @@ fn check_queries(c: &ManualCluster, prometheus: &Prometheus, names: &BTreeSet<St
     for query in &queries {
         let query = query.replace("$cluster", "manual").replace("$__rate_interval", "1m");
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
-        wait_until(&query, TIMEOUT, || prometheus.get(&format!("query?query={encoded}"))["result"][0].is_object())?;
+        prometheus.poll(&query, &format!("query?query={encoded}"), TIMEOUT, |data| data["result"][0].is_object())?;
     }
     c.ok("jobs resume")?;
     Ok(queries.len())
@@ -145,16 +151,24 @@ impl Prometheus {
         Ok(Prometheus(Client::new(address)))
     }
 
-    fn get(&self, route: &str) -> Value {
-        std::thread::sleep(std::time::Duration::from_millis(200));
-        self.0.get(&format!("/api/v1/{route}")).map(|response| response.json()["data"].take()).unwrap_or_default()
+    /// Polls a route of the API until `is_done` accepts its data.
+    fn poll(&self, what: &str, route: &str, timeout: Duration, mut is_done: impl FnMut(Value) -> bool) -> Result<()> {
+        wait_until(what, timeout, || {
+            let response = self.0.get(&format!("/api/v1/{route}"));
+            let done = response.is_ok_and(|response| is_done(response.json()["data"].take()));
+            if !done {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            done
+        })?;
+        Ok(())
     }
 
     /// Waits until exactly these alerts are firing, and returns them.
     fn wait_for_alerts(&self, expected: &[&str]) -> Result<Vec<Value>> {
         let mut firing = Vec::new();
-        let waited = wait_until("the alerts", 2 * TIMEOUT, || {
-            let Value::Array(all) = self.get("alerts")["alerts"].take() else { return false };
+        let waited = self.poll("the alerts", "alerts", 2 * TIMEOUT, |mut data| {
+            let Value::Array(all) = data["alerts"].take() else { return false };
             firing = all.into_iter().filter(|alert| alert["state"] == "firing").collect();
             firing.sort_by_key(|alert| alert["labels"]["alertname"].to_string());
             firing.iter().map(|alert| &alert["labels"]["alertname"]).eq(expected)
