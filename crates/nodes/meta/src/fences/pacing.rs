@@ -53,6 +53,9 @@ impl Fences {
         }
         let paced = servers.iter().filter(|(_, s)| s.is_running(now) && !is_ready_for_fences(s, now));
         let paced: Vec<(CsId, u64)> = paced.map(|(cs, s)| (*cs, s.space.unclean)).collect();
+        if paced.is_empty() {
+            return;
+        }
         let next_after = |last: Option<(SessionId, CsId)>| {
             let fences = self.fences.range(last.map_or(SessionId::NONE, |(session, _)| session)..);
             fences.filter(|(_, fence)| fence.committed).find_map(|(session, fence)| {
