@@ -1,4 +1,4 @@
-//! `cargo xtask ci`: static checks followed by the test suite.
+//! `cargo xtask ci`: static checks and the test suite.
 
 use crate::step::{Report, Step};
 use crate::{docs, suite, tidy};
@@ -6,10 +6,9 @@ use std::path::Path;
 
 /// Runs every step, even after a failure, so that one run reports all problems.
 pub fn run(root: &Path, report: &mut Report) {
-    report.run(root, &Step::cargo("format", "fmt --all --check"));
-    report.run(root, &Step::cargo("lints", "clippy --workspace --all-features --all-targets -- -D warnings"));
     run_tidy(root, report);
-    suite::run(root, report);
+    let lints = Step::cargo("lints", "clippy --quiet --workspace --all-features --all-targets -- -D warnings");
+    suite::run(root, report, vec![Step::cargo("format", "fmt --all --check"), lints]);
 }
 
 /// Runs the checks of `cargo xtask tidy`, which need no build.

@@ -10,6 +10,7 @@ mod fuzz;
 mod launch;
 mod layers;
 mod setup;
+mod skipped_tests;
 mod soak;
 mod source;
 mod step;
@@ -27,7 +28,7 @@ use step::Report;
 enum Task {
     /// Install missing packages, then run the workspace tests, simulator seeds and crash images
     Test,
-    /// Check formatting, lints, tidy rules and documentation, then run `test`
+    /// Run `test`, and check formatting, lints, tidy rules and documentation
     Ci,
     /// Run long tests: thousands of seeds, mutants, end-to-end tests and fuzzing
     Soak(soak::Options),
@@ -87,7 +88,7 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
     const SIM: &[&str] = &["--package", "sim", "--all-features"];
     let mut report = Report::default();
     match task {
-        Task::Test => suite::run(root, &mut report),
+        Task::Test => suite::run(root, &mut report, Vec::new()),
         Task::Ci => ci::run(root, &mut report),
         Task::Soak(options) => return soak::run(root, &options),
         Task::Tidy => ci::run_tidy(root, &mut report),

@@ -55,6 +55,11 @@ impl Step {
         self.args.extend(args.into_iter().map(Into::into));
         self
     }
+    /// Makes the command use only CPU time that other processes leave idle.
+    pub fn at_lowest_priority(self) -> Step {
+        let args = [vec!["-n".into(), "19".into(), self.program], self.args].concat();
+        Step { program: "nice".into(), args, ..self }
+    }
     pub fn env(mut self, name: &str, value: &str) -> Step {
         self.env.push((name.into(), value.into()));
         self
@@ -313,6 +318,13 @@ mod tests {
         let mut totals: Vec<_> = report.results.iter().map(|r| (r.name.as_str(), r.passed, r.failed)).collect();
         totals.sort_unstable();
         assert_eq!(totals, [("other", 1, 0), ("sh", 5, 1)]);
+    }
+
+    #[test]
+    fn a_step_can_run_at_the_lowest_priority() {
+        let (step, mut lines) = (sh("nice").at_lowest_priority(), Vec::new());
+        assert_eq!(execute(&std::env::temp_dir(), &step, &mut lines), Ok(()));
+        assert!(lines[0].parse::<i32>().unwrap() > 0, "{lines:?}");
     }
 
     #[test]

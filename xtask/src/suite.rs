@@ -26,17 +26,25 @@ const JOBS: usize = 3;
 const SIM_MALLOC: &str = "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=4000000000";
 
 /// Runs every step, even after a failure, so that one run reports all problems.
-pub fn run(root: &Path, report: &mut Report) {
+///
+/// The `background` steps run one by one beside the tests, in the CPU time that those leave idle. They may hold cargo's lock
+/// on the build directory, so no test may start a build.
+pub fn run(root: &Path, report: &mut Report, mut background: Vec<Step>) {
     report.check("setup", setup::for_tests);
     let mut steps = Vec::new();
     report.check("build", || build_tests(root).map(|tests| steps = tests).err().into_iter().collect());
-    if steps.is_empty() {
-        return;
+    if !steps.is_empty() {
+        let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
+        steps.extend(SIM_STEPS.map(sim));
+        background.push(Step::cargo("doc-tests", &format!("{CARGO_TEST} --doc")));
     }
-    let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
-    steps.extend(SIM_STEPS.map(sim));
-    steps.push(Step::cargo("doc-tests", &format!("{CARGO_TEST} --doc")));
-    report.run_concurrently(root, steps, JOBS);
+    let background = background.into_iter().map(Step::at_lowest_priority).collect();
+    let mut background_report = Report::default();
+    std::thread::scope(|scope| {
+        scope.spawn(|| background_report.run_concurrently(root, background, 1));
+        report.run_concurrently(root, steps, JOBS);
+    });
+    report.extend(background_report);
 }
 
 /// Builds the workspace's tests, and returns one step for each test program.

@@ -2,6 +2,7 @@
 
 use crate::components;
 use crate::layers::{self, VAGUE_NAMES};
+use crate::skipped_tests;
 use crate::source::Source;
 use std::path::{Path, PathBuf};
 
@@ -45,7 +46,9 @@ pub fn run(root: &Path) -> Vec<String> {
     }
     for path in files {
         match std::fs::read_to_string(root.join(&path)) {
-            Ok(text) => problems.extend(check(&path, &text)),
+            Ok(text) => {
+                problems.extend(check(&path, &text).into_iter().chain(skipped_tests::check(root, &path, &text)))
+            }
             Err(e) => problems.push(format!("{}: {e}", path.display())),
         }
     }

@@ -1,9 +1,6 @@
 //! Tests external journals and the read cache through the command line.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-
-use fixture::{Fixture, files, program};
+use crate::fixture::{self, Fixture, files, program};
 use std::fs;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;

@@ -1,9 +1,6 @@
 //! Tests host authentication, password changes and revocation through the command line.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-
-use fixture::{CommandOutput, Fixture, TIMEOUT};
+use crate::fixture::{CommandOutput, Fixture, TIMEOUT};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::{Command, Stdio};

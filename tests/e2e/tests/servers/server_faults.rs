@@ -1,9 +1,6 @@
 //! Tests servers whose directories are restored, cloned or deleted, and servers that run under resource limits.
 
-#[allow(dead_code)]
-mod fixture;
-
-use fixture::{CommandOutput, Fixture, TIMEOUT};
+use crate::fixture::{self, CommandOutput, Fixture, TIMEOUT};
 use serde_json::Value;
 use std::fs;
 use std::process::Command;

@@ -1,10 +1,7 @@
 //! Tests operator features of individual processes: log levels, metrics, events in syslog, running as another user,
 //! `revoke` and `hwflush-check`.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-
-use fixture::{Fixture, TIMEOUT, UNPRIVILEGED_UID};
+use crate::fixture::{Fixture, TIMEOUT, UNPRIVILEGED_UID};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

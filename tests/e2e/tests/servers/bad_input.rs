@@ -1,10 +1,7 @@
 //! Tests user errors, corrupt repositories and malformed network traffic. Each must produce a clear error and exit code
 //! 1 without losing data.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-
-use fixture::{Fixture, TIMEOUT, addresses, all_paths, files, restrict_to_owner};
+use crate::fixture::{Fixture, TIMEOUT, addresses, all_paths, files, restrict_to_owner};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,10 +1,7 @@
 //! Tests that `status` and other commands report server failures accurately, escape control characters in names, and
 //! tolerate closed pipes and clock changes.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-
-use fixture::{CommandOutput, Fixture, TIMEOUT};
+use crate::fixture::{CommandOutput, Fixture, TIMEOUT};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs::{self, File};

@@ -1,0 +1,12 @@
+//! Tests servers and the commands that operate them. The modules share one program, because each program compiles the
+//! fixture and links the test kit again.
+
+mod bad_input;
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod operator;
+mod security;
+mod server_faults;
+mod ssd;
+mod status_faults;
