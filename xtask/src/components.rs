@@ -15,13 +15,13 @@ const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/nodes/client",
         "window config op event env operations session calls queries attr_cache inspections locks quota servers \
-         lease page_cache durability chunks fetch size buffer proxy write read share files flush dispatch",
+         lease page_cache durability chunks fetch size buffer proxy write read share files flush writeback dispatch",
     ),
     (
         "crates/nodes/meta",
         "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
          servers sessions volumes details attr_caches leases fences views joins takeovers suspects maps grants \
-         namespace clients recovery salvage ha nodes census reporting dispatcher",
+         directories namespace clients recovery salvage ha nodes census reporting dispatcher",
     ),
 ];
 

@@ -32,7 +32,7 @@ impl Target {
         if options.clocks > 0 {
             plan.clock_drift = options.clocks * 10_000;
         }
-        if has_nodes(&system) && (options.damage || options.large || options.clocks > 0) {
+        if has_own_workload(&system) && (options.damage || options.large || options.clocks > 0) {
             return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
         }
         let target = Target { system, mutant: options.mutant.clone(), plan };
@@ -95,7 +95,11 @@ impl Target {
     fn mutants(&self) -> Vec<&'static str> {
         #[cfg(feature = "cluster")]
         match self.system.as_str() {
-            "cluster" => return sim::cluster::Switches::names(),
+            "cluster" => {
+                let names = sim::cluster::Switches::names().into_iter();
+                return names.filter(|name| !sim::cluster::writeback::RULES.contains(name)).collect();
+            }
+            "writeback" => return sim::cluster::writeback::RULES.to_vec(),
             "coordination" => {
                 return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
             }
@@ -107,19 +111,23 @@ impl Target {
     fn run(&self, seed: u64, listen: Option<sim::trace::Sink>) -> Result<Outcome, String> {
         SEED.set(seed);
         #[cfg(feature = "cluster")]
-        if has_nodes(&self.system) {
+        if has_own_workload(&self.system) {
             let switches = sim::cluster::Switches::without(self.mutant.as_deref()).ok_or("unknown mutant")?;
             use sim::cluster::coordination;
-            let run = if self.system == "multipath" { coordination::multipath::run } else { coordination::run };
+            let run = match self.system.as_str() {
+                "multipath" => coordination::multipath::run,
+                "writeback" => sim::cluster::writeback::run,
+                _ => coordination::run,
+            };
             return Ok(run(seed, switches, listen));
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
     }
 }
 
-/// Whether the system runs on hosts with agents, which have their own workload and faults.
-fn has_nodes(system: &str) -> bool {
-    matches!(system, "coordination" | "multipath")
+/// Whether the system has its own workload and faults.
+fn has_own_workload(system: &str) -> bool {
+    matches!(system, "coordination" | "multipath" | "writeback")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.
@@ -245,7 +253,7 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
     if let Some(s) = t.first_failed {
         println!("first failing seed: {s}");
     }
-    if has_nodes(&target.system) {
+    if has_own_workload(&target.system) {
         t.counts.iter().for_each(|(what, count)| println!("{count:>10} {what}"));
     } else {
         println!(

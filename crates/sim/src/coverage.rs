@@ -34,6 +34,7 @@ kinds! {
     Msg::Ha(_) => "Ha",
     Msg::Volume(_) => "Volume",
     Msg::Csnap(_) => "Csnap",
+    Msg::Directory(_) => "Directory",
     Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
     Msg::Snapshot(SnapshotMsg::Fetch(_)) => "SnapshotFetch",

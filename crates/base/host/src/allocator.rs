@@ -45,17 +45,29 @@ pub fn lock_memory() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs `release` with the memory unlocked, because the kernel refuses to discard locked pages.
+/// Runs `release` with the heap unlocked, because the kernel refuses to discard locked pages. Code and other file mappings
+/// stay locked: under memory pressure they would be evicted at once, and locking on fault would not read them back.
 #[cfg(target_env = "gnu")]
 fn unlocked(release: impl FnOnce()) {
     if !IS_LOCKED.load(Ordering::Relaxed) {
         return release();
     }
-    // SAFETY: `munlockall` changes no memory.
-    unsafe { libc::munlockall() };
+    for (start, end) in std::fs::read_to_string("/proc/self/maps").unwrap_or_default().lines().filter_map(heap_range) {
+        // SAFETY: `munlock` changes no memory, and fails for a range that is no longer mapped.
+        unsafe { libc::munlock(std::ptr::without_provenance(start), end - start) };
+    }
     release();
     // If the process has outgrown RLIMIT_MEMLOCK, the next trim tries again.
     let _ = lock_memory();
+}
+
+/// Returns the addresses in a line of `/proc/self/maps`, if it describes writable anonymous memory.
+#[cfg(target_env = "gnu")]
+fn heap_range(line: &str) -> Option<(usize, usize)> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let ([range, "rw-p", _, _, "0"] | [range, "rw-p", _, _, "0", "[heap]"]) = fields[..] else { return None };
+    let (start, end) = range.split_once('-')?;
+    usize::from_str_radix(start, 16).ok().zip(usize::from_str_radix(end, 16).ok())
 }
 
 /// The interval at which the resident size is polled. The allocator is queried only if that size has grown, or after
@@ -138,6 +150,14 @@ fn trim_all() {
 #[cfg(all(test, target_env = "gnu", target_os = "linux"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_anonymous_memory_is_unlocked() {
+        assert_eq!(heap_range("1000-3000 rw-p 00000000 00:00 0      [heap]"), Some((0x1000, 0x3000)));
+        assert_eq!(heap_range("a000-b000 rw-p 00000000 00:00 0"), Some((0xa000, 0xb000)));
+        assert_eq!(heap_range("a000-b000 r-xp 00001000 fe:00 77     /usr/bin/pstorage"), None);
+        assert_eq!(heap_range("a000-b000 rw-p 00000000 00:00 0      [stack]"), None);
+    }
 
     #[test]
     fn memory_below_a_small_live_block_is_released() {

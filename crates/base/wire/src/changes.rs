@@ -22,6 +22,29 @@ impl MetaOp {
         }
     }
 
+    /// Returns the inodes that an operation names, whether it reads or changes them.
+    pub fn named_inodes(&self) -> Vec<InodeId> {
+        match self {
+            MetaOp::Lookup { parent: ino, .. }
+            | MetaOp::Tmpfile { parent: ino, .. }
+            | MetaOp::MakeTmpfile { parent: ino, .. }
+            | MetaOp::Getattr { ino }
+            | MetaOp::Parent { ino }
+            | MetaOp::Readdir { ino, .. }
+            | MetaOp::ReadBody { ino }
+            | MetaOp::Open { ino }
+            | MetaOp::Forget { ino }
+            | MetaOp::Getxattr { ino, .. }
+            | MetaOp::Listxattr { ino }
+            | MetaOp::SetLayout { ino, .. }
+            | MetaOp::SetTier { ino, .. }
+            | MetaOp::SetQuota { ino, .. }
+            | MetaOp::Info { ino }
+            | MetaOp::Lock { ino, .. } => vec![*ino],
+            _ => self.changed_inodes(),
+        }
+    }
+
     /// Returns the inodes whose attributes an operation changes, directories first. It also changes
     /// those to which the entries that it removes or renames refer.
     pub fn changed_inodes(&self) -> Vec<InodeId> {

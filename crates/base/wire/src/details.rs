@@ -32,6 +32,16 @@ impl AclKind {
     pub fn of_xattr(name: &[u8]) -> Option<AclKind> {
         [AclKind::Access, AclKind::Default].into_iter().find(|kind| kind.xattr() == name)
     }
+    /// Returns the permission bits that say the same as a list of this kind, if there are any.
+    pub fn equivalent_mode(self, value: &[u8]) -> Option<u16> {
+        let (entries, rest) = value.strip_prefix(&[2, 0, 0, 0])?.as_chunks::<8>();
+        match (self, entries, rest) {
+            (AclKind::Access, &[[1, 0, u @ ..8, 0, ..], [4, 0, g @ ..8, 0, ..], [0x20, 0, o @ ..8, 0, ..]], []) => {
+                Some(u16::from(u) << 6 | u16::from(g) << 3 | u16::from(o))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The flags of chattr(1).

@@ -155,6 +155,8 @@ kinds! {
     EndIgnored = "end-ignored", Clnt, Warn;
     /// An operator terminated the session of a client.
     Revoked = "revoked", Clnt, Warn;
+    /// A mount with `metadata=writeback` failed or stopped responding, and its uncommitted changes are lost.
+    WritebackLost = "writeback-lost", Clnt, Warn;
     /// A change of the cluster password started or finished.
     Password = "password", Auth, Info;
     /// A key was issued to a host.

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 5;
+pub const FEATURE_LEVEL: u8 = 6;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -88,6 +88,8 @@ impl Features {
     pub const VOLUME_SNAPSHOTS: Features = Features(1 << 17);
     /// The messages of [`crate::details`], and the operations, outcomes and errors that go with them.
     pub const INODE_DETAILS: Features = Features(1 << 18);
+    /// The messages of [`crate::directories`].
+    pub const DIRECTORY_LEASES: Features = Features(1 << 19);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -105,6 +107,7 @@ impl Features {
         .union(Features::SERVICES)
         .union(Features::VOLUME_SNAPSHOTS)
         .union(Features::INODE_DETAILS)
+        .union(Features::DIRECTORY_LEASES)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

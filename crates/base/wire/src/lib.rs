@@ -8,6 +8,7 @@ mod changes;
 pub mod coordination;
 pub mod data;
 pub mod details;
+pub mod directories;
 pub mod events;
 pub mod frame;
 pub mod ha;

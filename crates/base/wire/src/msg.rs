@@ -3,6 +3,7 @@
 use crate::admin::{AdminMsg, Request};
 use crate::coordination::CoordinationMsg;
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
+use crate::directories::DirectoryMsg;
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
 use crate::ha::HaMsg;
 use crate::health::HealthMsg;
@@ -69,6 +70,8 @@ pub enum Msg {
     Ha(Box<HaMsg>),
     /// Between a snapshot server and its clients. The `csnap` crate defines the content, which is the frame's payload.
     Csnap(Bytes),
+    /// Directory leases, and the changes made under them.
+    Directory(Box<DirectoryMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -104,6 +107,7 @@ mod opcode {
     pub const COORDINATION: u16 = 20;
     pub const HA: u16 = 22;
     pub const CSNAP: u16 = 23;
+    pub const DIRECTORY: u16 = 24;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 8] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP];
 }
@@ -117,6 +121,12 @@ impl From<VolumeMsg> for Msg {
 impl From<CoordinationMsg> for Msg {
     fn from(m: CoordinationMsg) -> Msg {
         Msg::Coordination(Box::new(m))
+    }
+}
+
+impl From<DirectoryMsg> for Msg {
+    fn from(m: DirectoryMsg) -> Msg {
+        Msg::Directory(Box::new(m))
     }
 }
 
@@ -160,6 +170,7 @@ impl Msg {
             Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
             Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
             Msg::Ha(m) => encode_postcard(opcode::HA, m, Bytes::new()),
+            Msg::Directory(m) => encode_postcard(opcode::DIRECTORY, m, Bytes::new()),
         }
     }
 
@@ -208,6 +219,7 @@ impl Msg {
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
             opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
             opcode::HA => Msg::Ha(Box::new(decode_postcard(body)?)),
+            opcode::DIRECTORY => Msg::Directory(Box::new(decode_postcard(body)?)),
             opcode::CSNAP => decode_postcard(body).map(|()| Msg::Csnap(payload))?,
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
@@ -238,6 +250,7 @@ impl Msg {
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
             Msg::Ha(_) => Features::HA,
+            Msg::Directory(_) => Features::DIRECTORY_LEASES,
             Msg::Volume(m) => m.required_features(),
             Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,
             Msg::Coordination(m) => m.required_features(),

@@ -25,6 +25,7 @@ impl<K: Kv> State<K> {
         self.namespace.check(&self.kv)?;
         self.chunks.check(&self.kv)?;
         self.sessions.check(&self.kv)?;
+        self.check_directory_leases()?;
         self.locks.check(&self.kv)?;
         self.coordination.check(&self.kv)?;
         if let Some((session, _)) =

@@ -407,6 +407,20 @@ pub enum Command {
         /// Time of the command.
         time: i64,
     },
+    /// Applies a batch of a directory lease holder. Its `acquire` names only directories. Feature level 6.
+    DirectoryBatch {
+        /// The holder.
+        session: SessionId,
+        /// Its changes.
+        batch: wire::directories::Batch,
+        /// The servers for the first chunk of new files.
+        places: Vec<(InodeId, Vec<CsId>)>,
+    },
+    /// Ends all directory leases of a session, whose uncommitted changes are lost. Feature level 6.
+    RevokeDirectories {
+        /// The holder.
+        session: SessionId,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -446,6 +460,9 @@ impl Command {
                 COORDINATION_LEVEL
             }
             Command::Ha { .. } => wire::ha::HA_LEVEL,
+            Command::DirectoryBatch { .. } | Command::RevokeDirectories { .. } => {
+                wire::directories::DIRECTORY_LEASE_LEVEL
+            }
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
         }

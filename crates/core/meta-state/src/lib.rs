@@ -8,11 +8,13 @@
 //! random numbers or perform I/O; commands carry their own timestamps.
 #![forbid(unsafe_code)]
 
+mod batches;
 mod check;
 mod chunks;
 mod command;
 pub mod coordination;
 mod details;
+mod directory_leases;
 mod events;
 pub mod kv;
 mod locks;
@@ -32,12 +34,15 @@ mod trust;
 
 pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Overlap, Redundancy, ReplicaIndex, Server};
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
+pub use directory_leases::{DirectoryLeases, Holder};
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
 pub use kv::{Kv, MemoryKv};
 pub use locks::{LOCKS_MAX, LockRules, Table as LockTable, Ticket, Wait};
 pub use members::{MDS_MAX, Member as MdsMember};
 pub use namespace::{FILE_MAX, LINK_MAX, NAME_RULES, NORM_MAX, READDIR_ENTRIES_MAX, ROOT, TARGET_MAX, layout_error};
-pub use outcome::{AllocError, Outcome, Refused, RegisterResult, SessionRefusal, ViewRefusal, ViewResult};
+pub use outcome::{
+    AllocError, BatchOutcome, Outcome, Refused, RegisterResult, SessionRefusal, ViewRefusal, ViewResult,
+};
 pub use query::{Counts, INFO_CHUNKS_MAX, InodeView};
 pub use reap::REMOVE_CHUNKS_MAX;
 pub use restores::Restore;

@@ -47,6 +47,30 @@ pub enum Outcome {
     Coordination(crate::coordination::Changes),
     /// One outcome for each command of the batch.
     Batch(Vec<Outcome>),
+    /// The operation was not applied, because a directory lease stands in its way. It can be proposed again.
+    Leased,
+    /// The result of a batch of a directory lease holder.
+    Directories {
+        /// Whether it was applied.
+        outcome: BatchOutcome,
+        /// Inodes that became unreachable.
+        gone: Vec<InodeId>,
+    },
+}
+
+/// What became of a batch of a directory lease holder.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchOutcome {
+    /// The batch was applied.
+    Applied,
+    /// It is the session's last batch, which was applied earlier.
+    Repeated,
+    /// It is a delayed duplicate of an older batch.
+    OutOfOrder,
+    /// The session has ended, or its leases were revoked.
+    Revoked,
+    /// A change was invalid. The earlier ones are applied, and the session's leases are revoked.
+    Failed(MetaError),
 }
 
 /// The reason why a command was not applied.

@@ -3,6 +3,7 @@
 use crate::chunks::{self, AdminState, Chunks, Loss, MINT_MAX, Registration};
 use crate::command::{Command, EndSource};
 use crate::coordination::{Coordination, CoordinationRules};
+use crate::directory_leases::DirectoryLeases;
 use crate::events::{self, messages};
 use crate::kv::{Kv, MemoryKv};
 use crate::locks::{LockRules, Locks, Ticket};
@@ -40,6 +41,7 @@ pub struct State<K: Kv = MemoryKv> {
     pub(crate) sessions: Sessions,
     pub(crate) locks: Locks,
     pub(crate) coordination: Coordination,
+    pub(crate) directory_leases: DirectoryLeases,
 }
 
 impl State<MemoryKv> {
@@ -52,6 +54,7 @@ impl State<MemoryKv> {
             sessions: Sessions::default(),
             locks: Locks::default(),
             coordination: Coordination::default(),
+            directory_leases: DirectoryLeases::default(),
         }
     }
 }
@@ -77,7 +80,8 @@ impl<K: Kv> State<K> {
         let sessions = Sessions::open(&kv)?;
         let locks = Locks::open(&kv)?;
         let coordination = Coordination::open(&kv)?;
-        Ok(State { kv, namespace, chunks, sessions, locks, coordination })
+        let directory_leases = DirectoryLeases::open(&kv)?;
+        Ok(State { kv, namespace, chunks, sessions, locks, coordination, directory_leases })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
@@ -316,6 +320,11 @@ impl<K: Kv> State<K> {
                 output.events.into_iter().for_each(|event| events::record(kv, *time, event));
                 Outcome::Coordination(output.changes)
             }
+            Command::DirectoryBatch { session, batch, places } => self.apply_batch(index, *session, batch, places),
+            Command::RevokeDirectories { session } => {
+                self.revoke_directories(*session);
+                Outcome::Done
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
@@ -357,6 +366,9 @@ impl<K: Kv> State<K> {
         // Queries do not need the log or the reply cache, but one that arrives through the log is still evaluated.
         if !r.op.is_write() {
             return plain(self.query(r.op));
+        }
+        if !self.conflicting_leases(r.id.session, r.op).is_empty() {
+            return Outcome::Leased;
         }
         let mut gone = Vec::new();
         let result = self.write_op(r, &mut gone);

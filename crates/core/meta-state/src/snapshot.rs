@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 37] = [
+    const KNOWN: [u8; 39] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -295,6 +295,8 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::INODE_FLAGS,
         table::QUOTA,
         table::REMOVED_DIRECTORY,
+        table::DIRECTORY_LEASE,
+        table::DIRECTORY_HOLDER,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -84,6 +84,10 @@ pub const INODE_FLAGS: u8 = 34;
 pub const QUOTA: u8 = 35;
 /// Removed directory in which inodes still count for quotas: [ino]. Feature level 5.
 pub const REMOVED_DIRECTORY: u8 = 36;
+/// Holder of a directory lease: [ino]. Feature level 6.
+pub const DIRECTORY_LEASE: u8 = 37;
+/// Position of a session in its sequence of batches: [session]. Feature level 6.
+pub const DIRECTORY_HOLDER: u8 = 38;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -215,6 +215,26 @@ marks::switches! {
     /// Requests that are waiting for a lock or a locked file when the session ends do not resume in the next session
     /// (P10).
     lost_locks_stop_work,
+    /// A query about a leased directory, or about an inode in it, waits until the lease has ended.
+    queries_recall_directories,
+    /// A directory is handed to its holder only after other sessions have dropped their cached attributes.
+    directory_grants_invalidate,
+    /// What a holder's kernel has cached is still invalidated after the lease is released.
+    released_stay_cached,
+    /// A holder stops using its leases when no batch has been confirmed for their term.
+    directory_leases_expire,
+    /// The leader revokes leases only after that term.
+    revocations_wait_for_expiry,
+    /// A directory is released only after its changes have been committed.
+    releases_follow_changes,
+    /// A directory is released only after the content of its new files is stored or under a file lease.
+    releases_follow_content,
+    /// An ordinary change waits until the earlier local changes have been committed.
+    ordinary_changes_wait,
+    /// A flush waits until the earlier local changes have been committed.
+    flushes_commit_changes,
+    /// The next flush fails after local changes were lost.
+    lost_changes_reported,
     }
 }
 

@@ -40,6 +40,7 @@
 //!
 //! - `files`: the table of files. It routes between the parts of one file.
 //! - `flush`: flushes, which can span many files.
+//! - `writeback`: directory leases, and the namespace changes that are made in memory under them.
 //! - `dispatch`: the [`Client`], which routes inputs and timers.
 #![forbid(unsafe_code)]
 
@@ -71,6 +72,7 @@ mod share;
 mod size;
 mod window;
 mod write;
+mod writeback;
 
 pub use attr_cache::DetailsCache;
 pub use config::ClientConfig;
@@ -79,6 +81,7 @@ pub use event::{Event, REVOKE_MAX};
 pub use files::FileView;
 pub use op::{ClientAnswer, ClientError, ClientOp, Extent, LockAction, LockCall};
 pub use session::Admission;
+pub use writeback::WritebackStats;
 
 /// The former name of [`LockAction`], kept for existing programs.
 #[doc(hidden)]

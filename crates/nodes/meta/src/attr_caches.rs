@@ -95,6 +95,12 @@ impl AttrCaches {
     fn inherit(&mut self, session: SessionId, now: Nanos) {
         self.sessions.insert(session, CacheHolder::new(now + CACHE_TTL, now + CACHE_TTL));
     }
+    /// Records that a session may cache any attributes until the TTL has passed, because it has served them under a
+    /// directory lease.
+    pub fn assume_all_cached(&mut self, session: SessionId, now: Nanos) {
+        let holder = self.sessions.entry(session).or_insert_with(|| CacheHolder::new(now, now));
+        (holder.until, holder.unknown_until) = (now + CACHE_TTL, now + CACHE_TTL);
+    }
     /// Removes a session that has ended, and with it its cache.
     pub fn remove_session(&mut self, session: SessionId) {
         self.sessions.remove(&session);

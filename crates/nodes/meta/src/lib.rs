@@ -15,8 +15,8 @@
 //!   will.
 //! - Chunks: [`views`] changes views, [`joins`] adds replicas, [`takeovers`] settles chunks, [`suspects`] finds those
 //!   that need it, and [`maps`] locates and allocates them.
-//! - Requests: [`grants`] decides when a waiter gets its lease, [`namespace`] prepares operations for the log, and
-//!   [`clients`] attaches, renews and expires sessions.
+//! - Requests: [`grants`] decides when a waiter gets its lease, [`directories`] grants and recalls directory leases,
+//!   [`namespace`] prepares operations for the log, and [`clients`] attaches, renews and expires sessions.
 //! - Repair: [`recovery`] decides which chunks gain or lose replicas, and [`salvage`] recovers from disasters.
 //! - Agents: [`ha`] serves the HA store, and [`nodes`] serves node leases, service groups and the lock manager.
 //! - Operators: [`census`] counts chunks by state, and [`reporting`] builds reports and writes events.
@@ -33,6 +33,7 @@ mod clients;
 mod config;
 mod context;
 mod details;
+mod directories;
 mod dispatcher;
 mod divergence;
 mod fences;

@@ -35,6 +35,7 @@ pub(crate) struct InFlightOp {
     pub id: OpId,
     pub op: MetaOp,
     pub want: LeaseKind,
+    pub remover: Option<Remover>,
     /// No lease on this file is granted until the operation is applied.
     pub file: Option<InodeId>,
     /// The attributes of these inodes are uncacheable until then.
@@ -44,6 +45,12 @@ pub(crate) struct InFlightOp {
 }
 
 impl InFlightOp {
+    /// Returns the request again, after the state has declined to apply it.
+    pub fn to_request(&self) -> OpRequest {
+        let (OpId { session, slot, seq }, client, want) = (self.id, self.client, self.want);
+        OpRequest { client, session, slot, seq, op: self.op.clone(), want, remover: self.remover.clone() }
+    }
+
     /// Returns true if the operation removes a link to this inode.
     pub fn unlinks(&self, ino: InodeId) -> bool {
         self.file == Some(ino) && unlink_target(&self.op).is_some()
@@ -93,4 +100,20 @@ pub(crate) struct ReturnedLease {
     pub ino: InodeId,
     pub epoch: LeaseEpoch,
     pub lasts: Vec<(ChunkId, Seq)>,
+}
+
+/// What the reply to a directory lease holder's batch needs.
+#[derive(Debug)]
+pub(crate) struct BatchRequest {
+    pub client: Incarnation,
+    pub session: SessionId,
+    pub epoch: u32,
+    pub number: u64,
+    pub stamp: u64,
+    /// See [`wire::directories::Batch::is_cached`].
+    pub is_cached: bool,
+    /// The directories that the batch asks for.
+    pub wanted: Vec<InodeId>,
+    /// The files whose first chunk it allocates.
+    pub placed: Vec<InodeId>,
 }

@@ -8,7 +8,7 @@ use fuse::reply::Reply;
 use fuse::request::{Op, Request};
 use types::InodeId;
 use wire::details::AclKind;
-use wire::names::{Attr, MetaOp};
+use wire::names::{Attr, MetaOp, SetAttr};
 
 /// The inodes whose list the kernel may have cached, with the ctime of which it was last told.
 ///
@@ -57,6 +57,14 @@ impl FileSystem {
             Op::SetXattr { value, kill_sgid, .. } => (value.to_vec(), kill_sgid),
             _ => (Vec::new(), false),
         };
+        // `cp -a` sets the mode in this way, and removes the default list of each directory.
+        let mode = kind.equivalent_mode(&value);
+        if (mode.is_some() || value.is_empty())
+            && !sh.details(ino).has_acl
+            && self.unchanged_by(ino, &SetAttr { mode, ..SetAttr::default() }, sh).is_some()
+        {
+            return sh.reply(r.unique, Reply::empty());
+        }
         self.submit_meta(sh, r.unique, MetaOp::SetAcl { ino, kind, value, clear_set_gid }, Continuation::Done);
     }
 }

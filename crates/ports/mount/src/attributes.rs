@@ -9,11 +9,14 @@ use fuse::notify::Notice;
 use fuse::reply::{Attr, Entry, Reply};
 use fuse::request::{Op, Request, SetTime, Time};
 use std::time::Duration;
-use types::InodeId;
+use types::{InodeId, Nanos};
 use wire::names::{self, FileKind, MetaOp, XattrMode};
 
 /// Preferred I/O size reported to applications (`st_blksize`).
 const BLOCK_SIZE: u32 = 64 << 10;
+
+/// The granularity of timestamps on local file systems with the coarsest clock tick.
+const CTIME_GRANULARITY: Nanos = Nanos::from_millis(10);
 
 const XATTR_CREATE: u32 = 1;
 const XATTR_REPLACE: u32 = 2;
@@ -213,7 +216,22 @@ impl FileSystem {
 
     /// Changes attributes other than the size.
     pub(crate) fn set_attributes(&mut self, unique: u64, ino: InodeId, set: names::SetAttr, sh: &mut impl Shell) {
-        self.submit_meta(sh, unique, MetaOp::Setattr { ino, set }, Continuation::Attr);
+        match self.unchanged_by(ino, &set, sh) {
+            Some(attr) => self.reply_attr(unique, &attr, false, sh),
+            None => self.submit_meta(sh, unique, MetaOp::Setattr { ino, set }, Continuation::AttrSet),
+        }
+    }
+    /// Returns the attributes of an inode if a change would leave them as they are. Archivers set the owner and the mode of
+    /// each new file, whether they differ or not. The ctime has to be as good as current.
+    pub(crate) fn unchanged_by(&mut self, ino: InodeId, set: &names::SetAttr, sh: &impl Shell) -> Option<names::Attr> {
+        self.changed_at.get(&ino).filter(|at| self.now.since(**at) < CTIME_GRANULARITY)?;
+        self.cached_attributes(ino, sh).filter(|attr| {
+            (set.atime, set.mtime, set.size) == (None, None, None)
+                && !has_set_id(attr)
+                && set.mode.is_none_or(|mode| mode == attr.mode)
+                && set.uid.is_none_or(|uid| uid == attr.uid)
+                && set.gid.is_none_or(|gid| gid == attr.gid)
+        })
     }
 }
 

@@ -21,6 +21,8 @@ pub(crate) struct ChangeSet {
     pub anything: bool,
     /// The operation changes only the size and times of a file that this mount writes.
     pub content: bool,
+    /// The operation may add extended attributes.
+    pub xattrs: bool,
     pub inodes: Vec<InodeId>,
     pub names: Vec<Name>,
 }
@@ -83,6 +85,7 @@ fn meta_change_set(
         },
         // The mount does not know which inodes a rename moves or replaces.
         MetaOp::Rename { .. } => ChangeSet::anything(names),
+        MetaOp::Setxattr { .. } | MetaOp::SetAcl { .. } => ChangeSet { xattrs: true, inodes, ..ChangeSet::default() },
         _ if inodes.is_empty() => ChangeSet::anything(names),
         _ => ChangeSet { inodes, names, ..ChangeSet::default() },
     })

@@ -116,6 +116,10 @@ impl FileSystem {
                 self.reply_entry(unique, parent, &name, &attr, sh);
             }
             (Continuation::Attr, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, false, sh),
+            (Continuation::AttrSet, MetaOutcome::Attr { attr, .. }) => {
+                self.changed_at.insert(attr.ino, self.now);
+                self.reply_attr(unique, &attr, false, sh)
+            }
             (Continuation::Statx, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, true, sh),
             (Continuation::Dot { is_parent }, MetaOutcome::Attr { attr, .. }) => {
                 // A directory that has been moved out of the mounted one does not lead to the mount's root.
@@ -143,6 +147,7 @@ impl FileSystem {
                 if let Some(f) = self.open.get_mut(&attr.ino) {
                     f.unprivileged.capabilities = Some(self.now);
                 }
+                self.changed_at.insert(attr.ino, self.now);
             }
             (Continuation::TmpFile { flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.reply_created(unique, None, &attr, flags, sh);
@@ -231,6 +236,7 @@ impl FileSystem {
                 | Continuation::Truncated { .. }
                 | Continuation::FoundTruncated { .. }
                 | Continuation::Attr
+                | Continuation::AttrSet
                 | Continuation::Statx
                 | Continuation::Acl { .. }
                 | Continuation::AttrAfter(..),

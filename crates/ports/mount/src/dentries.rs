@@ -82,7 +82,8 @@ impl Dentries {
     }
     /// Returns the inode that the kernel may have cached under a name.
     pub fn get(&self, parent: InodeId, name: &[u8]) -> Option<InodeId> {
-        self.by_name.get(&(parent, name.to_vec())).map(|(ino, _)| *ino)
+        // A negative entry is recorded under its directory.
+        self.by_name.get(&(parent, name.to_vec())).map(|(ino, _)| *ino).filter(|ino| *ino != parent)
     }
     /// The kernel has moved the entries of a rename, with their timeouts.
     pub fn renamed(&mut self, now: Nanos, from: &Name, to: &Name, exchange: bool) {

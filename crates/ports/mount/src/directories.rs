@@ -3,6 +3,7 @@
 use crate::attributes::kind_bits;
 use crate::cookies::{AFTER_DOTS, Cookies, cookie};
 use crate::pending::Continuation;
+use crate::sync::SyncCall;
 use crate::system::{FileSystem, Shell};
 use fuse::Errno;
 use fuse::dirents::{DirBuf, Name};
@@ -38,6 +39,8 @@ struct Page {
     entries: Vec<(u64, DirEntry)>,
     /// Cache generation in which the page was fetched. In a later generation its attributes may be stale.
     cache_generation: u64,
+    /// The logical time of this mount's own changes when the page arrived.
+    stored_at: u64,
     is_last: bool,
 }
 
@@ -116,6 +119,9 @@ impl FileSystem {
                 self.directories.remove(&fh);
                 sh.reply(r.unique, Reply::empty());
             }
+            Op::FSyncDir { .. } if self.settings.is_writeback => {
+                self.sync(r.unique, SyncCall::Directory { ino: InodeId(r.nodeid) }, sh)
+            }
             // Directory changes are already durable when the operation that made them completes.
             Op::FSyncDir { .. } => sh.reply(r.unique, Reply::empty()),
             Op::ReadDir(read) | Op::ReadDirPlus(read) => {
@@ -181,7 +187,11 @@ impl FileSystem {
             let name = Name { ino: e.attr.ino.0, next: *next, mode: kind_bits(e.attr.kind), name: &e.name };
             // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
             // that it looks the file up itself.
-            let known = (e.certain && page.cache_generation == sh.cache_generation()) || sh.view(e.attr.ino).is_some();
+            let is_current = e.certain && page.cache_generation == sh.cache_generation();
+            let known = match self.settings.is_writeback {
+                true => is_current && self.pending.is_unchanged_since(e.attr.ino, page.stored_at),
+                false => is_current || sh.view(e.attr.ino).is_some(),
+            };
             // A file handle can lead to the parent of a mounted subdirectory, and the kernel rejects its root as an entry.
             let entry =
                 (plus && known && e.attr.ino != self.settings.root()).then(|| self.entry(Some(directory), &e.attr, sh));
@@ -241,6 +251,6 @@ impl FileSystem {
         // Treat an empty page as the end regardless of `end`; otherwise it would be requested forever.
         let is_last = end || page.is_empty();
         let entries = page.into_iter().map(|e| (cookie(d.ino, &e.name), e)).collect();
-        d.page = Some(Page { after, entries, cache_generation, is_last });
+        d.page = Some(Page { after, entries, cache_generation, stored_at: self.pending.logical_time(), is_last });
     }
 }

@@ -319,6 +319,11 @@ impl FileSystem {
         if nameless && !self.retries.is_pinned(ino, self.now) {
             return self.release_unlinked(ino, true, sh);
         }
+        if sh.release_new_file(ino) {
+            // No lease will protect the pages. The next open drops them, which needs no notification now.
+            self.cached.remove(&ino);
+            self.pages.remove(&ino);
+        }
         if sh.view(ino).is_some_and(|v| v.dirty) {
             // The file was written through a mapping that outlived the last close.
             self.sync(0, SyncCall::Background { ino }, sh);

@@ -7,7 +7,7 @@
 
 use crate::changes::{ChangeSet, Changes};
 use crate::name_cache::{CachedLookup, Fetch, NameCache};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind};
 
@@ -17,8 +17,6 @@ const MAX_INODES: usize = 1 << 15;
 #[derive(Clone, Debug)]
 struct CachedInode {
     attr: Attr,
-    /// The inode has no extended attributes.
-    no_xattrs: bool,
     /// This mount was writing the file, so the size and times are stale unless corrected from its lease.
     written: bool,
 }
@@ -28,6 +26,8 @@ struct CachedInode {
 pub(crate) struct MetadataCache {
     generation: u64,
     inodes: BTreeMap<InodeId, CachedInode>,
+    /// The inodes that have no extended attributes. Most changes leave that as it is.
+    bare: BTreeSet<InodeId>,
     names: NameCache,
 }
 
@@ -40,6 +40,7 @@ impl MetadataCache {
         if self.generation != generation {
             self.generation = generation;
             self.inodes.clear();
+            self.bare.clear();
             self.names.invalidate();
         }
         self
@@ -50,10 +51,14 @@ impl MetadataCache {
         if self.inodes.len() >= MAX_INODES {
             self.inodes.clear();
         }
+        if self.bare.len() >= MAX_INODES {
+            self.bare.clear();
+        }
+        self.bare.extend(no_xattrs.then_some(attr.ino));
         if attr.kind == FileKind::Dir && attr.size == 0 {
             self.names.insert_empty(attr.ino);
         }
-        self.inodes.insert(attr.ino, CachedInode { attr: attr.clone(), no_xattrs, written });
+        self.inodes.insert(attr.ino, CachedInode { attr: attr.clone(), written });
     }
     /// Caches a page of directory entries following `after`, requested at the logical time `since`. Attributes of files
     /// that other hosts write are skipped, because only the writer knows them. `written` returns whether this mount
@@ -82,7 +87,7 @@ impl MetadataCache {
     }
     /// Returns true if the inode is known to have no extended attributes.
     pub fn has_no_xattrs(&self, ino: InodeId) -> bool {
-        self.inodes.get(&ino).is_some_and(|row| row.no_xattrs)
+        self.bare.contains(&ino)
     }
     /// Looks a name up in the cache.
     pub fn find(&self, directory: InodeId, name: &[u8]) -> CachedLookup {
@@ -105,6 +110,9 @@ impl MetadataCache {
             self.inodes.clear();
         }
         for ino in &t.inodes {
+            if t.xattrs {
+                self.bare.remove(ino);
+            }
             // Size and times after a data write are tracked under the lease, so the entry can stay.
             if !(t.content && self.inodes.get(ino).is_some_and(|row| row.written)) {
                 self.inodes.remove(ino);
@@ -123,7 +131,7 @@ impl MetadataCache {
             (d.mtime, d.ctime) = (file.ctime, file.ctime);
             d.size = d.size.saturating_add_signed(if made.is_some() { 1 } else { -1 });
             d.nlink += u32::from(made.is_some_and(|a| a.kind == FileKind::Dir));
-            self.inodes.insert(d.ino, CachedInode { attr: d, no_xattrs: false, written: false });
+            self.inodes.insert(d.ino, CachedInode { attr: d, written: false });
         }
     }
 }

@@ -5,8 +5,9 @@ use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
 use client::ClientOp;
 use fuse::Errno;
-use fuse::reply::Reply;
+use fuse::reply::{Entry, Reply};
 use fuse::request::{Op, Request, UNKNOWN_ID};
+use std::time::Duration;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaOp, NewInode, Remover, RenameMode};
@@ -177,7 +178,11 @@ impl FileSystem {
             let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.to_vec() }, want: LeaseKind::Read };
             return self.submit(sh, unique, op, Continuation::Pinned { parent, name: name.to_vec() });
         }
-        if !self.cache_timeout(parent, sh).is_zero() {
+        let timeout = self.cache_timeout(parent, sh);
+        if !timeout.is_zero() && sh.is_absent(parent, name) {
+            return self.reply_absent(unique, parent, name, timeout, sh);
+        }
+        if !timeout.is_zero() {
             let known = self.metadata.for_generation(sh.cache_generation());
             if let Some(Fetch { after, limit }) = known.record_lookup(parent, name) {
                 let op = MetaOp::Readdir { ino: parent, after: after.clone(), limit };
@@ -195,6 +200,15 @@ impl FileSystem {
         }
         let then = Continuation::Entry { parent, name: name.to_vec() };
         self.submit_meta(sh, unique, MetaOp::Lookup { parent, name: name.to_vec() }, then);
+    }
+
+    /// Replies with a negative entry. The kernel may cache it, and it expires when the directory is invalidated.
+    fn reply_absent(&mut self, unique: u64, parent: InodeId, name: &[u8], timeout: Duration, sh: &mut impl Shell) {
+        if !sh.can_expire_entries() || self.dentries.is_contended(parent, self.now) {
+            return sh.reply(unique, Reply::error(Errno::NOENT));
+        }
+        self.dentries.insert(self.now, (parent, name.to_vec()), parent);
+        sh.reply(unique, Reply::entry(&Entry { entry_valid: timeout, ..Entry::default() }));
     }
 
     /// Returns true unless the inode is known and is neither open on this mount nor about to be opened.

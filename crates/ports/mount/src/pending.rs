@@ -34,6 +34,8 @@ pub(crate) enum Continuation {
     Pinned { parent: InodeId, name: Vec<u8> },
     /// Reply with attributes.
     Attr,
+    /// Like `Attr`, after a change of attributes.
+    AttrSet,
     /// Reply with attributes including the birth time.
     Statx,
     /// Apply these further attribute changes, then reply with attributes.
@@ -224,6 +226,14 @@ impl PendingOps {
             self.changes = Changes::default();
         }
         self.ops.is_empty()
+    }
+    /// Returns the logical time of this mount's changes.
+    pub fn logical_time(&self) -> u64 {
+        self.changes.now()
+    }
+    /// Returns true if this mount has not changed the inode since that logical time.
+    pub fn is_unchanged_since(&self, ino: InodeId, since: u64) -> bool {
+        since <= self.changes.now() && self.changes.is_unchanged_since(ino, since)
     }
     /// Returns true if a pending operation may open this file.
     pub fn may_open(&self, ino: InodeId) -> bool {

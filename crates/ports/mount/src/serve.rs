@@ -4,7 +4,7 @@ use crate::caller::Caller;
 use crate::read_cache::{CacheFile, Outcome, ReadCache, Workers};
 use crate::system::{After, FileSystem, Settings, Shell};
 use bytes::Bytes;
-use client::{Client, ClientOp, FileView};
+use client::{Client, ClientOp, FileView, WritebackStats};
 use fuse::device::{Device, DeviceQueue, QueueConfig};
 use fuse::flags::init::{HAS_EXPIRE_ONLY, POSIX_ACL};
 use fuse::init::{Features, InitError, InitOptions, handshake};
@@ -98,6 +98,9 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
     protect_memory();
     let (notifier, entry_notifier) = (Notifier::new(device.clone())?, Notifier::new(device)?);
     client.node_mut().flush_every(FLUSH_INTERVAL);
+    if plan.settings.is_writeback {
+        client.node_mut().enable_metadata_writeback();
+    }
     client.watch(entry_notifier.waker().as_fd())?;
     client.watch(queue.as_fd())?;
     client.watch(notifier.waker().as_fd())?;
@@ -107,6 +110,7 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
     }
     let mut server = Server {
         files: FileSystem::new(plan.settings),
+        logged: WritebackStats::default(),
         kernel: Kernel {
             client,
             queue,
@@ -169,6 +173,8 @@ fn protect_memory() {
 
 struct Server {
     files: FileSystem,
+    /// The counters of metadata write-back when they were last checked.
+    logged: WritebackStats,
     kernel: Kernel,
 }
 
@@ -242,6 +248,12 @@ impl Shell for Kernel {
     fn caller_uid(&self, unique: u64) -> Option<u32> {
         self.tickets.get(&unique)?.1.uid()
     }
+    fn is_absent(&self, parent: InodeId, name: &[u8]) -> bool {
+        self.client.node().is_absent(parent, name)
+    }
+    fn release_new_file(&mut self, ino: InodeId) -> bool {
+        self.client.node_mut().release_new_file(ino)
+    }
     fn is_connected(&self) -> bool {
         self.client.node().attached()
     }
@@ -312,7 +324,23 @@ impl Server {
         self.drain_events();
         let now = self.kernel.client.now();
         self.files.tick(now, &mut self.kernel);
+        self.log_writeback();
         Ok(())
+    }
+    fn log_writeback(&mut self) {
+        let stats = self.kernel.client.node().writeback_stats();
+        let before = std::mem::replace(&mut self.logged, stats);
+        if stats.losses > before.losses {
+            tracing::warn!(
+                "lost the directory leases, and with them the changes that were not yet committed; the next fsync fails"
+            );
+        }
+        if stats.is_unsupported && !before.is_unsupported {
+            tracing::warn!(
+                "metadata=writeback needs feature level 6, so every change is committed before it returns; upgrade all \
+                 servers and run `pstorage upgrade finalize`"
+            );
+        }
     }
     /// Passes client events to the read cache and the file system.
     fn drain_events(&mut self) {

@@ -82,6 +82,10 @@ pub(crate) enum SyncCall {
         fh: u64,
         then: Box<Continuation>,
     },
+    /// The fsync of a directory with metadata write-back.
+    Directory {
+        ino: InodeId,
+    },
     SyncFs,
     /// A write-out that no application waits for.
     Background {
@@ -95,6 +99,7 @@ impl SyncCall {
             SyncCall::Close { ino, .. }
             | SyncCall::Fsync { ino, .. }
             | SyncCall::Write { ino, .. }
+            | SyncCall::Directory { ino }
             | SyncCall::Background { ino } => Some(ino),
             SyncCall::SyncFs => None,
         }
@@ -112,7 +117,9 @@ impl FileSystem {
                 return sh.reply(unique, Reply::empty());
             }
             SyncCall::Close { ino, .. } | SyncCall::Background { ino } => ClientOp::WriteOut { ino },
-            SyncCall::Fsync { ino, .. } | SyncCall::Write { ino, .. } => ClientOp::Flush { ino: Some(ino) },
+            SyncCall::Fsync { ino, .. } | SyncCall::Write { ino, .. } | SyncCall::Directory { ino } => {
+                ClientOp::Flush { ino: Some(ino) }
+            }
             SyncCall::SyncFs => ClientOp::SyncAll,
         };
         self.submit(sh, unique, op, Continuation::Synced(call));
@@ -136,6 +143,7 @@ impl FileSystem {
             _ if unique == 0 => None,
             SyncCall::Close { ino, fh } => errors.for_close(ino, fh),
             SyncCall::Fsync { ino, fh } | SyncCall::Write { ino, fh, .. } => errors.for_fsync(ino, fh),
+            SyncCall::Directory { ino } => errors.for_fsync(ino, 0),
             SyncCall::SyncFs => errors.any.take(),
             SyncCall::Background { .. } => None,
         };

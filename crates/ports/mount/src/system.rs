@@ -6,6 +6,7 @@ use crate::cookies::Cookies;
 use crate::dentries::Dentries;
 use crate::directories::Directory;
 use crate::files::OpenFile;
+use crate::generations::Generations;
 use crate::locks::Locks;
 use crate::metadata_cache::MetadataCache;
 use crate::name_cache::CachedLookup;
@@ -53,6 +54,8 @@ pub struct Settings {
     pub subdirectory: Option<InodeId>,
     /// Operations fail with EIO after this timeout. With `None`, they wait for the cluster indefinitely.
     pub soft: Option<Nanos>,
+    /// Namespace changes are acknowledged before they are committed (`metadata=writeback`).
+    pub is_writeback: bool,
 }
 
 impl Settings {
@@ -136,6 +139,14 @@ pub trait Shell {
     fn caller_uid(&self, _unique: u64) -> Option<u32> {
         None
     }
+    /// Returns true if a directory lease shows that the name does not exist.
+    fn is_absent(&self, _parent: InodeId, _name: &[u8]) -> bool {
+        false
+    }
+    /// Reports the last close of a file. Returns true if its cached pages must not be used again.
+    fn release_new_file(&mut self, _ino: InodeId) -> bool {
+        false
+    }
     /// Returns true if the session is attached to a metadata leader.
     fn is_connected(&self) -> bool {
         true
@@ -174,6 +185,8 @@ pub struct FileSystem {
     pub(crate) cookies: Cookies,
     pub(crate) acls: CachedAcls,
     pub(crate) recent: RecentLookups,
+    /// When this mount last created these files, or changed the attributes of these inodes.
+    pub(crate) changed_at: Generations<InodeId, Nanos, 64>,
     /// The latest unlinked files that were released. A lease on one may still arrive, but does not retain the file.
     pub(crate) released: VecDeque<InodeId>,
     pub(crate) retries: Retries,
@@ -208,6 +221,7 @@ impl FileSystem {
             cookies: Cookies::default(),
             acls: CachedAcls::default(),
             recent: RecentLookups::default(),
+            changed_at: Generations::default(),
             released: VecDeque::new(),
             retries: Retries::default(),
             metadata: MetadataCache::default(),
@@ -274,6 +288,10 @@ impl FileSystem {
     pub fn request(&mut self, now: Nanos, r: &Request<'_>, payload: Bytes, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         self.idle_at = self.now + IDLE_TIMEOUT;
+        tracing::trace!(
+            "FUSE request {}",
+            format!("{:?}", r.op).split(|c: char| !c.is_alphabetic()).next().unwrap_or_default()
+        );
         let r = &Request { nodeid: self.settings.swap_root(r.nodeid), ..*r };
         if let Some(kind) = acls::kind_of(&r.op).filter(|_| sh.enforces_acls()) {
             return self.acl_request(r, kind, sh);

@@ -12,6 +12,7 @@ mod servers;
 mod sizes;
 mod survey;
 mod switches;
+pub mod writeback;
 
 use crate::actor::{AdminOp, HostId, Role, SlotId};
 use crate::rng::Rng;

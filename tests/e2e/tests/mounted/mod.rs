@@ -9,7 +9,7 @@ use std::process::Command;
 use testkit::process::Process;
 
 const NAME: &str = "mounted";
-const SCRIPTS: [(&str, &str); 8] = [
+const SCRIPTS: [(&str, &str); 9] = [
     ("acls", include_str!("acls.sh")),
     ("allocation", include_str!("allocation.sh")),
     ("containers", include_str!("containers.sh")),
@@ -18,6 +18,7 @@ const SCRIPTS: [(&str, &str); 8] = [
     ("options", include_str!("options.sh")),
     ("quotas", include_str!("quotas.sh")),
     ("times", include_str!("times.sh")),
+    ("writeback", include_str!("writeback.sh")),
 ];
 
 #[test]

@@ -83,6 +83,7 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(20, Msg::Coordination);
     check_postcard(21, Msg::Path);
     check_postcard(22, Msg::Ha);
+    check_postcard(24, Msg::Directory);
     check(23, |_| Msg::Csnap(bytes::Bytes::new()), [(Msg::Csnap(bytes::Bytes::new()), vec![".".into()])].into_iter());
 }
 

@@ -169,6 +169,11 @@ messages! {
          repaired and {lost} unrecoverable";
     session_revoked(session, client, operator): Revoked,
         "session of client {session} ({client}) was ended and its locks released by `revoke` on {operator}";
+    writeback_lost(session, client, directories): WritebackLost,
+        "client {session} ({client}) has failed or is not responding, and lost its leases on {directories} directories; \
+         its most recent changes are lost unless they were fsynced";
+    writeback_refused(session, client, reason): WritebackLost,
+        "client {session} ({client}) sent an invalid change ({reason}); that change and its later ones are lost";
 
     // Upgrades, metadata size and lost chunks.
     level_raised(level): Upgrade, "the cluster was raised to feature level {level}; older releases can no longer run a metadata server";

@@ -13,6 +13,7 @@ mod query;
 mod quota;
 mod record;
 mod rename;
+mod reserved;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ pub use orphan::{orphans, sessions_with_orphans};
 pub use path::path_of;
 pub use query::{query, view};
 pub use record::{Inode, Namespace, get, live};
+pub use reserved::{reserve_inodes, subdirectory};
 pub use rules::NAME_RULES;
 
 /// Maximum link count of an inode. For a directory, this limits the number of subdirectories.

@@ -89,17 +89,19 @@ pub(super) fn find<K: Kv>(kv: &K, parent: InodeId, name: &[u8]) -> Result<(Inode
 }
 
 pub(super) struct InodeSpec<'a> {
-    kind: FileKind,
-    new: &'a NewInode,
-    body: Option<Vec<u8>>,
-    layout: Option<Layout>,
-    rdev: u64,
-    umask: u16,
+    pub kind: FileKind,
+    pub new: &'a NewInode,
+    pub body: Option<Vec<u8>>,
+    pub layout: Option<Layout>,
+    pub rdev: u64,
+    pub umask: u16,
+    /// The inode number, if it was reserved. The inode then inherits no access control list.
+    pub reserved: Option<InodeId>,
 }
 
 impl<'a> InodeSpec<'a> {
     pub fn of(kind: FileKind, new: &'a NewInode) -> InodeSpec<'a> {
-        InodeSpec { kind, new, body: None, layout: None, rdev: 0, umask: 0 }
+        InodeSpec { kind, new, body: None, layout: None, rdev: 0, umask: 0, reserved: None }
     }
 }
 
@@ -358,9 +360,15 @@ impl Namespace {
         if is_dir && parent_dir.nlink >= LINK_MAX {
             return Err(MetaError::TooManyLinks);
         }
-        let (kind, umask, exact) = (spec.kind, spec.umask, spec.new.exact);
+        let (kind, umask, exact, reserved) = (spec.kind, spec.umask, spec.new.exact, spec.reserved);
         let mut inode = build_inode(spec, parent, &self.inheritance_source(&parent_dir), time);
-        let ino = self.insert_new(kv, &mut inode, umask, exact)?;
+        let ino = match reserved {
+            Some(ino) => {
+                self.insert(kv, ino, &inode);
+                ino
+            }
+            None => self.insert_new(kv, &mut inode, umask, exact)?,
+        };
         set_entry(kv, parent, name, Dirent { ino, kind });
         parent_dir.size = parent_dir.size.saturating_add(1);
         parent_dir.nlink += u32::from(is_dir);

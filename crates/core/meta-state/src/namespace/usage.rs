@@ -116,7 +116,7 @@ impl UsageTree {
         self.nodes.get(&directory).map_or_else(Total::default, |node| node.below)
     }
     /// Returns a directory and those above it. The length is limited because a corrupt state may contain a cycle.
-    pub(super) fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
+    pub(crate) fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
         let parent = |ino: &InodeId| self.nodes.get(ino).map(|node| node.parent).filter(|parent| parent != ino);
         std::iter::successors(self.nodes.contains_key(&directory).then_some(directory), parent).take(self.nodes.len())
     }

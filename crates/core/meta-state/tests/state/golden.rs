@@ -285,3 +285,58 @@ fn level_5_format_is_stable() {
     assert!([34, 35, 36].iter().all(|table| s.kv().range(&[*table], Some(&[table + 1])).next().is_some()));
     assert_eq!(s.quotas(ino)[0].used, wire::details::Usage { bytes: 70, files: 2 });
 }
+
+/// A state that has both tables of feature level 6, and is built with each kind of change in a batch.
+#[test]
+fn level_6_format_is_stable() {
+    use meta_state::{BatchOutcome, Kv, ROOT};
+    use wire::directories::{Batch, InodeUpdate, NameChange, NewContent};
+    use wire::names::{FileKind, MetaError};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 6 });
+    let open = Command::OpenSession { incarnation: types::Incarnation(606), may_cache: true, time: 5 };
+    let Outcome::Session(Ok(session)) = w.apply(open) else { panic!("no session") };
+    let send = |w: &mut World, batch| match w.apply(Command::DirectoryBatch { session, batch, places: vec![] }) {
+        Outcome::Directories { outcome, .. } => outcome,
+        other => panic!("{other:?}"),
+    };
+    let first = Batch { number: 1, acquire: vec![ROOT], reserves_inodes: true, ..Batch::default() };
+    assert_eq!([send(&mut w, first.clone()), send(&mut w, first)], [BatchOutcome::Applied, BatchOutcome::Repeated]);
+    let start = w.state.directory_leases().holder(session).inodes.0;
+    let ino = |n: u64| types::InodeId(start.0 + n);
+    let create = |n, name: &str, kind| NameChange::Create {
+        parent: ROOT,
+        name: name.into(),
+        ino: ino(n),
+        kind,
+        new: new(),
+        rdev: 0,
+        target: vec![],
+    };
+    let names = [
+        create(0, "leased", FileKind::Dir),
+        create(1, "tmp", FileKind::File),
+        create(2, "brief", FileKind::Dir),
+        create(3, "pipe", FileKind::Fifo),
+        NameChange::Rename { parent: ROOT, name: "tmp".into(), to_parent: ino(0), to_name: "file".into(), keep: false },
+        NameChange::Rmdir { parent: ROOT, name: "brief".into() },
+        NameChange::Unlink { parent: ROOT, name: "pipe".into(), keep: true },
+    ];
+    let content = Some(NewContent::Inline(b"text".to_vec()));
+    let updates = vec![InodeUpdate { ino: ino(1), mode: 0o640, uid: 3, gid: 4, atime: 5, mtime: 6, ctime: 7, content }];
+    let second =
+        Batch { number: 2, names: (1..).zip(names).collect(), updates, release: vec![ROOT], ..Batch::default() };
+    assert_eq!(send(&mut w, second), BatchOutcome::Applied);
+    let s = load_golden("snapshot-level-6.bin", &w);
+    assert!([37, 38].iter().all(|table| s.kv().range(&[*table], Some(&[table + 1])).next().is_some()));
+    assert_eq!(s.directory_leases().held_by(session).collect::<Vec<_>>(), [ino(0)]);
+    assert!(s.inode(ino(1)).is_some_and(|file| (file.attr.size, file.attr.mode, file.inline) == (4, 0o640, true)));
+
+    // Another session's change waits for the lease, and a change outside the leases ends them all.
+    let unlink = MetaOp::Unlink { parent: ino(0), name: "file".into(), keep: false };
+    assert_eq!(w.state.conflicting_leases(types::SessionId(session.0 + 1), &unlink), [ino(0); 2]);
+    let outside = Batch { number: 3, names: vec![(9, create(4, "late", FileKind::File))], ..Batch::default() };
+    assert_eq!(send(&mut w, outside.clone()), BatchOutcome::Failed(MetaError::NotHeld));
+    assert_eq!(send(&mut w, outside), BatchOutcome::Revoked);
+    assert!(w.state.directory_leases().is_empty());
+}

@@ -40,6 +40,10 @@ impl DetailsCache {
         self.0.extend(details.into_iter().map(|(ino, details)| (ino, Known { details, is_outdated: false })));
         is_full
     }
+    /// Records that an inode has the default details.
+    pub(crate) fn remove(&mut self, ino: InodeId) {
+        self.0.remove(&ino);
+    }
     pub(crate) fn chunk_allocated(&mut self, ino: InodeId, index: u32) {
         // The first chunk of a file without holes changes nothing.
         if index > 0 || self.0.contains_key(&ino) {

@@ -34,6 +34,8 @@ pub(crate) struct AttrCache {
     generation: u64,
     /// Invalidations that the front end has not confirmed yet.
     pending_invalidations: BTreeSet<u64>,
+    /// Until then, the front end may have cached inodes that are not in `inos`.
+    unknown_until: Nanos,
 }
 
 impl AttrCache {
@@ -53,7 +55,12 @@ impl AttrCache {
     }
     /// Invalidates all cached attributes.
     pub fn clear(&mut self) {
-        *self = AttrCache { generation: self.generation + 1, ..AttrCache::default() };
+        let unknown_until = self.unknown_until.max(self.until);
+        *self = AttrCache { generation: self.generation + 1, unknown_until, ..AttrCache::default() };
+    }
+    /// Passes on every invalidation until this time, because the front end has cached attributes under a directory lease.
+    pub fn assume_all_cached(&mut self, until: Nanos) {
+        self.unknown_until = self.unknown_until.max(until);
     }
     fn set_term(&mut self, term: Term) {
         if self.term != term {
@@ -102,7 +109,7 @@ impl AttrCache {
         let removed = inos.iter().filter(|ino| self.inos.remove(ino)).count();
         self.generation += u64::from(removed > 0);
         // An earlier invalidation of the same inodes may still be in progress in the front end.
-        if (removed > 0 && !has_expired) || !self.pending_invalidations.is_empty() {
+        if (removed > 0 && !has_expired) || env.now() < self.unknown_until || !self.pending_invalidations.is_empty() {
             mark!("client.invalidate");
             self.pending_invalidations.insert(number);
             return env.notify(Event::Forget { number, inos });

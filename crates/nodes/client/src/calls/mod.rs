@@ -15,6 +15,9 @@ use wire::{LeaseKind, ToMds};
 
 /// Number of slots per session, which limits the calls in flight.
 const SLOTS: usize = 64;
+/// With metadata write-back, this many are for handovers. The other calls may all be waiting for a directory lease, whose
+/// release waits for a handover.
+const HANDOVER_SLOTS: usize = 24;
 
 /// The purpose of a metadata call, which determines how its reply is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,6 +26,8 @@ pub(crate) enum CallPurpose {
     Application(u64),
     /// A request for a lease on a file.
     Lease(InodeId),
+    /// A request for the write lease on a file that was created under a directory lease.
+    Handover(InodeId),
     /// A read of a file's inline data.
     LoadInline(InodeId, LeaseEpoch),
     /// A size change for the operation with this ticket.
@@ -83,11 +88,25 @@ struct Slot {
 pub(crate) struct Calls {
     slots: Vec<Slot>,
     queue: VecDeque<Call>,
+    handovers: VecDeque<Call>,
+    /// The first of the slots that are reserved for `handovers`.
+    first_reserved: usize,
 }
 
 impl Calls {
     pub fn new() -> Calls {
-        Calls { slots: (0..SLOTS).map(|_| Slot::default()).collect(), queue: VecDeque::new() }
+        let slots = (0..SLOTS).map(|_| Slot::default()).collect();
+        Calls { slots, queue: VecDeque::new(), handovers: VecDeque::new(), first_reserved: SLOTS }
+    }
+    pub fn reserve_handover_slots(&mut self) {
+        self.first_reserved = SLOTS - HANDOVER_SLOTS;
+    }
+    pub fn open_for_handover(&mut self, ino: InodeId) {
+        let (purpose, op) = (CallPurpose::Handover(ino), MetaOp::Open { ino });
+        self.handovers.push_back(Call { purpose, op, want: LeaseKind::Write, remover: None });
+    }
+    pub fn has_handovers(&self) -> bool {
+        !self.handovers.is_empty() || self.all().any(|call| matches!(call.purpose, CallPurpose::Handover(_)))
     }
     fn all(&self) -> impl Iterator<Item = &Call> {
         self.queue.iter().chain(self.slots.iter().filter_map(|slot| slot.call.as_ref()))
@@ -140,11 +159,12 @@ impl Calls {
     #[must_use]
     pub fn send_queued(&mut self, session: &mut Session, now: Nanos, fx: &mut Effects) -> Vec<DetailedReply> {
         let mut refusals = Vec::new();
-        if !session.is_attached() || self.queue.is_empty() {
+        if !session.is_attached() || (self.queue.is_empty() && self.handovers.is_empty()) {
             return refusals;
         }
         for (index, slot) in self.slots.iter_mut().enumerate().filter(|(_, slot)| slot.call.is_none()) {
-            let Some(call) = self.queue.pop_front() else { break };
+            let queue = if index < self.first_reserved { &mut self.queue } else { &mut self.handovers };
+            let Some(call) = queue.pop_front() else { continue };
             *slot = Slot { seq: slot.seq + 1, call: Some(call), first_sent: now, ..Slot::default() };
             refusals.extend(slot.send(index as u16, session, now, fx));
         }
@@ -188,6 +208,7 @@ impl Calls {
     /// are repeated in the next session.
     pub fn on_session_ended(&mut self) -> Vec<Call> {
         let mut failed = Vec::new();
+        self.handovers.clear();
         for call in self.slots.iter_mut().filter_map(|slot| std::mem::take(slot).call) {
             match call.purpose {
                 _ if call.op.is_write() => failed.push(call),

@@ -4,6 +4,7 @@ use super::Client;
 use crate::event::Event;
 use crate::files::FileView;
 use crate::op::{ClientAnswer, ClientError, ClientOp};
+use crate::writeback::WritebackStats;
 use host::node::Effects;
 use types::{CsId, InodeId, MdsId, Nanos};
 
@@ -27,7 +28,15 @@ impl Client {
     /// operations in flight.
     pub fn submit(&mut self, now: Nanos, ticket: u64, op: ClientOp, fx: &mut Effects) {
         self.env.advance_clock(now);
-        self.start(ticket, op, fx);
+        if self.writeback.is_enabled() {
+            // Operations that can continue go first, so that this one does not overtake them.
+            self.resume_writeback_waiters(fx);
+            if let Some((ticket, op)) = self.writeback_handler().submit(ticket, op) {
+                self.start(ticket, op, fx);
+            }
+        } else {
+            self.start(ticket, op, fx);
+        }
         self.pump(fx);
     }
     /// Returns the tickets and results of the operations that have ended since the last call.
@@ -41,7 +50,7 @@ impl Client {
     }
     /// Number of application operations in flight.
     pub fn outstanding(&self) -> usize {
-        self.ops.outstanding()
+        self.ops.outstanding() + self.writeback.waiting()
     }
     /// Returns the client's counters.
     pub fn stats(&self) -> ClientStats {
@@ -96,7 +105,7 @@ impl Client {
     }
     /// Number of bytes acknowledged to the application but held only in memory, including those being written out.
     pub fn buffered(&self) -> u64 {
-        self.data.writes.pool().bytes()
+        self.data.writes.pool().bytes() + self.writeback.buffered()
     }
     /// Flushes acknowledged writes to disk in the background, once per `interval`.
     pub fn flush_every(&mut self, interval: Nanos) {
@@ -106,6 +115,30 @@ impl Client {
     /// another client that has a lease then has nothing of this one's left to cover.
     pub fn flush_before_returning_leases(&mut self) {
         self.data.schedule.flush_before_returning_leases();
+    }
+
+    /// Turns on metadata write-back, before the first operation and with [`crate::ClientConfig::may_cache`]. Namespace
+    /// changes are then acknowledged from memory where a directory lease can be had. They are committed in order, within a
+    /// second or by the next flush, which fails if any were lost. An entry of a listing that is not `certain` may have only
+    /// its inode number and type.
+    pub fn enable_metadata_writeback(&mut self) {
+        self.writeback.enable();
+        self.calls.reserve_handover_slots();
+    }
+    /// Returns the counters of metadata write-back.
+    pub fn writeback_stats(&self) -> WritebackStats {
+        self.writeback.stats()
+    }
+    /// Whether a directory lease shows that the name does not exist. That may be cached as long as the attributes of the
+    /// directory.
+    pub fn is_absent(&self, parent: InodeId, name: &[u8]) -> bool {
+        self.writeback.is_absent(parent, name)
+    }
+    /// Reports the last close of a file. Returns true if it is a new file that has no file lease; the front end must then
+    /// treat the content that it has cached as invalid.
+    pub fn release_new_file(&mut self, ino: InodeId) -> bool {
+        self.writeback.on_file_closed(ino, self.env.now());
+        self.writeback.is_new_file(ino)
     }
 
     /// Whether the front end may serve its cached content and cache more.
@@ -120,7 +153,8 @@ impl Client {
     /// Returns how long the attributes received so far for this inode may be served from a cache; zero means not at
     /// all. Further replies extend the time, and [`Event::Forget`] ends it immediately.
     pub fn attr_cache_ttl(&self, ino: InodeId, now: Nanos) -> Nanos {
-        self.attr_cache.time_left(ino, now, &self.session, &self.env)
+        let leased = self.writeback.time_left(ino, now);
+        leased.unwrap_or_else(|| self.attr_cache.time_left(ino, now, &self.session, &self.env))
     }
     /// Returns the cache generation, which changes whenever cached attributes may have become invalid. Attributes are
     /// current if they were received in the present generation and [`Self::attr_cache_ttl`] is non-zero.

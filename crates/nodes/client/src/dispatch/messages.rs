@@ -10,6 +10,7 @@ use types::{CsId, Incarnation, MdsId, Nanos, NodeId};
 use wire::coordination::CoordinationMsg;
 use wire::details::LeaseTerms;
 use wire::integrity::IntegrityMsg;
+use wire::meta::Grant;
 use wire::share::{FirstAttempt, ShareCtl, ShareMsg};
 use wire::{DataCtl, FromMds, Msg};
 
@@ -17,6 +18,10 @@ impl Client {
     pub(super) fn on_message(&mut self, from: NodeId, message: Msg, fx: &mut Effects) {
         match (from, message) {
             (NodeId::Mds(mds), Msg::FromMds(message)) => self.on_mds_message(mds, message, fx),
+            (NodeId::Mds(mds), Msg::Directory(message)) => {
+                self.session.note_message(mds);
+                self.writeback_handler().on_message(*message);
+            }
             (NodeId::Mds(_), Msg::Coordination(message)) if !self.session.id().is_some() => {
                 if let CoordinationMsg::SessionDenied(denial) = *message {
                     self.admission.on_denied(denial, fx);
@@ -128,8 +133,8 @@ impl Client {
             FromMds::Orphaned { ino } => self.env.notify_once(Event::Nameless { ino }),
 
             // Leases.
-            FromMds::Grant(grant) => self.files_handler().on_grant(grant, LeaseTerms::default(), fx),
-            FromMds::GrantWithTerms(grant, terms) => self.files_handler().on_grant(*grant, terms, fx),
+            FromMds::Grant(grant) => self.on_grant(grant, LeaseTerms::default(), fx),
+            FromMds::GrantWithTerms(grant, terms) => self.on_grant(*grant, terms, fx),
             FromMds::Recall { ino, epoch, .. } => {
                 self.files_handler().with_opened_file(ino, |file| file.on_recall(epoch, fx));
             }
@@ -163,6 +168,11 @@ impl Client {
             }
             FromMds::Down { cs } => self.on_chunk_server_reset(cs, true, fx),
         }
+    }
+    pub(super) fn on_grant(&mut self, grant: Grant, terms: LeaseTerms, fx: &mut Effects) {
+        let ino = grant.ino;
+        self.files_handler().on_grant(grant, terms, fx);
+        self.writeback_handler().try_handover(ino);
     }
     fn on_query_reply(&mut self, ticket: u64, is_current: bool, answer: ClientAnswer) {
         if self.queries.accept_reply(ticket, is_current, &self.session, self.env.now()) {

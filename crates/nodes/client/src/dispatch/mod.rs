@@ -21,6 +21,7 @@ use crate::locks::{LockHandler, Locks};
 use crate::operations::Operations;
 use crate::queries::ClusterQueries;
 use crate::session::{Admission, Session};
+use crate::writeback::{Writeback, WritebackHandler};
 use host::node::{Effects, Input, Node};
 use types::{Nanos, NodeId};
 
@@ -44,6 +45,7 @@ pub struct Client {
     data: DataPath,
     files: Files,
     flushes: Flushes,
+    writeback: Writeback,
 }
 
 impl Client {
@@ -64,6 +66,7 @@ impl Client {
             data: DataPath::new(),
             files: Files::default(),
             flushes: Flushes::default(),
+            writeback: Writeback::default(),
         }
     }
 
@@ -79,14 +82,28 @@ impl Client {
         let Client { flushes, files, data, session, calls, ops, env, .. } = self;
         FlushHandler::new(flushes, FilesHandler { files, data, session, calls, ops, env })
     }
+    fn writeback_handler(&mut self) -> WritebackHandler<'_> {
+        let Client { writeback: state, attr_cache, details, files, data, session, calls, ops, env, .. } = self;
+        WritebackHandler { state, client: FilesHandler { files, data, session, calls, ops, env }, attr_cache, details }
+    }
 
     /// Runs all work that has become possible.
     fn pump(&mut self, fx: &mut Effects) {
+        if self.writeback.is_enabled() {
+            self.resume_writeback_waiters(fx);
+            self.writeback_handler().advance(fx);
+        }
         self.files_handler().run_steps(fx);
         self.flush_handler().advance_all(fx);
         self.data.writes.report_growth(|ino| self.files.growth(ino), &mut self.calls, self.env.now());
         self.send_queued_calls(fx);
         self.detach_if_done(fx);
+    }
+
+    fn resume_writeback_waiters(&mut self, fx: &mut Effects) {
+        for (ticket, op) in self.writeback_handler().resume_waiters() {
+            self.start(ticket, op, fx);
+        }
     }
 
     fn tick(&mut self, fx: &mut Effects) {
@@ -159,7 +176,8 @@ impl Node for Client {
         } else if self.env.wake_time() == Nanos::NEVER {
             Nanos::NEVER
         } else {
-            self.env.wake_time().min(self.session.deadline())
+            let writeback = self.writeback.deadline(self.session.is_attached()).max(self.env.now());
+            self.env.wake_time().min(self.session.deadline()).min(writeback)
         }
     }
 }

@@ -53,12 +53,15 @@ impl Client {
             _ => None,
         };
         if let Some(grant) = grant {
-            self.files_handler().on_grant(grant, terms, fx);
+            self.on_grant(grant, terms, fx);
         }
         if let (MetaOp::Setattr { set, .. }, Ok(MetaOutcome::Attr { attr, .. })) = (&call.op, &outcome)
             && set.mtime == Some(SetTime::Now)
         {
             self.files_handler().with_file(attr.ino, |file| file.writer().on_touched(attr.mtime));
+        }
+        if let (CallPurpose::Application(_), Ok(outcome)) = (call.purpose, &mut outcome) {
+            self.writeback.correct(outcome);
         }
         // Only replies to the application are corrected. Internal calls, such as a truncation, handle their own
         // replies.
@@ -87,6 +90,8 @@ impl Client {
                 }
                 self.env.resume(ino);
             }
+            CallPurpose::Handover(ino) if outcome.is_err() => self.writeback_handler().on_handover_failed(ino),
+            CallPurpose::Handover(_) => {}
             CallPurpose::LoadInline(ino, epoch) => {
                 self.files_handler().with_file(ino, |file| file.writer().on_inline_loaded(epoch, outcome));
             }

@@ -38,6 +38,7 @@ impl Client {
     pub(super) fn on_attached(&mut self, session: SessionId, term: Term, now: Nanos) {
         if self.session.id().is_some() && self.session.id() != session {
             mark!("client.other-session");
+            self.writeback_handler().on_session_lost();
             self.files_handler().on_session_lost();
         }
         if term > self.session.term() {
@@ -57,6 +58,7 @@ impl Client {
         let refusals = self.calls.resend_all(&mut self.session, &self.env, fx);
         self.on_refusals(refusals, fx);
         self.send_queued_calls(fx);
+        self.writeback_handler().on_attached(fx);
         self.files_handler().tick_leases(fx);
     }
 
@@ -71,6 +73,7 @@ impl Client {
         self.session.on_ended();
         self.data.servers.clear_read_leases();
         self.attr_cache.clear();
+        self.writeback_handler().on_session_lost();
         self.files_handler().on_session_lost();
         for call in self.calls.on_session_ended() {
             self.route_outcome(call.purpose, &call.op, Err(MetaError::SessionGone));

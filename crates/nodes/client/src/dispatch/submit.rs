@@ -9,7 +9,7 @@ use crate::write::{Change, QueuedChange};
 use host::node::Effects;
 use types::InodeId;
 use wire::load::Work;
-use wire::names::{MetaError, MetaOp};
+use wire::names::{MetaError, MetaOp, SetTime};
 use wire::{LeaseKind, ToMds};
 
 impl Client {
@@ -125,7 +125,13 @@ impl Client {
     fn start_call(&mut self, ticket: u64, op: MetaOp, want: LeaseKind) {
         self.ops.begin_call(ticket, self.env.now());
         if let MetaOp::Setattr { ino, set } = &op {
-            self.files_handler().with_file(*ino, |file| file.writer().on_setattr(set));
+            self.files_handler().with_file(*ino, |file| {
+                file.writer().on_setattr(set);
+                // A copy ends by setting the time. Its content can share that commit, instead of waiting for close.
+                if matches!(set.mtime, Some(SetTime::At(_))) {
+                    file.writer().write_out();
+                }
+            });
         }
         let want = if self.env.config().shares && want == LeaseKind::Write { LeaseKind::Shared } else { want };
         self.calls.call_with_lease(CallPurpose::Application(ticket), op, want);

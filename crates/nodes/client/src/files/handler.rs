@@ -64,7 +64,21 @@ impl FileHandler<'_> {
             file: File { reads: queue, lease, writes, chunks, stalled, .. }, data, calls, ops, env, ..
         } = self;
         let (size, buffer) = (writes.size(), writes.buffer());
-        Reader { queue, lease, size, buffer, chunks, fetches: &mut data.fetches, stalled, calls, ops, env }
+        let config = env.config();
+        let is_in_contact = config.keeps_pages && config.may_cache && data.contact.is_valid(env.now(), env);
+        Reader {
+            queue,
+            lease,
+            size,
+            buffer,
+            chunks,
+            is_in_contact,
+            fetches: &mut data.fetches,
+            stalled,
+            calls,
+            ops,
+            env,
+        }
     }
     pub fn share(&mut self) -> ShareHandler<'_> {
         let FileHandler { file, data: DataPath { slots, schedule, .. }, session, ops, env, .. } = self;

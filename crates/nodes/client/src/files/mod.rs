@@ -97,6 +97,10 @@ impl File {
     pub fn buffer(&self) -> &FileBuffer {
         self.writes.buffer()
     }
+    /// Whether some of the content is only in this client's memory.
+    pub fn has_unwritten(&self) -> bool {
+        self.writes.has_unwritten()
+    }
     /// The file's attributes under the lease, even if the lease is being returned.
     pub fn view(&self) -> Option<FileView> {
         let (Lease { kind, epoch, .. }, size) = (self.lease.current()?, self.writes.size());

@@ -65,6 +65,8 @@ pub(crate) struct Reader<'a> {
     pub size: &'a FileSize,
     pub buffer: &'a FileBuffer,
     pub chunks: &'a FileChunks,
+    /// The front end may serve cached pages, so no other client can be writing (C1).
+    pub is_in_contact: bool,
     pub fetches: &'a mut Fetches,
     pub stalled: &'a mut Stalled,
     pub calls: &'a mut Calls,
@@ -127,7 +129,7 @@ impl Reader<'_> {
         is_from_memory: bool,
     ) -> Result<u64, Missing> {
         let length = wanted.min(self.size.visible().saturating_sub(offset));
-        if (length < wanted || is_from_memory) && !self.chunks.is_confirmed_since(since) {
+        if (length < wanted || is_from_memory) && !self.is_in_contact && !self.chunks.is_confirmed_since(since) {
             return Err(Missing::Confirmation);
         }
         self.ops.clip_read(ticket, length, self.lease.epoch().unwrap_or_default());

@@ -140,9 +140,13 @@ impl Session {
     }
     /// Sends a message to the leader if attached. Otherwise it is dropped, and the caller's timer resends it later.
     pub fn send(&mut self, message: ToMds, now: Nanos, fx: &mut Effects) {
+        self.send_message(Msg::ToMds(message), now, fx);
+    }
+    /// Like [`Self::send`], for any kind of message.
+    pub fn send_message(&mut self, message: Msg, now: Nanos, fx: &mut Effects) {
         if self.attached {
             self.awaiting.get_or_insert(now);
-            self.send_untimed(message, fx);
+            fx.send.push((NodeId::Mds(self.leader()), message));
         }
     }
     /// Sends a message to the presumed leader. The absence of a reply does not count against that server.

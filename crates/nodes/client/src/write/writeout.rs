@@ -7,7 +7,8 @@ use super::{FileWrites, Writer};
 use crate::buffer::{Location, Run};
 use crate::op::ClientError;
 use crate::operations::{OpKind, Task};
-use types::InodeId;
+use types::{INLINE_MAX, InodeId};
+use wire::names::{SetAttr, SetTime};
 
 /// Whether a write can be buffered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,6 +85,25 @@ impl Writer<'_> {
         self.file.size.note_changed(&mut self.path.unreported);
         self.schedule.note_unsynced(self.lease.ino());
         self.resume();
+    }
+
+    /// Takes over the acknowledged content of a file that is still empty in the cluster, and writes it out.
+    pub fn adopt_content(&mut self, data: Vec<u8>, mtime: i64) {
+        let length = data.len() as u64;
+        self.file.buffer.set_location(Location::Chunks);
+        self.on_setattr(&SetAttr { mtime: Some(SetTime::At(mtime)), ..SetAttr::default() });
+        self.file.size.note_acknowledged(length);
+        if data.is_empty() {
+            return;
+        }
+        if data.len() <= INLINE_MAX && self.chunks.is_empty() {
+            self.file.buffer.write_inline(0, &data, &mut self.path.pool);
+        } else {
+            self.file.buffer.write(0, &data, &mut self.path.pool);
+            self.file.size.note_dequeued(length);
+        }
+        self.note_dirty();
+        self.write_out();
     }
 
     /// Sends all of the file's dirty data to the chunk servers, or to the leader if it is inline.

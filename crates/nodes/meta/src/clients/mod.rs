@@ -12,7 +12,7 @@ use crate::capacity::Pressure;
 use crate::context::Context;
 use crate::details;
 use crate::fences::Fences;
-use crate::leases::Leases;
+use crate::leases::{Leases, is_news};
 use crate::limits::{ATTACH_TIMEOUT, LOCK_RECONNECT_TIMEOUT, ORPHAN_NOTICES_MAX, RECALL_TIMEOUT, SESSION_TIMEOUT};
 use crate::log::{OnApply, RaftLog};
 use crate::members::Members;
@@ -109,10 +109,11 @@ impl ClientHandler<'_> {
         for ino in cx.state.orphans(session).into_iter().take(ORPHAN_NOTICES_MAX) {
             self.sessions.send(session, FromMds::Orphaned { ino }, fx);
         }
-        let (held, late): (Vec<FileEnd>, Vec<FileEnd>) =
+        let (mut held, late): (Vec<FileEnd>, Vec<FileEnd>) =
             ends.into_iter().partition(|end| self.leases.is_writer(end.ino, session, end.epoch));
+        details::notify_quotas(cx, self.sessions, session, &held, fx);
+        held.retain(|end| is_news(cx, end, EndSource::Holder));
         if !held.is_empty() {
-            details::notify_quotas(cx, self.sessions, session, &held, fx);
             let cmd = Command::SetEnds { ends: held, source: EndSource::Holder, time: cx.wall_time() };
             self.log.propose(cx, &cmd, OnApply::Nothing);
         }

@@ -14,6 +14,7 @@ use crate::requests::{InFlightOp, OpRequest};
 use crate::servers;
 use consensus::Apply;
 use host::node::Effects;
+use marks::mark;
 use meta_state::Outcome;
 use types::Term;
 use wire::FromMds;
@@ -102,6 +103,15 @@ impl MetaServer {
         if !self.is_leader() {
             return;
         }
+        // A holder learns of its own removals before their file leases are revoked, which then needs no invalidation.
+        let then = match (then, &outcome) {
+            (Some(OnApply::Batch(request)), Outcome::Directories { outcome, .. }) => {
+                self.directories().on_applied(request, *outcome, fx);
+                self.resume_directory_waiters(fx);
+                None
+            }
+            (then, _) => then,
+        };
         self.namespace().drop_removed_inodes(&outcome, fx);
         if let Outcome::Coordination(changes) = &outcome {
             self.nodes().on_applied(changes, fx);
@@ -116,7 +126,11 @@ impl MetaServer {
         let MetaServer { cx, log, members, servers, leader, .. } = self;
         let Leader { hold, sessions, leases, fences, joins, namespace, .. } = leader;
         match then {
-            OnApply::Nothing => {}
+            OnApply::Nothing | OnApply::Batch(_) => {}
+            OnApply::DirectoriesRevoked { session } => {
+                self.leader.directories.on_revoked(session);
+                self.resume_directory_waiters(fx);
+            }
             OnApply::Initialized => _ = log.propose(cx, &log::skip_chunk_ids(cx), OnApply::Nothing),
             OnApply::Op(op) => self.on_op_applied(&op, outcome, fx),
             OnApply::Reaped => namespace.on_reaped(cx, log),
@@ -157,8 +171,17 @@ impl MetaServer {
         }
     }
 
+    fn resume_directory_waiters(&mut self, fx: &mut Effects) {
+        self.leader.directories.take_waiters(&self.cx).into_iter().for_each(|request| self.route_op(request, fx));
+        self.log.request_read_index(&self.cx);
+    }
+
     fn on_op_applied(&mut self, done: &InFlightOp, outcome: Outcome, fx: &mut Effects) {
-        let deferred = self.leader.namespace.take_deferred();
+        let mut deferred = self.leader.namespace.take_deferred();
+        if outcome == Outcome::Leased {
+            mark!("directories.change-overtaken");
+            deferred.push(done.to_request());
+        }
         self.recovery.on_op_applied(&done.op);
         if let (MetaOp::ReleaseCs { cs, force }, Outcome::Op { result: Ok(_), .. }) = (&done.op, &outcome) {
             self.salvage().on_removal(*cs, *force);
@@ -186,7 +209,10 @@ impl MetaServer {
     fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
         let grants = self.grants();
         let result = namespace::evaluate(grants.cx, grants.servers, grants.sessions, &grants.sizes(), query);
-        if !self.leader.namespace.defer_if_unlinking(&self.log, &self.leader.leases, query, &result) {
+        let Leader { sessions, leases, directories, namespace, .. } = &mut self.leader;
+        if !directories.hold_query(&self.cx, sessions, query, &result, fx)
+            && !namespace.defer_if_unlinking(&self.log, leases, query, &result)
+        {
             self.grants().reply(query.client, query.id(), &query.op, query.want, result, fx);
         }
     }

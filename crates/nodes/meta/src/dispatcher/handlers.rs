@@ -2,6 +2,7 @@
 
 use super::{Leader, MetaServer};
 use crate::clients::ClientHandler;
+use crate::directories::DirectoryHandler;
 use crate::grants::GrantHandler;
 use crate::joins::JoinHandler;
 use crate::maps::MapHandler;
@@ -47,10 +48,26 @@ impl MetaServer {
     }
 
     pub(super) fn grants(&mut self) -> GrantHandler<'_> {
+        self.directories().grants
+    }
+
+    pub(super) fn directories(&mut self) -> DirectoryHandler<'_> {
         let MetaServer { cx, log, servers, leader, budgets, .. } = self;
-        let Leader { hold, sessions, attr_caches, leases, fences, views, joins, takeovers, declarations, .. } = leader;
+        let Leader {
+            hold,
+            sessions,
+            attr_caches,
+            leases,
+            fences,
+            views,
+            joins,
+            takeovers,
+            declarations,
+            directories,
+            ..
+        } = leader;
         let budget = &mut budgets.files;
-        GrantHandler {
+        let grants = GrantHandler {
             cx,
             log,
             hold,
@@ -64,13 +81,26 @@ impl MetaServer {
             takeovers,
             declarations,
             budget,
-        }
+        };
+        DirectoryHandler { grants, directories }
     }
 
     pub(super) fn namespace(&mut self) -> NamespaceHandler<'_> {
         let MetaServer { cx, log, members, servers, leader, .. } = self;
-        let Leader { hold, sessions, attr_caches, leases, fences, namespace, .. } = leader;
-        NamespaceHandler { cx, log, members, hold, servers, sessions, attr_caches, leases, fences, namespace }
+        let Leader { hold, sessions, attr_caches, leases, fences, directories, namespace, .. } = leader;
+        NamespaceHandler {
+            cx,
+            log,
+            members,
+            hold,
+            servers,
+            sessions,
+            attr_caches,
+            leases,
+            fences,
+            directories,
+            namespace,
+        }
     }
 
     pub(super) fn clients(&mut self) -> ClientHandler<'_> {

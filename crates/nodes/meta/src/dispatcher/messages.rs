@@ -2,7 +2,6 @@
 
 use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
-use crate::log::OnApply;
 use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, ReturnedLease};
 use crate::servers;
@@ -10,10 +9,10 @@ use crate::servers::{Heartbeat, Registration};
 use crate::volumes;
 use host::node::Effects;
 use marks::mark;
-use meta_state::Command;
 use types::{CsId, Incarnation, NodeId, SessionId};
 use wire::admin::{AdminMsg, Reply, Request};
 use wire::coordination::CoordinationMsg;
+use wire::directories::DirectoryMsg;
 use wire::health::HealthMsg;
 use wire::integrity::IntegrityMsg;
 use wire::names::MetaOp;
@@ -70,7 +69,14 @@ impl MetaServer {
                 fx.send.push((from, Msg::Health(HealthMsg::Reply(Box::new(health)))));
             }
             (NodeId::Client(client), Msg::ToMds(message)) if cx.is_leader() => self.route_client(client, message, fx),
-            (NodeId::Client(_), Msg::ToMds(_)) => {
+            (NodeId::Client(client), Msg::Directory(message)) if cx.is_leader() => {
+                if let DirectoryMsg::Batch { session, stamp, batch } = *message
+                    && self.admit(client, session, client, fx)
+                {
+                    self.directories().handle(client, session, stamp, batch, fx);
+                }
+            }
+            (NodeId::Client(_), Msg::ToMds(_) | Msg::Directory(_)) => {
                 fx.send.push((
                     from,
                     Msg::FromMds(FromMds::NotLeader { leader: cx.other_leader(), mds: members.addresses(cx) }),
@@ -119,10 +125,17 @@ impl MetaServer {
             | ToMds::InvalidateAck { session, incarnation, .. }
             | ToMds::RevokeAck { session, incarnation, .. } => (session, incarnation),
         };
-        if incarnation == client && self.leader.sessions.record_contact(&self.cx, session, client) {
+        if self.admit(client, session, incarnation, fx) {
+            self.route_session(client, session, message, fx);
+        }
+    }
+
+    /// Returns true if a message comes from an attached session. Otherwise tells its sender to attach.
+    fn admit(&mut self, client: Incarnation, session: SessionId, incarnation: Incarnation, fx: &mut Effects) -> bool {
+        let is_attached = incarnation == client && self.leader.sessions.record_contact(&self.cx, session, client);
+        if is_attached {
             // An earlier duplicate of its `Attach` would no longer match the leases that it holds.
             self.leader.backlog.forget(NodeId::Client(client));
-            self.route_session(client, session, message, fx);
         } else {
             // The client must first attach in this term and declare its leases. If its session has ended, it finds
             // out then.
@@ -130,6 +143,7 @@ impl MetaServer {
             let reply = FromMds::NotLeader { leader: Some(self.cx.id), mds: self.members.addresses(&self.cx) };
             fx.send.push((NodeId::Client(client), Msg::FromMds(reply)));
         }
+        is_attached
     }
 
     /// Routes a message from an attached session.
@@ -146,7 +160,8 @@ impl MetaServer {
                 self.route_op(OpRequest { client, session, slot, seq, op, want, remover }, fx);
             }
             ToMds::InvalidateAck { term, number, .. } => {
-                self.namespace().handle_invalidate_ack(session, term, number, fx)
+                self.namespace().handle_invalidate_ack(session, term, number, fx);
+                self.directories().serve_held_replies(fx);
             }
             ToMds::Map { ino, epoch, first, count, allocate, id, .. } => {
                 self.maps().handle(MapRequest { session, ino, epoch, id, first, count }, allocate, fx);
@@ -165,7 +180,9 @@ impl MetaServer {
             ToMds::RecallProgress { ino, epoch, remaining, .. } => {
                 leases.handle_recall_progress(cx, session, ino, epoch, remaining)
             }
-            ToMds::RevokeAck { ino, epoch, end, .. } => leases.handle_revoke_ack(cx, log, session, ino, epoch, end),
+            ToMds::RevokeAck { ino, epoch, end, .. } => {
+                leases.handle_revoke_ack(cx, log, sessions, session, ino, epoch, end, fx)
+            }
             ToMds::FileEndReply { number, end, .. } => leases.handle_end_reply(cx, log, session, number, end),
             ToMds::Attach { .. }
             | ToMds::Status { .. }
@@ -242,9 +259,7 @@ impl MetaServer {
             CsToMds::Verified { cs, incarnation, number, replicas } if cs == from => {
                 self.recovery().handle_verified(cs, incarnation, number, &replicas)
             }
-            CsToMds::Deleted { cs, chunk, replica } if cs == from => {
-                log.propose(cx, &Command::Deleted { cs, chunk, copy: replica }, OnApply::Nothing);
-            }
+            CsToMds::Deleted { cs, chunk, replica } if cs == from => servers.record_deletion(cs, chunk, replica),
             _ => {} // The id in the message does not match the sender, or the server has to try again.
         }
     }

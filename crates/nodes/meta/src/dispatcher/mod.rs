@@ -13,6 +13,7 @@ use crate::clients::Origins;
 use crate::config::{HostOptions, MetaConfig};
 use crate::context::Context;
 use crate::details::QuotaWarnings;
+use crate::directories::Directories;
 use crate::divergence::Digests;
 use crate::fences::Fences;
 use crate::grants::Declarations;
@@ -85,6 +86,7 @@ struct Leader {
     takeovers: Takeovers,
     marking: Marking,
     declarations: Declarations,
+    directories: Directories,
     namespace: Namespace,
     salvage: Salvage,
     watchers: Watchers,
@@ -285,7 +287,7 @@ impl MetaServer {
         fences.send_paced(cx, servers, leases, backlog, fx);
         fences.sweep_witnesses(cx, log, servers);
         servers.announce_deaths(cx, sessions.iter().map(|(_, client)| client.incarnation), fx);
-        servers.sweep_deletions(cx, hold, fx);
+        servers.sweep_deletions(cx, log, hold, fx);
         if self.salvage().sweep(fx) {
             self.suspects().check_all_servers();
         }
@@ -298,6 +300,8 @@ impl MetaServer {
         self.recovery.sweep_throttle(&self.cx, &self.leader.sessions);
         self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
         self.namespace().sweep(fx);
+        self.directories().serve_held_replies(fx);
+        self.leader.directories.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
         self.digests.sweep(&self.cx, &mut self.log);
         self.leader.namespace.reap(&self.cx, &mut self.log);
         self.members.sweep(&self.cx, &mut self.log);

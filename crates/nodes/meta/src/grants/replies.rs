@@ -7,7 +7,7 @@ use crate::volumes;
 use host::node::Effects;
 use types::{Incarnation, NodeId, OpId, SessionId};
 use wire::meta::AttrCacheGrant;
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, cacheable_inodes};
 use wire::share::Sharing;
 use wire::{LeaseKind, Msg};
 
@@ -23,7 +23,12 @@ impl GrantHandler<'_> {
         fx: &mut Effects,
     ) {
         let (cx, mut grant) = (self.cx, None);
+        // The stored reply to a repeated change can name an inode whose directory has been leased since.
+        let is_leased = !cx.state.directory_leases().is_empty()
+            && op.is_write()
+            && cacheable_inodes(op, &outcome).into_iter().any(|ino| cx.state.foreign_lease(ino, id.session).is_some());
         if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
+            && !is_leased
             && want != LeaseKind::None
         {
             let ino = attr.ino;
@@ -36,7 +41,7 @@ impl GrantHandler<'_> {
                 outcome = Err(MetaError::Unsupported);
             }
         }
-        let cacheable = self.grant_attr_cache(id.session, op, &outcome);
+        let cacheable = if is_leased { None } else { self.grant_attr_cache(id.session, op, &outcome) };
         let message = details::reply_message(cx, client, id, outcome, grant, cacheable);
         fx.send.push((NodeId::Client(client), Msg::FromMds(message)));
     }
@@ -47,7 +52,7 @@ impl GrantHandler<'_> {
         if !self.cx.state.may_cache(session) {
             return None;
         }
-        let inos = wire::names::cacheable_inodes(op, outcome);
+        let inos = cacheable_inodes(op, outcome);
         if !inos.iter().all(|ino| self.sizes().has_no_other_writer(*ino, session))
             || !self.sessions.is_attached(session)
         {

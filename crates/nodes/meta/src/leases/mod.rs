@@ -17,6 +17,7 @@ mod suspects;
 
 pub(crate) use file::{FenceScan, Waiter};
 pub(crate) use queue::Conflicts;
+pub(crate) use recalls::is_news;
 pub(crate) use reclaim::ReclaimStep;
 pub(crate) use share::Route;
 

@@ -18,6 +18,11 @@ use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::meta::FileEnd;
 use wire::{FromMds, LeaseKind};
 
+/// Whether a size report needs a commit. One for a removed file or with nothing new does not.
+pub(crate) fn is_news(cx: &Context, end: &FileEnd, source: EndSource) -> bool {
+    cx.state.inode(end.ino).is_some() && cx.state.end_may_change_state(end, source)
+}
+
 impl Leases {
     /// Recalls the file's write lease at once. Returns false if it has no writer.
     pub fn recall_writer(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) -> bool {
@@ -68,7 +73,7 @@ impl Leases {
     ) {
         if self.held(lease.ino, lease.session, lease.epoch) != Some(LeaseKind::Write) {
             lease.lasts.clear();
-        } else if let Some(end) = end.filter(|end| end.ino == lease.ino) {
+        } else if let Some(end) = end.filter(|end| end.ino == lease.ino && is_news(cx, end, EndSource::Holder)) {
             let cmd = Command::SetEnds { ends: vec![end], source: EndSource::Holder, time: cx.wall_time() };
             log.propose(cx, &cmd, OnApply::Return(lease));
             return;
@@ -164,12 +169,16 @@ impl Leases {
         &mut self,
         cx: &Context,
         log: &mut RaftLog,
+        sessions: &Sessions,
         session: SessionId,
         ino: InodeId,
         epoch: LeaseEpoch,
         end: Option<FileEnd>,
+        fx: &mut Effects,
     ) {
-        if let Some(end) = end.filter(|end| end.ino == ino)
+        if end.is_some() && cx.state.inode(ino).is_none() {
+            sessions.send(session, FromMds::ReturnOk { ino, epoch }, fx);
+        } else if let Some(end) = end.filter(|end| end.ino == ino)
             && !self.propose_ends(cx, log, vec![end], Some(session))
         {
             mark!("lease.end-not-proposed");

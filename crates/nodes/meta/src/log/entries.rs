@@ -5,7 +5,7 @@
 
 use super::RaftLog;
 use crate::context::Context;
-use crate::requests::{Attaching, InFlightOp, MapRequest, OpRequest, ReturnedLease};
+use crate::requests::{Attaching, BatchRequest, InFlightOp, MapRequest, OpRequest, ReturnedLease};
 use consensus::Apply;
 use host::node::Effects;
 use marks::mark;
@@ -58,6 +58,8 @@ pub(crate) enum OnApply {
     LossAccepted(Vec<ChunkId>),
     LockBatch,
     TimingBound,
+    Batch(BatchRequest),
+    DirectoriesRevoked { session: SessionId },
 }
 
 /// An entry that has been applied.
@@ -102,10 +104,10 @@ impl RaftLog {
         file: Option<InodeId>,
         touches: Vec<InodeId>,
     ) -> bool {
-        let (id, OpRequest { client, op, want, .. }) = (request.id(), request);
+        let (id, OpRequest { client, op, want, remover, .. }) = (request.id(), request);
         let notify = openers.iter().map(|(_, session)| *session).collect();
         let cmd = Command::Op { id, time: cx.wall_time(), op: op.clone(), place, openers };
-        self.propose(cx, &cmd, OnApply::Op(InFlightOp { client, id, op, want, file, touches, notify }))
+        self.propose(cx, &cmd, OnApply::Op(InFlightOp { client, id, op, want, remover, file, touches, notify }))
     }
 
     /// Proposes to mark a chunk as lost, or to remove the mark.

@@ -7,6 +7,7 @@ use crate::attr_caches::AttrCaches;
 use crate::capacity;
 use crate::context::Context;
 use crate::details;
+use crate::directories::Directories;
 use crate::fences::Fences;
 use crate::hold::Hold;
 use crate::leases::Leases;
@@ -37,6 +38,7 @@ pub(crate) struct NamespaceHandler<'a> {
     pub attr_caches: &'a mut AttrCaches,
     pub leases: &'a mut Leases,
     pub fences: &'a Fences,
+    pub directories: &'a mut Directories,
     pub namespace: &'a mut Namespace,
 }
 
@@ -55,6 +57,9 @@ impl NamespaceHandler<'_> {
                 Some(op) => request.op = op,
                 None => return details::send_reply(cx, client, id, Err(MetaError::LevelTooLow), fx),
             }
+        }
+        if self.directories.hold_change(cx, self.sessions, &request, fx) {
+            return;
         }
         if let MetaOp::ReportSizes { ends, .. } = &mut request.op {
             ends.truncate(REPORTED_SIZES_MAX);
@@ -218,6 +223,7 @@ impl NamespaceHandler<'_> {
         }
         let result = match outcome {
             Outcome::Op { result, .. } => result,
+            Outcome::Leased => return None,
             Outcome::Stale { .. } => return None, // The client received the reply long ago and has reused the slot.
             _ => Err(MetaError::SessionGone),
         };
@@ -235,7 +241,7 @@ impl NamespaceHandler<'_> {
     /// Drops the leases on files that the command removed.
     pub fn drop_removed_inodes(&mut self, outcome: &Outcome, fx: &mut Effects) {
         match outcome {
-            Outcome::Op { gone, .. } | Outcome::Ended { gone } => {
+            Outcome::Op { gone, .. } | Outcome::Ended { gone } | Outcome::Directories { gone, .. } => {
                 for ino in gone {
                     self.leases.remove_file(self.cx, self.log, self.sessions, *ino, fx);
                 }

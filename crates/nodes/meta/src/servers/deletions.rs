@@ -4,7 +4,9 @@ use super::ChunkServers;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::hold::Hold;
+use crate::log::{OnApply, RaftLog};
 use host::node::Effects;
+use meta_state::Command;
 use types::{ChunkId, CsId, Nanos, NodeId, ReplicaId};
 use wire::{MdsToCs, Msg};
 
@@ -20,11 +22,20 @@ pub(super) struct Deletions {
     next_pass: Nanos,
     /// The server at which the current pass continues.
     next_server: Option<CsId>,
+    /// The deletions that servers have confirmed since the last sweep. They share log entries.
+    confirmed: Vec<Command>,
 }
 
 impl ChunkServers {
-    pub fn sweep_deletions(&mut self, cx: &Context, hold: &Hold, fx: &mut Effects) {
+    pub fn record_deletion(&mut self, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
+        self.term.deletions.confirmed.push(Command::Deleted { cs, chunk, copy: replica });
+    }
+
+    pub fn sweep_deletions(&mut self, cx: &Context, log: &mut RaftLog, hold: &Hold, fx: &mut Effects) {
         let pass = &mut self.term.deletions;
+        for commands in std::mem::take(&mut pass.confirmed).chunks(TOMBSTONES_PER_SERVER) {
+            log.propose(cx, &Command::Batch(commands.to_vec()), OnApply::Nothing);
+        }
         if pass.next_server.is_none() && cx.now >= pass.next_pass {
             (pass.next_server, pass.next_pass) = (Some(CsId::default()), cx.now + PASS_INTERVAL);
         }

@@ -53,6 +53,10 @@ directly to the servers.
 
 cache=/PATH,cachesize=SIZE: use a read cache in that file, like -C and -R. See pstorage-ssd(7).
 
+metadata=sync|writeback: with sync, a create, unlink, rename or change of attributes is durable when it returns. With
+writeback, it is durable after fsync or within a few seconds, as on ext4, which makes work on many small files much faster.
+Other hosts see every change at once either way. writeback cannot be combined with cache=none.
+
 soft=TIME: fail an operation with an I/O error after this time, such as 30s, instead of waiting for the cluster.
 
 readahead=SIZE: how far the kernel reads ahead of a sequential reader (default 4M).
@@ -149,7 +153,10 @@ fn remount(a: &MountArgs, is_helper: bool) -> Result<()> {
     let mut options = Options { flags: current & kept, is_sloppy: a.sloppy, ..Options::default() };
     for option in a.options().filter(|option| *option != "remount") {
         match option.split_once('=') {
-            Some((name @ ("cache" | "cachesize" | "soft" | "full" | "queue" | "metrics" | "readahead"), _)) => {
+            Some((
+                name @ ("cache" | "cachesize" | "soft" | "full" | "queue" | "metrics" | "readahead" | "metadata"),
+                _,
+            )) => {
                 eprintln!("pstorage: a remount leaves `{name}` unchanged; unmount and mount again to change it")
             }
             _ => options.parse(option)?,
@@ -205,7 +212,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
     let mut options = Options { fsname, allow_other, is_sloppy: a.sloppy, ..Options::default() };
     let (mut soft, mut wait_for_space, mut over_io_uring) = (None, false, true);
     let mut read_cache = a.read_cache.clone();
-    let (mut metrics, mut read_ahead) = (None, READ_AHEAD_DEFAULT);
+    let (mut metrics, mut read_ahead, mut is_writeback) = (None, READ_AHEAD_DEFAULT, false);
     for o in a.options() {
         match o.split_once('=') {
             Some(("metrics", ports)) => {
@@ -221,6 +228,8 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
             }
             Some(("full", mode @ ("wait" | "error"))) => wait_for_space = mode == "wait",
             Some(("full", _)) => bail!("invalid option -o {o}: expected full=error or full=wait"),
+            Some(("metadata", mode @ ("sync" | "writeback"))) => is_writeback = mode == "writeback",
+            Some(("metadata", _)) => bail!("invalid option -o {o}: expected metadata=sync or metadata=writeback"),
             Some(("queue", kind @ ("auto" | "device"))) => over_io_uring = kind == "auto",
             Some(("queue", _)) => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
             _ if read_cache.parse_option(o)? => {}
@@ -233,6 +242,9 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
         Cache::None => Caching::None,
     };
     read_cache.check(cache)?;
+    if is_writeback && cache == Caching::None {
+        bail!("metadata=writeback cannot be combined with cache=none; remove one of the two options");
+    }
     let root = SetAttr {
         mode: a.mode.as_deref().map(parse_mode).transpose()?,
         uid: a.user.as_deref().map(|u| resolve_id("/etc/passwd", "user", u)).transpose()?,
@@ -240,7 +252,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
         ..SetAttr::default()
     };
     let root = (root != SetAttr::default()).then_some(root);
-    let settings = Settings { cache, subdirectory: None, soft };
+    let settings = Settings { cache, subdirectory: None, soft, is_writeback };
     Ok(MountConfig {
         at,
         subdirectory,
@@ -294,6 +306,10 @@ fn spawn_background(part: &str, more_options: &str) -> Result<(Child, String)> {
     if !more_options.is_empty() {
         c.args(["-o", more_options]);
     }
+    // The process leaves the working directory once it has mounted.
+    if let Some(directory) = connect::cluster::config_dir_override().and_then(|d| std::path::absolute(d).ok()) {
+        c.env("PSTORAGE_CONFIG", directory);
+    }
     c.env(BACKGROUND, part).stdin(Stdio::null()).stdout(Stdio::piped());
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
     let mut child = c.spawn().context("failed to start the background mount process")?;
@@ -313,6 +329,8 @@ fn detach(ready_line: &str) {
     println!("{ready_line}");
     let _ = std::io::stdout().flush();
     let _ = rustix::process::setsid();
+    // The caller's working directory could not be unmounted otherwise.
+    let _ = std::env::set_current_dir("/");
     if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
         let _ = rustix::stdio::dup2_stdin(&null);
         let _ = rustix::stdio::dup2_stdout(&null);

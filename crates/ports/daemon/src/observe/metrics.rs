@@ -174,6 +174,19 @@ impl Observed for Client {
             "Written bytes that exist only in the mount's memory.",
             self.buffered() as f64,
         );
+        let w = self.writeback_stats();
+        m.single_gauge(
+            "process_directory_leases",
+            "Directories on which the mount holds a lease.",
+            w.directories as f64,
+        );
+        m.counter(
+            "process_writeback_changes",
+            "Namespace changes that were acknowledged from memory.",
+            w.changes as f64,
+        );
+        m.counter("process_writeback_batches", "Batches of such changes that were committed.", w.batches as f64);
+        m.counter("process_writeback_losses", "How often uncommitted changes were lost.", w.losses as f64);
         m.counter("process_lost_leases", "Leases that were revoked.", s.gone as f64);
         m.counter("process_bad_checksums", "Replies with a checksum mismatch.", s.bad_crc as f64);
     }

@@ -1,7 +1,8 @@
 //! Verifies the guarantees of each durability mode with real processes, on hosts whose disks drop unflushed data on
-//! power loss.
+//! power loss. `--options` sets the mount options of the part `mount`.
 
 mod history;
+mod mount;
 pub mod writer;
 
 use anyhow::{Context, Result, bail};
@@ -60,7 +61,7 @@ struct Totals {
 
 /// Runs the test and returns its result line. `--only` selects durability modes and faults.
 pub fn run(a: &Arguments) -> Result<String> {
-    let (modes, rows) = (["flush", "sync"], FAULTS.map(|r| r.1));
+    let (modes, rows) = (["flush", "sync"], [&FAULTS.map(|r| r.1)[..], &["mount"]].concat());
     a.validate_parts(&[&modes[..], &rows[..]].concat())?;
     let work_dir = WorkDir::create(a)?;
     let product = Product::install(work_dir.dir())?;
@@ -82,6 +83,11 @@ pub fn run(a: &Arguments) -> Result<String> {
                     "{durability} {name} {turn}: {}",
                     line.with_context(|| format!("{durability} {name} {turn}"))?
                 );
+            }
+            if part(&rows, "mount") {
+                let line = t.run_mount_round(work_dir.dir(), &a.options);
+                println!("{durability} mount {turn}: {}", line.with_context(|| format!("{durability} mount {turn}"))?);
+                sums.rounds += 1;
             }
         }
         // Include one block beyond the writer's range, which the second client writes.

@@ -1,0 +1,139 @@
+//! Directory leases, under which a client changes the namespace in its memory and commits the changes in batches. See
+//! `docs/internals/protocols/directory-leases.md`.
+
+use crate::names::{Attr, FileKind, NewInode};
+use serde::{Deserialize, Serialize};
+use types::{InodeId, Layout, Nanos, SessionId, Term};
+
+/// The feature level from which directories can be leased.
+pub const DIRECTORY_LEASE_LEVEL: u16 = 6;
+/// How long a holder may use its leases, counted from the sending of the last batch that was confirmed.
+pub const DIRECTORY_LEASE_TERM: Nanos = crate::meta::CONTACT_TIMEOUT;
+/// The most directories that one batch may request.
+pub const REQUESTS_MAX: usize = 64;
+/// The most entries that the directories in one reply may have.
+pub const GRANTED_ENTRIES_MAX: u64 = 8192;
+
+/// A change of directory entries.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum NameChange {
+    /// Creates an inode with a reserved number. A new directory is leased to its creator.
+    Create {
+        parent: InodeId,
+        name: Vec<u8>,
+        ino: InodeId,
+        kind: FileKind,
+        new: NewInode,
+        rdev: u64,
+        /// The target of a symbolic link.
+        target: Vec<u8>,
+    },
+    /// With `keep`, the inode is retained as an orphan of the session.
+    Unlink {
+        parent: InodeId,
+        name: Vec<u8>,
+        keep: bool,
+    },
+    Rmdir {
+        parent: InodeId,
+        name: Vec<u8>,
+    },
+    /// Replaces an existing target, to which `keep` applies.
+    Rename {
+        parent: InodeId,
+        name: Vec<u8>,
+        to_parent: InodeId,
+        to_name: Vec<u8>,
+        keep: bool,
+    },
+}
+
+/// Where the content of a new file goes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum NewContent {
+    Inline(Vec<u8>),
+    /// The first chunk is allocated, and the holder writes it under a file lease.
+    Chunk,
+}
+
+/// The attributes of an inode at the end of a batch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct InodeUpdate {
+    pub ino: InodeId,
+    pub mode: u16,
+    pub uid: u32,
+    pub gid: u32,
+    pub atime: i64,
+    pub mtime: i64,
+    pub ctime: i64,
+    pub content: Option<NewContent>,
+}
+
+/// One step of a holder, which is applied atomically and in the order of its fields. An empty batch renews the leases.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Batch {
+    /// The number of times that the session's leases have been revoked.
+    pub epoch: u32,
+    /// Counts the batches of the session from 1.
+    pub number: u64,
+    /// Each with its time in nanoseconds since the Unix epoch.
+    pub names: Vec<(i64, NameChange)>,
+    pub updates: Vec<InodeUpdate>,
+    pub release: Vec<InodeId>,
+    /// The holder's kernel may still cache attributes from the released directories.
+    pub is_cached: bool,
+    /// The directories to lease. Any other inode stands for the directory that contains it.
+    pub acquire: Vec<InodeId>,
+    /// Replace the session's reserved inode numbers with a new range.
+    pub reserves_inodes: bool,
+}
+
+/// An entry of a leased directory.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LeasedEntry {
+    pub name: Vec<u8>,
+    pub attr: Attr,
+    pub layout: Layout,
+    /// The lease covers the inode too: no other session can use it without a recall.
+    pub is_covered: bool,
+    /// The session holds the file's write lease, so the size and times may be behind.
+    pub is_written: bool,
+}
+
+/// A leased directory with all its entries.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LeasedDirectory {
+    pub attr: Attr,
+    pub layout: Layout,
+    pub parent: InodeId,
+    pub has_xattrs: bool,
+    pub entries: Vec<LeasedEntry>,
+}
+
+/// What became of a batch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BatchResult {
+    Committed {
+        /// Those of the requested directories that the session now holds.
+        granted: Vec<LeasedDirectory>,
+        /// The session's unused inode numbers, as start and exclusive end.
+        inodes: (InodeId, InodeId),
+        /// The bytes of chunk space that the holder may use up per second before it has written them.
+        credit: u64,
+    },
+    /// The session's leases have been revoked. It continues in this epoch, after the batch `committed`.
+    Revoked { epoch: u32, committed: u64 },
+    /// The cluster is below [`DIRECTORY_LEASE_LEVEL`].
+    LevelTooLow,
+}
+
+/// The messages of [`Features::DIRECTORY_LEASES`](crate::hello::Features::DIRECTORY_LEASES).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DirectoryMsg {
+    /// Holder → leader. `stamp` is echoed in the reply.
+    Batch { session: SessionId, stamp: u64, batch: Batch },
+    /// Leader → holder: the reply to the batch with this epoch and number.
+    Reply { session: SessionId, term: Term, epoch: u32, number: u64, stamp: u64, result: BatchResult },
+    /// Leader → holder: commit the changes in these directories, and release them.
+    Recall { directories: Vec<InodeId> },
+}

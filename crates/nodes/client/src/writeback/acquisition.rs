@@ -1,0 +1,170 @@
+//! Which directory leases to request, and what a grant covers.
+
+use super::WritebackHandler;
+use super::tree::{Cover, Directory, IDLE_TIMEOUT, Node};
+use crate::files::File;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{InodeId, Nanos};
+use wire::directories::{LeasedDirectory, LeasedEntry, REQUESTS_MAX};
+use wire::hello::Features;
+use wire::names::FileKind;
+
+/// For how long a lease that was declined is not requested again.
+const DECLINED_BACKOFF: Nanos = Nanos::from_secs(1);
+/// After a request through a file was declined, none is made for this long, because the next file is probably in the same
+/// directory.
+const FILE_BACKOFF: Nanos = Nanos::from_millis(200);
+/// How often to try again on a cluster that is too old.
+pub(super) const UNSUPPORTED_BACKOFF: Nanos = Nanos::from_secs(30);
+/// Requests that follow each other within this time count as a walk through a tree.
+const WALK_GAP: Nanos = Nanos::from_millis(500);
+/// The request of a walk from which subdirectories are requested ahead. Their number doubles with each further one.
+const WALK_START: u32 = 3;
+/// With this many inodes in memory, no lease is requested and the least recently changed directories are released.
+pub(super) const NODES_MAX: usize = 1 << 16;
+/// The same for directories.
+pub(super) const DIRECTORIES_MAX: usize = 1 << 12;
+
+#[derive(Debug, Default)]
+pub(super) struct Acquisition {
+    /// What the next batch requests.
+    wanted: BTreeSet<InodeId>,
+    /// What the batch in flight requests for waiting operations.
+    requested: Vec<InodeId>,
+    declined: BTreeMap<InodeId, Nanos>,
+    files_paused_until: Nanos,
+    pub paused_until: Nanos,
+    /// The number of requests in the current walk, and the time of the last.
+    walk: (u32, Nanos),
+    /// Subdirectories of the directories that were granted during the walk, newest last.
+    frontier: Vec<InodeId>,
+    /// The ordinary operations that may still be changing an inode, by ticket.
+    changing: Vec<(u64, InodeId)>,
+    /// The inodes that such operations may have changed since the request in flight was sent.
+    changed: Option<BTreeSet<InodeId>>,
+}
+
+impl Acquisition {
+    pub fn is_wanted(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+    /// Drops the requests, whose operations make them again.
+    pub fn reset(&mut self) {
+        (self.wanted, self.requested, self.changed) = Default::default();
+    }
+}
+
+impl WritebackHandler<'_> {
+    /// Requests the lease on a directory, or on that of an inode of unknown type. Returns false if it is not to be had.
+    pub(super) fn request_lease(&mut self, ino: InodeId, is_directory: bool) -> bool {
+        let (now, session, state) = (self.now(), &self.client.session, &mut *self.state);
+        if session.is_attached() && !session.leader_supports(Features::DIRECTORY_LEASES) {
+            state.stats.is_unsupported = true;
+            return false;
+        }
+        let a = &mut state.acquisition;
+        if a.requested.contains(&ino) || a.wanted.contains(&ino) {
+            return true;
+        }
+        let may_request = session.is_attached()
+            && now >= a.paused_until
+            && (is_directory || now >= a.files_paused_until)
+            && a.declined.get(&ino).is_none_or(|until| now >= *until)
+            && state.tree.nodes.len() < NODES_MAX
+            && state.tree.directories.len() < DIRECTORIES_MAX;
+        a.wanted.extend(may_request.then_some(ino));
+        may_request
+    }
+
+    /// Records that an ordinary operation is about to change an inode.
+    pub(super) fn note_ordinary_change(&mut self, ticket: u64, ino: InodeId) {
+        let (ops, a) = (&self.client.ops, &mut self.state.acquisition);
+        // An operation enters `ops` only after its batch of waiters has been routed.
+        if a.changing.len() >= 64 && a.changing.len().is_power_of_two() && !self.state.has_progress {
+            a.changing.retain(|(other, _)| *other == ticket || ops.contains(*other));
+        }
+        a.changing.push((ticket, ino));
+        a.changed.iter_mut().for_each(|changed| _ = changed.insert(ino));
+    }
+
+    /// Returns what the batch that is about to be sent requests.
+    pub(super) fn take_requests(&mut self) -> Vec<InodeId> {
+        let (now, ops, state) = (self.now(), &self.client.ops, &mut *self.state);
+        let a = &mut state.acquisition;
+        a.requested = std::iter::from_fn(|| a.wanted.pop_first()).take(REQUESTS_MAX).collect();
+        if a.requested.is_empty() {
+            return Vec::new();
+        }
+        a.changing.retain(|(ticket, _)| ops.contains(*ticket));
+        a.changed = Some(a.changing.iter().map(|(_, ino)| *ino).collect());
+        if now.since(a.walk.1) >= WALK_GAP {
+            (a.walk.0, a.frontier) = (0, Vec::new());
+        }
+        a.walk = (a.walk.0.saturating_add(1), now);
+        let ahead = a.walk.0.checked_sub(WALK_START).map_or(0, |steps| 2usize << steps.min(6));
+        let is_new = |ino: &InodeId| !state.tree.nodes.contains_key(ino) && !a.requested.contains(ino);
+        let ahead = std::iter::from_fn(|| a.frontier.pop()).filter(is_new).take(ahead);
+        a.requested.iter().copied().chain(ahead).take(REQUESTS_MAX).collect()
+    }
+
+    /// Adopts the directories in the reply to a batch.
+    pub(super) fn on_granted(&mut self, granted: Vec<LeasedDirectory>) {
+        let (now, changed) = (self.now(), self.state.acquisition.changed.take().unwrap_or_default());
+        for directory in granted {
+            if !self.state.tree.nodes.contains_key(&directory.attr.ino) {
+                self.adopt(directory, &changed);
+            }
+        }
+        let (tree, a) = (&self.state.tree, &mut self.state.acquisition);
+        a.declined.retain(|_, until| now < *until);
+        for ino in a.requested.drain(..).filter(|ino| !tree.nodes.contains_key(ino)) {
+            a.declined.insert(ino, now + DECLINED_BACKOFF);
+            a.files_paused_until = now + FILE_BACKOFF;
+        }
+        a.wanted.retain(|ino| !tree.nodes.contains_key(ino));
+    }
+
+    fn adopt(
+        &mut self,
+        LeasedDirectory { attr, layout, parent, has_xattrs, entries }: LeasedDirectory,
+        changed: &BTreeSet<InodeId>,
+    ) {
+        let (directory, idle_at) = (attr.ino, self.now() + IDLE_TIMEOUT);
+        // What the front end has cached from earlier replies must not become valid again under the lease.
+        self.attr_cache.next_generation();
+        self.details.remove(directory);
+        let mut names = BTreeMap::new();
+        for LeasedEntry { name, mut attr, layout, is_covered, is_written } in entries {
+            let ino = attr.ino;
+            names.insert(name, (ino, attr.kind));
+            if attr.kind == FileKind::Dir {
+                self.state.acquisition.frontier.push(ino);
+                continue;
+            }
+            let view = self.client.files.get(ino).filter(|file| file.lease().is_write()).and_then(File::view);
+            view.inspect(|view| view.correct(&mut attr));
+            let cover = match is_covered && !changed.contains(&ino) {
+                false => Cover::None,
+                true if is_written && view.is_none() => Cover::Name,
+                true => Cover::Full,
+            };
+            if is_covered {
+                self.details.remove(ino);
+            }
+            self.state.tree.nodes.entry(ino).or_insert(Node {
+                attr,
+                layout,
+                cover,
+                parent: directory,
+                batch: 0,
+                target: None,
+            });
+        }
+        let node = Node { attr, layout, cover: Cover::Full, parent, batch: 0, target: None };
+        self.state.tree.nodes.insert(directory, node);
+        self.state
+            .tree
+            .directories
+            .insert(directory, Directory { entries: names, has_xattrs, idle_at, is_released: false });
+    }
+}

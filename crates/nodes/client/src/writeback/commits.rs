@@ -1,0 +1,227 @@
+//! Sends the batches to the leader, one at a time. They also acquire, renew and release the leases.
+
+use super::acquisition::{DIRECTORIES_MAX, NODES_MAX, UNSUPPORTED_BACKOFF};
+use super::content::NewFiles;
+use super::journal::Journal;
+use super::tree::Tree;
+use super::{Writeback, WritebackHandler};
+use crate::session::CALL_RETRY_INTERVAL;
+use host::node::Effects;
+use std::collections::BTreeSet;
+use types::{InodeId, Nanos};
+use wire::directories::{BatchResult, DIRECTORY_LEASE_TERM, DirectoryMsg, InodeUpdate};
+use wire::hello::Features;
+use wire::names::ATTR_CACHE_TTL;
+
+/// How often leases are renewed if there is nothing to commit.
+const RENEW_INTERVAL: Nanos = Nanos::from_millis(700);
+/// The kernel rounds its timeouts up to a clock tick.
+const KERNEL_TICK: Nanos = Nanos::from_millis(50);
+
+impl Writeback {
+    /// When [`WritebackHandler::advance`] must be called next.
+    pub fn deadline(&self, is_attached: bool) -> Nanos {
+        let lapse = if self.files.is_empty() || self.has_lapsed { Nanos::NEVER } else { self.valid_until };
+        let send = match self.journal.sent_at {
+            _ if !is_attached => Nanos::NEVER,
+            Some(sent) => sent + CALL_RETRY_INTERVAL,
+            None => self.next_batch_due(),
+        };
+        if self.has_progress { Nanos::ZERO } else { send.min(lapse) }
+    }
+    fn next_batch_due(&self) -> Nanos {
+        let holds = !self.tree.directories.is_empty() || !self.files.is_empty();
+        match self.acquisition.is_wanted() || self.recalled.iter().any(|d| !self.has_sealed_content(*d)) {
+            true => Nanos::ZERO,
+            false => self.journal.due().min(if holds { self.journal.renew_at } else { Nanos::NEVER }),
+        }
+    }
+    /// Whether the release of a directory waits for a handover, which no further batch would hasten.
+    fn has_sealed_content(&self, directory: InodeId) -> bool {
+        self.files.sealed().any(|ino| self.tree.nodes.get(&ino).is_some_and(|node| node.parent == directory))
+    }
+}
+
+impl WritebackHandler<'_> {
+    /// Notices what has ended, and sends the batch that is due.
+    pub fn advance(&mut self, fx: &mut Effects) {
+        self.collect_written();
+        if self.now() >= self.state.valid_until && !std::mem::replace(&mut self.state.has_lapsed, true) {
+            self.drop_cached_content();
+        }
+        if !self.client.session.is_attached() {
+            return;
+        }
+        match self.state.journal.sent_at {
+            Some(sent) if self.now().since(sent) >= CALL_RETRY_INTERVAL => self.send(fx),
+            None if self.now() >= self.state.next_batch_due() => {
+                self.complete_next_batch();
+                self.send(fx);
+            }
+            _ => {}
+        }
+    }
+    /// Repeats the batch in flight for a leader that has just accepted the session.
+    pub fn on_attached(&mut self, fx: &mut Effects) {
+        if self.state.journal.sent_at.is_some() {
+            self.send(fx);
+        }
+    }
+
+    pub(super) fn seal(&mut self) {
+        let mut contents = self.take_due_content();
+        let Writeback { tree, journal, .. } = &mut *self.state;
+        journal.seal(|ino| {
+            let attr = &tree.nodes.get(&ino)?.attr;
+            let (mode, uid, gid, atime, mtime, ctime) =
+                (attr.mode, attr.uid, attr.gid, attr.atime, attr.mtime, attr.ctime);
+            Some(InodeUpdate { ino, mode, uid, gid, atime, mtime, ctime, content: contents.remove(&ino) })
+        });
+    }
+
+    /// Adds the changes of leases to the batch that is about to be sent for the first time.
+    fn complete_next_batch(&mut self) {
+        let now = self.now();
+        if self.state.journal.first().is_none() {
+            self.seal();
+        }
+        self.recall_excess();
+        let (release, acquire) = (self.take_releases(), self.take_requests());
+        let state = &mut *self.state;
+        let is_cached =
+            release.iter().filter_map(|ino| state.tree.directories.get(ino)).any(|d| now < d.idle_at + KERNEL_TICK);
+        if is_cached {
+            self.attr_cache.assume_all_cached(now + ATTR_CACHE_TTL);
+        }
+        // The new range replaces the old one, so no later batch may use that.
+        let is_last = state.journal.newest() <= state.journal.committed() + 1;
+        let reserves_inodes = is_last && state.inodes.0 >= state.inodes.1;
+        if let Some(batch) = state.journal.first() {
+            (batch.release, batch.is_cached, batch.acquire, batch.reserves_inodes) =
+                (release, is_cached, acquire, reserves_inodes);
+        }
+    }
+    /// Gives up the least recently changed directories if there are too many inodes in memory.
+    fn recall_excess(&mut self) {
+        let Writeback { tree, recalled, .. } = &mut *self.state;
+        if recalled.is_empty() && (tree.nodes.len() >= NODES_MAX || tree.directories.len() >= DIRECTORIES_MAX) {
+            let mut by_age: Vec<_> =
+                tree.directories.iter().map(|(ino, directory)| (directory.idle_at, *ino)).collect();
+            by_age.sort_unstable();
+            recalled.extend(by_age.iter().take(by_age.len().div_ceil(4)).map(|(_, ino)| *ino));
+        }
+    }
+    /// Returns the recalled and the idle directories that the next batch can release, and stops using them.
+    fn take_releases(&mut self) -> Vec<InodeId> {
+        let (now, rules) = (self.now(), *self.client.env.rules());
+        let Writeback { tree, files, journal, recalled, .. } = &mut *self.state;
+        let with_content: BTreeSet<InodeId> =
+            files.inodes().filter_map(|ino| Some(tree.nodes.get(&ino)?.parent)).collect();
+        let is_idle = |(ino, directory): (&InodeId, &super::tree::Directory)| {
+            (now >= directory.idle_at + KERNEL_TICK && files.is_written_upto(u64::MAX)).then_some(*ino)
+        };
+        let mut release: BTreeSet<InodeId> =
+            tree.directories.iter().filter_map(is_idle).chain(recalled.iter().copied()).collect();
+        release.retain(|ino| {
+            (tree.nodes.get(ino).is_none_or(|node| node.batch <= journal.committed() + 1)
+                || !rules.releases_follow_changes)
+                && (!with_content.contains(ino) || !rules.releases_follow_content)
+        });
+        for ino in &release {
+            recalled.remove(ino);
+            tree.directories.entry(*ino).and_modify(|directory| directory.is_released = true);
+        }
+        release.into_iter().collect()
+    }
+    fn send(&mut self, fx: &mut Effects) {
+        let (now, session) = (self.now(), self.client.session.id());
+        let Some(batch) = self.state.journal.first().cloned() else { return };
+        if !self.client.session.leader_supports(Features::DIRECTORY_LEASES) {
+            return self.on_unsupported();
+        }
+        self.state.journal.sent_at = Some(now);
+        self.client.session.send_message(DirectoryMsg::Batch { session, stamp: now.0, batch }.into(), now, fx);
+    }
+
+    pub fn on_message(&mut self, message: DirectoryMsg) {
+        match message {
+            DirectoryMsg::Recall { directories } if self.state.is_enabled => self.state.recalled.extend(directories),
+            DirectoryMsg::Reply { session, term, epoch, number, stamp, result }
+                if session == self.client.session.id()
+                    && self.client.session.is_attached_in(term)
+                    && self.state.journal.is_in_flight(epoch, number) =>
+            {
+                self.on_reply(Nanos(stamp), result)
+            }
+            _ => {}
+        }
+    }
+    fn on_reply(&mut self, sent: Nanos, result: BatchResult) {
+        let (granted, inodes, credit) = match result {
+            BatchResult::Committed { granted, inodes, credit } => (granted, inodes, credit),
+            BatchResult::Revoked { epoch, committed } => {
+                return self.lose_leases(committed, Journal::resume(epoch, committed));
+            }
+            BatchResult::LevelTooLow => return self.on_unsupported(),
+        };
+        let (now, state) = (self.now(), &mut *self.state);
+        let done = state.journal.on_committed();
+        state.valid_until = state.valid_until.max(sent + DIRECTORY_LEASE_TERM);
+        state.journal.renew_at = sent + RENEW_INTERVAL;
+        state.has_lapsed &= now >= state.valid_until;
+        (state.files.credit, state.has_progress) = (credit, true);
+        (state.stats.batches, state.stats.is_unsupported) = (state.stats.batches + 1, false);
+        if done.batch.reserves_inodes {
+            state.inodes = inodes;
+        }
+        self.client.data.contact.confirm(sent, self.client.env);
+        for directory in done.batch.release {
+            self.state.tree.remove_directory(directory);
+            self.client.calls.note_write_lease_ended(directory);
+            self.attr_cache.next_generation();
+        }
+        done.inodes.into_iter().for_each(|ino| self.forget_if_removed(ino));
+        for ino in done.discards {
+            self.client.with_file(ino, |file| file.discard());
+        }
+        self.on_granted(granted);
+        if done.batch.updates.is_empty() {
+            self.retry_handovers();
+        }
+        self.request_file_leases(done.batch.number);
+    }
+
+    /// No lease can be held on such a cluster, so the batch has only asked for some.
+    fn on_unsupported(&mut self) {
+        self.state.stats.is_unsupported = true;
+        self.state.acquisition.paused_until = self.now() + UNSUPPORTED_BACKOFF;
+        self.on_session_lost();
+    }
+    pub fn on_session_lost(&mut self) {
+        if self.state.is_enabled {
+            self.lose_leases(self.state.journal.committed(), Journal::default());
+        }
+    }
+    /// Drops everything after the leases have ended with the batch `committed`.
+    fn lose_leases(&mut self, committed: u64, journal: Journal) {
+        self.drop_cached_content();
+        let state = &mut *self.state;
+        let (tree, files): (Tree, NewFiles) = (std::mem::take(&mut state.tree), std::mem::take(&mut state.files));
+        let is_lost =
+            |ino: &InodeId| files.is_unwritten(*ino) || tree.nodes.get(ino).is_some_and(|n| n.batch > committed);
+        let lost: Vec<InodeId> = tree.nodes.keys().copied().filter(is_lost).collect();
+        let has_lost = !lost.is_empty();
+        if has_lost {
+            state.stats.losses += 1;
+            state.losses.record_names(tree.names_of(|ino| is_lost(&ino) && !tree.directories.contains_key(&ino)));
+        }
+        if has_lost && self.client.env.rules().lost_changes_reported {
+            state.losses.record(lost);
+        }
+        state.acquisition.reset();
+        (state.journal, state.recalled, state.inodes) = (journal, BTreeSet::new(), Default::default());
+        (state.valid_until, state.has_progress) = (Nanos::ZERO, true);
+        self.attr_cache.next_generation();
+        self.fail_dependent_waiters(has_lost);
+    }
+}

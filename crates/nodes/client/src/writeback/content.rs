@@ -1,0 +1,282 @@
+//! The content of new files. It stays here under the directory lease. A small file that has been closed is then stored
+//! by its batch. Any other is handed to the write path under a file lease, once it exists in the cluster.
+
+use super::WritebackHandler;
+use super::routing::{Detour, Local, answer};
+use super::tree::Cover;
+use crate::event::Event;
+use crate::op::ClientAnswer;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use types::{INLINE_MAX, InodeId, Nanos};
+use wire::directories::NewContent;
+use wire::names::MetaOutcome;
+use wire::settings::INLINE_IS_FULL;
+
+/// A file that grows beyond this is handed to the write path.
+const FILE_MAX: u64 = 1 << 20;
+/// Writes wait while this many bytes are here or being written out.
+const BYTES_MAX: u64 = 32 << 20;
+/// The most inline data in one batch.
+const BATCH_INLINE_MAX: usize = 512 << 10;
+/// The space that a chunk takes beyond its content, at most.
+const CHUNK_OVERHEAD: u64 = 64 << 10;
+/// A file that stays open is handed over after this time.
+const OPEN_AGE_MAX: Nanos = Nanos::from_millis(500);
+/// The period to which the leader's credit applies.
+const CREDIT_PERIOD: Nanos = Nanos::from_secs(1);
+
+#[derive(Debug)]
+struct NewFile {
+    data: Vec<u8>,
+    created: Nanos,
+    /// An application may have it open, and the front end may cache it.
+    is_open: bool,
+    /// An operation waits for it.
+    is_forced: bool,
+    /// The batch after which it is handed over, once that is sealed.
+    batch: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NewFiles {
+    files: BTreeMap<InodeId, NewFile>,
+    bytes: u64,
+    /// The files that are to be handed over or are being written out, with their batch, oldest first.
+    handovers: VecDeque<(u64, InodeId)>,
+    /// The sizes of those that are being written out.
+    writing: BTreeMap<InodeId, u64>,
+    writing_bytes: u64,
+    pub credit: u64,
+    /// How much of the credit has been used, and since when.
+    spent: (u64, Nanos),
+}
+
+impl NewFiles {
+    pub fn contains(&self, ino: InodeId) -> bool {
+        self.files.contains_key(&ino)
+    }
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+    pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.files.keys().copied()
+    }
+    /// The files that wait for their handover.
+    pub fn sealed(&self) -> impl Iterator<Item = InodeId> {
+        self.files.iter().filter(|(_, file)| file.batch.is_some()).map(|(ino, _)| *ino)
+    }
+    /// Whether the file has content that the servers have not acknowledged.
+    pub fn is_unwritten(&self, ino: InodeId) -> bool {
+        self.files.get(&ino).is_some_and(|file| !file.data.is_empty()) || self.writing.contains_key(&ino)
+    }
+    pub fn is_written_upto(&self, batch: u64) -> bool {
+        self.handovers.front().is_none_or(|(oldest, _)| *oldest > batch)
+    }
+    pub fn create(&mut self, ino: InodeId, is_open: bool, now: Nanos) {
+        self.files.insert(ino, NewFile { data: Vec::new(), created: now, is_open, is_forced: false, batch: None });
+    }
+    /// Returns false if the file is not here.
+    pub fn set_open(&mut self, ino: InodeId, is_open: bool) -> bool {
+        self.files.get_mut(&ino).map(|file| file.is_open = is_open).is_some()
+    }
+    pub fn remove(&mut self, ino: InodeId) -> Option<Vec<u8>> {
+        let data = self.files.remove(&ino)?.data;
+        self.bytes -= data.len() as u64;
+        Some(data)
+    }
+    /// Makes room for a file to grow to `size`.
+    fn reserve(&mut self, ino: InodeId, size: u64, now: Nanos) -> Result<&mut Vec<u8>, Detour> {
+        let file = self.files.get_mut(&ino).filter(|_| size <= FILE_MAX).ok_or(Detour::Ordinary)?;
+        let (growth, held) = (size.saturating_sub(file.data.len() as u64), self.bytes + self.writing_bytes);
+        if now.since(self.spent.1) >= CREDIT_PERIOD {
+            self.spent = (held, now);
+        }
+        let charge = growth + if file.data.is_empty() { CHUNK_OVERHEAD } else { 0 };
+        if self.spent.0 + charge > self.credit {
+            return Err(Detour::Ordinary);
+        }
+        if held >= BYTES_MAX {
+            return Err(Detour::Wait);
+        }
+        (self.spent.0, self.bytes) = (self.spent.0 + charge, self.bytes + growth);
+        file.data.resize(file.data.len() + growth as usize, 0);
+        Ok(&mut file.data)
+    }
+}
+
+impl WritebackHandler<'_> {
+    /// Returns the size of a new file that may be changed here now.
+    fn check_new_file(&mut self, ino: InodeId) -> Result<u64, Detour> {
+        let size = self.state.files.files.get(&ino).ok_or(Detour::Ordinary)?.data.len() as u64;
+        self.check_covered(ino).map(|()| size)
+    }
+    fn note_content_changed(&mut self, ino: InodeId, size: u64) {
+        let time = self.client.env.wall();
+        if let Some(node) = self.state.tree.nodes.get_mut(&ino) {
+            (node.attr.size, node.attr.mtime, node.attr.ctime) = (size, time, time);
+        }
+        self.note_change(ino, true);
+    }
+
+    /// Writes at an offset, or appends.
+    pub(super) fn write(&mut self, ino: InodeId, offset: Option<u64>, data: &[u8]) -> Local {
+        let size = self.check_new_file(ino)?;
+        let start = offset.unwrap_or(size);
+        if !data.is_empty() {
+            let end = start.saturating_add(data.len() as u64);
+            let content = self.state.files.reserve(ino, end, self.client.env.now())?;
+            content[start as usize..end as usize].copy_from_slice(data);
+            self.note_content_changed(ino, size.max(end));
+        }
+        Ok(Ok(if offset.is_some() { ClientAnswer::Done } else { ClientAnswer::Placed(start) }))
+    }
+    /// Shrinks a file. One that grows is left to the ordinary path, which stores no zeros.
+    pub(super) fn truncate(&mut self, ino: InodeId, size: u64) -> Local {
+        let removed = self.check_new_file(ino)?.checked_sub(size).ok_or(Detour::Ordinary)?;
+        self.state.files.files.entry(ino).and_modify(|file| file.data.truncate(size as usize));
+        self.state.files.bytes -= removed;
+        self.note_content_changed(ino, size);
+        answer(self.state.tree.nodes.get(&ino).map_or(MetaOutcome::Done, |node| node.outcome()))
+    }
+    pub(super) fn read(&mut self, ino: InodeId, offset: u64, length: u32) -> Local {
+        let file = self.state.files.files.get(&ino).filter(|_| self.state.tree.covered(ino).is_some());
+        let data = &file.ok_or(Detour::Ordinary)?.data;
+        if !self.is_valid() {
+            return Err(Detour::Wait);
+        }
+        let rest = &data[offset.min(data.len() as u64) as usize..];
+        Ok(Ok(ClientAnswer::Data(Bytes::copy_from_slice(&rest[..rest.len().min(length as usize)]))))
+    }
+
+    /// Has the open batch deal with a new file, even if it is open.
+    pub(super) fn force_content(&mut self, ino: InodeId) {
+        if let Some(file) = self.state.files.files.get_mut(&ino).filter(|file| file.batch.is_none()) {
+            file.is_forced = true;
+            self.note_change(ino, false);
+        }
+    }
+    pub(super) fn force_all_content(&mut self) {
+        self.state.files.inodes().collect::<Vec<_>>().into_iter().for_each(|ino| self.force_content(ino));
+    }
+    /// Fails until a later change cannot be committed without the content of this file.
+    pub(super) fn ensure_content_precedes(&mut self, ino: InodeId) -> Result<(), Detour> {
+        if self.state.files.files.get(&ino).is_some_and(|file| file.batch.is_none() && !file.data.is_empty()) {
+            self.force_content(ino);
+            self.seal();
+        }
+        if self.state.files.is_unwritten(ino) { Err(Detour::Wait) } else { Ok(()) }
+    }
+
+    /// Decides on the files that are due, and returns what the open batch says about their content.
+    pub(super) fn take_due_content(&mut self) -> BTreeMap<InodeId, NewContent> {
+        let (now, number, state) = (self.now(), self.state.journal.open_number(), &*self.state);
+        let is_inline_full = self.client.session.settings().iter().any(|(name, _)| name == INLINE_IS_FULL);
+        let is_recalled = |ino: &InodeId| state.tree.nodes.get(ino).is_some_and(|n| state.recalled.contains(&n.parent));
+        let is_due = |(ino, file): &(&InodeId, &NewFile)| {
+            file.batch.is_none()
+                && (!file.is_open || file.is_forced || now.since(file.created) >= OPEN_AGE_MAX || is_recalled(ino))
+        };
+        let due: Vec<(InodeId, usize, bool)> =
+            state.files.files.iter().filter(is_due).map(|(ino, file)| (*ino, file.data.len(), file.is_open)).collect();
+        let (mut contents, mut room) = (BTreeMap::new(), BATCH_INLINE_MAX);
+        for (ino, length, is_open) in due {
+            let (files, is_small) = (&mut self.state.files, length <= INLINE_MAX && !is_inline_full);
+            if length == 0 {
+                files.remove(ino);
+                continue;
+            }
+            if is_small && !is_open && length <= room {
+                room -= length;
+                contents.extend(files.remove(ino).map(|data| (ino, NewContent::Inline(data))));
+            } else {
+                files.files.entry(ino).and_modify(|file| file.batch = Some(number));
+                files.handovers.push_back((number, ino));
+                contents.extend((!is_small).then_some((ino, NewContent::Chunk)));
+            }
+            self.note_change(ino, true);
+        }
+        contents
+    }
+
+    /// Requests the file leases for the handovers of a batch that has been committed.
+    pub(super) fn request_file_leases(&mut self, batch: u64) {
+        let files = &self.state.files;
+        for (_, ino) in files.handovers.iter().filter(|(number, ino)| *number == batch && files.contains(*ino)) {
+            self.client.calls.open_for_handover(*ino);
+        }
+    }
+    /// Repeats the requests that were answered without a lease.
+    pub(super) fn retry_handovers(&mut self) {
+        let (committed, files) = (self.state.journal.committed(), &self.state.files.files);
+        if !self.client.calls.has_handovers() {
+            let waiting = files.iter().filter(|(_, file)| file.batch.is_some_and(|batch| batch <= committed));
+            waiting.for_each(|(ino, _)| self.client.calls.open_for_handover(*ino));
+        }
+    }
+    /// Gives the content of a new file to the write path, if its batch is committed and its write lease has arrived.
+    pub fn try_handover(&mut self, ino: InodeId) {
+        let state = &mut *self.state;
+        let is_committed = |file: &&NewFile| file.batch.is_some_and(|batch| batch <= state.journal.committed());
+        let Some(is_open) = state.files.files.get(&ino).filter(is_committed).map(|file| file.is_open) else { return };
+        if !self.client.files.get(ino).is_some_and(|file| file.lease().is_write() && file.lease().held().is_some()) {
+            return;
+        }
+        let (data, mtime) =
+            (state.files.remove(ino).unwrap_or_default(), state.tree.nodes.get(&ino).map(|n| n.attr.mtime));
+        state.files.writing_bytes += data.len() as u64;
+        state.files.writing.insert(ino, data.len() as u64);
+        state.has_progress = true;
+        self.client.with_file(ino, |file| file.writer().adopt_content(data, mtime.unwrap_or_default()));
+        if is_open {
+            self.client.mark_cached(ino);
+        }
+        self.forget_if_removed(ino);
+    }
+    /// Drops a new file whose lease cannot be had, because it no longer exists.
+    pub fn on_handover_failed(&mut self, ino: InodeId) {
+        if self.state.files.remove(ino).is_some() {
+            self.state.losses.record(vec![ino]);
+            self.state.tree.nodes.entry(ino).and_modify(|node| node.cover = Cover::None);
+            self.state.has_progress = true;
+            self.forget_if_removed(ino);
+        }
+    }
+    /// Drops what is known about a removed inode once the cluster knows it too.
+    pub(super) fn forget_if_removed(&mut self, ino: InodeId) {
+        let state = &mut *self.state;
+        let is_removed =
+            state.tree.nodes.get(&ino).is_some_and(|n| n.attr.nlink == 0 && n.batch <= state.journal.committed());
+        if is_removed && !state.files.contains(ino) {
+            state.tree.nodes.remove(&ino);
+        }
+    }
+
+    /// Notices the write-outs that have ended. A failure is reported by the file's next flush.
+    pub(super) fn collect_written(&mut self) {
+        let state = &mut *self.state;
+        while let Some(&(_, ino)) = state.files.handovers.front() {
+            let file = self.client.files.get(ino);
+            if state.files.contains(ino) || file.is_some_and(|file| file.has_unwritten()) {
+                return;
+            }
+            state.files.handovers.pop_front();
+            state.files.writing_bytes -= state.files.writing.remove(&ino).unwrap_or(0);
+            state.has_progress = true;
+            if file.is_some_and(|file| file.unflushed().has_error()) {
+                state.tree.nodes.entry(ino).and_modify(|node| node.cover = node.cover.min(Cover::Name));
+                state.losses.record_names(state.tree.names_of(|other| other == ino));
+                self.attr_cache.next_generation();
+            }
+        }
+    }
+    /// Has the front end drop the pages of the new files, which are valid only during the term of the leases.
+    pub(super) fn drop_cached_content(&mut self) {
+        for (ino, _) in self.state.files.files.iter().filter(|(_, file)| file.is_open) {
+            self.client.env.notify(Event::Lost { ino: *ino });
+        }
+    }
+}
