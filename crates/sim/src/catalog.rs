@@ -22,6 +22,8 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         "coordination" => crate::cluster::coordination::scenarios::all(),
         #[cfg(feature = "cluster")]
         "multipath" => crate::cluster::coordination::multipath::scenarios::all(),
+        #[cfg(feature = "cluster")]
+        "writeback" => crate::cluster::writeback::scenarios::all(),
         _ => Vec::new(),
     }
 }

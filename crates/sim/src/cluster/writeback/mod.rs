@@ -3,6 +3,7 @@
 
 mod checker;
 mod model;
+pub mod scenarios;
 mod user;
 
 use super::{Cluster, ClusterConfig, MetaActor, Switches};
@@ -39,11 +40,8 @@ const FAULT_PHASE: u64 = 6 * S;
 const END_LIMIT: u64 = 60 * S;
 const STEP: u64 = 100 * MS;
 
-/// Runs one seed. `listen` receives the trace lines.
-pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
-    marks::take_counts();
-    let mut rng = Rng::new(seed);
-    let mut world = World::new(rng.next(), NetConfig::RELIABLE);
+fn build(seed: u64, switches: Switches, listen: Option<Sink>) -> (World, Shared) {
+    let mut world = World::new(seed, NetConfig::RELIABLE);
     listen.into_iter().for_each(|sink| world.trace.listen(sink));
     Cluster::new(ClusterConfig { clients: 0, switches, ..ClusterConfig::default() }).build(&mut world);
     let shared = Shared::default();
@@ -55,12 +53,18 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     for slot in world.all_slots() {
         world.start_later(slot, if world.slot(slot).role == Role::Client { START } else { MS });
     }
+    (world, shared)
+}
+
+/// Runs one seed. `listen` receives the trace lines.
+pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
+    marks::take_counts();
+    let mut rng = Rng::new(seed);
+    let (mut world, shared) = build(rng.next(), switches, listen);
     let mut stats = Stats::default();
-    let result = play(&mut world, &mut rng, &shared, &mut stats).and_then(|()| {
-        let lost = checker::check(&shared.borrow().lanes)?;
-        stats.counts.insert("changes rolled back".into(), lost);
-        shared.borrow().check_content()
-    });
+    inject_faults(&mut world, &mut rng, &mut stats);
+    let result = finish(&mut world, &shared).and_then(|()| check(&shared));
+    stats.counts.insert("changes rolled back".into(), *result.as_ref().unwrap_or(&0));
     let history = shared.borrow();
     stats.acknowledged = history.lanes.iter().map(|lane| lane.records.len() as u64).sum();
     stats.counts.extend(history.counts.iter().map(|(what, count)| (what.to_string(), *count)));
@@ -70,7 +74,13 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     Outcome { seed, failure: result.err().map(|reason| Failure { reason, detail }), stats, hash: world.trace.value() }
 }
 
-fn play(world: &mut World, rng: &mut Rng, shared: &Shared, stats: &mut Stats) -> Result<(), String> {
+/// Checks the history, and returns the number of changes that were rolled back.
+fn check(shared: &Shared) -> Result<u64, String> {
+    shared.borrow().check_content()?;
+    checker::check(&shared.borrow().lanes)
+}
+
+fn inject_faults(world: &mut World, rng: &mut Rng, stats: &mut Stats) {
     world.run_until(START + STEP);
     world.network.config = NetConfig::draw(rng);
     let fault_percent = rng.below(10) as u32;
@@ -80,6 +90,10 @@ fn play(world: &mut World, rng: &mut Rng, shared: &Shared, stats: &mut Stats) ->
             *stats.faults.entry(inject(world, rng)).or_default() += 1;
         }
     }
+}
+
+/// Ends the faults, has everything synced and read, and checks the final state.
+fn finish(world: &mut World, shared: &Shared) -> Result<(), String> {
     world.clear_faults();
     // Only when all clients have stopped changing the tree is everything published that the last reads must find.
     for phase in [Phase::Syncing, Phase::Reading] {

@@ -24,13 +24,15 @@ const BACKGROUND_TICKET: u64 = 2;
 pub enum Phase {
     #[default]
     Working,
+    /// The clients do only what a scenario tells them.
+    Scripted,
     Syncing,
     /// One client reads everything that has been published.
     Reading,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Known {
+pub struct Known {
     tag: Tag,
     ino: InodeId,
     is_directory: bool,
@@ -78,7 +80,7 @@ fn content(tag: Tag) -> Vec<u8> {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+pub enum Step {
     Names(Op),
     Write(Known),
     Close(Known),
@@ -142,6 +144,16 @@ impl User {
     pub fn changes(&self) -> u64 {
         self.changes
     }
+    /// Adds steps, which may name any published inode.
+    pub fn enqueue(&mut self, steps: impl IntoIterator<Item = Step>) {
+        self.known.splice(1..1, self.history.borrow().published.clone());
+        self.plan.extend(steps);
+        self.next_at = Nanos::ZERO;
+    }
+    /// The inode that it has created or looked up last.
+    pub fn newest(&self) -> Known {
+        self.known[self.known.len() - 1]
+    }
     pub fn has_finished(&self, phase: Phase) -> bool {
         self.planned == phase && self.plan.is_empty() && self.running.is_none()
     }
@@ -198,7 +210,7 @@ impl User {
         if self.plan.is_empty() && std::mem::replace(&mut self.planned, phase) != phase {
             if phase == Phase::Syncing {
                 self.plan.push_back(Step::Names(Op::Sync));
-            } else if !self.is_writeback {
+            } else if phase == Phase::Reading && !self.is_writeback {
                 self.known.extend(&self.history.borrow().published);
                 for known in self.history.borrow().published.iter().chain(&self.known[..1]) {
                     let last =
@@ -237,8 +249,8 @@ impl User {
             Op::Stat { tag } => MetaOp::Getattr { ino: self.ino(tag) },
             Op::Lookup { name } => MetaOp::Lookup { parent: entry(name).0, name: entry(name).1 },
             Op::List { tag } => MetaOp::Readdir { ino: self.ino(tag), after: Vec::new(), limit: 100 },
-            Op::Sync if self.rng.percent(30) || self.planned == Phase::Syncing => return ClientOp::SyncAll,
-            Op::Sync => return ClientOp::Flush { ino: Some(self.known[self.known.len() - 1].ino) },
+            Op::Sync if self.rng.percent(30) || self.planned != Phase::Working => return ClientOp::SyncAll,
+            Op::Sync => return ClientOp::Flush { ino: Some(self.newest().ino) },
         };
         ClientOp::Meta { op, want }
     }

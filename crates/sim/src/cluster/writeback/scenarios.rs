@@ -1,0 +1,146 @@
+//! Scripts for the cases that random faults rarely reach. They end with the same checks as a seed.
+
+use super::model::{Op, Tag};
+use super::user::{Phase, Shared, Step, User};
+use super::{START, STEP, build, check, finish};
+use crate::actor::{Role, SlotId};
+use crate::catalog::Script;
+use crate::cluster::Switches;
+use crate::world::{MS, S, Verdict, World};
+use wire::{Msg, ToMds};
+
+/// Returns the name, description and script of every scenario.
+pub fn all() -> Vec<(&'static str, &'static str, Script)> {
+    vec![
+        ("holder-cut-off", "another client changes the directory of a partitioned holder", holder_cut_off),
+        ("sync-then-death", "a holder dies just after a sync", sync_then_death),
+        ("link-then-death", "a holder dies just after an ordinary change that follows a local one", link_then_death),
+        ("recall-with-backlog", "a directory is recalled while several batches are waiting", recall_with_backlog),
+        ("slow-handover", "a directory is recalled while a new file waits for its lease", slow_handover),
+    ]
+}
+
+/// The directory that the holder has leased when a script begins.
+const LEASED: Tag = 1000;
+
+fn create(directory: Tag, name: u8, tag: Tag) -> Op {
+    Op::Create { name: (directory, name), tag, is_directory: false }
+}
+
+struct Stage {
+    world: World,
+    shared: Shared,
+    /// The client without write-back.
+    other: SlotId,
+    holder: SlotId,
+}
+
+impl Stage {
+    fn new(mutant: Option<&str>) -> Result<Stage, String> {
+        let switches = Switches::without(mutant).ok_or("unknown mutant")?;
+        let (mut world, shared) = build(1, switches, crate::scenario::trace_printer());
+        shared.borrow_mut().phase = Phase::Scripted;
+        world.run_until(START + 5 * STEP);
+        let clients = world.slots_of(Role::Client);
+        let mut s = Stage { world, shared, other: clients[0], holder: clients[1] };
+        s.run(s.holder, &[Op::Create { name: (0, b'd'), tag: LEASED, is_directory: true }, Op::Sync])?;
+        Ok(s)
+    }
+    fn begin(&mut self, slot: SlotId, steps: impl IntoIterator<Item = Step>) {
+        self.world.node::<User>(slot).into_iter().zip([steps]).for_each(|(user, steps)| user.enqueue(steps));
+        self.world.wake(slot);
+    }
+    fn run(&mut self, slot: SlotId, ops: &[Op]) -> Result<(), String> {
+        for op in ops {
+            self.begin(slot, [Step::Names(*op)]);
+            self.wait(slot)?;
+        }
+        Ok(())
+    }
+    fn wait(&mut self, slot: SlotId) -> Result<(), String> {
+        let limit = self.world.now() + 20 * S;
+        while !self.world.node::<User>(slot).is_some_and(|user| user.has_finished(Phase::Scripted)) {
+            if self.world.now() > limit {
+                return Err(format!("stall: the operations of slot {} do not end", slot.0));
+            }
+            self.world.run_until(self.world.now() + MS / 2);
+        }
+        Ok(())
+    }
+    /// Drops the holder's messages that match for a while.
+    fn drop_from_holder(&mut self, time: u64, matches: fn(&Msg) -> bool) {
+        let (holder, until) = (self.holder, self.world.now() + time);
+        let rule = move |m: &crate::world::Envelope<'_>| match m.from == holder && m.now < until && matches(m.msg) {
+            true => Verdict::Drop,
+            false => Verdict::Pass,
+        };
+        self.world.add_rule(Box::new(rule));
+    }
+    /// Returns the number of changes that were rolled back.
+    fn end(mut self) -> Result<u64, String> {
+        finish(&mut self.world, &self.shared)?;
+        check(&self.shared)
+    }
+    fn end_with_rollback_of(self, expected: u64) -> Result<(), String> {
+        match self.end()? {
+            lost if lost == expected => Ok(()),
+            lost => Err(format!("{lost} changes were rolled back instead of {expected}")),
+        }
+    }
+}
+
+fn holder_cut_off(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.drop_from_holder(5 * S, |_| true);
+    s.run(s.holder, &[create(LEASED, b'a', 1)])?;
+    s.run(s.other, &[create(LEASED, b'b', 2)])?;
+    s.run(s.holder, &[Op::Lookup { name: (LEASED, b'b') }, Op::Sync])?;
+    s.end_with_rollback_of(1)
+}
+
+fn sync_then_death(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.run(s.holder, &[create(LEASED, b'a', 1), Op::Sync, create(LEASED, b'b', 2)])?;
+    s.world.kill(s.holder);
+    s.end_with_rollback_of(1)
+}
+
+fn link_then_death(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.run(s.other, &[create(0, b'f', 2), Op::Sync])?;
+    s.run(s.holder, &[create(LEASED, b'a', 4), Op::Link { name: (0, b'g'), tag: 2 }])?;
+    s.world.kill(s.holder);
+    s.end_with_rollback_of(0)
+}
+
+fn recall_with_backlog(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.drop_from_holder(400 * MS, |message| matches!(message, Msg::Directory(_)));
+    // Each rename that replaces a file seals a batch.
+    let replace = Op::Rename { from: (LEASED, b'n'), to: (LEASED, b'a') };
+    s.run(s.holder, &[create(LEASED, b'a', 2), create(LEASED, b'n', 4), replace, create(LEASED, b'n', 6), replace])?;
+    s.run(s.holder, &[Op::Create { name: (LEASED, b'z'), tag: 8, is_directory: true }])?;
+    s.run(s.other, &[Op::List { tag: LEASED }])?;
+    s.end_with_rollback_of(0)
+}
+
+fn slow_handover(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.drop_from_holder(400 * MS, |message| matches!(message, Msg::ToMds(ToMds::Meta { .. })));
+    s.run(s.holder, &[create(LEASED, b'a', 1)])?;
+    s.run(s.other, &[Op::Lookup { name: (LEASED, b'a') }])?;
+    let file = s.world.node::<User>(s.other).map(|user| user.newest());
+    s.begin(s.other, file.map(Step::Read));
+    s.wait(s.other)?;
+    s.end_with_rollback_of(0)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn scenarios_pass_with_all_rules() {
+        for (name, what, script) in super::all() {
+            assert_eq!(script(None), Ok(()), "{name}: {what}");
+        }
+    }
+}
