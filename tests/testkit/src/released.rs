@@ -17,7 +17,7 @@ pub fn directory(commit: &str) -> Result<PathBuf> {
     Ok(tools::target_dir()?.join("releases").join(commit))
 }
 
-/// Builds these programs of `commit` unless they exist, and returns their directory. Each has the name of its package.
+/// Builds these programs of `commit` unless they exist, and returns their directory.
 pub fn build(commit: &str, programs: &[&str]) -> Result<PathBuf> {
     let dir = directory(commit)?;
     if programs.iter().all(|program| dir.join(program).is_file()) {
@@ -30,8 +30,8 @@ pub fn build(commit: &str, programs: &[&str]) -> Result<PathBuf> {
         .with_context(|| format!("commit {commit} is needed; use a clone with the full history"))?;
     run_in(&source, "tar", ["-xf", &archive])?;
     let mut build = tools::cargo();
-    build.args(["build", "--release", "--locked"]).current_dir(&source);
-    build.args(programs.iter().flat_map(|program| ["--package", program, "--bin", program]));
+    build.args(["build", "--release", "--locked", "--workspace"]).current_dir(&source);
+    build.args(programs.iter().flat_map(|program| ["--bin", program]));
     let status = build.env("CARGO_TARGET_DIR", source.join("target")).status().context("failed to run cargo")?;
     ensure!(status.success(), "building commit {commit} failed with {status}");
     for program in programs {
