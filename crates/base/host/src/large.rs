@@ -84,22 +84,24 @@ impl Slabs {
         }
         self.insert(base, slab);
     }
-    fn release(&mut self) {
-        for base in self.available[0].clone() {
-            let mut slab = self.remove(base);
-            if slab.used == 0 {
-                unmap(base, SLAB);
-                continue;
-            }
-            let mut free = (0..SLAB).step_by(MIN_LEN).filter(|at| slab.used & unit_mask(*at, MIN_LEN) == 0);
-            // Locked memory cannot be released, so such a slab stays in use.
-            slab.retired = free.all(|at| discard(base + at, MIN_LEN));
-            if slab.retired {
-                // Otherwise the kernel would refill the holes to rebuild the huge page.
-                advise(base, Advice::LinuxNoHugepage);
-            }
+    /// Marks the free parts of a slab as used, so that they can be released without the lock. Returns them, if there are any.
+    fn claim_free(&mut self, base: usize) -> Option<Units> {
+        self.available[0].contains(&base).then(|| {
+            let slab = self.remove(base);
+            self.insert(base, Slab { used: Units::MAX, ..slab });
+            !slab.used
+        })
+    }
+    /// Ends a claim. Returns true if the slab has been removed and must be unmapped.
+    fn end_claim(&mut self, base: usize, claimed: Units, is_discarded: bool) -> bool {
+        let slab = self.remove(base);
+        // A buffer that was freed meanwhile is still resident, so the slab stays in use until the next release.
+        let slab = Slab { used: slab.used & !claimed, retired: is_discarded && slab.used == Units::MAX };
+        let is_unused = slab.used == 0;
+        if !is_unused {
             self.insert(base, slab);
         }
+        is_unused
     }
 
     fn insert(&mut self, base: usize, slab: Slab) {
@@ -184,7 +186,27 @@ pub(crate) fn unused_bytes() -> usize {
 
 /// Returns all unused memory to the system.
 pub(crate) fn release() {
-    slabs().release();
+    release_from(&SLABS);
+}
+
+/// The system calls run without the lock, which the data path needs.
+fn release_from(pool: &Mutex<Slabs>) {
+    let slabs = || pool.lock().expect("the slab lock is poisoned");
+    let bases = slabs().available[0].clone();
+    for base in bases {
+        let Some(claimed) = slabs().claim_free(base) else { continue };
+        let mut free = (0..SLAB).step_by(MIN_LEN).filter(|at| claimed & unit_mask(*at, MIN_LEN) != 0);
+        // Locked memory cannot be released, so such a slab stays in use.
+        let is_discarded = claimed != Units::MAX && free.all(|at| discard(base + at, MIN_LEN));
+        if is_discarded {
+            // Otherwise the kernel would refill the holes to rebuild the huge page.
+            advise(base, Advice::LinuxNoHugepage);
+        }
+        let is_unused = slabs().end_claim(base, claimed, is_discarded);
+        if is_unused {
+            unmap(base, SLAB);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -196,6 +218,11 @@ mod tests {
     fn bytes<'a>(address: usize, len: usize) -> &'a mut [u8] {
         // SAFETY: the tests pass only buffers that they have allocated, one at a time.
         unsafe { std::slice::from_raw_parts_mut(pointer(address).cast(), len) }
+    }
+    fn release(slabs: &mut Slabs) {
+        let pool = Mutex::new(std::mem::replace(slabs, Slabs::new()));
+        release_from(&pool);
+        *slabs = pool.into_inner().unwrap();
     }
     /// The number of resident bytes of a slab, according to mincore(2).
     fn resident(base: usize) -> usize {
@@ -240,13 +267,24 @@ mod tests {
                 slabs.deallocate(address, len);
             }
             if step % 500 == 0 {
-                slabs.release();
+                release(&mut slabs);
             }
         }
         held.into_iter().for_each(|(address, len, _)| slabs.deallocate(address, len));
         assert_eq!((slabs.all.len(), slabs.free), (MAX_EMPTY_SLABS, MAX_EMPTY_SLABS * SLAB));
-        slabs.release();
+        release(&mut slabs);
         assert_eq!((slabs.all.len(), slabs.free, slabs.empty), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_slab_is_not_allocated_from_or_unmapped_while_it_is_claimed() {
+        let mut slabs = Slabs::new();
+        let base = slabs.allocate(MIN_LEN);
+        let claimed = slabs.claim_free(base).unwrap();
+        assert!(!(base..base + SLAB).contains(&slabs.allocate(MIN_LEN)));
+        slabs.deallocate(base, MIN_LEN);
+        assert!(slabs.all.contains_key(&base));
+        assert!(slabs.end_claim(base, claimed, true), "the last buffer was freed during the claim");
     }
 
     #[test]
@@ -257,7 +295,7 @@ mod tests {
         bytes(all[0], SLAB).fill(7);
         all[2..].iter().for_each(|address| slabs.deallocate(*address, MIN_LEN));
         assert_eq!(resident(all[0]), SLAB);
-        slabs.release();
+        release(&mut slabs);
         assert_eq!((resident(all[0]), slabs.free), (2 * MIN_LEN, 0));
         slabs.deallocate(all[0], MIN_LEN);
         assert_eq!(resident(all[0]), MIN_LEN);
