@@ -43,6 +43,8 @@ pub trait Node {
     fn id(&self) -> NodeId;
     /// Reports the features of `peer` when a connection is established, before its first message.
     fn connected(&mut self, _peer: NodeId, _features: Features) {}
+    /// Reports that the connection to `peer` that has just been established stays on this host.
+    fn found_on_same_host(&mut self, _peer: NodeId) {}
     /// Handles one input. `now` never decreases.
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects);
     /// Called once after each batch of inputs, so that the node can coalesce work such as log writes and

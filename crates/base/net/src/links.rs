@@ -77,12 +77,14 @@ pub(crate) struct Event {
 pub(crate) enum Report {
     Input(Input),
     Connected(NodeId, Features),
+    SameHost(NodeId),
 }
 impl Report {
     pub(crate) fn deliver(self, node: &mut impl Node, now: Nanos, fx: &mut Effects) {
         match self {
             Report::Input(input) => node.input(now, input, fx),
             Report::Connected(peer, features) => node.connected(peer, features),
+            Report::SameHost(peer) => node.found_on_same_host(peer),
         }
     }
 }
@@ -486,6 +488,9 @@ impl Links {
             self.reset(node, sink);
         }
         sink(Report::Connected(node, features));
+        if conn.dialled.is_some() && conn.remote.is_some_and(|remote| socket::is_own_address(&conn.fd, remote.ip())) {
+            sink(Report::SameHost(node));
+        }
         Ok(())
     }
 

@@ -87,6 +87,13 @@ pub(crate) fn check_connected(fd: impl AsFd) -> Result<(), Errno> {
     sockopt::socket_error(fd)?
 }
 
+/// Returns whether a connection to `remote` stays on this host, although that is a network address. A cluster on loopback
+/// addresses has no other hosts to tell apart.
+pub(crate) fn is_own_address(fd: &OwnedFd, remote: IpAddr) -> bool {
+    let local = net::getsockname(fd).ok().and_then(|address| SocketAddr::try_from(address).ok());
+    !remote.is_loopback() && local.is_some_and(|local| local.ip() == remote)
+}
+
 /// Makes closing the socket discard its unacknowledged data, which would otherwise arrive whenever the path recovers.
 pub(crate) fn discard_unsent(fd: &OwnedFd) {
     // On failure the data may arrive late, which peers tolerate.

@@ -144,6 +144,11 @@ impl Node for Client {
             self.session.on_connected(mds, features);
         }
     }
+    fn found_on_same_host(&mut self, peer: NodeId) {
+        if let NodeId::Cs(cs) = peer {
+            self.data.servers.note_local(cs);
+        }
+    }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.env.advance_clock(now);
         match input {

@@ -66,7 +66,9 @@ impl Fetcher<'_> {
         let order = (0..members.len()).map(|i| members[(start + i) % members.len()]);
         // A server's disk may be slow for hours. Prefer other members, and retry that server only occasionally.
         let is_slow = |member: &Member| self.fetches.slow_servers.get(&member.cs).is_some_and(|until| now < *until);
-        let member = match order.filter(|member| !fetch.tried.contains(&member.cs)).min_by_key(is_slow) {
+        // A member on this host saves the network's latency and bandwidth.
+        let cost = |member: &Member| (is_slow(member), !self.servers.is_local(member.cs));
+        let member = match order.filter(|member| !fetch.tried.contains(&member.cs)).min_by_key(cost) {
             Some(member) => member,
             None => {
                 fetch.tried.clear();

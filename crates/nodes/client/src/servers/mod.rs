@@ -4,7 +4,7 @@
 use crate::env::Env;
 use crate::session::Session;
 use replica::sequencer::{SeqOut, Sequencer};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Nanos};
 use wire::ReplicaReply;
 
@@ -42,6 +42,8 @@ pub(crate) struct ChunkServers {
     backlogged: BTreeMap<CsId, Nanos>,
     /// When the front end reported each server as down.
     down: BTreeMap<CsId, Nanos>,
+    /// The connected servers that run on this host.
+    local: BTreeSet<CsId>,
     /// The write credit in bytes that each server last granted.
     credits: BTreeMap<CsId, u64>,
     read_leases: BTreeMap<CsId, ReadLease>,
@@ -105,6 +107,13 @@ impl ChunkServers {
     pub fn reset(&mut self, cs: CsId) {
         self.newest.remove(&cs);
         self.backlogged.remove(&cs);
+        self.local.remove(&cs);
+    }
+    pub fn note_local(&mut self, cs: CsId) {
+        self.local.insert(cs);
+    }
+    pub fn is_local(&self, cs: CsId) -> bool {
+        self.local.contains(&cs)
     }
     pub fn note_down(&mut self, cs: CsId, now: Nanos) {
         self.down.insert(cs, now);
