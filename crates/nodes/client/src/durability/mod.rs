@@ -1,5 +1,6 @@
 //! Tracks the writes that are acknowledged but not yet durable, and detects their loss.
 
+mod predictor;
 mod schedule;
 
 pub(crate) use schedule::{FlushNotice, FlushSchedule};
@@ -7,6 +8,7 @@ pub(crate) use schedule::{FlushNotice, FlushSchedule};
 use crate::env::Env;
 use crate::op::ClientError;
 use marks::mark;
+use predictor::FlushPredictor;
 use std::collections::BTreeMap;
 use types::{ChunkId, InodeId, LeaseEpoch, Seq};
 use wire::meta::ChunkLoss;
@@ -42,9 +44,13 @@ pub(crate) struct Unflushed {
     /// A flush needs a lease.
     needs_lease: bool,
     return_flush: ReturnFlush,
+    predictor: FlushPredictor,
 }
 
 impl Unflushed {
+    pub fn predictor(&mut self) -> &mut FlushPredictor {
+        &mut self.predictor
+    }
     pub fn is_empty(&self) -> bool {
         self.newest.is_empty()
     }

@@ -5,6 +5,10 @@ use crate::op::ClientError;
 use types::{ChunkId, Seq};
 
 impl FileHandler<'_> {
+    /// Records that the application has asked for a flush of this file.
+    pub fn on_flush_requested(&mut self) {
+        self.file.unflushed.predictor().on_flush();
+    }
     /// Returns true if a flush no longer has to wait for `record` of a chunk. Without a lease, requests one.
     pub fn check_flushed(&mut self, chunk: ChunkId, record: Seq) -> bool {
         let (unflushed, chunks) = (&mut self.file.unflushed, &self.file.chunks);

@@ -134,6 +134,9 @@ impl<'a> FlushHandler<'a> {
 
     /// Starts an application's flush of one file, or of all files.
     pub fn start(&mut self, ticket: u64, kind: FlushKind, ino: Option<InodeId>) {
+        if let (FlushKind::Durable, Some(ino)) = (kind, ino) {
+            self.files.with_file(ino, |file| file.on_flush_requested());
+        }
         let files: BTreeSet<InodeId> = match ino {
             Some(ino) => [ino].into(),
             None => self.files.data.schedule.unsynced().chain(self.files.ops.modifications().map(|m| m.1)).collect(),

@@ -164,9 +164,11 @@ impl Writer<'_> {
             Content::Zero { discard: true, .. } => (WriteKind::Discard, Bytes::new()),
             Content::Zero { .. } | Content::Edge { .. } => (WriteKind::Zero, Bytes::new()),
         };
+        let is_durable = self.chunks.layout().durability == Durability::Sync
+            || self.unflushed.predictor().on_record(token, self.env.now());
         let header = WriteHeader {
             kind,
-            flags: if self.chunks.layout().durability == Durability::Sync { flags::DURABLE } else { 0 },
+            flags: if is_durable { flags::DURABLE } else { 0 },
             offset,
             length,
             file_end: size.issued(),
@@ -188,6 +190,7 @@ impl Writer<'_> {
     /// Completes a piece whose record all members have acknowledged.
     pub fn on_acknowledged(&mut self, token: u64) {
         let Some(InFlight { index, ticket, record, .. }) = self.take_in_flight(token) else { return };
+        self.unflushed.predictor().on_acknowledged(token, self.env.now());
         if let (Some(epoch), Some(chunk), Some(record)) = (self.lease.epoch(), self.chunks.get(index), record) {
             self.note_written(ticket, RecordLocation { chunk: chunk.id(), index, epoch, record });
         }

@@ -1,4 +1,4 @@
-//! Scenarios about flushes: the periodic background flush, and what a broken connection resends.
+//! Scenarios about flushes: the periodic background flush, predicted flushes, and what a broken connection resends.
 
 use super::super::ClusterConfig;
 use super::fixture::{ensure, expect_value, setup, setup_with};
@@ -20,6 +20,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "the connection to a server without a replica breaks while a flush is waiting",
             unrelated_reset as Script,
         ),
+        (
+            "flushed-writes-take-one-round-trip",
+            "a client that flushes every write stops sending flush requests, and its writes survive a power loss",
+            flushed_writes as Script,
+        ),
     ]
 }
 
@@ -39,6 +44,26 @@ fn periodic_flush(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&[mount]);
     c.power_cycle_all();
     expect_value("the write after a power loss", c.driver.read(reader, 0, 0)?, value)?;
+    c.driver.finish()
+}
+
+fn flushed_writes(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let (writer, reader) = (c.clients[0], c.clients[1]);
+    let flushes = c.driver.rule_count(move |m| m.from == writer && is_flush(m.msg));
+    let (mut value, mut while_learning) = (0, 0);
+    for round in 0..30 {
+        if round == 20 {
+            while_learning = flushes.get();
+        }
+        value = c.driver.write(writer, 0, 0)?;
+        let flush = c.driver.begin(writer, AppOp::Flush { file: 0 })?;
+        c.driver.wait(flush)?;
+    }
+    ensure(while_learning > 0 && flushes.get() == while_learning, "the last flushes needed requests of their own")?;
+    c.kill(&[writer]);
+    c.power_cycle_all();
+    expect_value("the last write after a power loss", c.driver.read(reader, 0, 0)?, value)?;
     c.driver.finish()
 }
 
