@@ -17,7 +17,7 @@ const LOSS_CHECKED_AFTER: Nanos = Nanos::from_secs(600);
 
 /// Returns the space figures that are reported to the leader.
 pub(crate) fn space(storage: &Storage, resync: &Resync) -> Space {
-    Space { fetched: resync.fetched_bytes(), ..storage.space() }
+    storage.space(resync.fetched_bytes())
 }
 
 /// Sends the disk report that has to precede the returned figures.

@@ -33,8 +33,8 @@ impl Storage {
         let used = usage.allocated_blocks.saturating_sub(usage.quarantined_blocks) * BLOCK_BYTES;
         (if self.store.is_disk_exhausted() { used } else { capacity }, used)
     }
-    /// Returns the space figures that are reported to the leader.
-    pub fn space(&self) -> Space {
+    /// Returns the space figures that are reported to the leader, with the bytes that resyncs have `fetched`.
+    pub fn space(&self, fetched: u64) -> Space {
         let (capacity, used) = self.capacity_and_used();
         let chunk_store::ReplicaTotals { replicas, unclean } = self.store.replica_totals();
         Space {
@@ -44,7 +44,7 @@ impl Storage {
             overhead: self.store.usage().journal_size,
             replicas,
             unclean,
-            fetched: 0,
+            fetched,
         }
     }
     /// Builds the disk report that has to precede `space`.
