@@ -22,6 +22,14 @@ use types::{BLOCK, ChunkId};
 /// The reason for failing the store if a completion does not fit its operation.
 pub(crate) const WRONG_RESULT: &str = "the disk returned a result of the wrong type for the operation";
 
+/// Where the result of a read goes.
+pub(crate) struct Slot {
+    /// The place among the pieces of its gather.
+    pub index: usize,
+    /// The data-area location, if the piece may be cached.
+    pub cache_at: Option<u64>,
+}
+
 /// The purpose of an in-flight disk operation.
 pub(crate) enum Pending {
     Journal {
@@ -38,7 +46,7 @@ pub(crate) enum Pending {
     Flush,
     Read {
         gather: u64,
-        slot: usize,
+        slot: Slot,
     },
     Merge {
         job: u64,

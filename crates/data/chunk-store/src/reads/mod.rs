@@ -8,7 +8,7 @@ pub(crate) use client::ColdRead;
 pub(crate) use source::{Locator, Source};
 
 use crate::cache::Cache;
-use crate::disk::{Disk, Pending};
+use crate::disk::{Disk, Pending, Slot};
 use crate::journal_writer::JournalWriter;
 use crate::request::{Effects, Ticket};
 use bytes::Bytes;
@@ -38,8 +38,6 @@ enum Purpose {
 struct Gather {
     purpose: Purpose,
     pieces: Pieces,
-    /// For each piece, its data-area location if the piece may be cached.
-    locs: Vec<Option<u64>>,
     /// The sources of a read that waits for pages. It returns what the chunk held when it was requested.
     waiting: Vec<Source>,
     reads_left: u32,
@@ -48,20 +46,18 @@ struct Gather {
 
 impl Gather {
     fn new(purpose: Purpose) -> Gather {
-        Gather { purpose, pieces: Vec::new(), locs: Vec::new(), waiting: Vec::new(), reads_left: 0, error: None }
+        Gather { purpose, pieces: Vec::new(), waiting: Vec::new(), reads_left: 0, error: None }
     }
 
     fn add_piece(&mut self, piece: Bytes) {
         self.pieces.push(Some(piece));
-        self.locs.push(None);
     }
 
     /// Adds a piece that has to be read, and returns its slot.
-    fn add_read(&mut self, cache_at: Option<u64>) -> usize {
+    fn add_read(&mut self, cache_at: Option<u64>) -> Slot {
         self.pieces.push(None);
-        self.locs.push(cache_at);
         self.reads_left += 1;
-        self.pieces.len() - 1
+        Slot { index: self.pieces.len() - 1, cache_at }
     }
 
     /// Replies to a client, or returns the pieces for their consumer.
@@ -127,7 +123,7 @@ impl Reads {
     pub fn on_read(
         &mut self,
         id: u64,
-        slot: usize,
+        slot: Slot,
         result: Result<Bytes, DiskError>,
         cache: &mut Cache,
         fx: &mut Effects,
@@ -136,10 +132,10 @@ impl Reads {
         gather.reads_left -= 1;
         match result {
             Ok(piece) => {
-                if let Some(loc) = gather.locs[slot] {
+                if let Some(loc) = slot.cache_at {
                     cache.offer(loc, &piece);
                 }
-                gather.pieces[slot] = Some(piece);
+                gather.pieces[slot.index] = Some(piece);
             }
             Err(error) => gather.error = Some(error),
         }

@@ -9,7 +9,7 @@ pub use open::open;
 
 use crate::cache::Cache;
 use crate::checkpoint::{Checkpoints, Phase};
-use crate::disk::{Disk, Pending, WRONG_RESULT};
+use crate::disk::{Disk, Pending, Slot, WRONG_RESULT};
 use crate::durability::Durability;
 use crate::error::StoreError;
 use crate::growth::Growth;
@@ -86,7 +86,7 @@ impl ChunkStore {
         self.pump(fx);
     }
 
-    fn on_read(&mut self, gather: u64, slot: usize, result: Result<Bytes, DiskError>, fx: &mut Effects) {
+    fn on_read(&mut self, gather: u64, slot: Slot, result: Result<Bytes, DiskError>, fx: &mut Effects) {
         let Some((consumer, pieces)) = self.reads.on_read(gather, slot, result, &mut self.cache, fx) else { return };
         match consumer {
             Consumer::Merge { job } => self.merger().on_read(job, pieces, fx),
@@ -141,7 +141,7 @@ impl ChunkStore {
         }
         self.journal.form_batches(self.durability.reportable(), &mut self.disk, fx);
         self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);
-        self.checkpoints.request_if_due(&self.journal, &self.space, self.disk.geo());
+        self.checkpoints.request_if_due(&self.journal, self.replicas.overlay_blocks(), &self.space, self.disk.geo());
         while self.step_checkpoint(fx) {
             self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
         }
