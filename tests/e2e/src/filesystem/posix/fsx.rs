@@ -27,7 +27,8 @@ const KINDS: [Kind; 3] = [
 
 pub(super) fn run(p: &Fixture<'_>) -> Result<String> {
     let program = tools::install_crate("fsx", VERSION)?;
-    let plain = ExtraMount::mount(p.dev, &format!("cache=none,{}", p.options), &p.local.join("plain"))?;
+    // `metadata=writeback` needs the cache, so this mount never has it.
+    let plain = ExtraMount::mount(p.dev, &format!("cache=none,{},metadata=sync", p.options), &p.local.join("plain"))?;
     let started = Instant::now();
     let mut runs = Vec::new();
     for kind in &KINDS {
