@@ -225,7 +225,7 @@ impl User {
     fn ino(&self, tag: Tag) -> InodeId {
         self.known.iter().find(|known| known.tag == tag).expect("operations name only known inodes").ino
     }
-    fn to_client_op(&mut self, op: Op) -> ClientOp {
+    fn prepare_op(&mut self, op: Op) -> ClientOp {
         let entry = |(directory, name): Name| (self.ino(directory), vec![name]);
         let mut want = LeaseKind::None;
         let op = match op {
@@ -285,7 +285,7 @@ impl User {
                     Op::SetGroup { tag, .. } => _ = self.cache.remove(&self.ino(tag)),
                     _ => {}
                 }
-                self.to_client_op(op)
+                self.prepare_op(op)
             }
         };
         self.running = Some((step, begin));
