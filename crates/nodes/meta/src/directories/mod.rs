@@ -8,6 +8,7 @@ pub(crate) use batches::DirectoryHandler;
 
 use crate::attr_caches::Wait;
 use crate::context::Context;
+use crate::hold::Hold;
 use crate::limits::{RECALL_TOTAL_TIMEOUT, RETRY_INTERVAL, STALE_PAGES_TIMEOUT};
 use crate::log::{OnApply, RaftLog};
 use crate::requests::{BatchRequest, OpRequest, OpResult};
@@ -56,6 +57,8 @@ pub(crate) struct Directories {
     held_replies: Vec<HeldReply>,
     /// Holders whose leases are no longer extended, and whether their revocation has been proposed.
     cut_off: BTreeMap<SessionId, bool>,
+    /// When the cluster was last seen to be held. Terms and recalls count from then at the earliest.
+    held_at: Nanos,
 }
 
 impl Directories {
@@ -148,15 +151,20 @@ impl Directories {
     }
 
     /// Repeats recalls, and revokes the leases of holders that have ended or ignore them.
-    pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog, sessions: &Sessions, fx: &mut Effects) {
+    pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog, sessions: &Sessions, hold: &Hold, fx: &mut Effects) {
         let (leases, now) = (cx.state.directory_leases(), cx.now);
         self.contended.retain(|_, until| now < *until);
         self.waiters.retain(|_, (_, arrived)| now.since(*arrived) < WAITER_TIMEOUT);
         self.send_recalls(cx, sessions, fx);
+        // Batches are dropped during a hold, so a holder can neither renew nor release.
+        if hold.is_active(cx) {
+            self.held_at = now;
+            self.cut_off.retain(|_, is_proposed| *is_proposed);
+        }
         let mut awaited = BTreeSet::new();
         for (holder, recall) in self.recalls.iter().filter_map(|(d, recall)| Some((leases.holder_of(*d)?, recall))) {
             awaited.insert(holder);
-            if now.since(recall.since) >= RECALL_TOTAL_TIMEOUT {
+            if now.since(recall.since.max(self.held_at)) >= RECALL_TOTAL_TIMEOUT {
                 self.cut_off.entry(holder).or_insert(false);
             }
         }
@@ -169,7 +177,8 @@ impl Directories {
                 continue;
             }
             let (held, extended) = (leases.held_by(session).count(), self.extended.get(&session).copied());
-            let has_expired = now.since(extended.unwrap_or(cx.leader_since())) >= LEASE_TERM;
+            let held_at = if cx.is_session_live(session) { self.held_at } else { Nanos::ZERO };
+            let has_expired = now.since(extended.unwrap_or(cx.leader_since()).max(held_at)) >= LEASE_TERM;
             if held > 0 && !has_expired && cx.rules.revocations_wait_for_expiry {
                 continue;
             }

@@ -301,7 +301,7 @@ impl MetaServer {
         self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
         self.namespace().sweep(fx);
         self.directories().serve_held_replies(fx);
-        self.leader.directories.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
+        self.leader.directories.sweep(&self.cx, &mut self.log, &self.leader.sessions, &self.leader.hold, fx);
         self.digests.sweep(&self.cx, &mut self.log);
         self.leader.namespace.reap(&self.cx, &mut self.log);
         self.members.sweep(&self.cx, &mut self.log);
