@@ -335,6 +335,12 @@ impl Server {
                 "lost the directory leases, and with them the changes that were not yet committed; the next fsync fails"
             );
         }
+        if stats.lost_files > before.lost_files {
+            tracing::warn!(
+                files = stats.lost_files - before.lost_files,
+                "could not write out the content of new files; the next fsync fails"
+            );
+        }
         if stats.is_unsupported && !before.is_unsupported {
             tracing::warn!(
                 "metadata=writeback needs feature level 6, so every change is committed before it returns; upgrade all \

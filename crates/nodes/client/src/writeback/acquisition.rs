@@ -143,9 +143,12 @@ impl WritebackHandler<'_> {
             }
             let view = self.client.files.get(ino).filter(|file| file.lease().is_write()).and_then(File::view);
             view.inspect(|view| view.correct(&mut attr));
+            // Closing a fully covered file neither writes out nor reports an error.
+            let needs_close =
+                self.client.files.get(ino).is_some_and(|f| f.has_unwritten() || f.unflushed().has_error());
             let cover = match is_covered && !changed.contains(&ino) {
                 false => Cover::None,
-                true if is_written && view.is_none() => Cover::Name,
+                true if needs_close || (is_written && view.is_none()) => Cover::Name,
                 true => Cover::Full,
             };
             if is_covered {

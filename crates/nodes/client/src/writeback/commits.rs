@@ -209,11 +209,14 @@ impl WritebackHandler<'_> {
         let (tree, files): (Tree, NewFiles) = (std::mem::take(&mut state.tree), std::mem::take(&mut state.files));
         let is_lost =
             |ino: &InodeId| files.is_unwritten(*ino) || tree.nodes.get(ino).is_some_and(|n| n.batch > committed);
-        let lost: Vec<InodeId> = tree.nodes.keys().copied().filter(is_lost).collect();
+        // A file that is being written out may be in a directory that has been released.
+        let writing = files.writing_names().map(|(_, ino)| ino);
+        let lost: Vec<InodeId> = tree.nodes.keys().copied().filter(is_lost).chain(writing).collect();
         let has_lost = !lost.is_empty();
         if has_lost {
             state.stats.losses += 1;
             state.losses.record_names(tree.names_of(|ino| is_lost(&ino) && !tree.directories.contains_key(&ino)));
+            state.losses.record_names(files.writing_names());
         }
         if has_lost && self.client.env.rules().lost_changes_reported {
             state.losses.record(lost);

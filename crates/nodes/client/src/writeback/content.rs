@@ -3,7 +3,7 @@
 
 use super::WritebackHandler;
 use super::routing::{Detour, Local, answer};
-use super::tree::Cover;
+use super::tree::{Cover, EntryName};
 use crate::event::Event;
 use crate::op::ClientAnswer;
 use bytes::Bytes;
@@ -29,6 +29,8 @@ const CREDIT_PERIOD: Nanos = Nanos::from_secs(1);
 #[derive(Debug)]
 struct NewFile {
     data: Vec<u8>,
+    /// `None` once it has been removed.
+    name: Option<EntryName>,
     created: Nanos,
     /// An application may have it open, and the front end may cache it.
     is_open: bool,
@@ -38,14 +40,21 @@ struct NewFile {
     batch: Option<u64>,
 }
 
+/// A file whose content is being written out. That may outlast the lease on its directory.
+#[derive(Debug)]
+struct Writing {
+    size: u64,
+    /// `None` once it has been removed.
+    name: Option<EntryName>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct NewFiles {
     files: BTreeMap<InodeId, NewFile>,
     bytes: u64,
     /// The files that are to be handed over or are being written out, with their batch, oldest first.
     handovers: VecDeque<(u64, InodeId)>,
-    /// The sizes of those that are being written out.
-    writing: BTreeMap<InodeId, u64>,
+    writing: BTreeMap<InodeId, Writing>,
     writing_bytes: u64,
     pub credit: u64,
     /// How much of the credit has been used, and since when.
@@ -76,8 +85,31 @@ impl NewFiles {
     pub fn is_written_upto(&self, batch: u64) -> bool {
         self.handovers.front().is_none_or(|(oldest, _)| *oldest > batch)
     }
-    pub fn create(&mut self, ino: InodeId, is_open: bool, now: Nanos) {
-        self.files.insert(ino, NewFile { data: Vec::new(), created: now, is_open, is_forced: false, batch: None });
+    pub fn create(&mut self, ino: InodeId, name: EntryName, is_open: bool, now: Nanos) {
+        self.files.insert(
+            ino,
+            NewFile { data: Vec::new(), name: Some(name), created: now, is_open, is_forced: false, batch: None },
+        );
+    }
+    /// Follows the rename or removal of a file, if it is here or being written out.
+    pub fn set_name(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>) {
+        let new = self.files.get_mut(&ino).map(|file| &mut file.name);
+        if let Some(stored) = new.or(self.writing.get_mut(&ino).map(|file| &mut file.name)) {
+            *stored = name.map(|(parent, name)| (parent, name.to_vec()));
+        }
+    }
+    /// Follows a removal on the ordinary path.
+    pub fn forget_name(&mut self, parent: InodeId, name: &[u8]) {
+        for file in self.writing.values_mut() {
+            file.name.take_if(|stored| stored.0 == parent && stored.1 == name);
+        }
+    }
+    /// The names of the files that are being written out.
+    pub fn writing_names(&self) -> impl Iterator<Item = (EntryName, InodeId)> {
+        self.writing.iter().filter_map(|(ino, file)| Some((file.name.clone()?, *ino)))
+    }
+    fn take_name(&mut self, ino: InodeId) -> Option<EntryName> {
+        self.files.get_mut(&ino)?.name.take()
     }
     /// Returns false if the file is not here.
     pub fn set_open(&mut self, ino: InodeId, is_open: bool) -> bool {
@@ -185,7 +217,8 @@ impl WritebackHandler<'_> {
         let (mut contents, mut room) = (BTreeMap::new(), BATCH_INLINE_MAX);
         for (ino, length, is_open) in due {
             let (files, is_small) = (&mut self.state.files, length <= INLINE_MAX && !is_inline_full);
-            if length == 0 {
+            // An open file needs its lease even if it is empty, or another session's unlink would destroy it.
+            if length == 0 && !is_open {
                 files.remove(ino);
                 continue;
             }
@@ -225,10 +258,13 @@ impl WritebackHandler<'_> {
         if !self.client.files.get(ino).is_some_and(|file| file.lease().is_write() && file.lease().held().is_some()) {
             return;
         }
+        let name = state.files.take_name(ino);
         let (data, mtime) =
             (state.files.remove(ino).unwrap_or_default(), state.tree.nodes.get(&ino).map(|n| n.attr.mtime));
         state.files.writing_bytes += data.len() as u64;
-        state.files.writing.insert(ino, data.len() as u64);
+        if !data.is_empty() {
+            state.files.writing.insert(ino, Writing { size: data.len() as u64, name });
+        }
         state.has_progress = true;
         self.client.with_file(ino, |file| file.writer().adopt_content(data, mtime.unwrap_or_default()));
         if is_open {
@@ -238,12 +274,20 @@ impl WritebackHandler<'_> {
     }
     /// Drops a new file whose lease cannot be had, because it no longer exists.
     pub fn on_handover_failed(&mut self, ino: InodeId) {
-        if self.state.files.remove(ino).is_some() {
-            self.state.losses.record(vec![ino]);
+        let name = self.state.files.take_name(ino);
+        if let Some(data) = self.state.files.remove(ino) {
+            if !data.is_empty() {
+                self.record_lost_content(ino, name);
+            }
             self.state.tree.nodes.entry(ino).and_modify(|node| node.cover = Cover::None);
             self.state.has_progress = true;
             self.forget_if_removed(ino);
         }
+    }
+    fn record_lost_content(&mut self, ino: InodeId, name: Option<EntryName>) {
+        self.state.stats.lost_files += 1;
+        self.state.losses.record(vec![ino]);
+        self.state.losses.record_names(name.map(|name| (name, ino)));
     }
     /// Drops what is known about a removed inode once the cluster knows it too.
     pub(super) fn forget_if_removed(&mut self, ino: InodeId) {
@@ -255,21 +299,24 @@ impl WritebackHandler<'_> {
         }
     }
 
-    /// Notices the write-outs that have ended. A failure is reported by the file's next flush.
+    /// Notices the write-outs that have ended.
     pub(super) fn collect_written(&mut self) {
-        let state = &mut *self.state;
-        while let Some(&(_, ino)) = state.files.handovers.front() {
-            let file = self.client.files.get(ino);
+        while let Some(&(_, ino)) = self.state.files.handovers.front() {
+            let (state, file) = (&mut *self.state, self.client.files.get(ino));
             if state.files.contains(ino) || file.is_some_and(|file| file.has_unwritten()) {
                 return;
             }
             state.files.handovers.pop_front();
-            state.files.writing_bytes -= state.files.writing.remove(&ino).unwrap_or(0);
+            let written = state.files.writing.remove(&ino);
+            state.files.writing_bytes -= written.as_ref().map_or(0, |file| file.size);
             state.has_progress = true;
             if file.is_some_and(|file| file.unflushed().has_error()) {
                 state.tree.nodes.entry(ino).and_modify(|node| node.cover = node.cover.min(Cover::Name));
-                state.losses.record_names(state.tree.names_of(|other| other == ino));
                 self.attr_cache.next_generation();
+                // A removed file matters only to those who have it open, and the write path tells them.
+                if let Some(name) = written.and_then(|file| file.name) {
+                    self.record_lost_content(ino, Some(name));
+                }
             }
         }
     }

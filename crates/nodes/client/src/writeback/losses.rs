@@ -1,7 +1,8 @@
 //! Acknowledged changes that were lost, until the applications have been told.
 
+use super::tree::EntryName;
 use crate::op::ClientError;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
 
 /// Beyond this many inodes or names, those of earlier losses are dropped.
@@ -11,10 +12,10 @@ const REMEMBERED_MAX: usize = 1 << 16;
 pub(super) struct Losses {
     /// The next flush of anything fails, because it stands for all earlier changes.
     is_unreported: bool,
-    /// The next flush of each of these fails.
+    /// The next write-out or flush of each of these fails.
     inodes: BTreeSet<InodeId>,
     /// Files whose content was lost. Their next rename fails, so that they replace no intact file.
-    names: BTreeSet<(InodeId, Vec<u8>)>,
+    names: BTreeMap<EntryName, InodeId>,
 }
 
 impl Losses {
@@ -27,14 +28,20 @@ impl Losses {
         self.is_unreported = true;
         self.inodes.extend(inodes);
     }
-    pub fn record_names(&mut self, names: Vec<(InodeId, Vec<u8>)>) {
+    pub fn record_names(&mut self, names: impl IntoIterator<Item = (EntryName, InodeId)>) {
         if self.names.len() > REMEMBERED_MAX {
             self.names.clear();
         }
         self.names.extend(names);
     }
-    pub fn contains(&self, ino: InodeId) -> bool {
-        self.inodes.contains(&ino)
+    /// Returns true if a write-out of this file has to fail.
+    pub fn take_inode(&mut self, ino: InodeId) -> bool {
+        self.inodes.remove(&ino)
+    }
+    /// Forgets a file whose content is being replaced. Returns true if it had a loss to report.
+    pub fn forget_file(&mut self, ino: InodeId) -> bool {
+        self.names.retain(|_, other| *other != ino);
+        self.take_inode(ino)
     }
     /// Returns true if a flush of this file, or of all files, has to fail.
     pub fn take_for_flush(&mut self, ino: Option<InodeId>) -> bool {
@@ -42,6 +49,6 @@ impl Losses {
     }
     /// Returns true if the name referred to a file whose content was lost.
     pub fn take_name(&mut self, parent: InodeId, name: &[u8]) -> bool {
-        !self.names.is_empty() && self.names.remove(&(parent, name.to_vec()))
+        !self.names.is_empty() && self.names.remove(&(parent, name.to_vec())).is_some()
     }
 }

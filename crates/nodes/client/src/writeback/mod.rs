@@ -40,6 +40,8 @@ pub struct WritebackStats {
     pub batches: u64,
     /// How often changes were lost with their leases.
     pub losses: u64,
+    /// New files whose content could not be written out.
+    pub lost_files: u64,
     /// The cluster is too old for directory leases, so all operations take the ordinary path.
     pub is_unsupported: bool,
 }

@@ -33,8 +33,33 @@ fn is_valid_name(name: &[u8]) -> bool {
     (1..=NAME_MAX).contains(&name.len()) && name != b"." && name != b".." && !name.iter().any(|b| matches!(b, b'/' | 0))
 }
 
+/// Returns the name that no longer refers to its earlier file after the operation.
+fn reassigned_name(op: &MetaOp) -> Option<Name<'_>> {
+    match op {
+        MetaOp::Create { parent, name, .. }
+        | MetaOp::Mkdir { parent, name, .. }
+        | MetaOp::Mknod { parent, name, .. }
+        | MetaOp::MakeNode { parent, name, .. }
+        | MetaOp::Symlink { parent, name, .. }
+        | MetaOp::Link { parent, name, .. }
+        | MetaOp::Unlink { parent, name, .. }
+        | MetaOp::Rename {
+            to_parent: parent, to_name: name, mode: RenameMode::Replace | RenameMode::NoReplace, ..
+        } => Some((*parent, name)),
+        _ => None,
+    }
+}
+
 impl WritebackHandler<'_> {
     pub(super) fn change_names(&mut self, op: &MetaOp, want: LeaseKind, remover: Option<&Remover>) -> Local {
+        if let MetaOp::Rename { parent, name, .. } = op
+            && self.state.losses.take_name(*parent, name)
+        {
+            return Ok(Err(Losses::ERROR));
+        }
+        if let Some((parent, name)) = reassigned_name(op) {
+            self.state.losses.take_name(parent, name);
+        }
         let of = |kind, new| Creation { kind, new, umask: 0, rdev: 0, target: &[] };
         let is_open = want != LeaseKind::None;
         match op {
@@ -54,7 +79,6 @@ impl WritebackHandler<'_> {
             }
             MetaOp::Unlink { parent, name, keep } => self.unlink((*parent, name), *keep, remover),
             MetaOp::Rmdir { parent, name } => self.remove_directory((*parent, name), remover),
-            MetaOp::Rename { parent, name, .. } if self.state.losses.take_name(*parent, name) => Ok(Err(Losses::ERROR)),
             MetaOp::Rename {
                 parent,
                 name,
@@ -152,10 +176,9 @@ impl WritebackHandler<'_> {
                     .directories
                     .insert(ino, Directory { entries, has_xattrs: false, idle_at: Nanos::ZERO, is_released: false });
             }
-            FileKind::File => state.files.create(ino, is_open, now),
+            FileKind::File => state.files.create(ino, (parent, name.to_vec()), is_open, now),
             _ => {}
         }
-        state.losses.take_name(parent, name);
         self.set_entry((parent, name), Some((ino, kind)), time);
         self.note_change(ino, false);
         let new = NewInode { mode, uid, gid, mtime: new.mtime, exact: true };
@@ -172,6 +195,7 @@ impl WritebackHandler<'_> {
         let node = self.state.tree.nodes.get_mut(&ino)?;
         (node.cover, node.attr.nlink, node.attr.ctime) = (Cover::None, 0, time);
         let attr = node.attr.clone();
+        self.state.files.set_name(ino, None);
         if keep {
             self.force_content(ino);
         } else {
@@ -239,6 +263,7 @@ impl WritebackHandler<'_> {
         self.set_entry(from, None, time);
         self.set_entry(to, Some(source), time);
         self.state.tree.nodes.entry(source.0).and_modify(|node| (node.parent, node.attr.ctime) = (to.0, time));
+        self.state.files.set_name(source.0, Some(to));
         self.note_change(source.0, false);
         let gone = target.and_then(|(ino, _)| self.drop_link(ino, keep, time));
         let (name, to_name) = (from.1.to_vec(), to.1.to_vec());

@@ -91,9 +91,16 @@ impl WritebackHandler<'_> {
                 self.write(*ino, Some(*offset), data)
             }
             ClientOp::Append { ino, data, buffered: true } => self.write(*ino, None, data),
-            ClientOp::Truncate { ino, size } => self.truncate(*ino, *size),
+            ClientOp::Truncate { ino, size } => {
+                if *size == 0 && self.state.losses.forget_file(*ino) {
+                    self.take_loss_error(Some(*ino));
+                }
+                self.truncate(*ino, *size)
+            }
             ClientOp::Read { ino, offset, length } => self.read(*ino, *offset, *length),
-            ClientOp::WriteOut { ino } if self.state.losses.contains(*ino) => Ok(Err(Losses::ERROR)),
+            ClientOp::WriteOut { ino } if self.state.losses.take_inode(*ino) => {
+                Ok(Err(self.take_loss_error(Some(*ino))))
+            }
             ClientOp::WriteOut { ino } if self.state.tree.covered(*ino).is_some() => DONE,
             ClientOp::Cached { ino } if self.state.files.set_open(*ino, true) => DONE,
             // Until the removal is committed, a crash would bring the file back.
@@ -159,7 +166,16 @@ impl WritebackHandler<'_> {
             ClientOp::SyncAll => None,
             _ => return Err(Detour::Ordinary),
         };
-        if self.state.losses.take_for_flush(flushed) { Ok(Err(Losses::ERROR)) } else { Err(Detour::Ordinary) }
+        if self.state.losses.take_for_flush(flushed) {
+            Ok(Err(self.take_loss_error(flushed)))
+        } else {
+            Err(Detour::Ordinary)
+        }
+    }
+    /// Returns the error for a loss. That of the file's write path is taken with it, so that the loss is reported once.
+    fn take_loss_error(&mut self, ino: Option<InodeId>) -> ClientError {
+        let own = ino.and_then(|ino| self.client.with_file(ino, |file| file.take_flush_error()));
+        own.flatten().unwrap_or(Losses::ERROR)
     }
 
     fn prepare_call(&mut self, ticket: u64, op: &MetaOp, want: LeaseKind, after: &mut Option<u64>) -> bool {
@@ -190,6 +206,13 @@ impl WritebackHandler<'_> {
             _ if !op.is_write() || !self.client.env.rules().ordinary_changes_wait => is_ready,
             // As when close writes out, a rename must not replace a file with one whose content is only in memory.
             MetaOp::Rename { .. } => is_ready & self.ensure_all_written(after),
+            MetaOp::Unlink { parent, name, .. } => {
+                is_ready &= self.ensure_all_committed(after);
+                if is_ready {
+                    self.state.files.forget_name(*parent, name);
+                }
+                is_ready
+            }
             _ => is_ready & self.ensure_all_committed(after),
         }
     }

@@ -7,6 +7,9 @@ use wire::names::{Attr, FileKind, MetaOutcome};
 /// A directory is released when nothing in it has been changed for this long.
 pub(super) const IDLE_TIMEOUT: Nanos = Nanos::from_secs(5);
 
+/// A directory and a name in it.
+pub(super) type EntryName = (InodeId, Vec<u8>);
+
 /// How much of an inode is decided here.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Cover {
@@ -100,9 +103,11 @@ impl Tree {
             }
         }
     }
-    /// Returns the names that refer to these inodes.
-    pub fn names_of(&self, is_wanted: impl Fn(InodeId) -> bool) -> Vec<(InodeId, Vec<u8>)> {
+    /// Returns the names that refer to these inodes, each with its inode.
+    pub fn names_of(&self, is_wanted: impl Fn(InodeId) -> bool) -> Vec<(EntryName, InodeId)> {
         let all = self.directories.iter().flat_map(|(parent, d)| d.entries.iter().map(move |entry| (*parent, entry)));
-        all.filter(|(_, (_, (ino, _)))| is_wanted(*ino)).map(|(parent, (name, _))| (parent, name.clone())).collect()
+        all.filter(|(_, (_, (ino, _)))| is_wanted(*ino))
+            .map(|(parent, (name, (ino, _)))| ((parent, name.clone()), *ino))
+            .collect()
     }
 }

@@ -2,6 +2,7 @@
 //! metadata servers are killed, frozen and partitioned.
 
 mod checker;
+mod content_scenarios;
 mod model;
 pub mod scenarios;
 mod user;

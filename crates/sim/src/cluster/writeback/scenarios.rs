@@ -1,5 +1,6 @@
 //! Scripts for the cases that random faults rarely reach. They end with the same checks as a seed.
 
+use super::content_scenarios as content;
 use super::model::{Op, Tag};
 use super::user::{Phase, Shared, Step, User};
 use super::{START, STEP, build, check, finish};
@@ -17,6 +18,19 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("link-then-death", "a holder dies just after an ordinary change that follows a local one", link_then_death),
         ("recall-with-backlog", "a directory is recalled while several batches are waiting", recall_with_backlog),
         ("slow-handover", "a directory is recalled while a new file waits for its lease", slow_handover),
+        (
+            "close-after-chmod",
+            "a written file comes under a lease, is closed and replaces another",
+            content::close_after_chmod,
+        ),
+        ("open-empty-file", "another client removes a new file that is open and empty", content::open_empty_file),
+        ("rewrite-after-loss", "files and names are used again after a loss", content::rewrite_after_loss),
+        ("write-out-fails", "a new file loses its lease after its directory was released", content::write_out_fails),
+        (
+            "write-out-expires",
+            "the session ends during a write-out in a released directory",
+            content::write_out_expires,
+        ),
     ]
 }
 
@@ -27,16 +41,16 @@ fn create(directory: Tag, name: u8, tag: Tag) -> Op {
     Op::Create { name: (directory, name), tag, is_directory: false }
 }
 
-struct Stage {
-    world: World,
+pub(super) struct Stage {
+    pub world: World,
     shared: Shared,
     /// The client without write-back.
-    other: SlotId,
-    holder: SlotId,
+    pub other: SlotId,
+    pub holder: SlotId,
 }
 
 impl Stage {
-    fn new(mutant: Option<&str>) -> Result<Stage, String> {
+    pub fn new(mutant: Option<&str>) -> Result<Stage, String> {
         let switches = Switches::without(mutant).ok_or("unknown mutant")?;
         let (mut world, shared) = build(1, switches, crate::scenario::trace_printer());
         shared.borrow_mut().phase = Phase::Scripted;
@@ -68,7 +82,7 @@ impl Stage {
         Ok(())
     }
     /// Drops the holder's messages that match for a while.
-    fn drop_from_holder(&mut self, time: u64, matches: fn(&Msg) -> bool) {
+    pub fn drop_from_holder(&mut self, time: u64, matches: fn(&Msg) -> bool) {
         let (holder, until) = (self.holder, self.world.now() + time);
         let rule = move |m: &crate::world::Envelope<'_>| match m.from == holder && m.now < until && matches(m.msg) {
             true => Verdict::Drop,

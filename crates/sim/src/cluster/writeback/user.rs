@@ -19,6 +19,7 @@ use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode
 const NAMES: u64 = 6;
 const TICKET: u64 = 1;
 const BACKGROUND_TICKET: u64 = 2;
+const CALL_TICKET: u64 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Phase {
@@ -88,7 +89,7 @@ pub enum Step {
 }
 
 pub struct User {
-    client: Client,
+    pub client: Client,
     history: Shared,
     lane: usize,
     rng: Rng,
@@ -103,6 +104,9 @@ pub struct User {
     cache: BTreeMap<InodeId, (Tag, u32, Nanos)>,
     plan: VecDeque<Step>,
     running: Option<(Step, u64)>,
+    /// A scenario's operation that is outside the history, and then its result.
+    call: Option<ClientOp>,
+    pub reply: Option<Result<ClientAnswer, ClientError>>,
     next_at: Nanos,
     /// The phase whose last steps have been planned.
     planned: Phase,
@@ -135,6 +139,8 @@ impl User {
             cache: BTreeMap::new(),
             plan: VecDeque::new(),
             running: None,
+            call: None,
+            reply: None,
             next_at: ctx.now + Nanos(50 * MS),
             planned: Phase::Working,
             changes: 0,
@@ -149,6 +155,10 @@ impl User {
         self.known.splice(1..1, self.history.borrow().published.clone());
         self.plan.extend(steps);
         self.next_at = Nanos::ZERO;
+    }
+    /// Starts an operation that the history does not record. Its result appears in `reply`.
+    pub fn call(&mut self, op: ClientOp) {
+        (self.call, self.next_at) = (Some(op), Nanos::ZERO);
     }
     /// The inode that it has created or looked up last.
     pub fn newest(&self) -> Known {
@@ -375,9 +385,13 @@ impl User {
             self.cache.clear();
         }
         drop(history);
-        for (_, result) in self.client.finished().into_iter().filter(|(ticket, _)| *ticket == TICKET) {
-            let running = self.running.take().expect("one operation is in flight");
-            self.finish(running, result, now);
+        for (ticket, result) in self.client.finished() {
+            if ticket == TICKET {
+                let running = self.running.take().expect("one operation is in flight");
+                self.finish(running, result, now);
+            } else if ticket == CALL_TICKET {
+                self.reply = Some(result);
+            }
         }
         for event in self.client.events() {
             if let Event::Forget { number, inos } = event {
@@ -408,6 +422,9 @@ impl Node for User {
         self.collect(now, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        if let Some(op) = self.call.take() {
+            self.client.submit(now, CALL_TICKET, op, fx);
+        }
         self.client.settle(now, fx);
         self.collect(now, fx);
         if self.running.is_none() && now >= self.next_at {

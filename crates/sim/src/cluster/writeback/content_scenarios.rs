@@ -1,0 +1,204 @@
+//! Scripts about the content of files and the reporting of its loss. The model knows neither, so they check each result.
+
+use super::scenarios::Stage;
+use super::user::User;
+use crate::actor::{Role, SlotId};
+use crate::world::{Envelope, MS, S, Verdict};
+use client::{Client, ClientAnswer, ClientError, ClientOp};
+use types::InodeId;
+use wire::LeaseKind;
+use wire::names::{FileKind, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr};
+
+/// Too large for inline data.
+const OLD: &[u8] = &[1; 3000];
+const NEW: &[u8] = &[2; 4000];
+/// Longer than a session or a recall lasts.
+const LIMIT: u64 = 70 * S;
+
+fn meta(op: MetaOp) -> ClientOp {
+    ClientOp::Meta { op, want: LeaseKind::None }
+}
+fn write(ino: InodeId, data: &'static [u8]) -> ClientOp {
+    ClientOp::Write { ino, offset: 0, data: data.into(), buffered: true }
+}
+fn flush(ino: InodeId) -> ClientOp {
+    ClientOp::Flush { ino: Some(ino) }
+}
+fn chmod(ino: InodeId) -> ClientOp {
+    meta(MetaOp::Setattr { ino, set: SetAttr { mode: Some(0o600), ..SetAttr::default() } })
+}
+fn rename(parent: InodeId, from: &str, to: &str) -> ClientOp {
+    let (name, to_name) = (from.into(), to.into());
+    meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode: RenameMode::Replace, keep: false })
+}
+fn list(ino: InodeId) -> ClientOp {
+    meta(MetaOp::Readdir { ino, after: Vec::new(), limit: 100 })
+}
+
+impl Stage {
+    /// Returns the stage and a leased directory that contains the durable file "target".
+    fn with_target(mutant: Option<&str>) -> Result<(Stage, InodeId), String> {
+        let mut s = Stage::new(mutant)?;
+        let directory = s.lookup(s.holder, meta_state::ROOT, "d")?;
+        let target = s.create_closed(directory, "target", OLD)?;
+        s.succeed(s.holder, flush(target))?;
+        Ok((s, directory))
+    }
+    fn pass(&mut self, time: u64) {
+        self.world.run_until(self.world.now() + time);
+    }
+    fn holder_client(&mut self) -> Result<&mut Client, String> {
+        Ok(&mut self.world.node::<User>(self.holder).ok_or("the holder is down")?.client)
+    }
+    fn call(&mut self, slot: SlotId, op: ClientOp) -> Result<Result<ClientAnswer, ClientError>, String> {
+        let (stall, limit) = (format!("stall: {op:?} does not end"), self.world.now() + LIMIT);
+        self.world.node::<User>(slot).ok_or("the client is down")?.call(op);
+        self.world.wake(slot);
+        while self.world.now() < limit {
+            self.pass(MS / 2);
+            if let Some(reply) = self.world.node::<User>(slot).and_then(|user| user.reply.take()) {
+                return Ok(reply);
+            }
+        }
+        Err(stall)
+    }
+    fn succeed(&mut self, slot: SlotId, op: ClientOp) -> Result<ClientAnswer, String> {
+        let what = format!("{op:?}");
+        self.call(slot, op)?.map_err(|error| format!("{what:.200} failed with {error:?}"))
+    }
+    fn expect_loss(&mut self, op: ClientOp) -> Result<(), String> {
+        let what = format!("{op:?}");
+        match self.call(self.holder, op)? {
+            Err(ClientError::LeaseLost) => Ok(()),
+            result => Err(format!("{what} returned {result:?} instead of reporting the loss")),
+        }
+    }
+    fn inode(&mut self, slot: SlotId, op: ClientOp) -> Result<InodeId, String> {
+        match self.succeed(slot, op)? {
+            ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }) => Ok(attr.ino),
+            answer => Err(format!("expected attributes, got {answer:?}")),
+        }
+    }
+    fn lookup(&mut self, slot: SlotId, parent: InodeId, name: &str) -> Result<InodeId, String> {
+        self.inode(slot, meta(MetaOp::Lookup { parent, name: name.into() }))
+    }
+    fn create_open(&mut self, parent: InodeId, name: &str) -> Result<InodeId, String> {
+        let new = NewInode { mode: 0o644, uid: 0, gid: 0, mtime: None, exact: true };
+        let op = MetaOp::MakeNode { parent, name: name.into(), new, umask: 0, kind: FileKind::File, rdev: 0 };
+        self.inode(self.holder, ClientOp::Meta { op, want: LeaseKind::Write })
+    }
+    fn create_closed(&mut self, parent: InodeId, name: &str, data: &'static [u8]) -> Result<InodeId, String> {
+        let ino = self.create_open(parent, name)?;
+        self.succeed(self.holder, write(ino, data))?;
+        self.succeed(self.holder, ClientOp::WriteOut { ino })?;
+        self.holder_client()?.release_new_file(ino);
+        self.world.wake(self.holder);
+        Ok(ino)
+    }
+    fn expect_content(&mut self, slot: SlotId, ino: InodeId, expected: &[u8]) -> Result<(), String> {
+        match self.succeed(slot, ClientOp::Read { ino, offset: 0, length: 8192 })? {
+            ClientAnswer::Data(data) if data == expected => Ok(()),
+            answer => Err(format!("expected {} bytes, read {:.60}", expected.len(), format!("{answer:?}"))),
+        }
+    }
+    fn expect_target(&mut self, directory: InodeId, expected: &[u8]) -> Result<(), String> {
+        let target = self.lookup(self.other, directory, "target")?;
+        self.expect_content(self.other, target, expected)
+    }
+    fn expect_released(&mut self, directory: InodeId) -> Result<(), String> {
+        match self.holder_client()?.is_absent(directory, b"unused") {
+            true => Err("the directory is still leased".into()),
+            false => Ok(()),
+        }
+    }
+    /// Leaves the new file "tmp" in a write-out that cannot proceed, and has its directory released. Returns the file
+    /// and the rule that blocks the write-out.
+    fn block_write_out(&mut self, directory: InodeId) -> Result<(InodeId, u32), String> {
+        let (holder, leaders) = (self.holder, self.world.slots_of(Role::Mds));
+        let rule = move |m: &Envelope<'_>| match m.from == holder && !leaders.contains(&m.to) {
+            true => Verdict::Drop,
+            false => Verdict::Pass,
+        };
+        let rule = self.world.add_rule(Box::new(rule));
+        let tmp = self.create_closed(directory, "tmp", NEW)?;
+        self.succeed(self.other, list(directory))?;
+        self.pass(100 * MS);
+        self.expect_released(directory)?;
+        Ok((tmp, rule))
+    }
+    /// Checks that the loss of "tmp" is reported by an unrelated flush, and that it cannot replace the target.
+    fn expect_tmp_lost(&mut self, directory: InodeId) -> Result<(), String> {
+        self.expect_loss(rename(directory, "tmp", "target"))?;
+        self.expect_loss(flush(directory))?;
+        self.expect_target(directory, OLD)
+    }
+}
+
+pub fn close_after_chmod(mutant: Option<&str>) -> Result<(), String> {
+    let (mut s, directory) = Stage::with_target(mutant)?;
+    let tmp = s.create_closed(directory, "tmp", &[])?;
+    s.pass(6 * S);
+    s.expect_released(directory)?;
+    for op in [write(tmp, NEW), chmod(tmp), ClientOp::WriteOut { ino: tmp }, rename(directory, "tmp", "target")] {
+        s.succeed(s.holder, op)?;
+    }
+    s.pass(200 * MS);
+    s.world.kill(s.holder);
+    s.expect_target(directory, NEW)
+}
+
+pub fn open_empty_file(mutant: Option<&str>) -> Result<(), String> {
+    let (mut s, parent) = Stage::with_target(mutant)?;
+    let file = s.create_open(parent, "open")?;
+    s.succeed(s.other, meta(MetaOp::Unlink { parent, name: "open".into(), keep: false }))?;
+    s.succeed(s.holder, write(file, NEW))?;
+    s.succeed(s.holder, flush(file))?;
+    s.expect_content(s.holder, file, NEW)
+}
+
+pub fn rewrite_after_loss(mutant: Option<&str>) -> Result<(), String> {
+    let (mut s, directory) = Stage::with_target(mutant)?;
+    let (first, second) = (s.create_closed(directory, "first", &[])?, s.create_closed(directory, "second", &[])?);
+    s.succeed(s.holder, flush(directory))?;
+    s.drop_from_holder(5 * S, |_| true);
+    s.succeed(s.holder, chmod(first))?;
+    s.succeed(s.holder, chmod(second))?;
+    s.create_closed(directory, "lock", OLD)?;
+    s.succeed(s.other, list(directory))?;
+    s.pass(5 * S);
+    s.expect_loss(flush(directory))?;
+    // A truncation clears the loss of a file.
+    let truncate = ClientOp::Truncate { ino: first, size: 0 };
+    for op in [truncate, write(first, NEW), ClientOp::WriteOut { ino: first }, rename(directory, "first", "target")] {
+        s.succeed(s.holder, op)?;
+    }
+    // So does reporting it.
+    s.expect_loss(ClientOp::WriteOut { ino: second })?;
+    s.succeed(s.holder, ClientOp::WriteOut { ino: second })?;
+    // A file on the ordinary path does not inherit the loss with the name.
+    s.create_closed(directory, "lock", OLD)?;
+    s.expect_released(directory)?;
+    s.succeed(s.holder, rename(directory, "lock", "second"))?;
+    s.expect_target(directory, NEW)
+}
+
+pub fn write_out_fails(mutant: Option<&str>) -> Result<(), String> {
+    let (mut s, directory) = Stage::with_target(mutant)?;
+    let (tmp, rule) = s.block_write_out(directory)?;
+    s.succeed(s.other, ClientOp::Truncate { ino: tmp, size: 0 })?;
+    s.world.remove_rule(rule);
+    s.expect_tmp_lost(directory)?;
+    match s.holder_client()?.writeback_stats().lost_files {
+        1 => Ok(()),
+        count => Err(format!("{count} files were counted as lost instead of 1")),
+    }
+}
+
+pub fn write_out_expires(mutant: Option<&str>) -> Result<(), String> {
+    let (mut s, directory) = Stage::with_target(mutant)?;
+    let (_, rule) = s.block_write_out(directory)?;
+    s.drop_from_holder(LIMIT, |_| true);
+    s.pass(LIMIT + 5 * S);
+    s.world.remove_rule(rule);
+    s.expect_tmp_lost(directory)
+}
