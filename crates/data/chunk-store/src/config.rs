@@ -38,9 +38,6 @@ pub struct OpenOptions {
     pub cs: Option<CsId>,
     /// Memory limit in bytes for journal-resident blocks. Blocks beyond the limit are read from the journal.
     pub overlay_bytes: usize,
-    /// If the journal shares its disk with the data, a checkpoint starts once this many bytes are journal-resident. At half of
-    /// `overlay_bytes` or less, its merges find their blocks in memory instead of reading them back.
-    pub merge_after_bytes: usize,
     /// Size of the read cache in bytes; 0 disables it.
     pub cache_bytes: usize,
     /// Memory limit in bytes for the pages of the block map. Format 1 has no pages, and keeps the whole map in memory.
@@ -61,7 +58,6 @@ impl OpenOptions {
             cluster: None,
             cs: None,
             overlay_bytes: 32 << 20,
-            merge_after_bytes: usize::MAX,
             cache_bytes: 32 << 20,
             map_cache_bytes: MAP_CACHE_BYTES,
             merge_depth: 16,

@@ -32,8 +32,6 @@ pub struct ChunkConfig {
     pub rules: Rules,
     /// Bytes of journal-resident blocks to hold in memory.
     pub overlay_bytes: usize,
-    /// See [`chunk_store::OpenOptions::merge_after_bytes`].
-    pub merge_after_bytes: usize,
     /// Size of the read cache in bytes; 0 disables it.
     pub cache_bytes: usize,
     /// Bytes of the block map to hold in memory.
@@ -51,7 +49,7 @@ pub struct ChunkConfig {
 }
 
 impl ChunkConfig {
-    /// Returns a configuration with the default sizes and all rules enabled.
+    /// Returns a configuration with the default sizes (32 MiB each) and all rules enabled.
     pub fn new(cs: CsId, cluster: ClusterId, incarnation: Incarnation, boot: BootVerifier, now: Nanos) -> ChunkConfig {
         ChunkConfig {
             cs,
@@ -66,7 +64,6 @@ impl ChunkConfig {
             now,
             rules: Rules::ALL,
             overlay_bytes: 32 << 20,
-            merge_after_bytes: 12 << 20,
             cache_bytes: 32 << 20,
             map_cache_bytes: chunk_store::MAP_CACHE_BYTES,
             disk_free: None,

@@ -170,7 +170,6 @@ pub fn start_chunk_server(
         mds: mds.to_vec(),
         rules,
         overlay_bytes: 1 << 20,
-        merge_after_bytes: 384 << 10,
         cache_bytes: if cluster_config.caches { 256 << 10 } else { 0 },
         map_cache_bytes: if cluster_config.caches { 16 << 10 } else { 0 },
         pace: if cluster_config.corruption { FAST_SCRUB } else { Pace::default() },

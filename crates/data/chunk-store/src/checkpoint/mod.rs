@@ -12,7 +12,7 @@ mod commit;
 
 pub(crate) use capture::Capturer;
 
-use crate::config::{Geometry, OpenOptions};
+use crate::config::Geometry;
 use crate::durability::Durability;
 use crate::formats::leaf::Key;
 use crate::formats::superblock::Superblock;
@@ -25,7 +25,7 @@ use crate::request::Ticket;
 use crate::rules::StoreRules;
 use crate::space::FreeSpace;
 use std::collections::VecDeque;
-use types::{BLOCK, ChunkId, UNIT};
+use types::{ChunkId, UNIT};
 
 /// Replay reads back every unit that was written past the journal since the last checkpoint. Such units take hardly any
 /// journal space, so this many bytes of them start a checkpoint too.
@@ -73,8 +73,6 @@ struct DeferredFree {
 
 pub(crate) struct Checkpoints {
     rules: StoreRules,
-    /// A checkpoint starts when this many blocks are journal-resident.
-    merge_after_blocks: u64,
     phase: Phase,
     /// Another checkpoint must start after the running one.
     is_requested: bool,
@@ -97,12 +95,9 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub fn new(options: &OpenOptions, superblock: &Superblock) -> Checkpoints {
-        // Reading back from a separate journal device is cheap, and the data disk gains more from long, sorted merges.
-        let merge_after_bytes = if superblock.journal_number == 0 { options.merge_after_bytes } else { usize::MAX };
+    pub fn new(rules: StoreRules) -> Checkpoints {
         Checkpoints {
-            rules: options.rules,
-            merge_after_blocks: merge_after_bytes as u64 / u64::from(BLOCK),
+            rules,
             phase: Phase::Idle,
             is_requested: false,
             next_tickets: Vec::new(),
@@ -167,16 +162,12 @@ impl Checkpoints {
         self.redirected_units += units as u64;
     }
 
-    /// Requests a checkpoint if the journal, the memory for its blocks, the time for a replay or the quarantined space calls for one.
-    pub fn request_if_due(&mut self, journal: &JournalWriter, overlay_blocks: u64, space: &FreeSpace, geo: &Geometry) {
-        // Blocks that could not be merged must not start one checkpoint after another, so only newer ones count.
-        let new_blocks = overlay_blocks.min((journal.end() - self.begun_at) / u64::from(BLOCK));
-        let should_merge = new_blocks >= self.merge_after_blocks;
+    /// Requests a checkpoint if the journal, the time for a replay or the quarantined space calls for one.
+    pub fn request_if_due(&mut self, journal: &JournalWriter, space: &FreeSpace, geo: &Geometry) {
         let is_replay_too_long = self.redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX;
         // Only a checkpoint frees quarantined space, so without this the data area would grow with every overwrite.
         let should_reclaim = space.quarantined() >= space.free_blocks().max(u64::from(geo.segment_blocks) / 4);
-        self.is_requested |=
-            journal.is_over_half_full() || (self.is_idle() && (should_merge || is_replay_too_long || should_reclaim));
+        self.is_requested |= journal.is_over_half_full() || (self.is_idle() && (is_replay_too_long || should_reclaim));
     }
 
     /// Handles the completion of a write or flush that the running checkpoint waits for.

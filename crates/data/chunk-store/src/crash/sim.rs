@@ -62,7 +62,6 @@ fn options(boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
         cluster: Some(ClusterId(7)),
         cs: None,
         overlay_bytes: if rng.percent(50) { 64 << 10 } else { 4 << 20 },
-        merge_after_bytes: usize::MAX,
         cache_bytes: if rng.percent(50) { 0 } else { 128 << 10 },
         // No page or two, without a further random number.
         map_cache_bytes: (rng.clone().below(2) as usize) << 14,

@@ -141,7 +141,7 @@ impl ChunkStore {
         }
         self.journal.form_batches(self.durability.reportable(), &mut self.disk, fx);
         self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);
-        self.checkpoints.request_if_due(&self.journal, self.replicas.overlay_blocks(), &self.space, self.disk.geo());
+        self.checkpoints.request_if_due(&self.journal, &self.space, self.disk.geo());
         while self.step_checkpoint(fx) {
             self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
         }

@@ -51,7 +51,7 @@ pub fn open(
         merges: Merges::new(options.merge_depth),
         growth: Growth::new(options.max_files),
         migration: Migration::default(),
-        checkpoints: Checkpoints::new(&options, disk.superblock()),
+        checkpoints: Checkpoints::new(options.rules),
         throttle: Throttle::new(disk.superblock()),
         scrubs: Scrubs::new(disk.superblock().scrub),
         disk,

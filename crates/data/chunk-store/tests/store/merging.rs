@@ -1,9 +1,7 @@
 //! Tests writes and reads that arrive at every step of a unit's merge.
 
 use crate::bench::{Bench, CHUNK};
-use chunk_store::{Done, Effects, Extent, OpenOptions, Ticket};
-use host::disk::DiskOp;
-use types::BootVerifier;
+use chunk_store::{Done, Effects, Extent, Ticket};
 
 fn zeros(b: &mut Bench, block: u32, fx: &mut Effects) {
     let e = Extent { offset: block * 4096, length: 4096, crcs: vec![], payload: None };
@@ -64,34 +62,4 @@ fn a_slow_read_leaves_no_stale_data_in_the_cache() {
     done.extend(b.run(|s, fx| s.complete(tag, old, fx)));
     assert!(done.len() == 2 && done.contains(&Done::Ok), "{done:?}");
     assert_eq!(b.first_bytes(1, 1), [8]);
-}
-
-/// Writes 100 single blocks to a store that keeps 32 in memory, and returns how many blocks its merges read.
-fn blocks_read_back(merge_after_bytes: usize) -> usize {
-    let mut b = Bench::new(0);
-    b.write(0, 128, 7);
-    let options = OpenOptions { overlay_bytes: 32 * 4096, merge_after_bytes, ..OpenOptions::new(BootVerifier(1)) };
-    assert_eq!(b.run(|s, fx| s.stop(Ticket(4), fx).unwrap()), [Done::Ok]);
-    b.store = chunk_store::open(&mut b.disk.clone(), None, options).unwrap().0;
-    let mut read = 0;
-    for block in 0..=100 {
-        let mut fx = Effects::default();
-        if block < 100 {
-            b.begin_write(block, 1, 8, &mut fx);
-        } else {
-            b.store.checkpoint(Ticket(3), &mut fx).unwrap();
-        }
-        while let Some((tag, op)) = fx.ops.pop() {
-            read += if let DiskOp::Read { len, .. } = op { len as usize / 4096 } else { 0 };
-            b.store.complete(tag, b.disk.run(op), &mut fx);
-        }
-    }
-    assert_eq!(b.first_bytes(0, 101), [[8; 100].as_slice(), &[7]].concat());
-    read
-}
-
-#[test]
-fn early_merges_read_nothing_back_from_the_journal() {
-    assert_eq!(blocks_read_back(16 * 4096), 0);
-    assert_eq!(blocks_read_back(usize::MAX), 100 - 32);
 }

@@ -67,7 +67,6 @@ impl ChunkServer {
             incarnation: cfg.incarnation,
             max_files: cfg.max_files,
             overlay_bytes: cfg.overlay_bytes,
-            merge_after_bytes: cfg.merge_after_bytes,
             cache_bytes: cfg.cache_bytes,
             map_cache_bytes: cfg.map_cache_bytes,
             ..OpenOptions::new(cfg.boot)
