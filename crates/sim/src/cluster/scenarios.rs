@@ -433,7 +433,7 @@ mod tests {
         };
         let undetected: Vec<_> = MUTANT_SCENARIOS.iter().filter(passes).collect();
         assert!(undetected.is_empty(), "these scenarios pass without their rules: {undetected:?}");
-        for rule in Switches::names() {
+        for rule in Switches::names().into_iter().filter(|rule| !super::super::writeback::RULES.contains(rule)) {
             assert!(MUTANT_SCENARIOS.iter().any(|f| f.0 == rule), "no scenario is listed for the rule {rule}");
         }
     }

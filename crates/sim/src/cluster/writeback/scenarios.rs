@@ -151,6 +151,16 @@ fn slow_handover(mutant: Option<&str>) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    /// Only random seeds detect these, so `sim mutants --system writeback` checks them.
+    const RULES_WITHOUT_SCENARIO: [&str; 2] = ["directory_grants_invalidate", "released_stay_cached"];
+
+    #[test]
+    fn a_scenario_fails_without_each_rule() {
+        for rule in super::super::RULES.into_iter().filter(|rule| !RULES_WITHOUT_SCENARIO.contains(rule)) {
+            assert!(super::all().iter().any(|(_, _, script)| script(Some(rule)).is_err()), "no scenario needs {rule}");
+        }
+    }
+
     #[test]
     fn scenarios_pass_with_all_rules() {
         for (name, what, script) in super::all() {
