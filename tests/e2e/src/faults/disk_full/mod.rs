@@ -163,14 +163,16 @@ impl Fixture {
                 .servers(&mut self.hosts, CLIENT_HOST)
                 .is_ok_and(|all| all.iter().all(|c| c["free"].as_u64() > Some(0)))
         })?;
+        // A write waits for a stopped server until that is declared offline.
+        self.cluster.run_ok(&mut self.hosts, CLIENT_HOST, &["set-config", "mds.wd.offline_tout=5000"], TIMEOUT)?;
         for host in [2, SPARE_HOST] {
             self.hosts.host(host).process("cs").context("the chunk server is not running")?.kill9()?;
         }
         let dir = self.mount_point.join("three").display().to_string();
         let (hosts, cluster) = (&mut self.hosts, &self.cluster);
-        wait_until("the leader to notice the stopped servers", TIMEOUT, || {
+        wait_until("the leader to declare the stopped servers offline", TIMEOUT, || {
             let servers = cluster.servers(hosts, CLIENT_HOST).unwrap_or_default();
-            servers.iter().filter(|c| c["alive"] == true).count() == SERVERS - 1
+            servers.iter().filter(|c| c["state"] == "offline").count() == 2
         })?;
         self.hosts.host(CLIENT_HOST).run_ok(&["mkdir", &dir], TIMEOUT)?;
         let output = self.cluster.run_ok(&mut self.hosts, CLIENT_HOST, &["set-attr", &dir, "replicas=3:3"], TIMEOUT)?;
