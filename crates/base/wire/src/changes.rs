@@ -1,6 +1,6 @@
 //! What a namespace operation changes. The leader and the mount use it to decide which cached state is affected.
 
-use crate::names::MetaOp;
+use crate::names::{MetaOp, RenameMode};
 use types::InodeId;
 
 impl MetaOp {
@@ -19,6 +19,26 @@ impl MetaOp {
                 vec![(*parent, name.clone()), (*to_parent, to_name.clone())]
             }
             _ => vec![],
+        }
+    }
+
+    /// Returns the entry that no longer refers to its earlier file after the operation.
+    pub fn reassigned_entry(&self) -> Option<(InodeId, &[u8])> {
+        match self {
+            MetaOp::Create { parent, name, .. }
+            | MetaOp::Mkdir { parent, name, .. }
+            | MetaOp::Mknod { parent, name, .. }
+            | MetaOp::MakeNode { parent, name, .. }
+            | MetaOp::Symlink { parent, name, .. }
+            | MetaOp::Link { parent, name, .. }
+            | MetaOp::Unlink { parent, name, .. }
+            | MetaOp::Rename {
+                to_parent: parent,
+                to_name: name,
+                mode: RenameMode::Replace | RenameMode::NoReplace,
+                ..
+            } => Some((*parent, name)),
+            _ => None,
         }
     }
 

@@ -19,6 +19,7 @@ pub mod jobs;
 pub mod load;
 pub mod locks;
 pub mod meta;
+pub mod modes;
 mod msg;
 pub mod names;
 pub mod paths;

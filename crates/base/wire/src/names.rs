@@ -4,9 +4,15 @@
 use crate::details::{AclKind, InodeFlags, Quota, Space};
 use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
 use crate::meta::FileEnd;
+use crate::modes::STICKY;
 use crate::trust::Secret;
 use serde::{Deserialize, Serialize};
-use types::{InodeId, Layout, LayoutChange, LeaseEpoch, Nanos, SessionId};
+use types::{InodeId, Layout, LayoutChange, LeaseEpoch, NAME_MAX, Nanos, SessionId};
+
+/// Whether a directory entry can have this name.
+pub fn is_valid_name(name: &[u8]) -> bool {
+    (1..=NAME_MAX).contains(&name.len()) && name != b"." && name != b".." && !name.iter().any(|b| matches!(b, b'/' | 0))
+}
 
 /// The type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -148,7 +154,6 @@ pub struct Remover {
 impl Remover {
     /// Returns true unless the sticky bit of `directory` protects `entry` from this user.
     pub fn may_remove(&self, directory: &Attr, entry: &Attr) -> bool {
-        const STICKY: u16 = 0o1000;
         directory.mode & STICKY == 0
             || [directory.uid, entry.uid].contains(&self.uid)
             || self.checked.contains(&entry.ino)

@@ -7,13 +7,14 @@ use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
 use client::{ClientAnswer, ClientError, ClientOp};
 use types::{InodeId, Nanos};
+use wire::modes::{SET_GID, SET_UID};
 use wire::names::{ATTR_CACHE_TTL, Attr, FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
 /// Returns true for a regular file with the set-user-ID or set-group-ID bit.
 pub(crate) fn has_set_id(attr: &Attr) -> bool {
-    attr.kind == FileKind::File && attr.mode & 0o6000 != 0
+    attr.kind == FileKind::File && attr.mode & (SET_UID | SET_GID) != 0
 }
 
 /// When an open file was last known to have no privileges of each kind. `None` means it may have them.

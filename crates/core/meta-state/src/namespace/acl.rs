@@ -3,12 +3,13 @@
 //! The entries for the owner, the mask and others mirror the permission bits. They are filled in when a list is read, so
 //! that a change of mode need not rewrite it.
 
-use super::ops::{Applied, SET_GID};
+use super::ops::Applied;
 use super::record::{Namespace, has_details, live};
 use super::xattr;
 use crate::kv::Kv;
 use types::InodeId;
 use wire::details::AclKind;
+use wire::modes::with_permissions;
 use wire::names::{FileKind, MetaError, XattrMode};
 
 const VERSION: [u8; 4] = 2u32.to_le_bytes();
@@ -127,8 +128,7 @@ impl Namespace {
             _ => xattr::delete(kv, ino, kind.xattr()),
         }
         if let Some(acl) = acl.filter(|_| kind == AclKind::Access) {
-            let kept = if clear_set_gid { 0o7000 & !SET_GID } else { 0o7000 };
-            inode.mode = inode.mode & kept | acl.mode();
+            inode.mode = with_permissions(inode.mode, acl.mode(), clear_set_gid);
         }
         inode.ctime = time;
         self.rewrite(kv, ino, inode.footprint(), &inode);

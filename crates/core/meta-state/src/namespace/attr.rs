@@ -1,20 +1,12 @@
 //! Attribute changes (`setattr`).
 
 use super::FILE_MAX;
-use super::ops::{Applied, SET_GID};
+use super::ops::Applied;
 use super::record::{Namespace, live};
 use crate::kv::Kv;
 use types::InodeId;
+use wire::modes::without_privileges;
 use wire::names::{FileKind, MetaError, SetAttr, SetTime};
-
-const SET_UID: u16 = 0o4000;
-const GROUP_EXECUTE: u16 = 0o010;
-
-/// Returns true if the change clears the set-id bits. An ownership change keeps them if it also sets the mode, because
-/// the caller chose that mode for the new owner.
-fn clears_privileges(set: &SetAttr) -> bool {
-    set.clear_privileges || (set.mode.is_none() && (set.uid.is_some() || set.gid.is_some()))
-}
 
 impl Namespace {
     /// Sets attributes. `mapped_end` is the end offset of the file's last chunk, or 0 if it has no chunks.
@@ -55,8 +47,8 @@ impl Namespace {
         inode.mode = set.mode.map_or(inode.mode, |m| m & 0o7777);
         inode.uid = set.uid.unwrap_or(inode.uid);
         inode.gid = set.gid.unwrap_or(inode.gid);
-        if inode.kind == FileKind::File && clears_privileges(set) && self.rules.privileges {
-            inode.mode &= if inode.mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
+        if inode.kind == FileKind::File && set.clears_privileges() && self.rules.privileges {
+            inode.mode = without_privileges(inode.mode);
         }
         let stamp = |t: Option<SetTime>, old| match t {
             None => old,

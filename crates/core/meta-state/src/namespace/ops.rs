@@ -7,11 +7,11 @@ use super::{LINK_MAX, NORM_MAX, ROOT, TARGET_MAX};
 use crate::kv::Kv;
 use crate::table::{self, Blob, COUNTER_END, system};
 use types::{
-    CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, INLINE_MAX, InodeId, Layout, LayoutChange, LayoutKind, LeaseEpoch, NAME_MAX,
-    SessionId,
+    CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, INLINE_MAX, InodeId, Layout, LayoutChange, LayoutKind, LeaseEpoch, SessionId,
 };
 use wire::details::AclKind;
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
+use wire::modes::SET_GID;
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, is_valid_name};
 
 /// The result of an operation, including the effects that other modules must act on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,10 +40,6 @@ pub struct OpContext {
     pub chunks: ChunkInfo,
 }
 
-/// The set-group-ID bit. New inodes inherit the group of a directory that has it, and subdirectories also inherit the
-/// bit.
-pub(super) const SET_GID: u16 = 0o2000;
-
 impl Applied {
     pub(super) fn of(outcome: MetaOutcome) -> Applied {
         Applied { outcome, created: None, removed: None, unlinked: None, truncated: None }
@@ -65,12 +61,7 @@ pub fn layout_error(layout: &Layout) -> Option<MetaError> {
 
 /// Checks that `name` is a valid directory entry name.
 pub(super) fn check_name(name: &[u8]) -> Result<(), MetaError> {
-    let bad = name.is_empty()
-        || name.len() > NAME_MAX
-        || name == b"."
-        || name == b".."
-        || name.iter().any(|b| matches!(b, b'/' | 0));
-    if bad { Err(MetaError::BadName) } else { Ok(()) }
+    if is_valid_name(name) { Ok(()) } else { Err(MetaError::BadName) }
 }
 
 pub(super) fn dir<K: Kv>(kv: &K, ino: InodeId) -> Result<Inode, MetaError> {

@@ -5,11 +5,8 @@ use super::routing::{Detour, Local, answer};
 use super::tree::Cover;
 use types::InodeId;
 use wire::details::AclKind;
+use wire::modes::{with_permissions, without_privileges};
 use wire::names::{FileKind, SetAttr, SetTime};
-
-const SET_UID: u16 = 0o4000;
-const SET_GID: u16 = 0o2000;
-const GROUP_EXECUTE: u16 = 0o010;
 
 impl WritebackHandler<'_> {
     /// Fails unless the attributes of the inode may be changed here now.
@@ -32,9 +29,8 @@ impl WritebackHandler<'_> {
         let attr = &mut node.attr;
         attr.mode = set.mode.map_or(attr.mode, |mode| mode & 0o7777);
         (attr.uid, attr.gid) = (set.uid.unwrap_or(attr.uid), set.gid.unwrap_or(attr.gid));
-        let changes_owner = set.mode.is_none() && (set.uid.is_some() || set.gid.is_some());
-        if attr.kind == FileKind::File && (set.clear_privileges || changes_owner) {
-            attr.mode &= if attr.mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
+        if attr.kind == FileKind::File && set.clears_privileges() {
+            attr.mode = without_privileges(attr.mode);
         }
         let stamp = |set: SetTime| if let SetTime::At(at) = set { at } else { time };
         (attr.atime, attr.mtime) = (set.atime.map_or(attr.atime, stamp), set.mtime.map_or(attr.mtime, stamp));
@@ -58,7 +54,8 @@ impl WritebackHandler<'_> {
         }
         self.check_covered(ino)?;
         let node = self.state.tree.nodes.get(&ino).filter(|node| node.attr.kind != FileKind::Symlink);
-        let kept = node.ok_or(Detour::Ordinary)?.attr.mode & if clears_set_gid { 0o7000 & !SET_GID } else { 0o7000 };
-        self.set_attributes(ino, &SetAttr { mode: permissions.map(|bits| kept | bits), ..SetAttr::default() })
+        let before = node.ok_or(Detour::Ordinary)?.attr.mode;
+        let mode = permissions.map(|bits| with_permissions(before, bits, clears_set_gid));
+        self.set_attributes(ino, &SetAttr { mode, ..SetAttr::default() })
     }
 }

@@ -6,13 +6,12 @@ use super::losses::Losses;
 use super::routing::{Detour, Local, answer, refuse};
 use super::tree::{Cover, Directory, Node};
 use std::collections::BTreeMap;
-use types::{InodeId, NAME_MAX, Nanos};
+use types::{InodeId, Nanos};
 use wire::LeaseKind;
 use wire::directories::NameChange;
-use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, Remover, RenameMode};
+use wire::modes::{SET_GID, STICKY};
+use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, Remover, RenameMode, is_valid_name};
 
-const SET_GID: u16 = 0o2000;
-const STICKY: u16 = 0o1000;
 /// Longer targets take the ordinary path, which bounds the size of a batch.
 const TARGET_MAX: usize = 1024;
 /// A directory with this many entries is left to the ordinary path.
@@ -29,27 +28,6 @@ struct Creation<'a> {
     target: &'a [u8],
 }
 
-fn is_valid_name(name: &[u8]) -> bool {
-    (1..=NAME_MAX).contains(&name.len()) && name != b"." && name != b".." && !name.iter().any(|b| matches!(b, b'/' | 0))
-}
-
-/// Returns the name that no longer refers to its earlier file after the operation.
-fn reassigned_name(op: &MetaOp) -> Option<Name<'_>> {
-    match op {
-        MetaOp::Create { parent, name, .. }
-        | MetaOp::Mkdir { parent, name, .. }
-        | MetaOp::Mknod { parent, name, .. }
-        | MetaOp::MakeNode { parent, name, .. }
-        | MetaOp::Symlink { parent, name, .. }
-        | MetaOp::Link { parent, name, .. }
-        | MetaOp::Unlink { parent, name, .. }
-        | MetaOp::Rename {
-            to_parent: parent, to_name: name, mode: RenameMode::Replace | RenameMode::NoReplace, ..
-        } => Some((*parent, name)),
-        _ => None,
-    }
-}
-
 impl WritebackHandler<'_> {
     pub(super) fn change_names(&mut self, op: &MetaOp, want: LeaseKind, remover: Option<&Remover>) -> Local {
         if let MetaOp::Rename { parent, name, .. } = op
@@ -57,7 +35,7 @@ impl WritebackHandler<'_> {
         {
             return Ok(Err(Losses::ERROR));
         }
-        if let Some((parent, name)) = reassigned_name(op) {
+        if let Some((parent, name)) = op.reassigned_entry() {
             self.state.losses.take_name(parent, name);
         }
         let of = |kind, new| Creation { kind, new, umask: 0, rdev: 0, target: &[] };
