@@ -106,6 +106,44 @@ fn a_full_cluster_fails_write_or_close_of_every_file_it_does_not_store() {
 }
 
 #[test]
+fn accepted_content_of_new_files_outlasts_a_full_disk() {
+    let Some(mut c) = Cluster::new("stalled", 200) else { return };
+    let (a, b) = (c.mount("a", "metadata=writeback"), c.mount("b", "rw"));
+    let (content, ballast) = (vec![7; 512 << 10], c.fixture.path("cs/ballast"));
+    let paths: Vec<PathBuf> = (0..24).map(|n| a.join(n.to_string())).collect();
+    let sync = || File::open(&a).unwrap().sync_all();
+    // The stopped server can neither store the content nor report that its disk is full.
+    c.signal("cs", Signal::SIGSTOP);
+    paths.iter().for_each(|path| write_and_close(path, &content).unwrap());
+    std::io::copy(&mut std::io::repeat(0), &mut File::create(&ballast).unwrap()).unwrap_err();
+    c.signal("cs", Signal::SIGCONT);
+    for _ in 0..2 {
+        assert_eq!(sync().unwrap_err().raw_os_error(), Some(libc::ENOSPC));
+        assert!(paths.iter().all(|path| fs::read(path).unwrap() == content));
+    }
+    fs::remove_file(ballast).unwrap();
+    wait_until("the content to be stored", TIMEOUT, || sync().is_ok()).unwrap();
+    c.signal("a", Signal::SIGKILL);
+    for n in 0..paths.len() {
+        assert!(fs::read(b.join(n.to_string())).unwrap() == content, "file {n} was accepted but lost");
+    }
+}
+
+#[test]
+fn fsync_of_a_directory_covers_the_content_of_new_files() {
+    let Some(mut c) = Cluster::new("dirsync", 400) else { return };
+    let (a, b) = (c.mount("a", "metadata=writeback"), c.mount("b", "rw"));
+    let (content, names) = (vec![7; 100_000], (0..50).map(|n| format!("sub/{n}")));
+    fs::create_dir(a.join("sub")).unwrap();
+    names.clone().for_each(|name| write_and_close(&a.join(name), &content).unwrap());
+    File::open(&a).unwrap().sync_all().unwrap();
+    c.signal("a", Signal::SIGKILL);
+    for name in names {
+        assert!(fs::read(b.join(&name)).unwrap() == content, "{name} has the wrong content");
+    }
+}
+
+#[test]
 fn overwrites_do_not_fill_a_btrfs_disk() {
     let mut fixture = Fixture::new("btrfs");
     if !fixture.btrfs_disk("cs", 512) {

@@ -1,6 +1,7 @@
 //! Directory leases, under which a client changes the namespace in its memory and commits the changes in batches. See
 //! `docs/internals/protocols/directory-leases.md`.
 
+use crate::hello::Features;
 use crate::names::{Attr, FileKind, NewInode};
 use serde::{Deserialize, Serialize};
 use types::{InodeId, Layout, Nanos, SessionId, Term};
@@ -127,7 +128,17 @@ pub enum BatchResult {
     LevelTooLow,
 }
 
-/// The messages of [`Features::DIRECTORY_LEASES`](crate::hello::Features::DIRECTORY_LEASES).
+/// New files whose content a holder has accepted, but could not write out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LostContent {
+    pub files: u64,
+    /// The first of them.
+    pub ino: InodeId,
+    /// That one found the cluster full. Otherwise it lost its lease or its session.
+    pub is_out_of_space: bool,
+}
+
+/// The messages between the holders of directory leases and the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DirectoryMsg {
     /// Holder → leader. `stamp` is echoed in the reply.
@@ -136,4 +147,17 @@ pub enum DirectoryMsg {
     Reply { session: SessionId, term: Term, epoch: u32, number: u64, stamp: u64, result: BatchResult },
     /// Leader → holder: commit the changes in these directories, and release them.
     Recall { directories: Vec<InodeId> },
+    /// Holder → leader: logs an event. `number` counts the reports of the client.
+    Lost { session: SessionId, number: u64, content: LostContent },
+    /// Leader → holder: the reply.
+    LostOk { number: u64 },
+}
+
+impl DirectoryMsg {
+    pub(crate) fn required_features(&self) -> Features {
+        match self {
+            DirectoryMsg::Lost { .. } | DirectoryMsg::LostOk { .. } => Features::LOST_CONTENT,
+            _ => Features::DIRECTORY_LEASES,
+        }
+    }
 }

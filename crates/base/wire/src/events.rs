@@ -155,7 +155,7 @@ kinds! {
     EndIgnored = "end-ignored", Clnt, Warn;
     /// An operator terminated the session of a client.
     Revoked = "revoked", Clnt, Warn;
-    /// A mount with `metadata=writeback` failed or stopped responding, and its uncommitted changes are lost.
+    /// A mount with `metadata=writeback` lost changes that it had not committed, or the content of new files.
     WritebackLost = "writeback-lost", Clnt, Warn;
     /// A change of the cluster password started or finished.
     Password = "password", Auth, Info;

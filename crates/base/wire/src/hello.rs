@@ -90,6 +90,8 @@ impl Features {
     pub const INODE_DETAILS: Features = Features(1 << 18);
     /// The messages of [`crate::directories`].
     pub const DIRECTORY_LEASES: Features = Features(1 << 19);
+    /// [`crate::directories::DirectoryMsg::Lost`] and its reply.
+    pub const LOST_CONTENT: Features = Features(1 << 20);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -108,6 +110,7 @@ impl Features {
         .union(Features::VOLUME_SNAPSHOTS)
         .union(Features::INODE_DETAILS)
         .union(Features::DIRECTORY_LEASES)
+        .union(Features::LOST_CONTENT)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

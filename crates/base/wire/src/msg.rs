@@ -250,7 +250,7 @@ impl Msg {
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
             Msg::Ha(_) => Features::HA,
-            Msg::Directory(_) => Features::DIRECTORY_LEASES,
+            Msg::Directory(m) => m.required_features(),
             Msg::Volume(m) => m.required_features(),
             Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,
             Msg::Coordination(m) => m.required_features(),

@@ -117,6 +117,12 @@ impl Options {
     pub fn parse(&mut self, text: &str) -> Result<(), OptionError> {
         split(text).try_for_each(|o| self.parse_one(o))
     }
+    /// Returns the option that asks for synchronous directory updates, if there is one. The kernel leaves them to the
+    /// file system.
+    pub fn synchronous_option(&self) -> Option<&'static str> {
+        let options = [(MountFlags::SYNCHRONOUS, "sync"), (MountFlags::DIRSYNC, "dirsync")];
+        options.into_iter().find(|(flag, _)| self.flags.contains(*flag)).map(|(_, name)| name)
+    }
     fn parse_one(&mut self, option: &str) -> Result<(), OptionError> {
         if let Some((_, flag, on)) = FLAGS.iter().find(|(name, ..)| *name == option) {
             let access_time_modes = MountFlags::NOATIME | MountFlags::RELATIME | MountFlags::STRICTATIME;

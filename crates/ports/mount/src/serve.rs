@@ -341,6 +341,15 @@ impl Server {
                 "could not write out the content of new files; the next fsync fails"
             );
         }
+        if stats.stalled_files > 0 && before.stalled_files == 0 {
+            tracing::warn!(
+                "too few chunk servers have free space, so the content of new files is only in memory; start servers \
+                 or free space before this file system is unmounted or another host uses the files"
+            );
+        }
+        if stats.stalled_files == 0 && before.stalled_files > 0 {
+            tracing::warn!("no new files are waiting for free space any more");
+        }
         if stats.is_unsupported && !before.is_unsupported {
             tracing::warn!(
                 "metadata=writeback needs feature level 6, so every change is committed before it returns; upgrade all \
@@ -469,6 +478,10 @@ impl Server {
             tracing::warn!("read cache: {}", cache.summary());
         }
         let flushed = self.wait(ClientOp::Flush { ino: None }, FLUSH_WARNING_INTERVAL)?;
+        if matches!(flushed, Some(Err(_))) {
+            // A flush that reports lost changes does not wait for the other writes.
+            self.wait(ClientOp::Flush { ino: None }, FLUSH_WARNING_INTERVAL)?;
+        }
         self.wait(ClientOp::Detach, Duration::from_secs(3))?;
         self.kernel.client.turn(Some(Duration::ZERO))?;
         let loss = flushed.and_then(Result::err).or(self.files.unreported_loss());

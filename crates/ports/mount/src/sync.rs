@@ -82,10 +82,12 @@ pub(crate) enum SyncCall {
         fh: u64,
         then: Box<Continuation>,
     },
-    /// The fsync of a directory with metadata write-back.
+    /// The fsync of a directory with metadata write-back. It continues as `Everything`.
     Directory {
         ino: InodeId,
     },
+    /// Stands in for syncfs, which not every kernel forwards. It reports only the losses that it finds itself.
+    Everything,
     SyncFs,
     /// A write-out that no application waits for.
     Background {
@@ -101,7 +103,7 @@ impl SyncCall {
             | SyncCall::Write { ino, .. }
             | SyncCall::Directory { ino }
             | SyncCall::Background { ino } => Some(ino),
-            SyncCall::SyncFs => None,
+            SyncCall::Everything | SyncCall::SyncFs => None,
         }
     }
 }
@@ -120,7 +122,7 @@ impl FileSystem {
             SyncCall::Fsync { ino, .. } | SyncCall::Write { ino, .. } | SyncCall::Directory { ino } => {
                 ClientOp::Flush { ino: Some(ino) }
             }
-            SyncCall::SyncFs => ClientOp::SyncAll,
+            SyncCall::Everything | SyncCall::SyncFs => ClientOp::SyncAll,
         };
         self.submit(sh, unique, op, Continuation::Synced(call));
     }
@@ -132,6 +134,10 @@ impl FileSystem {
         sh: &mut impl Shell,
     ) {
         let errors = &mut self.write_errors;
+        let found = match &answer {
+            Ok(ClientAnswer::Synced(losses)) => losses.first().map(|(_, e)| *e),
+            answer => answer.as_ref().err().copied(),
+        };
         match (answer, call.file()) {
             (Ok(ClientAnswer::Synced(losses)), _) => losses.into_iter().for_each(|(ino, e)| errors.record(ino, e)),
             (Ok(_), _) => {}
@@ -144,6 +150,7 @@ impl FileSystem {
             SyncCall::Close { ino, fh } => errors.for_close(ino, fh),
             SyncCall::Fsync { ino, fh } | SyncCall::Write { ino, fh, .. } => errors.for_fsync(ino, fh),
             SyncCall::Directory { ino } => errors.for_fsync(ino, 0),
+            SyncCall::Everything => found,
             SyncCall::SyncFs => errors.any.take(),
             SyncCall::Background { .. } => None,
         };
@@ -155,6 +162,7 @@ impl FileSystem {
                 self.finished(self.now, ticket, loss.map_or(Ok(ClientAnswer::Done), Err), sh);
             }
             _ if unique == 0 => {}
+            SyncCall::Directory { .. } if loss.is_none() => self.sync(unique, SyncCall::Everything, sh),
             _ => sh.reply(unique, loss.map_or_else(Reply::empty, |e| Reply::error(errors::of_lost_write(e)))),
         }
     }

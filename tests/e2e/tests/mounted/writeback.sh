@@ -2,7 +2,9 @@
 W=$L/mnt
 mkdir "$W" "$L/source" "$L/source/sub" "$L/cwd"
 fails_with "expected metadata=sync or metadata=writeback" pstorage mount -o metadata=later "$W"
-fails_with "cannot be combined with cache=none" pstorage mount -o metadata=writeback,cache=none "$W"
+for option in cache=none sync dirsync; do
+	fails_with "cannot be combined with $option" pstorage mount -o "metadata=writeback,$option" "$W"
+done
 mount -t tmpfs cwd "$L/cwd"
 (cd "$L/cwd"; pstorage mount -o metadata=writeback "pstorage://$PSTORAGE_NAME/$0" ../mnt)
 umount "$L/cwd"
@@ -24,6 +26,7 @@ test "$(stat -c %a "$W/new/file")" = 600
 
 # A new quota takes the leases below it away.
 mkdir -p "$W/limited/below"; touch "$W/limited/below/one"
+pstorage set-attr "$W/limited/below" tier=0
 pstorage set-attr "$B/limited" quota-files=2
 fails_with "quota exceeded" touch "$W/limited/below/two"
 

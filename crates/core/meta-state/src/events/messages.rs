@@ -174,6 +174,12 @@ messages! {
          its most recent changes are lost unless they were fsynced";
     writeback_refused(session, client, reason): WritebackLost,
         "client {session} ({client}) sent an invalid change ({reason}); that change and its later ones are lost";
+    content_lost(session, client, files, first): WritebackLost,
+        "client {session} ({client}) lost its leases before it had written out {files} new files, starting with {first}; \
+         they may be empty or incomplete, so write them again";
+    content_lost_to_space(session, client, files, first): WritebackLost,
+        "client {session} ({client}) found no space for {files} new files, starting with {first}; they are empty or \
+         incomplete. Free some space and write them again";
 
     // Upgrades, metadata size and lost chunks.
     level_raised(level): Upgrade, "the cluster was raised to feature level {level}; older releases can no longer run a metadata server";

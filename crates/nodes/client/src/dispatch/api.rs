@@ -121,6 +121,9 @@ impl Client {
     /// changes are then acknowledged from memory where a directory lease can be had. They are committed in order, within a
     /// second or by the next flush, which fails if any were lost. An entry of a listing that is not `certain` may have only
     /// its inode number and type.
+    ///
+    /// New content that finds the cluster full is kept and retried. [`ClientOp::SyncAll`] and a flush of the file fail
+    /// meanwhile. A [`ClientOp::Flush`] of all files gives it up after one more attempt.
     pub fn enable_metadata_writeback(&mut self) {
         self.writeback.enable();
         self.calls.reserve_handover_slots();

@@ -62,6 +62,9 @@ impl Client {
         }
         if let (CallPurpose::Application(_), Ok(outcome)) = (call.purpose, &mut outcome) {
             self.writeback.correct(outcome);
+            if let MetaOp::Readdir { ino, .. } = call.op {
+                self.writeback.on_listed(ino, outcome, self.env.now());
+            }
         }
         // Only replies to the application are corrected. Internal calls, such as a truncation, handle their own
         // replies.

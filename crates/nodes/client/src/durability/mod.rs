@@ -100,6 +100,9 @@ impl Unflushed {
     pub fn has_error(&self) -> bool {
         self.error.is_some()
     }
+    pub fn error(&self) -> Option<ClientError> {
+        self.error
+    }
     /// Makes the next flush report `error`, unless it has an earlier one to report.
     pub fn fail(&mut self, error: ClientError) {
         self.error = self.error.or(Some(error));

@@ -101,6 +101,10 @@ impl File {
     pub fn has_unwritten(&self) -> bool {
         self.writes.has_unwritten()
     }
+    /// See [`FileWrites::is_parked`].
+    pub fn is_parked(&self) -> bool {
+        self.writes.is_parked()
+    }
     /// The file's attributes under the lease, even if the lease is being returned.
     pub fn view(&self) -> Option<FileView> {
         let (Lease { kind, epoch, .. }, size) = (self.lease.current()?, self.writes.size());

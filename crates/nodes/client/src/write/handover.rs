@@ -52,6 +52,7 @@ impl Writer<'_> {
     /// Retains the writes in flight under a revoked lease as in doubt, until the next lease shows their outcome.
     pub fn suspend(&mut self, epoch: LeaseEpoch) {
         self.file.in_doubt.extend(self.chunks.unfinished_writes(epoch));
+        self.file.was_recalled = self.lease.is_recalled();
         self.requeue_rmws(|_| true);
         self.file.in_flight = 0;
         self.file.size.save_report(self.lease);
@@ -165,7 +166,7 @@ impl Writer<'_> {
                 self.file.in_flight += 1; // `on_acknowledged` decrements it again.
                 self.unflushed.add(RecordLocation { chunk, index, epoch, record });
                 self.on_acknowledged(token);
-            } else if full && !self.wait_for_space() {
+            } else if full && (self.file.was_recalled || !self.wait_for_space()) {
                 mark!("client.in-doubt-full");
                 self.fail_record(token, ClientError::Meta(MetaError::NoSpace));
             } else {

@@ -47,6 +47,7 @@ pub(crate) struct WritePath {
     pool: BufferPool,
     unreported: UnreportedSizes,
     quotas: Quotas,
+    has_parked: bool,
 }
 
 impl WritePath {
@@ -56,6 +57,7 @@ impl WritePath {
             pool: BufferPool::default(),
             unreported: UnreportedSizes::default(),
             quotas: Quotas::default(),
+            has_parked: false,
         }
     }
     pub fn pool(&self) -> &BufferPool {
@@ -64,6 +66,12 @@ impl WritePath {
     /// Handles the reply to the query for the cluster's free space.
     pub fn on_cluster_space(&mut self, free: Option<u64>, env: &mut Env) {
         self.pool.on_cluster_space(free, env);
+    }
+    /// Records whether any file is parked. Writes then do not wait for buffer space, which may never become free.
+    pub fn set_has_parked(&mut self, has_parked: bool, env: &mut Env) {
+        if !std::mem::replace(&mut self.has_parked, has_parked) && has_parked {
+            self.pool.resume_starved(env);
+        }
     }
     /// Lets the writes that are waiting for buffer space try again.
     pub fn resume_starved(&mut self, env: &mut Env) {
@@ -118,8 +126,12 @@ pub(crate) struct FileWrites {
     leased_calls: u32,
     /// Writes that were in flight when the lease was revoked. The next lease shows whether they were applied.
     in_doubt: Vec<InDoubtWrite>,
+    /// That lease had been recalled. The leader repeats the recall only after it has granted the next one.
+    was_recalled: bool,
     /// After an out-of-space error, changes are not retried before this time.
     full_until: Nanos,
+    /// After such an error the changes are parked: they are retried only on request, or when the lease is recalled.
+    parks_when_full: bool,
 }
 
 impl FileWrites {
@@ -134,7 +146,9 @@ impl FileWrites {
             write_outs: 0,
             leased_calls: 0,
             in_doubt: vec![],
+            was_recalled: false,
             full_until: Nanos::ZERO,
+            parks_when_full: false,
         }
     }
     pub fn size(&self) -> &FileSize {
@@ -159,6 +173,10 @@ impl FileWrites {
     /// Whether some of the content is only in this client's memory.
     pub fn has_unwritten(&self) -> bool {
         self.buffer.is_dirty() || self.write_outs > 0
+    }
+    /// Whether the changes have found the cluster full, and wait for [`Writer::unpark`].
+    pub fn is_parked(&self) -> bool {
+        self.full_until == Nanos::NEVER
     }
     /// Whether writes exist that fail if another session holds the file before this one does.
     pub fn has_unfinished(&self) -> bool {

@@ -90,12 +90,21 @@ impl Writer<'_> {
     }
     /// Schedules a retry after an out-of-space error. Returns false if the error must go to the application instead.
     pub(super) fn wait_for_space(&mut self) -> bool {
-        let waits = self.env.config().waits_for_room && !self.lease.is_recalled();
+        let retries = self.env.config().waits_for_room;
+        let waits = (retries || self.file.parks_when_full) && !self.lease.is_recalled();
         if waits {
             mark!("client.waits-for-space");
-            self.file.full_until = self.env.now() + NO_SPACE_RETRY_INTERVAL;
+            self.file.full_until = if retries { self.env.now() + NO_SPACE_RETRY_INTERVAL } else { Nanos::NEVER };
         }
         waits
+    }
+    /// Retries parked changes, and sets whether they are parked or fail when they find the cluster full from now on.
+    pub fn unpark(&mut self, parks_when_full: bool) {
+        self.file.parks_when_full = parks_when_full;
+        if self.file.is_parked() {
+            self.file.full_until = Nanos::ZERO;
+            self.resume();
+        }
     }
     /// Fails the pieces for a chunk that is lost or cannot be allocated.
     fn fail_pieces(&mut self, index: u32, error: ClientError) {

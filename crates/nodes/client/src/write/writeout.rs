@@ -52,7 +52,7 @@ impl Writer<'_> {
     }
     fn find_room(&mut self, offset: u64, length: u64) -> Room {
         let (needed, max) = (self.path.pool.bytes() + length, self.env.config().buffer_max);
-        if length > max / 4 {
+        if length > max / 4 || (needed > max && self.path.has_parked) {
             return Room::Through;
         }
         if needed > max {
@@ -88,7 +88,7 @@ impl Writer<'_> {
     }
 
     /// Takes over the acknowledged content of a file that is still empty in the cluster, and writes it out.
-    pub fn adopt_content(&mut self, data: Vec<u8>, mtime: i64) {
+    pub fn adopt_content(&mut self, data: &[u8], mtime: i64) {
         let length = data.len() as u64;
         self.file.buffer.set_location(Location::Chunks);
         self.on_setattr(&SetAttr { mtime: Some(SetTime::At(mtime)), ..SetAttr::default() });
@@ -97,9 +97,9 @@ impl Writer<'_> {
             return;
         }
         if data.len() <= INLINE_MAX && self.chunks.is_empty() {
-            self.file.buffer.write_inline(0, &data, &mut self.path.pool);
+            self.file.buffer.write_inline(0, data, &mut self.path.pool);
         } else {
-            self.file.buffer.write(0, &data, &mut self.path.pool);
+            self.file.buffer.write(0, data, &mut self.path.pool);
             self.file.size.note_dequeued(length);
         }
         self.note_dirty();

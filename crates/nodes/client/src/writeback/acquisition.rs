@@ -1,7 +1,8 @@
 //! Which directory leases to request, and what a grant covers.
 
 use super::WritebackHandler;
-use super::tree::{Cover, Directory, IDLE_TIMEOUT, Node};
+use super::tree::{Cover, Directory, IDLE_TIMEOUT, Node, Tree};
+use super::walk::Walk;
 use crate::files::File;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Nanos};
@@ -16,14 +17,15 @@ const DECLINED_BACKOFF: Nanos = Nanos::from_secs(1);
 const FILE_BACKOFF: Nanos = Nanos::from_millis(200);
 /// How often to try again on a cluster that is too old.
 pub(super) const UNSUPPORTED_BACKOFF: Nanos = Nanos::from_secs(30);
-/// Requests that follow each other within this time count as a walk through a tree.
-const WALK_GAP: Nanos = Nanos::from_millis(500);
-/// The request of a walk from which subdirectories are requested ahead. Their number doubles with each further one.
-const WALK_START: u32 = 3;
 /// With this many inodes in memory, no lease is requested and the least recently changed directories are released.
-pub(super) const NODES_MAX: usize = 1 << 16;
+const NODES_MAX: usize = 1 << 16;
 /// The same for directories.
-pub(super) const DIRECTORIES_MAX: usize = 1 << 12;
+const DIRECTORIES_MAX: usize = 1 << 12;
+
+/// Whether further directories may be leased.
+pub(super) fn has_room(tree: &Tree) -> bool {
+    tree.nodes.len() < NODES_MAX && tree.directories.len() < DIRECTORIES_MAX
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Acquisition {
@@ -34,10 +36,7 @@ pub(super) struct Acquisition {
     declined: BTreeMap<InodeId, Nanos>,
     files_paused_until: Nanos,
     pub paused_until: Nanos,
-    /// The number of requests in the current walk, and the time of the last.
-    walk: (u32, Nanos),
-    /// Subdirectories of the directories that were granted during the walk, newest last.
-    frontier: Vec<InodeId>,
+    pub walk: Walk,
     /// The ordinary operations that may still be changing an inode, by ticket.
     changing: Vec<(u64, InodeId)>,
     /// The inodes that such operations may have changed since the request in flight was sent.
@@ -46,11 +45,11 @@ pub(super) struct Acquisition {
 
 impl Acquisition {
     pub fn is_wanted(&self) -> bool {
-        !self.wanted.is_empty()
+        !self.wanted.is_empty() || self.walk.is_due()
     }
     /// Drops the requests, whose operations make them again.
     pub fn reset(&mut self) {
-        (self.wanted, self.requested, self.changed) = Default::default();
+        (self.wanted, self.requested, self.changed, self.walk) = Default::default();
     }
 }
 
@@ -70,9 +69,11 @@ impl WritebackHandler<'_> {
             && now >= a.paused_until
             && (is_directory || now >= a.files_paused_until)
             && a.declined.get(&ino).is_none_or(|until| now >= *until)
-            && state.tree.nodes.len() < NODES_MAX
-            && state.tree.directories.len() < DIRECTORIES_MAX;
-        a.wanted.extend(may_request.then_some(ino));
+            && has_room(&state.tree);
+        if may_request {
+            a.wanted.insert(ino);
+            a.walk.on_requested(ino, now);
+        }
         may_request
     }
 
@@ -92,25 +93,25 @@ impl WritebackHandler<'_> {
         let (now, ops, state) = (self.now(), &self.client.ops, &mut *self.state);
         let a = &mut state.acquisition;
         a.requested = std::iter::from_fn(|| a.wanted.pop_first()).take(REQUESTS_MAX).collect();
-        if a.requested.is_empty() {
+        let entries_of = |ino: InodeId| match state.tree.directories.get(&ino) {
+            Some(directory) => Some(directory.entries.len()),
+            None => (state.tree.nodes.contains_key(&ino) || a.requested.contains(&ino)).then_some(0),
+        };
+        let limit = if has_room(&state.tree) { REQUESTS_MAX - a.requested.len() } else { 0 };
+        let ahead = a.walk.take(limit, entries_of, now);
+        if a.requested.is_empty() && ahead.is_empty() {
             return Vec::new();
         }
         a.changing.retain(|(ticket, _)| ops.contains(*ticket));
         a.changed = Some(a.changing.iter().map(|(_, ino)| *ino).collect());
-        if now.since(a.walk.1) >= WALK_GAP {
-            (a.walk.0, a.frontier) = (0, Vec::new());
-        }
-        a.walk = (a.walk.0.saturating_add(1), now);
-        let ahead = a.walk.0.checked_sub(WALK_START).map_or(0, |steps| 2usize << steps.min(6));
-        let is_new = |ino: &InodeId| !state.tree.nodes.contains_key(ino) && !a.requested.contains(ino);
-        let ahead = std::iter::from_fn(|| a.frontier.pop()).filter(is_new).take(ahead);
-        a.requested.iter().copied().chain(ahead).take(REQUESTS_MAX).collect()
+        [&a.requested[..], &ahead].concat()
     }
 
     /// Adopts the directories in the reply to a batch.
     pub(super) fn on_granted(&mut self, granted: Vec<LeasedDirectory>) {
         let (now, changed) = (self.now(), self.state.acquisition.changed.take().unwrap_or_default());
-        for directory in granted {
+        // The walk continues below the first of them.
+        for directory in granted.into_iter().rev() {
             if !self.state.tree.nodes.contains_key(&directory.attr.ino) {
                 self.adopt(directory, &changed);
             }
@@ -133,12 +134,13 @@ impl WritebackHandler<'_> {
         // What the front end has cached from earlier replies must not become valid again under the lease.
         self.attr_cache.next_generation();
         self.details.remove(directory);
+        let subdirectories = entries.iter().filter(|entry| entry.attr.kind == FileKind::Dir);
+        self.state.acquisition.walk.discover(subdirectories.map(|entry| entry.attr.ino), self.client.env.now());
         let mut names = BTreeMap::new();
         for LeasedEntry { name, mut attr, layout, is_covered, is_written } in entries {
             let ino = attr.ino;
             names.insert(name, (ino, attr.kind));
             if attr.kind == FileKind::Dir {
-                self.state.acquisition.frontier.push(ino);
                 continue;
             }
             let view = self.client.files.get(ino).filter(|file| file.lease().is_write()).and_then(File::view);

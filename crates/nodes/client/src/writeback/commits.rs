@@ -1,8 +1,9 @@
 //! Sends the batches to the leader, one at a time. They also acquire, renew and release the leases.
 
-use super::acquisition::{DIRECTORIES_MAX, NODES_MAX, UNSUPPORTED_BACKOFF};
+use super::acquisition::{UNSUPPORTED_BACKOFF, has_room};
 use super::content::NewFiles;
 use super::journal::Journal;
+use super::losses::Losses;
 use super::tree::Tree;
 use super::{Writeback, WritebackHandler};
 use crate::session::CALL_RETRY_INTERVAL;
@@ -27,7 +28,8 @@ impl Writeback {
             Some(sent) => sent + CALL_RETRY_INTERVAL,
             None => self.next_batch_due(),
         };
-        if self.has_progress { Nanos::ZERO } else { send.min(lapse) }
+        let report = if is_attached { self.reports.deadline() } else { Nanos::NEVER };
+        if self.has_progress { Nanos::ZERO } else { send.min(lapse).min(report).min(self.write_outs.retry_due()) }
     }
     fn next_batch_due(&self) -> Nanos {
         let holds = !self.tree.directories.is_empty() || !self.files.is_empty();
@@ -52,6 +54,7 @@ impl WritebackHandler<'_> {
         if !self.client.session.is_attached() {
             return;
         }
+        self.state.reports.send_due(self.client.session, self.client.env.now(), fx);
         match self.state.journal.sent_at {
             Some(sent) if self.now().since(sent) >= CALL_RETRY_INTERVAL => self.send(fx),
             None if self.now() >= self.state.next_batch_due() => {
@@ -104,7 +107,7 @@ impl WritebackHandler<'_> {
     /// Gives up the least recently changed directories if there are too many inodes in memory.
     fn recall_excess(&mut self) {
         let Writeback { tree, recalled, .. } = &mut *self.state;
-        if recalled.is_empty() && (tree.nodes.len() >= NODES_MAX || tree.directories.len() >= DIRECTORIES_MAX) {
+        if recalled.is_empty() && !has_room(tree) {
             let mut by_age: Vec<_> =
                 tree.directories.iter().map(|(ino, directory)| (directory.idle_at, *ino)).collect();
             by_age.sort_unstable();
@@ -114,11 +117,13 @@ impl WritebackHandler<'_> {
     /// Returns the recalled and the idle directories that the next batch can release, and stops using them.
     fn take_releases(&mut self) -> Vec<InodeId> {
         let (now, rules) = (self.now(), *self.client.env.rules());
-        let Writeback { tree, files, journal, recalled, .. } = &mut *self.state;
+        let Writeback { tree, files, write_outs, journal, recalled, .. } = &mut *self.state;
         let with_content: BTreeSet<InodeId> =
             files.inodes().filter_map(|ino| Some(tree.nodes.get(&ino)?.parent)).collect();
+        // If the client fails before its content is written, the revocation of its leases logs an event.
+        let is_written = files.is_written_upto(u64::MAX) && !write_outs.has_stalled();
         let is_idle = |(ino, directory): (&InodeId, &super::tree::Directory)| {
-            (now >= directory.idle_at + KERNEL_TICK && files.is_written_upto(u64::MAX)).then_some(*ino)
+            (now >= directory.idle_at + KERNEL_TICK && is_written).then_some(*ino)
         };
         let mut release: BTreeSet<InodeId> =
             tree.directories.iter().filter_map(is_idle).chain(recalled.iter().copied()).collect();
@@ -146,6 +151,10 @@ impl WritebackHandler<'_> {
     pub fn on_message(&mut self, message: DirectoryMsg) {
         match message {
             DirectoryMsg::Recall { directories } if self.state.is_enabled => self.state.recalled.extend(directories),
+            DirectoryMsg::LostOk { number } => {
+                self.state.reports.on_confirmed(number, self.client.env.now());
+                self.state.has_progress = true;
+            }
             DirectoryMsg::Reply { session, term, epoch, number, stamp, result }
                 if session == self.client.session.id()
                     && self.client.session.is_attached_in(term)
@@ -195,10 +204,16 @@ impl WritebackHandler<'_> {
     fn on_unsupported(&mut self) {
         self.state.stats.is_unsupported = true;
         self.state.acquisition.paused_until = self.now() + UNSUPPORTED_BACKOFF;
-        self.on_session_lost();
+        self.lose_leases(self.state.journal.committed(), Journal::default());
     }
     pub fn on_session_lost(&mut self) {
         if self.state.is_enabled {
+            // The leader does not know about these if their directories have been released.
+            self.collect_written();
+            self.state
+                .write_outs
+                .names()
+                .for_each(|(_, ino)| self.state.reports.add(ino, false, self.client.env.now()));
             self.lose_leases(self.state.journal.committed(), Journal::default());
         }
     }
@@ -207,24 +222,29 @@ impl WritebackHandler<'_> {
         self.drop_cached_content();
         let state = &mut *self.state;
         let (tree, files): (Tree, NewFiles) = (std::mem::take(&mut state.tree), std::mem::take(&mut state.files));
-        let is_lost =
-            |ino: &InodeId| files.is_unwritten(*ino) || tree.nodes.get(ino).is_some_and(|n| n.batch > committed);
+        let write_outs = &state.write_outs;
+        let is_lost = |ino: &InodeId| {
+            files.has_content(*ino)
+                || write_outs.contains(*ino)
+                || tree.nodes.get(ino).is_some_and(|n| n.batch > committed)
+        };
         // A file that is being written out may be in a directory that has been released.
-        let writing = files.writing_names().map(|(_, ino)| ino);
+        let writing = write_outs.names().map(|(_, ino)| ino);
         let lost: Vec<InodeId> = tree.nodes.keys().copied().filter(is_lost).chain(writing).collect();
         let has_lost = !lost.is_empty();
         if has_lost {
             state.stats.losses += 1;
             state.losses.record_names(tree.names_of(|ino| is_lost(&ino) && !tree.directories.contains_key(&ino)));
-            state.losses.record_names(files.writing_names());
+            state.losses.record_names(write_outs.names());
         }
         if has_lost && self.client.env.rules().lost_changes_reported {
-            state.losses.record(lost);
+            state.losses.record(lost, Losses::ERROR);
         }
         state.acquisition.reset();
         (state.journal, state.recalled, state.inodes) = (journal, BTreeSet::new(), Default::default());
         (state.valid_until, state.has_progress) = (Nanos::ZERO, true);
         self.attr_cache.next_generation();
+        self.abandon_write_outs();
         self.fail_dependent_waiters(has_lost);
     }
 }

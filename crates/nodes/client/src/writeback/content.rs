@@ -2,8 +2,10 @@
 //! by its batch. Any other is handed to the write path under a file lease, once it exists in the cluster.
 
 use super::WritebackHandler;
+use super::losses::Losses;
 use super::routing::{Detour, Local, answer};
 use super::tree::{Cover, EntryName};
+use super::write_outs::WriteOuts;
 use crate::event::Event;
 use crate::op::ClientAnswer;
 use bytes::Bytes;
@@ -40,22 +42,12 @@ struct NewFile {
     batch: Option<u64>,
 }
 
-/// A file whose content is being written out. That may outlast the lease on its directory.
-#[derive(Debug)]
-struct Writing {
-    size: u64,
-    /// `None` once it has been removed.
-    name: Option<EntryName>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct NewFiles {
     files: BTreeMap<InodeId, NewFile>,
     bytes: u64,
     /// The files that are to be handed over or are being written out, with their batch, oldest first.
     handovers: VecDeque<(u64, InodeId)>,
-    writing: BTreeMap<InodeId, Writing>,
-    writing_bytes: u64,
     pub credit: u64,
     /// How much of the credit has been used, and since when.
     spent: (u64, Nanos),
@@ -78,10 +70,10 @@ impl NewFiles {
     pub fn sealed(&self) -> impl Iterator<Item = InodeId> {
         self.files.iter().filter(|(_, file)| file.batch.is_some()).map(|(ino, _)| *ino)
     }
-    /// Whether the file has content that the servers have not acknowledged.
-    pub fn is_unwritten(&self, ino: InodeId) -> bool {
-        self.files.get(&ino).is_some_and(|file| !file.data.is_empty()) || self.writing.contains_key(&ino)
+    pub fn has_content(&self, ino: InodeId) -> bool {
+        self.files.get(&ino).is_some_and(|file| !file.data.is_empty())
     }
+    /// Whether the write-outs of the batches up to this one have ended or stalled.
     pub fn is_written_upto(&self, batch: u64) -> bool {
         self.handovers.front().is_none_or(|(oldest, _)| *oldest > batch)
     }
@@ -91,22 +83,9 @@ impl NewFiles {
             NewFile { data: Vec::new(), name: Some(name), created: now, is_open, is_forced: false, batch: None },
         );
     }
-    /// Follows the rename or removal of a file, if it is here or being written out.
+    /// Follows the rename or removal of a file.
     pub fn set_name(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>) {
-        let new = self.files.get_mut(&ino).map(|file| &mut file.name);
-        if let Some(stored) = new.or(self.writing.get_mut(&ino).map(|file| &mut file.name)) {
-            *stored = name.map(|(parent, name)| (parent, name.to_vec()));
-        }
-    }
-    /// Follows a removal on the ordinary path.
-    pub fn forget_name(&mut self, parent: InodeId, name: &[u8]) {
-        for file in self.writing.values_mut() {
-            file.name.take_if(|stored| stored.0 == parent && stored.1 == name);
-        }
-    }
-    /// The names of the files that are being written out.
-    pub fn writing_names(&self) -> impl Iterator<Item = (EntryName, InodeId)> {
-        self.writing.iter().filter_map(|(ino, file)| Some((file.name.clone()?, *ino)))
+        self.files.entry(ino).and_modify(|file| file.name = name.map(|(parent, name)| (parent, name.to_vec())));
     }
     fn take_name(&mut self, ino: InodeId) -> Option<EntryName> {
         self.files.get_mut(&ino)?.name.take()
@@ -121,14 +100,14 @@ impl NewFiles {
         Some(data)
     }
     /// Makes room for a file to grow to `size`.
-    fn reserve(&mut self, ino: InodeId, size: u64, now: Nanos) -> Result<&mut Vec<u8>, Detour> {
+    fn reserve(&mut self, ino: InodeId, size: u64, writing: &WriteOuts, now: Nanos) -> Result<&mut Vec<u8>, Detour> {
         let file = self.files.get_mut(&ino).filter(|_| size <= FILE_MAX).ok_or(Detour::Ordinary)?;
-        let (growth, held) = (size.saturating_sub(file.data.len() as u64), self.bytes + self.writing_bytes);
+        let (growth, held) = (size.saturating_sub(file.data.len() as u64), self.bytes + writing.bytes());
         if now.since(self.spent.1) >= CREDIT_PERIOD {
             self.spent = (held, now);
         }
         let charge = growth + if file.data.is_empty() { CHUNK_OVERHEAD } else { 0 };
-        if self.spent.0 + charge > self.credit {
+        if self.spent.0 + charge > self.credit || writing.has_stalled() {
             return Err(Detour::Ordinary);
         }
         if held >= BYTES_MAX {
@@ -160,7 +139,7 @@ impl WritebackHandler<'_> {
         let start = offset.unwrap_or(size);
         if !data.is_empty() {
             let end = start.saturating_add(data.len() as u64);
-            let content = self.state.files.reserve(ino, end, self.client.env.now())?;
+            let content = self.state.files.reserve(ino, end, &self.state.write_outs, self.client.env.now())?;
             content[start as usize..end as usize].copy_from_slice(data);
             self.note_content_changed(ino, size.max(end));
         }
@@ -200,7 +179,11 @@ impl WritebackHandler<'_> {
             self.force_content(ino);
             self.seal();
         }
-        if self.state.files.is_unwritten(ino) { Err(Detour::Wait) } else { Ok(()) }
+        match self.state.write_outs.is_parked(ino) {
+            true => Err(Detour::Ordinary),
+            false if self.state.files.has_content(ino) || self.state.write_outs.contains(ino) => Err(Detour::Wait),
+            false => Ok(()),
+        }
     }
 
     /// Decides on the files that are due, and returns what the open batch says about their content.
@@ -261,12 +244,8 @@ impl WritebackHandler<'_> {
         let name = state.files.take_name(ino);
         let (data, mtime) =
             (state.files.remove(ino).unwrap_or_default(), state.tree.nodes.get(&ino).map(|n| n.attr.mtime));
-        state.files.writing_bytes += data.len() as u64;
-        if !data.is_empty() {
-            state.files.writing.insert(ino, Writing { size: data.len() as u64, name });
-        }
         state.has_progress = true;
-        self.client.with_file(ino, |file| file.writer().adopt_content(data, mtime.unwrap_or_default()));
+        self.begin_write_out(ino, name, data, mtime.unwrap_or_default());
         if is_open {
             self.client.mark_cached(ino);
         }
@@ -277,17 +256,12 @@ impl WritebackHandler<'_> {
         let name = self.state.files.take_name(ino);
         if let Some(data) = self.state.files.remove(ino) {
             if !data.is_empty() {
-                self.record_lost_content(ino, name);
+                self.record_lost_content(ino, name, Losses::ERROR);
             }
             self.state.tree.nodes.entry(ino).and_modify(|node| node.cover = Cover::None);
             self.state.has_progress = true;
             self.forget_if_removed(ino);
         }
-    }
-    fn record_lost_content(&mut self, ino: InodeId, name: Option<EntryName>) {
-        self.state.stats.lost_files += 1;
-        self.state.losses.record(vec![ino]);
-        self.state.losses.record_names(name.map(|name| (name, ino)));
     }
     /// Drops what is known about a removed inode once the cluster knows it too.
     pub(super) fn forget_if_removed(&mut self, ino: InodeId) {
@@ -299,26 +273,16 @@ impl WritebackHandler<'_> {
         }
     }
 
-    /// Notices the write-outs that have ended.
+    /// Notices the write-outs that have ended or stalled.
     pub(super) fn collect_written(&mut self) {
-        while let Some(&(_, ino)) = self.state.files.handovers.front() {
-            let (state, file) = (&mut *self.state, self.client.files.get(ino));
-            if state.files.contains(ino) || file.is_some_and(|file| file.has_unwritten()) {
-                return;
-            }
-            state.files.handovers.pop_front();
-            let written = state.files.writing.remove(&ino);
-            state.files.writing_bytes -= written.as_ref().map_or(0, |file| file.size);
-            state.has_progress = true;
-            if file.is_some_and(|file| file.unflushed().has_error()) {
-                state.tree.nodes.entry(ino).and_modify(|node| node.cover = node.cover.min(Cover::Name));
-                self.attr_cache.next_generation();
-                // A removed file matters only to those who have it open, and the write path tells them.
-                if let Some(name) = written.and_then(|file| file.name) {
-                    self.record_lost_content(ino, Some(name));
-                }
-            }
+        while let Some(&(_, ino)) = self.state.files.handovers.front()
+            && !self.state.files.contains(ino)
+            && self.check_write_out(ino)
+        {
+            self.state.files.handovers.pop_front();
+            self.state.has_progress = true;
         }
+        self.advance_write_outs();
     }
     /// Has the front end drop the pages of the new files, which are valid only during the term of the leases.
     pub(super) fn drop_cached_content(&mut self) {

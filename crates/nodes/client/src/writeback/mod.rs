@@ -2,8 +2,9 @@
 //! changes in order, in batches. See `docs/internals/protocols/directory-leases.md`.
 //!
 //! Every operation passes through `routing` first. It is served from the `tree` (`queries`, `names`, `attributes`,
-//! `content`), waits, or takes the ordinary path. `commits` takes the `journal` to the leader, and `acquisition` decides
-//! which leases to request.
+//! `content`), waits, or takes the ordinary path. `commits` takes the `journal` to the leader, and `acquisition` and `walk` decide
+//! which leases to request. `write_outs` follows the content to the chunk servers. `losses` tells the applications what was
+//! lost, and `reports` the leader.
 
 mod acquisition;
 mod attributes;
@@ -13,8 +14,11 @@ mod journal;
 mod losses;
 mod names;
 mod queries;
+mod reports;
 mod routing;
 mod tree;
+mod walk;
+mod write_outs;
 
 use crate::attr_cache::{AttrCache, DetailsCache};
 use crate::files::FilesHandler;
@@ -23,11 +27,13 @@ use acquisition::Acquisition;
 use content::NewFiles;
 use journal::Journal;
 use losses::Losses;
+use reports::Reports;
 use routing::Waiter;
 use std::collections::BTreeSet;
 use tree::{Cover, Tree};
 use types::{InodeId, Nanos};
-use wire::names::{ATTR_CACHE_TTL, MetaOutcome};
+use wire::names::{ATTR_CACHE_TTL, FileKind, MetaOutcome};
+use write_outs::WriteOuts;
 
 /// Counters of metadata write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -42,6 +48,8 @@ pub struct WritebackStats {
     pub losses: u64,
     /// New files whose content could not be written out.
     pub lost_files: u64,
+    /// New files whose content is waiting for free space.
+    pub stalled_files: u64,
     /// The cluster is too old for directory leases, so all operations take the ordinary path.
     pub is_unsupported: bool,
 }
@@ -52,9 +60,11 @@ pub(crate) struct Writeback {
     is_enabled: bool,
     tree: Tree,
     files: NewFiles,
+    write_outs: WriteOuts,
     journal: Journal,
     acquisition: Acquisition,
     losses: Losses,
+    reports: Reports,
     /// The operations that can neither be served nor passed on yet, in submission order.
     waiters: Vec<Waiter>,
     /// Something has happened that they may be waiting for.
@@ -78,7 +88,8 @@ impl Writeback {
         self.is_enabled
     }
     pub fn stats(&self) -> WritebackStats {
-        WritebackStats { directories: self.tree.directories.len() as u64, ..self.stats }
+        let (directories, stalled_files) = (self.tree.directories.len() as u64, self.write_outs.stalled_count() as u64);
+        WritebackStats { directories, stalled_files, ..self.stats }
     }
     /// Number of operations that are waiting here.
     pub fn waiting(&self) -> usize {
@@ -115,6 +126,13 @@ impl Writeback {
             _ => {}
         }
     }
+    /// Takes note of the subdirectories in an ordinary reply to a listing.
+    pub fn on_listed(&mut self, directory: InodeId, outcome: &MetaOutcome, now: Nanos) {
+        if let (true, MetaOutcome::Names { entries, .. }) = (self.is_enabled, outcome) {
+            let subdirectories = entries.iter().filter(|entry| entry.attr.kind == FileKind::Dir);
+            self.acquisition.walk.on_listed(directory, subdirectories.map(|entry| entry.attr.ino), now);
+        }
+    }
     /// Records that no application has a new file open, and that the front end no longer caches it.
     pub fn on_file_closed(&mut self, ino: InodeId, now: Nanos) {
         if self.files.set_open(ino, false) {
@@ -143,7 +161,10 @@ impl WritebackHandler<'_> {
     }
     /// Records that the open batch changes an inode, and with `is_updated` that it must carry its attributes.
     fn note_change(&mut self, ino: InodeId, is_updated: bool) {
-        let (now, Writeback { tree, journal, .. }) = (self.now(), &mut *self.state);
+        let (now, Writeback { tree, journal, acquisition, .. }) = (self.now(), &mut *self.state);
+        if let Some(node) = tree.nodes.get(&ino) {
+            acquisition.walk.on_changed(node.directory(), now);
+        }
         tree.note_change(ino, journal.open_number(), now);
         journal.note_inode(ino, is_updated, now);
     }

@@ -100,6 +100,10 @@ impl WritebackHandler<'_> {
         self.state.tree.set_entry(parent, name, entry, time);
         self.note_change(parent, true);
     }
+    fn set_file_name(&mut self, ino: InodeId, name: Option<Name<'_>>) {
+        self.state.files.set_name(ino, name);
+        self.state.write_outs.set_name(ino, name);
+    }
     fn record(&mut self, time: i64, change: NameChange) {
         self.state.journal.push(time, change);
         self.state.stats.changes += 1;
@@ -173,7 +177,7 @@ impl WritebackHandler<'_> {
         let node = self.state.tree.nodes.get_mut(&ino)?;
         (node.cover, node.attr.nlink, node.attr.ctime) = (Cover::None, 0, time);
         let attr = node.attr.clone();
-        self.state.files.set_name(ino, None);
+        self.set_file_name(ino, None);
         if keep {
             self.force_content(ino);
         } else {
@@ -241,7 +245,7 @@ impl WritebackHandler<'_> {
         self.set_entry(from, None, time);
         self.set_entry(to, Some(source), time);
         self.state.tree.nodes.entry(source.0).and_modify(|node| (node.parent, node.attr.ctime) = (to.0, time));
-        self.state.files.set_name(source.0, Some(to));
+        self.set_file_name(source.0, Some(to));
         self.note_change(source.0, false);
         let gone = target.and_then(|(ino, _)| self.drop_link(ino, keep, time));
         let (name, to_name) = (from.1.to_vec(), to.1.to_vec());

@@ -2,6 +2,7 @@
 
 use super::losses::Losses;
 use super::tree::Cover;
+use super::write_outs::NO_SPACE;
 use super::{Passed, WritebackHandler};
 use crate::op::{ClientAnswer, ClientError, ClientOp};
 use crate::operations::OpResult;
@@ -34,12 +35,14 @@ pub(super) struct Waiter {
     op: ClientOp,
     /// The last batch that precedes it, once it has been found to need all earlier changes.
     after: Option<u64>,
+    /// It is a flush that has had the stalled files retried.
+    has_retried: bool,
 }
 
 impl WritebackHandler<'_> {
     /// Takes a submitted operation. Returns it if it is to start on the ordinary path now.
     pub fn submit(&mut self, ticket: u64, op: ClientOp) -> Option<(u64, ClientOp)> {
-        self.route(Waiter { ticket, op, after: None })
+        self.route(Waiter { ticket, op, after: None, has_retried: false })
     }
     /// Tries the waiting operations again, if anything has changed for them.
     pub fn resume_waiters(&mut self) -> Passed {
@@ -92,16 +95,20 @@ impl WritebackHandler<'_> {
             }
             ClientOp::Append { ino, data, buffered: true } => self.write(*ino, None, data),
             ClientOp::Truncate { ino, size } => {
-                if *size == 0 && self.state.losses.forget_file(*ino) {
-                    self.take_loss_error(Some(*ino));
+                if *size == 0 {
+                    self.discard_if_parked(*ino);
+                    if self.state.losses.forget_file(*ino) {
+                        self.take_loss_error(Some(*ino), Losses::ERROR);
+                    }
                 }
                 self.truncate(*ino, *size)
             }
             ClientOp::Read { ino, offset, length } => self.read(*ino, *offset, *length),
-            ClientOp::WriteOut { ino } if self.state.losses.take_inode(*ino) => {
-                Ok(Err(self.take_loss_error(Some(*ino))))
-            }
-            ClientOp::WriteOut { ino } if self.state.tree.covered(*ino).is_some() => DONE,
+            ClientOp::WriteOut { ino } => match self.state.losses.take_inode(*ino) {
+                Some(error) => Ok(Err(self.take_loss_error(Some(*ino), error))),
+                None if self.state.tree.covered(*ino).is_some() => DONE,
+                None => Err(Detour::Ordinary),
+            },
             ClientOp::Cached { ino } if self.state.files.set_open(*ino, true) => DONE,
             // Until the removal is committed, a crash would bring the file back.
             ClientOp::Drop { ino } if self.state.tree.nodes.get(ino).is_some_and(|node| node.attr.nlink == 0) => {
@@ -129,7 +136,7 @@ impl WritebackHandler<'_> {
     }
 
     /// Returns `Ordinary` once the cluster has everything that the operation depends on.
-    fn prepare_ordinary(&mut self, Waiter { ticket, op, after }: &mut Waiter) -> Local {
+    fn prepare_ordinary(&mut self, Waiter { ticket, op, after, has_retried }: &mut Waiter) -> Local {
         let rules = *self.client.env.rules();
         let is_ready = match &*op {
             ClientOp::Meta { op, want } => self.prepare_call(*ticket, op, *want, after),
@@ -161,21 +168,74 @@ impl WritebackHandler<'_> {
         if !is_ready {
             return Err(Detour::Wait);
         }
+        match self.check_stalls(op, has_retried) {
+            Err(Detour::Ordinary) => {}
+            result => return result,
+        }
         let flushed = match *op {
             ClientOp::Flush { ino } => ino,
             ClientOp::SyncAll => None,
+            ClientOp::Detach if !self.state.reports.ensure_confirmed() => return Err(Detour::Wait),
             _ => return Err(Detour::Ordinary),
         };
-        if self.state.losses.take_for_flush(flushed) {
-            Ok(Err(self.take_loss_error(flushed)))
-        } else {
-            Err(Detour::Ordinary)
-        }
+        let error = self.state.losses.take_for_flush(flushed).ok_or(Detour::Ordinary)?;
+        Ok(Err(self.take_loss_error(flushed, error)))
     }
     /// Returns the error for a loss. That of the file's write path is taken with it, so that the loss is reported once.
-    fn take_loss_error(&mut self, ino: Option<InodeId>) -> ClientError {
+    fn take_loss_error(&mut self, ino: Option<InodeId>, error: ClientError) -> ClientError {
         let own = ino.and_then(|ino| self.client.with_file(ino, |file| file.take_flush_error()));
-        own.flatten().unwrap_or(Losses::ERROR)
+        own.flatten().unwrap_or(error)
+    }
+
+    /// Returns `Ordinary` once no content that waits for space can hold the operation up, or be misplaced by it.
+    fn check_stalls(&mut self, op: &ClientOp, has_retried: &mut bool) -> Local {
+        let retries = !std::mem::replace(has_retried, true);
+        match op {
+            ClientOp::Write { ino, .. }
+            | ClientOp::WritePage { ino, .. }
+            | ClientOp::Append { ino, .. }
+            | ClientOp::CompareWrite { ino, .. }
+            | ClientOp::Zero { ino, .. }
+            | ClientOp::Truncate { ino, .. } => self.prepare_change(*ino),
+            ClientOp::Read { ino, offset, length } => self.read_parked(*ino, *offset, *length),
+            ClientOp::Extents { ino, .. } | ClientOp::WriteOut { ino } => self.await_write_out(*ino),
+            ClientOp::Flush { ino: Some(ino) } => {
+                if retries {
+                    self.retry_write_out(*ino);
+                }
+                self.await_write_out(*ino)
+            }
+            ClientOp::SyncAll => {
+                if retries {
+                    self.retry_all_write_outs();
+                }
+                let result = self.await_retries();
+                if matches!(result, Err(Detour::Ordinary)) {
+                    // The flush also waits for the write-outs that have begun after it.
+                    self.stop_keeping_all();
+                }
+                result
+            }
+            // These precede the end of the client.
+            ClientOp::Flush { ino: None } | ClientOp::Detach => {
+                self.stop_keeping_all();
+                self.await_retries()
+            }
+            ClientOp::Meta { op, .. } | ClientOp::Remove { op, .. } => {
+                if self.state.write_outs.is_moved_by(op) {
+                    return Ok(Err(NO_SPACE));
+                }
+                let removes = match op {
+                    MetaOp::Rename { mode, .. } => mode.replaces(),
+                    op => matches!(op, MetaOp::Unlink { .. }),
+                };
+                if let Some((parent, name)) = op.reassigned_entry().filter(|_| removes) {
+                    self.state.write_outs.forget_name(parent, name);
+                }
+                Err(Detour::Ordinary)
+            }
+            _ => Err(Detour::Ordinary),
+        }
     }
 
     fn prepare_call(&mut self, ticket: u64, op: &MetaOp, want: LeaseKind, after: &mut Option<u64>) -> bool {
@@ -206,13 +266,6 @@ impl WritebackHandler<'_> {
             _ if !op.is_write() || !self.client.env.rules().ordinary_changes_wait => is_ready,
             // As when close writes out, a rename must not replace a file with one whose content is only in memory.
             MetaOp::Rename { .. } => is_ready & self.ensure_all_written(after),
-            MetaOp::Unlink { parent, name, .. } => {
-                is_ready &= self.ensure_all_committed(after);
-                if is_ready {
-                    self.state.files.forget_name(*parent, name);
-                }
-                is_ready
-            }
             _ => is_ready & self.ensure_all_committed(after),
         }
     }

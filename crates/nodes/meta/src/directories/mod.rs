@@ -3,6 +3,7 @@
 //! `docs/internals/protocols/directory-leases.md`.
 
 mod batches;
+mod losses;
 
 pub(crate) use batches::DirectoryHandler;
 
@@ -14,6 +15,7 @@ use crate::log::{OnApply, RaftLog};
 use crate::requests::{BatchRequest, OpRequest, OpResult};
 use crate::sessions::Sessions;
 use host::node::Effects;
+use losses::LossReports;
 use marks::mark;
 use meta_state::{Command, messages};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +47,11 @@ struct HeldReply {
 /// The recalls and batches in progress.
 #[derive(Default)]
 pub(crate) struct Directories {
+    pub losses: LossReports,
     /// The requests that wait for a lease to end, by session and slot, with the time of their last arrival.
     waiters: BTreeMap<(SessionId, u16), (OpRequest, Nanos)>,
+    /// The same for the requests that wait for a holder to commit the creation of an inode.
+    premature: BTreeMap<(SessionId, u16), (OpRequest, Nanos)>,
     recalls: BTreeMap<InodeId, Recall>,
     /// Until when a directory is not leased.
     contended: BTreeMap<InodeId, Nanos>,
@@ -65,9 +70,10 @@ impl Directories {
     /// Sets a change aside if a lease stands in its way, and returns true in that case.
     pub fn hold_change(&mut self, cx: &Context, sessions: &Sessions, request: &OpRequest, fx: &mut Effects) -> bool {
         let conflicts = cx.state.conflicting_leases(request.session, &request.op);
-        !conflicts.is_empty()
-            && !cx.state.has_cached_reply(request.id())
-            && self.hold(cx, sessions, request, conflicts, fx)
+        if conflicts.is_empty() {
+            return self.hold_premature(cx, sessions, request, fx);
+        }
+        !cx.state.has_cached_reply(request.id()) && self.hold(cx, sessions, request, conflicts, fx)
     }
 
     /// Sets a query aside if another session may have changed what it asks for, and returns true in that case.
@@ -86,6 +92,18 @@ impl Directories {
         let inodes = query.op.named_inodes().into_iter().chain(found);
         let conflicts = inodes.filter_map(|ino| cx.state.foreign_lease(ino, query.session)).collect();
         self.hold(cx, sessions, query, conflicts, fx)
+            || (result.is_err() && self.hold_premature(cx, sessions, query, fx))
+    }
+
+    /// Sets a request aside if it names an inode that may so far exist only in a holder's memory. Its next batch normally
+    /// creates the inode. If the request is repeated before that, all of the holder's leases are recalled.
+    fn hold_premature(&mut self, cx: &Context, sessions: &Sessions, request: &OpRequest, fx: &mut Effects) -> bool {
+        let Some(holder) = possible_creator(cx, request) else { return false };
+        let earlier = self.premature.insert((request.session, request.slot), (request.clone(), cx.now));
+        if earlier.is_some_and(|(earlier, _)| earlier.seq == request.seq) {
+            self.hold(cx, sessions, request, cx.state.directory_leases().held_by(holder).collect(), fx);
+        }
+        true
     }
 
     fn hold(
@@ -129,14 +147,13 @@ impl Directories {
         }
     }
 
-    /// Returns the waiting requests if a recalled lease has ended. The caller routes them again.
+    /// Returns the waiting requests whose obstacle may be gone. The caller routes them again.
     pub fn take_waiters(&mut self, cx: &Context) -> Vec<OpRequest> {
         let recalled = self.recalls.len();
         self.recalls.retain(|directory, _| cx.state.directory_leases().holder_of(*directory).is_some());
-        if self.recalls.len() == recalled {
-            return Vec::new();
-        }
-        std::mem::take(&mut self.waiters).into_values().map(|(request, _)| request).collect()
+        let mut due = if self.recalls.len() == recalled { BTreeMap::new() } else { std::mem::take(&mut self.waiters) };
+        due.extend(self.premature.extract_if(.., |_, (request, _)| possible_creator(cx, request).is_none()));
+        due.into_values().map(|(request, _)| request).collect()
     }
 
     /// Whether a directory may be leased without starving a request.
@@ -155,6 +172,7 @@ impl Directories {
         let (leases, now) = (cx.state.directory_leases(), cx.now);
         self.contended.retain(|_, until| now < *until);
         self.waiters.retain(|_, (_, arrived)| now.since(*arrived) < WAITER_TIMEOUT);
+        self.premature.retain(|_, (_, arrived)| now.since(*arrived) < WAITER_TIMEOUT);
         self.send_recalls(cx, sessions, fx);
         // Batches are dropped during a hold, so a holder can neither renew nor release.
         if hold.is_active(cx) {
@@ -196,4 +214,17 @@ impl Directories {
         self.cut_off.remove(&session);
         self.extended.remove(&session);
     }
+}
+
+/// Returns the other session that holds leases and has reserved, but not yet used, an inode number in the request.
+fn possible_creator(cx: &Context, request: &OpRequest) -> Option<SessionId> {
+    let leases = cx.state.directory_leases();
+    if leases.is_empty() {
+        return None;
+    }
+    let named = request.op.named_inodes();
+    leases.sessions().filter(|session| *session != request.session).find(|session| {
+        let (start, end) = leases.holder(*session).inodes;
+        named.iter().any(|ino| (start..end).contains(ino)) && leases.held_by(*session).next().is_some()
+    })
 }

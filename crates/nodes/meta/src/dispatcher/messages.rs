@@ -70,11 +70,7 @@ impl MetaServer {
             }
             (NodeId::Client(client), Msg::ToMds(message)) if cx.is_leader() => self.route_client(client, message, fx),
             (NodeId::Client(client), Msg::Directory(message)) if cx.is_leader() => {
-                if let DirectoryMsg::Batch { session, stamp, batch } = *message
-                    && self.admit(client, session, client, fx)
-                {
-                    self.directories().handle(client, session, stamp, batch, fx);
-                }
+                self.route_holder(client, *message, fx)
             }
             (NodeId::Client(_), Msg::ToMds(_) | Msg::Directory(_)) => {
                 fx.send.push((
@@ -127,6 +123,23 @@ impl MetaServer {
         };
         if self.admit(client, session, incarnation, fx) {
             self.route_session(client, session, message, fx);
+        }
+    }
+
+    /// Routes a message from a client with metadata write-back. Leader only.
+    fn route_holder(&mut self, client: Incarnation, message: DirectoryMsg, fx: &mut Effects) {
+        let (DirectoryMsg::Batch { session, .. } | DirectoryMsg::Lost { session, .. }) = message else { return };
+        if !self.admit(client, session, client, fx) {
+            return;
+        }
+        match message {
+            DirectoryMsg::Batch { stamp, batch, .. } => self.directories().handle(client, session, stamp, batch, fx),
+            DirectoryMsg::Lost { number, content, .. } => {
+                let MetaServer { cx, log, leader: Leader { sessions, directories, .. }, .. } = self;
+                let is_logged = directories.losses.log(cx, log, sessions, (session, number), content);
+                fx.send.extend(is_logged.then(|| (NodeId::Client(client), DirectoryMsg::LostOk { number }.into())));
+            }
+            _ => {}
         }
     }
 

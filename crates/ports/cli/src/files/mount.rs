@@ -55,7 +55,7 @@ cache=/PATH,cachesize=SIZE: use a read cache in that file, like -C and -R. See p
 
 metadata=sync|writeback: with sync, a create, unlink, rename or change of attributes is durable when it returns. With
 writeback, it is durable after fsync or within a few seconds, as on ext4, which makes work on many small files much faster.
-Other hosts see every change at once either way. writeback cannot be combined with cache=none.
+Other hosts see every change at once either way. writeback cannot be combined with cache=none, sync or dirsync.
 
 soft=TIME: fail an operation with an I/O error after this time, such as 30s, instead of waiting for the cluster.
 
@@ -242,8 +242,9 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
         Cache::None => Caching::None,
     };
     read_cache.check(cache)?;
-    if is_writeback && cache == Caching::None {
-        bail!("metadata=writeback cannot be combined with cache=none; remove one of the two options");
+    let synchronous = (cache == Caching::None).then_some("cache=none").or(options.synchronous_option());
+    if let Some(other) = synchronous.filter(|_| is_writeback) {
+        bail!("metadata=writeback cannot be combined with {other}; remove one of the two options");
     }
     let root = SetAttr {
         mode: a.mode.as_deref().map(parse_mode).transpose()?,

@@ -187,6 +187,16 @@ impl Observed for Client {
         );
         m.counter("process_writeback_batches", "Batches of such changes that were committed.", w.batches as f64);
         m.counter("process_writeback_losses", "How often uncommitted changes were lost.", w.losses as f64);
+        m.counter(
+            "process_writeback_lost_files",
+            "New files whose content could not be written out.",
+            w.lost_files as f64,
+        );
+        m.single_gauge(
+            "process_writeback_stalled_files",
+            "New files whose content is waiting for free space.",
+            w.stalled_files as f64,
+        );
         m.counter("process_lost_leases", "Leases that were revoked.", s.gone as f64);
         m.counter("process_bad_checksums", "Replies with a checksum mismatch.", s.bad_crc as f64);
     }

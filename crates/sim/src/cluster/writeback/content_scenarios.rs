@@ -3,54 +3,56 @@
 use super::scenarios::Stage;
 use super::user::User;
 use crate::actor::{Role, SlotId};
+use crate::cluster::MetaActor;
 use crate::world::{Envelope, MS, S, Verdict};
 use client::{Client, ClientAnswer, ClientError, ClientOp};
 use types::InodeId;
-use wire::LeaseKind;
+use wire::directories::DirectoryMsg;
 use wire::names::{FileKind, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr};
+use wire::{LeaseKind, Msg};
 
 /// Too large for inline data.
-const OLD: &[u8] = &[1; 3000];
-const NEW: &[u8] = &[2; 4000];
+pub const OLD: &[u8] = &[1; 3000];
+pub const NEW: &[u8] = &[2; 4000];
 /// Longer than a session or a recall lasts.
 const LIMIT: u64 = 70 * S;
 
-fn meta(op: MetaOp) -> ClientOp {
+pub fn meta(op: MetaOp) -> ClientOp {
     ClientOp::Meta { op, want: LeaseKind::None }
 }
-fn write(ino: InodeId, data: &'static [u8]) -> ClientOp {
+pub fn write(ino: InodeId, data: &'static [u8]) -> ClientOp {
     ClientOp::Write { ino, offset: 0, data: data.into(), buffered: true }
 }
-fn flush(ino: InodeId) -> ClientOp {
+pub fn flush(ino: InodeId) -> ClientOp {
     ClientOp::Flush { ino: Some(ino) }
 }
-fn chmod(ino: InodeId) -> ClientOp {
+pub fn chmod(ino: InodeId) -> ClientOp {
     meta(MetaOp::Setattr { ino, set: SetAttr { mode: Some(0o600), ..SetAttr::default() } })
 }
-fn rename(parent: InodeId, from: &str, to: &str) -> ClientOp {
+pub fn rename(parent: InodeId, from: &str, to: &str) -> ClientOp {
     let (name, to_name) = (from.into(), to.into());
     meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode: RenameMode::Replace, keep: false })
 }
-fn list(ino: InodeId) -> ClientOp {
+pub fn list(ino: InodeId) -> ClientOp {
     meta(MetaOp::Readdir { ino, after: Vec::new(), limit: 100 })
 }
 
 impl Stage {
     /// Returns the stage and a leased directory that contains the durable file "target".
-    fn with_target(mutant: Option<&str>) -> Result<(Stage, InodeId), String> {
+    pub fn with_target(mutant: Option<&str>) -> Result<(Stage, InodeId), String> {
         let mut s = Stage::new(mutant)?;
         let directory = s.lookup(s.holder, meta_state::ROOT, "d")?;
         let target = s.create_closed(directory, "target", OLD)?;
         s.succeed(s.holder, flush(target))?;
         Ok((s, directory))
     }
-    fn pass(&mut self, time: u64) {
+    pub fn pass(&mut self, time: u64) {
         self.world.run_until(self.world.now() + time);
     }
-    fn holder_client(&mut self) -> Result<&mut Client, String> {
+    pub fn holder_client(&mut self) -> Result<&mut Client, String> {
         Ok(&mut self.world.node::<User>(self.holder).ok_or("the holder is down")?.client)
     }
-    fn call(&mut self, slot: SlotId, op: ClientOp) -> Result<Result<ClientAnswer, ClientError>, String> {
+    pub fn call(&mut self, slot: SlotId, op: ClientOp) -> Result<Result<ClientAnswer, ClientError>, String> {
         let (stall, limit) = (format!("stall: {op:?} does not end"), self.world.now() + LIMIT);
         self.world.node::<User>(slot).ok_or("the client is down")?.call(op);
         self.world.wake(slot);
@@ -62,24 +64,48 @@ impl Stage {
         }
         Err(stall)
     }
-    fn succeed(&mut self, slot: SlotId, op: ClientOp) -> Result<ClientAnswer, String> {
+    /// Starts an operation of the holder whose result is ignored.
+    pub fn begin_in_background(&mut self, op: ClientOp) -> Result<(), String> {
+        self.world.node::<User>(self.holder).ok_or("the holder is down")?.background = Some(op);
+        self.world.wake(self.holder);
+        Ok(())
+    }
+    pub fn succeed(&mut self, slot: SlotId, op: ClientOp) -> Result<ClientAnswer, String> {
         let what = format!("{op:?}");
         self.call(slot, op)?.map_err(|error| format!("{what:.200} failed with {error:?}"))
     }
-    fn expect_loss(&mut self, op: ClientOp) -> Result<(), String> {
+    pub fn expect_error(&mut self, op: ClientOp, expected: ClientError) -> Result<(), String> {
         let what = format!("{op:?}");
         match self.call(self.holder, op)? {
-            Err(ClientError::LeaseLost) => Ok(()),
-            result => Err(format!("{what} returned {result:?} instead of reporting the loss")),
+            Err(error) if error == expected => Ok(()),
+            result => Err(format!("{what:.200} returned {result:?} instead of {expected:?}")),
         }
     }
-    fn inode(&mut self, slot: SlotId, op: ClientOp) -> Result<InodeId, String> {
+    fn expect_loss(&mut self, op: ClientOp) -> Result<(), String> {
+        self.expect_error(op, ClientError::LeaseLost)
+    }
+    pub fn leader(&mut self) -> Result<&mut MetaActor, String> {
+        let slot = super::leader(&mut self.world).ok_or("there is no leader")?;
+        self.world.node::<MetaActor>(slot).ok_or_else(|| "the leader is down".into())
+    }
+    /// Checks that there is one `writeback-lost` event for each of these texts, and no other.
+    pub fn expect_events(&mut self, expected: &[&str]) -> Result<(), String> {
+        self.pass(100 * MS);
+        let all = self.leader()?.0.state().events(usize::MAX);
+        let events: Vec<String> =
+            all.iter().map(|event| format!("{event:?}")).filter(|event| event.contains("writeback-lost")).collect();
+        match events.len() == expected.len() && expected.iter().all(|text| events.iter().any(|e| e.contains(text))) {
+            true => Ok(()),
+            false => Err(format!("expected events with {expected:?}, got {events:?}")),
+        }
+    }
+    pub fn inode(&mut self, slot: SlotId, op: ClientOp) -> Result<InodeId, String> {
         match self.succeed(slot, op)? {
             ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }) => Ok(attr.ino),
             answer => Err(format!("expected attributes, got {answer:?}")),
         }
     }
-    fn lookup(&mut self, slot: SlotId, parent: InodeId, name: &str) -> Result<InodeId, String> {
+    pub fn lookup(&mut self, slot: SlotId, parent: InodeId, name: &str) -> Result<InodeId, String> {
         self.inode(slot, meta(MetaOp::Lookup { parent, name: name.into() }))
     }
     fn create_open(&mut self, parent: InodeId, name: &str) -> Result<InodeId, String> {
@@ -87,7 +113,7 @@ impl Stage {
         let op = MetaOp::MakeNode { parent, name: name.into(), new, umask: 0, kind: FileKind::File, rdev: 0 };
         self.inode(self.holder, ClientOp::Meta { op, want: LeaseKind::Write })
     }
-    fn create_closed(&mut self, parent: InodeId, name: &str, data: &'static [u8]) -> Result<InodeId, String> {
+    pub fn create_closed(&mut self, parent: InodeId, name: &str, data: &'static [u8]) -> Result<InodeId, String> {
         let ino = self.create_open(parent, name)?;
         self.succeed(self.holder, write(ino, data))?;
         self.succeed(self.holder, ClientOp::WriteOut { ino })?;
@@ -95,13 +121,13 @@ impl Stage {
         self.world.wake(self.holder);
         Ok(ino)
     }
-    fn expect_content(&mut self, slot: SlotId, ino: InodeId, expected: &[u8]) -> Result<(), String> {
+    pub fn expect_content(&mut self, slot: SlotId, ino: InodeId, expected: &[u8]) -> Result<(), String> {
         match self.succeed(slot, ClientOp::Read { ino, offset: 0, length: 8192 })? {
             ClientAnswer::Data(data) if data == expected => Ok(()),
             answer => Err(format!("expected {} bytes, read {:.60}", expected.len(), format!("{answer:?}"))),
         }
     }
-    fn expect_target(&mut self, directory: InodeId, expected: &[u8]) -> Result<(), String> {
+    pub fn expect_target(&mut self, directory: InodeId, expected: &[u8]) -> Result<(), String> {
         let target = self.lookup(self.other, directory, "target")?;
         self.expect_content(self.other, target, expected)
     }
@@ -187,7 +213,15 @@ pub fn write_out_fails(mutant: Option<&str>) -> Result<(), String> {
     let (tmp, rule) = s.block_write_out(directory)?;
     s.succeed(s.other, ClientOp::Truncate { ino: tmp, size: 0 })?;
     s.world.remove_rule(rule);
+    // The report is repeated, and logged once.
+    let until = s.world.now() + S;
+    s.world.add_rule(Box::new(move |m| match m.msg {
+        Msg::Directory(reply) if matches!(**reply, DirectoryMsg::LostOk { .. }) && m.now < until => Verdict::Drop,
+        _ => Verdict::Pass,
+    }));
     s.expect_tmp_lost(directory)?;
+    s.pass(2 * S);
+    s.expect_events(&["/d/tmp"])?;
     match s.holder_client()?.writeback_stats().lost_files {
         1 => Ok(()),
         count => Err(format!("{count} files were counted as lost instead of 1")),
@@ -200,5 +234,6 @@ pub fn write_out_expires(mutant: Option<&str>) -> Result<(), String> {
     s.drop_from_holder(LIMIT, |_| true);
     s.pass(LIMIT + 5 * S);
     s.world.remove_rule(rule);
-    s.expect_tmp_lost(directory)
+    s.expect_tmp_lost(directory)?;
+    s.expect_events(&["its leases on 1 directories", "/d/tmp"])
 }

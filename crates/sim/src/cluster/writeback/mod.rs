@@ -3,8 +3,10 @@
 
 mod checker;
 mod content_scenarios;
+mod lease_scenarios;
 mod model;
 pub mod scenarios;
+mod space_scenarios;
 mod user;
 
 use super::{Cluster, ClusterConfig, MetaActor, Switches};
@@ -41,14 +43,14 @@ const FAULT_PHASE: u64 = 6 * S;
 const END_LIMIT: u64 = 60 * S;
 const STEP: u64 = 100 * MS;
 
-fn build(seed: u64, switches: Switches, listen: Option<Sink>) -> (World, Shared) {
+fn build(seed: u64, config: ClusterConfig, listen: Option<Sink>) -> (World, Shared) {
     let mut world = World::new(seed, NetConfig::RELIABLE);
     listen.into_iter().for_each(|sink| world.trace.listen(sink));
-    Cluster::new(ClusterConfig { clients: 0, switches, ..ClusterConfig::default() }).build(&mut world);
+    Cluster::new(ClusterConfig { clients: 0, ..config }).build(&mut world);
     let shared = Shared::default();
     for i in 0..CLIENTS {
         let (host, shared) = (world.add_host(), Rc::clone(&shared));
-        let start = move |ctx| Ok(User::start(ctx, switches.rules, i > 0, Rc::clone(&shared)));
+        let start = move |ctx| Ok(User::start(ctx, config.switches.rules, i > 0, Rc::clone(&shared)));
         world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(start));
     }
     for slot in world.all_slots() {
@@ -61,7 +63,7 @@ fn build(seed: u64, switches: Switches, listen: Option<Sink>) -> (World, Shared)
 pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     marks::take_counts();
     let mut rng = Rng::new(seed);
-    let (mut world, shared) = build(rng.next(), switches, listen);
+    let (mut world, shared) = build(rng.next(), ClusterConfig { switches, ..ClusterConfig::default() }, listen);
     let mut stats = Stats::default();
     inject_faults(&mut world, &mut rng, &mut stats);
     let result = finish(&mut world, &shared).and_then(|()| check(&shared));

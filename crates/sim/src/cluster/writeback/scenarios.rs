@@ -1,12 +1,12 @@
 //! Scripts for the cases that random faults rarely reach. They end with the same checks as a seed.
 
-use super::content_scenarios as content;
 use super::model::{Op, Tag};
 use super::user::{Phase, Shared, Step, User};
 use super::{START, STEP, build, check, finish};
+use super::{content_scenarios as content, lease_scenarios as leases, space_scenarios as space};
 use crate::actor::{Role, SlotId};
 use crate::catalog::Script;
-use crate::cluster::Switches;
+use crate::cluster::{ClusterConfig, Switches};
 use crate::world::{MS, S, Verdict, World};
 use wire::{Msg, ToMds};
 
@@ -31,13 +31,24 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "the session ends during a write-out in a released directory",
             content::write_out_expires,
         ),
+        ("grant-while-cached", "a directory is leased while another client caches it", leases::grant_while_cached),
+        ("release-while-cached", "a directory is recalled while its holder caches it", leases::release_while_cached),
+        ("level-too-low", "write-back starts only once the cluster has been upgraded", leases::level_too_low),
+        ("recall-while-held", "a directory is recalled while the cluster is held", leases::recall_while_held),
+        ("uncommitted-inode", "another client names an inode that exists only in memory", leases::uncommitted_inode),
+        ("tree-walks", "a tree is changed and removed with few waits", leases::tree_walks),
+        ("full-then-freed", "accepted content finds the cluster full, and later has space", space::full_then_freed),
+        ("full-then-replaced", "content that waits for space is removed or truncated", space::full_then_replaced),
+        ("full-then-recalled", "another client reads a file that waits for space", space::full_then_recalled),
+        ("too-few-servers", "accepted content finds most chunk servers offline", space::too_few_servers),
+        ("full-at-unmount", "the holder ends while content waits for space", space::full_at_unmount),
     ]
 }
 
 /// The directory that the holder has leased when a script begins.
-const LEASED: Tag = 1000;
+pub(super) const LEASED: Tag = 1000;
 
-fn create(directory: Tag, name: u8, tag: Tag) -> Op {
+pub(super) fn create(directory: Tag, name: u8, tag: Tag) -> Op {
     Op::Create { name: (directory, name), tag, is_directory: false }
 }
 
@@ -51,8 +62,11 @@ pub(super) struct Stage {
 
 impl Stage {
     pub fn new(mutant: Option<&str>) -> Result<Stage, String> {
+        Stage::with_config(ClusterConfig::default(), mutant)
+    }
+    pub fn with_config(config: ClusterConfig, mutant: Option<&str>) -> Result<Stage, String> {
         let switches = Switches::without(mutant).ok_or("unknown mutant")?;
-        let (mut world, shared) = build(1, switches, crate::scenario::trace_printer());
+        let (mut world, shared) = build(1, ClusterConfig { switches, ..config }, crate::scenario::trace_printer());
         shared.borrow_mut().phase = Phase::Scripted;
         world.run_until(START + 5 * STEP);
         let clients = world.slots_of(Role::Client);
@@ -60,18 +74,18 @@ impl Stage {
         s.run(s.holder, &[Op::Create { name: (0, b'd'), tag: LEASED, is_directory: true }, Op::Sync])?;
         Ok(s)
     }
-    fn begin(&mut self, slot: SlotId, steps: impl IntoIterator<Item = Step>) {
+    pub fn begin(&mut self, slot: SlotId, steps: impl IntoIterator<Item = Step>) {
         self.world.node::<User>(slot).into_iter().zip([steps]).for_each(|(user, steps)| user.enqueue(steps));
         self.world.wake(slot);
     }
-    fn run(&mut self, slot: SlotId, ops: &[Op]) -> Result<(), String> {
+    pub fn run(&mut self, slot: SlotId, ops: &[Op]) -> Result<(), String> {
         for op in ops {
             self.begin(slot, [Step::Names(*op)]);
             self.wait(slot)?;
         }
         Ok(())
     }
-    fn wait(&mut self, slot: SlotId) -> Result<(), String> {
+    pub fn wait(&mut self, slot: SlotId) -> Result<(), String> {
         let limit = self.world.now() + 20 * S;
         while !self.world.node::<User>(slot).is_some_and(|user| user.has_finished(Phase::Scripted)) {
             if self.world.now() > limit {
@@ -95,7 +109,7 @@ impl Stage {
         finish(&mut self.world, &self.shared)?;
         check(&self.shared)
     }
-    fn end_with_rollback_of(self, expected: u64) -> Result<(), String> {
+    pub fn end_with_rollback_of(self, expected: u64) -> Result<(), String> {
         match self.end()? {
             lost if lost == expected => Ok(()),
             lost => Err(format!("{lost} changes were rolled back instead of {expected}")),
@@ -151,12 +165,9 @@ fn slow_handover(mutant: Option<&str>) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    /// Only random seeds detect these, so `sim mutants --system writeback` checks them.
-    const RULES_WITHOUT_SCENARIO: [&str; 2] = ["directory_grants_invalidate", "released_stay_cached"];
-
     #[test]
     fn a_scenario_fails_without_each_rule() {
-        for rule in super::super::RULES.into_iter().filter(|rule| !RULES_WITHOUT_SCENARIO.contains(rule)) {
+        for rule in super::super::RULES {
             assert!(super::all().iter().any(|(_, _, script)| script(Some(rule)).is_err()), "no scenario needs {rule}");
         }
     }

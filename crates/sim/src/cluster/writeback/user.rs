@@ -20,6 +20,7 @@ const NAMES: u64 = 6;
 const TICKET: u64 = 1;
 const BACKGROUND_TICKET: u64 = 2;
 const CALL_TICKET: u64 = 3;
+const IGNORED_TICKET: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Phase {
@@ -107,6 +108,10 @@ pub struct User {
     /// A scenario's operation that is outside the history, and then its result.
     call: Option<ClientOp>,
     pub reply: Option<Result<ClientAnswer, ClientError>>,
+    /// Such an operation whose result is ignored.
+    pub background: Option<ClientOp>,
+    /// The number of calls that did not end at once.
+    pub waited_calls: u32,
     next_at: Nanos,
     /// The phase whose last steps have been planned.
     planned: Phase,
@@ -141,6 +146,8 @@ impl User {
             running: None,
             call: None,
             reply: None,
+            background: None,
+            waited_calls: 0,
             next_at: ctx.now + Nanos(50 * MS),
             planned: Phase::Working,
             changes: 0,
@@ -163,6 +170,9 @@ impl User {
     /// The inode that it has created or looked up last.
     pub fn newest(&self) -> Known {
         self.known[self.known.len() - 1]
+    }
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
     }
     pub fn has_finished(&self, phase: Phase) -> bool {
         self.planned == phase && self.plan.is_empty() && self.running.is_none()
@@ -422,8 +432,13 @@ impl Node for User {
         self.collect(now, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
+        if let Some(op) = self.background.take() {
+            self.client.submit(now, IGNORED_TICKET, op, fx);
+        }
         if let Some(op) = self.call.take() {
             self.client.submit(now, CALL_TICKET, op, fx);
+            self.collect(now, fx);
+            self.waited_calls += u32::from(self.reply.is_none());
         }
         self.client.settle(now, fx);
         self.collect(now, fx);
