@@ -4,7 +4,7 @@ use crate::attributes::kind_bits;
 use crate::cookies::{AFTER_DOTS, Cookies, cookie};
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
-use crate::system::{FileSystem, Shell};
+use crate::system::{FileSystem, Shell, is_writing};
 use fuse::Errno;
 use fuse::dirents::{DirBuf, Name};
 use fuse::reply::{Attr, Opened, Reply};
@@ -188,10 +188,8 @@ impl FileSystem {
             // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
             // that it looks the file up itself.
             let is_current = e.certain && page.cache_generation == sh.cache_generation();
-            let known = match self.settings.is_writeback {
-                true => is_current && self.pending.is_unchanged_since(e.attr.ino, page.stored_at),
-                false => is_current || sh.view(e.attr.ino).is_some(),
-            };
+            let is_written = || !self.settings.is_writeback && is_writing(e.attr.ino, sh);
+            let known = (is_current || is_written()) && self.pending.is_unchanged_since(e.attr.ino, page.stored_at);
             // A file handle can lead to the parent of a mounted subdirectory, and the kernel rejects its root as an entry.
             let entry =
                 (plus && known && e.attr.ino != self.settings.root()).then(|| self.entry(Some(directory), &e.attr, sh));

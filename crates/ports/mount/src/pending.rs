@@ -9,7 +9,7 @@ use crate::metadata_cache::ParentSnapshot;
 use crate::offline::{OFFLINE_AFTER, RootQuery};
 use crate::privileges::{Deferred, Step};
 use crate::sync::SyncCall;
-use crate::system::{Cache, FileSystem, Shell};
+use crate::system::{Cache, FileSystem, Shell, is_writing};
 use client::{ClientAnswer, ClientError, ClientOp, LockCall};
 use fuse::Errno;
 use fuse::chattr::Format;
@@ -412,7 +412,7 @@ impl FileSystem {
         }
         let (known, changes, now) = (self.metadata.for_generation(generation), &self.pending.changes, self.now);
         let cacheable = |ino| !sh.attr_ttl(ino, now).is_zero();
-        let written = |ino| cacheable(ino).then(|| sh.view(ino).is_some());
+        let written = |ino| cacheable(ino).then(|| is_writing(ino, sh));
         match outcome {
             MetaOutcome::Names { entries, end } => {
                 let place = match then {

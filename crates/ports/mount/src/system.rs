@@ -279,9 +279,9 @@ impl FileSystem {
     }
     /// Returns the inode's cached attributes if they are still valid.
     pub(crate) fn cached_attributes(&mut self, ino: InodeId, sh: &impl Shell) -> Option<Attr> {
-        let view = sh.view(ino);
+        let written = is_writing(ino, sh);
         let valid = !self.cache_timeout(ino, sh).is_zero() && !sh.is_allocation_outdated(ino);
-        self.metadata.for_generation(sh.cache_generation()).attributes(ino, view.is_some()).filter(|_| valid).cloned()
+        self.metadata.for_generation(sh.cache_generation()).attributes(ino, written).filter(|_| valid).cloned()
     }
 
     /// Handles a kernel request. `payload` holds the data of a write.
@@ -371,6 +371,11 @@ impl FileSystem {
         let idle = self.idle.first().map_or(Nanos::NEVER, |i| i.0);
         idle.min(self.pending.deadline(self.settings.soft)).min(self.dentries.deadline())
     }
+}
+
+/// Returns true if this mount has the file's write lease, whose [view](Shell::view) corrects the size and times.
+pub(crate) fn is_writing(ino: InodeId, sh: &impl Shell) -> bool {
+    sh.view(ino).is_some_and(|view| view.kind == LeaseKind::Write)
 }
 
 /// Returns the files whose data the request reads or changes.

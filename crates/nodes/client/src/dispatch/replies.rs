@@ -77,6 +77,13 @@ impl Client {
             mark!("client.answer-behind-own-writes");
             return self.calls.refresh_attrs(call, attr.ino);
         }
+        if let Ok(MetaOutcome::Names { entries, .. }) = &mut outcome
+            && self.env.rules().own_ends_known
+        {
+            for entry in entries {
+                entry.certain &= self.files.correct_attrs(&mut entry.attr) || !written.contains(&entry.attr.ino);
+            }
+        }
         if let Some((ino, is_inline)) = location {
             self.files_handler().with_file(ino, |file| file.writer().set_content_location(is_inline));
         }

@@ -78,6 +78,21 @@ fn stable_entries_are_listed_once_despite_concurrent_changes() {
 }
 
 #[test]
+fn a_listing_omits_the_attributes_of_a_file_that_has_changed_since_its_page_was_fetched() {
+    let mut b = Harness::new(Settings::default());
+    let (fh, names) = (opened(&mut b), Names(vec![b"file".to_vec()]));
+    read(&mut b, &names, fh, 0);
+    let node_after_dots = |b: &mut Harness| {
+        let u = b.request(5, Op::ReadDirPlus(Read { size: 4096, ..read_at(2, fh) }));
+        u64::from_le_bytes(b.reply(u).expect("readdir succeeds")[..8].try_into().expect("eight bytes"))
+    };
+    assert_eq!(node_after_dots(&mut b), 77);
+    b.request(77, Op::FAllocate { fh: 0, offset: 0, len: 5000, mode: 16 });
+    b.settle();
+    assert_eq!(node_after_dots(&mut b), 0, "the kernel would adopt the old size");
+}
+
+#[test]
 fn seeking_to_a_returned_offset_resumes_there() {
     let mut b = Harness::new(Settings::default());
     let names = Names((0..33).map(|i| format!("n{i:02}").into_bytes()).collect());

@@ -237,3 +237,33 @@ pub fn write_out_expires(mutant: Option<&str>) -> Result<(), String> {
     s.expect_tmp_lost(directory)?;
     s.expect_events(&["its leases on 1 directories", "/d/tmp"])
 }
+
+pub fn listing_behind_writes(mutant: Option<&str>) -> Result<(), String> {
+    let (mut s, directory) = Stage::with_target(mutant)?;
+    let (writer, file) = (s.other, s.lookup(s.other, directory, "target")?);
+    let listed = |answer| match answer {
+        Some(Ok(ClientAnswer::Meta(MetaOutcome::Names { entries, .. }))) if entries.len() == 1 => {
+            Ok(entries[0].certain.then_some(entries[0].attr.size))
+        }
+        answer => Err(format!("expected one entry, got {answer:?}")),
+    };
+    s.succeed(writer, write(file, NEW))?;
+    let size = listed(Some(s.call(writer, list(directory))?))?;
+    if size != Some(NEW.len() as u64) {
+        return Err(format!("the writer listed the size {size:?}"));
+    }
+    // The reply arrives after the writer has returned its lease.
+    s.world.add_rule(Box::new(move |m| match m.msg {
+        Msg::FromMds(_) if m.to == writer && format!("{:?}", m.msg).contains("Names") => Verdict::Delay(300 * MS),
+        _ => Verdict::Pass,
+    }));
+    s.world.node::<User>(writer).ok_or("the writer is down")?.call(list(directory));
+    s.world.wake(writer);
+    s.pass(10 * MS);
+    s.expect_content(s.holder, file, NEW)?;
+    s.pass(400 * MS);
+    match listed(s.world.node::<User>(writer).and_then(|user| user.reply.take()))? {
+        Some(size) if size != NEW.len() as u64 => Err(format!("the former writer listed the size {size}")),
+        _ => Ok(()),
+    }
+}

@@ -31,6 +31,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "the session ends during a write-out in a released directory",
             content::write_out_expires,
         ),
+        (
+            "listing-behind-writes",
+            "a writer lists its file while another client reads it",
+            content::listing_behind_writes,
+        ),
         ("grant-while-cached", "a directory is leased while another client caches it", leases::grant_while_cached),
         ("release-while-cached", "a directory is recalled while its holder caches it", leases::release_while_cached),
         ("level-too-low", "write-back starts only once the cluster has been upgraded", leases::level_too_low),
