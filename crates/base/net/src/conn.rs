@@ -15,6 +15,8 @@ use wire::hello::Hello;
 
 /// The approximate number of bytes read from one connection per iteration, so that others are not starved.
 const READ_BUDGET: usize = 1 << 20;
+/// The size of the buffer for input whose destination is not known yet.
+pub(crate) const SCRATCH_LEN: usize = 64 << 10;
 
 /// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,6 +87,12 @@ pub(crate) struct Conn {
     pub(crate) is_peer_multihomed: bool,
     /// Another connection has taken over. This one is only read, until it is closed without a reset.
     pub(crate) is_replaced: bool,
+    /// The number of bytes that the latest [`Self::receive`] has read.
+    pub(crate) last_read: usize,
+    /// The messages and the result for the next [`Self::receive`].
+    received_ahead: Option<(Vec<Msg>, Result<usize, CloseReason>)>,
+    /// The result for the next [`Self::send`].
+    sent_ahead: Option<Result<usize, Errno>>,
 }
 
 /// Why a connection is closed.
@@ -115,7 +123,14 @@ impl Conn {
             announced_as: None,
             is_peer_multihomed: false,
             is_replaced: false,
+            last_read: 0,
+            received_ahead: None,
+            sent_ahead: None,
         }
+    }
+    /// Whether the connection is live and has not been replaced.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.stage == Stage::Live && !self.is_replaced
     }
     /// The peer, once the connection is live.
     pub(crate) fn peer(&self) -> Option<NodeId> {
@@ -148,6 +163,25 @@ impl Conn {
         }
     }
 
+    /// Sends as much of the queue as the socket accepts, and returns the number of bytes sent.
+    pub(crate) fn send(&mut self) -> Result<usize, Errno> {
+        self.sent_ahead.take().unwrap_or_else(|| self.queue.flush(self.fd.as_fd()))
+    }
+    /// Does the work of the next [`Self::send`].
+    pub(crate) fn send_ahead(&mut self) {
+        self.sent_ahead = Some(self.send());
+    }
+    /// Does the reading and decoding for the next [`Self::receive`] of a live connection.
+    pub(crate) fn receive_ahead(&mut self, scratch: &mut [u8]) {
+        let mut messages = Vec::new();
+        let result = self.receive(scratch, |_, received| {
+            let Received::Msg(msg) = received else { unreachable!("a live connection has finished its handshake") };
+            messages.push(msg);
+            Ok(())
+        });
+        self.received_ahead = Some((messages, result));
+    }
+
     /// Reads available data up to the budget and passes each message to `take`, which can close the connection by
     /// returning an error. Returns the number of bytes read.
     pub(crate) fn receive(
@@ -155,6 +189,10 @@ impl Conn {
         scratch: &mut [u8],
         mut take: impl FnMut(&mut Conn, Received<'_, '_>) -> Result<(), CloseReason>,
     ) -> Result<usize, CloseReason> {
+        if let Some((messages, result)) = self.received_ahead.take() {
+            messages.into_iter().try_for_each(|msg| take(self, Received::Msg(msg)))?;
+            return result;
+        }
         let mut total = 0;
         while total < READ_BUDGET {
             let (direct, asked) = match self.receiver.window() {
@@ -195,6 +233,7 @@ impl Conn {
                 break;
             }
         }
+        self.last_read = total;
         Ok(total)
     }
     fn eof_reason(&self) -> CloseReason {

@@ -1,6 +1,7 @@
 //! The event loop, which runs one node on one thread.
 
 use crate::address_book::AddressBook;
+use crate::io_threads::IoThreads;
 use crate::links::{Event, Limits, Links, Report};
 use crate::log_limit::RateLimitedLog;
 use crate::redundancy::PathEvent;
@@ -83,7 +84,7 @@ impl From<io::Error> for LoopError {
     }
 }
 
-/// Runs one node with its sockets, disk and timers. All work happens on the thread that calls [`Self::run`] or
+/// Runs one node with its sockets, disk and timers. The node runs on the thread that calls [`Self::run`] or
 /// [`Self::turn`].
 pub struct Loop<N: Node> {
     node: N,
@@ -175,6 +176,11 @@ impl<N: Node> Loop<N> {
     /// Enables or disables logging of the type and sender of every incoming message.
     pub fn set_trace(&mut self, on: bool) {
         self.trace = on;
+    }
+    /// Sets how many further threads may help with the sockets. The default depends on the number of CPUs, and on the environment
+    /// variable `PSTORAGE_IO_THREADS`.
+    pub fn set_io_threads(&mut self, count: usize) {
+        self.links.io_threads = IoThreads::new(count);
     }
     pub fn stats(&self) -> Stats {
         self.links.stats
@@ -305,6 +311,7 @@ impl<N: Node> Loop<N> {
         }
         let wait = self.wait_time(limit);
         self.links.wait(wait, &mut self.events)?;
+        self.links.receive_in_parallel(&self.events);
         self.now();
         if let Some(base) = self.wall_clock.poll_change(self.now) {
             self.node.set_wall_base(base);

@@ -1,14 +1,15 @@
 //! Networking between processes: framing, reconnection, and one event loop for sockets, disk and timers.
 //!
 //! One thread runs one [`host::node::Node`]. In each iteration it waits for sockets, disk completions and deadlines,
-//! delivers the inputs to the node, calls its `settle` method once, and starts the I/O that it requests. No work is
-//! handed to another thread on this path.
+//! delivers the inputs to the node, calls its `settle` method once, and starts the I/O that it requests. In a busy
+//! iteration, further threads help it to copy, encrypt and decrypt the data of several connections at once.
 mod address;
 mod address_book;
 mod blocking;
 mod conn;
 mod event_loop;
 mod incoming;
+mod io_threads;
 mod links;
 mod log_limit;
 mod notices;

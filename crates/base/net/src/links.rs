@@ -3,12 +3,14 @@
 
 mod auth;
 mod dial;
+mod parallel;
 mod paths;
 
 pub(crate) use dial::STAGGER;
 
 use crate::address::{Address, Resolver};
-use crate::conn::{CloseReason, Conn, Received, Stage};
+use crate::conn::{CloseReason, Conn, Received, SCRATCH_LEN, Stage};
+use crate::io_threads::IoThreads;
 use crate::log_limit::RateLimitedLog;
 use crate::notices::Notices;
 use crate::peers::{Dialling, Peers};
@@ -35,7 +37,6 @@ const ACCEPT_PAUSE: Nanos = Nanos::from_millis(100);
 /// The maximum number of connections accepted per event, so that a flood does not starve existing connections.
 const ACCEPT_BATCH: usize = 64;
 const MAX_EVENTS: usize = 256;
-const SCRATCH_LEN: usize = 64 << 10;
 
 /// Epoll tokens for descriptors other than connections. A connection's token has its slot index in the low 32 bits and
 /// a non-zero generation in the high 32 bits.
@@ -117,6 +118,7 @@ pub(crate) struct Links {
     recently_accepted: VecDeque<u64>,
     /// The trust policy has changed, so a connected host may have been revoked.
     policy_changed: bool,
+    pub(crate) io_threads: IoThreads,
     pub(crate) paths: paths::Paths,
     pub(crate) notices: Notices,
     pub(crate) log: RateLimitedLog,
@@ -160,6 +162,7 @@ impl Links {
             trust: trust.map(Box::new),
             recently_accepted: VecDeque::new(),
             policy_changed: false,
+            io_threads: IoThreads::from_environment()?,
             paths: paths::Paths::new(own),
             notices: Notices::default(),
             log,
@@ -657,12 +660,13 @@ impl Links {
 
     /// Flushes all send queues, with one system call per connection if its socket accepts everything.
     pub(crate) fn flush(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
+        self.send_in_parallel();
         let mut dirty = std::mem::take(&mut self.dirty);
         for token in dirty.drain(..) {
             let Some(mut conn) = self.take(token) else { continue };
             conn.dirty = false;
             let is_connecting = conn.stage == Stage::Connecting;
-            let sent = if is_connecting || conn.is_replaced { Ok(0) } else { conn.queue.flush(conn.fd.as_fd()) };
+            let sent = if is_connecting || conn.is_replaced { Ok(0) } else { conn.send() };
             if conn.queue.retains_much() {
                 conn.forget_acknowledged();
             }

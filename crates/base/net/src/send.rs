@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::os::fd::BorrowedFd;
 use trust::Sealer;
+use trust::sealed::sealed_len;
 use types::Nanos;
 use wire::hello::Features;
 use wire::{Encoded, Msg};
@@ -65,9 +66,11 @@ struct Retained {
 /// A queue of frames. Heads and payloads remain separate buffers and are never concatenated.
 #[derive(Default)]
 pub(crate) struct SendQueue {
-    /// If set, each frame is sealed when it is queued.
+    /// If set, all frames that are queued from then on are sealed.
     pub(crate) sealer: Option<Box<Sealer>>,
     pieces: VecDeque<Bytes>,
+    /// The frames that follow `pieces`. The thread that sends them seals them first.
+    unsealed: Vec<Encoded>,
     /// The number of bytes of the first buffer that have been sent.
     done: usize,
     bytes: usize,
@@ -90,15 +93,21 @@ impl SendQueue {
         self.bytes
     }
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.bytes == 0
     }
     pub(crate) fn push(&mut self, frame: Encoded) {
-        let frame = match &mut self.sealer {
-            Some(s) => seal(s, &frame),
-            None => frame,
-        };
+        if self.sealer.is_some() {
+            self.bytes += sealed_len(frame.head.len(), frame.payload.len());
+            return self.unsealed.push(frame);
+        }
         self.push_raw(frame.head);
         self.push_raw(frame.payload);
+    }
+    fn seal_queued(&mut self) {
+        let Some(sealer) = &mut self.sealer else { return };
+        for Encoded { head, payload } in self.unsealed.drain(..).map(|frame| seal(sealer, &frame)) {
+            self.pieces.extend([head, payload].into_iter().filter(|piece| !piece.is_empty()));
+        }
     }
     /// Queues a message of the node, as opposed to one that concerns only this connection.
     pub(crate) fn push_message(&mut self, frame: Encoded) {
@@ -128,6 +137,7 @@ impl SendQueue {
     }
     /// Queues bytes as they are, without sealing.
     pub(crate) fn push_raw(&mut self, piece: Bytes) {
+        self.seal_queued();
         if !piece.is_empty() {
             self.bytes += piece.len();
             self.pieces.push_back(piece);
@@ -136,6 +146,7 @@ impl SendQueue {
     /// Sends until the queue is empty or the socket is full, and returns the number of bytes sent. An error is fatal
     /// for the connection.
     pub(crate) fn flush(&mut self, fd: BorrowedFd<'_>) -> Result<usize, Errno> {
+        self.seal_queued();
         let before = self.bytes;
         while !self.pieces.is_empty() {
             let mut slices = [IoSlice::new(&[]); MAX_IOVECS];

@@ -21,6 +21,8 @@ pub struct Stats {
     pub refused: u64,
     /// Connections that moved to another network path.
     pub path_changes: u64,
+    /// The times that I/O threads have helped to receive or send.
+    pub parallel_rounds: u64,
     /// Disk operations started.
     pub disk_ops: u64,
 }

@@ -58,6 +58,11 @@ impl Prefix {
     }
 }
 
+/// Returns the number of bytes that a frame with a head and a payload of these lengths has once it is sealed.
+pub fn sealed_len(head: usize, payload: usize) -> usize {
+    PREFIX_LEN + TAG_LEN * (payload.div_ceil(PIECE) + 1) + head + payload
+}
+
 /// The cipher state of one direction: the current key, and the secret from which the next one is derived.
 struct Chain {
     secret: [u8; 32],

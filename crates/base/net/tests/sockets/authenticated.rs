@@ -468,3 +468,46 @@ fn man_in_the_middle_cannot_read_or_modify_traffic() {
     }
     server.stop();
 }
+
+#[test]
+fn io_threads_keep_the_messages_of_each_peer_in_order() {
+    const MESSAGES: u64 = 12;
+    let state = State::new();
+    let (mut server, at, _) = mds(&state);
+    server.set_io_threads(2);
+    let mut peers: Vec<_> = (1..=3)
+        .map(|n| peer_of(NodeId::Mds(MdsId(1 + n)), Some(keeper(state.key("peer", Role::Server))), at).0)
+        .collect();
+    let ids: Vec<NodeId> = peers.iter().map(|peer| peer.node().id).collect();
+    let message = |n: u64| if n.is_multiple_of(3) { small(n) } else { big(n, 40 * n as usize) };
+    let assert_complete = |receiver: &Loop<Collector>, sender: NodeId| {
+        let received = receiver.node().got.iter().filter_map(|input| match input {
+            host::node::Input::Message(from, msg) if *from == sender => Some(msg.clone()),
+            _ => None,
+        });
+        assert!(received.eq((0..MESSAGES).map(message)), "the messages from {sender} differ");
+    };
+    let end = Instant::now() + TIMEOUT;
+    let turn_all = |server: &mut Loop<Collector>, peers: &mut [Loop<Collector>]| {
+        assert!(Instant::now() < end, "timed out");
+        peers.iter_mut().chain([server]).for_each(|it| it.turn(Some(Duration::from_millis(1))).unwrap());
+    };
+
+    peers.iter_mut().for_each(|peer| (0..MESSAGES).for_each(|n| send(peer, MDS, message(n))));
+    while server.node().messages() < 3 * MESSAGES as usize {
+        turn_all(&mut server, &mut peers);
+    }
+    ids.iter().for_each(|id| assert_complete(&server, *id));
+    let receiving_rounds = server.stats().parallel_rounds;
+
+    ids.iter().for_each(|id| (0..MESSAGES).for_each(|n| send(&mut server, *id, message(n))));
+    while peers.iter().any(|peer| peer.node().messages() < MESSAGES as usize) {
+        turn_all(&mut server, &mut peers);
+    }
+    peers.iter().for_each(|peer| assert_complete(peer, MDS));
+    assert!(receiving_rounds > 0 && server.stats().parallel_rounds > receiving_rounds, "{:?}", server.stats());
+
+    // The end of a connection is reported once, whichever thread finds it.
+    peers.clear();
+    until(&mut server, "three resets", |server| server.node().resets() == 3);
+}
