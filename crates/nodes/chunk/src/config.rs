@@ -49,7 +49,7 @@ pub struct ChunkConfig {
 }
 
 impl ChunkConfig {
-    /// Returns a configuration with the default sizes (32 MiB each) and all rules enabled.
+    /// Returns a configuration with the default sizes and all rules enabled.
     pub fn new(cs: CsId, cluster: ClusterId, incarnation: Incarnation, boot: BootVerifier, now: Nanos) -> ChunkConfig {
         ChunkConfig {
             cs,
@@ -63,7 +63,8 @@ impl ChunkConfig {
             mds: Vec::new(),
             now,
             rules: Rules::ALL,
-            overlay_bytes: 32 << 20,
+            // Half of the default journal, so that a checkpoint reads nothing back.
+            overlay_bytes: 128 << 20,
             cache_bytes: 32 << 20,
             map_cache_bytes: chunk_store::MAP_CACHE_BYTES,
             disk_free: None,

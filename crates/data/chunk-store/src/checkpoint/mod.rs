@@ -13,6 +13,7 @@ mod commit;
 pub(crate) use capture::Capturer;
 
 use crate::config::Geometry;
+use crate::disk::Disk;
 use crate::durability::Durability;
 use crate::formats::leaf::Key;
 use crate::formats::superblock::Superblock;
@@ -21,7 +22,7 @@ use crate::lifecycle::Lifecycle;
 use crate::merge::Merges;
 use crate::reads::Reads;
 use crate::replicas::ReplicaTable;
-use crate::request::Ticket;
+use crate::request::{Effects, Ticket};
 use crate::rules::StoreRules;
 use crate::space::FreeSpace;
 use std::collections::VecDeque;
@@ -221,7 +222,17 @@ impl Checkpoints {
         self.enter(Phase::Merge)
     }
 
-    /// Leaves [`Phase::Merge`], whose merges must have finished.
+    /// Flushes what has been merged so far if that is due, and the previous flush has completed. Returns true while one is in
+    /// flight.
+    pub fn flush_merged(&mut self, merges: &mut Merges, disk: &mut Disk, fx: &mut Effects) -> bool {
+        if self.ops_left == 0 && merges.needs_flush() {
+            self.ops_left += disk.flush_merges(fx);
+            merges.on_flush_started();
+        }
+        self.ops_left > 0
+    }
+
+    /// Leaves [`Phase::Merge`], whose merges and flushes must have finished.
     pub fn on_merged(&mut self) -> bool {
         self.enter(Phase::WritePages((ChunkId::NONE, 0)))
     }

@@ -139,10 +139,6 @@ impl JournalWriter {
         self.used() * 2 > self.space.size
     }
 
-    pub fn is_nearly_full(&self) -> bool {
-        self.used() * 4 > self.space.size * 3
-    }
-
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty() && self.queue.is_empty()
     }

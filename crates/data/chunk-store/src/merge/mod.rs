@@ -27,6 +27,10 @@ use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
 const JOB_EXISTS: &str = "a merge job exists until its writes complete";
 
+/// Merged data is flushed after this many units for each concurrent merge. A disk's cache would otherwise absorb the whole
+/// checkpoint, and every flush would wait until it has written that back.
+const UNITS_PER_FLUSH: usize = 32;
+
 /// An in-progress merge of one unit.
 struct Job {
     chunk: ChunkId,
@@ -100,6 +104,8 @@ pub(crate) struct Merges {
     queue: VecDeque<(ChunkId, u32)>,
     /// The number of jobs, and of merges that wait for a page.
     running: usize,
+    /// The units that were written since the last flush began.
+    unflushed: usize,
     jobs: BTreeMap<u64, Job>,
     next_job: u64,
     /// Units whose location is no longer trusted. Their next merge moves them.
@@ -120,12 +126,21 @@ impl Merges {
         let mut units: Vec<_> = replicas.overlay_units().map(|unit| (location(unit), unit)).collect();
         units.sort_unstable();
         self.queue = units.into_iter().map(|(_, unit)| unit).collect();
-        self.durable = durable;
+        (self.durable, self.unflushed) = (durable, 0);
     }
 
     /// Returns the number of units that are queued or being merged.
     pub fn remaining(&self) -> usize {
         self.queue.len() + self.running
+    }
+
+    /// Returns true if no further merge starts before [`Self::on_flush_started`].
+    pub fn needs_flush(&self) -> bool {
+        self.unflushed >= UNITS_PER_FLUSH * self.depth
+    }
+
+    pub fn on_flush_started(&mut self) {
+        self.unflushed = 0;
     }
 
     /// Makes the next merges of these units move them.
@@ -166,6 +181,7 @@ impl Merger<'_> {
     /// Starts as many queued merges as may run. Returns true once all have finished.
     pub fn start_queued(&mut self, fx: &mut Effects) -> bool {
         while self.merges.running < self.merges.depth
+            && !self.merges.needs_flush()
             && !self.pages.is_overfull()
             && let Some((chunk, unit)) = self.merges.queue.pop_front()
         {
@@ -269,6 +285,7 @@ impl Merger<'_> {
             return;
         }
         let job = self.remove_job(id);
+        self.merges.unflushed += 1;
         // Invalidate again, because a slow read may have cached the old content during the write.
         self.reader.cache.invalidate(job.loc, job.len());
         self.merges.unreadable.remove(&(job.chunk, job.unit));

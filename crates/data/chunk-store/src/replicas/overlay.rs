@@ -24,6 +24,12 @@ pub(crate) struct OverlayEntry {
     pub content: OverlayContent,
 }
 
+impl OverlayEntry {
+    fn is_resident(&self) -> bool {
+        matches!(self.content, OverlayContent::Data { mem: Some(_), .. })
+    }
+}
+
 #[derive(Default)]
 pub(super) struct OverlayIndex {
     /// The number of overlay blocks per record. The first key is the oldest record that the journal must retain.
@@ -31,8 +37,10 @@ pub(super) struct OverlayIndex {
     blocks: u64,
     /// Units that have overlay entries.
     units: BTreeSet<(ChunkId, u32)>,
-    /// Blocks whose data is in memory, as (chunk, block, record), in the order in which they were accepted.
+    /// Blocks whose data is in memory, as (chunk, block, record), in the order in which they were accepted. Some have been
+    /// merged or overwritten since, and `resident_count` excludes those.
     resident: VecDeque<(ChunkId, u32, u64)>,
+    resident_count: usize,
     resident_max: usize,
 }
 
@@ -45,11 +53,12 @@ impl OverlayIndex {
     pub fn put(&mut self, replica: &mut Replica, block: u32, entry: OverlayEntry) {
         *self.counts.entry(entry.record).or_default() += 1;
         self.blocks += 1;
-        if matches!(entry.content, OverlayContent::Data { mem: Some(_), .. }) {
+        if entry.is_resident() {
+            self.resident_count += 1;
             self.resident.push_back((replica.chunk(), block, entry.record));
         }
         match replica.overlay.insert(block, entry) {
-            Some(old) => self.uncount(old.record),
+            Some(old) => self.uncount(&old),
             None => _ = self.units.insert((replica.chunk(), block / BLOCKS_PER_UNIT)),
         }
     }
@@ -57,7 +66,7 @@ impl OverlayIndex {
     /// Removes the overlay entry of `block`.
     pub fn remove(&mut self, replica: &mut Replica, block: u32) {
         if let Some(old) = replica.overlay.remove(&block) {
-            self.uncount(old.record);
+            self.uncount(&old);
             let unit = block / BLOCKS_PER_UNIT;
             if replica.unit_overlay(unit).next().is_none() {
                 self.units.remove(&(replica.chunk(), unit));
@@ -65,7 +74,9 @@ impl OverlayIndex {
         }
     }
 
-    fn uncount(&mut self, record: u64) {
+    fn uncount(&mut self, entry: &OverlayEntry) {
+        let record = entry.record;
+        self.resident_count -= usize::from(entry.is_resident());
         self.blocks -= 1;
         let count = self.counts.get_mut(&record).expect("every overlay block is counted");
         *count -= 1;
@@ -106,7 +117,11 @@ impl ReplicaTable {
     /// Evicts the oldest journal-resident blocks from memory until they are within the limit. Only the blocks of records up to
     /// `journaled` are evicted, because they can be read back.
     pub fn trim_overlay(&mut self, journaled: u64) {
-        while self.overlay.resident.len() > self.overlay.resident_max
+        let oldest = self.oldest_overlay_record().unwrap_or(u64::MAX);
+        while self.overlay.resident.front().is_some_and(|(_, _, record)| *record < oldest) {
+            self.overlay.resident.pop_front();
+        }
+        while self.overlay.resident_count > self.overlay.resident_max
             && let Some(&(chunk, block, record)) = self.overlay.resident.front()
             && record <= journaled
         {
@@ -115,7 +130,7 @@ impl ReplicaTable {
                 && entry.record == record
                 && let OverlayContent::Data { mem, .. } = &mut entry.content
             {
-                *mem = None;
+                self.overlay.resident_count -= usize::from(mem.take().is_some());
             }
         }
     }

@@ -167,7 +167,8 @@ impl ChunkStore {
             }
             Phase::Settle => self.checkpoints.settle(&self.durability, &self.reads, &self.replicas, &mut self.merges),
             Phase::Merge => {
-                if !self.merger().start_queued(fx) {
+                let is_flushing = self.checkpoints.flush_merged(&mut self.merges, &mut self.disk, fx);
+                if !self.merger().start_queued(fx) || is_flushing {
                     return false;
                 }
                 self.migration.move_tables(&mut self.replicas, &self.leaves, &self.space, &self.lifecycle);

@@ -52,7 +52,7 @@ pub fn open(
         growth: Growth::new(options.max_files),
         migration: Migration::default(),
         checkpoints: Checkpoints::new(options.rules),
-        throttle: Throttle::new(disk.superblock()),
+        throttle: Throttle::default(),
         scrubs: Scrubs::new(disk.superblock().scrub),
         disk,
         cache,

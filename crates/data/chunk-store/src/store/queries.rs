@@ -163,10 +163,20 @@ impl ChunkStore {
         self.journal.last_record()
     }
 
-    /// Returns true if the journal is more than three quarters full. The caller should hold writes back, or they will
-    /// soon be rejected with [`StoreError::Busy`].
+    /// Returns true if the journal is more than three quarters full. The caller should hold background work back.
     pub fn is_busy(&self) -> bool {
-        self.journal.is_nearly_full()
+        !self.journal.has_space_for(self.journal.space().size / 4)
+    }
+
+    /// Returns true if less than a sixteenth of the journal is free. The caller should hold writes back, and leave that space
+    /// to other records.
+    pub fn is_nearly_full(&self) -> bool {
+        !self.journal.has_space_for(self.journal.space().size / 16)
+    }
+
+    /// Returns true if acknowledgements are waiting for a checkpoint's progress.
+    pub fn is_throttling(&self) -> bool {
+        !self.throttle.is_empty()
     }
 
     /// Returns true if the queued records can be held longer: no request is waiting for their journal write, and the

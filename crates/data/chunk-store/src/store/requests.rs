@@ -140,7 +140,7 @@ impl ChunkStore {
 
     fn acknowledge_last_record(&mut self, ticket: Ticket, chunk: ChunkId, level: AckLevel, fx: &mut Effects) {
         let ack = Ack { ticket, chunk, record: self.journal.last_record(), level };
-        self.throttle.acknowledge(ack, &mut self.durability, &self.journal, fx);
+        self.throttle.push(ack, &self.journal);
         self.pump(fx);
     }
 

@@ -5,6 +5,7 @@ use crate::formats::record::{Ext, Span, is_valid_range, span_of};
 use crate::replicas::ReplicaTable;
 use crate::request::Extent;
 use bytes::Bytes;
+use host::buffer::AlignedBuf;
 use journal::RecordHead;
 use replica::state::{ReplicaState, ServerState};
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
@@ -117,7 +118,10 @@ impl Change {
             let mut push = |first: u32, end: u32| {
                 if first < end {
                     let offset = |block: u32| ((block - span.first) * BLOCK) as usize;
-                    payload.push(data.slice(offset(first)..offset(end)));
+                    let piece = data.slice(offset(first)..offset(end));
+                    // These blocks stay in memory until they are merged. A slice would keep the redirected units there too.
+                    let is_part = piece.len() < data.len();
+                    payload.push(if is_part { AlignedBuf::from_slice(&piece).freeze() } else { piece });
                 }
             };
             let mut first = span.first;

@@ -1,7 +1,9 @@
-//! Tests writes and reads that arrive at every step of a unit's merge.
+//! Tests the disk operations of merges, and writes and reads that arrive at every step of one.
 
 use crate::bench::{Bench, CHUNK};
-use chunk_store::{Done, Effects, Extent, Ticket};
+use chunk_store::{Done, Effects, Extent, OpenOptions, Ticket, open};
+use host::disk::DiskOp;
+use types::BootVerifier;
 
 fn zeros(b: &mut Bench, block: u32, fx: &mut Effects) {
     let e = Extent { offset: block * 4096, length: 4096, crcs: vec![], payload: None };
@@ -62,4 +64,44 @@ fn a_slow_read_leaves_no_stale_data_in_the_cache() {
     done.extend(b.run(|s, fx| s.complete(tag, old, fx)));
     assert!(done.len() == 2 && done.contains(&Done::Ok), "{done:?}");
     assert_eq!(b.first_bytes(1, 1), [8]);
+}
+
+/// Runs a checkpoint whose flushes complete only when nothing else is in flight. Returns the number of reads, and the most writes
+/// that completed between two flushes.
+fn checkpoint_with_slow_flushes(b: &mut Bench) -> (usize, usize) {
+    let mut fx = Effects::default();
+    b.store.checkpoint(Ticket(3), &mut fx).unwrap();
+    let (mut reads, mut writes, mut most_writes) = (0, 0, 0);
+    while !fx.ops.is_empty() {
+        let next = fx.ops.iter().position(|(_, op)| !matches!(op, DiskOp::Flush { .. }));
+        let (tag, op) = fx.ops.remove(next.unwrap_or(0));
+        match op {
+            DiskOp::Read { .. } => reads += 1,
+            DiskOp::Write { .. } => writes += 1,
+            DiskOp::Flush { .. } => most_writes = most_writes.max(std::mem::take(&mut writes)),
+            _ => {}
+        }
+        b.store.complete(tag, b.disk.run(op), &mut fx);
+    }
+    assert_eq!(fx.done, [(Ticket(3), Done::Ok)]);
+    (reads, most_writes)
+}
+
+#[test]
+fn merges_are_flushed_in_steps_and_read_nothing_back_while_their_blocks_fit_into_memory() {
+    const UNITS: u32 = 200;
+    let mut b = Bench::new(1 << 20);
+    let options =
+        OpenOptions { merge_depth: 1, overlay_bytes: UNITS as usize * 4096, ..OpenOptions::new(BootVerifier(1)) };
+    b.store = open(&mut b.disk.clone(), None, options).unwrap().0;
+    for round in 1..=2 {
+        // Overwritten blocks take no memory.
+        (0..UNITS).chain([UNITS - 1; 20]).for_each(|unit| b.write(unit * 16, 1, round));
+        let (reads, most_writes) = checkpoint_with_slow_flushes(&mut b);
+        // One step is being flushed while the next is written.
+        assert_eq!((reads, most_writes), (0, 64));
+    }
+    b.disk.power_cut(|| false);
+    b.store = Bench::open(&b.disk, 0);
+    assert!((0..UNITS).all(|unit| b.first_bytes(unit * 16, 1) == [2]));
 }

@@ -9,8 +9,6 @@ use wire::WriteMsg;
 
 /// Maximum number of queued bytes. Further writes are dropped, and their clients resend them.
 const QUEUE_MAX: u64 = 64 << 20;
-/// With this many bytes accepted but not completed, the server counts as backlogged even if nothing is queued.
-const IN_PROGRESS_MIN: u64 = 8 << 20;
 /// Time between two notices, and before the first. Clients resend after 250 ms.
 const NOTICE_INTERVAL: Nanos = Nanos::from_millis(100);
 
@@ -53,9 +51,10 @@ impl Backlog {
     pub fn pop_front(&mut self) -> Option<(NodeId, WriteMsg)> {
         self.queue.pop_front().inspect(|(_, write)| self.bytes -= write.payload.len() as u64)
     }
-    /// The clients to notify now. `in_progress`: bytes of writes that the store has accepted and not completed.
-    pub fn notices(&mut self, now: Nanos, in_progress: u64) -> Vec<NodeId> {
-        if self.is_empty() && in_progress < IN_PROGRESS_MIN {
+    /// The clients to notify now. If the store `is_behind` with the writes that it has accepted, there is a backlog even if
+    /// nothing is queued.
+    pub fn notices(&mut self, now: Nanos, is_behind: bool) -> Vec<NodeId> {
+        if self.is_empty() && !is_behind {
             self.due = None;
             self.clients.clear();
             return Vec::new();
@@ -83,10 +82,10 @@ mod tests {
         let mut backlog = Backlog::default();
         backlog.note_write(client);
         backlog.note_disk_progress();
-        assert_eq!(backlog.notices(at(1), IN_PROGRESS_MIN), []);
-        assert_eq!(backlog.notices(at(2), IN_PROGRESS_MIN), [client]);
-        assert_eq!(backlog.notices(at(3), IN_PROGRESS_MIN), [], "the disk hangs");
+        assert_eq!(backlog.notices(at(1), true), []);
+        assert_eq!(backlog.notices(at(2), true), [client]);
+        assert_eq!(backlog.notices(at(3), true), [], "the disk hangs");
         backlog.note_disk_progress();
-        assert_eq!(backlog.notices(at(4), 0), [], "the backlog is over");
+        assert_eq!(backlog.notices(at(4), false), [], "the backlog is over");
     }
 }

@@ -11,6 +11,8 @@ use wire::{DataCtl, Msg, Refusal, RelayMsg, WriteHeader, WriteKind, WriteMsg};
 
 /// A disk with an operation this old is hanging, not overloaded.
 const DISK_HANG_THRESHOLD: Nanos = Nanos::from_secs(5);
+/// With this many bytes accepted but not completed, the server counts as backlogged even if nothing is queued.
+const IN_PROGRESS_MIN: u64 = 8 << 20;
 
 impl Requests {
     /// Applies a write at once, or queues it behind those that are waiting for space.
@@ -19,7 +21,7 @@ impl Requests {
         // All writes of this turn share a batch.
         cx.storage.store_mut().hold_batches(true);
         self.backlog.note_write(from);
-        let must_wait = !self.backlog.is_empty() || cx.store().is_busy();
+        let must_wait = !self.backlog.is_empty() || cx.store().is_nearly_full();
         if let Some(write) = if must_wait { Some(write) } else { self.try_write(cx, from, write) } {
             self.backlog.push_back(from, write);
         }
@@ -40,7 +42,7 @@ impl Requests {
     }
     /// Retries queued writes in order while the store has space.
     pub fn retry_writes(&mut self, cx: &mut Context) {
-        while !cx.store().is_busy() {
+        while !cx.store().is_nearly_full() {
             let Some((from, write)) = self.backlog.pop_front() else { break };
             if let Some(write) = self.try_write(cx, from, write) {
                 self.backlog.push_front(from, write);
@@ -49,7 +51,8 @@ impl Requests {
         }
         // Reads can complete while the journal's device hangs. In that case the server must appear unresponsive.
         if cx.cfg.rules.backlogs_are_reported && cx.storage.stalled_for(cx.now) < DISK_HANG_THRESHOLD {
-            for client in self.backlog.notices(cx.now, cx.replicas.total_bytes_in_flight()) {
+            let is_behind = cx.store().is_throttling() || cx.replicas.total_bytes_in_flight() >= IN_PROGRESS_MIN;
+            for client in self.backlog.notices(cx.now, is_behind) {
                 cx.send(client, Msg::Data(DataCtl::Backlogged));
             }
         }
