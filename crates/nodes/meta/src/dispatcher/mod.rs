@@ -383,6 +383,6 @@ impl Node for MetaServer {
 
     fn deadline(&self) -> Nanos {
         let sweep = if self.is_leader() { self.next_sweep } else { Nanos::NEVER };
-        self.log.next_tick().min(sweep).min(self.resume_at)
+        self.log.deadline().min(sweep).min(self.resume_at)
     }
 }

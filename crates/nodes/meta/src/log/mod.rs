@@ -8,6 +8,7 @@ mod leader_lease;
 mod reads;
 mod scrub;
 mod snapshots;
+mod spare_followers;
 mod upgrade;
 
 pub(crate) use entries::{Applied, OnApply};
@@ -26,6 +27,7 @@ use meta_state::messages;
 use reads::ReadQueue;
 use scrub::LogScrub;
 use snapshots::Snapshots;
+use spare_followers::SpareFollowers;
 use std::collections::BTreeMap;
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
@@ -48,6 +50,7 @@ pub(crate) struct RaftLog {
     leader_lease: LeaderLease,
     snapshots: Snapshots,
     scrub: LogScrub,
+    spare_followers: SpareFollowers,
     /// During shutdown, the deadline for transferring leadership. The server stops earlier if another one takes over.
     transfer_deadline: Option<Nanos>,
     stopping: bool,
@@ -81,6 +84,7 @@ impl RaftLog {
             leader_lease: LeaderLease::default(),
             snapshots: Snapshots::new(cx.options.log_bytes_min),
             scrub: LogScrub::new(cx.now),
+            spare_followers: SpareFollowers::default(),
             transfer_deadline: None,
             stopping: false,
             stopped: false,
@@ -102,6 +106,7 @@ impl RaftLog {
     }
 
     pub fn receive(&mut self, from: MdsId, message: wire::raft::RaftMessage, fx: &mut Effects) {
+        self.spare_followers.on_message_from(from);
         if let Err(e) = self.consensus.step(from, message) {
             fx.log.push(e.to_string());
         }
@@ -149,8 +154,9 @@ impl RaftLog {
         ticks > 0
     }
 
-    pub fn next_tick(&self) -> Nanos {
-        self.next_tick
+    /// Returns when [`Self::tick`] or [`Self::poll`] is due.
+    pub fn deadline(&self) -> Nanos {
+        self.next_tick.min(self.spare_followers.deadline())
     }
 
     /// Emits Raft's messages and disk writes, and returns its other output.
@@ -160,7 +166,8 @@ impl RaftLog {
         let has_moved =
             !(out.apply.is_empty() && out.messages.is_empty() && out.disk.is_empty() && out.reads.is_empty())
                 || out.role.is_some();
-        fx.send.extend(out.messages.drain(..).map(|(to, message)| (NodeId::Mds(to), Msg::Raft(Box::new(message)))));
+        self.send_messages(cx, fx);
+        let out = &mut self.out;
         fx.send.extend(out.transfers.drain(..).map(|(to, message)| (to, Msg::Snapshot(message))));
         fx.disk.append(&mut out.disk);
         if let Some(e) = out.fatal.take() {
@@ -187,6 +194,17 @@ impl RaftLog {
             self.report_event(cx, event, fx);
         }
         polled
+    }
+
+    fn send_messages(&mut self, cx: &Context, fx: &mut Effects) {
+        let (consensus, spares) = (&self.consensus, &mut self.spare_followers);
+        if self.out.messages.iter().any(|(_, message)| !message.entries.is_empty()) {
+            let followers = consensus.membership().voters.into_iter().filter(|id| *id != cx.id);
+            spares.choose(followers.map(|id| (id, consensus.matched(id).unwrap_or(0))).collect());
+        }
+        let mut send = |to, message| fx.send.push((NodeId::Mds(to), Msg::Raft(Box::new(message))));
+        self.out.messages.drain(..).for_each(|(to, message)| spares.submit(cx.now, to, message, &mut send));
+        if self.stopping { spares.send_held(&mut send) } else { spares.poll(cx.now, &mut send) }
     }
 
     /// Advances the local snapshot by at most one piece.
