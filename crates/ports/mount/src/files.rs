@@ -32,6 +32,9 @@ const SEEK_HOLE: u32 = 4;
 const FILE_MAX: u64 = i64::MAX as u64;
 /// How long the lease of a closed file is retained before it is returned.
 const IDLE_LEASE_TIMEOUT: Nanos = Nanos::from_secs(30);
+/// The same after at least [`LARGE_READ_BYTES`] of the file have been read, because the cached pages are dropped with the lease.
+const CACHED_LEASE_TIMEOUT: Nanos = Nanos::from_secs(600);
+const LARGE_READ_BYTES: u64 = 1 << 20;
 /// Maximum number of closed files whose leases are retained. Each takes a few KiB.
 const MAX_IDLE_LEASES: usize = 16_384;
 /// Number of released orphans that are remembered.
@@ -360,7 +363,8 @@ impl FileSystem {
             return;
         }
         self.stop_idling(ino);
-        let at = self.now + IDLE_LEASE_TIMEOUT;
+        let is_cached = self.pages.get(&ino).is_some_and(|pages| pages.bytes_read() >= LARGE_READ_BYTES);
+        let at = self.now + if is_cached { CACHED_LEASE_TIMEOUT } else { IDLE_LEASE_TIMEOUT };
         self.idle.insert((at, ino));
         self.idle_since.insert(ino, at);
     }

@@ -21,12 +21,18 @@ fn page() -> u64 {
 pub(crate) struct Pages {
     /// Maps the first page of each range to its exclusive end.
     runs: BTreeMap<u64, u64>,
+    bytes_read: u64,
 }
 
 impl Pages {
     /// Records a read reply, which populates every page it overlaps.
     pub fn read(&mut self, offset: u64, bytes: u64) {
         self.add(offset / page(), offset.saturating_add(bytes).div_ceil(page()));
+        self.bytes_read = self.bytes_read.saturating_add(bytes);
+    }
+    /// Returns the sum of all read replies.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read
     }
     /// Records a write, which populates only the pages it covers completely.
     pub fn written(&mut self, offset: u64, bytes: u64) {

@@ -209,6 +209,22 @@ fn a_soft_mount_times_out_and_returns_the_lease_later() {
 }
 
 #[test]
+fn a_closed_file_keeps_its_lease_longer_if_much_of_it_was_read() {
+    for (size, seconds) in [(4096, 30), (1 << 20, 600)] {
+        let mut b = bench();
+        b.open(9);
+        b.request(9, Op::Read(fuse::request::Read { fh: 0, offset: 0, size, flags: 0, lock_owner: None }));
+        b.complete(Ok(ClientAnswer::Data(vec![1; size as usize].into())));
+        b.release(9);
+        let is_returned = |b: &Harness| b.record.submitted.iter().any(|(_, op)| matches!(op, ClientOp::Close { .. }));
+        b.advance(seconds - 1);
+        assert!(!is_returned(&b));
+        b.advance(1);
+        assert!(is_returned(&b));
+    }
+}
+
+#[test]
 fn only_idempotent_operations_are_retried() {
     let mut b = bench();
     b.open(9);
