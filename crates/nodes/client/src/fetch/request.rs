@@ -63,12 +63,11 @@ impl Fetcher<'_> {
         }
         // Choose the member by position, so that sequential reads of nearby blocks share one server's cache.
         let start = (offset >> 20) as usize + index as usize;
-        let order = (0..members.len()).map(|i| members[(start + i) % members.len()]);
         // A server's disk may be slow for hours. Prefer other members, and retry that server only occasionally.
         let is_slow = |member: &Member| self.fetches.slow_servers.get(&member.cs).is_some_and(|until| now < *until);
-        // A member on this host saves the network's latency and bandwidth.
-        let cost = |member: &Member| (is_slow(member), !self.servers.is_local(member.cs));
-        let member = match order.filter(|member| !fetch.tried.contains(&member.cs)).min_by_key(cost) {
+        let untried = members.iter().cycle().skip(start % members.len()).take(members.len());
+        let untried = untried.filter(|member| !fetch.tried.contains(&member.cs)).copied();
+        let member = match best_to_read(untried, is_slow, |member| self.servers.is_local(member.cs)) {
             Some(member) => member,
             None => {
                 fetch.tried.clear();
@@ -180,5 +179,26 @@ impl Fetcher<'_> {
         let silent: Vec<CsId> =
             members.filter(|cs| (has_reply || fetch.tried.contains(cs)) && !is_responsive(*cs)).collect();
         self.chunk_handler().report_unresponsive(index, &silent, fx);
+    }
+}
+
+/// Returns the first of the best candidates. One on this host saves the network's latency and bandwidth, unless it is slow.
+fn best_to_read<M>(
+    candidates: impl Iterator<Item = M>,
+    is_slow: impl Fn(&M) -> bool,
+    is_local: impl Fn(&M) -> bool,
+) -> Option<M> {
+    candidates.min_by_key(|member| (is_slow(member), !is_local(member)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::best_to_read;
+
+    #[test]
+    fn a_local_replica_is_read_unless_its_disk_is_slow() {
+        let best = |slow: &[u8], local: &[u8]| best_to_read(1..=3, |n| slow.contains(n), |n| local.contains(n));
+        assert_eq!([best(&[], &[]), best(&[], &[3]), best(&[1, 3], &[3])], [Some(1), Some(3), Some(2)]);
+        assert_eq!(best(&[1, 2, 3], &[3]), Some(3));
     }
 }
