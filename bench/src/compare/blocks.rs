@@ -11,6 +11,7 @@ use testkit::product::run;
 
 /// The name of the test file, which is created once per system.
 pub const FILE: &str = "large";
+const ONE_FILE: &[&str] = &["--filename", FILE];
 /// The size, in MiB, of the part of the file that cached loads use.
 pub const CACHED_MIB: u64 = 16;
 /// The timeout for one fio run. A slow system needs this long to fill the file or to write back after a measurement.
@@ -33,6 +34,8 @@ pub struct BlockLoad {
     pub direct: bool,
     /// Whether to use only a part of the file small enough for the servers' caches.
     pub cached: bool,
+    /// Whether each process has a small file of its own.
+    pub own_files: bool,
 }
 
 /// The file size, duration and seed of a run.
@@ -59,7 +62,7 @@ pub enum FileAccess<'a> {
 /// Writes the whole file. `scratch` is a directory outside the system under test.
 pub fn fill(access: &FileAccess<'_>, e: &RunParams, scratch: &Path) -> Result<()> {
     let fill = ["--rw=write", "--bs=1m", "--iodepth=8", "--direct=1", "--end_fsync=1", "--fallocate=none"];
-    fio(access, e, &fill.map(String::from), scratch).context("failed to fill the test file").map(drop)
+    fio(access, ONE_FILE, e, &fill.map(String::from), scratch).context("failed to fill the test file").map(drop)
 }
 
 /// Writes `count` random blocks of 4 KiB, none of them twice.
@@ -71,14 +74,14 @@ pub fn write_blocks(
     scratch: &Path,
 ) -> Result<LoadResult> {
     let args = format!("--rw=randwrite --bs=4k --direct=1 --iodepth={depth} --number_ios={count}");
-    let output = fio(access, e, &args.split(' ').map(String::from).collect::<Vec<_>>(), scratch)?;
+    let output = fio(access, ONE_FILE, e, &args.split(' ').map(String::from).collect::<Vec<_>>(), scratch)?;
     parse_result(&output, false, false).with_context(|| format!("unexpected fio output: {output}"))
 }
 
 impl BlockLoad {
     /// Runs the load on the file.
     pub fn run(&self, access: &FileAccess<'_>, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
-        let e = &RunParams { mib: if self.cached { CACHED_MIB.min(e.mib) } else { e.mib }, ..*e };
+        let e = &RunParams { mib: if self.cached || self.own_files { CACHED_MIB.min(e.mib) } else { e.mib }, ..*e };
         let mut args = vec![
             format!("--rw={}", self.pattern),
             format!("--bs={}", self.bytes),
@@ -92,13 +95,16 @@ impl BlockLoad {
         if !self.direct {
             args.push("--ioengine=psync".into());
         }
-        let output = fio(access, e, &args, scratch)?;
+        let files: &[&str] =
+            if self.own_files { &["--filename_format=own.$jobnum", "--overwrite=1"] } else { ONE_FILE };
+        let output = fio(access, files, e, &args, scratch)?;
         parse_result(&output, self.pattern.contains("read"), self.fsync == 1)
             .with_context(|| format!("unexpected fio output (version 3 is required): {output}"))
     }
 }
 
-fn fio(access: &FileAccess<'_>, e: &RunParams, args: &[String], scratch: &Path) -> Result<Value> {
+/// `files` names the files within a directory.
+fn fio(access: &FileAccess<'_>, files: &[&str], e: &RunParams, args: &[String], scratch: &Path) -> Result<Value> {
     let mut command = match access {
         FileAccess::Directory(..) | FileAccess::Nbd(_) => Command::new("fio"),
         FileAccess::Sandboxed(sandbox, _) => sandbox.command("fio"),
@@ -108,7 +114,7 @@ fn fio(access: &FileAccess<'_>, e: &RunParams, args: &[String], scratch: &Path) 
     command.args(["--lat_percentiles=1", "--clat_percentiles=0"]);
     match access {
         FileAccess::Directory(directory, engine) => {
-            command.current_dir(directory).args(["--filename", FILE, "--ioengine", engine])
+            command.current_dir(directory).args(files).args(["--ioengine", engine])
         }
         FileAccess::Sandboxed(_, words) => command.args(words),
         FileAccess::Nbd(uri) => command.args(["--ioengine=nbd", "--uri", uri]),

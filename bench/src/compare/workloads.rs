@@ -102,8 +102,16 @@ const fn everyday(name: &'static str, title: &'static str, command: TreeCommand)
     Workload::new(name, title, Load::Everyday(command)).against(&[MOOSEFS], &[WRITEBACK, LOCAL])
 }
 
-const READ: BlockLoad =
-    BlockLoad { pattern: "randread", bytes: 4096, depth: 1, writers: 1, fsync: 0, direct: true, cached: false };
+const READ: BlockLoad = BlockLoad {
+    pattern: "randread",
+    bytes: 4096,
+    depth: 1,
+    writers: 1,
+    fsync: 0,
+    direct: true,
+    cached: false,
+    own_files: false,
+};
 const READ_32: BlockLoad = BlockLoad { depth: 32, ..READ };
 const WRITE: BlockLoad = BlockLoad { pattern: "randwrite", ..READ };
 const WRITE_32: BlockLoad = BlockLoad { depth: 32, ..WRITE };
@@ -189,6 +197,12 @@ pub const ALL: &[Workload] = &[
     blocks("fsync-1", "4K write + fsync, 1 writer", BlockLoad { fsync: 1, ..WRITE }).against(&[GLUSTER], &[LOCAL]),
     blocks("fsync-16", "4K write + fsync, 16 writers", BlockLoad { fsync: 1, writers: 16, ..WRITE })
         .against(&[GLUSTER], &[LOCAL]),
+    blocks(
+        "fsync-16-files",
+        "4K write + fsync, 16 files",
+        BlockLoad { fsync: 1, writers: 16, own_files: true, ..WRITE },
+    )
+    .against(&[GLUSTER], &[LOCAL]),
     blocks("buffered", "4K random write, buffered", BlockLoad { direct: false, ..WRITE }).against(&[MOOSEFS], &[]),
     blocks("sync-qd1", "4K sync write through the library, QD1", WRITE)
         .against(&[CEPH], &[])
