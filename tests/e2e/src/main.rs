@@ -225,6 +225,8 @@ enum Command {
     SharedDirectory { dir: PathBuf, host: u64, seconds: u64, seed: u64 },
     #[command(name = "shared-handover", hide = true)]
     SharedHandover { file: PathBuf },
+    #[command(name = "shared-own-writes", hide = true)]
+    SharedOwnWrites { dir: PathBuf, rounds: u64 },
     #[command(name = "shared-locks", hide = true)]
     SharedLocks { file: PathBuf },
     #[command(name = "shared-records", hide = true)]
@@ -313,6 +315,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
             shared_access::directory::run_worker(&dir, host, seconds, seed)
         }
         Command::SharedHandover { file } => shared_access::handover::run_worker(&file),
+        Command::SharedOwnWrites { dir, rounds } => shared_access::own_writes::run_worker(&dir, rounds),
         Command::SharedLocks { file } => shared_access::locks::run_worker(&file),
         Command::SharedRecords { file, host, count, length } => {
             shared_access::records::run_worker(&file, host, count, length)

@@ -3,9 +3,9 @@
 use std::process::Command;
 
 #[test]
-fn appends_are_atomic_and_lock_waiters_do_not_block_others() {
+fn writes_are_read_back_and_appends_are_atomic_and_lock_waiters_do_not_block_others() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_e2e"));
-    command.args(["shared-access", "--only", "borders", "--only", "waiters", "--rounds", "150"]);
+    command.args(["shared-access", "--only", "own-writes,borders,waiters", "--rounds", "150"]);
     if std::env::var_os("PSTORAGE_BIN").is_some() {
         // The binary is already built, so skip the rebuild.
         command.env_remove("CARGO");

@@ -162,10 +162,14 @@ impl Changes {
     }
     fn prune(&mut self) {
         if self.inodes.len() + self.names.len() > MAX_TRACKED {
-            self.inodes.retain(|_, m| m.in_flight > 0);
-            self.names.retain(|_, m| m.in_flight > 0);
-            self.anything.last = self.now;
+            self.forget();
         }
+    }
+    /// Drops the record of the finished changes. Everything then counts as changed until now.
+    pub fn forget(&mut self) {
+        self.inodes.retain(|_, m| m.in_flight > 0);
+        self.names.retain(|_, m| m.in_flight > 0);
+        self.anything.last = self.now;
     }
     /// Returns true if changes since `since` are not known individually, so that any name may have changed.
     pub fn has_untracked_changes(&self, since: u64) -> bool {

@@ -179,8 +179,8 @@ impl FileSystem {
                 let all: Vec<u8> = names.into_iter().flat_map(|n| n.into_iter().chain([0])).collect();
                 sh.reply(unique, Reply::xattr(&all, size));
             }
-            (Continuation::Names { handle, after, listing }, MetaOutcome::Names { entries, end }) => {
-                self.store_page(handle, after, entries, end, sh.cache_generation());
+            (Continuation::Names { handle, after, listing, requested_at }, MetaOutcome::Names { entries, end }) => {
+                self.store_page(handle, after, entries, end, (requested_at, sh.cache_generation()));
                 self.list(unique, handle, listing, sh);
             }
             (then, outcome) => match (then, space::of(outcome)) {

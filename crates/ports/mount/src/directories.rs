@@ -4,7 +4,7 @@ use crate::attributes::kind_bits;
 use crate::cookies::{AFTER_DOTS, Cookies, cookie};
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
-use crate::system::{FileSystem, Shell, is_writing};
+use crate::system::{FileSystem, Shell};
 use fuse::Errno;
 use fuse::dirents::{DirBuf, Name};
 use fuse::reply::{Attr, Opened, Reply};
@@ -39,8 +39,8 @@ struct Page {
     entries: Vec<(u64, DirEntry)>,
     /// Cache generation in which the page was fetched. In a later generation its attributes may be stale.
     cache_generation: u64,
-    /// The logical time of this mount's own changes when the page arrived.
-    stored_at: u64,
+    /// The logical time of this mount's own changes when the page was requested.
+    requested_at: u64,
     is_last: bool,
 }
 
@@ -155,7 +155,8 @@ impl FileSystem {
             ResumeAt::After(after) => {
                 let limit = if d.page.is_none() && !after.is_empty() { SHORT_PAGE } else { PAGE };
                 let op = MetaOp::Readdir { ino, after: after.clone(), limit };
-                self.submit_meta(sh, unique, op, Continuation::Names { handle, after, listing });
+                let requested_at = self.pending.logical_time();
+                self.submit_meta(sh, unique, op, Continuation::Names { handle, after, listing, requested_at });
             }
             ResumeAt::Here(_) if offset < AFTER_DOTS && d.parent.is_none() && ino != self.settings.root() => {
                 self.submit_meta(
@@ -185,11 +186,12 @@ impl FileSystem {
         let mut listed = Vec::new();
         for (next, e) in page.entries.iter().skip(start) {
             let name = Name { ino: e.attr.ino.0, next: *next, mode: kind_bits(e.attr.kind), name: &e.name };
-            // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
-            // that it looks the file up itself.
-            let is_current = e.certain && page.cache_generation == sh.cache_generation();
-            let is_written = || !self.settings.is_writeback && is_writing(e.attr.ino, sh);
-            let known = (is_current || is_written()) && self.pending.is_unchanged_since(e.attr.ino, page.stored_at);
+            // The kernel adopts a size even if it may not cache it, and an outdated one would cut reads short and zero the end of
+            // a cached page. Without attributes it looks the file up itself.
+            let known = e.certain
+                && page.cache_generation == sh.cache_generation()
+                && !self.cache_timeout(e.attr.ino, sh).is_zero()
+                && self.pending.is_unchanged_since(e.attr.ino, page.requested_at);
             // A file handle can lead to the parent of a mounted subdirectory, and the kernel rejects its root as an entry.
             let entry =
                 (plus && known && e.attr.ino != self.settings.root()).then(|| self.entry(Some(directory), &e.attr, sh));
@@ -236,19 +238,19 @@ impl FileSystem {
         self.directories.values().find(|d| d.ino == ino).and_then(|d| d.last.as_ref())
     }
 
-    /// Stores a fetched page in the open directory `handle`.
+    /// Stores a fetched page in the open directory `handle`, with the logical time of its request and the current generation.
     pub(crate) fn store_page(
         &mut self,
         handle: u64,
         after: Vec<u8>,
         page: Vec<DirEntry>,
         end: bool,
-        cache_generation: u64,
+        (requested_at, cache_generation): (u64, u64),
     ) {
         let Some(d) = self.directories.get_mut(&handle) else { return };
         // Treat an empty page as the end regardless of `end`; otherwise it would be requested forever.
         let is_last = end || page.is_empty();
         let entries = page.into_iter().map(|e| (cookie(d.ino, &e.name), e)).collect();
-        d.page = Some(Page { after, entries, cache_generation, stored_at: self.pending.logical_time(), is_last });
+        d.page = Some(Page { after, entries, cache_generation, requested_at, is_last });
     }
 }

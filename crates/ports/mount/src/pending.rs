@@ -99,7 +99,7 @@ pub(crate) enum Continuation {
     /// Cache a prefetched page of directory entries.
     Prefetched { directory: InodeId, after: Vec<u8> },
     /// Store a page of entries in an open directory and continue the listing.
-    Names { handle: u64, after: Vec<u8>, listing: Listing },
+    Names { handle: u64, after: Vec<u8>, listing: Listing, requested_at: u64 },
     /// Reply to SEEK_DATA or SEEK_HOLE.
     Seek { offset: u64, data: bool },
     /// Continue FALLOCATE: with the lease, ask for the free space, and with that, extend the file.
@@ -223,7 +223,7 @@ impl PendingOps {
     /// Frees the record of changes, unless an operation is pending. Returns true if it did.
     pub fn forget_changes(&mut self) -> bool {
         if self.ops.is_empty() {
-            self.changes = Changes::default();
+            self.changes.forget();
         }
         self.ops.is_empty()
     }
@@ -233,7 +233,7 @@ impl PendingOps {
     }
     /// Returns true if this mount has not changed the inode since that logical time.
     pub fn is_unchanged_since(&self, ino: InodeId, since: u64) -> bool {
-        since <= self.changes.now() && self.changes.is_unchanged_since(ino, since)
+        self.changes.is_unchanged_since(ino, since)
     }
     /// Returns true if a pending operation may open this file.
     pub fn may_open(&self, ino: InodeId) -> bool {

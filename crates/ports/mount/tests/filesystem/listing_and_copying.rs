@@ -6,6 +6,7 @@ use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::Errno;
 use fuse::request::{CopyRange, Op, Read};
 use mount::Settings;
+use std::time::Duration;
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
@@ -80,6 +81,7 @@ fn stable_entries_are_listed_once_despite_concurrent_changes() {
 #[test]
 fn a_listing_omits_the_attributes_of_a_file_that_has_changed_since_its_page_was_fetched() {
     let mut b = Harness::new(Settings::default());
+    b.record.attr_ttl = Duration::from_secs(1);
     let (fh, names) = (opened(&mut b), Names(vec![b"file".to_vec()]));
     read(&mut b, &names, fh, 0);
     let node_after_dots = |b: &mut Harness| {
@@ -227,4 +229,32 @@ fn a_partial_copy_is_reported_before_the_error() {
     assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()));
     let u = b.request(9, copy(0));
     assert_eq!(copied(&b, u), 0);
+}
+
+/// The kernel would shrink the file to the listed size, whichever lease this host has by then.
+#[test]
+fn a_listing_has_no_attributes_of_a_file_that_was_written_since_it_was_requested() {
+    for (is_written, ttl_seconds, has_attributes) in [(false, 1, true), (true, 1, false), (false, 0, false)] {
+        let mut b = Harness::new(Settings::default());
+        b.record.attr_ttl = Duration::from_secs(ttl_seconds);
+        b.open(77);
+        b.settle();
+        let fh = opened(&mut b);
+        let listing = b.request(5, Op::ReadDirPlus(Read { size: 4096, ..read_at(0, fh) }));
+        if is_written {
+            let queries = std::mem::take(&mut b.record.submitted);
+            b.request(77, Op::FAllocate { fh: 0, offset: 0, len: 4096, mode: 16 });
+            while !b.record.submitted.is_empty() {
+                b.complete_with_attr(file(77));
+            }
+            b.record.submitted = queries;
+        }
+        while !b.replied(listing) {
+            Names(vec![b"f".to_vec()]).answer(&mut b);
+        }
+        // The last record starts with its node id, which is 0 if it has no attributes.
+        let body = b.reply(listing).expect("readdir succeeds");
+        let node = u64::from_le_bytes(body[body.len() - 160..][..8].try_into().expect("eight bytes"));
+        assert_eq!(node, if has_attributes { 77 } else { 0 }, "written: {is_written}, cached for {ttl_seconds} s");
+    }
 }

@@ -11,6 +11,7 @@ pub mod handover;
 pub mod locks;
 mod manual;
 mod mmap;
+pub mod own_writes;
 pub mod records;
 mod split_file;
 mod sqlite;
@@ -32,13 +33,14 @@ const ROUNDS: u64 = 1000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Part = fn(&mut Fixture, &Arguments) -> Result<String>;
-const PARTS: [(&str, Part); 16] = [
+const PARTS: [(&str, Part); 17] = [
     ("manual", manual::run),
     ("grow", visibility::grow),
     ("replace", visibility::replace),
     ("recreate", visibility::recreate),
     ("direct", visibility::direct),
     ("mmap", mmap::run),
+    ("own-writes", own_writes::run),
     ("cells", cells::run),
     ("handover", handover::run),
     ("directory", directory::run),
