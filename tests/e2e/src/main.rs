@@ -226,7 +226,7 @@ enum Command {
     #[command(name = "shared-handover", hide = true)]
     SharedHandover { file: PathBuf },
     #[command(name = "shared-own-writes", hide = true)]
-    SharedOwnWrites { dir: PathBuf, rounds: u64 },
+    SharedOwnWrites { dir: PathBuf, rounds: Option<u64> },
     #[command(name = "shared-locks", hide = true)]
     SharedLocks { file: PathBuf },
     #[command(name = "shared-records", hide = true)]
