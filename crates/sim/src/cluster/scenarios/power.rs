@@ -257,10 +257,17 @@ fn resync_over_unclean_replica(mutant: Option<&str>) -> Result<(), String> {
 /// Two members are unreachable, and their state is unknown until they return. The third is killed, but its host keeps
 /// all data. If it were dropped for being unresponsive, only two members that lost their memory would remain.
 fn all_unreachable_one_clean(mutant: Option<&str>) -> Result<(), String> {
+    // Only the member that is reported first can be dropped, and which one that is depends on timing.
+    (0..3).try_for_each(|position| all_unreachable_with_clean_member_at(position, mutant))
+}
+
+fn all_unreachable_with_clean_member_at(position: usize, mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
-    let [remembers, b, d] = c.three_members()?;
+    let mut members = c.three_members()?;
+    members.rotate_left(position);
+    let [remembers, b, d] = members;
     let all = c.driver.world.all_slots();
     for loses_power in [b, d] {
         c.partition(loses_power, &all);
