@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::os::fd::BorrowedFd;
 use trust::Sealer;
-use trust::sealed::sealed_len;
+use trust::sealed::Prefix;
 use types::Nanos;
 use wire::hello::Features;
 use wire::{Encoded, Msg};
@@ -97,7 +97,7 @@ impl SendQueue {
     }
     pub(crate) fn push(&mut self, frame: Encoded) {
         if self.sealer.is_some() {
-            self.bytes += sealed_len(frame.head.len(), frame.payload.len());
+            self.bytes += Prefix::of(&frame.head, &frame.payload).front_len() + frame.payload.len();
             return self.unsealed.push(frame);
         }
         self.push_raw(frame.head);

@@ -34,6 +34,11 @@ pub struct Prefix {
     pub payload: u32,
 }
 impl Prefix {
+    /// Returns the prefix of a frame with this head and payload.
+    pub fn of(head: &[u8], payload: &[u8]) -> Prefix {
+        let len = |b: &[u8]| u32::try_from(b.len()).expect("the frame size is limited to far less than 4 GiB");
+        Prefix { head: len(head), payload: len(payload) }
+    }
     pub fn encode(&self) -> [u8; PREFIX_LEN] {
         let mut out = [0; PREFIX_LEN];
         out[..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -56,11 +61,6 @@ impl Prefix {
     fn tags_end(&self) -> usize {
         PREFIX_LEN + TAG_LEN * self.pieces()
     }
-}
-
-/// Returns the number of bytes that a frame with a head and a payload of these lengths has once it is sealed.
-pub fn sealed_len(head: usize, payload: usize) -> usize {
-    PREFIX_LEN + TAG_LEN * (payload.div_ceil(PIECE) + 1) + head + payload
 }
 
 /// The cipher state of one direction: the current key, and the secret from which the next one is derived.
@@ -135,8 +135,7 @@ impl Sealer {
     /// Seals a frame and returns the part that precedes the payload. The encrypted payload is written to `out`, which
     /// must be as long as `payload` and is sent next.
     pub fn seal(&mut self, head: &[u8], payload: &[u8], out: &mut [u8]) -> Vec<u8> {
-        let len = |b: &[u8]| u32::try_from(b.len()).expect("the frame size is limited to far less than 4 GiB");
-        let prefix = Prefix { head: len(head), payload: len(payload) };
+        let prefix = Prefix::of(head, payload);
         self.0.rekey_if_due();
         let mut front = Vec::with_capacity(prefix.front_len());
         front.extend_from_slice(&prefix.encode());
