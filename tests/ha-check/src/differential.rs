@@ -167,7 +167,10 @@ impl Differential {
         }
         let percent = 100.0 * equal as f64 / self.seeds.max(1) as f64;
         println!("{equal} of {} clusters agree with {} ({percent:.2}%)", self.seeds, oracle.version);
-        println!("{invalid} more were skipped, because crm_simulate could not carry out its own plan");
+        let share = 100.0 * f64::from(invalid) / (self.seeds as f64 + f64::from(invalid)).max(1.0);
+        println!(
+            "{invalid} more ({share:.1}% of all) were left out, because crm_simulate could not carry out its own plan"
+        );
         Ok(percent >= TARGET_PERCENT)
     }
 }
