@@ -7,11 +7,14 @@ use connect::cluster::config_dirs;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// Format version of the file.
 pub const REGISTRY_VERSION: u32 = 1;
 const FILE: &str = connect::local_servers::REGISTRY;
+/// Lists the repositories that were unregistered. Purging the package keeps the host's keys while one of them exists.
+const UNREGISTERED: &str = "unregistered.list";
 
 /// The kind of server that a repository belongs to.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,7 +109,7 @@ pub fn read() -> Result<Vec<Entry>> {
 }
 
 /// Modifies the registry under a lock, because several commands may run concurrently.
-fn update<T>(how: impl FnOnce(&mut Vec<Entry>) -> T) -> Result<T> {
+fn update<T>(how: impl FnOnce(&mut Vec<Entry>, &Path) -> Result<T>) -> Result<T> {
     let Some(dir) = config_dirs().into_iter().next() else {
         bail!("no configuration directory; set HOME or XDG_CONFIG_HOME");
     };
@@ -114,23 +117,30 @@ fn update<T>(how: impl FnOnce(&mut Vec<Entry>) -> T) -> Result<T> {
     let held = std::fs::File::open(&dir).with_context(|| format!("failed to open `{}`", dir.display()))?;
     flock(&held, FlockOperation::LockExclusive).with_context(|| format!("failed to lock `{}`", dir.display()))?;
     let mut services = read_at(&dir)?;
-    let result = how(&mut services);
+    let result = how(&mut services, &dir)?;
     repo::write(&dir, FILE, &Registry { version: REGISTRY_VERSION, services })?;
     Ok(result)
 }
 
 /// Adds a server, replacing any entry for the same repository.
 pub fn add(new: Entry) -> Result<()> {
-    update(|all| match all.iter_mut().find(|e| e.repository == new.repository) {
-        Some(old) => *old = new,
-        None => all.push(new),
+    update(|all, _| {
+        match all.iter_mut().find(|e| e.repository == new.repository) {
+            Some(old) => *old = new,
+            None => all.push(new),
+        }
+        Ok(())
     })
 }
 /// Removes the entry for a repository. Returns false if there was none.
 pub fn remove(repository: &Path) -> Result<bool> {
-    update(|all| {
-        let before = all.len();
-        all.retain(|e| e.repository != repository);
-        all.len() < before
+    update(|all, dir| {
+        let Some(index) = all.iter().position(|e| e.repository == repository) else { return Ok(false) };
+        let (list, line) = (dir.join(UNREGISTERED), [repository.as_os_str().as_encoded_bytes(), b"\n"].concat());
+        let opened = std::fs::File::options().create(true).append(true).open(&list);
+        let written = opened.and_then(|mut file| file.write_all(&line).and_then(|()| file.sync_all()));
+        written.with_context(|| format!("failed to write `{}`", list.display()))?;
+        all.remove(index);
+        Ok(true)
     })
 }

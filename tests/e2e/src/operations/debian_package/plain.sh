@@ -54,6 +54,8 @@ must 0 "here" cat /mnt/testcl/test
 must 0 "No cluster is mounted" service pstorage-mounts stop
 must 0 "has stopped" service pstorage-mdsd stop
 must 0 "has stopped" service pstorage-csd stop
+must 0 "no longer be started" pstorage service csd unregister /var/lib/pstorage/cs
+must 0 "no longer be started" pstorage service mdsd unregister /var/lib/pstorage/mds
 rm -rf /var/lib/pstorage/cs /var/lib/pstorage/mds
 must 0 "Purging" dpkg -P pstorage
 nothing_left

@@ -25,6 +25,8 @@ must 0 "Removing pstorage" dpkg -r pstorage
 must 3 "inactive" systemctl is-active clock
 must 3 "inactive" systemctl is-active pstorage-csd@var-lib-pstorage-cs
 rm -rf /var/lib/pstorage/cs /var/lib/pstorage/mds
-must 0 "Purging" dpkg -P pstorage
+# The servers are still registered, and their disks might only be unmounted.
+must 0 "rm -r /etc/pstorage" dpkg -P pstorage
+rm -r /etc/pstorage /var/lib/pstorage
 nothing_left
 echo "steps: $steps"
