@@ -33,6 +33,7 @@ pub mod probe;
 pub mod quorum;
 pub mod snapshots;
 mod storage;
+pub mod timed_read;
 pub mod volumes;
 
 pub use blocking::{Completion, Volume};

@@ -2,6 +2,7 @@
 //! `docs/internals/formats/repository.md`.
 
 use crate::cluster::config_dirs;
+use crate::timed_read::TimedRead;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::net::SocketAddr;
@@ -38,7 +39,10 @@ pub fn metadata_addresses(cluster: &str) -> Vec<SocketAddr> {
     let registries = config_dirs().into_iter().filter_map(|dir| read::<Registry>(&dir.join(REGISTRY)));
     let services = registries.flat_map(|registry| registry.services).filter(|service| service.cluster == cluster);
     let files = services.flat_map(|service| ["mds.json", "cs.json"].map(|name| service.repository.join(name)));
-    let peers = files.filter_map(|path| read::<Description>(&path)).flat_map(|description| description.peers);
+    let reads: Vec<TimedRead> = files.map(|path| TimedRead::start(&path)).collect();
+    let parse =
+        |read: TimedRead| serde_json::from_str::<Description>(&input::config::decode(&read.finish().ok()?)).ok();
+    let peers = reads.into_iter().filter_map(parse).flat_map(|description| description.peers);
     let mut all: Vec<SocketAddr> = peers.map(|(_, address)| address).collect();
     all.sort();
     all.dedup();

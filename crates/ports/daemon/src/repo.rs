@@ -179,9 +179,14 @@ pub fn read<T: DeserializeOwned>(dir: &Path, name: &str, command: &str) -> Resul
         }
         Err(e) if e.kind() == std::io::ErrorKind::InvalidData => return Err(e).with_context(|| corrupt_message(&path)),
         Err(e) => {
-            return Err(e).with_context(|| {
-                format!("failed to read `{}`; specify a repository directory and run as its owner", path.display())
-            });
+            use std::io::ErrorKind::{IsADirectory, NotADirectory, PermissionDenied};
+            let remedy = match e.kind() {
+                PermissionDenied | NotADirectory | IsADirectory => {
+                    "specify a repository directory and run as its owner"
+                }
+                _ => "check its disk and `dmesg`",
+            };
+            return Err(e).with_context(|| format!("failed to read `{}`; {remedy}", path.display()));
         }
     };
     let version: Version = serde_json::from_str(&text).with_context(|| corrupt_message(&path))?;

@@ -5,7 +5,8 @@ use client::{ClientAnswer, ClientOp};
 use connect::cluster::{ClusterSpec, config_dirs};
 use connect::link::Link;
 use connect::monitor::Monitor;
-use daemon::registry::{self, Kind};
+use connect::timed_read::TimedRead;
+use daemon::registry::{self, Entry, Kind};
 use daemon::repo;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -76,12 +77,16 @@ pub fn make_report(at: &ClusterSpec, a: &MakeReport) -> Result<()> {
         collect_logs(&config_dir.join("log"), name, &dir)?;
     }
     collect_logs(Path::new("/var/log/pstorage"), name, &dir)?;
-    let servers = registry::read()?.into_iter().filter(|e| e.cluster == name);
-    for e in servers {
+    let servers = registry::read().unwrap_or_else(|e| {
+        missing.push(format!("this host's servers: {e:#}"));
+        Vec::new()
+    });
+    for e in servers.into_iter().filter(|e| e.cluster == name) {
         let to = dir.join(format!("{}-{}", e.kind.daemon(), e.id));
         std::fs::create_dir_all(&to)?;
-        copy_tail(&e.repository.join(e.kind.config_file()), &to)?;
-        std::fs::write(to.join("store.txt"), list_store_files(&repo::store_dir(&e.repository)))?;
+        if let Err(why) = collect_repository(&e, &to) {
+            missing.push(format!("{e} in `{}`: {why:#}", e.repository.display()));
+        }
     }
     if !missing.is_empty() {
         std::fs::write(dir.join("missing.txt"), escaped_lines(missing.iter().map(String::as_str)))?;
@@ -162,12 +167,9 @@ fn collect_logs(log_dir: &Path, cluster: &str, dir: &Path) -> Result<()> {
     };
     files.filter(of).try_for_each(|f| copy_tail(&f, dir))
 }
-/// Lists the files of a store with their sizes.
-fn list_store_files(store: &Path) -> String {
-    let files = std::fs::read_dir(store).into_iter().flatten().flatten();
-    let line = |e: std::fs::DirEntry| {
-        let size = e.metadata().map_or(0, |m| m.len());
-        format!("{size:>14}  {}\n", escape::bytes(e.file_name().as_encoded_bytes()))
-    };
-    files.map(line).collect()
+/// Copies a server's configuration into `dir`, and lists the files of its store. Its disk may fail or hang.
+fn collect_repository(e: &Entry, dir: &Path) -> Result<()> {
+    let name = e.kind.config_file();
+    std::fs::write(dir.join(name), TimedRead::start(&e.repository.join(name)).finish()?)?;
+    capture(&["ls", "-lAb", "--", &repo::store_dir(&e.repository).to_string_lossy()], &dir.join("store.txt"))
 }

@@ -2,8 +2,10 @@
 //! elsewhere.
 
 mod direct;
+mod holder;
 mod list;
 mod mounts;
+mod state;
 mod systemd;
 
 pub use list::{ListServices, list_services};
@@ -14,9 +16,10 @@ use clap::ValueEnum;
 use daemon::journal;
 use daemon::registry::{self, Entry, Kind};
 use daemon::repo::{self, CsRepo, MdsRepo};
+use state::Server;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use terminal::exit::NOT_CONFIGURED;
+use terminal::exit::{NOT_CONFIGURED, NOT_RUNNING};
 
 /// Start, stop and check the servers configured on this host.
 #[derive(clap::Args)]
@@ -31,7 +34,7 @@ use terminal::exit::NOT_CONFIGURED;
 are equivalent to the form in the first example. Under systemd they always act on all servers, because service(8) does not pass
 on further arguments.
 
-Exit codes: 0 success, or all servers are running; 3 a server is not running; 6 no server is configured.")]
+Exit codes: 0 success, or all servers are running; 3 a server is not running, or its disk has failed; 6 no server is configured.")]
 pub struct Service {
     /// The kind of server to act on, or this host's mounts.
     #[arg(value_name = "SERVICE")]
@@ -108,7 +111,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     let all: Vec<Entry> = registry::read()?.into_iter().filter(|e| e.kind == kind).collect();
     if all.is_empty() {
         if a.json {
-            list::status_json(&[])?;
+            list::print_json(&[]);
         }
         eprintln!(
             "pstorage: no {kind} is configured on this host; create one with `pstorage -c NAME {} -r DIR`",
@@ -117,10 +120,17 @@ pub fn service(a: &Service) -> Result<ExitCode> {
         return Ok(ExitCode::from(NOT_CONFIGURED));
     }
     let chosen = choose(kind, &all, a.which.as_deref())?;
+    let mut servers = Server::examine(chosen.iter().copied().cloned());
     if a.action == Action::Status {
-        return if a.json { list::status_json(&chosen) } else { direct::status(&chosen) };
+        if a.json {
+            list::print_json(&servers)
+        } else {
+            servers.iter().for_each(direct::print_status)
+        }
+        list::check_all_known(&servers)?;
+        return Ok(ExitCode::from(if servers.iter().all(Server::is_healthy) { 0 } else { NOT_RUNNING }));
     }
-    check_ownership(&chosen)?;
+    check_ownership(&servers)?;
     if systemd::is_managed(kind) {
         let whole = a.which.is_none();
         return match a.action {
@@ -130,19 +140,21 @@ pub fn service(a: &Service) -> Result<ExitCode> {
             _ => systemd::systemctl("reload", kind, &chosen, false),
         };
     }
-    for_each_server(&chosen, |e| match a.action {
-        Action::Start => direct::start(e),
-        Action::Stop => direct::stop(e),
-        Action::Restart => direct::stop(e).and_then(|()| direct::start(e)),
-        _ => direct::reload(e),
+    // A server whose disk hangs may take long to stop.
+    servers.sort_by_key(|server| server.fault.is_some());
+    for_each_server(&servers, |server| match a.action {
+        Action::Start => direct::start(server),
+        Action::Stop => direct::stop(server),
+        Action::Restart => direct::restart(server),
+        _ => direct::reload(server),
     })
 }
 
 /// Applies `act` to every server, continuing after failures.
-fn for_each_server(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Result<ExitCode> {
+fn for_each_server(servers: &[Server], act: impl Fn(&Server) -> Result<()>) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
-    for e in chosen {
-        if let Err(why) = act(e) {
+    for server in servers {
+        if let Err(why) = act(server) {
             eprintln!("pstorage: {why:#}");
             code = ExitCode::FAILURE;
         }
@@ -154,7 +166,7 @@ fn for_each_server(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Res
 fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&'a Entry>> {
     let Some(which) = which else { return Ok(all.iter().collect()) };
     let chosen: Vec<&Entry> = if which.contains('/') {
-        let dir = registry_path(Path::new(which))?;
+        let dir = registry_path(Path::new(which), all)?;
         all.iter().filter(|e| e.repository == dir).collect()
     } else {
         all.iter().filter(|e| e.cluster == which).collect()
@@ -173,19 +185,23 @@ fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&
 
 /// Returns a path in the form stored in the registry. A missing directory cannot be canonicalized, so it is only made
 /// absolute.
-fn registry_path(dir: &Path) -> Result<PathBuf> {
-    Ok(dir.canonicalize().or_else(|_| std::path::absolute(dir))?)
+fn registry_path(dir: &Path, all: &[Entry]) -> Result<PathBuf> {
+    let absolute = std::path::absolute(dir)?;
+    // Canonicalizing would block on a disk that hangs.
+    let is_registered = all.iter().any(|e| e.repository == absolute);
+    Ok(if is_registered { absolute } else { dir.canonicalize().unwrap_or(absolute) })
 }
 
 /// Checks that the user is root or owns the repositories of all these servers.
-fn check_ownership(chosen: &[&Entry]) -> Result<()> {
+fn check_ownership(servers: &[Server]) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     let me = rustix::process::geteuid();
-    let other = |e: &&&Entry| std::fs::metadata(&e.repository).is_ok_and(|m| m.uid() != me.as_raw());
+    let has_other_owner = |dir: &Path| std::fs::metadata(dir).is_ok_and(|m| m.uid() != me.as_raw());
+    let is_foreign = |s: &&Server| s.is_denied() || (s.fault.is_none() && has_other_owner(&s.entry.repository));
     if !me.is_root()
-        && let Some(e) = chosen.iter().find(other)
+        && let Some(server) = servers.iter().find(is_foreign)
     {
-        bail!("{e} belongs to another user; run this command as root, for example with sudo");
+        bail!("{} belongs to another user; run this command as root, for example with sudo", server.entry);
     }
     Ok(())
 }
@@ -204,8 +220,9 @@ fn add(kind: Kind, which: Option<&str>) -> Result<ExitCode> {
 
 fn unregister(which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd unregister DIR`") };
-    let dir = registry_path(Path::new(dir))?;
-    if let Ok(Some(pid)) = direct::lock_holder(&dir) {
+    let all = registry::read()?;
+    let dir = registry_path(Path::new(dir), &all)?;
+    if let Some(pid) = Server::examine(all.into_iter().filter(|e| e.repository == dir)).iter().find_map(Server::pid) {
         bail!("process {pid} is using `{}`; stop it first", dir.display());
     }
     if !registry::remove(&dir)? {

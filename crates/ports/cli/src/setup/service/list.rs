@@ -1,11 +1,9 @@
 //! `list-services`: lists the servers configured on this host.
 
-use super::direct;
-use anyhow::Result;
+use super::state::Server;
+use anyhow::{Result, ensure};
 use daemon::registry::{self, Entry, Kind};
-use std::process::ExitCode;
 use terminal::compat;
-use terminal::exit::NOT_RUNNING;
 use terminal::table::{Cell, Table};
 
 /// List the servers of all clusters that are configured on this host.
@@ -14,7 +12,8 @@ use terminal::table::{Cell, Table};
   pstorage list-services
   pstorage list-services -C --json    list chunk servers for a script
 
-Use `pstorage service` to start, stop and unregister servers.")]
+STATUS is running, stopped, missing (the disk is not mounted), failed (it returns errors or hangs) or unknown (the server belongs
+to another user). Use `pstorage service` to start, stop and unregister servers.")]
 pub struct ListServices {
     /// List only chunk servers.
     #[arg(short = 'C')]
@@ -29,32 +28,21 @@ pub struct ListServices {
 
 const COLUMNS: &[&str] = &["TYPE", "ID", "CLUSTER", "STATUS", "PID", "PATH"];
 
-fn status(e: &Entry, pid: Option<u32>) -> &'static str {
-    match (pid, e.repository.exists()) {
-        (Some(_), _) => "running",
-        (None, true) => "stopped",
-        (None, false) => "missing",
-    }
-}
-
-fn with_processes(entries: impl Iterator<Item = Entry>) -> Result<Vec<(Entry, Option<u32>)>> {
-    entries.map(|e| direct::lock_holder(&e.repository).map(|pid| (e, pid))).collect()
-}
-
-fn print_json(found: &[(Entry, Option<u32>)]) {
-    let all = found.iter().map(|(e, pid)| {
+pub fn print_json(servers: &[Server]) {
+    let all = servers.iter().map(|server| {
+        let e = &server.entry;
         serde_json::json!({
-            "type": e.kind, "id": e.id, "cluster": e.cluster, "state": status(e, *pid), "pid": pid, "path": e.repository,
+            "type": e.kind, "id": e.id, "cluster": e.cluster, "state": server.state(), "pid": server.pid(),
+            "path": e.repository, "error": server.problem(),
         })
     });
     println!("{}", compat::json("list-services", all.collect::<Vec<_>>()));
 }
 
-/// `service KIND status --json`.
-pub fn status_json(chosen: &[&Entry]) -> Result<ExitCode> {
-    let found = with_processes(chosen.iter().copied().cloned())?;
-    print_json(&found);
-    Ok(ExitCode::from(if found.iter().all(|(_, pid)| pid.is_some()) { 0 } else { NOT_RUNNING }))
+/// Fails if the state of a server is hidden from this user.
+pub fn check_all_known(servers: &[Server]) -> Result<()> {
+    ensure!(!servers.iter().any(Server::is_denied), "some servers belong to another user; run this command as root");
+    Ok(())
 }
 
 pub fn list_services(a: &ListServices) -> Result<()> {
@@ -62,22 +50,25 @@ pub fn list_services(a: &ListServices) -> Result<()> {
         Kind::Mds => !a.cs,
         Kind::Cs => !a.mds,
     };
-    let found = with_processes(registry::read()?.into_iter().filter(wanted))?;
-    if a.json {
-        print_json(&found);
-        return Ok(());
-    }
-    let row = |(e, pid): &(Entry, Option<u32>)| {
+    let servers = Server::examine(registry::read()?.into_iter().filter(wanted));
+    let row = |server: &Server| {
+        let (e, pid) = (&server.entry, server.pid());
         vec![
             Cell::text(if e.kind == Kind::Mds { "MDS" } else { "CS" }),
             Cell::number(e.id, e.id),
             Cell::text(&e.cluster),
-            Cell::text(status(e, *pid)),
+            Cell::text(server.state()),
             Cell::number(pid.map_or("-".into(), |p| p.to_string()), pid.unwrap_or(0)),
             Cell::text(e.repository.display()),
         ]
     };
-    let t = Table { columns: COLUMNS, rows: found.iter().map(row).collect() };
-    t.print();
-    Ok(())
+    if a.json {
+        print_json(&servers);
+    } else {
+        Table { columns: COLUMNS, rows: servers.iter().map(row).collect() }.print();
+        for server in servers.iter().filter(|server| !server.is_denied()) {
+            server.problem().inspect(|problem| eprintln!("pstorage: warning: {}: {problem}", server.entry));
+        }
+    }
+    check_all_known(&servers)
 }
