@@ -1,14 +1,26 @@
-//! Finds unit tests that would never run. A library without any sets `test = false` in its manifest, because cargo would
-//! otherwise compile it again only to find none.
+//! Finds tests that would pass without running: those that skip themselves, and the unit tests of a library that sets
+//! `test = false` in its manifest. A library without tests does that, because cargo would otherwise compile it again.
 
 use std::path::Path;
 
 /// Returns the problem of one source file, if it has one. `path` is relative to the root of the workspace.
 pub fn check(root: &Path, path: &Path, text: &str) -> Option<String> {
+    if let Some(line) = find_own_skip(path, text) {
+        let remedy = "use `testkit::prerequisite`, which fails under CI=true";
+        return Some(format!("{}:{line}: a test must not skip itself; {remedy}", path.display()));
+    }
     let package = path.ancestors().find(|dir| dir.ends_with("src"))?.parent()?;
     let manifest = std::fs::read_to_string(root.join(package).join("Cargo.toml")).ok()?;
     has_skipped_tests(&manifest, text)
         .then(|| format!("{}: its tests never run; remove `test = false` from Cargo.toml", path.display()))
+}
+
+/// Returns the number of a line in which a test announces that it is skipped.
+fn find_own_skip(path: &Path, text: &str) -> Option<usize> {
+    let is_test = path.iter().any(|part| part == "tests") || text.contains("#[test]");
+    let is_skip = |line: &str| line.to_lowercase().contains(concat!("println!(\"", "skip"));
+    let index = text.lines().position(is_skip).filter(|_| is_test && !path.ends_with("prerequisite.rs"))?;
+    Some(index + 1)
 }
 
 fn has_skipped_tests(manifest: &str, text: &str) -> bool {
@@ -20,6 +32,13 @@ fn has_skipped_tests(manifest: &str, text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tests_that_skip_themselves_are_found() {
+        let text = concat!("fn t() {\n    return eprintln!(\"", "Skipped: no root\");\n}");
+        assert_eq!(find_own_skip(Path::new("crates/ports/x/tests/a.rs"), text), Some(2));
+        assert_eq!(find_own_skip(Path::new("crates/ports/x/src/a.rs"), text), None);
+    }
 
     #[test]
     fn tests_that_the_manifest_turns_off_are_found() {

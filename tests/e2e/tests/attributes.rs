@@ -95,8 +95,8 @@ fn paused_job_waits_and_deleted_data_is_recoverable_from_the_trash() {
 /// A file's writer sets its timestamps locally, except for `UTIME_NOW`, which takes the time from the metadata cluster.
 #[test]
 fn touch_sets_the_current_time() {
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: mounting needs root");
+    if !testkit::prerequisite::can_mount() {
+        return;
     }
     let mut fx = Fixture::new("touched");
     fx.create_cluster(NAME, "mds", 0);

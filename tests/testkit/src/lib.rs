@@ -26,6 +26,7 @@ pub mod manual_cluster;
 pub mod mounts;
 pub mod multipath;
 pub mod power_loss_cluster;
+pub mod prerequisite;
 pub mod process;
 pub mod procfs;
 pub mod product;

@@ -4,6 +4,10 @@
 //! Because this package has an integration test, cargo builds the binary whenever it builds all tests. Tests in other
 //! packages rely on that.
 
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../../tests/testkit/src/prerequisite.rs"]
+mod prerequisite;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{chown, symlink};
 use std::os::unix::process::CommandExt;
@@ -327,8 +331,8 @@ fn missing_cluster_or_permission_errors_suggest_a_next_step() {
     host.assert_output(&["status"], 1, &["`two`", "line 2: unknown option `colour`"]);
     host.assert_output(&["statsu"], 2, &["status", "--help"]);
 
-    // Only root can switch users, so an unprivileged test run skips this part.
-    if chown(host.dir.join("mds2"), Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID)).is_ok() {
+    if prerequisite::has_root() {
+        chown(host.dir.join("mds2"), Some(UNPRIVILEGED_ID), Some(UNPRIVILEGED_ID)).unwrap();
         let mut other = host.command(Path::new(PROGRAM), &["service", "mdsd", "start", "one"]);
         expect(
             &["as another user"],

@@ -135,8 +135,7 @@ fn users_mount_through_fusermount() {
     if !has_fuse() {
         return;
     }
-    if Command::new("fusermount3").arg("-V").output().is_err() {
-        eprintln!("skipped: fusermount3 is not installed");
+    if !memfs::prerequisite::has("fusermount3", Command::new("fusermount3").arg("-V").output().is_ok()) {
         return;
     }
     let point = temp_dir();

@@ -23,8 +23,8 @@ const SCRIPTS: [(&str, &str); 9] = [
 
 #[test]
 fn containers_backups_and_nfs_find_what_they_need() {
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: mounting needs root");
+    if !testkit::prerequisite::can_mount() {
+        return;
     }
     let mut fx = Fixture::new(NAME);
     fx.create_cluster(NAME, "mds", 0);

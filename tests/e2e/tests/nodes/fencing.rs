@@ -41,7 +41,7 @@ fn a_fenced_node_stays_out_and_its_queued_writes_never_land() -> Result<()> {
     c.ok("volume export v image --node b")?;
     ensure!(std::fs::read(c.path("image"))?[..4096] == [1; 4096]);
 
-    if nix::unistd::geteuid().is_root() && std::fs::File::open("/dev/fuse").is_ok() {
+    if testkit::prerequisite::can_mount() {
         let mount = c.mount("mnt")?;
         c.ok("node fence a")?;
         ensure!(finish(&mut c, "mnt")?.1.contains("node `a` was fenced"));

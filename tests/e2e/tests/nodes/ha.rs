@@ -210,8 +210,8 @@ fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<
 #[test]
 fn a_service_with_an_address_and_a_volume_survives_its_host() -> Result<()> {
     let has_devices = ["/dev/loop-control", "/dev/fuse"].iter().all(|device| std::fs::File::open(device).is_ok());
-    if !has_devices || !std::process::Command::new("unshare").args(["-nmpf", "true"]).status()?.success() {
-        eprintln!("skipped: hosts need root, namespaces and loop devices");
+    let can_unshare = std::process::Command::new("unshare").args(["-nmpf", "true"]).status()?.success();
+    if !testkit::prerequisite::has("root, namespaces, FUSE and loop devices", has_devices && can_unshare) {
         return Ok(());
     }
     // The test takes the program that is beside its own.

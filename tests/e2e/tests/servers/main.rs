@@ -5,6 +5,7 @@ mod bad_input;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
+mod host_services;
 mod operator;
 mod security;
 mod server_faults;

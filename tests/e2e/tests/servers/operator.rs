@@ -73,8 +73,8 @@ fn servers_follow_their_options_and_the_settings() {
 #[test]
 fn a_server_runs_as_another_user() {
     let mut fx = Fixture::new("user");
-    if !fx.drop_privileges() {
-        return eprintln!("skipped: changing the user needs root");
+    if !(testkit::prerequisite::has_root() && fx.drop_privileges()) {
+        return;
     }
     fx.run(&["-c", NAME, "make-mds", "-I", "-a", &fx.address(0).to_string(), "-r", "mds"]).assert_success();
     fx.run(&["mdsd", "-r", "mds", "-u", "root"]).assert_error(&["`mds` is not owned by `root`", "chown"]);
@@ -89,8 +89,8 @@ fn a_server_runs_as_another_user() {
 
 #[test]
 fn revoking_a_locked_file_requires_force_and_preserves_its_data() {
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: mounting needs root");
+    if !testkit::prerequisite::can_mount() {
+        return;
     }
     let mut fx = Fixture::new("revoke");
     fx.create_cluster(NAME, "mds", 0);

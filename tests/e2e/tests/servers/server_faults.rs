@@ -138,8 +138,9 @@ fn a_clone_of_a_running_server_is_refused_and_may_replace_a_stopped_one() {
     let product = fx.command(&[]);
     clone.args(["-rm", "sh", "-c", "mount -t tmpfs shm /dev/shm && exec \"$0\" csd -r clone"]).arg(fixture::program());
     clone.current_dir(fx.path("")).envs(product.get_envs().filter_map(|(k, v)| Some((k, v?))));
-    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|s| s.success()) {
-        return eprintln!("skipped: mount namespaces are not permitted");
+    let can_unshare = Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|s| s.success());
+    if !testkit::prerequisite::has("mount namespaces", can_unshare) {
+        return;
     }
     let mut clone = Process::start("clone", clone, &fx.path("clone.log")).unwrap();
     assert_eq!(clone.wait(TIMEOUT).unwrap().code(), Some(1));

@@ -90,8 +90,8 @@ fn missing_journal_error_explains_recovery() {
 
 #[test]
 fn read_cache_never_serves_corrupt_or_stale_blocks() {
-    if !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: mounting needs root");
+    if !testkit::prerequisite::can_mount() {
+        return;
     }
     let mut fx = start_cluster("cache");
     fx.run_on_cluster(NAME, 0, &["mount", "-C", "ssd/cache", "a"]).assert_error(&["-R"]);

@@ -211,8 +211,8 @@ fn web_serves_metrics_while_the_cluster_is_down() {
 #[test]
 fn make_report_finishes_when_the_servers_of_a_mount_are_down() {
     let mut fx = Fixture::new("report");
-    if !nix::unistd::geteuid().is_root() || File::open("/dev/fuse").is_err() {
-        return eprintln!("skipped: mounting needs root and /dev/fuse");
+    if !testkit::prerequisite::can_mount() {
+        return;
     }
     fx.create_cluster(NAME, "mds", 0);
     let point = fx.path("mnt");
@@ -344,7 +344,7 @@ fn time_stamps_follow_a_corrected_clock() {
         is_current(info["attr"]["ctime_ns"].as_i64().unwrap() / 1_000_000_000)
     };
     assert!(!server_is_current(), "the shim has no effect");
-    let can_mount = nix::unistd::geteuid().is_root() && File::open("/dev/fuse").is_ok();
+    let can_mount = testkit::prerequisite::can_mount();
     fs::create_dir(fx.path("mnt")).unwrap();
     let mount = can_mount.then(|| start(&["mount", "-f", "mnt"], "mounted"));
 

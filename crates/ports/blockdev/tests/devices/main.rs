@@ -1,8 +1,11 @@
 //! Tests with loop devices, which every test machine offers. The `guest` crate runs the same scripts with ublk and NBD.
 
 mod faults;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../../../tests/testkit/src/prerequisite.rs"]
+mod prerequisite;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 /// A directory that is removed on drop.
@@ -11,10 +14,7 @@ struct WorkDir(PathBuf);
 impl WorkDir {
     /// Returns `None` if this machine cannot create loop devices.
     fn new(name: &str) -> Option<WorkDir> {
-        if !["/dev/loop-control", "/dev/fuse"].iter().all(|path| Path::new(path).exists())
-            || !rustix::process::geteuid().is_root()
-        {
-            eprintln!("skipped: needs root, /dev/loop-control and /dev/fuse");
+        if !(prerequisite::can_mount() && prerequisite::has_device("/dev/loop-control")) {
             return None;
         }
         let path = std::env::temp_dir().join(format!("blockdev-{name}-{}", std::process::id()));

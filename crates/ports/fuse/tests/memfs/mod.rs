@@ -1,6 +1,9 @@
 //! An in-memory file system that handles every kind of request, for tests and for benchmarking the queue.
 #![allow(dead_code)]
 
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../../../tests/testkit/src/prerequisite.rs"]
+pub mod prerequisite;
 pub mod server;
 
 use fuse::Errno;

@@ -1,6 +1,6 @@
 //! A thread that serves a [`MemFs`] on its own mount point.
 
-use super::MemFs;
+use super::{MemFs, prerequisite};
 use fuse::device::{Device, DeviceQueue, QueueConfig};
 use fuse::flags::init::OVER_IO_URING;
 use fuse::init::{self, Features, InitOptions};
@@ -10,7 +10,7 @@ use fuse::queue::{Queue, QueueError};
 use fuse::ring::{Ring, RingQueue};
 use host::wake::Waker;
 use rustix::event::{PollFd, PollFlags, poll};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -18,21 +18,17 @@ use std::time::Duration;
 
 static SERIAL: AtomicU64 = AtomicU64::new(0);
 
-/// Returns true if this host supports FUSE, and otherwise prints why the test is skipped.
 pub fn has_fuse() -> bool {
-    let there = Path::new("/dev/fuse").exists();
-    if !there {
-        eprintln!("skipped: this host has no /dev/fuse");
-    }
-    there
+    prerequisite::has_device("/dev/fuse")
 }
 
 /// Returns the options for each available transport: the classic device, and io_uring if the kernel offers it.
 pub fn transports() -> Vec<InitOptions> {
-    let offered = std::fs::read_to_string("/sys/module/fuse/parameters/enable_uring").is_ok_and(|s| s.trim() == "Y");
-    if !offered {
-        eprintln!("skipping io_uring: /sys/module/fuse/parameters/enable_uring is missing or not Y");
-    }
+    let parameter = "/sys/module/fuse/parameters/enable_uring";
+    // Only root can enable it.
+    let _ = std::fs::write(parameter, "Y");
+    let is_enabled = std::fs::read_to_string(parameter).is_ok_and(|s| s.trim() == "Y");
+    let offered = prerequisite::has(&format!("FUSE over io_uring ({parameter})"), is_enabled);
     let ways = if offered { vec![false, true] } else { vec![false] };
     ways.into_iter().map(|over_io_uring| InitOptions { over_io_uring, ..InitOptions::default() }).collect()
 }
