@@ -4,6 +4,7 @@ use crate::*;
 use anyhow::ensure;
 use std::os::unix::fs::PermissionsExt;
 use testkit::manual_cluster::NAME;
+use testkit::prerequisite::{has, has_device};
 
 const TOOLS: [&str; 9] = [
     "attrd_updater",
@@ -209,9 +210,8 @@ fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<
 
 #[test]
 fn a_service_with_an_address_and_a_volume_survives_its_host() -> Result<()> {
-    let has_devices = ["/dev/loop-control", "/dev/fuse"].iter().all(|device| std::fs::File::open(device).is_ok());
     let can_unshare = std::process::Command::new("unshare").args(["-nmpf", "true"]).status()?.success();
-    if !testkit::prerequisite::has("root, namespaces, FUSE and loop devices", has_devices && can_unshare) {
+    if !(has_device("/dev/loop-control") && has_device("/dev/fuse") && has("root and namespaces", can_unshare)) {
         return Ok(());
     }
     // The test takes the program that is beside its own.

@@ -1,5 +1,5 @@
-//! Tests what acts on all servers of a host, when one of their disks is unusable: `list-services`, `service`, `make-report`
-//! and purging the package.
+//! Tests what acts on all servers of a host, when one of their disks is unusable: `list-services`, `service` and
+//! purging the package.
 
 use crate::fixture::{Fixture, program};
 use std::process::Command;

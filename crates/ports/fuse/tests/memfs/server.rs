@@ -25,8 +25,6 @@ pub fn has_fuse() -> bool {
 /// Returns the options for each available transport: the classic device, and io_uring if the kernel offers it.
 pub fn transports() -> Vec<InitOptions> {
     let parameter = "/sys/module/fuse/parameters/enable_uring";
-    // Only root can enable it.
-    let _ = std::fs::write(parameter, "Y");
     let is_enabled = std::fs::read_to_string(parameter).is_ok_and(|s| s.trim() == "Y");
     let offered = prerequisite::has(&format!("FUSE over io_uring ({parameter})"), is_enabled);
     let ways = if offered { vec![false, true] } else { vec![false] };
