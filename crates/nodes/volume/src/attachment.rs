@@ -4,6 +4,7 @@
 //! and then checks whether another client has started to write in the meantime.
 
 use crate::Limits;
+use crate::identity::{self, IDENTITY_XATTR};
 use crate::outbox::{Outbox, Purpose};
 use block::Error;
 use client::{ClientAnswer, ClientError, ClientOp, LockAction, LockCall};
@@ -16,11 +17,13 @@ const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Long enough for a command that holds an exclusive lock briefly, and for the leader to end the session of a dead holder.
 const LOCK_TIMEOUT: Nanos = Nanos::from_secs(3);
 
-/// The operations of one refresh, in order. `Lock` is needed only in a new session, and `Announce` only for a new writer.
+/// The operations of one refresh, in order. `Lock` is needed only in a new session, `Identity` only once, and `Announce` only
+/// for a new writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     Lock,
     Attributes,
+    Identity,
     Limits,
     Marks,
     Opener,
@@ -43,6 +46,8 @@ pub(crate) struct Attachment {
     byte: u64,
     state: State,
     size: u64,
+    /// The value of the identity attribute, once it has been read.
+    identity: Option<Vec<u8>>,
     limits: Limits,
     marks: Marks,
     /// Starts the values of the opener attribute that this client writes.
@@ -86,6 +91,7 @@ impl Attachment {
             byte: ATTACHED_BYTE,
             state: State::Attached,
             size,
+            identity: None,
             limits: Limits::default(),
             marks: Marks::default(),
             signature: String::new(),
@@ -107,6 +113,10 @@ impl Attachment {
     }
     pub fn size(&self) -> u64 {
         self.size
+    }
+    /// The identity that the file has taken over from an earlier one.
+    pub fn inherited_identity(&self) -> Option<[u8; 16]> {
+        identity::decode_identity(self.identity.as_ref()?)
     }
     /// The limits do not apply to the readers of snapshots.
     pub fn limits(&self) -> Limits {
@@ -188,6 +198,7 @@ impl Attachment {
                 self.started += 1;
                 MetaOp::Getattr { ino }
             }
+            Step::Identity => MetaOp::Getxattr { ino, name: IDENTITY_XATTR.into() },
             Step::Limits => MetaOp::Getxattr { ino, name: LIMITS_XATTR.into() },
             Step::Marks => MetaOp::Getxattr { ino, name: MARKS_XATTR.into() },
             Step::Opener => MetaOp::Getxattr { ino, name: OPENER_XATTR.into() },
@@ -230,8 +241,13 @@ impl Attachment {
                 match self.ctime.replace(attr.ctime) {
                     None if attr.nlink == 0 => self.fail(Error::NotFound),
                     Some(ctime) if ctime == attr.ctime => self.announce_or_finish(now, out),
+                    _ if self.identity.is_none() => self.send(Step::Identity, out),
                     _ => self.send(Step::Limits, out),
                 }
+            }
+            (Step::Identity, MetaOutcome::Body(value)) => {
+                self.identity = Some(value);
+                self.send(Step::Limits, out);
             }
             (Step::Limits, MetaOutcome::Body(value)) => {
                 self.limits = Limits::decode(&value);

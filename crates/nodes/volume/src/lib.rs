@@ -8,12 +8,14 @@
 mod attachment;
 mod directory;
 mod handles;
+mod identity;
 mod limits;
 mod name;
 mod outbox;
 mod requests;
 mod tracking;
 
+pub use identity::{IDENTITY_XATTR, decode_identity, encode_identity};
 pub use limits::Limits;
 pub use name::{InvalidName, check_name};
 pub use outbox::FIRST_TICKET;
@@ -127,6 +129,12 @@ impl Volumes {
     pub fn open_device(&mut self, tag: Tag, id: [u8; 16]) {
         let ino = inode_of(self.cluster, id);
         self.open_file(ino, None, format!("inode {ino}"), Opening { tag, access: Access::ReadOnly });
+    }
+
+    /// Returns the identity that the users of an open volume see, given its [`device_id`]. Any other id is returned unchanged.
+    pub fn identity(&self, id: [u8; 16]) -> [u8; 16] {
+        let volume = self.open.get(&inode_of(self.cluster, id)).filter(|volume| volume.info.id == id);
+        volume.and_then(|volume| volume.attachment.inherited_identity()).unwrap_or(id)
     }
 
     /// Returns a number for a handle's volume, and the marks under which its requests run.
@@ -354,7 +362,7 @@ impl Volumes {
     }
 }
 
-/// Returns the identity of a volume. SCSI derives the serial number and the world wide name from it, so it never changes.
+/// Returns the id of a volume's file. It is also the volume's identity, unless the file has an [`IDENTITY_XATTR`].
 pub fn device_id(cluster: ClusterId, ino: InodeId) -> [u8; 16] {
     (cluster.0 ^ u128::from(ino.0)).to_be_bytes()
 }

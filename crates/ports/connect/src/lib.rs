@@ -31,6 +31,7 @@ pub mod monitor;
 pub mod node;
 pub mod probe;
 pub mod quorum;
+pub mod replacement;
 pub mod snapshots;
 mod storage;
 pub mod timed_read;

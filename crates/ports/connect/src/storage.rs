@@ -124,7 +124,14 @@ impl Backend for ClusterStorage {
         self.client.close(handle);
     }
     fn take_events(&mut self, events: &mut Vec<Event>) {
+        let first = events.len();
         self.client.take_events(events);
+        for event in &mut events[first..] {
+            // The snapshot client needs the id of the file, so the identity is put in above it.
+            if let Event::Opened { result: Ok((_, info)), .. } = event {
+                info.id = self.volumes().identity(info.id);
+            }
+        }
     }
     fn is_idle(&self) -> bool {
         self.client.is_idle()

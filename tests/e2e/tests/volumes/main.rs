@@ -4,6 +4,7 @@ mod commands;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
+mod images;
 mod iscsi;
 mod multipath;
 mod nbd;

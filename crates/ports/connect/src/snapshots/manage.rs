@@ -106,7 +106,8 @@ pub fn get_device(link: &mut Link, name: &str) -> Result<VolumeFile> {
 /// Returns the identity and the size of a volume or of `VOLUME@NAME`, if it exists.
 pub fn find_device(link: &mut Link, name: &str) -> Result<Option<([u8; 16], u64)>> {
     let Some((volume, name)) = csnap::split_name(name) else {
-        return Ok(volumes::peek(link, name)?.map(|(ino, size)| (volume::device_id(link.cluster, ino), size)));
+        let Some((ino, size)) = volumes::peek(link, name)? else { return Ok(None) };
+        return Ok(Some((crate::replacement::identity(link, ino)?, size)));
     };
     let Some(file) = volumes::find(link, volume)? else { return Ok(None) };
     let Some(mut admin) = store_of(link, &file)? else { return Ok(None) };

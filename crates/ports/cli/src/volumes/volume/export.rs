@@ -27,9 +27,9 @@ use terminal::units;
   pstorage -c mycl volume export vm1@monday vm1.qcow2
   pstorage -c mycl volume export vm1 - | zstd > vm1.img.zst
 
-Holes stay holes. An existing file is replaced only once the new one is complete. The format follows the file's extension, and
-is raw otherwise. Formats other than raw need qemu-img. Export a snapshot of a volume that is in use.
-The volume's limits apply to the export too.")]
+The disk in the image has the volume's size, and holes stay holes. An existing file is replaced only once the new one is complete.
+The format follows the file's extension, and is raw otherwise. Formats other than raw need qemu-img. Export a snapshot of a
+volume that is in use. The volume's limits apply to the export too.")]
 pub struct Export {
     name: String,
     /// The image file or block device, or - for standard output.
@@ -46,6 +46,8 @@ pub struct Export {
 struct Destination {
     file: File,
     /// The temporary path of a regular file, and the path that it replaces. Anything else is written as a stream.
+    ///
+    /// The file has its final name in a temporary directory, because a VMDK records its own name.
     paths: Option<(PathBuf, PathBuf)>,
     written: u64,
 }
@@ -71,8 +73,10 @@ impl Destination {
             _ => {}
         }
         let target = std::fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-        let temporary = target.with_file_name(format!(".pstorage-export-{}", std::process::id()));
-        let file = File::create_new(&temporary)?;
+        let directory = target.with_file_name(format!(".pstorage-export-{:016x}", host::random::nonzero_u64()?));
+        let temporary = directory.join(target.file_name().context("the path does not name a file")?);
+        std::fs::create_dir(&directory)?;
+        let file = File::create_new(&temporary).inspect_err(|_| drop(std::fs::remove_dir(&directory)))?;
         let destination = Destination { file, paths: Some((temporary, target)), written: 0 };
         if let Some(existing) = existing {
             // Only root can give a file away.
@@ -104,7 +108,7 @@ impl Destination {
         out.flush()
     }
 
-    fn commit(mut self) -> io::Result<()> {
+    fn commit(self) -> io::Result<()> {
         match self.file.sync_all() {
             // Pipes cannot be flushed.
             Err(e) if e.kind() != io::ErrorKind::InvalidInput => return Err(e),
@@ -112,9 +116,7 @@ impl Destination {
         }
         let Some((temporary, target)) = &self.paths else { return Ok(()) };
         std::fs::rename(temporary, target)?;
-        let directory = File::open(target.parent().unwrap_or(target))?;
-        self.paths = None;
-        directory.sync_all()
+        File::open(target.parent().unwrap_or(target))?.sync_all()
     }
 }
 
@@ -122,6 +124,7 @@ impl Drop for Destination {
     fn drop(&mut self) {
         if let Some((temporary, _)) = &self.paths {
             let _ = std::fs::remove_file(temporary);
+            let _ = temporary.parent().map(std::fs::remove_dir);
         }
     }
 }
@@ -166,9 +169,13 @@ fn write_image(link: Link, size: u64, a: &Export) -> Result<()> {
         }
         (_, None) => bail!("a {} image must be written to a regular file", format.name()),
         (_, Some((temporary, _))) => {
-            let (format, uri) = (format.name(), image::uri(&a.name));
-            let arguments =
-                [&["-f", "raw", "-O", &format, &uri].map(OsStr::new)[..], &[temporary.as_os_str()]].concat();
+            let (name, uri) = (format.name(), image::uri(&a.name));
+            let mut arguments = ["-f", "raw", "-O", &name].map(OsStr::new).to_vec();
+            if format == Format::Vpc {
+                // The size would otherwise be rounded up to whole cylinders.
+                arguments.extend(["-o", "force_size=on"].map(OsStr::new));
+            }
+            arguments.extend([uri.as_ref(), temporary.as_os_str()]);
             let config = nbd::Config { exports: [a.name.clone()].into(), read_only: true, ..nbd::Config::default() };
             image::convert(storage, config, &arguments, a.quiet, &stop)?.into_link()
         }

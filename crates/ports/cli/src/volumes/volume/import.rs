@@ -8,13 +8,10 @@ use crate::files::fs::progress;
 use anyhow::{Context, Result, ensure};
 use block::{Access, Request};
 use bytes::Bytes;
-use client::ClientOp;
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
-use connect::snapshots::manage;
-use connect::snapshots::rewrite::{self, Rewrite};
 use connect::volumes::{self, SIZE_MAX, VolumeFile};
-use connect::{ClusterStorage, Volume};
+use connect::{ClusterStorage, Volume, replacement};
 use net::SignalFlag;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{SeekFrom, seek};
@@ -26,7 +23,6 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use terminal::units;
-use wire::volume::VolumeEvent;
 
 /// Copy a disk image into a volume, which is created if it does not exist.
 #[derive(clap::Args)]
@@ -35,8 +31,8 @@ use wire::volume::VolumeEvent;
   pstorage -c mycl volume import old-server /dev/sdb --format raw
   xz -dc disk.img.xz | pstorage -c mycl volume import vm1 -
 
-Holes and blocks of zeros take no space. A new volume appears only once it is complete. An existing volume must not be attached;
-its old content is destroyed before the copy starts, and it grows if the image is larger. A pipe that ends early looks like a
+Holes and blocks of zeros take no space. A new volume appears only once it is complete. An existing volume must not be attached.
+It keeps its old content until the new one is complete, and grows if the image is larger. A pipe that ends early looks like a
 shorter image, so import from a pipe into a new volume and check the exit status of its producer.
 
 The format is recognized by the image's content. Formats other than raw need qemu-img. State --format raw for a disk that an
@@ -141,53 +137,36 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     let failed = || format!("cannot import `{}`", a.file.display());
     let mut source = Source::open(a).with_context(failed)?;
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("import {}", a.name))?;
-    let is_new = volumes::find(&mut link, &a.name)?.is_none();
+    let (mut file, old_size) = prepare(&mut link, a)?;
+    let aftermath = if old_size.is_some() { "the volume is unchanged" } else { "no volume was created" };
     // A stream gets all the room there is, and the volume is cut to size afterwards.
     let room = source.size.unwrap_or(SIZE_MAX);
-    let mut file = if is_new { volumes::prepare(&mut link, &a.name, room)? } else { open_existing(&mut link, a)? };
-    let old_size = if is_new { 0 } else { file.size };
     ensure!(room <= SIZE_MAX, "{}: it is larger than the largest volume, 1 PiB", failed());
-    a.settings.apply(&mut link, &file)?;
-    if !is_new {
-        link.report(VolumeEvent::Overwritten { volume: a.name.clone() });
-        volumes::fence_gateways(&mut link, &file)?;
-        // An interrupted stream cannot be resumed from here on.
-        if Rewrite::of(&mut link, file.ino)?.is_some() {
-            Rewrite::Import.record(&mut link, file.ino)?;
-        }
-        link.run(ClientOp::Truncate { ino: file.ino, size: 0 })??;
-        volumes::set_size(&mut link, &mut file, source.size.unwrap_or(1).max(old_size))?;
-    }
-    let aftermath = if is_new { "no volume was created" } else { "the volume's content is incomplete" };
-    let (mut link, size) = copy(link, &file, room.max(old_size), &mut source, a)
-        .map_err(|e| anyhow::anyhow!("{}: {e:#}; {aftermath}", failed()))?;
-    volumes::set_size(&mut link, &mut file, size.max(old_size))?;
-    if is_new {
-        volumes::publish(&mut link, &file)?;
-    } else {
-        rewrite::finish(&mut link, file.ino)?;
+    volumes::set_size(&mut link, &mut file, room)?;
+    let (mut link, size) =
+        copy(link, &file, room, &mut source, a).map_err(|e| anyhow::anyhow!("{}: {e:#}; {aftermath}", failed()))?;
+    volumes::set_size(&mut link, &mut file, size.max(old_size.unwrap_or(0)).next_multiple_of(SECTOR))?;
+    match old_size {
+        Some(_) => replacement::commit(&mut link, &file)?,
+        None => volumes::publish(&mut link, &file)?,
     }
     link.close()?;
-    if !file.size.is_multiple_of(SECTOR) {
-        eprintln!(
-            "pstorage: the image is not a whole number of 512-byte sectors, so guests may not see its last {} bytes; \
-             `pstorage volume resize {} --size {}` rounds it up",
-            file.size % SECTOR,
-            a.name,
-            file.size
-        );
-    }
     let (image, total) = (units::bytes(size), units::bytes(file.size));
     let text = format!("Imported {image} from `{}` into volume `{}` of {total}.", a.file.display(), a.name);
     Ok(Outcome::of(&file, text))
 }
 
-fn open_existing(link: &mut Link, a: &Import) -> Result<VolumeFile> {
+/// Returns a file without a name for the new content, and the size of the volume that it will replace.
+fn prepare(link: &mut Link, a: &Import) -> Result<(VolumeFile, Option<u64>)> {
     volume::check_name(&a.name)?;
-    let file = volumes::get_for_change(link, &a.name)?;
-    manage::check_plain(link, &file, "overwrite")?;
-    volumes::lock_detached(link, &file, "overwrite")?;
-    Ok(file)
+    let (file, old_size) = if volumes::find(link, &a.name)?.is_some() {
+        let old = volumes::get_for_change(link, &a.name)?;
+        (replacement::prepare(link, &old)?, Some(old.size))
+    } else {
+        (volumes::prepare(link, &a.name, SECTOR)?, None)
+    };
+    a.settings.apply(link, &file)?;
+    Ok((file, old_size))
 }
 
 /// Fills a volume that reads as zeros, up to `room` bytes, and returns the size of the image.

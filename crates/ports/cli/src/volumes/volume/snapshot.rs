@@ -180,7 +180,7 @@ pub fn flatten(at: &ClusterSpec, name: &str, quiet: bool) -> Result<Outcome> {
     let Some((store, id)) = registry::marks(&mut link, file.ino)?.clone else {
         bail!("volume `{name}` is not a clone")
     };
-    let (device, mut storage) = (volume::device_id(link.cluster, file.ino), ClusterStorage::new(link));
+    let (device, mut storage) = (connect::replacement::identity(&mut link, file.ino)?, ClusterStorage::new(link));
     storage.copy_on_read();
     let (volume, stop) = (Volume::open_in(storage, name, Access::ReadWrite)?, SignalFlag::install()?);
     ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");

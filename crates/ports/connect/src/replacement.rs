@@ -1,0 +1,68 @@
+//! Replaces the whole content of a volume in one step, by renaming a new file over its file.
+
+use crate::link::Link;
+use crate::snapshots::manage;
+use crate::volumes::{self, VolumeFile, creation_error, new_inode};
+use anyhow::{Result, bail};
+use types::InodeId;
+use volume::IDENTITY_XATTR;
+use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, XattrMode};
+use wire::volume::{DIRECTORY, MARKS_XATTR, OPENER_XATTR, VolumeEvent};
+
+/// Returns the identity that the users of a volume see.
+pub fn identity(link: &mut Link, ino: InodeId) -> Result<[u8; 16]> {
+    let inherited = match link.meta(MetaOp::Getxattr { ino, name: IDENTITY_XATTR.into() })? {
+        Ok(MetaOutcome::Body(value)) => volume::decode_identity(&value),
+        Ok(_) | Err(MetaError::NoAttr | MetaError::NotFound) => None,
+        Err(e) => return Err(e.into()),
+    };
+    Ok(inherited.unwrap_or(volume::device_id(link.cluster, ino)))
+}
+
+/// Locks a volume from [`volumes::get_for_change`] against gateways, and returns an empty file with its identity and
+/// attributes. The file has no name, and disappears with the session unless it is passed to [`commit`].
+pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
+    manage::check_plain(link, old, "overwrite")?;
+    volumes::lock_detached(link, old, "overwrite")?;
+    let MetaOutcome::Attr { attr, layout, .. } = link.meta(MetaOp::Getattr { ino: old.ino })?? else {
+        bail!("unexpected reply from the cluster: expected attributes");
+    };
+    let (parent, new) = (volumes::create_directory(link, DIRECTORY)?, new_inode(attr.mode));
+    let create =
+        MetaOp::Tmpfile { parent, new: NewInode { uid: attr.uid, gid: attr.gid, ..new }, layout: Some(layout) };
+    let MetaOutcome::Attr { attr, .. } = link.meta(create)?.map_err(creation_error)? else {
+        bail!("unexpected reply from the cluster: expected attributes");
+    };
+    let MetaOutcome::List(names) = link.meta(MetaOp::Listxattr { ino: old.ino })?? else {
+        bail!("unexpected reply from the cluster: expected attribute names");
+    };
+    let mut attributes = vec![(IDENTITY_XATTR.into(), volume::encode_identity(identity(link, old.ino)?))];
+    // The marks and the opener describe the old content.
+    let is_copied = |name: &Vec<u8>| [IDENTITY_XATTR, MARKS_XATTR, OPENER_XATTR].iter().all(|n| n.as_bytes() != name);
+    for name in names.into_iter().filter(is_copied) {
+        if let MetaOutcome::Body(value) = link.meta(MetaOp::Getxattr { ino: old.ino, name: name.clone() })?? {
+            attributes.push((name, value));
+        }
+    }
+    for (name, value) in attributes {
+        link.meta(MetaOp::Setxattr { ino: attr.ino, name, value, mode: XattrMode::Either })?.map_err(creation_error)?;
+    }
+    Ok(VolumeFile { name: old.name.clone(), ino: attr.ino, size: 0, layout })
+}
+
+/// Makes a file from [`prepare`], whose content must be durable, the volume.
+pub fn commit(link: &mut Link, new: &VolumeFile) -> Result<()> {
+    let parent = volumes::create_directory(link, DIRECTORY)?;
+    // Only a file with a name can be renamed. No volume can be given this name, so one that has it is left from a command
+    // that died between the two steps.
+    let name = format!(".{}.new", new.name).into_bytes();
+    match link.meta(MetaOp::Unlink { parent, name: name.clone(), keep: false })? {
+        Ok(_) | Err(MetaError::NotFound) => {}
+        Err(e) => return Err(e.into()),
+    }
+    link.meta(MetaOp::Link { ino: new.ino, parent, name: name.clone() })?.map_err(creation_error)?;
+    let (to_name, mode) = (new.name.clone().into(), RenameMode::Replace);
+    link.meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode, keep: false })??;
+    link.report(VolumeEvent::Overwritten { volume: new.name.clone() });
+    Ok(())
+}
