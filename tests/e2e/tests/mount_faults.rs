@@ -163,15 +163,10 @@ fn overwrites_do_not_fill_a_btrfs_disk() {
         file.sync_all().unwrap();
     };
     (0..2).for_each(overwrite);
-    let store_size = || -> u64 {
-        fs::read_dir(disk.join("store")).unwrap().filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum()
-    };
-    let (size_before, before) = (store_size(), free());
+    let before = free();
     (2..18).for_each(overwrite);
-    // The store adds segments of its own while a checkpoint is slow to free the overwritten blocks.
-    let (taken, grown) = (before.saturating_sub(free()), store_size().saturating_sub(size_before));
-    println!("{} MiB taken, of which the store grew by {} MiB", taken >> 20, grown >> 20);
-    assert!(taken <= grown + (32 << 20) && grown <= 96 << 20, "overwriting a 16 MiB file used too much space");
+    let taken = before.saturating_sub(free());
+    assert!(taken <= 32 << 20, "overwriting a 16 MiB file used {} MiB of additional space", taken >> 20);
     for entry in fs::read_dir(disk.join("store")).unwrap() {
         let path = entry.unwrap().path();
         assert_eq!(host::cow::overwrite_of(&path).unwrap(), host::cow::Overwrite::InPlaceUnlessShared, "{path:?}");

@@ -54,8 +54,7 @@ pub(crate) struct Growth {
     least_available: u64,
     /// The quarantined blocks at that time.
     last_quarantined: u64,
-    /// A write was rejected with the prospect of a new segment. There may still be much free space, but in extents that
-    /// are too short.
+    /// A write was rejected with the prospect of a new segment.
     is_requested: bool,
 }
 
@@ -225,11 +224,15 @@ impl Grower<'_> {
         }
     }
 
-    fn needs_segment(&self) -> bool {
+    fn needs_segment(&mut self) -> bool {
+        let (quarantined, usage) = (self.space.quarantined(), self.growth.usage(self.disk, self.space));
         // Count quarantined space as available, unless writes have already run short. In that case, more is freed
-        // between two checkpoints than the data area has to spare.
-        let coming = if self.space.is_starved() { 0 } else { self.space.quarantined() };
-        self.growth.is_requested || self.space.available() + coming < u64::from(self.disk.geo().segment_blocks) / 2
+        // between two checkpoints than the data area has to spare. Writes wait for the checkpoint instead once the
+        // overwritten blocks outnumber the others, so that a slow disk does not make the store grow without limit.
+        let is_mostly_overwritten = 2 * quarantined > usage.allocated_blocks;
+        let coming = if self.space.is_starved() && !is_mostly_overwritten { 0 } else { quarantined };
+        let wanted = (u64::from(self.disk.geo().segment_blocks) / 2).saturating_sub(coming);
+        self.growth.is_requested || !self.space.has_blocks_in_units(wanted)
     }
 
     fn should_return_space(&self) -> bool {

@@ -21,6 +21,8 @@ pub(super) struct Alloc {
     /// The regions of `parked`, each under at least the class of its longest run.
     parked_classes: Classes,
     free: u64,
+    /// How many allocations of [`RUN_MAX`] blocks the indexed extents can serve.
+    longest_runs: u64,
     /// [`Self::allocate`] leaves this many blocks free.
     floor: u64,
 }
@@ -50,14 +52,25 @@ impl Alloc {
     pub fn available(&self) -> u64 {
         self.free.saturating_sub(self.floor)
     }
+    /// Returns true if the extents can serve `count` allocations of [`RUN_MAX`] blocks.
+    pub fn has_longest_runs(&mut self, count: u64) -> bool {
+        while self.longest_runs < count
+            && let Some(&region) = self.parked_classes[class(RUN_MAX)].first()
+        {
+            self.unpark_region(region, class(RUN_MAX));
+        }
+        self.longest_runs >= count
+    }
     pub fn set_floor(&mut self, blocks: u64) {
         self.floor = blocks;
     }
     fn insert(&mut self, start: u64, len: u32) {
+        self.longest_runs += u64::from(len / RUN_MAX);
         self.extents.insert(start, len);
         self.classes[class(len)].insert(start);
     }
     fn remove(&mut self, start: u64, len: u32) {
+        self.longest_runs -= u64::from(len / RUN_MAX);
         self.extents.remove(&start);
         self.classes[class(len)].remove(&start);
     }

@@ -64,6 +64,11 @@ impl FreeSpace {
         self.alloc.available()
     }
 
+    /// Returns true if this many blocks are available in extents that fit whole units. Shorter extents serve only small writes.
+    pub fn has_blocks_in_units(&mut self, blocks: u64) -> bool {
+        self.available() >= blocks && self.alloc.has_longest_runs(blocks.div_ceil(BLOCKS_PER_UNIT.into()))
+    }
+
     pub fn quarantined(&self) -> u64 {
         self.quarantined
     }

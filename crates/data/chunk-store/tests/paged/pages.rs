@@ -4,7 +4,7 @@ use bytes::Bytes;
 use chunk_store::{
     ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, StoreError, Ticket, format, open, survey,
 };
-use host::disk::{DiskDone, DiskError, DiskErrorKind};
+use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp};
 use host::memory::MemoryDisk;
 use replica::state::ReplicaState;
 use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CsId, ReplicaId, UNIT};
@@ -89,10 +89,7 @@ impl Fixture {
 
     /// Writes this many MiB to a chunk in whole units.
     fn fill(&mut self, chunk: ChunkId, mib: u32) {
-        for offset in (0..mib << 20).step_by(UNIT as usize) {
-            // If the free extents are too short, only a rejected write makes the store grow.
-            self.write(chunk, offset, UNIT, 1).or_else(|_| self.write(chunk, offset, UNIT, 1)).unwrap();
-        }
+        (0..mib * 16).for_each(|unit| self.write(chunk, unit * UNIT, UNIT, 1).unwrap());
         self.checkpoint();
     }
 
@@ -271,4 +268,25 @@ fn little_freed_space_gets_a_checkpoint_only_once_the_store_is_quiet() {
     assert_eq!(f.store.usage().quarantined_blocks, 16);
     f.run(ChunkStore::return_free_space);
     assert_eq!(f.store.usage().quarantined_blocks, 0);
+}
+
+#[test]
+fn overwrites_behind_a_slow_checkpoint_do_not_keep_the_store_growing() {
+    let mut f = Fixture::upgraded();
+    f.fill(CHUNK, 1);
+    let (before, data, mut fx) =
+        (f.store.usage().capacity_blocks, Bytes::from(vec![2; UNIT as usize]), Effects::default());
+    let crcs: Vec<u32> = data.chunks(BLOCK as usize).map(checksum::crc32c).collect();
+    for unit in (0..16).cycle().take(200) {
+        let extent = Extent { offset: unit * UNIT, length: UNIT, crcs: crcs.clone(), payload: Some(data.clone()) };
+        let result = f.store.patch(Ticket(1), CHUNK, None, vec![extent], false, &mut fx);
+        assert!(matches!(result, Ok(()) | Err(StoreError::Busy)), "{result:?}");
+        // No flush completes, and so no checkpoint.
+        while let Some(at) = fx.ops.iter().position(|(_, op)| !matches!(op, DiskOp::Flush { .. })) {
+            let (tag, op) = fx.ops.remove(at);
+            f.store.complete(tag, f.disk.run(op), &mut fx);
+        }
+    }
+    let grown = (f.store.usage().capacity_blocks - before) * u64::from(BLOCK);
+    assert!(grown <= 2 * MIB, "the store grew by {grown} bytes");
 }
