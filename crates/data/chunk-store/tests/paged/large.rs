@@ -79,6 +79,14 @@ impl Fixture {
         self.disk
     }
 
+    /// Checks the reads since the counter was reset before the start. No fixed limit holds for all of them: startup reads the
+    /// header of each file, which is how it rejects a file of another store, and a store has about 40 files per TiB. The
+    /// leaves and the journal are read in large pieces, so the limit applies to the other reads.
+    fn check_startup_reads(&mut self) {
+        let headers = self.disk.list().unwrap().len() as u64;
+        assert!(self.disk.reads < headers + 100, "{} reads for {headers} files", self.disk.reads);
+    }
+
     /// Overwrites random blocks, and checks them and the cost of reading them.
     fn exercise(&mut self, size: u64, count: usize) {
         let (mut rng, data) = (Rng::new(size), Bytes::from(vec![7; BLOCK as usize]));
@@ -101,8 +109,11 @@ fn small_segments_share_files_and_a_miss_costs_one_more_read() {
     let (data, crc) = (zeros().slice(..64 << 10), checksum::crc32c(&zeros()[..BLOCK as usize]));
     (0..2 * GIB).step_by(data.len()).for_each(|at| f.write(at, &data, crc));
     f.exercise(2 * GIB, 2000);
-    let mut f = Fixture::open(f.stop());
+    let mut disk = f.stop();
+    disk.reads = 0;
+    let mut f = Fixture::open(disk);
     assert!(f.disk.list().unwrap().len() < 100);
+    f.check_startup_reads();
     f.exercise(2 * GIB, 1000);
     (1..=2 * GIB / CHUNK_SIZE)
         .for_each(|n| _ = f.run(|store, fx| store.remove(Ticket(5), ChunkId(n), true, fx).unwrap()));
@@ -155,7 +166,7 @@ fn memory_and_startup_stay_small_up_to_terabytes() {
             "{} GiB: {per_tib} MiB per TiB, {files} files; started in {time:.1?} with {reads} reads of {read} KiB",
             size / GIB
         );
-        // Each file has a header. The leaves and the journal are read in large pieces.
-        assert!(per_tib <= 128 && reads < files as u64 + 100);
+        assert!(per_tib <= 128);
+        f.check_startup_reads();
     }
 }
