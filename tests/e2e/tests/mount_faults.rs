@@ -105,26 +105,59 @@ fn a_full_cluster_fails_write_or_close_of_every_file_it_does_not_store() {
     }
 }
 
+/// Creates a directory on a mount with `metadata=writeback`, and leaves the servers time to reserve its space. A slow run makes
+/// a test weaker, but cannot fail it.
+fn leased_directory(path: PathBuf) -> PathBuf {
+    fs::create_dir(&path).unwrap();
+    std::thread::sleep(Duration::from_millis(500));
+    write_and_close(&path.join("first"), &[1; 5000]).unwrap();
+    File::open(&path).unwrap().sync_all().unwrap();
+    path
+}
+
+/// Writes up to `count` files until the cluster is full, and returns the paths of the accepted ones within the mount.
+fn write_until_full(directory: &Path, count: usize, content: &[u8]) -> Vec<PathBuf> {
+    let is_accepted = |name: &String| match write_and_close(&directory.join(name), content) {
+        Err(e) if e.raw_os_error() == Some(libc::ENOSPC) => false,
+        result => result.map(|()| true).unwrap(),
+    };
+    let accepted = (0..count).map(|n| n.to_string()).take_while(is_accepted);
+    accepted.map(|name| Path::new(directory.file_name().unwrap()).join(name)).collect()
+}
+
 #[test]
-fn accepted_content_of_new_files_outlasts_a_full_disk() {
-    let Some(mut c) = Cluster::new("stalled", 200) else { return };
-    let (a, b) = (c.mount("a", "metadata=writeback"), c.mount("b", "rw"));
-    let (content, ballast) = (vec![7; 512 << 10], c.fixture.path("cs/ballast"));
-    let paths: Vec<PathBuf> = (0..24).map(|n| a.join(n.to_string())).collect();
-    let sync = || File::open(&a).unwrap().sync_all();
+fn closed_files_are_stored_although_another_program_fills_the_disk() {
+    let Some(mut c) = Cluster::new("ballast", 400) else { return };
+    let (reader, content) = (c.mount("reader", "rw"), vec![7; 512 << 10]);
+    let directories = ["a", "b"].map(|name| leased_directory(c.mount(name, "metadata=writeback").join(name)));
     // The stopped server can neither store the content nor report that its disk is full.
     c.signal("cs", Signal::SIGSTOP);
-    paths.iter().for_each(|path| write_and_close(path, &content).unwrap());
-    std::io::copy(&mut std::io::repeat(0), &mut File::create(&ballast).unwrap()).unwrap_err();
-    c.signal("cs", Signal::SIGCONT);
-    for _ in 0..2 {
-        assert_eq!(sync().unwrap_err().raw_os_error(), Some(libc::ENOSPC));
-        assert!(paths.iter().all(|path| fs::read(path).unwrap() == content));
+    let accepted = std::thread::scope(|s| {
+        let writers = directories.each_ref().map(|directory| s.spawn(|| write_until_full(directory, 24, &content)));
+        // Writers that have no reserved space wait for the server.
+        let _ = wait_until("the writers", Duration::from_secs(3), || writers.iter().all(|w| w.is_finished()));
+        std::io::copy(&mut std::io::repeat(0), &mut File::create(c.fixture.path("cs/ballast")).unwrap()).unwrap_err();
+        c.signal("cs", Signal::SIGCONT);
+        writers.map(|writer| writer.join().unwrap()).concat()
+    });
+    for path in accepted {
+        assert!(fs::read(reader.join(&path)).unwrap() == content, "{path:?} was closed but lost");
     }
-    fs::remove_file(ballast).unwrap();
-    wait_until("the content to be stored", TIMEOUT, || sync().is_ok()).unwrap();
-    for n in 0..paths.len() {
-        assert!(fs::read(b.join(n.to_string())).unwrap() == content, "file {n} was accepted but lost");
+}
+
+#[test]
+fn mounts_that_fill_the_cluster_together_lose_no_closed_file() {
+    let Some(mut c) = Cluster::new("together", 320) else { return };
+    let (reader, content) = (c.mount("reader", "rw"), vec![7; 700_000]);
+    let directories = [("a", "metadata=writeback"), ("b", "metadata=writeback"), ("c", "rw")]
+        .map(|(name, options)| leased_directory(c.mount(name, options).join(name)));
+    let accepted = std::thread::scope(|s| {
+        let writers = directories.each_ref().map(|directory| s.spawn(|| write_until_full(directory, 1000, &content)));
+        writers.map(|writer| writer.join().unwrap()).concat()
+    });
+    assert!((1..1000).contains(&accepted.len()));
+    for path in accepted {
+        assert!(fs::read(reader.join(&path)).unwrap() == content, "{path:?} was closed but lost");
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::hello::Features;
 use crate::names::{Attr, FileKind, NewInode};
 use serde::{Deserialize, Serialize};
-use types::{InodeId, Layout, Nanos, SessionId, Term};
+use types::{Incarnation, InodeId, Layout, Nanos, SessionId, Term};
 
 /// The feature level from which directories can be leased.
 pub const DIRECTORY_LEASE_LEVEL: u16 = 6;
@@ -119,7 +119,8 @@ pub enum BatchResult {
         granted: Vec<LeasedDirectory>,
         /// The session's unused inode numbers, as start and exclusive end.
         inodes: (InodeId, InodeId),
-        /// The bytes of chunk space that the holder may use up per second before it has written them.
+        /// The bytes that each chunk server has reserved for the holder. Unless both sides have
+        /// [`Features::RESERVED_SPACE`], it is only an estimate of what the holder may use up per second.
         credit: u64,
     },
     /// The session's leases have been revoked. It continues in this epoch, after the batch `committed`.
@@ -138,7 +139,7 @@ pub struct LostContent {
     pub is_out_of_space: bool,
 }
 
-/// The messages between the holders of directory leases and the leader.
+/// The messages of the leader with the holders of directory leases, and with the chunk servers that reserve space for them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DirectoryMsg {
     /// Holder → leader. `stamp` is echoed in the reply.
@@ -151,12 +152,18 @@ pub enum DirectoryMsg {
     Lost { session: SessionId, number: u64, content: LostContent },
     /// Leader → holder: the reply.
     LostOk { number: u64 },
+    /// Leader → chunk server: keep this much space for writes with [`crate::flags::RESERVED`].
+    Reserve { term: Term, bytes: u64 },
+    /// Chunk server → leader: how much of the `requested` space it holds. Sent before each registration and heartbeat, and
+    /// after a change.
+    Reserved { incarnation: Incarnation, requested: u64, held: u64 },
 }
 
 impl DirectoryMsg {
     pub(crate) fn required_features(&self) -> Features {
         match self {
             DirectoryMsg::Lost { .. } | DirectoryMsg::LostOk { .. } => Features::LOST_CONTENT,
+            DirectoryMsg::Reserve { .. } | DirectoryMsg::Reserved { .. } => Features::RESERVED_SPACE,
             _ => Features::DIRECTORY_LEASES,
         }
     }

@@ -92,6 +92,8 @@ impl Features {
     pub const DIRECTORY_LEASES: Features = Features(1 << 19);
     /// [`crate::directories::DirectoryMsg::Lost`] and its reply.
     pub const LOST_CONTENT: Features = Features(1 << 20);
+    /// Space that chunk servers reserve for metadata write-back: the messages about it, and the writes that may use it.
+    pub const RESERVED_SPACE: Features = Features(1 << 22);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -111,6 +113,7 @@ impl Features {
         .union(Features::INODE_DETAILS)
         .union(Features::DIRECTORY_LEASES)
         .union(Features::LOST_CONTENT)
+        .union(Features::RESERVED_SPACE)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -260,6 +260,8 @@ impl Msg {
             Msg::FromMds(m) if m.needs_details() => Features::INODE_DETAILS,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
+            Msg::Write(write) if write.header.has_flag(crate::flags::RESERVED) => Features::RESERVED_SPACE,
+            Msg::Relay(relayed) if relayed.write.header.has_flag(crate::flags::RESERVED) => Features::RESERVED_SPACE,
             _ => Features::NONE,
         }
     }

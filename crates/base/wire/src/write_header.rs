@@ -41,8 +41,10 @@ pub mod flags {
     pub const REDIRECTED: u8 = 4;
     /// The view is degraded, so at least one replica will miss this write.
     pub const DEGRADED: u8 = 8;
+    /// The write may use the space that is reserved for metadata write-back. Never stored in a journal.
+    pub const RESERVED: u8 = 16;
     /// All flags that this version knows. A header with any other flag is rejected.
-    pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | DEGRADED;
+    pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | DEGRADED | RESERVED;
 }
 
 /// A decoded write header. Offsets and lengths are block-aligned.

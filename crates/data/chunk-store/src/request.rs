@@ -76,7 +76,7 @@ impl Effects {
 /// Capacity and space usage, as accounted by the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Data blocks in the existing segments, except those whose space was returned.
+    /// Data blocks in the existing segments, except those whose space was returned or is reserved.
     pub capacity_blocks: u64,
     /// Blocks in use for data or reservations, or waiting for a checkpoint to free them.
     pub allocated_blocks: u64,

@@ -41,6 +41,8 @@ pub struct HostOptions {
     pub session_retention: Nanos,
     /// How many lookups in the replicated state each kind of work may make in one turn of the event loop. At least 1.
     pub turn_budget: usize,
+    /// The bytes that each chunk server reserves for a session with metadata write-back.
+    pub writeback_reservation: u64,
 }
 
 impl Default for HostOptions {
@@ -53,6 +55,7 @@ impl Default for HostOptions {
             log_bytes_min: LOG_BYTES_MIN,
             session_retention: SESSION_RETENTION,
             turn_budget: TURN_BUDGET,
+            writeback_reservation: 32 << 20,
         }
     }
 }

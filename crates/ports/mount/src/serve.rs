@@ -344,7 +344,7 @@ impl Server {
         if stats.stalled_files > 0 && before.stalled_files == 0 {
             tracing::warn!(
                 "too few chunk servers have free space, so the content of new files is only in memory; start servers \
-                 or free space before this file system is unmounted or another host uses the files"
+                 or free space before another host uses the files"
             );
         }
         if stats.stalled_files == 0 && before.stalled_files > 0 {

@@ -48,8 +48,12 @@ impl Limits<'_> {
         by_files.min(geo.segment_limit())
     }
 
-    /// Returns true if the leaves can hold this many `times` their items, and `more` bytes.
+    /// Returns true if the leaves can hold this many `times` their items, their reserved bytes, and `more` bytes.
     fn map_holds(&self, more: u64, times: u64) -> bool {
+        self.map_holds_items(more + self.leaves.reserved_bytes(), times)
+    }
+
+    fn map_holds_items(&self, more: u64, times: u64) -> bool {
         let regions = self.disk.geo().segment(self.disk.segments()).end.div_ceil(REGION);
         let expected = self.leaves.unstored_bytes() + self.pages.new_parts() * ENTRY_MAX + regions * REGION_RESERVE;
         self.leaves.holds(more + if self.disk.is_paged() { expected } else { 0 }, times)
@@ -58,6 +62,16 @@ impl Limits<'_> {
     /// Returns true if the leaves suffice for a write that adds up to this many bytes to them.
     pub fn has_map_for_write(&self, bytes: u64) -> bool {
         self.map_holds(bytes, MAP_FOR_WRITES)
+    }
+
+    /// The same for an empty replica. It may use the reserved bytes, because its first write may be entitled to them.
+    pub fn has_map_for_replica(&self, bytes: u64) -> bool {
+        self.map_holds_items(bytes, MAP_FOR_WRITES)
+    }
+
+    /// Returns true if this many bytes of the leaves can be reserved without any write being rejected for it.
+    pub fn has_map_to_reserve(&self, bytes: u64) -> bool {
+        self.map_holds(bytes, MAP_FOR_SEGMENTS)
     }
 
     pub fn can_add_map(&self) -> bool {

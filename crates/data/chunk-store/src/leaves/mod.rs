@@ -17,6 +17,8 @@ pub(crate) struct Leaves {
     bytes: u64,
     /// An estimate of what accepted requests will add to `bytes` in format 2.
     unstored_bytes: u64,
+    /// What the writes to reserved space may add to `bytes`.
+    reserved_bytes: u64,
     /// Live leaves that could not be read. The next checkpoint frees them.
     corrupt: BTreeSet<u32>,
 }
@@ -58,6 +60,12 @@ impl Leaves {
     /// Returns true if, after adding `more` bytes of items, the leaves could hold all items this many `times`.
     pub fn holds(&self, more: u64, times: u64) -> bool {
         (self.bytes + more) * times / CAPACITY < u64::from(self.unused.end)
+    }
+    pub fn reserved_bytes(&self) -> u64 {
+        self.reserved_bytes
+    }
+    pub fn set_reserved_bytes(&mut self, bytes: u64) {
+        self.reserved_bytes = bytes;
     }
     pub fn unstored_bytes(&self) -> u64 {
         self.unstored_bytes

@@ -2,6 +2,9 @@
 //! *quarantined* when it is unmapped again. It becomes free once no committed leaf refers to it.
 
 mod alloc;
+mod reserved;
+
+pub(crate) use reserved::{MAP_BYTES_PER_BLOCK, ReservedSpace};
 
 use crate::block_set::{BlockSet, regions_of};
 use crate::cache::Cache;

@@ -4,6 +4,7 @@ mod handlers;
 mod open;
 mod queries;
 mod requests;
+mod reservation;
 
 pub use open::open;
 
@@ -23,7 +24,7 @@ use crate::reads::{Consumer, Reads};
 use crate::replicas::ReplicaTable;
 use crate::request::{Done, Effects, Ticket};
 use crate::scrub::Scrubs;
-use crate::space::FreeSpace;
+use crate::space::{FreeSpace, ReservedSpace};
 use crate::throttle::Throttle;
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskError, Tag};
@@ -34,6 +35,7 @@ pub struct ChunkStore {
     lifecycle: Lifecycle,
     cache: Cache,
     space: FreeSpace,
+    reserved: ReservedSpace,
     journal: JournalWriter,
     durability: Durability,
     leaves: Leaves,
@@ -154,6 +156,7 @@ impl ChunkStore {
             self.durability.acknowledge(ack, &self.journal, fx);
         }
         self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
+        self.fill_reservation();
         self.grower().start_if_due(fx);
     }
 

@@ -17,6 +17,7 @@ use crate::reads::Reads;
 use crate::recovery::{self, OpenReport, RecoveredRing, Replayer};
 use crate::request::{Done, Effects, Ticket};
 use crate::scrub::Scrubs;
+use crate::space::ReservedSpace;
 use crate::throttle::Throttle;
 use crate::writes::Applier;
 use host::disk::{Directory, DiskError, DiskErrorKind, Ring};
@@ -47,6 +48,7 @@ pub fn open(
         Replayer { applier, report: &mut report }.replay(dir, entries, ring.written(), options.rules)?;
     let mut store = ChunkStore {
         lifecycle: Lifecycle::default(),
+        reserved: ReservedSpace::default(),
         reads: Reads::new(),
         merges: Merges::new(options.merge_depth),
         growth: Growth::new(options.max_files),

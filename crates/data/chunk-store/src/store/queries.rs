@@ -120,11 +120,14 @@ impl ChunkStore {
 impl ChunkStore {
     /// Returns the capacity and space usage.
     pub fn usage(&self) -> Usage {
+        let usage = self.growth.usage(&self.disk, &self.space);
         Usage {
+            capacity_blocks: usage.capacity_blocks - self.reserved.blocks(),
+            allocated_blocks: usage.allocated_blocks - self.reserved.blocks(),
             journal_used: self.journal.used(),
             journal_size: self.journal.space().size,
             journal_blocks: self.replicas.overlay_blocks(),
-            ..self.growth.usage(&self.disk, &self.space)
+            ..usage
         }
     }
 

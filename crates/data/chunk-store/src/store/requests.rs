@@ -114,7 +114,11 @@ impl ChunkStore {
         durable: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
-        match self.admission().admit(&mut change) {
+        let admitted = match change.may_use_reservation {
+            true => self.admit_with_reservation(&mut change),
+            false => self.admission().admit(&mut change),
+        };
+        match admitted {
             Ok(()) => {
                 let chunk = change.chunk();
                 self.writer().write(change, fx);

@@ -71,7 +71,11 @@ impl Admission<'_> {
         let is_paged = self.disk.is_paged();
         let is_new = is_paged && chunk.is_some() && !self.replicas.contains(chunk);
         let map_bytes = (state_bytes + 64 + 16 * data_blocks as usize) as u64;
-        if (data_blocks > 0 || is_new) && !self.limits().has_map_for_write(map_bytes) {
+        let has_map = match data_blocks {
+            0 => !is_new || self.limits().has_map_for_replica(map_bytes),
+            _ => self.limits().has_map_for_write(map_bytes),
+        };
+        if !has_map {
             return Err(self.request_space(0));
         }
         if is_paged {

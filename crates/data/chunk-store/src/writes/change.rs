@@ -18,6 +18,7 @@ pub(crate) struct Change {
     pub(super) crcs: Vec<u32>,
     /// The data of each span, or `None` for a span of zeros.
     data: Vec<Option<Bytes>>,
+    pub may_use_reservation: bool,
 }
 
 impl Change {
@@ -42,12 +43,14 @@ impl Change {
         if (payload.len(), crcs.len()) != expected {
             return Err(StoreError::BadRequest("payload length or checksum count does not match the range"));
         }
-        let header = WriteHeader { flags: header.flags & !flags::REDIRECTED, ..*header };
+        let may_use_reservation = header.has_flag(flags::RESERVED);
+        let header = WriteHeader { flags: header.flags & !(flags::REDIRECTED | flags::RESERVED), ..*header };
         Ok(Change {
             header,
             ext: Ext { spans: vec![span], ..Ext::default() },
             crcs,
             data: vec![span.data.then_some(payload)],
+            may_use_reservation,
         })
     }
 
@@ -100,6 +103,7 @@ impl Change {
             ext,
             crcs: Vec::new(),
             data: Vec::new(),
+            may_use_reservation: false,
         }
     }
 

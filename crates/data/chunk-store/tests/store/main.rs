@@ -8,4 +8,5 @@ mod golden;
 mod journal_file;
 mod merging;
 mod operations;
+mod reservation;
 mod scrub;

@@ -33,6 +33,7 @@ impl MdsLink {
     pub fn send_heartbeat(&mut self, cx: &mut Context, resync: &Resync) {
         let Some(leader) = self.leader else { return };
         let (now, incarnation) = (cx.now, cx.cfg.incarnation);
+        self.reservation.report(cx, leader);
         let space = report_space(cx, resync, leader);
         if space.unclean > 0 {
             self.unchecked_at = now;

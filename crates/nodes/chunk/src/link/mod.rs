@@ -4,6 +4,7 @@ mod heartbeat;
 mod inventory;
 pub(crate) mod listing;
 mod registration;
+mod reservation;
 mod rollback;
 mod tails;
 
@@ -15,6 +16,7 @@ pub(crate) use heartbeat::space;
 use inventory::Inventory;
 pub(crate) use registration::Registration;
 use replica::state::ServerState;
+use reservation::Reservation;
 use rollback::Rollback;
 use tails::Tails;
 use types::{ChunkId, MdsId, Nanos, NodeId, Term};
@@ -28,6 +30,7 @@ const LEADER_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// What this incarnation knows about the metadata cluster.
 #[derive(Debug, Default)]
 pub(crate) struct MdsLink {
+    pub reservation: Reservation,
     /// The metadata servers to register with.
     servers: Vec<MdsId>,
     /// The metadata servers and their addresses, as the leader last sent them.
@@ -102,8 +105,11 @@ impl MdsLink {
             cx.replicas.prune_read_leases(cx.now);
             match self.leader {
                 Some(_) => self.send_heartbeat(cx, resync),
-                None => self.servers.iter().for_each(|server| self.register(cx, resync, *server)),
+                None => self.servers.clone().into_iter().for_each(|server| self.register(cx, resync, server)),
             }
+        }
+        if let Some(leader) = self.leader {
+            self.reservation.report_if_changed(cx, leader);
         }
         if let Some(inventory) = self.inventory.as_mut().filter(|inventory| cx.now >= inventory.deadline()) {
             inventory.send_part(cx, self.leader);

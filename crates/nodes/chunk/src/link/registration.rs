@@ -24,7 +24,8 @@ pub(crate) struct Registration {
 }
 
 impl MdsLink {
-    pub(super) fn register(&self, cx: &mut Context, resync: &Resync, to: MdsId) {
+    pub(super) fn register(&mut self, cx: &mut Context, resync: &Resync, to: MdsId) {
+        self.reservation.report(cx, to);
         let space = report_space(cx, resync, to);
         if self.rollback.is_marking() {
             return;

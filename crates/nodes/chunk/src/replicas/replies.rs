@@ -33,6 +33,9 @@ impl Context<'_> {
             && !is_blocked(store.server(), to.session)
             && store.replica(to.chunk).is_some_and(is_servable);
         let used = self.replicas.bytes_in_flight(to.session).unwrap_or(0);
+        // Only a depleted reservation gives a credit of 0, which stops a mount from relying on it.
+        let credit = self.cfg.credit.saturating_sub(used).min(self.storage.available_bytes()).max(1);
+        let credit = if store.is_reservation_depleted() { 0 } else { credit };
         ReplicaReply {
             chunk: to.chunk,
             replica: to.replica,
@@ -43,7 +46,7 @@ impl Context<'_> {
             flushed,
             read_lease: read_lease.then(|| self.replicas.read_leases.grant(self.now, to.session, store.server())),
             refusal,
-            credit: self.cfg.credit.saturating_sub(used).min(self.storage.available_bytes()),
+            credit,
             stamp: to.stamp,
         }
     }

@@ -10,6 +10,7 @@ use crate::work::{PullKind, Read, Requester, VerifyJob};
 use replica::member::Access;
 use types::{MdsId, NodeId};
 use wire::admin::AdminMsg;
+use wire::directories::DirectoryMsg;
 use wire::events::Kind;
 use wire::jobs::Job;
 use wire::server::EndedSessions;
@@ -39,6 +40,13 @@ impl Router {
                 if let VolumeMsg::QueryUsage(chunks) = *message {
                     let usage = chunks.iter().take(USAGE_CHUNKS_MAX).map(|chunk| cx.store().allocated_bytes(*chunk));
                     cx.send(from, VolumeMsg::Usage(usage.collect()).into());
+                }
+            }
+            (Msg::Directory(message), NodeId::Mds(_)) if !cx.storage.has_failed() => {
+                if let DirectoryMsg::Reserve { term, bytes } = *message
+                    && self.link.accept_term(term)
+                {
+                    self.link.reservation.on_request(cx, bytes);
                 }
             }
             (Msg::Admin(message), NodeId::Mds(_)) => {

@@ -16,6 +16,10 @@ impl Storage {
     pub fn set_disk_id(&mut self, id: Option<DiskId>) {
         self.disk_reporter.id = id;
     }
+    /// See [`chunk_store::ChunkStore::reserve_space`].
+    pub fn reserve_space(&mut self, bytes: u64) {
+        self.store.reserve_space(bytes, &mut self.effects);
+    }
     fn growable_blocks(&self, usage: &Usage) -> Option<u64> {
         self.disk_free.map(|free| self.store.blocks_to_gain(free)).or(usage.growable_blocks)
     }

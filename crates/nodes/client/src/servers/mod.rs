@@ -46,6 +46,8 @@ pub(crate) struct ChunkServers {
     local: BTreeSet<CsId>,
     /// The write credit in bytes that each server last granted.
     credits: BTreeMap<CsId, u64>,
+    /// When a server last granted a credit of 0, which means that it has used reserved space.
+    depleted_at: Option<Nanos>,
     read_leases: BTreeMap<CsId, ReadLease>,
     /// The file and index of each mapped chunk.
     chunks: BTreeMap<ChunkId, (InodeId, u32)>,
@@ -69,11 +71,18 @@ impl ChunkServers {
     /// Records what a reply says about its server.
     pub fn note_reply(&mut self, cs: CsId, reply: &ReplicaReply, now: Nanos) {
         self.credits.insert(cs, reply.credit);
+        if reply.credit == 0 {
+            self.depleted_at = Some(now);
+        }
         self.down.remove(&cs);
         let (sent, newest) = (Nanos(reply.stamp), self.newest.entry(cs).or_default());
         if sent >= newest.0 {
             *newest = (sent, now);
         }
+    }
+    /// When a server last replied that it has used space that is reserved for metadata write-back.
+    pub fn depleted_at(&self) -> Option<Nanos> {
+        self.depleted_at
     }
     /// Returns the lowest write credit of these members, or `None` unless all have granted one.
     pub fn credit(&self, members: &[Member]) -> Option<u64> {

@@ -132,6 +132,8 @@ pub(crate) struct FileWrites {
     full_until: Nanos,
     /// After such an error the changes are parked: they are retried only on request, or when the lease is recalled.
     parks_when_full: bool,
+    /// The file's records may use the space that is reserved for metadata write-back.
+    uses_reservation: bool,
 }
 
 impl FileWrites {
@@ -149,6 +151,7 @@ impl FileWrites {
             was_recalled: false,
             full_until: Nanos::ZERO,
             parks_when_full: false,
+            uses_reservation: false,
         }
     }
     pub fn size(&self) -> &FileSize {

@@ -106,6 +106,9 @@ impl Writer<'_> {
             self.resume();
         }
     }
+    pub fn set_uses_reservation(&mut self, uses_reservation: bool) {
+        self.file.uses_reservation = uses_reservation;
+    }
     /// Fails the pieces for a chunk that is lost or cannot be allocated.
     fn fail_pieces(&mut self, index: u32, error: ClientError) {
         let tickets = self.remove_pieces(|piece| piece.index == index);
@@ -175,9 +178,10 @@ impl Writer<'_> {
         };
         let is_durable = self.chunks.layout().durability == Durability::Sync
             || self.unflushed.predictor().on_record(token, self.env.now());
+        let reserved = if self.file.uses_reservation { flags::RESERVED } else { 0 };
         let header = WriteHeader {
             kind,
-            flags: if is_durable { flags::DURABLE } else { 0 },
+            flags: reserved | if is_durable { flags::DURABLE } else { 0 },
             offset,
             length,
             file_end: size.issued(),

@@ -2,6 +2,7 @@
 
 use super::acquisition::{UNSUPPORTED_BACKOFF, has_room};
 use super::content::NewFiles;
+use super::credit::Credit;
 use super::journal::Journal;
 use super::losses::Losses;
 use super::tree::Tree;
@@ -178,7 +179,9 @@ impl WritebackHandler<'_> {
         state.valid_until = state.valid_until.max(sent + DIRECTORY_LEASE_TERM);
         state.journal.renew_at = sent + RENEW_INTERVAL;
         state.has_lapsed &= now >= state.valid_until;
-        (state.files.credit, state.has_progress) = (credit, true);
+        // An older leader reserves nothing.
+        let bytes = if self.client.session.leader_supports(Features::RESERVED_SPACE) { credit } else { 0 };
+        (state.credit, state.has_progress) = (Credit { bytes, requested_at: sent }, true);
         (state.stats.batches, state.stats.is_unsupported) = (state.stats.batches + 1, false);
         if done.batch.reserves_inodes {
             state.inodes = inodes;
@@ -242,7 +245,7 @@ impl WritebackHandler<'_> {
         }
         state.acquisition.reset();
         (state.journal, state.recalled, state.inodes) = (journal, BTreeSet::new(), Default::default());
-        (state.valid_until, state.has_progress) = (Nanos::ZERO, true);
+        (state.valid_until, state.credit, state.has_progress) = (Nanos::ZERO, Credit::default(), true);
         self.attr_cache.next_generation();
         self.abandon_write_outs();
         self.fail_dependent_waiters(has_lost);

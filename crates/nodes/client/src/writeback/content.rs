@@ -1,32 +1,26 @@
 //! The content of new files. It stays here under the directory lease. A small file that has been closed is then stored
 //! by its batch. Any other is handed to the write path under a file lease, once it exists in the cluster.
 
-use super::WritebackHandler;
+use super::credit::space_for;
 use super::losses::Losses;
 use super::routing::{Detour, Local, answer};
 use super::tree::{Cover, EntryName};
-use super::write_outs::WriteOuts;
+use super::{Writeback, WritebackHandler};
 use crate::event::Event;
 use crate::op::ClientAnswer;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
-use types::{INLINE_MAX, InodeId, Nanos};
+use types::{CHUNK_LOG2_MIN, INLINE_MAX, InodeId, Nanos};
 use wire::directories::NewContent;
 use wire::names::MetaOutcome;
 use wire::settings::INLINE_IS_FULL;
 
-/// A file that grows beyond this is handed to the write path.
-const FILE_MAX: u64 = 1 << 20;
-/// Writes wait while this many bytes are here or being written out.
-const BYTES_MAX: u64 = 32 << 20;
+/// A file that grows beyond this is handed to the write path. It fits into the smallest chunk.
+const FILE_MAX: u64 = 1 << CHUNK_LOG2_MIN;
 /// The most inline data in one batch.
 const BATCH_INLINE_MAX: usize = 512 << 10;
-/// The space that a chunk takes beyond its content, at most.
-const CHUNK_OVERHEAD: u64 = 64 << 10;
 /// A file that stays open is handed over after this time.
 const OPEN_AGE_MAX: Nanos = Nanos::from_millis(500);
-/// The period to which the leader's credit applies.
-const CREDIT_PERIOD: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug)]
 struct NewFile {
@@ -36,6 +30,10 @@ struct NewFile {
     created: Nanos,
     /// An application may have it open, and the front end may cache it.
     is_open: bool,
+    /// A `close` has succeeded, so no call is left that could report a lack of space.
+    was_closed: bool,
+    /// Its batch allocates a chunk on servers with reserved space.
+    has_chunk: bool,
     /// An operation waits for it.
     is_forced: bool,
     /// The batch after which it is handed over, once that is sealed.
@@ -48,9 +46,8 @@ pub(super) struct NewFiles {
     bytes: u64,
     /// The files that are to be handed over or are being written out, with their batch, oldest first.
     handovers: VecDeque<(u64, InodeId)>,
-    pub credit: u64,
-    /// How much of the credit has been used, and since when.
-    spent: (u64, Nanos),
+    /// The reserved space that the files need.
+    space: u64,
 }
 
 impl NewFiles {
@@ -78,10 +75,17 @@ impl NewFiles {
         self.handovers.front().is_none_or(|(oldest, _)| *oldest > batch)
     }
     pub fn create(&mut self, ino: InodeId, name: EntryName, is_open: bool, now: Nanos) {
-        self.files.insert(
-            ino,
-            NewFile { data: Vec::new(), name: Some(name), created: now, is_open, is_forced: false, batch: None },
-        );
+        let (data, name) = (Vec::new(), Some(name));
+        let (was_closed, has_chunk, is_forced) = (false, false, false);
+        self.files
+            .insert(ino, NewFile { data, name, created: now, is_open, was_closed, has_chunk, is_forced, batch: None });
+    }
+    /// Records a `close`. Returns false if it must wait for the servers, because the content cannot use reserved space.
+    pub fn accept_close(&mut self, ino: InodeId) -> bool {
+        let Some(file) = self.files.get_mut(&ino).filter(|file| !file.data.is_empty()) else { return true };
+        let is_safe = file.batch.is_none() || file.has_chunk;
+        file.was_closed |= is_safe;
+        is_safe
     }
     /// Follows the rename or removal of a file.
     pub fn set_name(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>) {
@@ -96,26 +100,16 @@ impl NewFiles {
     }
     pub fn remove(&mut self, ino: InodeId) -> Option<Vec<u8>> {
         let data = self.files.remove(&ino)?.data;
-        self.bytes -= data.len() as u64;
+        (self.bytes, self.space) = (self.bytes - data.len() as u64, self.space - space_for(data.len()));
         Some(data)
     }
-    /// Makes room for a file to grow to `size`.
-    fn reserve(&mut self, ino: InodeId, size: u64, writing: &WriteOuts, now: Nanos) -> Result<&mut Vec<u8>, Detour> {
-        let file = self.files.get_mut(&ino).filter(|_| size <= FILE_MAX).ok_or(Detour::Ordinary)?;
-        let (growth, held) = (size.saturating_sub(file.data.len() as u64), self.bytes + writing.bytes());
-        if now.since(self.spent.1) >= CREDIT_PERIOD {
-            self.spent = (held, now);
-        }
-        let charge = growth + if file.data.is_empty() { CHUNK_OVERHEAD } else { 0 };
-        if self.spent.0 + charge > self.credit || writing.has_stalled() {
-            return Err(Detour::Ordinary);
-        }
-        if held >= BYTES_MAX {
-            return Err(Detour::Wait);
-        }
-        (self.spent.0, self.bytes) = (self.spent.0 + charge, self.bytes + growth);
-        file.data.resize(file.data.len() + growth as usize, 0);
-        Ok(&mut file.data)
+    /// Truncates a file or extends it with zeros, and returns its content.
+    fn resize(&mut self, ino: InodeId, size: usize) -> Result<&mut [u8], Detour> {
+        let data = &mut self.files.get_mut(&ino).ok_or(Detour::Ordinary)?.data;
+        self.bytes = self.bytes - data.len() as u64 + size as u64;
+        self.space = self.space - space_for(data.len()) + space_for(size);
+        data.resize(size, 0);
+        Ok(data)
     }
 }
 
@@ -124,6 +118,16 @@ impl WritebackHandler<'_> {
     fn check_new_file(&mut self, ino: InodeId) -> Result<u64, Detour> {
         let size = self.state.files.files.get(&ino).ok_or(Detour::Ordinary)?.data.len() as u64;
         self.check_covered(ino).map(|()| size)
+    }
+    /// Fails unless the servers have reserved the space for a file to grow from `size` to `new_size`.
+    fn check_space(&self, size: u64, new_size: u64) -> Result<(), Detour> {
+        let Writeback { files, write_outs, credit, .. } = &*self.state;
+        let credit = credit.available(self.client.data.servers.depleted_at());
+        if new_size > FILE_MAX || space_for(new_size as usize) > credit || write_outs.has_stalled() {
+            return Err(Detour::Ordinary);
+        }
+        let others = files.space + write_outs.space() - space_for(size as usize);
+        if others + space_for(new_size as usize) > credit { Err(Detour::Wait) } else { Ok(()) }
     }
     fn note_content_changed(&mut self, ino: InodeId, size: u64) {
         let time = self.client.env.wall();
@@ -139,7 +143,8 @@ impl WritebackHandler<'_> {
         let start = offset.unwrap_or(size);
         if !data.is_empty() {
             let end = start.saturating_add(data.len() as u64);
-            let content = self.state.files.reserve(ino, end, &self.state.write_outs, self.client.env.now())?;
+            self.check_space(size, size.max(end))?;
+            let content = self.state.files.resize(ino, size.max(end) as usize)?;
             content[start as usize..end as usize].copy_from_slice(data);
             self.note_content_changed(ino, size.max(end));
         }
@@ -147,9 +152,10 @@ impl WritebackHandler<'_> {
     }
     /// Shrinks a file. One that grows is left to the ordinary path, which stores no zeros.
     pub(super) fn truncate(&mut self, ino: InodeId, size: u64) -> Local {
-        let removed = self.check_new_file(ino)?.checked_sub(size).ok_or(Detour::Ordinary)?;
-        self.state.files.files.entry(ino).and_modify(|file| file.data.truncate(size as usize));
-        self.state.files.bytes -= removed;
+        if size > self.check_new_file(ino)? {
+            return Err(Detour::Ordinary);
+        }
+        self.state.files.resize(ino, size as usize)?;
         self.note_content_changed(ino, size);
         answer(self.state.tree.nodes.get(&ino).map_or(MetaOutcome::Done, |node| node.outcome()))
     }
@@ -209,9 +215,11 @@ impl WritebackHandler<'_> {
                 room -= length;
                 contents.extend(files.remove(ino).map(|data| (ino, NewContent::Inline(data))));
             } else {
-                files.files.entry(ino).and_modify(|file| file.batch = Some(number));
+                // The leader may refuse inline data outside a batch, which only a `close` that is still to come can report.
+                let has_chunk = !is_small || (length > 0 && files.files.get(&ino).is_some_and(|file| file.was_closed));
+                files.files.entry(ino).and_modify(|file| (file.batch, file.has_chunk) = (Some(number), has_chunk));
                 files.handovers.push_back((number, ino));
-                contents.extend((!is_small).then_some((ino, NewContent::Chunk)));
+                contents.extend(has_chunk.then_some((ino, NewContent::Chunk)));
             }
             self.note_change(ino, true);
         }
@@ -237,7 +245,9 @@ impl WritebackHandler<'_> {
     pub fn try_handover(&mut self, ino: InodeId) {
         let state = &mut *self.state;
         let is_committed = |file: &&NewFile| file.batch.is_some_and(|batch| batch <= state.journal.committed());
-        let Some(is_open) = state.files.files.get(&ino).filter(is_committed).map(|file| file.is_open) else { return };
+        let Some(&NewFile { is_open, has_chunk, .. }) = state.files.files.get(&ino).filter(is_committed) else {
+            return;
+        };
         if !self.client.files.get(ino).is_some_and(|file| file.lease().is_write() && file.lease().held().is_some()) {
             return;
         }
@@ -245,7 +255,7 @@ impl WritebackHandler<'_> {
         let (data, mtime) =
             (state.files.remove(ino).unwrap_or_default(), state.tree.nodes.get(&ino).map(|n| n.attr.mtime));
         state.has_progress = true;
-        self.begin_write_out(ino, name, data, mtime.unwrap_or_default());
+        self.begin_write_out(ino, name, data, mtime.unwrap_or_default(), has_chunk);
         if is_open {
             self.client.mark_cached(ino);
         }

@@ -3,13 +3,14 @@
 //!
 //! Every operation passes through `routing` first. It is served from the `tree` (`queries`, `names`, `attributes`,
 //! `content`), waits, or takes the ordinary path. `commits` takes the `journal` to the leader, and `acquisition` and `walk` decide
-//! which leases to request. `write_outs` follows the content to the chunk servers. `losses` tells the applications what was
-//! lost, and `reports` the leader.
+//! which leases to request. `credit` limits the content, and `write_outs` follows it to the chunk servers. `losses` tells the
+//! applications what was lost, and `reports` the leader.
 
 mod acquisition;
 mod attributes;
 mod commits;
 mod content;
+mod credit;
 mod journal;
 mod losses;
 mod names;
@@ -25,6 +26,7 @@ use crate::files::FilesHandler;
 use crate::op::ClientOp;
 use acquisition::Acquisition;
 use content::NewFiles;
+use credit::Credit;
 use journal::Journal;
 use losses::Losses;
 use reports::Reports;
@@ -61,6 +63,7 @@ pub(crate) struct Writeback {
     tree: Tree,
     files: NewFiles,
     write_outs: WriteOuts,
+    credit: Credit,
     journal: Journal,
     acquisition: Acquisition,
     losses: Losses,
@@ -136,6 +139,7 @@ impl Writeback {
     /// Records that no application has a new file open, and that the front end no longer caches it.
     pub fn on_file_closed(&mut self, ino: InodeId, now: Nanos) {
         if self.files.set_open(ino, false) {
+            self.files.accept_close(ino);
             self.journal.note_pending(now);
         }
     }

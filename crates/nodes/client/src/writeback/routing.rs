@@ -106,7 +106,7 @@ impl WritebackHandler<'_> {
             ClientOp::Read { ino, offset, length } => self.read(*ino, *offset, *length),
             ClientOp::WriteOut { ino } => match self.state.losses.take_inode(*ino) {
                 Some(error) => Ok(Err(self.take_loss_error(Some(*ino), error))),
-                None if self.state.tree.covered(*ino).is_some() => DONE,
+                None if self.accept_close(*ino) => DONE,
                 None => Err(Detour::Ordinary),
             },
             ClientOp::Cached { ino } if self.state.files.set_open(*ino, true) => DONE,
@@ -119,6 +119,13 @@ impl WritebackHandler<'_> {
             }
             _ => Err(Detour::Ordinary),
         }
+    }
+
+    /// Returns true if a `close` of the file need not wait for the servers.
+    fn accept_close(&mut self, ino: InodeId) -> bool {
+        self.state.tree.covered(ino).is_some()
+            && !self.state.write_outs.is_awaited_by_close(ino)
+            && self.state.files.accept_close(ino)
     }
 
     /// Fails unless changes may be made in the directory now.
@@ -150,6 +157,7 @@ impl WritebackHandler<'_> {
             ClientOp::Read { ino, .. } | ClientOp::Extents { ino, .. } | ClientOp::Close { ino } => {
                 self.ensure_stored(*ino)
             }
+            ClientOp::WriteOut { ino } if self.state.files.has_content(*ino) => self.ensure_stored(*ino),
             ClientOp::Lock(call) => self.ensure_stored(call.ino),
             ClientOp::Unwait { ticket } => self.state.waiters.iter().all(|waiter| waiter.ticket != *ticket),
             ClientOp::Flush { ino: Some(ino) } => {
@@ -216,8 +224,9 @@ impl WritebackHandler<'_> {
                 }
                 result
             }
-            // These precede the end of the client.
-            ClientOp::Flush { ino: None } | ClientOp::Detach => {
+            // This precedes the end of the client, so it waits until the servers are back.
+            ClientOp::Flush { ino: None } if self.state.write_outs.has_stalled() => Err(Detour::Wait),
+            ClientOp::Detach => {
                 self.stop_keeping_all();
                 self.await_retries()
             }

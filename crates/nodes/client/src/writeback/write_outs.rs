@@ -1,9 +1,10 @@
 //! Follows the content of new files through the write path, which may outlast the leases on their directories.
 //!
-//! The application has been told that this content is written, so it is *kept* if it finds the cluster full: the write
+//! Content for a chunk uses reserved space. It is *kept* if it finds none, because its servers are offline: the write
 //! path parks it, and it is retried until there is space. Operations that need such a *stalled* file fail meanwhile.
 
 use super::WritebackHandler;
+use super::credit::space_for;
 use super::losses::Losses;
 use super::routing::{Detour, Local};
 use super::tree::{Cover, EntryName};
@@ -28,13 +29,16 @@ struct WriteOut {
     data: Bytes,
     /// `None` once it has been removed.
     name: Option<EntryName>,
+    /// It uses reserved space. Otherwise its `close` waits for the write path, and reports a failure.
+    is_reserved: bool,
     is_kept: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct WriteOuts {
     files: BTreeMap<InodeId, WriteOut>,
-    bytes: u64,
+    /// The reserved space that the files need.
+    space: u64,
     /// The files that have found the cluster full. They are parked unless they are being watched.
     stalled: BTreeSet<InodeId>,
     /// The files whose end is noticed out of turn, because they are being retried or an operation waits for them.
@@ -49,8 +53,11 @@ impl WriteOuts {
     pub fn contains(&self, ino: InodeId) -> bool {
         self.files.contains_key(&ino)
     }
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn space(&self) -> u64 {
+        self.space
+    }
+    pub fn is_awaited_by_close(&self, ino: InodeId) -> bool {
+        self.files.get(&ino).is_some_and(|file| !file.is_reserved)
     }
     pub fn stalled_count(&self) -> usize {
         self.stalled.len()
@@ -96,22 +103,31 @@ impl WriteOuts {
     fn remove(&mut self, ino: InodeId) -> Option<WriteOut> {
         self.stalled.remove(&ino);
         self.watched.remove(&ino);
-        self.files.remove(&ino).inspect(|file| self.bytes -= file.data.len() as u64)
+        self.files.remove(&ino).inspect(|file| self.space -= space_for(file.data.len()))
     }
 }
 
 impl WritebackHandler<'_> {
     /// Gives content to the write path, which has the file's write lease.
-    pub(super) fn begin_write_out(&mut self, ino: InodeId, name: Option<EntryName>, data: Vec<u8>, mtime: i64) {
+    pub(super) fn begin_write_out(
+        &mut self,
+        ino: InodeId,
+        name: Option<EntryName>,
+        data: Vec<u8>,
+        mtime: i64,
+        is_reserved: bool,
+    ) {
+        let is_reserved = is_reserved && !data.is_empty();
         // Otherwise the write path itself waits for space, and so does everything that needs the file.
-        let is_kept = !data.is_empty() && !self.client.env.config().waits_for_room;
+        let is_kept = is_reserved && !self.client.env.config().waits_for_room;
         self.client.with_file(ino, |file| {
+            file.writer().set_uses_reservation(is_reserved);
             file.writer().adopt_content(&data, mtime);
             file.writer().unpark(is_kept);
         });
         if !data.is_empty() {
-            self.state.write_outs.bytes += data.len() as u64;
-            self.state.write_outs.files.insert(ino, WriteOut { data: data.into(), name, is_kept });
+            self.state.write_outs.space += space_for(data.len());
+            self.state.write_outs.files.insert(ino, WriteOut { data: data.into(), name, is_reserved, is_kept });
         }
     }
 
@@ -134,12 +150,16 @@ impl WritebackHandler<'_> {
         if error.is_none() && write_outs.stalled.contains(&ino) {
             write_outs.next_retry.0 = now;
         }
+        let is_awaited_by_close = write_outs.is_awaited_by_close(ino);
         let name = self.end_write_out(ino);
         if let Some(error) = error {
             self.state.tree.nodes.entry(ino).and_modify(|node| node.cover = node.cover.min(Cover::Name));
             self.attr_cache.next_generation();
-            // A removed file matters only to those who have it open, and the write path tells them.
-            if name.is_some() {
+            if is_awaited_by_close && error == NO_SPACE {
+                // Its `close` reports that, as for any other file.
+                self.state.losses.record_names(name.map(|name| (name, ino)));
+            } else if name.is_some() {
+                // A removed file matters only to those who have it open, and the write path tells them.
                 self.record_lost_content(ino, name, if error == NO_SPACE { error } else { Losses::ERROR });
             }
         }
@@ -147,9 +167,15 @@ impl WritebackHandler<'_> {
     }
     /// Stops following a file, and returns its name.
     fn end_write_out(&mut self, ino: InodeId) -> Option<EntryName> {
-        self.client.with_file(ino, |file| file.writer().unpark(false));
+        self.leave_to_write_path(ino);
         self.state.write_outs.has_progress = true;
         self.state.write_outs.remove(ino)?.name
+    }
+    fn leave_to_write_path(&mut self, ino: InodeId) {
+        self.client.with_file(ino, |file| {
+            file.writer().set_uses_reservation(false);
+            file.writer().unpark(false);
+        });
     }
     pub(super) fn record_lost_content(&mut self, ino: InodeId, name: Option<EntryName>, error: ClientError) {
         self.state.stats.lost_files += 1;
@@ -160,7 +186,7 @@ impl WritebackHandler<'_> {
     /// Stops following all files, and leaves them to the write path.
     pub(super) fn abandon_write_outs(&mut self) {
         for ino in std::mem::take(&mut self.state.write_outs).files.into_keys() {
-            self.client.with_file(ino, |file| file.writer().unpark(false));
+            self.leave_to_write_path(ino);
         }
     }
 
@@ -234,11 +260,11 @@ impl WritebackHandler<'_> {
         }
         if self.state.write_outs.has_stalled() { Ok(Err(NO_SPACE)) } else { Err(Detour::Ordinary) }
     }
-    /// The same for a change of content. A file that has not stalled becomes an ordinary one with it, whose `close`
-    /// reports a failure.
+    /// The same for a change of content, which must neither use the reserved space nor fail together with the accepted content.
     pub(super) fn prepare_change(&mut self, ino: InodeId) -> Local {
-        if !self.state.write_outs.stalled.contains(&ino) {
-            self.stop_keeping(ino);
+        if self.state.write_outs.files.get(&ino).is_some_and(|file| file.is_reserved) && !self.check_write_out(ino) {
+            self.state.write_outs.watched.insert(ino);
+            return Err(Detour::Wait);
         }
         self.await_write_out(ino)
     }

@@ -16,11 +16,12 @@ use wire::directories::{
     Batch, BatchResult, DIRECTORY_LEASE_LEVEL, DirectoryMsg, LeasedDirectory, LeasedEntry, NameChange, NewContent,
     REQUESTS_MAX,
 };
+use wire::hello::Features;
 use wire::locks::LockFamily;
 use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
 
-/// All holders together may use up this fraction of the free space per second. The rest covers the delay of the servers'
-/// reports.
+/// Holders that cannot use reserved space may together use up this fraction of the free space per second. The rest covers the
+/// delay of the servers' reports.
 const CREDIT_DIVISOR: u64 = 4;
 
 /// Serves the batches of directory lease holders.
@@ -52,7 +53,7 @@ impl DirectoryHandler<'_> {
         let may_grant = has_declarations && !capacity::is_memory_full(cx) && cx.state.may_cache(session);
         let is_available = |directory: &InodeId| may_grant && self.directories.is_uncontended(cx, *directory);
         batch.acquire = request.wanted.iter().copied().filter(is_available).collect();
-        let places = self.place_first_chunks(&batch);
+        let Some(places) = self.place_first_chunks(&batch) else { return };
         request.placed = places.iter().map(|(ino, _)| *ino).collect();
         if self.grants.log.propose(cx, &Command::DirectoryBatch { session, batch, places }, OnApply::Batch(request)) {
             self.directories.busy.insert(session);
@@ -60,7 +61,8 @@ impl DirectoryHandler<'_> {
     }
 
     /// Chooses servers for the new files that need a chunk. If there are too few, the holder's own request deals with that.
-    fn place_first_chunks(&self, batch: &Batch) -> Vec<(InodeId, Vec<CsId>)> {
+    /// Returns `None` if the batch must wait for servers to register, because that request cannot use reserved space.
+    fn place_first_chunks(&self, batch: &Batch) -> Option<Vec<(InodeId, Vec<CsId>)>> {
         let cx = self.grants.cx;
         let mut layouts = std::collections::BTreeMap::new();
         let stored = |ino: &InodeId| cx.state.inode(*ino).map(|inode| inode.layout);
@@ -70,13 +72,17 @@ impl DirectoryHandler<'_> {
                 layouts.extend(layout.map(|layout| (*ino, layout)));
             }
         }
-        let placing = self.grants.servers.placing(cx);
-        let place = |ino: InodeId| {
-            let layout = layouts.get(&ino).copied().or_else(|| stored(&ino))?;
-            let servers = placing.choose(layout.norm.into(), cx.rule(&layout), &[], ino.0.rotate_left(32));
-            (servers.len() == usize::from(layout.norm)).then_some((ino, servers))
-        };
-        batch.updates.iter().filter(|u| u.content == Some(NewContent::Chunk)).filter_map(|u| place(u.ino)).collect()
+        let (choose, mut places) = (self.grants.servers.reserved_placement(cx), Vec::new());
+        for ino in batch.updates.iter().filter(|u| u.content == Some(NewContent::Chunk)).map(|u| u.ino) {
+            let Some(layout) = layouts.get(&ino).copied().or_else(|| stored(&ino)) else { continue };
+            let servers = choose(&layout, ino.0.rotate_left(32));
+            if servers.len() >= layout.min.into() {
+                places.push((ino, servers));
+            } else if self.grants.servers.placing(cx).has_unregistered_servers() {
+                return None;
+            }
+        }
+        Some(places)
     }
 
     /// Follows up on a batch that has passed through the log.
@@ -139,15 +145,20 @@ impl DirectoryHandler<'_> {
             let directories = cx.state.directory_leases().held_by(session).collect();
             fx.send.push((NodeId::Client(request.client), DirectoryMsg::Recall { directories }.into()));
         }
-        reply(cx, request, BatchResult::Committed { granted, inodes, credit: self.credit(session) }, fx);
+        reply(cx, request, BatchResult::Committed { granted, inodes, credit: self.credit(request) }, fx);
     }
 
-    /// Returns the session's share of the free space, for the layout that has the least among its directories.
-    fn credit(&self, session: SessionId) -> u64 {
+    /// Returns the space that is reserved for the session in all layouts of its directories. An older client gets its share of
+    /// the free space.
+    fn credit(&self, &BatchRequest { client, session, .. }: &BatchRequest) -> u64 {
         let (cx, leases) = (self.grants.cx, self.grants.cx.state.directory_leases());
         let mut layouts: Vec<Layout> = Vec::new();
         for inode in leases.held_by(session).filter_map(|directory| cx.state.inode(directory)) {
             layouts.extend((!layouts.contains(&inode.layout)).then_some(inode.layout));
+        }
+        if cx.client_supports(client, Features::RESERVED_SPACE) {
+            let is_reserved = self.grants.servers.has_reserved_space(cx, &layouts);
+            return if is_reserved { cx.options.writeback_reservation } else { 0 };
         }
         let free = layouts.iter().map(|layout| self.grants.servers.space(cx, layout).1).min().unwrap_or(0);
         let holders = leases.sessions().filter(|holder| leases.held_by(*holder).next().is_some()).count();

@@ -80,6 +80,9 @@ impl MetaServer {
             }
 
             (NodeId::Cs(cs), Msg::Health(HealthMsg::Disk(report))) => servers.record_disk(cs, report),
+            (NodeId::Cs(cs), Msg::Directory(message)) if cx.is_leader() => {
+                servers.record_reservation(cx, cs, *message, fx)
+            }
             (NodeId::Cs(cs), Msg::Integrity(message)) if cx.is_leader() => {
                 servers.handle_integrity_message(cx, log, cs, message, fx)
             }

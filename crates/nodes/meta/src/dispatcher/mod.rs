@@ -288,6 +288,7 @@ impl MetaServer {
         fences.sweep_witnesses(cx, log, servers);
         servers.announce_deaths(cx, sessions.iter().map(|(_, client)| client.incarnation), fx);
         servers.sweep_deletions(cx, log, hold, fx);
+        servers.sweep_reservations(cx, fx);
         if self.salvage().sweep(fx) {
             self.suspects().check_all_servers();
         }

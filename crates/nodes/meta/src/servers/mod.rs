@@ -10,6 +10,7 @@ mod inventory;
 mod leaving;
 mod placing;
 mod registration;
+mod reservations;
 mod space;
 mod witnesses;
 
@@ -29,6 +30,7 @@ use host::node::Effects;
 use integrity::Report;
 use meta_state::AdminState;
 use placing::PlacementCache;
+use reservations::Reservation;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId};
 use wire::health::DiskReport;
@@ -59,6 +61,8 @@ pub(crate) struct Server {
     pub space: Space,
     /// Bytes reserved as a margin that new replicas must not use.
     pub reserved: u64,
+    /// The space that it sets aside for metadata write-back, which its capacity does not include.
+    reservation: Reservation,
     /// The load on its disk.
     pub load: Load,
     /// Since when its disk has been much slower than the others.
@@ -95,6 +99,7 @@ impl Server {
             down_announced: false,
             space: Space::default(),
             reserved: 0,
+            reservation: Reservation::default(),
             load: Load::default(),
             slow_since: None,
             slow_until: Nanos::ZERO,

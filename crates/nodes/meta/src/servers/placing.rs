@@ -43,6 +43,17 @@ impl Placing<'_> {
     pub fn choose_excluding(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         self.with(|cached| cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed))
     }
+    /// Like [`Self::choose`], but among the `candidates`, however full they are.
+    pub fn choose_among(
+        &self,
+        candidates: impl Fn(CsId) -> bool,
+        n: usize,
+        rule: Rule,
+        members: &[CsId],
+        seed: u64,
+    ) -> Vec<CsId> {
+        self.with(|cached| cached.table.choose(n, rule, members, &candidates, seed))
+    }
     /// Like [`Self::choose`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
     /// and any tier.
     pub fn choose_urgent(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {

@@ -42,11 +42,21 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("recall-while-held", "a directory is recalled while the cluster is held", leases::recall_while_held),
         ("uncommitted-inode", "another client names an inode that exists only in memory", leases::uncommitted_inode),
         ("tree-walks", "a tree is changed and removed with few waits", leases::tree_walks),
+        (
+            "filled-by-another",
+            "another client fills the cluster before accepted content arrives",
+            space::filled_by_another,
+        ),
+        (
+            "filled-then-restarted",
+            "the same, and the chunk servers and the leader restart",
+            space::filled_then_restarted,
+        ),
         ("full-then-freed", "accepted content finds the cluster full, and later has space", space::full_then_freed),
         ("full-then-replaced", "content that waits for space is removed or truncated", space::full_then_replaced),
         ("full-then-recalled", "another client reads a file that waits for space", space::full_then_recalled),
         ("too-few-servers", "accepted content finds most chunk servers offline", space::too_few_servers),
-        ("full-at-unmount", "the holder ends while content waits for space", space::full_at_unmount),
+        ("full-at-unmount", "the holder unmounts while content waits for space", space::full_at_unmount),
     ]
 }
 
@@ -77,6 +87,8 @@ impl Stage {
         let clients = world.slots_of(Role::Client);
         let mut s = Stage { world, shared, other: clients[0], holder: clients[1] };
         s.run(s.holder, &[Op::Create { name: (0, b'd'), tag: LEASED, is_directory: true }, Op::Sync])?;
+        // The servers reserve space after the first batch, and the renewal of the leases brings the credit.
+        s.pass(800 * MS);
         Ok(s)
     }
     pub fn begin(&mut self, slot: SlotId, steps: impl IntoIterator<Item = Step>) {

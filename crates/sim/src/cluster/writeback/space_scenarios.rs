@@ -1,12 +1,14 @@
-//! Scripts in which the cluster fills up after the holder has accepted the content of new files.
+//! Scripts in which the cluster fills up after the holder has accepted the content of new files. In most of them even the
+//! reserved space is unusable, as on a full copy-on-write file system.
 
 use super::content_scenarios::{NEW, OLD, flush, meta, rename, write};
 use super::scenarios::Stage;
 use crate::actor::Role;
-use crate::world::S;
+use crate::cluster::ClusterConfig;
+use crate::world::{S, Verdict};
 use client::{ClientAnswer, ClientError, ClientOp};
 use types::InodeId;
-use wire::names::{MetaError, MetaOp};
+use wire::names::{FileKind, MetaError, MetaOp, NewInode};
 
 const NO_SPACE: ClientError = ClientError::Meta(MetaError::NoSpace);
 
@@ -83,11 +85,75 @@ pub fn full_then_recalled(mutant: Option<&str>) -> Result<(), String> {
 }
 
 pub fn full_at_unmount(mutant: Option<&str>) -> Result<(), String> {
-    let (mut s, ..) = Stage::with_stalled_files(mutant)?;
-    s.expect_error(ClientOp::Flush { ino: None }, NO_SPACE)?;
+    let (mut s, _, files) = Stage::with_stalled_files(mutant)?;
+    let until = s.world.now() + 10 * S;
+    s.world.slots_of(Role::Cs).into_iter().for_each(|slot| s.world.slot_mut(slot).disk.full_until = until);
+    s.succeed(s.holder, ClientOp::Flush { ino: None })?;
     s.succeed(s.holder, ClientOp::Detach)?;
     s.world.kill(s.holder);
-    s.expect_events(&["found no space for 2 new files"])
+    files.into_iter().try_for_each(|file| s.expect_content(s.other, file, NEW))?;
+    s.expect_events(&[])
+}
+
+/// Two holders accept content while they are cut off, and a third client fills the cluster. `meanwhile` follows.
+fn fill_behind_holders(mutant: Option<&str>, meanwhile: fn(&mut Stage)) -> Result<(), String> {
+    static PIECE: [u8; 1 << 16] = [3; 1 << 16];
+    let mut config = ClusterConfig::default();
+    config.sizes.segments = 2;
+    let mut s = Stage::with_config(config, mutant)?;
+    let holders = s.world.slots_of(Role::Client).split_off(1);
+    let make = |name: String, kind| {
+        let new = NewInode { mode: 0o755, uid: 0, gid: 0, mtime: None, exact: true };
+        meta(MetaOp::MakeNode { parent: meta_state::ROOT, name: name.into(), new, umask: 0, kind, rdev: 0 })
+    };
+    let ballast = s.inode(s.other, make("ballast".into(), FileKind::File))?;
+    let mut directories = Vec::new();
+    for holder in &holders {
+        s.holder = *holder;
+        directories.push(s.inode(s.other, make(format!("of-{}", holder.0), FileKind::Dir))?);
+        s.create_closed(directories[directories.len() - 1], "first", &[])?;
+    }
+    s.pass(S);
+    let cut_off = holders.clone();
+    let rule =
+        s.world.add_rule(Box::new(move |m| if cut_off.contains(&m.from) { Verdict::Drop } else { Verdict::Pass }));
+    let mut files = Vec::new();
+    for (holder, directory) in holders.iter().zip(directories) {
+        s.holder = *holder;
+        for n in 0..5 {
+            files.push(s.create_closed(directory, &n.to_string(), &PIECE[..40_000])?);
+        }
+    }
+    let mut offset = 0;
+    for length in [PIECE.len(), 4096] {
+        let write = |offset| ClientOp::Write { ino: ballast, offset, data: PIECE[..length].into(), buffered: false };
+        while s.call(s.other, write(offset))? != Err(NO_SPACE) {
+            offset += PIECE.len() as u64;
+        }
+    }
+    meanwhile(&mut s);
+    s.world.remove_rule(rule);
+    s.pass(2 * S);
+    files.into_iter().try_for_each(|file| s.expect_content(s.other, file, &PIECE[..8192]))?;
+    s.expect_events(&[])
+}
+
+pub fn filled_by_another(mutant: Option<&str>) -> Result<(), String> {
+    fill_behind_holders(mutant, |_| {})
+}
+
+pub fn filled_then_restarted(mutant: Option<&str>) -> Result<(), String> {
+    fill_behind_holders(mutant, |s| {
+        for slot in s.world.slots_of(Role::Cs) {
+            s.world.kill(slot);
+            s.world.start(slot);
+        }
+        s.pass(2 * S);
+        if let Some(leader) = super::leader(&mut s.world) {
+            s.world.kill(leader);
+        }
+        s.pass(2 * S);
+    })
 }
 
 pub fn too_few_servers(mutant: Option<&str>) -> Result<(), String> {
