@@ -162,6 +162,43 @@ fn mounts_that_fill_the_cluster_together_lose_no_closed_file() {
 }
 
 #[test]
+fn removing_a_file_during_its_write_out_fails_no_fsync() {
+    let Some(mut c) = Cluster::new("removed", 400) else { return };
+    let directory = leased_directory(c.mount("a", "metadata=writeback").join("d"));
+    let path = directory.join("file");
+    c.signal("cs", Signal::SIGSTOP);
+    std::thread::scope(|s| {
+        s.spawn(|| {
+            write_and_close(&path, &[7; 100_000]).unwrap();
+            // The write-out begins after the next commit, and the one after that deletes the file.
+            std::thread::sleep(Duration::from_millis(300));
+            fs::remove_file(&path).unwrap();
+        });
+        std::thread::sleep(Duration::from_secs(1));
+        c.signal("cs", Signal::SIGCONT);
+    });
+    File::open(&directory).unwrap().sync_all().unwrap();
+}
+
+#[test]
+fn an_open_that_a_removal_overtakes_returns_a_usable_file() {
+    let Some(mut c) = Cluster::new("overtaken", 400) else { return };
+    let path = leased_directory(c.mount("a", "metadata=writeback").join("d")).join("first");
+    c.signal("mds", Signal::SIGSTOP);
+    let mut file = std::thread::scope(|s| {
+        // The truncation waits for the leader, and the removal does not.
+        let opener = s.spawn(|| File::create(&path));
+        std::thread::sleep(Duration::from_millis(200));
+        s.spawn(|| fs::remove_file(&path).unwrap());
+        std::thread::sleep(Duration::from_millis(200));
+        c.signal("mds", Signal::SIGCONT);
+        opener.join().unwrap().unwrap()
+    });
+    file.write_all(&[7; 100_000]).unwrap();
+    file.sync_all().unwrap();
+}
+
+#[test]
 fn fsync_of_a_directory_covers_the_content_of_new_files() {
     let Some(mut c) = Cluster::new("dirsync", 400) else { return };
     let (a, b) = (c.mount("a", "metadata=writeback"), c.mount("b", "rw"));

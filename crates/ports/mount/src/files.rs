@@ -175,7 +175,9 @@ impl FileSystem {
             // The outcome of that removal decides whether the file can be opened.
             return self.request_open(unique, ino, flags, sh);
         }
-        if attr.nlink == 0 && !self.open.contains_key(&ino) && !self.retries.is_pinned(ino, self.now) {
+        // With metadata write-back, a removal completes in memory and can overtake the reply to an earlier open.
+        let is_removed = attr.nlink == 0 || self.released.contains(&ino);
+        if is_removed && !self.open.contains_key(&ino) && !self.retries.is_pinned(ino, self.now) {
             // The file may be retained only for other sessions, and would vanish when they close it.
             self.release_unlinked(ino, true, sh);
             return self.retry_path_walk(unique, sh);
@@ -343,7 +345,7 @@ impl FileSystem {
     /// as an orphan for this session.
     pub(crate) fn release_unlinked(&mut self, ino: InodeId, orphaned: bool, sh: &mut impl Shell) {
         self.retries.unpin(ino);
-        if self.released.len() >= MAX_RELEASED {
+        while self.released.len() >= MAX_RELEASED && !self.pending.is_opening(self.released[0]) {
             self.released.pop_front();
         }
         self.released.push_back(ino);

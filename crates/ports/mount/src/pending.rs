@@ -123,6 +123,14 @@ pub(crate) enum Continuation {
 }
 
 impl Continuation {
+    /// Returns the file of an OPEN request.
+    fn opened_inode(&self) -> Option<InodeId> {
+        match self {
+            Continuation::Opened { ino, .. } | Continuation::Truncated { ino, .. } => Some(*ino),
+            Continuation::Clearing(_, change) => change.then.opened_inode(),
+            _ => None,
+        }
+    }
     /// Returns true if the reply may populate pages in the kernel's page cache.
     fn fills_pages(&self) -> bool {
         matches!(self, Continuation::Data { .. } | Continuation::Written { .. } | Continuation::Appended { .. })
@@ -238,6 +246,10 @@ impl PendingOps {
     /// Returns true if a pending operation may open this file.
     pub fn may_open(&self, ino: InodeId) -> bool {
         self.ops.values().any(|w| w.then.may_open(ino))
+    }
+    /// Returns true if an OPEN of this file is pending.
+    pub fn is_opening(&self, file: InodeId) -> bool {
+        self.ops.values().any(|w| w.then.opened_inode() == Some(file))
     }
     /// Returns true if a pending unlink or rename has told the leader that this file is not open here.
     pub fn is_discarding(&self, ino: InodeId) -> bool {

@@ -79,8 +79,8 @@ impl FileHandler<'_> {
     }
     /// Discards the dirty data and any pending error, and returns the lease.
     pub fn discard(&mut self) {
+        self.writer().note_removed();
         self.writer().lose_dirty(ClientError::Meta(MetaError::NotFound));
-        self.file.unflushed.take_error();
         self.file.unflushed.abandon();
         self.file.pages.discard();
         self.data.schedule.note_synced(self.file.lease.ino());

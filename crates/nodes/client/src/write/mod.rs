@@ -134,6 +134,8 @@ pub(crate) struct FileWrites {
     parks_when_full: bool,
     /// The file's records may use the space that is reserved for metadata write-back.
     uses_reservation: bool,
+    /// The file has been removed since its last change, so a write-out that fails loses nothing.
+    is_removed: bool,
 }
 
 impl FileWrites {
@@ -152,6 +154,7 @@ impl FileWrites {
             full_until: Nanos::ZERO,
             parks_when_full: false,
             uses_reservation: false,
+            is_removed: false,
         }
     }
     pub fn size(&self) -> &FileSize {

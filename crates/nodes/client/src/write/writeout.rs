@@ -81,6 +81,7 @@ impl Writer<'_> {
     }
     /// Records that the file has data that is acknowledged but only in memory.
     pub(super) fn note_dirty(&mut self) {
+        self.file.is_removed = false;
         self.file.buffer.note_dirty(&mut self.path.pool, self.env);
         self.file.size.note_changed(&mut self.path.unreported);
         self.schedule.note_unsynced(self.lease.ino());
@@ -174,8 +175,15 @@ impl Writer<'_> {
             self.finish_part(ticket, Some(error));
         }
     }
+    /// Records that the file has no name and is not open. Its write-outs in flight will fail once the cluster deletes it.
+    pub fn note_removed(&mut self) {
+        self.file.is_removed = true;
+        self.unflushed.take_error();
+    }
     fn fail_next_flush(&mut self, error: ClientError) {
-        self.unflushed.fail(error);
+        if !self.file.is_removed {
+            self.unflushed.fail(error);
+        }
         self.schedule.note_unsynced(self.lease.ino());
     }
 }

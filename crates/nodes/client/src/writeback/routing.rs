@@ -113,6 +113,7 @@ impl WritebackHandler<'_> {
             // Until the removal is committed, a crash would bring the file back.
             ClientOp::Drop { ino } if self.state.tree.nodes.get(ino).is_some_and(|node| node.attr.nlink == 0) => {
                 self.state.files.remove(*ino);
+                self.client.with_file(*ino, |file| file.writer().note_removed());
                 self.forget_if_removed(*ino);
                 self.state.journal.discard_after_commit(*ino, self.client.env.now());
                 DONE
