@@ -101,6 +101,7 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-guest", EndToEnd("volume-guest")),
     ("volume-power-loss", EndToEnd("volume-power-loss --rounds 3")),
     ("volume-snapshots", EndToEnd("volume-snapshots")),
+    ("restore-seeds", Cargo("test --package e2e --test volumes -- --ignored --nocapture restore")),
     ("snapshot-hosts", EndToEnd("snapshot-hosts")),
     ("snapshot-images", Cargo("test --package csnap-store --lib -- --ignored --nocapture")),
     ("snapshot-seeds", Cargo("test --package csnap --test sim -- --ignored --nocapture")),

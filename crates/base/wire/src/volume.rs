@@ -3,8 +3,10 @@
 //! The messages need no session, and belong to [`Features::VOLUMES`].
 
 mod marks;
+mod restore;
 
-pub use marks::{MARKS_XATTR, Marks, READER_BYTE};
+pub use marks::{BASE_READER_BYTE, MARKS_XATTR, Marks, READER_BYTE};
+pub use restore::{RestoreFault, StoreFindings};
 
 use crate::coordination::Epoch;
 use crate::hello::Features;
@@ -19,6 +21,8 @@ pub const ATTACHED_BYTE: u64 = 1 << 62;
 pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
 /// The extended attribute that changes with the first write after a volume is opened.
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
+/// The extended attribute of a file that has replaced a volume's earlier file. It is set before the file gets its name.
+pub const IDENTITY_XATTR: &str = "trusted.pstorage.identity";
 /// The directory below the root that holds one file per snapshot store, named by the store's id.
 pub const STORES_DIRECTORY: &str = ".snapshots";
 /// The extended attribute in which a store's server describes its state.

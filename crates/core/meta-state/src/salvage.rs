@@ -147,6 +147,10 @@ impl<K: Kv> State<K> {
     pub fn restore(&self) -> Option<Restore> {
         restores::latest(&self.kv)
     }
+    /// Returns the chunk ids that were skipped last. During a restore, all chunks from after the backup start there.
+    pub fn last_skipped_chunks(&self) -> std::ops::Range<u64> {
+        chunks::last_skipped(&self.kv)
+    }
     /// Returns the files after inode `after` that may be stale or incomplete.
     pub fn reported_files(&self, after: InodeId) -> impl Iterator<Item = (InodeId, FileProblem)> {
         restores::reported(&self.kv, after)

@@ -4,6 +4,10 @@
 use crate::persistent::Persistent;
 use serde::{Deserialize, Serialize};
 
+/// The name of a logical unit's lockspace is this prefix and its `t10_dev_id`.
+pub const LOCKSPACE_PREFIX: &str = "scst-";
+/// The resource whose value block is the [`Record`].
+pub const RECORD_RESOURCE: &str = "pr_data";
 const MAGIC: [u8; 4] = *b"PLUN";
 const VERSION: u16 = 1;
 const HEADER_SIZE: usize = 10;

@@ -56,7 +56,7 @@ struct Checker<'a> {
 
 /// Checks all metadata, and with `verifies_data` also the content of every exception.
 pub fn check(disk: &mut dyn Disk, verifies_data: bool) -> Result<Report, Error> {
-    let state = &recover(disk)?;
+    let state = &recover(disk, false)?;
     let report = Report {
         snapshots: state.catalog.live().count(),
         sequence: state.end.sequence - 1,

@@ -83,8 +83,8 @@ pub(crate) struct Recovered {
     pub repairs: Vec<(u64, Bytes)>,
 }
 
-/// Changes nothing on the device.
-pub(crate) fn recover(disk: &mut dyn Disk) -> Result<Recovered, Error> {
+/// Changes nothing on the device. With `has_gaps`, a missing chunk does not show that the last transaction was torn.
+pub(crate) fn recover(disk: &mut dyn Disk, has_gaps: bool) -> Result<Recovered, Error> {
     let (superblock, anchors) = read_start(disk)?;
     let (id, anchor) = (superblock.id, newest(anchors)?);
     if disk.size() < superblock.size_min() {
@@ -96,7 +96,7 @@ pub(crate) fn recover(disk: &mut dyn Disk) -> Result<Recovered, Error> {
     let read = |offset| disk.read(offset, (length - offset).min(PIECE as u64) as u32);
     let start = Bytes::from((0..length).step_by(PIECE).map(read).collect::<Result<Vec<_>, _>>()?.concat());
     let mut transactions = scan(&superblock, anchor, &start)?;
-    if let Some(last) = transactions.last()
+    if let Some(last) = transactions.last().filter(|_| !has_gaps)
         && !has_chunks(disk, &superblock, &last.head)?
     {
         // It must not become valid when its blocks happen to be written again.

@@ -92,9 +92,19 @@ pub struct Store {
 impl Store {
     /// Recovers a store. No other server may be able to write it.
     pub fn open(disk: &mut dyn Disk, tuning: Tuning) -> Result<Store, Error> {
+        Store::recover(disk, tuning, false)
+    }
+
+    /// Like [`Self::open`], for a device that has lost durable chunks. It keeps the last transaction even if that lacks
+    /// some. Without its exceptions, snapshots would read what the origin has been overwritten with, instead of failing.
+    pub fn open_with_gaps(disk: &mut dyn Disk, tuning: Tuning) -> Result<Store, Error> {
+        Store::recover(disk, tuning, true)
+    }
+
+    fn recover(disk: &mut dyn Disk, tuning: Tuning, has_gaps: bool) -> Result<Store, Error> {
         // The previous server may have died before the flush of a transaction that is about to be relied on.
         disk.flush()?;
-        let Recovered { superblock, anchor, end, images, header, catalog, repairs } = recover(disk)?;
+        let Recovered { superblock, anchor, end, images, header, catalog, repairs } = recover(disk, has_gaps)?;
         if let Some(rule) = catalog.inconsistency() {
             return Err(Error::Corrupt(rule.into()));
         }
@@ -180,6 +190,17 @@ impl Store {
         Ok(())
     }
 
+    /// Replaces the catalog of a store that has no requests in flight, and empties the journal.
+    pub fn commit_catalog(&mut self, disk: &mut dyn Disk, catalog: Catalog) -> Result<(), Error> {
+        self.update_catalog(|old| *old = catalog).map_err(|_| Error::Corrupt("the catalog is too large".into()))?;
+        while !self.settle() {
+            for (tag, request) in self.take_requests(Nanos::ZERO) {
+                self.on_result(Nanos::ZERO, tag, Ok(disk.run(request)?))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Uses a device that has grown to this many bytes.
     pub fn grow(&mut self, size: u64) {
         let blocks = (size / u64::from(self.superblock.chunk_size)).min(BLOCKS_MAX);
@@ -189,7 +210,10 @@ impl Store {
     }
 
     fn available(&self) -> u64 {
-        let unusable = self.withheld.blocks.len() as u64 + self.header.nodes + SPARE_BLOCKS;
+        // A store never shrinks, so a lower limit keeps some of its blocks free instead.
+        let limit = Some(self.catalog.size_limit).filter(|limit| *limit >= self.superblock.size_min());
+        let excess = limit.map_or(0, |limit| self.header.blocks.saturating_sub(limit / self.superblock.offset_of(1)));
+        let unusable = self.withheld.blocks.len() as u64 + self.header.nodes + SPARE_BLOCKS + excess;
         free_map::free_blocks(&self.superblock, &self.header).saturating_sub(unusable)
     }
 
@@ -318,6 +342,25 @@ impl Store {
             Some(old) => tree::set(edit, key, Some(Value { word: old.word | bits, crc: 0 })),
             None => space.and_then(|()| tree::set(edit, key, Some(Value { word: bits, crc: 0 }))),
         })
+    }
+
+    /// Clears bits in one word of [`Self::clone_map`].
+    pub fn unmark_clone(&mut self, owner: u32, index: u64, bits: u64) -> Result<(), Stall> {
+        self.check_room(4)?;
+        let key = Key { owner, index };
+        self.edit(|edit| match tree::get(edit, key)?.filter(|old| old.word & bits != 0) {
+            Some(old) => {
+                tree::set(edit, key, Some(Value { word: old.word & !bits, crc: 0 }).filter(|new| new.word != 0))
+            }
+            None => Ok(()),
+        })
+    }
+
+    /// The lowest limit under which the store could keep what it has, in bytes.
+    pub fn limit_min(&self) -> u64 {
+        let free = free_map::free_blocks(&self.superblock, &self.header);
+        let needed = (self.header.blocks - free + self.header.nodes + SPARE_BLOCKS).min(self.header.blocks);
+        self.superblock.offset_of(needed).max(self.superblock.size_min())
     }
 
     /// Whether blocks are about to become available without any further removal.

@@ -7,6 +7,7 @@
 
 mod client;
 pub mod protocol;
+pub mod restore;
 mod server;
 
 pub use client::{Client, Files, Marks, OriginName, Remarked};

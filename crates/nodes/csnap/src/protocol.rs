@@ -11,6 +11,10 @@ pub const VERSION: u8 = 1;
 pub const DATA_MAX: u64 = 1 << 20;
 /// The most words of a map, or chunks of a mark, in one request.
 pub const RANGE_MAX: u64 = 1024;
+/// Starts the [`Refusal::Failed`] of a request that needs a damaged part of the store.
+pub const DAMAGED: &str = "the snapshot store is damaged";
+/// The most chunks in one [`Admin::ChangeMap`].
+pub const MAP_CHANGE_MAX: u64 = 64 * (RANGE_MAX - 1);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
@@ -226,6 +230,12 @@ pub enum Admin {
     Retire,
     /// Prepares the removal of a store with its snapshots, which can no longer be read.
     Abandon,
+    /// Corrects the map of a clone that no gateway may use, for at most [`MAP_CHANGE_MAX`] chunks.
+    ChangeMap {
+        clone: u32,
+        chunks: Range<u64>,
+        is_own: bool,
+    },
 }
 
 /// Unique among all servers of a store.

@@ -255,7 +255,8 @@ impl Server {
                 Err(Stop::Damaged(why)) => {
                     self.space.on_damage(&mut self.shared, &why);
                     Err(Refusal::Failed(format!(
-                        "the snapshot store is damaged: {why}; run `pstorage csnap check --data`"
+                        "{}: {why}; run `pstorage csnap check --data`",
+                        crate::protocol::DAMAGED
                     )))
                 }
                 Ok(reply) => Ok(reply),
@@ -350,6 +351,12 @@ impl Server {
             Request::Admin(Admin::RenewStamp) => {
                 let stamp = *job.stamp.get_or_insert_with(|| self.renew_stamp());
                 if self.store().stamp() < stamp { Err(Stop::Wait) } else { Ok(Reply::Stamp(stamp)) }
+            }
+            Request::Admin(request @ Admin::ChangeMap { .. }) => {
+                match admin::step(shared, parties, job.client, request) {
+                    Err(Stop::Refuse(Refusal::NoSpace)) => Err(space.make_room(shared, None)),
+                    step => step,
+                }
             }
             Request::Admin(request) => admin::step(shared, parties, job.client, request),
         }

@@ -20,10 +20,7 @@ use types::{Incarnation, Nanos};
 use wire::coordination::Notice;
 use wire::volume::LunEvent;
 
-/// The name of a logical unit's lockspace is this prefix and its `t10_dev_id`.
-pub const LOCKSPACE_PREFIX: &str = "scst-";
-/// The resource whose value block is the [`Record`].
-pub const RECORD_RESOURCE: &str = "pr_data";
+pub use scsi::{LOCKSPACE_PREFIX, RECORD_RESOURCE};
 
 /// After a stall of this length, initiators may have repeated through another path what this gateway has yet to read.
 const STALL_LIMIT: Nanos = Nanos::from_secs(5);

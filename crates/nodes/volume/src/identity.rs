@@ -1,7 +1,6 @@
 //! The identity of a volume, from which serial numbers and world wide names derive. It outlasts the replacement of the file.
 
-/// The extended attribute of a file that has replaced a volume's earlier file. It is set before the file gets its name.
-pub const IDENTITY_XATTR: &str = "trusted.pstorage.identity";
+pub use wire::volume::IDENTITY_XATTR;
 
 pub fn encode_identity(identity: [u8; 16]) -> Vec<u8> {
     format!("{:032x}", u128::from_be_bytes(identity)).into_bytes()

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracking::Tracking;
 use types::{BLOCK, ClusterId, Incarnation, InodeId, Nanos};
 use wire::names::{MetaError, MetaOp};
-use wire::volume::{ATTACHED_BYTE, Marks, READER_BYTE};
+use wire::volume::{ATTACHED_BYTE, BASE_READER_BYTE, Marks, READER_BYTE};
 
 /// The root directory of every cluster.
 pub const ROOT: InodeId = InodeId(1);
@@ -42,6 +42,8 @@ const BACKGROUND_FLUSH_INTERVAL: Nanos = Nanos::from_secs(5);
 
 /// The handles, lock keys and tickets of [`Volumes::for_snapshot_readers`] lie above this number.
 pub const FIRST_READER_NUMBER: u64 = 1 << 60;
+/// The same for [`Volumes::for_bases`].
+pub const FIRST_BASE_NUMBER: u64 = 2 << 60;
 
 /// Sets up a client for serving volumes.
 pub fn configure(client: &mut client::Client) {
@@ -120,7 +122,13 @@ impl Volumes {
         Volumes { byte: READER_BYTE, opens_incomplete: true, out, ..Volumes::new(cluster, me) }
     }
 
-    /// Allows opening volumes that a rollback or a stream has left incomplete.
+    /// Like [`Self::for_snapshot_readers`], for the origins that clones read from. These may be renamed meanwhile.
+    pub fn for_bases(cluster: ClusterId, me: Incarnation) -> Volumes {
+        let out = Outbox::counting_from(FIRST_BASE_NUMBER);
+        Volumes { byte: BASE_READER_BYTE, out, ..Volumes::for_snapshot_readers(cluster, me) }
+    }
+
+    /// Allows opening volumes that a rollback, a stream or a restore has left incomplete.
     pub fn open_incomplete(&mut self) {
         self.opens_incomplete = true;
     }
@@ -308,6 +316,17 @@ impl Volumes {
         let OpenVolume { info, attachment, tracking, openings, handles, requests, .. } = volume;
         if attachment.take_overtaken() {
             handles.fence_writers(requests.handles());
+        }
+        if let Some(fault) = attachment.marks().restore_fault().filter(|_| *attachment.state() == State::Attached) {
+            // The snapshots of a volume do not depend on its reservations, or on an unfinished rewrite.
+            let is_reader = self.byte != ATTACHED_BYTE;
+            if !self.opens_incomplete || is_reader && fault.clone_has_gaps {
+                let (subject, name) = match check_name(&requests.name) {
+                    Ok(()) => ("the volume", requests.name.as_str()),
+                    Err(_) => ("the volume of its base", "--all"),
+                };
+                attachment.fail(Error::Io(format!("{subject} cannot be used, because {}", fault.explain(name))));
+            }
         }
         if *attachment.state() == State::Attached && info.size != attachment.size() {
             info.size = attachment.size();

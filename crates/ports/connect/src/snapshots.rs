@@ -8,4 +8,5 @@ pub mod disk;
 pub mod manage;
 pub mod presence;
 pub mod registry;
+pub mod restore;
 pub mod rewrite;

@@ -9,7 +9,7 @@ use types::{InodeId, Layout};
 use volume::{Limits, ROOT};
 use wire::locks::{LockFamily, LockKind, LockResult, TO_END};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, XattrMode};
-use wire::volume::{ATTACHED_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, VolumeEvent};
+use wire::volume::{ATTACHED_BYTE, BASE_READER_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, VolumeEvent};
 
 /// The largest volume, in bytes.
 pub const SIZE_MAX: u64 = 1 << 50;
@@ -51,6 +51,11 @@ fn file_of(name: &str, outcome: MetaOutcome) -> Result<(FileKind, VolumeFile)> {
         bail!("unexpected reply from the cluster: {outcome:?}")
     };
     Ok((attr.kind, VolumeFile { name: name.to_owned(), ino: attr.ino, size: attr.size, layout }))
+}
+
+/// Returns a file without its name.
+pub fn by_inode(link: &mut Link, ino: InodeId) -> Result<VolumeFile> {
+    Ok(file_of("", link.meta(MetaOp::Getattr { ino })??)?.1)
 }
 
 /// Returns a directory below the root, if it exists.
@@ -156,7 +161,11 @@ pub fn find(link: &mut Link, name: &str) -> Result<Option<VolumeFile>> {
 
 /// Returns the file and the size of a volume. Unlike [`find`], it does not wait for a gateway whose writes are stalled.
 pub fn peek(link: &mut Link, name: &str) -> Result<Option<(InodeId, u64)>> {
-    let (Some(ino), Some((last, start))) = (directory(link, DIRECTORY)?, name.as_bytes().split_last()) else {
+    peek_in(link, DIRECTORY, name)
+}
+
+pub(crate) fn peek_in(link: &mut Link, parent: &str, name: &str) -> Result<Option<(InodeId, u64)>> {
+    let (Some(ino), Some((last, start))) = (directory(link, parent)?, name.as_bytes().split_last()) else {
         return Ok(None);
     };
     let after = [start, &[last.saturating_sub(1), u8::MAX]].concat();
@@ -314,7 +323,8 @@ pub fn set_limits(link: &mut Link, file: &VolumeFile, limits: Limits) -> Result<
 /// name by then.
 pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> {
     volume::check_name(new_name)?;
-    lock_detached(link, file, "rename")?;
+    // Clones find their base by its inode. Gateways of earlier releases count as readers of the snapshot instead.
+    lock_against_users(link, file, 0..BASE_READER_BYTE, "rename").map_err(|e| name_clones(link, file, e))?;
     let (parent, mode) = (create_directory(link, DIRECTORY)?, RenameMode::NoReplace);
     let (name, to_name) = (file.name.clone().into(), new_name.into());
     match link.meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode, keep: false })? {
@@ -323,6 +333,16 @@ pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> 
         Err(e) => return Err(e.into()),
     }
     Ok(())
+}
+
+/// Adds to a refusal that the volume's users may only be reading its snapshots.
+fn name_clones(link: &mut Link, file: &VolumeFile, refusal: anyhow::Error) -> anyhow::Error {
+    match crate::snapshots::registry::marks(link, file.ino) {
+        Ok(marks) if marks.origin.is_some() => anyhow::anyhow!(
+            "{refusal:#}. So does one that has a snapshot of it open, or that runs an earlier release and serves a clone"
+        ),
+        _ => refusal,
+    }
 }
 
 /// Deletes a volume from [`get_for_change`], unless it is attached.

@@ -75,7 +75,7 @@ impl Stores {
 
     /// A store that has never been served is probably just being created.
     pub fn evaluate(&self, verdict: &mut Verdict) {
-        let used = self.0.iter().filter(|row| row.snapshots > 0 || row.volume.is_some());
+        let used = self.0.iter().filter(|row| row.snapshots > 0 || row.volume.is_some() || row.server.is_some());
         let problems: Vec<_> = used.filter_map(|row| Some((row.label(), row.problem.as_deref()?))).collect();
         for (label, problem) in problems.iter().take(WARNINGS_MAX) {
             verdict.healthy = false;

@@ -2,11 +2,11 @@
 
 use crate::Verdict;
 use connect::monitor::Snapshot;
-use connect::snapshots::rewrite::Rewrite;
+use connect::snapshots::rewrite;
 use terminal::table::{Cell, Table};
 use terminal::units;
 use wire::status::{ClientReport, ClusterReport};
-use wire::volume::{IncompleteVolume, VolumeSummary, VolumeUser};
+use wire::volume::{IncompleteVolume, RestoreFault, VolumeSummary, VolumeUser};
 
 /// The most incomplete volumes that get a warning of their own.
 const WARNINGS_MAX: usize = 5;
@@ -50,10 +50,14 @@ pub fn table(volumes: &[VolumeSummary]) -> Table {
     Table { columns: &["VOLUME", "SIZE", "REPLICAS", "TIER", "OPEN BY"], rows: volumes.iter().map(row).collect() }
 }
 
-/// Warns of incomplete volumes. The cluster stays healthy, because none of its parts has failed.
+/// Warns of incomplete volumes. An interrupted command leaves the cluster healthy, because none of its parts has failed.
 pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
+    if let count @ 1.. = incomplete.iter().filter(|volume| RestoreFault::parse(&volume.operation).is_some()).count() {
+        verdict.limit(&format!("{count} volumes wait for `pstorage volume recover`"));
+    }
     for volume in incomplete.iter().take(WARNINGS_MAX) {
-        let (name, cause) = (String::from_utf8_lossy(&volume.name), Rewrite::parse(&volume.operation).explain());
+        let name = String::from_utf8_lossy(&volume.name);
+        let cause = rewrite::explain(&name, &volume.operation);
         verdict.next.push(format!("[volume-incomplete] volume `{name}` cannot be attached, because {cause}"));
     }
     if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {

@@ -83,6 +83,35 @@ fn a_command_is_added_restarted_moved_stopped_and_removed() -> Result<()> {
 }
 
 #[test]
+fn a_restore_of_the_metadata_runs_each_resource_of_the_backup_once() -> Result<()> {
+    let mut c = cluster("ha-restore", 1, 1, 12_000)?;
+    let script = c.path("server");
+    std::fs::write(&script, "exec 9>$1.lock; flock -n 9 || touch $1.twice; echo $$ >$1; exec sleep 999")?;
+    let add = |c: &ManualCluster, name: &str| {
+        c.ok(&format!("ha add {name} -- sh {} {}", script.display(), c.path(name).display()))
+    };
+    add(&c, "old")?;
+    c.ok("metadata backup backup")?;
+    add(&c, "new")?;
+    c.ok("ha move old")?;
+    c.kill("mds1")?;
+    std::fs::remove_dir_all(c.path("mds1"))?;
+    c.ok("metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+
+    wait_until("the end of the resource that the backup lacks", TIMEOUT, || is_running(&c, "new").is_ok_and(|is| !is))?;
+    wait_json(&c, "ha status", |status| status["resources"].as_array().is_some_and(|all| all.len() == 1))?;
+    wait_until("the resource of the backup", TIMEOUT, || {
+        node_of(&c, 0).is_ok() && is_running(&c, "old").is_ok_and(|is| is)
+    })?;
+    // The managers follow the configuration, although its revision has gone back.
+    add(&c, "new")?;
+    c.ok("ha stop old")?;
+    ensure!(!is_running(&c, "old")? && !c.path("old.twice").exists() && !c.path("new.twice").exists());
+    Ok(())
+}
+
+#[test]
 fn the_definition_of_a_guest_is_checked_and_made_the_same_for_all_nodes() -> Result<()> {
     let dir = std::env::temp_dir().join(format!("pstorage-test-ha-vm-{}", std::process::id()));
     let mut c = ManualCluster::new(&dir, fixture::program())?;

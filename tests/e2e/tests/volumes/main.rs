@@ -8,6 +8,7 @@ mod images;
 mod iscsi;
 mod multipath;
 mod nbd;
+mod restore;
 mod snapshots;
 
 use anyhow::Result;

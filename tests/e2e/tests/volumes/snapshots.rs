@@ -5,6 +5,7 @@ use anyhow::Result;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::Duration;
+use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
 use testkit::snapshots::{ActiveServer, NODES, Scene, start_agents};
@@ -109,7 +110,7 @@ fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
     assert_eq!(c.json("volume snapshots a")?["snapshots"][0]["clones"], json!(["b"]));
     assert_eq!(c.json("volume info b")?["clone_of"], "a@one");
 
-    c.refused("csnap resize a --size 1M", "never shrinks")?;
+    c.refused("csnap resize a --size 1M", "for what it holds")?;
     c.refused("volume delete a", "it has snapshots")?;
     c.refused("volume delete a@one", "has clones")?;
     c.refused("volume resize a --size 1G --shrink", "it has snapshots")?;
@@ -202,5 +203,36 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     io(&c, "other", "-c 'write -P 2 0 2M'")?;
     c.ok("volume snapshot other@new")?;
     c.refused("volume rollback other@old", "above its limit")?;
+    Ok(())
+}
+
+#[test]
+fn a_store_takes_a_limit_below_the_size_that_it_once_needed() -> Result<()> {
+    let mut c = with_agents("snapshot-limit")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    c.ok("volume create v --size 24M")?;
+    io(&c, "v", "-c 'write -P 1 0 24M'")?;
+    c.ok("volume snapshot v@a")?;
+    io(&c, "v", "-c 'write -P 2 0 24M'")?;
+    c.refused("csnap resize v --size 16M", "delete snapshots first")?;
+    c.sh("pstorage volume snapshot v@b; pstorage volume delete v@a")?;
+    wait_until("the space of the snapshot", TIMEOUT, || c.ok("csnap resize v --size 16M").is_ok())?;
+    io(&c, "v", "-c 'write -P 3 0 4M'")?;
+    assert!(io(&c, "v", "-c 'write -P 3 0 24M'").is_err_and(|e| e.to_string().contains("No space")));
+    io(&c, "v@b", "-c 'read -P 2 0 24M'").map(drop)
+}
+
+#[test]
+fn the_parent_of_a_running_clone_is_renamed() -> Result<()> {
+    let mut c = with_agents("snapshot-rename")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    c.ok("volume create gold --size 1M")?;
+    io(&c, "gold", "-c 'write -P 1 0 1M'")?;
+    c.sh("pstorage volume snapshot gold@a; pstorage volume clone gold@a guest")?;
+    let mut guest = NbdClient::connect(&c.path("nbd.sock"), "guest")?;
+    assert_eq!(guest.run(Request::Read { offset: 0, length: 512 })?, [1; 512]);
+    c.ok("volume rename gold old")?;
+    assert_eq!(guest.run(Request::Read { offset: 512 << 10, length: 512 })?, [1; 512]);
+    assert_eq!(c.json("volume info guest")?["clone_of"], "old@a");
     Ok(())
 }

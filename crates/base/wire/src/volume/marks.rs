@@ -1,10 +1,12 @@
 //! The extended attribute that makes a file take part in snapshots, and the lock by which a client shows that it knows.
 
-use super::ATTACHED_BYTE;
+use super::{ATTACHED_BYTE, RestoreFault};
 
 pub const MARKS_XATTR: &str = "trusted.pstorage.snapshots";
 /// Readers of a volume's snapshots lock this byte instead of [`ATTACHED_BYTE`].
 pub const READER_BYTE: u64 = ATTACHED_BYTE + (1 << 32);
+/// The gateways of clones lock this byte of the base's volume. They do not depend on its name.
+pub const BASE_READER_BYTE: u64 = READER_BYTE + 2;
 const FIRST_TRACKING_BYTE: u64 = ATTACHED_BYTE + (1 << 56);
 
 /// The value of [`MARKS_XATTR`]. Stores are named by their ids.
@@ -37,6 +39,10 @@ impl Marks {
         let clone = self.clone.map(|(store, id)| format!("clone={store:032x}:{id}"));
         let incomplete = self.incomplete.as_ref().map(|operation| format!("incomplete={operation}"));
         [origin, clone, incomplete].into_iter().flatten().collect::<Vec<_>>().join(" ").into_bytes()
+    }
+
+    pub fn restore_fault(&self) -> Option<RestoreFault> {
+        self.incomplete.as_deref().and_then(RestoreFault::parse)
     }
 
     /// The byte on which a session must have a lock in order to write the file, or to read a clone. It differs for other

@@ -25,6 +25,11 @@ pub(super) fn is_skipped<K: Kv>(kv: &K, chunk: ChunkId) -> bool {
     last_up_to(kv, chunk.0).is_some_and(|gap| gap.contains(&chunk.0))
 }
 
+/// Returns the ids that were skipped last, which is an empty range if none were.
+pub fn last_skipped<K: Kv>(kv: &K) -> std::ops::Range<u64> {
+    last_up_to(kv, u64::MAX).unwrap_or(u64::MAX..u64::MAX)
+}
+
 /// Makes `next` the next chunk id, unless that would lower it or leave too few ids.
 pub fn skip_ids<K: Kv>(kv: &mut K, next: ChunkId) {
     let current = table::counter(kv, system::NEXT_CHUNK, 1);

@@ -16,7 +16,7 @@ mod views;
 pub use admin_state::{AdminState, admin_state_since, serving};
 pub use alloc::{MINT_MAX, check_placement};
 pub use by_server::{Overlap, Redundancy, ReplicaIndex};
-pub use gaps::skip_ids;
+pub use gaps::{last_skipped, skip_ids};
 pub use index::Chunks;
 pub use record::{
     ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, last_index, losses, mapped, mapped_after,

@@ -157,7 +157,11 @@ impl Copier {
                 let bytes = base.bytes(&(chunk..chunk + 1));
                 overlap(&bytes, discarded) == bytes && !self.contended.contains(&(chunk / REGION_CHUNKS))
             };
-            let longest = if is_discarded(first) { RANGE_MAX } else { DATA_MAX / u64::from(base.chunk_size) };
+            // Aligned runs put a write into every chunk of the file that a discard touches. After a restore of the
+            // metadata, a chunk that the file lacks therefore shows that it was untouched at the backup.
+            let aligned = RANGE_MAX - first % RANGE_MAX;
+            let longest =
+                if is_discarded(first) { aligned } else { aligned.min(DATA_MAX / u64::from(base.chunk_size)) };
             let is_alike = |c: &u64| self.knows(*c) && !self.own.is_set(*c) && is_discarded(*c) == is_discarded(first);
             chunks.start += chunks.clone().take(longest as usize).take_while(is_alike).count() as u64;
             let run = first..chunks.start;

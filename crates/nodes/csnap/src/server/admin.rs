@@ -40,6 +40,13 @@ pub(super) fn step(shared: &mut Shared, parties: &mut Parties, client: u64, requ
             return lookup::runs(store, from.id..to, first.min(end)..end);
         }
         Admin::SetSchedule(schedule) => set_schedule(store, schedule)?,
+        Admin::ChangeMap { clone, ref chunks, is_own } => return lookup::change_map(store, clone, chunks, is_own),
+        Admin::Configure { size_limit: Some(limit), .. } if limit < store.limit_min() => {
+            return Err(failed(format!(
+                "the store needs {} bytes for what it holds; choose at least that limit, or delete snapshots first",
+                store.limit_min()
+            )));
+        }
         Admin::Configure { size_limit, when_full } => store.update_catalog(|catalog| {
             catalog.size_limit = size_limit.unwrap_or(catalog.size_limit);
             catalog.when_full = when_full.unwrap_or(catalog.when_full);

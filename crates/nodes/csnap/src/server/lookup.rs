@@ -74,8 +74,25 @@ pub(super) fn mark(store: &mut Store, party: Party, id: u32, chunks: &Range<u64>
     }
     if linked_clone(store, id)?.is_some() {
         for word in chunks.start / 64..chunks.end.div_ceil(64) {
-            let bits = (0..64).filter(|bit| chunks.contains(&(word * 64 + bit))).fold(0, |bits, bit| bits | 1 << bit);
-            store.mark_clone(id, word, bits)?;
+            store.mark_clone(id, word, bits_of(chunks, word))?;
+        }
+    }
+    Ok(Reply::Done)
+}
+
+fn bits_of(chunks: &Range<u64>, word: u64) -> u64 {
+    (0..64).filter(|bit| chunks.contains(&(word * 64 + bit))).fold(0, |bits, bit| bits | 1 << bit)
+}
+
+pub(super) fn change_map(store: &mut Store, id: u32, chunks: &Range<u64>, is_own: bool) -> Step {
+    let words = chunks.start / 64..chunks.end.div_ceil(64);
+    check_range(&words)?;
+    linked_clone(store, id)?.ok_or_else(|| failed("the volume is no longer a clone"))?;
+    for (word, old) in words.clone().zip(store.clone_map(id, words)?) {
+        match bits_of(chunks, word) {
+            bits if is_own && old & bits != bits => store.mark_clone(id, word, bits)?,
+            bits if !is_own && old & bits != 0 => store.unmark_clone(id, word, bits)?,
+            _ => {}
         }
     }
     Ok(Reply::Done)

@@ -104,7 +104,9 @@ fn samples() -> Vec<Message> {
         .chain(admin.map(Request::Admin))
         .map(|request| Message::Call(Call { store: StoreId(7), id: 8, request }));
     let results = replies.into_iter().chain(directives).map(Ok).chain(refusals.map(Err));
-    calls.chain(results.map(|result| Message::Answer(Answer { id: 9, result }))).collect()
+    let later = [Admin::ChangeMap { clone: 1, chunks: 2..3, is_own: true }];
+    let later = later.map(|admin| Message::Call(Call { store: StoreId(7), id: 8, request: Request::Admin(admin) }));
+    calls.chain(results.map(|result| Message::Answer(Answer { id: 9, result }))).chain(later).collect()
 }
 
 #[test]

@@ -2,8 +2,10 @@
 //! chunks. See `docs/internals/protocols/restore.md`.
 
 mod lost;
+mod marking;
 mod plan;
 mod survey;
+mod volumes;
 
 use crate::context::Context;
 use crate::hold::Hold;
@@ -14,10 +16,11 @@ use crate::takeovers::Takeovers;
 use crate::views::Views;
 use host::node::Effects;
 use lost::LostScan;
+use marking::Marking;
 use meta_state::{Command, Restore, SalvageStep, messages};
 use std::collections::BTreeSet;
 use survey::Survey;
-use types::{ChunkId, CsId, InodeId, Nanos, NodeId};
+use types::{ChunkId, CsId, Incarnation, InodeId, Nanos, NodeId};
 use wire::admin::{FileProblem, ReplicaSummary, Reply, RestoreStatus};
 
 /// How long a restore waits for further chunk servers that the restored metadata does not know.
@@ -43,7 +46,9 @@ pub(crate) struct Salvage {
 #[derive(Debug)]
 struct Reconciling {
     survey: Survey,
-    /// The last chunk that was reconciled, once the survey is complete.
+    /// Set once the survey is complete. It needs the views of the backup, so it comes before the chunks.
+    marking: Option<Marking>,
+    /// The last chunk that was reconciled, once the marking is complete.
     cursor: Option<ChunkId>,
     is_proposed: bool,
 }
@@ -113,6 +118,7 @@ impl SalvageHandler<'_> {
         if let Some(restore) = restore {
             let new = || Reconciling {
                 survey: Survey::new(self.leases.mint().0, None, cx.now),
+                marking: None,
                 cursor: None,
                 is_proposed: false,
             };
@@ -139,10 +145,15 @@ impl SalvageHandler<'_> {
     }
 
     fn step_restore(&mut self, restore: &Restore, mut reconciling: Reconciling, fx: &mut Effects) -> Reconciling {
-        if reconciling.cursor.is_none() {
-            let is_complete = self.poll(&mut reconciling.survey, fx)
-                && self.cx.now.since(reconciling.survey.grown_at) >= UNKNOWN_SERVERS_WAIT;
-            reconciling.cursor = is_complete.then_some(ChunkId::NONE);
+        if reconciling.marking.is_none()
+            && self.poll(&mut reconciling.survey, fx)
+            && self.cx.now.since(reconciling.survey.grown_at) >= UNKNOWN_SERVERS_WAIT
+        {
+            let operations = volumes::mark(&self.cx.state, restore, &reconciling.survey);
+            reconciling.marking = Some(Marking::new(Incarnation(self.leases.mint().0), operations));
+        }
+        if reconciling.marking.as_mut().is_some_and(|marking| marking.advance(self.cx, self.log)) {
+            reconciling.cursor.get_or_insert(ChunkId::NONE);
         }
         let Some(after) = reconciling.cursor.filter(|_| !reconciling.is_proposed) else { return reconciling };
         let (known, listed) = (self.cx.state.chunks_after(after), reconciling.survey.chunks_after(after));

@@ -23,7 +23,7 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
     };
     let Some(inode) = state.inode(record.ino) else { return vec![] };
     let start = u64::from(record.index) << inode.layout.chunk_log2;
-    let Some((view, best)) = choose_view(found).filter(|view| !is_outdated(&record, view)).zip(newest(found)) else {
+    let Some((view, best)) = usable_view(&record, found).zip(newest(found)) else {
         if found.is_empty() && (start >= inode.attr.size || inode.inline) {
             return vec![step(SalvageStep::Unmap { chunk })]; // It was allocated but never written.
         }
@@ -52,6 +52,11 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
     commands
 }
 
+/// Returns the view of a known chunk, or `None` if it is lost.
+pub(super) fn usable_view(record: &ChunkRecord, found: &[Found]) -> Option<RebuiltView> {
+    choose_view(found).filter(|view| !is_outdated(record, view))
+}
+
 /// Returns true if all chosen replicas had already been dropped in the restored metadata.
 fn is_outdated(record: &ChunkRecord, view: &RebuiltView) -> bool {
     let newest_member = record.view.members.iter().map(|m| m.copy).max();
@@ -59,7 +64,7 @@ fn is_outdated(record: &ChunkRecord, view: &RebuiltView) -> bool {
 }
 
 /// Returns true if the replica's newest record was written after the restored metadata was saved.
-fn is_modified(restore: &Restore, attr: &Attr, r: &ReplicaSummary) -> bool {
+pub(super) fn is_modified(restore: &Restore, attr: &Attr, r: &ReplicaSummary) -> bool {
     (r.session >= restore.first_lost_session && r.session != SessionId::GROUP)
         || r.mtime > attr.mtime.max(attr.ctime)
         || (r.truncate_gen, r.file_end) > (attr.truncate_gen, attr.size)

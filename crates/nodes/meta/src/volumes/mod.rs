@@ -2,7 +2,7 @@
 
 mod stores;
 
-pub(crate) use stores::{bypasses_snapshots, check_removal};
+pub(crate) use stores::{bypasses_snapshots, check_removal, marks, xattr};
 
 use crate::context::Context;
 use crate::log::RaftLog;
@@ -99,9 +99,24 @@ fn is_responding(client: &Attached, now: Nanos) -> bool {
     client.reset.is_none() && now.since(client.last_seen) < SILENCE
 }
 
+/// Returns the names and inodes of all files in a directory below the root.
+pub(crate) fn files_in(state: &State, directory: &str) -> Vec<(Vec<u8>, InodeId)> {
+    let (mut files, mut next) = (Vec::new(), Some(Vec::new()));
+    while let Some(after) = next {
+        let entries;
+        (entries, next) = page_of(state, directory, after);
+        files.extend(entries.into_iter().map(|entry| (entry.name, entry.attr.ino)));
+    }
+    files
+}
+
 /// Returns a page of the volumes' files, and the name after which the listing continues.
 fn page(state: &State, after: Vec<u8>) -> (Vec<DirEntry>, Option<Vec<u8>>) {
-    let page = match state.query(&MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() }) {
+    page_of(state, DIRECTORY, after)
+}
+
+fn page_of(state: &State, directory: &str, after: Vec<u8>) -> (Vec<DirEntry>, Option<Vec<u8>>) {
+    let page = match state.query(&MetaOp::Lookup { parent: ROOT, name: directory.into() }) {
         Ok(MetaOutcome::Attr { attr, .. }) => {
             state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: VOLUMES_PER_PAGE }).ok()
         }

@@ -15,14 +15,14 @@ use wire::volume::{
 const STORES_PER_PAGE: u32 = 256;
 const STATUS_MAX: usize = 4096;
 
-fn xattr(state: &State, ino: InodeId, name: &str) -> Option<Vec<u8>> {
+pub(crate) fn xattr(state: &State, ino: InodeId, name: &str) -> Option<Vec<u8>> {
     match state.query(&MetaOp::Getxattr { ino, name: name.into() }) {
         Ok(MetaOutcome::Body(value)) => Some(value),
         _ => None,
     }
 }
 
-pub(super) fn marks(state: &State, ino: InodeId) -> Option<Marks> {
+pub(crate) fn marks(state: &State, ino: InodeId) -> Option<Marks> {
     xattr(state, ino, MARKS_XATTR).map(|value| Marks::decode(&value))
 }
 
@@ -39,14 +39,16 @@ pub(crate) fn bypasses_snapshots(state: &State, ino: InodeId, session: SessionId
     let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
     // A lock on the whole file proves nothing.
     let has_lock = |byte| held.iter().any(|lock| (lock.owner.session, lock.start) == (session, byte));
-    // A resumed stream relies on what it has written so far. Its command has one of these locks.
-    let is_rewriting = || {
-        has_lock(ATTACHED_BYTE)
-            || held
-                .iter()
-                .any(|lock| lock.owner.session == session && (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)))
+    let has_change_lock = || {
+        held.iter().any(|lock| lock.owner.session == session && (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)))
     };
-    if marks.incomplete.is_some() && want != LeaseKind::Read && !is_rewriting() {
+    let is_refused = match marks.restore_fault() {
+        // Gateways may have had the volume open since before the restore.
+        Some(fault) => (want != LeaseKind::Read || fault.clone_has_gaps) && !has_change_lock(),
+        // A resumed stream relies on what it has written so far. Its command has one of these locks.
+        None => marks.incomplete.is_some() && want != LeaseKind::Read && !has_lock(ATTACHED_BYTE) && !has_change_lock(),
+    };
+    if is_refused {
         return true;
     }
     let is_aware = |is_writer| marks.tracking_byte(is_writer).is_none_or(has_lock);

@@ -5,6 +5,7 @@ mod backup_file;
 mod files;
 mod rebuild;
 mod restore;
+mod volumes;
 
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;

@@ -1,12 +1,15 @@
 //! `csnap`: snapshot stores and their servers, which `volume snapshot` otherwise creates and runs by itself.
 
 mod membership;
+mod opening;
 pub mod schedule;
 mod server;
 mod shared;
 pub mod show;
 mod stores;
 mod warden;
+
+pub use stores::check_in_cluster;
 
 use crate::volumes::volume::{Outcome, with_link};
 use agentd::Services;
@@ -96,7 +99,7 @@ The exit code is 3 if writes to an origin wait or fail, a store is damaged, or a
   pstorage -c mycl csnap resize vm1 --size 50G --when-full drop
   pstorage -c mycl csnap resize /dev/sdc --size unlimited       use a disk that has been enlarged
 
-A store grows while it is in use, and never shrinks.")]
+A store grows while it is in use. The limit may be lowered as far as the store's content allows.")]
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Resize {
         store: String,
@@ -232,10 +235,9 @@ pub fn csnap(at: &ClusterSpec, a: &Csnap) -> Result<ExitCode> {
         })?,
         Command::Resize { store, size, when_full } => with_link(at, |link| {
             let mut admin = Opened::new(link, store)?.admin;
-            stores::check_limit(*size, admin.status(Some(link))?.size)?;
             admin.call(Some(link), Admin::Configure { size_limit: *size, when_full: when_full.map(Into::into) })?;
             let status = admin.status(Some(link))?;
-            let text = format!("The store has {}. {}.", units::bytes(status.size), show::growth(&status.catalog));
+            let text = format!("The store uses {}. {}.", units::bytes(status.used), show::growth(&status.catalog));
             Ok(Outcome { text, json: show::store_json(admin.store, &status) })
         })?,
     };

@@ -5,6 +5,7 @@ mod image;
 mod import;
 mod pipeline;
 mod receive;
+mod recover;
 mod rollback;
 mod send;
 pub mod settings;
@@ -150,6 +151,7 @@ The clone may be in use. An interrupted command can be run again.")]
     Rollback(rollback::Rollback),
     Send(send::Send),
     Receive(receive::Receive),
+    Recover(recover::Recover),
 }
 
 #[derive(Clone, Copy)]
@@ -213,6 +215,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Snapshots { name } => return snapshot::list(at, name, a.json),
         Command::Send(send) => return send::send(at, send),
         Command::Receive(receive) => return receive::receive(at, receive, a.json),
+        Command::Recover(recover) => return recover::recover(at, recover, a.json),
         Command::Rollback(rollback) => rollback::rollback(at, rollback)?,
         Command::Flatten { name, quiet } => snapshot::flatten(at, name, *quiet)?,
         Command::Snapshot(take) => with_link(at, |link| snapshot::take(link, take))?,

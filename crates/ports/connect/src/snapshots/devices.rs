@@ -7,19 +7,26 @@ use csnap_store::StoreId;
 use gateway::{LocalFiles, Storage};
 use std::time::Duration;
 use types::{ClusterId, Incarnation, Nanos};
-use volume::{FIRST_READER_NUMBER, FIRST_TICKET, Volumes};
+use volume::{FIRST_BASE_NUMBER, FIRST_READER_NUMBER, FIRST_TICKET, Volumes};
 
 pub(crate) struct Devices {
     pub volumes: Volumes,
-    /// The origins of open snapshots.
+    /// The origins of the snapshots that were opened by name.
     readers: Volumes,
+    /// The origins of the snapshots that clones read from.
+    bases: Volumes,
     /// Replaces the volumes. It has one file, which is the origin of the store if there is one.
     pub local: Option<(LocalFiles, Option<StoreId>)>,
 }
 
 impl Devices {
     pub fn new(cluster: ClusterId, me: Incarnation) -> Devices {
-        Devices { volumes: Volumes::new(cluster, me), readers: Volumes::for_snapshot_readers(cluster, me), local: None }
+        let (readers, bases) = (Volumes::for_snapshot_readers(cluster, me), Volumes::for_bases(cluster, me));
+        Devices { volumes: Volumes::new(cluster, me), readers, bases, local: None }
+    }
+
+    fn all(&mut self) -> [&mut Volumes; 3] {
+        [&mut self.volumes, &mut self.readers, &mut self.bases]
     }
 
     fn named(&mut self) -> &mut dyn Backend {
@@ -27,29 +34,39 @@ impl Devices {
     }
 
     fn owner(&mut self, handle: Handle) -> &mut dyn Backend {
-        if handle.0 >= FIRST_READER_NUMBER { &mut self.readers } else { self.named() }
+        match handle.0 {
+            FIRST_BASE_NUMBER.. => &mut self.bases,
+            FIRST_READER_NUMBER.. => &mut self.readers,
+            _ => self.named(),
+        }
     }
 
     pub fn take_operations(&mut self, now: Nanos) -> impl Iterator<Item = (u64, ClientOp)> {
-        self.volumes.take_operations(now).chain(self.readers.take_operations(now))
+        self.volumes
+            .take_operations(now)
+            .chain(self.readers.take_operations(now))
+            .chain(self.bases.take_operations(now))
     }
 
     pub fn deadline(&self) -> Nanos {
-        self.volumes.deadline().min(self.readers.deadline())
+        self.volumes.deadline().min(self.readers.deadline()).min(self.bases.deadline())
     }
 
     pub fn on_client_event(&mut self, event: &client::Event) {
-        self.volumes.on_client_event(event);
-        self.readers.on_client_event(event);
+        self.all().into_iter().for_each(|volumes| volumes.on_client_event(event));
     }
 
     pub fn on_finished(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
-        let owner = if ticket >= FIRST_TICKET + FIRST_READER_NUMBER { &mut self.readers } else { &mut self.volumes };
+        let owner = match ticket.saturating_sub(FIRST_TICKET) {
+            FIRST_BASE_NUMBER.. => &mut self.bases,
+            FIRST_READER_NUMBER.. => &mut self.readers,
+            _ => &mut self.volumes,
+        };
         owner.on_finished(ticket, result);
     }
 
     pub fn collect_local_results(&mut self) {
-        for line in self.volumes.take_log().into_iter().chain(self.readers.take_log()) {
+        for line in self.all().into_iter().flat_map(Volumes::take_log) {
             tracing::warn!("{line}");
         }
         if let Some(Err(e)) = self.local.as_mut().map(|(files, _)| files.wait(Duration::ZERO)) {
@@ -74,9 +91,11 @@ impl Backend for Devices {
     fn take_events(&mut self, events: &mut Vec<Event>) {
         self.named().take_events(events);
         self.readers.take_events(events);
+        self.bases.take_events(events);
     }
     fn is_idle(&self) -> bool {
-        self.volumes.is_idle() && self.readers.is_idle() && self.local.as_ref().is_none_or(|(files, _)| files.is_idle())
+        [&self.volumes, &self.readers, &self.bases].into_iter().all(Volumes::is_idle)
+            && self.local.as_ref().is_none_or(|(files, _)| files.is_idle())
     }
 }
 
@@ -85,7 +104,7 @@ impl Files for Devices {
         match (name, &mut self.local) {
             (OriginName::Volume(name), Some((files, _))) => files.open(tag, name, Access::ReadOnly),
             (OriginName::Volume(name), None) => self.readers.open(tag, name, Access::ReadOnly),
-            (OriginName::Device(id), _) => self.readers.open_device(tag, *id),
+            (OriginName::Device(id), _) => self.bases.open_device(tag, *id),
         }
     }
 
@@ -93,7 +112,8 @@ impl Files for Devices {
         if let Some((_, origin)) = self.local {
             return Some((0, Marks { origin, clone: None }));
         }
-        let (number, marks) = self.volumes.marks(handle).or_else(|| self.readers.marks(handle))?;
+        let (number, marks) =
+            [&self.volumes, &self.readers, &self.bases].into_iter().find_map(|set| set.marks(handle))?;
         Some((
             number,
             Marks { origin: marks.origin.map(StoreId), clone: marks.clone.map(|(store, id)| (StoreId(store), id)) },
@@ -101,7 +121,7 @@ impl Files for Devices {
     }
 
     fn take_remarked(&mut self) -> Option<Remarked> {
-        let (file, requests) = self.volumes.take_remarked().or_else(|| self.readers.take_remarked())?;
+        let (file, requests) = self.all().into_iter().find_map(Volumes::take_remarked)?;
         Some(Remarked { file, requests })
     }
 }

@@ -46,6 +46,11 @@ impl BlockingDisk<'_> {
         Ok(BlockingDisk { storage, handle, size: info.size })
     }
 
+    /// Continues with the handle and the size of an earlier one.
+    pub fn resume(storage: &mut dyn Storage, handle: Handle, size: u64) -> BlockingDisk<'_> {
+        BlockingDisk { storage, handle, size }
+    }
+
     /// Closes the device, and waits until the backend has let go of it.
     pub fn close(self) -> Result<()> {
         self.storage.close(self.handle);

@@ -5,6 +5,7 @@
 use super::admin::{StoreAdmin, unexpected};
 use super::disk::{BlockingDisk, STORE_DEVICE};
 use super::registry::{self, Report};
+use super::restore;
 use super::rewrite::Rewrite;
 use crate::ClusterStorage;
 use crate::cluster::ClusterSpec;
@@ -293,7 +294,10 @@ pub fn take(link: &mut Link, members: &mut [Member<'_>]) -> Result<()> {
     let started = Instant::now();
     loop {
         let (mut pauses, mut taken) = (Vec::new(), 0);
-        let Err(error) = try_to_take(link, members, &mut pauses, &mut taken) else { return Ok(()) };
+        let Err(error) = try_to_take(link, members, &mut pauses, &mut taken) else {
+            members.iter_mut().for_each(|member| record_generation(link, member.admin));
+            return Ok(());
+        };
         let is_temporary = matches!(error.downcast_ref(), Some(Refusal::Busy(_) | Refusal::PauseEnded));
         let mut cleanup = Ok(());
         for (member, pause) in members.iter_mut().zip(pauses).skip(taken) {
@@ -312,6 +316,14 @@ pub fn take(link: &mut Link, members: &mut [Member<'_>]) -> Result<()> {
             return Err(error);
         }
         link.sleep(RETRY_INTERVAL)?;
+    }
+}
+
+/// The snapshot exists by now, so a failure is no error. The store's next server makes up for it.
+fn record_generation(link: &mut Link, admin: &mut StoreAdmin) {
+    let status = admin.status(Some(link));
+    if let Err(e) = status.and_then(|status| restore::record_generation(link, admin.store, status.catalog.generation)) {
+        tracing::warn!("a restore of the metadata may not recognise the new snapshot: {e:#}");
     }
 }
 

@@ -18,6 +18,9 @@ use wire::volume::{MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, StoreMsg,
 /// The directory below the root with an empty file for each store whose servers the agents run.
 pub const SERVICES_DIRECTORY: &str = ".snapshot-servers";
 
+/// Starts the [`Report::waiting`] of a server that is about to exit.
+pub const CANNOT_OPEN: &str = "cannot open the store";
+
 pub fn group_name(store: StoreId) -> String {
     format!("csnap/{store}")
 }
@@ -54,6 +57,8 @@ impl Report {
 pub fn server_node(summary: &StoreSummary) -> Result<&str, String> {
     let report = Report::of(summary);
     match (&summary.active, report.waiting) {
+        // Each standby tries in turn, so there are moments without a server.
+        (_, Some(why)) if why.starts_with(CANNOT_OPEN) => Err(format!("its last server {why}")),
         (None, _) => Err("no server is active; start an agent, or for a shared disk `pstorage csnap agent`".into()),
         (Some((node, epoch)), _) if epoch.0 != report.epoch => Err(format!("the server on node `{node}` is starting")),
         (Some((node, _)), Some(why)) => Err(format!("the server on node `{node}` {why}")),
@@ -163,6 +168,12 @@ pub fn store_file(link: &mut Link, store: StoreId) -> Result<VolumeFile> {
     let found = parent.map(|parent| volumes::lookup(link, parent, &store.to_string())).transpose()?.flatten();
     let missing = || format!("the cluster has no snapshot store {store}; `pstorage csnap status` lists those it has");
     found.map(|(_, file)| file).with_context(missing)
+}
+
+/// Like [`store_file`], but leaves the server its lease.
+pub fn store_inode(link: &mut Link, store: StoreId) -> Result<InodeId> {
+    let found = volumes::peek_in(link, STORES_DIRECTORY, &store.to_string())?;
+    found.map(|(ino, _)| ino).with_context(|| format!("the snapshot store {store} has been removed"))
 }
 
 /// Gives a store's file its name. With `is_managed`, the agents start to serve it.

@@ -8,7 +8,7 @@ use crate::volumes::{self, VolumeFile};
 use anyhow::{Result, bail, ensure};
 use csnap_store::Snapshot;
 use types::InodeId;
-use wire::volume::{ATTACHED_BYTE, OPENER_XATTR};
+use wire::volume::{ATTACHED_BYTE, OPENER_XATTR, RestoreFault};
 
 /// How much of a stream a volume has.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,6 +86,11 @@ impl Rewrite {
     }
 
     pub fn record(&self, link: &mut Link, ino: InodeId) -> Result<()> {
+        // Rewriting a volume resolves only an earlier rewrite.
+        let fault = registry::marks(link, ino)?.restore_fault();
+        if let Some(fault) = fault.filter(|fault| fault.clone_has_gaps || fault.has_reservations) {
+            bail!("{}", fault.explain("VOLUME"));
+        }
         registry::change_marks(link, ino, |marks| marks.incomplete = Some(self.text()))
     }
 
@@ -102,7 +107,13 @@ pub fn finish(link: &mut Link, ino: InodeId) -> Result<()> {
 }
 
 pub fn check_complete(link: &mut Link, file: &VolumeFile) -> Result<()> {
-    Rewrite::of(link, file.ino)?.map_or(Ok(()), |rewrite| bail!("in volume `{}`, {}", file.name, rewrite.explain()))
+    let mark = registry::marks(link, file.ino)?.incomplete;
+    mark.map_or(Ok(()), |mark| bail!("in volume `{}`, {}", file.name, explain(&file.name, &mark)))
+}
+
+/// Says why a volume is incomplete, and how to go on. `mark` is from an operation or from a restore of the metadata.
+pub fn explain(volume: &str, mark: &str) -> String {
+    RestoreFault::parse(mark).map_or_else(|| Rewrite::parse(mark).explain(), |fault| fault.explain(volume))
 }
 
 /// Runs `work` while no gateway can open a volume.

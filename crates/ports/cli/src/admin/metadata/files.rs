@@ -92,17 +92,26 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
         "the restore has not finished, so the report is incomplete; `pstorage status` shows what it waits for"
     );
     let (files, as_of) = (list(&mut leader, |after| Request::RestoreReport { after })?, restore.map(|r| r.as_of));
+    let volumes = if as_of.is_some() { super::volumes::findings(at, &mut leader)? } else { Vec::new() };
     if a.json {
-        println!("{}", json!({ "restored_as_of": as_of, "files": files.iter().map(file_json).collect::<Value>() }));
+        let files: Value = files.iter().map(file_json).collect();
+        println!("{}", json!({ "restored_as_of": as_of, "files": files, "volumes": volumes }));
         return Ok(());
     }
     if let Some(time) = as_of.map(units::time) {
         println!(
             "The metadata was restored as of {time}. Names, attributes and files of up to 2 KiB are as they were then."
         );
+        println!(
+            "So are iSCSI targets, CHAP accounts, reservations and the HA configuration; repeat later changes to them."
+        );
     }
     println!("{} files may be stale or incomplete.", files.len());
     print_files(&files);
+    if !volumes.is_empty() {
+        println!();
+    }
+    volumes.iter().for_each(|finding| println!("Volume `{}`: {}.", finding.volume, finding.problem));
     Ok(())
 }
 

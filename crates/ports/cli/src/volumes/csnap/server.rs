@@ -1,8 +1,9 @@
 //! `csnap server`: waits as a standby, takes a store over from its earlier servers, and serves it.
 
 use super::membership::Membership;
+use super::opening::{Opened, Opener, WasRemoved};
 use super::warden::{Task, Warden};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use block::{Access, Backend, Event, Handle};
 use client::{ClientAnswer, ClientOp};
 use connect::ClusterStorage;
@@ -11,13 +12,14 @@ use connect::leader::Leader;
 use connect::link::Link;
 use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::channel::{Channel, Delivery};
-use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
+use connect::snapshots::disk::{STORE_DEVICE, shared_device};
 use connect::snapshots::presence::{self, Presence, Process};
-use connect::snapshots::registry::{self, Report};
+use connect::snapshots::registry::{self, CANNOT_OPEN, Report};
+use connect::snapshots::restore::UNUSABLE;
 use connect::volumes::SIZE_MAX;
-use csnap::protocol::{Admin, Answer, Message, Reply};
+use csnap::protocol::{Admin, Answer, Message, Refusal, Reply};
 use csnap::{Output, Rules, Server};
-use csnap_store::{Stamp, Store, StoreId, Tuning};
+use csnap_store::StoreId;
 use daemon::{logging, notify};
 use gateway::Storage;
 use net::{Loop, SignalFlag};
@@ -27,7 +29,6 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::InodeId;
-use wire::names::{MetaOp, MetaOutcome};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const STANDBY_WAIT: Duration = Duration::from_millis(500);
@@ -41,6 +42,9 @@ const STAMP_INTERVAL: Duration = Duration::from_secs(1);
 const STAMP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A local file's new size is seen within this time, if it has one.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// A store counts as unusable after this many failures in a row. One may only report writes that a power failure has lost.
+const OPEN_ATTEMPTS: u32 = 3;
+const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 /// The agent allows ten seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -127,7 +131,7 @@ fn lock_memory() {
     }
 }
 
-fn copy_error(store: StoreId) -> anyhow::Error {
+pub(super) fn copy_error(store: StoreId) -> anyhow::Error {
     anyhow::anyhow!(
         "this device is an outdated copy of snapshot store {store}, which has been used elsewhere; use the original"
     )
@@ -198,12 +202,16 @@ impl Standby<'_> {
         if !self.exclude_predecessors(&process, &report)? {
             return process.forget(self.storage.link(), self.file).map(|()| None);
         }
-        let opened = self.open_store(report.stamp);
+        let Some(opened) = self.open_store(&report).transpose() else {
+            // A store that is being removed has no file any more.
+            _ = process.forget(self.storage.link(), self.file);
+            return Ok(None);
+        };
         if let Err(e) = &opened {
-            report.waiting = Some(format!("cannot open the store: {e:#}"));
+            report.waiting = Some(format!("{CANNOT_OPEN}: {e:#}"));
         }
         report.publish(self.storage.link(), self.file)?;
-        let (store, handle, size) = opened?;
+        let Opened { store, handle, size } = opened?;
         let mut server = Server::new(store, epoch, host::clock::now(), Rules::ALL);
         server.renew_stamp();
         tracing::info!(
@@ -244,17 +252,80 @@ impl Standby<'_> {
         Ok(false)
     }
 
-    /// Returns the store with its device's handle and size.
-    fn open_store(&mut self, stamp: Stamp) -> Result<(Store, Handle, u64)> {
-        let size = match self.storage.link().meta(MetaOp::Getattr { ino: self.file })?? {
-            MetaOutcome::Attr { attr, .. } => Some(attr.size).filter(|_| self.shared.is_none()),
-            other => bail!("unexpected reply from the cluster: {other:?}"),
-        };
-        let mut disk = BlockingDisk::open(&mut self.storage, Access::ReadWrite)?;
-        disk.size = size.unwrap_or(disk.size);
-        let identity = csnap_store::identify(&mut disk)?;
-        ensure!(identity.superblock.id == self.store && identity.stamp >= stamp, copy_error(self.store));
-        Ok((Store::open(&mut disk, Tuning::default())?, disk.handle, disk.size))
+    /// Opens the store. One in the cluster that no server could open is refused instead, so that its users get an error and
+    /// do not wait. Returns `None` if the server is stopped meanwhile.
+    fn open_store(&mut self, report: &Report) -> Result<Option<Opened>> {
+        let opener = Opener::new(self.storage.link(), self.store, self.file, self.shared.is_some())?;
+        let (sessions_lost, mut failures) = (self.storage.sessions_lost(), 0);
+        while !self.must_stop() {
+            let error = match opener.open(&mut self.storage, report.stamp) {
+                Ok(opened) => return Ok(Some(opened)),
+                Err(error) => error,
+            };
+            let is_usual = self.shared.is_none() && self.storage.sessions_lost() == sessions_lost;
+            let Some(cause) = lasting_cause(&error).filter(|_| is_usual) else { return Err(error) };
+            failures += 1;
+            if failures == OPEN_ATTEMPTS {
+                opener.block_clones(self.storage.link())?;
+            }
+            if failures >= OPEN_ATTEMPTS {
+                let problem = self.describe_unusable(&opener, report, &cause)?;
+                if failures == OPEN_ATTEMPTS {
+                    tracing::warn!("the origin's {problem}");
+                }
+                Report { problem: Some(problem.clone()), ..report.clone() }.publish(self.storage.link(), self.file)?;
+                self.refuse_calls(&format!("the volume's {problem}"))?;
+                if registry::summary(&mut self.leader, self.store)?.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn describe_unusable(&mut self, opener: &Opener, report: &Report, cause: &str) -> Result<String> {
+        let name =
+            report.origin.map(|ino| registry::volume_name(&mut self.leader, InodeId(ino))).transpose()?.flatten();
+        Ok(match opener.follows_restore() {
+            true => format!(
+                "{UNUSABLE} ({cause}). It may have been removed after the metadata backup that was restored; run `pstorage \
+                 volume recover {}`",
+                name.as_deref().unwrap_or("--all")
+            ),
+            false => format!(
+                "{UNUSABLE} ({cause}); if it cannot be restored, remove it with `pstorage csnap rmsnapstore {}`",
+                name.unwrap_or_else(|| self.store.to_string())
+            ),
+        })
+    }
+
+    /// Answers all calls with an error, until it is time to try the store again.
+    fn refuse_calls(&mut self, why: &str) -> Result<()> {
+        let until = Instant::now() + REOPEN_INTERVAL;
+        while Instant::now() < until && !self.must_stop() {
+            for delivery in self.channel.receive(STATUS_INTERVAL)? {
+                if let Delivery::Message(client, Message::Call(call)) = delivery {
+                    let answer = Answer { id: call.id, result: Err(Refusal::Failed(why.into())) };
+                    self.channel.send(client, &Message::Answer(answer));
+                }
+            }
+            self.channel.flush()?;
+            self.storage.wait(Duration::ZERO)?;
+            self.membership.check()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns why a store cannot be opened, if another server would fail in the same way.
+fn lasting_cause(error: &anyhow::Error) -> Option<String> {
+    use csnap_store::Error::{Corrupt, Disk, NotAStore, TooSmall};
+    match error.downcast_ref() {
+        Some(Corrupt(what)) => Some(what.clone()),
+        Some(NotAStore) => Some("it has no superblock".into()),
+        Some(TooSmall { has, needs }) => Some(format!("its file has {has} of {needs} bytes")),
+        Some(Disk(block::Error::Io(why))) => Some(why.clone()),
+        _ => error.is::<WasRemoved>().then(|| WasRemoved.to_string()),
     }
 }
 

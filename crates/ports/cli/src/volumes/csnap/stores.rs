@@ -92,10 +92,10 @@ pub struct Check {
     data: bool,
 }
 
-pub fn check_limit(limit: Option<u64>, size: u64) -> Result<()> {
+fn check_limit(limit: Option<u64>, size: u64) -> Result<()> {
     ensure!(
         limit.is_none_or(|limit| limit >= size),
-        "the store already has {}, and never shrinks; choose a limit of at least {size} bytes",
+        "the store's device has {}; choose a limit of at least {size} bytes",
         units::bytes(size)
     );
     Ok(())
@@ -232,6 +232,13 @@ fn abandon(link: &mut Link, store: StoreId, a: &Remove) -> Result<()> {
     Ok(())
 }
 
+fn erase_superblock(path: &Path) -> Result<()> {
+    let mut files = shared_device(STORE_DEVICE, path, Access::ReadWrite)?;
+    let mut disk = BlockingDisk::open(&mut files, Access::ReadWrite)?;
+    disk.write(0, vec![0; types::BLOCK as usize].into())?;
+    Ok(disk.flush()?)
+}
+
 pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
     let (store, mut leader) = (resolve(link, &a.store)?, Leader::open(&link.at)?);
     let summary = registry::summary(&mut leader, store)?;
@@ -274,6 +281,10 @@ pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
         Some(file) => manage::remove_store(link, &file, store)?,
         None => registry::unregister(link, store)?,
     }
+    // Restored metadata could otherwise bring the store back, after its origin has been written without it.
+    if let Some(path) = as_path(&a.store) {
+        erase_superblock(path).with_context(|| format!("the store is removed, but `{}` still holds it", a.store))?;
+    }
     let mut text = format!("Removed snapshot store {store} with {} snapshots.", report.snapshots);
     if !lost.is_empty() {
         text += &format!(" Delete its clones, which can no longer be read: {}.", lost.join(", "));
@@ -284,15 +295,7 @@ pub fn remove(link: &mut Link, a: &Remove) -> Result<Outcome> {
 pub fn check(at: &ClusterSpec, a: &Check, as_json: bool) -> Result<ExitCode> {
     let report = match as_path(&a.store) {
         Some(path) => check_device(&mut shared_device(STORE_DEVICE, path, Access::ReadOnly)?, a.data),
-        None => {
-            let mut link = Link::open(at, CONNECT_TIMEOUT)?;
-            let store = resolve(&mut link, &a.store)?;
-            let file = registry::store_file(&mut link, store)?;
-            ensure!(file.size > 0, "store {store} is on a shared disk; give this host's path of it");
-            let mut storage = ClusterStorage::new(link);
-            storage.volumes().adopt(STORE_DEVICE, file.ino, volumes::SIZE_MAX);
-            check_device(&mut storage, a.data)
-        }
+        None => check_in_cluster(at, with_link(at, |link| resolve(link, &a.store))?, a.data),
     };
     let report = report.with_context(|| format!("cannot check `{}`", a.store))?;
     let problems: Vec<String> = report.problems.iter().map(ToString::to_string).collect();
@@ -310,6 +313,16 @@ pub fn check(at: &ClusterSpec, a: &Check, as_json: bool) -> Result<ExitCode> {
         );
     }
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { exit::UNHEALTHY.into() })
+}
+
+pub fn check_in_cluster(at: &ClusterSpec, store: StoreId, verifies_data: bool) -> Result<csnap_store::Report> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let file = registry::store_file(&mut link, store)?;
+    ensure!(file.size > 0, "store {store} is on a shared disk; give this host's path of it");
+    let mut storage = ClusterStorage::new(link);
+    storage.volumes().adopt(STORE_DEVICE, file.ino, volumes::SIZE_MAX);
+    let report = check_device(&mut storage, verifies_data)?;
+    storage.into_link().close().map(|()| report)
 }
 
 /// A problem counts only if no server has changed the store during the check.

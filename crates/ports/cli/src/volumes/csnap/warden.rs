@@ -6,6 +6,7 @@ use anyhow::Result;
 use connect::leader::Leader;
 use connect::link::Link;
 use connect::snapshots::registry::{self, Report};
+use connect::snapshots::restore::{self, Losses};
 use connect::snapshots::{manage, presence};
 use csnap::Incident;
 use csnap::protocol::Status;
@@ -82,6 +83,8 @@ struct Worker {
     /// The parties whose clients are being fenced.
     fencing: BTreeSet<Party>,
     scheduler: Scheduler,
+    /// What the last restore has cost the store, and when that was read.
+    losses: Option<(Losses, Instant)>,
     last_error: String,
 }
 
@@ -97,6 +100,7 @@ impl Worker {
             verified: Instant::now(),
             fencing,
             scheduler,
+            losses: None,
             last_error: String::new(),
         }
     }
@@ -128,10 +132,14 @@ impl Worker {
 
     fn on_status(&mut self, status: &Status, stamp: Stamp) -> Result<()> {
         let origin = status.origin.map(|device| volume::inode_of(self.link.cluster, device));
+        let damage = self.restore_damage(status, origin)?;
         let report = Report {
             stamp: stamp.max(self.published.stamp),
             origin: origin.map(|ino| ino.0),
-            problem: status.problem.clone().or_else(|| self.scheduler.failure.clone()),
+            problem: match (status.problem.clone(), damage) {
+                (Some(problem), Some(damage)) => Some(format!("{problem}; its {damage}")),
+                (problem, damage) => problem.or(damage).or_else(|| self.scheduler.failure.clone()),
+            },
             snapshots: status.catalog.live().count() as u64,
             clones: status.catalog.clones.iter().filter(|clone| clone.state == CloneState::Linked).count() as u64,
             size: status.size,
@@ -151,6 +159,32 @@ impl Worker {
         }
         let problem = origin.and_then(|ino| self.scheduler.tick(ino, &status.catalog));
         problem.map_or(Ok(()), |problem| self.log(SnapshotEvent::Problem(problem)))
+    }
+
+    /// Describes the snapshots that a restore of the metadata may have damaged, until they are checked or deleted.
+    fn restore_damage(&mut self, status: &Status, origin: Option<InodeId>) -> Result<Option<String>> {
+        let losses = match self.losses.take() {
+            Some((losses, read)) if read.elapsed() < PUBLISH_INTERVAL || !losses.has_damage(&status.catalog) => {
+                (losses, read)
+            }
+            earlier => {
+                // The commands of earlier releases do not record their snapshots.
+                if earlier.is_none() {
+                    restore::record_generation(&mut self.link, self.store, status.catalog.generation)?;
+                }
+                (Losses::of(&mut self.link, self.file)?, Instant::now())
+            }
+        };
+        if !self.losses.insert(losses).0.has_damage(&status.catalog) {
+            return Ok(None);
+        }
+        let name = origin.map(|ino| registry::volume_name(&mut self.leader, ino)).transpose()?.flatten();
+        let command =
+            name.map_or_else(|| format!("csnap check {} --data", self.store), |v| format!("volume recover {v}"));
+        Ok(Some(format!(
+            "snapshots and their clones may be unreadable in part, because the store grew after the metadata backup that was \
+             restored; run `pstorage {command}`"
+        )))
     }
 
     /// Returns true if a writer is known to have ended. A writer of a volume is fenced once the leader has lost it too.

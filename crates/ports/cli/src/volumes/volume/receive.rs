@@ -105,7 +105,10 @@ fn prepare(mut link: Link, a: &Receive, header: &Header, stop: &SignalFlag) -> R
     if let Some(rewrite) = Rewrite::of(&mut link, file.ino)? {
         progress = match &rewrite {
             Rewrite::Receive(old) if (old.uuid, old.base) == (progress.uuid, progress.base) => old.clone(),
-            _ => bail!("{}", rewrite.explain()),
+            _ => {
+                return rewrite::check_complete(&mut link, &file)
+                    .and(Err(anyhow::anyhow!("it has changed; try again")));
+            }
         };
         ensure!(
             header.start <= progress.offset,

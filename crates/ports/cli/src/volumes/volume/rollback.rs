@@ -115,7 +115,7 @@ fn check_room(link: &mut Link, file: &VolumeFile, found: &mut Found) -> Result<(
     // The tree and the journal need some space too.
     let needed = status.used + copies + (status.used + copies) / 16 + (5 << 20);
     ensure!(
-        copies == 0 || needed <= status.catalog.size_limit.max(status.size),
+        copies == 0 || needed <= status.catalog.size_limit,
         "keeping the newer snapshots may take a store of {}, which is above its limit; raise that with `pstorage csnap resize \
          {}`, or delete them",
         units::bytes(needed),

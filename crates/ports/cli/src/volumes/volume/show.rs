@@ -4,7 +4,7 @@ use crate::files::attributes::DOMAINS;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::inventory::{Inventory, Usage};
-use connect::snapshots::rewrite::Rewrite;
+use connect::snapshots::rewrite;
 use connect::snapshots::{manage, registry};
 use overview::volumes::{name_of, table, users};
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ pub fn info(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
     let marks = super::with_link(at, |link| {
         let marks = registry::marks(link, volume.ino)?;
         let base = marks.clone.map(|clone| manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into()));
-        Ok((base, marks.incomplete.map(|text| Rewrite::parse(&text).explain())))
+        Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text))))
     });
     // A fenced node gets no session, but may still look at volumes.
     let (base, rewrite) = marks.unwrap_or_else(|e| {

@@ -12,8 +12,8 @@ use connect::cluster::ClusterSpec;
 use connect::link::Link;
 use connect::snapshots::admin::{StoreAdmin, unexpected};
 use connect::snapshots::manage::{self, Found, Member};
-use connect::snapshots::registry;
 use connect::snapshots::rewrite::{self, Rewrite};
+use connect::snapshots::{registry, restore};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume};
 use csnap::protocol::{Admin, Reply};
@@ -111,8 +111,8 @@ pub fn list(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
     let resume = if let Some(Rewrite::Receive(progress)) = &rewrite { Some(progress.offset) } else { None };
     let json = json!({ "volume": name, "is_clone": marks.clone.is_some(), "incomplete": marks.incomplete.is_some(), "resume": resume });
     show::snapshots(admin, json, as_json)?;
-    rewrite.iter().filter(|_| !as_json).for_each(|rewrite| {
-        println!("The volume cannot be attached. Unless a command is still at work, {}.", rewrite.explain())
+    marks.incomplete.iter().filter(|_| !as_json).for_each(|mark| {
+        println!("The volume cannot be attached. Unless a command is still at work, {}.", rewrite::explain(name, mark))
     });
     Ok(())
 }
@@ -164,6 +164,7 @@ pub fn clone(link: &mut Link, a: &MakeClone) -> Result<Outcome> {
         Reply::Clone(id) => id,
         other => return Err(unexpected(&other)),
     };
+    restore::record_base(link, file.ino, snapshot.uuid)?;
     registry::change_marks(link, file.ino, |marks| marks.clone = Some((admin.store.0, id)))?;
     volumes::publish(link, &file)?;
     super::warn_if_full(link, &file);

@@ -1,0 +1,146 @@
+//! Decides how a restore marks volumes and snapshot stores. Performs no I/O.
+//!
+//! A snapshot or clone consists of several files, and each of them comes back with a different part of what was written
+//! after the backup. The marks keep such a volume or store from being used until that has been dealt with.
+
+use super::survey::Survey;
+use crate::volumes::{files_in, marks, xattr};
+use meta_state::coordination::Dlm;
+use meta_state::{AdminState, ChunkRecord, Restore, State};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{ChunkId, InodeId};
+use wire::names::{MetaOp, XattrMode};
+use wire::volume::{
+    DIRECTORY, IDENTITY_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, RestoreFault, STORES_DIRECTORY, StoreFindings,
+};
+
+/// How a file differs from the backup.
+#[derive(Clone, Copy, Debug, Default)]
+struct Changes {
+    is_modified: bool,
+    /// It had chunks that the metadata does not know.
+    has_gaps: bool,
+    /// Enough servers were given up to have held such a chunk alone.
+    may_have_gaps: bool,
+    has_lost_chunk: bool,
+    was_removed: bool,
+}
+
+impl Changes {
+    fn may_lack_writes(&self) -> bool {
+        self.has_gaps || self.may_have_gaps || self.has_lost_chunk || self.was_removed
+    }
+}
+
+struct Comparison<'a> {
+    state: &'a State,
+    restore: &'a Restore,
+    survey: &'a Survey,
+    with_unknown_chunks: BTreeSet<InodeId>,
+    unlisted_servers: usize,
+}
+
+impl Comparison<'_> {
+    fn changes(&self, ino: InodeId) -> Changes {
+        let Some(inode) = self.state.inode(ino) else { return Changes::default() };
+        let has_gaps = self.with_unknown_chunks.contains(&ino);
+        let may_have_gaps = self.unlisted_servers >= inode.layout.min.into();
+        let mut changes = Changes { is_modified: has_gaps, has_gaps, may_have_gaps, ..Changes::default() };
+        for (_, chunk, record) in self.state.all_chunks(ino) {
+            let found = self.survey.replicas_of(chunk);
+            changes.is_modified |= found.iter().any(|(_, r)| super::plan::is_modified(self.restore, &inode.attr, r));
+            changes.has_lost_chunk |= super::plan::usable_view(&record, found).is_none();
+            changes.was_removed |= self.was_removed(chunk, &record);
+        }
+        changes
+    }
+
+    /// Whether so many members have deleted their replicas that the rest cannot have formed a view since.
+    fn was_removed(&self, chunk: ChunkId, record: &ChunkRecord) -> bool {
+        let (found, min) = (self.survey.replicas_of(chunk), usize::from(record.min));
+        let has_deleted = |cs| self.survey.has_listed(cs) && found.iter().all(|(holder, _)| *holder != cs);
+        let deleted = record.view.members.iter().filter(|member| has_deleted(member.cs)).count();
+        let has_moved = found.iter().any(|(cs, r)| record.view.on(*cs).is_none_or(|member| member.copy != r.replica));
+        !found.is_empty() && deleted >= min && !has_moved
+    }
+}
+
+/// Returns the identities of the volumes whose LUNs have registrations or a reservation.
+fn reserved_volumes(state: &State) -> BTreeSet<u128> {
+    let coordination = state.coordination();
+    let record = |name: &str| {
+        let space = coordination.dlm.space_id(name)?;
+        let resource = Dlm::resources(state.kv(), &coordination.nodes, space, scsi::RECORD_RESOURCE).next()?;
+        scsi::Record::decode(&resource.value.bytes).ok()
+    };
+    let spaces = coordination.dlm.spaces().filter(|space| space.name.starts_with(scsi::LOCKSPACE_PREFIX));
+    let records = spaces.filter_map(|space| record(&space.name));
+    let reserved = records.filter(|record| !record.persistent.registrations.is_empty() || record.reserved_by.is_some());
+    reserved.map(|record| u128::from_be_bytes(record.device)).collect()
+}
+
+fn hexadecimal(text: &[u8]) -> Option<u128> {
+    u128::from_str_radix(str::from_utf8(text).ok()?, 16).ok()
+}
+
+fn identity(state: &State, ino: InodeId) -> u128 {
+    let inherited = xattr(state, ino, IDENTITY_XATTR).as_deref().and_then(hexadecimal);
+    inherited.unwrap_or(state.cluster().map_or(0, |cluster| cluster.id.0) ^ u128::from(ino.0))
+}
+
+/// Returns the operations that mark volumes and stores. The result is the same if some of them have been applied.
+pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<MetaOp> {
+    let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
+    let with_unknown_chunks = later.flat_map(|chunk| survey.replicas_of(chunk)).map(|(_, r)| r.file).collect();
+    let is_unlisted = |cs| !survey.has_listed(cs) && state.admin_state(cs) != AdminState::Dropped;
+    let unlisted_servers = state.servers().filter(|(cs, _)| is_unlisted(*cs)).count();
+    let comparison = Comparison { state, restore, survey, with_unknown_chunks, unlisted_servers };
+    let (reserved, mut operations) = (reserved_volumes(state), Vec::new());
+    let mut set = |ino, name: &str, value: Vec<u8>| {
+        if xattr(state, ino, name).unwrap_or_default() != value {
+            operations.push(MetaOp::Setxattr { ino, name: name.into(), value, mode: XattrMode::Either });
+        }
+    };
+    let (mut clones, mut origins_with_gaps) = (BTreeMap::<u128, Vec<InodeId>>::new(), BTreeSet::new());
+    for (_, ino) in files_in(state, DIRECTORY) {
+        let (old, changes) = (marks(state, ino).unwrap_or_default(), comparison.changes(ino));
+        old.clone.into_iter().for_each(|(store, _)| clones.entry(store).or_default().push(ino));
+        origins_with_gaps.extend(old.origin.filter(|_| changes.may_lack_writes()));
+        if changes.has_gaps || changes.has_lost_chunk {
+            // A guest that is still running has cached what the volume no longer has. This fails its open handles.
+            set(ino, OPENER_XATTR, format!("restore-{}", restore.first_new_chunk.0).into_bytes());
+        }
+        set(ino, MARKS_XATTR, mark_volume(old, changes, reserved.contains(&identity(state, ino))).encode());
+    }
+    for (name, ino) in files_in(state, STORES_DIRECTORY) {
+        let Some(store) = hexadecimal(&name) else { continue };
+        let (old, changes) = (marks(state, ino).unwrap_or_default(), comparison.changes(ino));
+        // The backup may be from the time between an earlier restore and its check.
+        let time = u64::try_from(restore.as_of / 1_000_000_000).unwrap_or(0);
+        let earlier = old.incomplete.as_deref().and_then(StoreFindings::parse);
+        let earlier = earlier.unwrap_or(StoreFindings { time, ..StoreFindings::default() });
+        let is_in_cluster = old.origin.is_some();
+        let findings = StoreFindings {
+            time: earlier.time,
+            origin_has_gaps: earlier.origin_has_gaps || origins_with_gaps.contains(&store),
+            has_gaps: earlier.has_gaps || changes.has_gaps,
+            may_have_gaps: earlier.may_have_gaps || is_in_cluster && changes.may_have_gaps,
+            was_removed: earlier.was_removed || changes.was_removed,
+            clones: clones.remove(&store).unwrap_or_default(),
+        };
+        set(ino, MARKS_XATTR, Marks { incomplete: Some(findings.text()), ..old }.encode());
+    }
+    operations
+}
+
+fn mark_volume(old: Marks, changes: Changes, has_reservations: bool) -> Marks {
+    let clone_has_gaps = old.clone.is_some() && changes.may_lack_writes();
+    let is_outdated = old.incomplete.is_some() && (changes.is_modified || changes.may_lack_writes());
+    if !(clone_has_gaps || is_outdated || has_reservations) {
+        return old;
+    }
+    let mut fault = RestoreFault::replacing(old.incomplete.as_deref());
+    fault.clone_has_gaps |= clone_has_gaps;
+    fault.has_reservations |= has_reservations;
+    Marks { incomplete: Some(fault.text()), ..old }
+}

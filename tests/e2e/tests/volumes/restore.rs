@@ -1,0 +1,195 @@
+//! Volumes, snapshots, clones and LUNs across a restore of the metadata.
+
+mod model;
+
+use crate::cluster;
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use testkit::block_client::{BlockClient, IscsiClient, NbdClient, Outcome, Request};
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::multipath::{Action, Commands, IQN, Paths};
+use testkit::process::wait_until;
+use testkit::snapshots::start_agents;
+
+/// A restore fences all nodes, which takes this long.
+const BUDGET_MS: u32 = 12_000;
+
+fn start_cluster(test: &str) -> Result<ManualCluster> {
+    let mut c = cluster(test, 1, 1, "1:1")?;
+    start_agents(&mut c, BUDGET_MS)?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    Ok(c)
+}
+
+/// Replaces the metadata server with one from the file `backup`, and waits until all stores have been checked.
+fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
+    let are_online =
+        |list: Value| list["nodes"].as_array().is_some_and(|all| all.iter().all(|node| node["state"] == "online"));
+    c.kill("mds1")?;
+    std::fs::remove_dir_all(c.path("mds1"))?;
+    c.ok("metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+    c.wait_status("the restore to finish", |s| s["metadata"]["restore"]["is_finished"] == true)?;
+    wait_until("the node to join again", TIMEOUT, || c.json("node list").is_ok_and(are_online))?;
+    let is_final = |report: String| !report.contains("run this command again") && !report.contains("writes wait");
+    let waited = wait_until("the snapshot servers", TIMEOUT, || c.ok("metadata report").is_ok_and(is_final));
+    waited.map(drop).with_context(|| format!("{:?}", c.ok("metadata report")))
+}
+
+/// Like [`restore_metadata`]. The gateway exits if its node is fenced, so it is started again.
+fn restore(c: &mut ManualCluster) -> Result<()> {
+    restore_metadata(c)?;
+    c.kill("nbd")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")
+}
+
+fn io(c: &ManualCluster, export: &str, commands: &[&str]) -> Result<String> {
+    let read_only = if export.contains('@') { "-r" } else { "" };
+    let commands: String = commands.iter().map(|command| format!(" -c '{command}'")).collect();
+    c.sh(&format!("timeout 100 qemu-io -f raw {read_only} 'nbd+unix:///{export}?socket=nbd.sock' {commands} 2>&1"))
+}
+
+/// Waits until both `status` and `metadata report` contain `text`.
+fn expect_advice(c: &ManualCluster, text: &str) -> Result<()> {
+    c.wait_status(text, |status| status["healthy"] == false && status["warnings"].to_string().contains(text))?;
+    let report = c.ok("metadata report")?;
+    ensure!(report.contains(text), "{report}");
+    Ok(())
+}
+
+fn wait_healthy(c: &ManualCluster) -> Result<Value> {
+    c.wait_status("a healthy cluster", |status| status["healthy"] == true)
+}
+
+#[test]
+fn clones_that_were_written_or_flattened_later_are_blocked_until_they_are_recovered() -> Result<()> {
+    let mut c = start_cluster("restore-clones")?;
+    c.ok("volume create gold --size 4M")?;
+    io(&c, "gold", &["write -P 1 0 4M"])?;
+    c.sh("pstorage volume snapshot gold@a; for v in written flattened idle; do pstorage volume clone gold@a $v; done")?;
+    c.ok("metadata backup backup")?;
+    // The gateway of a host without an agent keeps running.
+    c.start_gateway("other", "--node other nbd --socket other.sock")?;
+    let mut guest = NbdClient::connect(&c.path("other.sock"), "written")?;
+    guest.run(Request::Write { offset: 0, data: &[2; 1 << 20], fua: true })?;
+    c.sh("pstorage volume flatten -q flattened; pstorage volume clone gold@a later")?;
+    restore(&mut c)?;
+
+    ensure!(guest.run(Request::Read { offset: 0, length: 4096 }).is_err());
+    drop(guest);
+    io(&c, "idle", &["read -P 1 0 4M"])?;
+    for clone in ["written", "flattened"] {
+        ensure!(io(&c, clone, &["read 0 4k"]).is_err());
+        expect_advice(&c, &format!("pstorage volume recover {clone}"))?;
+        c.ok(&format!("volume recover {clone}"))?;
+        io(&c, clone, &["read -P 1 0 4M", "write -P 3 4k 4k", "read -P 1 0 4k"])?;
+        c.ok(&format!("volume delete {clone}"))?;
+    }
+    wait_healthy(&c)?;
+    // The clone that the metadata does not know no longer holds on to its base.
+    c.sh("pstorage volume delete idle; pstorage volume delete gold@a").map(drop)
+}
+
+#[test]
+fn a_store_that_has_grown_since_the_backup_is_served() -> Result<()> {
+    let mut c = start_cluster("restore-grown")?;
+    c.ok("volume create v --size 24M")?;
+    io(&c, "v", &["write -P 1 0 24M"])?;
+    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
+    io(&c, "v", &["write -P 2 0 20M"])?;
+    c.ok("volume snapshot v@later")?;
+    restore(&mut c)?;
+
+    io(&c, "v", &["write -P 3 22M 64k", "read -P 2 0 20M"])?;
+    io(&c, "c", &["read -P 1 0 24M"])?;
+    io(&c, "v@later", &["read -P 2 0 20M", "read -P 1 20M 4M"])?;
+    wait_healthy(&c).map(drop)
+}
+
+#[test]
+fn a_clone_keeps_its_own_data_when_its_store_has_lost_chunks() -> Result<()> {
+    let mut c = start_cluster("restore-gaps")?;
+    c.sh("pstorage set-attr -p -R / chunk-size=1M; pstorage volume create v --size 8M")?;
+    io(&c, "v", &["write -P 1 0 8M"])?;
+    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c")?;
+    io(&c, "c", &["write -P 2 0 64k"])?;
+    c.ok("metadata backup backup")?;
+    io(&c, "v", &["write -P 3 0 8M"])?;
+    io(&c, "c", &["write -P 4 4M 64k"])?;
+    restore(&mut c)?;
+
+    ensure!(io(&c, "v@a", &["read 0 8M"]).is_err() && io(&c, "c", &["read 0 8M"]).is_err());
+    expect_advice(&c, "pstorage volume recover v")?;
+    c.refused("volume recover v", "--accept-loss")?;
+    c.ok("volume recover --all --accept-loss")?;
+    io(&c, "v", &["read -P 3 0 8M", "write -P 5 0 8M"])?;
+    io(&c, "c", &["read -P 2 0 64k", "read 0 8M"])?;
+    wait_healthy(&c).map(drop)
+}
+
+#[test]
+fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<()> {
+    let mut c = start_cluster("restore-removed")?;
+    c.ok("volume create v --size 4M")?;
+    io(&c, "v", &["write -P 1 0 4M"])?;
+    c.sh("pstorage volume snapshot v@a; pstorage metadata backup backup; pstorage volume delete v@a")?;
+    io(&c, "v", &["write -P 2 0 1M"])?;
+    restore(&mut c)?;
+
+    ensure!(io(&c, "v@a", &["read 0 4k"]).is_err());
+    // If the chunk server had not deleted the store yet, it opens and is empty.
+    if c.run("volume recover v")?.stderr.contains("--accept-loss") {
+        expect_advice(&c, "pstorage volume recover v")?;
+        c.ok("volume recover v --accept-loss")?;
+    }
+    io(&c, "v", &["read -P 2 0 1M", "read -P 1 1M 3M", "write -P 3 0 4k"])?;
+    wait_healthy(&c).map(drop)
+}
+
+#[test]
+fn a_preempted_initiator_does_not_get_its_lun_back() -> Result<()> {
+    let mut c = cluster("restore-lun", 1, 1, "1:1")?;
+    c.ok(&format!("set-config mds.failover.budget={BUDGET_MS}"))?;
+    let mut paths = Paths::without_gateways(&mut c)?;
+    // The LUN's record names the volume's identity, which after an import is not that of its file.
+    let volume = paths.cluster.json("volume list")?["volumes"][0]["name"].take();
+    paths.cluster.sh(&format!("truncate -s 1M image; pstorage volume import -q --format raw {volume} image"))?;
+    (0..2).try_for_each(|path| paths.start_gateway(path))?;
+    let (mut first, mut second) = (paths.connect("first", 0)?, paths.connect("second", 1)?);
+    first.change(0, Action::RegisterDurably(0xa))?;
+    first.change(0xa, Action::Reserve)?;
+    ensure!(first.write(0, &[1; 512])? == Outcome::Good);
+    paths.cluster.ok("metadata backup backup")?;
+    second.change(0, Action::RegisterDurably(0xb))?;
+    second.change(0xb, Action::Preempt(0xa))?;
+    ensure!(second.write(0, &[2; 512])? == Outcome::Good);
+    paths.cluster.ok("iscsi lun-add -t store -l 1 -s 1M")?;
+    restore_metadata(paths.cluster)?;
+
+    paths.cluster.kill("gateway0 gateway1")?;
+    paths.start_gateway(0)?;
+    let mut first = IscsiClient::connect_as("iqn.2026-01.test.pstorage:first", paths.portal(0), IQN, 0);
+    ensure!(!first.as_mut().is_ok_and(|first| first.write(0, &[3; 512]).is_ok_and(|outcome| outcome == Outcome::Good)));
+    expect_advice(paths.cluster, "may admit a fenced initiator")?;
+    paths.cluster.ok("volume recover --all")?;
+    let mut second = paths.connect("second", 0)?;
+    ensure!(second.read(0, 512)? == [2; 512] && second.status()?.holder == Some(0xa));
+    second.change(0, Action::RegisterDurably(0xb))?;
+    second.change(0xb, Action::Preempt(0xa))?;
+    ensure!(second.write(0, &[4; 512])? == Outcome::Good);
+    Ok(())
+}
+
+#[test]
+fn no_volume_reads_what_it_did_not_hold() -> Result<()> {
+    model::run(4, 1)
+}
+
+/// `PSTORAGE_SEEDS=FIRST..END` selects other seeds.
+#[test]
+#[ignore = "takes long; run by `cargo xtask soak restore-seeds`"]
+fn no_volume_reads_what_it_did_not_hold_with_many_seeds() -> Result<()> {
+    let seeds = std::env::var("PSTORAGE_SEEDS").unwrap_or_else(|_| "2..40".into());
+    let (first, end) = seeds.split_once("..").unwrap_or_default();
+    (first.parse()?..end.parse()?).try_for_each(|seed| model::run(seed, 3))
+}
