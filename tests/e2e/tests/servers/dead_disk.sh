@@ -20,6 +20,10 @@ for disk in failing hanging unmounted healthy; do
 done
 for disk in failing unmounted healthy; do exits 0 service csd start $disk/cs; done
 
+# As in a container, where root may not look into other processes.
+setpriv --bounding-set=-sys_ptrace,-dac_override,-dac_read_search "$P" service csd status healthy/cs >out 2>&1
+grep 'is running' out
+
 # EXT4_IOC_SHUTDOWN, as after I/O errors.
 perl -e 'open(D, "<", "failing") && ioctl(D, 0x8004587D, my $flags = pack("L", 2)) or die $!'
 umount -l unmounted
@@ -41,3 +45,9 @@ grep 'hanging/cs.*no response' out
 grep 'is running' out
 exits 3 service csd status
 grep 'healthy/cs. is running' out
+
+exits 0 make-report -o report.tar.gz
+grep 'omitted from the report.*failing/cs' out
+grep 'omitted from the report.*hanging/cs' out
+tar -tzf report.tar.gz >out
+grep 'csd-1028/cs.json' out

@@ -10,8 +10,15 @@ use std::path::{Path, PathBuf};
 
 pub struct Holder {
     pub pid: u32,
+    lock: Lock,
+}
+
+/// Where the kernel shows that the process has the lock.
+enum Lock {
     /// The entry of the lock file in `/proc/PID/fd`.
-    descriptor: PathBuf,
+    Descriptor(PathBuf),
+    /// The lock file's inode in `/proc/locks`.
+    Inode(u64),
 }
 
 impl Holder {
@@ -19,6 +26,11 @@ impl Holder {
     pub fn confirm(pid: u32, repository: &Path) -> io::Result<Option<Holder>> {
         let lock = repository.join(LOCK_NAME);
         match Holder::find_in(pid, |descriptor, target| target == lock || is_same_file(descriptor, &lock)) {
+            // Without CAP_SYS_PTRACE, as in a container, even root cannot see the descriptors of other users.
+            Ok(None) | Err(_) if rustix::process::geteuid().is_root() => {
+                let holder = fs::metadata(&lock).ok().map(|file| Holder { pid, lock: Lock::Inode(file.ino()) });
+                Ok(holder.filter(Holder::is_running))
+            }
             Err(e) if e.kind() != io::ErrorKind::PermissionDenied => Ok(None),
             found => found,
         }
@@ -43,11 +55,17 @@ impl Holder {
                 && info().is_ok_and(|info| info.contains("FLOCK"))
         };
         let found = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten().find(has_lock);
-        Ok(found.map(|entry| Holder { pid, descriptor: entry.path() }))
+        Ok(found.map(|entry| Holder { pid, lock: Lock::Descriptor(entry.path()) }))
     }
 
     pub fn is_running(&self) -> bool {
-        lock_file_of(&self.descriptor).is_some()
+        match &self.lock {
+            Lock::Descriptor(descriptor) => lock_file_of(descriptor).is_some(),
+            Lock::Inode(inode) => fs::read_to_string("/proc/locks").unwrap_or_default().lines().any(|line| {
+                matches!(line.split_whitespace().collect::<Vec<_>>()[..],
+                    [_, "FLOCK", _, _, pid, file, ..] if pid.parse() == Ok(self.pid) && file.ends_with(&format!(":{inode}")))
+            }),
+        }
     }
 }
 
