@@ -1,12 +1,12 @@
-//! Tests what acts on all servers of a host, when one of their disks is unusable: `list-services`, `service` and
-//! purging the package.
+//! Tests what acts on all servers of a host: the systemd units, and, when a disk is unusable, `list-services`, `service`,
+//! `make-report` and purging the package.
 
 use crate::fixture::{Fixture, program};
 use std::process::Command;
 use testkit::prerequisite::{can_mount, has_device, has_root};
 
 /// Runs a script in namespaces of its own, so that no mount or process outlives it.
-fn run(name: &str, script: &str) {
+pub fn run(name: &str, script: &str) {
     let fx = Fixture::new(name);
     let mut shell = Command::new("timeout");
     shell.args(["-s", "KILL", "120", "unshare", "-nmpf", "--kill-child", "--mount-proc", "sh", "-exc"]);
@@ -29,4 +29,29 @@ fn purging_keeps_the_key_while_data_may_need_it() {
     if has_root() {
         run("purge", include_str!("purge.sh"));
     }
+}
+
+#[test]
+fn sandboxed_services_cannot_write_their_configuration() -> anyhow::Result<()> {
+    let fx = Fixture::new("units");
+    let cluster = fx.path("etc/clusters/mycl");
+    std::fs::create_dir_all(&cluster)?;
+    fx.run(&["generate-units", "generated", "early", "late"]).assert_success();
+    for entry in std::fs::read_dir(testkit::tools::workspace().join("package/systemd"))? {
+        let entry = entry?;
+        let (name, unit) = (entry.file_name().display().to_string(), std::fs::read_to_string(entry.path())?);
+        if !unit.contains("\nProtectSystem=strict\n") {
+            continue;
+        }
+        let writable =
+            unit.lines().filter_map(|line| line.strip_prefix("ReadWritePaths=")).flat_map(str::split_whitespace);
+        for path in writable.filter(|path| path.contains("/etc")) {
+            assert!(path.starts_with("-/etc/pstorage/clusters"), "{name} can write {path}");
+        }
+        let drop_in = std::fs::read_to_string(fx.path(&format!("generated/{name}.d/50-configuration.conf")))?;
+        for file in ["bs.list", "web-tokens.json"] {
+            assert!(drop_in.contains(&format!("ReadOnlyPaths=\"-{}\"\n", cluster.join(file).display())), "{drop_in}");
+        }
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::mounts::FS_TYPE;
 use anyhow::{Context, Result, bail};
-use connect::cluster::config_dir_override;
+use connect::cluster::{BOOTSTRAP_LIST, check_name, config_dir_override, config_dirs};
 use daemon::registry::{self, Entry, Kind};
 use fuse::mountinfo::unescape;
 use std::os::unix::ffi::OsStrExt;
@@ -13,6 +13,10 @@ use std::process::{Command, ExitCode};
 /// Directories in which packages and administrators install units.
 const UNITS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 const FSTAB: &str = "/etc/fstab";
+/// The units that have a mount namespace of their own.
+const SANDBOXED: [&str; 7] = ["agent", "csd@", "iscsi@", "mdsd@", "nbd@", "vhost-user@", "web@"];
+/// The files in a cluster's directory that an administrator maintains.
+const READ_ONLY: [&str; 2] = [BOOTSTRAP_LIST, "web-tokens.json"];
 
 fn template(kind: Kind) -> Option<PathBuf> {
     let name = format!("{}@.service", kind.service());
@@ -90,6 +94,7 @@ pub fn generate(normal: &Path) -> Result<()> {
             symlink(template, &link).with_context(|| format!("failed to create `{}`", link.display()))?;
         }
     }
+    protect_cluster_configuration(normal)?;
     let fstab = input::config::decode(&std::fs::read(FSTAB).unwrap_or_default());
     for point in mounts(&fstab) {
         let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
@@ -101,11 +106,32 @@ pub fn generate(normal: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Services renew the host's key in a cluster's directory, which also has files that they must only read. Units have no
+/// wildcards with which to name those.
+fn protect_cluster_configuration(normal: &Path) -> Result<()> {
+    let entries = config_dirs().into_iter().take(1).flat_map(|dir| std::fs::read_dir(dir.join("clusters"))).flatten();
+    let clusters = entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(|n| check_name(n).is_ok()));
+    let files = clusters.flat_map(|entry| READ_ONLY.map(|file| entry.path().join(file)));
+    let lines: String = files.map(|file| format!("ReadOnlyPaths=\"-{}\"\n", quote(&file))).collect();
+    for unit in SANDBOXED.iter().filter(|_| !lines.is_empty()) {
+        let dir = normal.join(format!("pstorage-{unit}.service.d"));
+        std::fs::create_dir_all(&dir)
+            .and_then(|()| std::fs::write(dir.join("50-configuration.conf"), format!("[Service]\n{lines}")))
+            .with_context(|| format!("failed to write a drop-in in `{}`", dir.display()))?;
+    }
+    Ok(())
+}
+
+/// Escapes a path for a quoted value in a unit.
+fn quote(path: &Path) -> String {
+    path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%")
+}
+
 /// Returns a drop-in that makes a unit wait for its journal device and allows it to write there. A missing directory is
 /// tolerated, so that the server can report the remedy. The start timeout is disabled, because replaying a large
 /// journal onto a slow disk would restart from the beginning after every timeout.
 fn journal_drop_in(home: &Path) -> String {
-    let path = home.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
+    let path = quote(home);
     format!("[Unit]\nRequiresMountsFor=\"{path}\"\n[Service]\nReadWritePaths=\"-{path}\"\nTimeoutStartSec=infinity\n")
 }
 
