@@ -225,6 +225,10 @@ impl<N: Node> Loop<N> {
     pub fn unreachable_addresses(&self) -> usize {
         self.links.paths.outages.count()
     }
+    /// Lists the addresses that [`Self::unreachable_addresses`] counts.
+    pub fn path_outages(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
+        self.links.paths.outages.current()
+    }
     /// Replaces the `Hello` for future connections. A client does this after learning its cluster's id.
     pub fn set_hello(&mut self, hello: Hello) {
         self.links.set_hello(hello);

@@ -79,7 +79,10 @@ impl Outages {
     }
     /// The number of addresses that are unreachable now.
     pub(crate) fn count(&self) -> usize {
-        self.all.values().filter(|outage| !outage.is_over).count()
+        self.current().count()
+    }
+    pub(crate) fn current(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
+        self.all.iter().filter(|(_, outage)| !outage.is_over).map(|(address, _)| *address)
     }
     pub(crate) fn take_events(&mut self) -> Vec<PathEvent> {
         std::mem::take(&mut self.events)

@@ -1,7 +1,9 @@
 //! Health information that [`ClusterReport`](crate::status::ClusterReport) has no fields for. These messages are sent only to
-//! peers that advertise [`Features::HEALTH`](crate::hello::Features::HEALTH).
+//! peers that advertise [`Features::HEALTH`].
 
+use crate::hello::Features;
 use crate::jobs::Job;
+use crate::risks::{Hardware, Risks};
 use serde::{Deserialize, Serialize};
 use types::{CsId, Incarnation};
 
@@ -14,6 +16,21 @@ pub enum HealthMsg {
     Reply(Box<Health>),
     /// CS → MDS, before each registration and heartbeat.
     Disk(DiskReport),
+    /// CS or MDS → MDS, periodically.
+    Hardware(Box<Hardware>),
+    /// Client → MDS; needs no session.
+    QueryRisks,
+    /// MDS → client. `None` unless the sender is the leader.
+    Risks(Option<Box<Risks>>),
+}
+
+impl HealthMsg {
+    pub(crate) fn required_features(&self) -> Features {
+        match self {
+            HealthMsg::Query | HealthMsg::Reply(_) | HealthMsg::Disk(_) => Features::HEALTH,
+            HealthMsg::Hardware(_) | HealthMsg::QueryRisks | HealthMsg::Risks(_) => Features::RISKS,
+        }
+    }
 }
 
 /// Identifies a file system or storage pool on a running host. Chunk servers with the same id compete for its free space.

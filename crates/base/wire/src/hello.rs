@@ -94,6 +94,10 @@ impl Features {
     pub const LOST_CONTENT: Features = Features(1 << 20);
     /// Space that chunk servers reserve for metadata write-back: the messages about it, and the writes that may use it.
     pub const RESERVED_SPACE: Features = Features(1 << 22);
+    /// [`crate::names::MetaError::ClientOnlyKey`].
+    pub const CLIENT_ONLY_ERROR: Features = Features(1 << 24);
+    /// The messages of [`crate::health`] that carry the types of [`crate::risks`].
+    pub const RISKS: Features = Features(1 << 25);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -114,6 +118,8 @@ impl Features {
         .union(Features::DIRECTORY_LEASES)
         .union(Features::LOST_CONTENT)
         .union(Features::RESERVED_SPACE)
+        .union(Features::CLIENT_ONLY_ERROR)
+        .union(Features::RISKS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

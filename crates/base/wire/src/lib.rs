@@ -24,6 +24,7 @@ mod msg;
 pub mod names;
 pub mod paths;
 pub mod raft;
+pub mod risks;
 pub mod server;
 pub mod settings;
 pub mod share;

@@ -246,7 +246,7 @@ impl Msg {
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Path(_) => Features::PATHS,
             Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
-            Msg::Health(_) => Features::HEALTH,
+            Msg::Health(m) => m.required_features(),
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
             Msg::Ha(_) => Features::HA,

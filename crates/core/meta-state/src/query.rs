@@ -133,6 +133,10 @@ impl<K: Kv> State<K> {
             min_lease_epoch: i.min_lease_epoch,
         })
     }
+    /// Returns each combination of replica counts, tier and failure domain that a file or directory has.
+    pub fn layouts(&self) -> impl Iterator<Item = Layout> {
+        self.namespace.layouts()
+    }
     /// Returns a chunk's record in O(log n).
     pub fn chunk(&self, chunk: ChunkId) -> Option<ChunkRecord> {
         chunks::get(&self.kv, chunk)

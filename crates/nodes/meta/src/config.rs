@@ -6,6 +6,7 @@ use meta_state::Command;
 use replica::rules::Rules;
 use types::{MdsId, Nanos};
 use wire::admin::BackupToken;
+use wire::risks::Hardware;
 
 /// The startup configuration of a metadata server.
 #[derive(Clone, Debug)]
@@ -35,6 +36,8 @@ pub struct HostOptions {
     pub directory: String,
     /// The secret that authorizes a backup in a cluster without a password.
     pub backup_token: Option<BackupToken>,
+    /// The host and the disk of this server, if they are known.
+    pub hardware: Option<Hardware>,
     /// The size of the log below which no snapshot is taken, in bytes.
     pub log_bytes_min: u64,
     /// How long after its fence a settled session is retired.
@@ -52,6 +55,7 @@ impl Default for HostOptions {
             host_memory: u64::MAX,
             directory: String::new(),
             backup_token: None,
+            hardware: None,
             log_bytes_min: LOG_BYTES_MIN,
             session_retention: SESSION_RETENTION,
             turn_budget: TURN_BUDGET,

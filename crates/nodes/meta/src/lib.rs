@@ -19,7 +19,8 @@
 //!   [`namespace`] prepares operations for the log, and [`clients`] attaches, renews and expires sessions.
 //! - Repair: [`recovery`] decides which chunks gain or lose replicas, and [`salvage`] recovers from disasters.
 //! - Agents: [`ha`] serves the HA store, and [`nodes`] serves node leases, service groups and the lock manager.
-//! - Operators: [`census`] counts chunks by state, and [`reporting`] builds reports and writes events.
+//! - Operators: [`census`] counts chunks by state, [`risks`] finds single points of failure, and [`reporting`] builds
+//!   reports and writes events.
 //! - The [`dispatcher`] owns all components and routes inputs to them.
 #![forbid(unsafe_code)]
 
@@ -52,6 +53,7 @@ mod observations;
 mod recovery;
 mod reporting;
 mod requests;
+mod risks;
 mod salvage;
 mod servers;
 mod sessions;

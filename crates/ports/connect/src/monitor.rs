@@ -18,6 +18,7 @@ use wire::ha::{HaMsg, Revision, Update};
 use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
+use wire::risks::Risks;
 use wire::status::ClusterReport;
 use wire::volume::{IncompleteVolume, StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
 use wire::{FromMds, Msg, ToMds};
@@ -43,6 +44,8 @@ pub struct Snapshot {
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
     pub ha: Option<Update>,
+    /// `None` without a leader, or if its release does not assess them.
+    pub risks: Option<Risks>,
 }
 
 /// A connection to one metadata server.
@@ -83,7 +86,15 @@ impl Connection {
             Some(Some(Answer::Overview(overview))) => Some(overview),
             _ => None,
         };
-        Ok(Snapshot { report, health, metadata, nodes, ..Snapshot::default() })
+        let risks = self.features.contains(Features::RISKS).then(|| self.risks()).transpose()?.flatten();
+        Ok(Snapshot { report, health, metadata, nodes, risks, ..Snapshot::default() })
+    }
+
+    fn risks(&mut self) -> Result<Option<Risks>> {
+        self.call(Msg::Health(HealthMsg::QueryRisks), |reply| match reply {
+            Msg::Health(HealthMsg::Risks(risks)) => Some(risks.map(|risks| *risks)),
+            _ => None,
+        })
     }
 
     pub fn release(&self) -> wire::hello::Release {

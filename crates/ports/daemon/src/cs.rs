@@ -2,6 +2,7 @@
 
 use crate::file_limit::FileLimit;
 use crate::file_watch::FileWatch;
+use crate::hardware;
 use crate::observe::Observer;
 use crate::options::HostOptions;
 use crate::paths::StoredPaths;
@@ -31,6 +32,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use types::{BootVerifier, CsId, MdsId, NodeId};
 use wire::hello::Hello;
+use wire::risks::Hardware;
 use wire::settings::SCRUB_DAYS;
 
 pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
@@ -106,6 +108,8 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let listen = if listen.port() == 0 { take_port()? } else { listen };
     let proxy_address = take_port()?;
     let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
+    let disks = hardware::disks([vec![repo::store_dir(dir)], crate::journal::external_dirs(dir)].concat());
+    let mut hardware = hardware::Reporter::new(Hardware { host: host.clone(), host_id: site.host_id.clone(), disks });
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     let (proxy, update_proxy) =
         start_write_proxy(cs, cluster, &desc.cluster, proxy_address, extra, &peers, proxy_trust)
@@ -160,6 +164,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
     run(&mut event_loop, &banner, |event_loop| {
         observer.tick(event_loop);
+        hardware.tick(event_loop);
         if space.is_copy_on_write() && space_checked.elapsed() >= COW_CHECK {
             space_checked = Instant::now();
             event_loop.node_mut().set_disk_exhausted(space.is_exhausted());

@@ -7,14 +7,18 @@ use wire::health::DiskId;
 /// The id of the file system or ZFS pool that holds `dir`. Device numbers are unique only within one running kernel, so the id
 /// includes `boot`.
 pub fn of(dir: &Path, boot: &str) -> Option<DiskId> {
+    let (boot, pool) = (checksum::crc32c(boot.as_bytes()), checksum::crc32c(device(dir)?.as_bytes()));
+    Some(DiskId(u64::from(boot) << 32 | u64::from(pool)))
+}
+
+/// The device number, as `MAJOR:MINOR`, or the name of the ZFS pool.
+pub fn device(dir: &Path) -> Option<String> {
     let stat = statx(CWD, dir, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
     let has_mount_id = stat.stx_mask & StatxFlags::MNT_ID.bits() != 0;
     let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
     let device = format!("{}:{}", stat.stx_dev_major, stat.stx_dev_minor);
-    let pool = pool(&table, stat.stx_mnt_id).filter(|_| has_mount_id).unwrap_or(&device);
-    let (boot, pool) = (checksum::crc32c(boot.as_bytes()), checksum::crc32c(pool.as_bytes()));
-    Some(DiskId(u64::from(boot) << 32 | u64::from(pool)))
+    Some(pool(&table, stat.stx_mnt_id).filter(|_| has_mount_id).map_or(device, String::from))
 }
 
 /// Looks up a mount in `/proc/self/mountinfo`. The device number there, unlike the one from `stat`, is the same for all

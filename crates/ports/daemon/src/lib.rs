@@ -11,6 +11,7 @@ mod cs;
 pub mod disk_id;
 mod file_limit;
 mod file_watch;
+mod hardware;
 pub mod journal;
 pub mod logging;
 mod mds;

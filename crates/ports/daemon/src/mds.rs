@@ -29,6 +29,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use types::{MdsId, NodeId};
 use wire::hello::Hello;
+use wire::risks::Hardware;
 
 /// Returns the memory that this process may use, in bytes: that of the host, or its control group's limit.
 fn available_memory() -> u64 {
@@ -95,6 +96,11 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
         host_memory: available_memory(),
         directory: std::path::absolute(dir)?.display().to_string(),
         backup_token: if secured { None } else { backups::token(dir) },
+        hardware: Some(Hardware {
+            host: connect::host_name(),
+            host_id: crate::site::host_id(),
+            disks: crate::hardware::disks([dir.into()]),
+        }),
         ..meta::HostOptions::default()
     };
     let node = MetaServer::with_options(cfg, host_options, log_core, state, host::clock::now());

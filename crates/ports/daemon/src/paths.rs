@@ -71,4 +71,6 @@ pub fn report_outages(event_loop: &mut Loop<MetaServer>) {
         event_loop.node_mut().notice(kind, &text, &mut fx);
         event_loop.apply(fx);
     }
+    let unreachable = event_loop.path_outages().map(|(server, address)| (server, address.into())).collect();
+    event_loop.node_mut().set_unreachable_addresses(unreachable);
 }

@@ -35,6 +35,11 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
     Ok((own, site))
 }
 
+/// Returns the id of this host, or an empty text if it has no valid one.
+pub(crate) fn host_id() -> String {
+    read_value("host_id").ok().flatten().map(|(_, text)| text).filter(|text| is_name(text)).unwrap_or_default()
+}
+
 /// Returns the path and the value of a configuration file that holds one value.
 fn read_value(name: &str) -> Result<Option<(PathBuf, String)>> {
     let Some(path) = config_dirs().into_iter().map(|d| d.join(name)).find(|p| p.exists()) else { return Ok(None) };

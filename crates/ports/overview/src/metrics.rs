@@ -3,7 +3,7 @@
 use crate::servers::has_disk_failed;
 use crate::stores::Stores;
 use crate::volumes::Totals;
-use crate::{Verdict, nodes, resources, view};
+use crate::{Verdict, nodes, resources, risks, view};
 use connect::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::prometheus::{Metrics, label};
@@ -122,6 +122,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     current.and_then(resources::status_of).iter().for_each(|ha| resources::add_metrics(&mut m, ha));
     current.iter().flat_map(|s| &s.nodes).for_each(|nodes| nodes::add_metrics(&mut m, nodes));
     current.iter().for_each(|snapshot| Stores::of(snapshot).add_metrics(&mut m));
+    current.iter().for_each(|snapshot| risks::add_metrics(&mut m, snapshot));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);

@@ -2,7 +2,7 @@
 
 use crate::stores::Stores;
 use crate::view::{self, LowSpaceThreshold};
-use crate::{nodes, resources, status, volumes};
+use crate::{nodes, resources, risks, status, volumes};
 use connect::monitor::Snapshot;
 use std::fmt::Write;
 use terminal::escape::markup;
@@ -14,6 +14,9 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
     let mut out = format!("<h1>{}</h1>", markup(name));
     for line in view::summary(name, snapshot, LowSpaceThreshold::default()).iter().chain(&view::verbose_summary(r)) {
         let _ = write!(out, "<div>{}</div>", markup(line));
+    }
+    if let Some(all) = &snapshot.risks {
+        let _ = write!(out, "<div>Failures: {}</div>", markup(&risks::summary(r, all)));
     }
     if r.current {
         for warning in status::evaluate(name, snapshot).next {

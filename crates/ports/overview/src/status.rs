@@ -3,7 +3,7 @@
 use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
 use crate::volumes::Totals;
-use crate::{Verdict, metadata, nodes, resources, volumes};
+use crate::{Verdict, metadata, nodes, resources, risks, volumes};
 use connect::monitor::Snapshot;
 use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     if let Some(status) = &snapshot.metadata {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
     }
+    snapshot.risks.iter().for_each(|all| risks::evaluate(name, &snapshot.report, all, &mut verdict));
     verdict
 }
 
@@ -31,6 +32,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["coordination"] = json!(snapshot.nodes.as_ref().map(nodes::to_json));
     out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
     out["snapshot_stores"] = json!(Stores::of(snapshot));
+    out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(&snapshot.report, all)));
     out["volumes"] = json!(Totals::of(snapshot));
     out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
     out["space"]["full_servers"] = full_servers(&snapshot.report, &snapshot.health).map(|c| c.id.0).collect();

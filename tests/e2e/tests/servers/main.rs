@@ -9,5 +9,6 @@ mod host_services;
 mod operator;
 mod security;
 mod server_faults;
+mod single_failures;
 mod ssd;
 mod status_faults;

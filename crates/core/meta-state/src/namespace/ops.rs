@@ -234,9 +234,10 @@ impl Namespace {
         if stored.end > 0 && layout.chunk_log2 != inode.layout.chunk_log2 {
             return Err(MetaError::Invalid);
         }
+        let before = inode.footprint();
         inode.layout = layout;
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.footprint(), &inode);
+        self.rewrite(kv, ino, before, &inode);
         Ok(())
     }
 
@@ -245,8 +246,9 @@ impl Namespace {
         if !matches!(inode.kind, FileKind::File | FileKind::Dir) || tier >= types::TIERS {
             return Err(MetaError::Invalid);
         }
+        let before = inode.footprint();
         inode.layout.tier = tier;
-        self.rewrite(kv, ino, inode.footprint(), &inode);
+        self.rewrite(kv, ino, before, &inode);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use super::xattr;
 use crate::kv::Kv;
 use crate::table::{self, Blob, DIRENT, INODE, KeyBuf, ORPHAN, Row, RowError, system};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Layout, LeaseEpoch, NAME_MAX, SessionId};
 use wire::details::{DETAILS_LEVEL, InodeFlags, Usage};
 use wire::names::{Attr, FileKind, MetaOutcome};
@@ -91,12 +91,17 @@ impl Inode {
             zero: self.zero,
         }
     }
+    /// Returns the part of the layout that decides where replicas go, if the inode can get chunks or pass its layout on.
+    fn redundancy(&self) -> Option<[u8; 4]> {
+        let Layout { norm, min, tier, domain, .. } = self.layout;
+        matches!(self.kind, FileKind::File | FileKind::Dir).then_some([norm, min, tier, domain])
+    }
     /// Returns what the inode contributes to the totals that change with its content or place.
     pub(super) fn footprint(&self) -> Footprint {
         let inline = self.inline_data.as_ref().map_or(0, |data| data.0.len() as u64);
         let (size, inline) = if self.kind == FileKind::File { (self.size, inline) } else { (0, 0) };
         let parent = if self.flags & DYING == 0 { self.parent } else { InodeId::NONE };
-        Footprint { size, inline, parent, is_directory: self.kind == FileKind::Dir }
+        Footprint { size, inline, parent, is_directory: self.kind == FileKind::Dir, redundancy: self.redundancy() }
     }
 }
 
@@ -110,6 +115,7 @@ pub(super) struct Footprint {
     /// The directory in which the inode counts, or `NONE` if it is being removed.
     pub parent: InodeId,
     pub is_directory: bool,
+    redundancy: Option<[u8; 4]>,
 }
 
 /// The target of a directory entry.
@@ -158,6 +164,8 @@ impl Totals {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Namespace {
     totals: Totals,
+    /// The number of inodes with each [`Inode::redundancy`].
+    layouts: BTreeMap<[u8; 4], u64>,
     // Reverse index of the orphan table.
     pub(super) orphan_refs: BTreeSet<(InodeId, SessionId)>,
     pub(super) rules: Rules,
@@ -209,6 +217,7 @@ impl Namespace {
         table::read_all::<Inode, K>(kv, INODE, |mut k, row| {
             usage.add(InodeId(k.u64()?), row.footprint());
             x.totals.add(&row);
+            x.count_layout(None, row.redundancy());
             k.end(())
         })?;
         x.usage = usage.finish(kv)?;
@@ -238,8 +247,27 @@ impl Namespace {
         self.totals
     }
 
+    /// Returns each combination of replica counts, tier and failure domain that a file or directory has.
+    pub fn layouts(&self) -> impl Iterator<Item = Layout> {
+        self.layouts.keys().map(|&[norm, min, tier, domain]| Layout { norm, min, tier, domain, ..Layout::default() })
+    }
+
+    fn count_layout(&mut self, before: Option<[u8; 4]>, after: Option<[u8; 4]>) {
+        if before == after {
+            return;
+        }
+        after.into_iter().for_each(|after| *self.layouts.entry(after).or_default() += 1);
+        if let Some(before) = before {
+            match self.layouts.get_mut(&before) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.layouts.remove(&before),
+            }
+        }
+    }
+
     pub(super) fn insert<K: Kv>(&mut self, kv: &mut K, ino: InodeId, inode: &Inode) {
         self.totals.add(inode);
+        self.count_layout(None, inode.redundancy());
         self.usage.insert(ino, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
@@ -247,6 +275,7 @@ impl Namespace {
     /// Updates an inode whose previous footprint was `before`.
     pub(super) fn rewrite<K: Kv>(&mut self, kv: &mut K, ino: InodeId, before: Footprint, inode: &Inode) {
         self.totals.resize(before, inode.footprint());
+        self.count_layout(before.redundancy, inode.redundancy());
         self.usage.change(kv, ino, before, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
@@ -255,6 +284,7 @@ impl Namespace {
     pub fn remove<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Option<Inode> {
         let inode = get(kv, ino)?;
         self.totals.sub(&inode);
+        self.count_layout(inode.redundancy(), None);
         self.usage.remove(kv, ino, inode.footprint());
         self.limits.set(kv, ino, Usage::default());
         self.flags.set(kv, ino, InodeFlags::default());

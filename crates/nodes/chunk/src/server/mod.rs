@@ -163,6 +163,10 @@ impl ChunkServer {
     pub fn store(&self) -> &ChunkStore {
         self.storage.store()
     }
+    /// The metadata server that this server takes for the leader.
+    pub fn leader(&self) -> Option<types::MdsId> {
+        self.router.link.leader()
+    }
     /// Returns the space figures that are reported to the leader.
     pub fn space(&self) -> Space {
         link::space(&self.storage, &self.router.resync)

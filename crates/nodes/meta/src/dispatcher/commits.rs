@@ -88,6 +88,7 @@ impl MetaServer {
             self.servers.end_term(&mut self.discarded);
             self.observations.end_term();
             self.recovery.end_term();
+            self.risks.end_term();
             self.log.note("stepped down as leader".into());
         }
         self.log.step_down();

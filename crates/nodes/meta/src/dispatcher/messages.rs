@@ -4,6 +4,7 @@ use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
 use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, ReturnedLease};
+use crate::risks::Cluster;
 use crate::servers;
 use crate::servers::{Heartbeat, Registration};
 use crate::volumes;
@@ -67,6 +68,13 @@ impl MetaServer {
             (NodeId::Client(_), Msg::Health(HealthMsg::Query)) => {
                 let health = self.reporter().health(&self.observations);
                 fx.send.push((from, Msg::Health(HealthMsg::Reply(Box::new(health)))));
+            }
+            (NodeId::Client(_), Msg::Health(HealthMsg::QueryRisks)) => {
+                let risks = self.risks.report(Cluster { cx, log, members, servers });
+                fx.send.push((from, Msg::Health(HealthMsg::Risks(risks.map(Box::new)))));
+            }
+            (NodeId::Cs(_) | NodeId::Mds(_), Msg::Health(HealthMsg::Hardware(hardware))) => {
+                self.risks.record_hardware(from, *hardware)
             }
             (NodeId::Client(client), Msg::ToMds(message)) if cx.is_leader() => self.route_client(client, message, fx),
             (NodeId::Client(client), Msg::Directory(message)) if cx.is_leader() => {

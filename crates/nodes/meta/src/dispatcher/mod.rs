@@ -28,6 +28,7 @@ use crate::nodes::Coordinator;
 use crate::observations::Observations;
 use crate::recovery::Recovery;
 use crate::reporting::{Monitor, Reporter};
+use crate::risks::{Cluster, RiskAssessor};
 use crate::salvage::Salvage;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
@@ -43,6 +44,7 @@ use types::{MdsId, Nanos, NodeId};
 use wire::events::Kind;
 use wire::hello::Features;
 use wire::load::ResourceUsage;
+use wire::paths::Ip;
 
 /// The interval between the leader's sweeps.
 const SWEEP_INTERVAL: Nanos = Nanos::from_millis(50);
@@ -61,6 +63,7 @@ pub struct MetaServer {
     quota_warnings: QuotaWarnings,
     origins: Origins,
     recovery: Recovery,
+    risks: RiskAssessor,
     monitor: Monitor,
     leader: Leader,
     next_sweep: Nanos,
@@ -132,6 +135,7 @@ impl MetaServer {
             quota_warnings: QuotaWarnings::default(),
             origins: Origins::default(),
             recovery: Recovery::default(),
+            risks: RiskAssessor::default(),
             monitor: Monitor::default(),
             leader: Leader::default(),
             next_sweep: now,
@@ -189,6 +193,11 @@ impl MetaServer {
     /// status reports.
     pub fn set_vitals(&mut self, vitals: ResourceUsage, fx: &mut Effects) {
         self.members.record_vitals(&self.cx, self.cx.id, vitals, fx);
+    }
+
+    /// Stores the addresses of running servers that the host process cannot reach, for `status`.
+    pub fn set_unreachable_addresses(&mut self, addresses: Vec<(NodeId, Ip)>) {
+        self.risks.set_unreachable(addresses);
     }
 
     /// Adds an event from the host process to the cluster's event log.
@@ -266,6 +275,7 @@ impl MetaServer {
         }
         if self.log.tick(&self.cx) {
             self.members.send_report(&self.cx, &mut self.log, fx);
+            self.risks.announce(&self.cx, fx);
         }
         if self.is_leader() && self.cx.now >= self.next_sweep {
             self.next_sweep = self.cx.now + SWEEP_INTERVAL;
@@ -306,6 +316,7 @@ impl MetaServer {
         self.digests.sweep(&self.cx, &mut self.log);
         self.leader.namespace.reap(&self.cx, &mut self.log);
         self.members.sweep(&self.cx, &mut self.log);
+        self.risks.sweep(Cluster { cx: &self.cx, log: &self.log, members: &self.members, servers: &self.servers });
     }
 
     /// Runs the periodic tasks that rely on the views, and so pause during a hold.

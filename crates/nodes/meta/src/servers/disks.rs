@@ -48,6 +48,10 @@ impl Disks {
 }
 
 impl ChunkServers {
+    pub fn disk_of(&self, cs: CsId) -> Option<DiskId> {
+        self.disks.reports.get(&cs).map(|report| report.disk)
+    }
+
     /// Corrects the capacity that `cs` has just reported, and that of the other servers on its disk.
     pub(super) fn share_free_space(&mut self, cx: &Context, cs: CsId, incarnation: Incarnation) {
         // The server was restarted as a release that sends no disk reports.

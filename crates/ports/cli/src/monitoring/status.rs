@@ -9,7 +9,7 @@ use connect::quorum::NoQuorum;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
 use overview::volumes::Totals;
-use overview::{Verdict, metadata, nodes, resources, view};
+use overview::{Verdict, metadata, nodes, resources, risks, view};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -132,6 +132,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
         if r.sync { "sync" } else { "flush" }
     );
     print_verdict(v);
+    snapshot.risks.iter().for_each(|all| println!("  failures:  {}", risks::summary(r, all)));
     println!("  chunks:    {}", chunk_states(r));
     r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::admin::jobs::line(j)));
     status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));

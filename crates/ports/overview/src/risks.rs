@@ -1,0 +1,245 @@
+//! Describes what the failure of one more disk or host would do, and which networks have failed.
+
+use crate::Verdict;
+use connect::monitor::Snapshot;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use terminal::escape;
+use terminal::prometheus::{Metrics, label};
+use types::{Layout, NodeId};
+use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
+use wire::status::ClusterReport;
+
+/// A line names at most this many disks, hosts or addresses. `status --json` has all.
+const NAMED_MAX: usize = 4;
+
+fn effect_on_chunks(point: &FailurePoint) -> Option<Effect> {
+    let existing = match point {
+        FailurePoint { lost_chunks: 1.., .. } => Some(Effect::LosesData),
+        FailurePoint { blocked_chunks: 1.., .. } => Some(Effect::BlocksWrites),
+        _ => None,
+    };
+    existing.max(point.new_chunks.map(|new| new.effect))
+}
+
+fn effect(point: &FailurePoint) -> Option<Effect> {
+    effect_on_chunks(point).max(point.metadata)
+}
+
+fn name(point: &FailurePoint) -> String {
+    match &point.disk {
+        Some(disk) => format!("disk {} on {}", escape::text(disk), escape::text(&point.host)),
+        None => format!("host {}", escape::text(&point.host)),
+    }
+}
+
+fn join(mut items: Vec<String>, separator: &str) -> String {
+    let more = items.len().saturating_sub(NAMED_MAX);
+    items.truncate(NAMED_MAX);
+    items.extend((more > 0).then(|| format!("{more} more")));
+    items.join(separator)
+}
+
+fn list(ids: &[impl ToString]) -> String {
+    join(ids.iter().map(ToString::to_string).collect(), ", ")
+}
+
+/// Returns the points with an effect. A disk is left out if it has all of its host's affected servers, with the same effect.
+fn distinct<T: PartialEq>(
+    risks: &Risks,
+    of: impl Fn(&FailurePoint) -> Option<T>,
+) -> impl Iterator<Item = &FailurePoint> {
+    let mut host = None;
+    risks.points.iter().filter(move |point| {
+        let own = of(point).map(|value| (&point.host, value));
+        let is_distinct = own.is_some() && (point.disk.is_none() || own != host);
+        if point.disk.is_none() {
+            host = own;
+        }
+        is_distinct
+    })
+}
+
+/// The `failures` line of `status`.
+pub fn summary(r: &ClusterReport, risks: &Risks) -> String {
+    let named = |wanted: Effect, what: &str| {
+        // A disk adds nothing if the loss of its host, which has the same servers, is named.
+        let of = |p: &FailurePoint| effect(p).filter(|e| *e == wanted).map(|_| (p.cs.clone(), p.mds.clone()));
+        let names: Vec<String> = distinct(risks, of).map(name).collect();
+        (!names.is_empty()).then(|| format!("the loss of {} would {what}", join(names, " or ")))
+    };
+    let is_loopback = |address: &str| address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+    let found = [named(Effect::LosesData, "lose data"), named(Effect::BlocksWrites, "block writes")];
+    let mut parts: Vec<String> = found.into_iter().flatten().collect();
+    match (risks.counted, parts.is_empty()) {
+        (None, true) => parts.push("unknown: the replicas are being counted".into()),
+        (None, false) => parts.push("the replicas are still being counted".into()),
+        (Some(_), true) if r.mds.iter().all(|m| is_loopback(&m.addr)) => {
+            parts.push("any single simulated host can fail, but all of them run on this machine".into())
+        }
+        (Some(_), true) => parts.push("any single disk or host can fail".into()),
+        (Some(_), false) => {}
+    }
+    parts.extend(risks.counted.filter(|age| *age > 0).map(|age| format!("replicas counted {age} s ago")));
+    parts.join("; ")
+}
+
+fn remedy_for_new_chunks(cluster: &str, NewChunks { layout, cause, .. }: NewChunks) -> String {
+    let Layout { norm, min, tier, .. } = layout;
+    let set = |what: &str| format!("run `pstorage -c {cluster} set-attr -p -R PATH {what}` on the files that matter");
+    let tier = if tier == 0 { String::new() } else { format!(" on tier {tier}") };
+    match cause {
+        Cause::OneReplica => format!("Files with replicas=1 have no second replica: {}", set("replicas=3:2")),
+        Cause::NoSpareReplica => {
+            format!(
+                "With replicas={norm}:{min} a write needs every replica: {}",
+                set(&format!("replicas={}:{min}", norm + 1))
+            )
+        }
+        Cause::DiskDomain => {
+            format!(
+                "With the disk as their failure domain, replicas can share one host: {}",
+                set("failure-domain=host")
+            )
+        }
+        Cause::UnavailableServers => {
+            "Bring back the chunk servers that are down, full or slow, or add one on another host".into()
+        }
+        Cause::SharedDisk => {
+            "Several replicas share that disk: give each chunk server its own for data and journal, or add chunk servers on \
+             other hosts"
+                .into()
+        }
+        Cause::TooFewHosts => format!(
+            "Files with replicas={norm}:{min}{tier} depend on one host, because too few hosts have chunk servers for them: add \
+             one{tier} on another host with `pstorage -c {cluster} make-cs -r DIR`"
+        ),
+    }
+}
+
+fn describe_chunks(point: &FailurePoint) -> String {
+    let chunks = |n: u64| format!("{n} chunk{}", if n == 1 { "" } else { "s" });
+    let mut effects = Vec::new();
+    effects.extend((point.lost_chunks > 0).then(|| format!("lose {}", chunks(point.lost_chunks))));
+    effects.extend((point.blocked_chunks > 0).then(|| format!("block writes to {}", chunks(point.blocked_chunks))));
+    match point.new_chunks.map(|new| new.effect) {
+        Some(Effect::LosesData) if point.lost_chunks == 0 => {
+            effects.push("lose data that is written from now on".into())
+        }
+        Some(Effect::BlocksWrites) if effects.is_empty() => effects.push("block writes to new data".into()),
+        _ => {}
+    }
+    let servers = if point.cs.len() == 1 { "chunk server" } else { "chunk servers" };
+    format!("the loss of {} ({servers} {}) would {}", name(point), list(&point.cs), effects.join(" and "))
+}
+
+fn describe_metadata(point: &FailurePoint) -> String {
+    let effect = match point.metadata {
+        Some(Effect::LosesData) => "lose the metadata of all files",
+        _ => "leave no quorum, which blocks all writes",
+    };
+    let servers = if point.mds.len() == 1 { "metadata server" } else { "metadata servers" };
+    format!("the loss of {} ({servers} {}) would {effect}", name(point), list(&point.mds))
+}
+
+fn describe_server(r: &ClusterReport, server: NodeId) -> String {
+    match server {
+        NodeId::Mds(id) => format!("metadata server {id}"),
+        NodeId::Cs(id) => match r.cs.iter().find(|c| c.id == id && !c.host.is_empty()) {
+            Some(c) => format!("chunk server {id} on {}", escape::text(&c.host)),
+            None => format!("chunk server {id}"),
+        },
+        NodeId::Client(_) => server.to_string(),
+    }
+}
+
+/// Adds one warning for each remedy. None of them makes the cluster unhealthy.
+pub(crate) fn evaluate(cluster: &str, r: &ClusterReport, risks: &Risks, verdict: &mut Verdict) {
+    if !risks.unreachable.is_empty() {
+        let mut servers: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
+        risks
+            .unreachable
+            .iter()
+            .for_each(|(id, ip)| servers.entry((*ip).into()).or_default().push(describe_server(r, *id)));
+        let addresses = servers.into_iter().map(|(ip, servers)| format!("{ip} ({})", join(servers, ", "))).collect();
+        verdict.next.push(format!(
+            "[network-down] a redundant network has failed: running servers are unreachable at {}. Check their links and the \
+             switch, and the link of metadata server {}, which does the probing",
+            join(addresses, ", "),
+            r.answered_by
+        ));
+    }
+    let mut by_remedy: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for point in distinct(risks, |p| Some((effect_on_chunks(p)?, p.cs.clone()))).filter(|p| !p.is_only_one) {
+        let remedy = match point.new_chunks {
+            // `single-replica` has said so.
+            Some(NewChunks { cause: Cause::OneReplica, .. }) if r.norm == 1 => continue,
+            Some(new) => remedy_for_new_chunks(cluster, new),
+            None => format!(
+                "These chunks lack replicas or have several in one failure domain: start the chunk servers that are down, and \
+                 wait for `pstorage -c {cluster} jobs`"
+            ),
+        };
+        by_remedy.entry(remedy).or_default().push(describe_chunks(point));
+    }
+    // `mds-unreachable` says when one more failure would stop the cluster.
+    let has_all_voters = r.mds.iter().all(|m| m.alive || !m.voter);
+    for point in distinct(risks, |p| Some((p.metadata?, p.mds.clone()))).filter(|p| has_all_voters && !p.is_only_one) {
+        let remedy = format!(
+            "The metadata must not depend on one host: run three metadata servers on different ones, using `pstorage -c {cluster} make-mds` and `rm-mds`"
+        );
+        by_remedy.entry(remedy).or_default().push(describe_metadata(point));
+    }
+    let warning = |(remedy, effects)| format!("[single-point-of-failure] {}. {remedy}", join(effects, "; "));
+    verdict.next.extend(by_remedy.into_iter().map(warning));
+}
+
+fn server_id(server: NodeId) -> (&'static str, u64) {
+    match server {
+        NodeId::Mds(id) => ("mds", id.0.into()),
+        NodeId::Cs(id) => ("cs", id.0.into()),
+        NodeId::Client(id) => ("client", id.0),
+    }
+}
+
+/// The value of `failures` in `status --json`.
+pub(crate) fn to_json(r: &ClusterReport, risks: &Risks) -> Value {
+    let point = |p: &FailurePoint| {
+        let new_chunks = p.new_chunks.map(|NewChunks { effect, layout, cause }| {
+            json!({ "effect": effect, "cause": cause, "replicas": format!("{}:{}", layout.norm, layout.min), "tier": layout.tier })
+        });
+        json!({
+            "host": p.host, "disk": p.disk, "effect": effect(p), "chunk_servers": p.cs, "metadata_servers": p.mds,
+            "lost_chunks": p.lost_chunks, "blocked_chunks": p.blocked_chunks, "new_chunks": new_chunks, "metadata": p.metadata,
+        })
+    };
+    let address = |(server, ip): &(NodeId, wire::paths::Ip)| {
+        let (role, id) = server_id(*server);
+        json!({ "role": role, "id": id, "address": IpAddr::from(*ip) })
+    };
+    json!({
+        "summary": summary(r, risks), "counted_seconds_ago": risks.counted,
+        "single_points": risks.points.iter().map(point).collect::<Value>(),
+        "unreachable_addresses": risks.unreachable.iter().map(address).collect::<Value>(),
+    })
+}
+
+pub(crate) fn add_metrics(m: &mut Metrics, snapshot: &Snapshot) {
+    let Some(risks) = &snapshot.risks else { return };
+    // Two hosts may have the same name.
+    let mut points = BTreeMap::new();
+    for p in &risks.points {
+        let effect = if effect(p) == Some(Effect::LosesData) { "loses-data" } else { "blocks-writes" };
+        points.insert(
+            label("host", &p.host) + &label("disk", p.disk.as_deref().unwrap_or("")) + &label("effect", effect),
+            1.0,
+        );
+    }
+    m.gauge("single_point_of_failure", "1 for each host or disk whose loss would block writes or lose data.", points);
+    let unreachable = risks.unreachable.iter().map(|(server, ip)| {
+        let (role, id) = server_id(*server);
+        (label("role", role) + &label("id", &id.to_string()) + &label("address", &IpAddr::from(*ip).to_string()), 1.0)
+    });
+    m.gauge("address_unreachable", "1 for each address of a running server that the leader cannot reach.", unreachable);
+}
