@@ -47,6 +47,11 @@ pub trait Node {
     fn found_on_same_host(&mut self, _peer: NodeId) {}
     /// Handles one input. `now` never decreases.
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects);
+    /// Handles a message from a host with a client-only key. The link layer has refused those that always need a server
+    /// key, and a node that serves requests refuses the others here.
+    fn client_only_message(&mut self, now: Nanos, from: NodeId, message: Msg, fx: &mut Effects) {
+        self.input(now, Input::Message(from, message), fx);
+    }
     /// Called once after each batch of inputs, so that the node can coalesce work such as log writes and
     /// acknowledgements.
     fn settle(&mut self, now: Nanos, fx: &mut Effects);

@@ -325,7 +325,7 @@ impl<N: Node> Loop<N> {
         let Loop { node, links, disk, disk_load, now, fx, needs_settle, loopback, events, done, trace, .. } = self;
         let now = *now;
         let mut sink = |report: Report| {
-            if *trace && let Report::Input(Input::Message(from, msg)) = &report {
+            if *trace && let Report::Input(Input::Message(from, msg)) | Report::ClientOnlyMessage(from, msg) = &report {
                 fx.log.push(format!("message {} from {from}", crate::trace::kind(msg)));
             }
             *needs_settle = true;

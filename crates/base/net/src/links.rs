@@ -77,6 +77,7 @@ pub(crate) struct Event {
 #[allow(clippy::large_enum_variant)] // moved once; a box would cost an allocation for every message
 pub(crate) enum Report {
     Input(Input),
+    ClientOnlyMessage(NodeId, Msg),
     Connected(NodeId, Features),
     SameHost(NodeId),
 }
@@ -84,6 +85,7 @@ impl Report {
     pub(crate) fn deliver(self, node: &mut impl Node, now: Nanos, fx: &mut Effects) {
         match self {
             Report::Input(input) => node.input(now, input, fx),
+            Report::ClientOnlyMessage(peer, message) => node.client_only_message(now, peer, message, fx),
             Report::Connected(peer, features) => node.connected(peer, features),
             Report::SameHost(peer) => node.found_on_same_host(peer),
         }
@@ -404,6 +406,9 @@ impl Links {
                 self.on_unauthenticated_message(conn, m, now)
             }
             (None, Received::Msg(Msg::Hello(h))) => self.on_hello(conn, h, now, sink),
+            (Some(_), Received::Msg(m)) if conn.is_client_only() && m.is_admin() => {
+                Err(CloseReason::Rejected("administrative request from a host whose key is for clients only".into()))
+            }
             (from, Received::Msg(Msg::Trust(m))) => self.on_trust_message(conn, from, m),
             (None, _) => Err(CloseReason::Rejected("received a message before the peer's Hello".into())),
             (Some(_), Received::Msg(Msg::Hello(_))) => Err(CloseReason::Rejected("received a second Hello".into())),
@@ -411,15 +416,15 @@ impl Links {
                 self.on_path_message(conn, node, m, now);
                 Ok(())
             }
-            (Some(_), Received::Msg(m)) if conn.is_client_only() && m.is_admin() => {
-                Err(CloseReason::Rejected("administrative request from a host whose key is for clients only".into()))
-            }
             (Some(_), Received::Msg(Msg::ToMds(ToMds::Death { node, .. }))) if !conn.may_speak_for(node) => {
                 Err(CloseReason::Rejected(format!("the peer reported the exit of {node}, which runs on another host")))
             }
             (Some(node), Received::Msg(msg)) => {
                 self.stats.frames_in += 1;
-                sink(Report::Input(Input::Message(node, msg)));
+                sink(match conn.is_client_only() {
+                    true => Report::ClientOnlyMessage(node, msg),
+                    false => Report::Input(Input::Message(node, msg)),
+                });
                 Ok(())
             }
         });

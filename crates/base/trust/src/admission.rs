@@ -72,6 +72,11 @@ pub fn client_id(host: &str, random: Incarnation) -> Incarnation {
     Incarnation(host_tag << RANDOM_BITS | (random.0 & ((1 << RANDOM_BITS) - 1)).max(1))
 }
 
+/// Whether two client ids were derived from the same host name.
+pub fn is_same_host(a: Incarnation, b: Incarnation) -> bool {
+    a.0 >> RANDOM_BITS == b.0 >> RANDOM_BITS
+}
+
 /// Checks whether a host may act as, or report on, `node`. Hosts with server keys may act as any node.
 pub fn authorize_node(facts: &Identity, node: NodeId) -> Result<(), Refusal> {
     match (facts.role, node) {

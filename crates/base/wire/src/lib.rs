@@ -23,6 +23,7 @@ pub mod modes;
 mod msg;
 pub mod names;
 pub mod paths;
+mod privileges;
 pub mod raft;
 pub mod risks;
 pub mod server;

@@ -1,6 +1,6 @@
 //! The top-level message type, and its encoding into frames.
 
-use crate::admin::{AdminMsg, Request};
+use crate::admin::AdminMsg;
 use crate::coordination::CoordinationMsg;
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::directories::DirectoryMsg;
@@ -10,6 +10,7 @@ use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
 use crate::integrity::{IntegrityMsg, RepairReply};
 use crate::meta::{FromMds, ToMds};
+use crate::names::MetaError;
 use crate::paths::PathMsg;
 use crate::raft::RaftMessage;
 use crate::server::{CsToMds, MdsToCs};
@@ -226,19 +227,6 @@ impl Msg {
         })
     }
 
-    /// Whether the message administers the cluster (its servers or its password) rather than accessing files. A host
-    /// with a client-only key may not send it.
-    pub fn is_admin(&self) -> bool {
-        match self {
-            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) => op.is_for_operators(),
-            Msg::ToMds(ToMds::Death { node, .. }) => !matches!(node, types::NodeId::Client(_)),
-            Msg::ToMds(ToMds::Scrub { .. }) | Msg::Snapshot(_) | Msg::Ha(_) => true,
-            Msg::Admin(m) => !matches!(**m, AdminMsg::Request(Request::Status)),
-            Msg::Coordination(m) => matches!(&**m, CoordinationMsg::Query(query) if query.is_change()),
-            _ => false,
-        }
-    }
-
     /// The features that a peer must advertise to receive this message. The link layer drops it for other peers.
     pub fn required_features(&self) -> Features {
         match self {
@@ -257,6 +245,7 @@ impl Msg {
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_details() => {
                 Features::INODE_DETAILS
             }
+            Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::ClientOnlyKey), .. }) => Features::CLIENT_ONLY_ERROR,
             Msg::FromMds(m) if m.needs_details() => Features::INODE_DETAILS,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,

@@ -470,23 +470,6 @@ impl MetaOp {
                 | MetaOp::Settings
         )
     }
-    /// Whether the operation administers the cluster rather than accessing files.
-    pub fn is_for_operators(&self) -> bool {
-        matches!(
-            self,
-            MetaOp::NewCs { .. }
-                | MetaOp::NewMds { .. }
-                | MetaOp::RmMds { .. }
-                | MetaOp::ReleaseCs { .. }
-                | MetaOp::KeepCs { .. }
-                | MetaOp::MaintainCs { .. }
-                | MetaOp::ChangePassword { .. }
-                | MetaOp::EndSession { .. }
-                | MetaOp::Revoke { .. }
-                | MetaOp::Configure { .. }
-                | MetaOp::SetQuota { .. }
-        )
-    }
     /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
     pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {
         match self {
@@ -743,4 +726,10 @@ pub enum MetaError {
         "ACLs, whiteouts, inode flags and quotas need feature level 5; upgrade all servers and run `pstorage upgrade finalize`"
     )]
     LevelTooLow,
+    /// The operation would change the cluster's configuration. It is never the result of a logged operation.
+    #[error(
+        "permission denied: this host has a client-only key, which cannot change volumes, snapshots, iSCSI targets or the \
+         cluster's defaults; run the command on another host, or get a server key with `auth-node`"
+    )]
+    ClientOnlyKey,
 }

@@ -25,6 +25,18 @@ pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
 pub const IDENTITY_XATTR: &str = "trusted.pstorage.identity";
 /// The directory below the root that holds one file per snapshot store, named by the store's id.
 pub const STORES_DIRECTORY: &str = ".snapshots";
+/// The directory below the root with an empty file for each store whose servers the agents run.
+pub const SERVICES_DIRECTORY: &str = ".snapshot-servers";
+/// In the description of a session, the word between the host and the iSCSI target that it serves.
+pub const ISCSI_GATEWAY_PURPOSE: &str = "iscsi";
+/// With a client id in hexadecimal, the extended attribute of a store that records one of its processes.
+pub const PROCESS_XATTR_PREFIX: &str = "trusted.pstorage.process.";
+/// The directory below the root that holds one file per iSCSI target.
+pub const TARGETS_DIRECTORY: &str = ".iscsi";
+/// The extended attribute with a target's configuration.
+pub const TARGET_XATTR: &str = "trusted.pstorage.target";
+/// With a port id, the extended attribute of a target in which a gateway lists its sessions.
+pub const SESSIONS_XATTR_PREFIX: &str = "trusted.pstorage.sessions.";
 /// The extended attribute in which a store's server describes its state.
 pub const STATUS_XATTR: &str = "trusted.pstorage.status";
 /// The most chunks in one [`VolumeMsg::QueryUsage`].

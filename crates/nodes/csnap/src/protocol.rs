@@ -238,6 +238,45 @@ pub enum Admin {
     },
 }
 
+impl Request {
+    /// Whether the caller needs a server key. A new request does not compile until it is classified here.
+    pub fn is_admin(&self) -> bool {
+        match self {
+            Request::Admin(
+                Admin::Pause
+                | Admin::Resume(_)
+                | Admin::Create { .. }
+                | Admin::Delete(_)
+                | Admin::SetPriority(..)
+                | Admin::AddClone { .. }
+                | Admin::EndClone(..)
+                | Admin::SetSchedule(_)
+                | Admin::Configure { .. }
+                | Admin::RenewStamp
+                | Admin::Retire
+                | Admin::Abandon
+                | Admin::ChangeMap { .. },
+            ) => true,
+            Request::Admin(Admin::Status | Admin::Changes { .. })
+            | Request::Poll { .. }
+            | Request::Use { .. }
+            | Request::Leave { .. }
+            | Request::Map { .. }
+            | Request::Preserve { .. }
+            | Request::Open { .. }
+            | Request::OpenClone { .. }
+            | Request::Read { .. }
+            | Request::Locate { .. }
+            | Request::CloneMap { .. }
+            | Request::Mark { .. }
+            | Request::Announce { .. }
+            | Request::Relay(_)
+            | Request::Offer
+            | Request::Deliver(..) => false,
+        }
+    }
+}
+
 /// Unique among all servers of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PauseId {

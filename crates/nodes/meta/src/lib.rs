@@ -15,8 +15,9 @@
 //!   will.
 //! - Chunks: [`views`] changes views, [`joins`] adds replicas, [`takeovers`] settles chunks, [`suspects`] finds those
 //!   that need it, and [`maps`] locates and allocates them.
-//! - Requests: [`grants`] decides when a waiter gets its lease, [`directories`] grants and recalls directory leases,
-//!   [`namespace`] prepares operations for the log, and [`clients`] attaches, renews and expires sessions.
+//! - Requests: [`permissions`] restricts client-only hosts, [`grants`] decides when a waiter gets its lease,
+//!   [`directories`] grants and recalls directory leases, [`namespace`] prepares operations for the log, and [`clients`]
+//!   attaches, renews and expires sessions.
 //! - Repair: [`recovery`] decides which chunks gain or lose replicas, and [`salvage`] recovers from disasters.
 //! - Agents: [`ha`] serves the HA store, and [`nodes`] serves node leases, service groups and the lock manager.
 //! - Operators: [`census`] counts chunks by state, [`risks`] finds single points of failure, and [`reporting`] builds
@@ -50,6 +51,7 @@ mod members;
 mod namespace;
 mod nodes;
 mod observations;
+mod permissions;
 mod recovery;
 mod reporting;
 mod requests;

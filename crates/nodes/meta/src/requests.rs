@@ -19,6 +19,8 @@ pub(crate) struct OpRequest {
     pub op: MetaOp,
     pub want: LeaseKind,
     pub remover: Option<Remover>,
+    /// The client's host has a client-only key, so a query must not reveal secrets.
+    pub is_client_only: bool,
 }
 
 impl OpRequest {
@@ -48,7 +50,17 @@ impl InFlightOp {
     /// Returns the request again, after the state has declined to apply it.
     pub fn to_request(&self) -> OpRequest {
         let (OpId { session, slot, seq }, client, want) = (self.id, self.client, self.want);
-        OpRequest { client, session, slot, seq, op: self.op.clone(), want, remover: self.remover.clone() }
+        // A change returns no secrets.
+        OpRequest {
+            client,
+            session,
+            slot,
+            seq,
+            op: self.op.clone(),
+            want,
+            remover: self.remover.clone(),
+            is_client_only: false,
+        }
     }
 
     /// Returns true if the operation removes a link to this inode.

@@ -235,7 +235,9 @@ impl Volumes {
             Some(Purpose::Request { ino, id }) => {
                 let Some(volume) = self.open.get_mut(&ino) else { return };
                 let result = match result {
-                    Err(ClientError::Meta(MetaError::Unsupported)) if volume.attachment.key().is_some() => {
+                    Err(ClientError::Meta(MetaError::Unsupported | MetaError::ClientOnlyKey))
+                        if volume.attachment.key().is_some() =>
+                    {
                         volume.tracking.on_refused(&mut volume.attachment);
                         Err(ClientError::LeaseLost)
                     }

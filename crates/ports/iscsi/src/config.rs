@@ -48,7 +48,9 @@ impl Lun {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Account {
     pub user: String,
-    pub secret: Secret,
+    /// `None` on a host with a client-only key, from which the leader withholds it.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub secret: Option<Secret>,
 }
 
 /// Its serialised form contains the secrets. Use [`Target::view`] for listings.
@@ -168,6 +170,10 @@ impl Target {
     }
 
     pub fn add_account(&mut self, user: &str, secret: Secret) -> Result<(), Error> {
+        self.insert_account(user, Some(secret))
+    }
+
+    fn insert_account(&mut self, user: &str, secret: Option<Secret>) -> Result<(), Error> {
         names::check_user(user)?;
         if self.account(user).is_some() {
             return Err(Error::AccountExists(user.to_owned()));
@@ -175,7 +181,7 @@ impl Target {
         if self.accounts.len() >= ACCOUNTS_MAX {
             return Err(Error::TooManyAccounts);
         }
-        if self.target_account.as_ref().is_some_and(|account| account.secret == secret) {
+        if self.target_account.as_ref().is_some_and(|account| secret.is_some() && account.secret == secret) {
             return Err(Error::SharedSecret);
         }
         self.accounts.push(Account { user: user.to_owned(), secret });
@@ -190,8 +196,12 @@ impl Target {
 
     /// Sets or replaces the account with which the target authenticates itself.
     pub fn set_target_account(&mut self, user: &str, secret: Secret) -> Result<(), Error> {
+        self.replace_target_account(user, Some(secret))
+    }
+
+    fn replace_target_account(&mut self, user: &str, secret: Option<Secret>) -> Result<(), Error> {
         names::check_user(user)?;
-        if self.accounts.iter().any(|account| account.secret == secret) {
+        if self.accounts.iter().any(|account| secret.is_some() && account.secret == secret) {
             return Err(Error::SharedSecret);
         }
         self.target_account = Some(Account { user: user.to_owned(), secret });
@@ -232,6 +242,14 @@ impl Target {
             Ok(())
         } else {
             Err(Error::UnprotectedPortal { target: self.name.clone(), portal })
+        }
+    }
+
+    /// Checks that a gateway has the secrets with which to authenticate.
+    pub fn check_secrets(&self) -> Result<(), Error> {
+        match self.accounts.iter().chain(&self.target_account).all(|account| account.secret.is_some()) {
+            true => Ok(()),
+            false => Err(Error::SecretsWithheld(self.name.clone())),
         }
     }
 
@@ -278,9 +296,9 @@ impl Target {
             target.set_cluster_mode(number, lun.cluster_mode)?;
         }
         target.ports = self.ports.validated()?;
-        self.accounts.into_iter().try_for_each(|account| target.add_account(&account.user, account.secret))?;
+        self.accounts.into_iter().try_for_each(|account| target.insert_account(&account.user, account.secret))?;
         if let Some(account) = self.target_account {
-            target.set_target_account(&account.user, account.secret)?;
+            target.replace_target_account(&account.user, account.secret)?;
         }
         self.acl.iter().try_for_each(|initiator| target.allow_initiator(initiator))?;
         Ok(target)

@@ -178,3 +178,10 @@ fn passwordless_cluster_is_loopback_only_unless_forced() {
     fx.run_on_cluster("plain", 0, &["auth-node", "-P"]).assert_error(&["has no password"]);
     assert!(fx.run_on_cluster("plain", 0, &["status"]).text.contains("reachable only from this host"));
 }
+
+#[test]
+fn a_client_only_host_uses_and_serves_volumes_but_cannot_administer() {
+    if testkit::prerequisite::can_mount() {
+        crate::host_services::run("client-only", include_str!("client_only.sh"));
+    }
+}

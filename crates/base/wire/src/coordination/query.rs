@@ -62,11 +62,6 @@ impl Query {
             _ => Features::COORDINATION,
         }
     }
-
-    /// Whether it needs a server key. Any client may report another one dead, and so may fence it.
-    pub fn is_change(&self) -> bool {
-        matches!(self, Query::Fence { .. } | Query::Unfence { .. } | Query::Remove { .. } | Query::Purge { .. })
-    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use crate::leases::Leases;
 use crate::log;
 use crate::log::{Applied, OnApply, Polled, ReadBatch};
 use crate::namespace;
+use crate::permissions;
 use crate::requests::{InFlightOp, OpRequest};
 use crate::servers;
 use consensus::Apply;
@@ -209,7 +210,10 @@ impl MetaServer {
 
     fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
         let grants = self.grants();
-        let result = namespace::evaluate(grants.cx, grants.servers, grants.sessions, &grants.sizes(), query);
+        let mut result = namespace::evaluate(grants.cx, grants.servers, grants.sessions, &grants.sizes(), query);
+        if query.is_client_only {
+            permissions::hide_secrets(&self.cx, &self.leader.sessions, query, &mut result);
+        }
         let Leader { sessions, leases, directories, namespace, .. } = &mut self.leader;
         if !directories.hold_query(&self.cx, sessions, query, &result, fx)
             && !namespace.defer_if_unlinking(&self.log, leases, query, &result)

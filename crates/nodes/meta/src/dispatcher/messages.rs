@@ -155,7 +155,13 @@ impl MetaServer {
     }
 
     /// Returns true if a message comes from an attached session. Otherwise tells its sender to attach.
-    fn admit(&mut self, client: Incarnation, session: SessionId, incarnation: Incarnation, fx: &mut Effects) -> bool {
+    pub(super) fn admit(
+        &mut self,
+        client: Incarnation,
+        session: SessionId,
+        incarnation: Incarnation,
+        fx: &mut Effects,
+    ) -> bool {
         let is_attached = incarnation == client && self.leader.sessions.record_contact(&self.cx, session, client);
         if is_attached {
             // An earlier duplicate of its `Attach` would no longer match the leases that it holds.
@@ -177,11 +183,14 @@ impl MetaServer {
             ToMds::Renew { ends, load, stamp, .. } => self.clients().renew(session, ends, load, stamp, fx),
             ToMds::Detach { .. } => self.clients().detach(session, fx),
             ToMds::Meta { slot, seq, op, want, .. } => {
-                self.route_op(OpRequest { client, session, slot, seq, op, want, remover: None }, fx);
+                self.route_op(
+                    OpRequest { client, session, slot, seq, op, want, remover: None, is_client_only: false },
+                    fx,
+                );
             }
             ToMds::Remove { slot, seq, op, remover, .. } => {
                 let (want, remover) = (LeaseKind::None, Some(remover));
-                self.route_op(OpRequest { client, session, slot, seq, op, want, remover }, fx);
+                self.route_op(OpRequest { client, session, slot, seq, op, want, remover, is_client_only: false }, fx);
             }
             ToMds::InvalidateAck { term, number, .. } => {
                 self.namespace().handle_invalidate_ack(session, term, number, fx);

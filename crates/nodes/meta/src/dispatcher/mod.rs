@@ -1,5 +1,6 @@
 //! [`MetaServer`] owns the components, routes inputs and commits to them, and calls their timers.
 
+mod client_only;
 mod commits;
 mod handlers;
 mod messages;
@@ -26,6 +27,7 @@ use crate::members::Members;
 use crate::namespace::Namespace;
 use crate::nodes::Coordinator;
 use crate::observations::Observations;
+use crate::permissions::Reserved;
 use crate::recovery::Recovery;
 use crate::reporting::{Monitor, Reporter};
 use crate::risks::{Cluster, RiskAssessor};
@@ -41,6 +43,7 @@ use host::node::{Effects, Input, Node};
 use meta_state::{Command, State};
 use std::collections::BTreeMap;
 use types::{MdsId, Nanos, NodeId};
+use wire::Msg;
 use wire::events::Kind;
 use wire::hello::Features;
 use wire::load::ResourceUsage;
@@ -88,6 +91,7 @@ struct Leader {
     joins: Joins,
     takeovers: Takeovers,
     marking: Marking,
+    reserved: Reserved,
     declarations: Declarations,
     directories: Directories,
     namespace: Namespace,
@@ -356,6 +360,11 @@ impl Node for MetaServer {
             Input::Disk(tag, done) => self.log.complete_io(tag, done, fx),
             Input::Time => {}
         }
+    }
+
+    fn client_only_message(&mut self, now: Nanos, from: NodeId, message: Msg, fx: &mut Effects) {
+        self.cx.now = self.cx.now.max(now);
+        self.receive_from_client_only(from, message, fx);
     }
 
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {

@@ -16,6 +16,7 @@ use agentd::Services;
 use anyhow::{Context, Result, bail};
 use block::Access;
 use connect::cluster::ClusterSpec;
+use connect::leader::require_server_key;
 use connect::link::Link;
 use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
@@ -133,8 +134,11 @@ fn parse_limit(text: &str) -> Result<u64, String> {
     if text.eq_ignore_ascii_case("unlimited") { Ok(UNLIMITED) } else { input::size::bytes(text) }
 }
 
-/// Returns the servers that every agent runs.
+/// Returns the servers that every agent runs. A host with a client-only key cannot accept their connections.
 pub fn services(link: &mut Link, _node: &str) -> Result<Services> {
+    if connect::keys::find(link.at.name()?)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
+        return Ok(Services::new());
+    }
     let server = |store: StoreId| {
         (format!("the snapshot server of {store}"), ["csnap", "server", &store.to_string()].map(Into::into).to_vec())
     };
@@ -207,6 +211,10 @@ impl Opened {
 }
 
 pub fn csnap(at: &ClusterSpec, a: &Csnap) -> Result<ExitCode> {
+    // These would write to a shared disk or join a group before the cluster refuses them.
+    if matches!(a.command, Command::Mksnapstore(_) | Command::Rmsnapstore(_) | Command::Agent(_) | Command::Server(_)) {
+        require_server_key(at.name()?)?;
+    }
     let outcome = match &a.command {
         Command::Mksnapstore(make) => stores::make(at, make)?,
         Command::Rmsnapstore(remove) => with_link(at, |link| stores::remove(link, remove))?,

@@ -2,7 +2,7 @@
 
 use crate::keys;
 use anyhow::Result;
-use csnap::protocol::Message;
+use csnap::protocol::{Answer, Message, Refusal};
 use host::node::{Effects, Input, Node};
 use net::{Loop, LoopConfig, Stop};
 use std::io;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use types::{ClusterId, Incarnation, Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Hello;
+use wire::names::MetaError;
 
 /// Peers are named by their client ids.
 #[derive(Debug)]
@@ -41,6 +42,16 @@ impl Node for Mailbox {
             Input::Reset(NodeId::Client(peer)) => self.deliveries.push(Delivery::Broken(peer.0)),
             _ => {}
         }
+    }
+    fn client_only_message(&mut self, now: Nanos, from: NodeId, message: Msg, fx: &mut Effects) {
+        if let Msg::Csnap(bytes) = &message
+            && let Some(Message::Call(call)) = Message::decode(bytes)
+            && call.request.is_admin()
+        {
+            let result = Err(Refusal::Failed(MetaError::ClientOnlyKey.to_string()));
+            return fx.send.push((from, Msg::Csnap(Message::Answer(Answer { id: call.id, result }).encode())));
+        }
+        self.input(now, Input::Message(from, message), fx);
     }
     fn settle(&mut self, _: Nanos, _: &mut Effects) {}
     fn deadline(&self) -> Nanos {

@@ -173,7 +173,9 @@ pub fn ensure_store(link: &mut Link, file: &VolumeFile) -> Result<StoreAdmin> {
     // The volume's writers depend on the server from now on, so it has to work first.
     if let Err(e) = admin.status(Some(link)) {
         registry::unregister(link, admin.store)?;
-        return Err(e.context("no agent has started a snapshot server; see the agents' logs"));
+        return Err(
+            e.context("no agent on a host with a server key has started a snapshot server; see the agents' logs")
+        );
     }
     registry::change_marks(link, file.ino, |marks| marks.origin = Some(admin.store.0))?;
     Ok(admin)

@@ -20,9 +20,8 @@ use std::time::Duration;
 use types::{Incarnation, InodeId};
 use wire::coordination::query::{Answer, NodeInfo, NodeState, Query};
 use wire::names::{MetaOp, MetaOutcome};
-use wire::volume::StoreMsg;
+use wire::volume::{PROCESS_XATTR_PREFIX as XATTR_PREFIX, StoreMsg};
 
-const XATTR_PREFIX: &str = "trusted.pstorage.process.";
 const LOCKSPACE: &str = "csnap";
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 

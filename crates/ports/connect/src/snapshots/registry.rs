@@ -15,8 +15,7 @@ use wire::locks::{LockFamily, LockKind, LockResult};
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
 use wire::volume::{MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, StoreMsg, StoreSummary};
 
-/// The directory below the root with an empty file for each store whose servers the agents run.
-pub const SERVICES_DIRECTORY: &str = ".snapshot-servers";
+pub use wire::volume::SERVICES_DIRECTORY;
 
 /// Starts the [`Report::waiting`] of a server that is about to exit.
 pub const CANNOT_OPEN: &str = "cannot open the store";
@@ -59,7 +58,7 @@ pub fn server_node(summary: &StoreSummary) -> Result<&str, String> {
     match (&summary.active, report.waiting) {
         // Each standby tries in turn, so there are moments without a server.
         (_, Some(why)) if why.starts_with(CANNOT_OPEN) => Err(format!("its last server {why}")),
-        (None, _) => Err("no server is active; start an agent, or for a shared disk `pstorage csnap agent`".into()),
+        (None, _) => Err("no server is active; start an agent on a host with a server key, or for a shared disk `pstorage csnap agent`".into()),
         (Some((node, epoch)), _) if epoch.0 != report.epoch => Err(format!("the server on node `{node}` is starting")),
         (Some((node, _)), Some(why)) => Err(format!("the server on node `{node}` {why}")),
         (Some((node, _)), None) => Ok(node),

@@ -75,6 +75,12 @@ pub enum Error {
          add an account or an ACL entry, use a loopback portal, or pass --insecure to `serve` or `start`"
     )]
     UnprotectedPortal { target: String, portal: SocketAddr },
+    #[error(
+        "the target `{0}` uses CHAP, and this host has a client-only key, which gets the secrets only if the target has a portal \
+         for the host name in that key; on a host with a server key, run `pstorage iscsi portal-add -t {0} --node HOST \
+         -a ADDR`"
+    )]
+    SecretsWithheld(String),
     #[error("the target's configuration has format version {0}, which this program cannot read; upgrade pstorage")]
     UnknownVersion(u32),
 }

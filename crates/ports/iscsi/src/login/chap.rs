@@ -1,6 +1,6 @@
 //! The security stage: the choice of a method, and one-way and mutual CHAP (RFC 7143, 12.1.3, and RFC 1994).
 
-use crate::config::Secret;
+use crate::config::{Account, Secret};
 use crate::policy::LoginStatus::{AuthenticationFailed, TargetError};
 use crate::policy::{Identity, Policy, Refusal};
 use crate::text::{Exchange, Pairs, format_binary, parse_binary, parse_number};
@@ -89,6 +89,13 @@ impl Authentication {
     }
 }
 
+fn secret_of(account: &Account) -> Result<&Secret, Refusal> {
+    account
+        .secret
+        .as_ref()
+        .ok_or_else(|| TargetError.because("this host has a client-only key, and lacks the CHAP secrets"))
+}
+
 fn choose_method(
     offered: &str,
     text: &mut Exchange,
@@ -133,7 +140,7 @@ impl Challenge {
         let account = policy.target.account(user);
         let account =
             account.ok_or_else(|| AuthenticationFailed.because("the target has no CHAP account of that name"))?;
-        if !bool::from(self.algorithm.response(self.identifier, &account.secret, &self.value).ct_eq(&response)) {
+        if !bool::from(self.algorithm.response(self.identifier, secret_of(account)?, &self.value).ct_eq(&response)) {
             return Err(AuthenticationFailed.because(format!("wrong secret for the CHAP account {user:?}")));
         }
         identity.account = Some(account.clone());
@@ -158,7 +165,7 @@ impl Challenge {
             AuthenticationFailed.because("the initiator asks for mutual CHAP, but the target has no account of its own")
         })?;
         text.reply("CHAP_N", &account.user);
-        text.reply("CHAP_R", format_binary(&self.algorithm.response(identifier, &account.secret, &challenge)));
+        text.reply("CHAP_R", format_binary(&self.algorithm.response(identifier, secret_of(account)?, &challenge)));
         Ok(())
     }
 }

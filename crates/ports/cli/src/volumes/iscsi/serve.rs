@@ -85,6 +85,7 @@ impl Follower {
         match store::decode(name, result) {
             Ok(None) => bail!("iSCSI target `{name}` has been deleted"),
             Ok(Some(config)) if config != self.target.config => {
+                config.check_secrets()?;
                 tracing::info!("the configuration of the target has changed");
                 server.iscsi.reconfigure(storage, config.clone());
                 self.target.config = config;
@@ -156,7 +157,8 @@ fn start(at: &ClusterSpec, a: &Serve, predecessor: Option<&Predecessor>) -> Resu
     };
     let (mut last_error, mut watchdog) = (String::new(), daemon::notify::Watchdog::from_environment());
     loop {
-        let connected = a.gateway.connect(at, &format!("iscsi {} {}", a.target, list(&portals)));
+        let purpose = format!("{} {} {}", wire::volume::ISCSI_GATEWAY_PURPOSE, a.target, list(&portals));
+        let connected = a.gateway.connect(at, &purpose);
         let started = connected.and_then(|mut link| match prepare(at, a, &portals, predecessor, &mut link) {
             Ok(prepared) => Ok((link, prepared)),
             Err(e) => {
@@ -193,6 +195,7 @@ fn prepare(
         predecessor.check_not_fenced(own(nodes(at)?).as_ref())?;
     }
     let target = store::get(link, &a.target)?;
+    target.config.check_secrets()?;
     portals.iter().try_for_each(|portal| target.config.check_portal(*portal, a.insecure))?;
     let session = open_session(at, link, &target)?;
     let kind = if session.is_some() { LockKind::Read } else { LockKind::Write };

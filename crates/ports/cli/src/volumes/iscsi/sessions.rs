@@ -23,7 +23,7 @@ pub struct Sessions {
 }
 
 fn attribute(port: u16) -> Vec<u8> {
-    format!("trusted.pstorage.sessions.{port}").into()
+    format!("{}{port}", wire::volume::SESSIONS_XATTR_PREFIX).into()
 }
 
 /// The result is meaningful only while the port's gateway runs. `None` means that it is of an earlier release.

@@ -10,10 +10,9 @@ use types::InodeId;
 use wire::LeaseKind;
 use wire::locks::{LockKind, LockResult};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XATTR_VALUE_MAX, XattrMode};
-use wire::volume::{ATTACHED_BYTE, VolumeEvent};
+use wire::volume::{ATTACHED_BYTE, TARGET_XATTR, VolumeEvent};
 
-pub const DIRECTORY: &str = ".iscsi";
-const XATTR: &str = "trusted.pstorage.target";
+pub const DIRECTORY: &str = wire::volume::TARGETS_DIRECTORY;
 /// Each gateway holds a lock on this range: a shared one, or an exclusive one if it has no agent.
 pub const GATEWAY_LOCK: Range<u64> = ATTACHED_BYTE..ATTACHED_BYTE + 1;
 
@@ -54,7 +53,7 @@ pub struct StoredTarget {
 }
 
 pub fn read_operation(ino: InodeId) -> ClientOp {
-    ClientOp::Meta { op: MetaOp::Getxattr { ino, name: XATTR.into() }, want: LeaseKind::None }
+    ClientOp::Meta { op: MetaOp::Getxattr { ino, name: TARGET_XATTR.into() }, want: LeaseKind::None }
 }
 
 /// Decodes the result of [`read_operation`]. `None` means that the target has been deleted.
@@ -139,7 +138,7 @@ pub fn get(link: &mut Link, name: &str) -> Result<StoredTarget> {
 pub fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
     let value = serde_json::to_vec(config)?;
     anyhow::ensure!(value.len() <= XATTR_VALUE_MAX, "the configuration would exceed 64 KiB; use another target");
-    let written = link.meta(MetaOp::Setxattr { ino, name: XATTR.into(), value, mode: XattrMode::Either })?;
+    let written = link.meta(MetaOp::Setxattr { ino, name: TARGET_XATTR.into(), value, mode: XattrMode::Either })?;
     written.map(drop).with_context(|| format!("cannot store iSCSI target `{}`", config.name()))
 }
 

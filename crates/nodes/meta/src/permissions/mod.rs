@@ -1,0 +1,192 @@
+//! Keeps hosts with a client-only key from changing the configuration that is stored in files, from reading its secrets, and
+//! from fencing the clients of other hosts. See `docs/internals/decisions/0088-client-only-keys.md`.
+
+mod reserved;
+mod targets;
+
+pub(crate) use reserved::Reserved;
+pub(crate) use targets::hide_secrets;
+
+use crate::context::Context;
+use crate::details;
+use crate::requests::OpRequest;
+use crate::volumes;
+use host::node::Effects;
+use meta_state::ROOT;
+use trust::admission::is_same_host;
+use types::{Incarnation, InodeId, NodeId, SessionId};
+use wire::LeaseKind;
+use wire::directories::{Batch, DirectoryMsg, REQUESTS_MAX};
+use wire::hello::Features;
+use wire::names::{MetaError, MetaOp, MetaOutcome, SetAttr};
+use wire::volume::{
+    DIRECTORY, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
+};
+
+/// Checks the requests of a client that has a client-only key.
+pub(crate) struct Permissions<'a> {
+    cx: &'a Context,
+    reserved: &'a Reserved,
+}
+
+impl<'a> Permissions<'a> {
+    pub fn new(cx: &'a Context, reserved: &'a mut Reserved) -> Permissions<'a> {
+        reserved.refresh(&cx.state);
+        Permissions { cx, reserved }
+    }
+
+    /// Returns true if the operation may proceed. Otherwise the client gets an error.
+    pub fn admit(&self, request: &mut OpRequest, fx: &mut Effects) -> bool {
+        let may_lease = self.may_lease(request);
+        if !may_lease && matches!(request.op, MetaOp::Lookup { .. }) {
+            request.want = LeaseKind::None;
+            return true;
+        }
+        // The retry of an applied operation is served from the reply cache.
+        if (may_lease && self.allows(request))
+            || (request.op.is_write() && self.cx.state.has_cached_reply(request.id()))
+        {
+            return true;
+        }
+        let error = match self.cx.client_supports(request.client, Features::CLIENT_ONLY_ERROR) {
+            true => MetaError::ClientOnlyKey,
+            // An older gateway takes this as the sign to lock its volume again.
+            false if !may_lease => MetaError::Unsupported,
+            false => MetaError::NotPermitted,
+        };
+        details::send_reply(self.cx, request.client, request.id(), Err(error), fx);
+        false
+    }
+
+    /// Keeps the root and the reserved directories from being leased, because a holder accepts changes without asking.
+    pub fn restrict_batch(&self, client: Incarnation, session: SessionId, batch: &mut Batch, fx: &mut Effects) {
+        let state = &self.cx.state;
+        batch.acquire.truncate(REQUESTS_MAX);
+        batch
+            .acquire
+            .retain(|ino| state.covering_directory(*ino).is_some_and(|d| d != ROOT && !self.reserved.is_directory(d)));
+        // A leader of an older release may have granted them.
+        let is_held = |directory: &InodeId| state.directory_leases().holder_of(*directory) == Some(session);
+        let directories: Vec<InodeId> = self.reserved.directories().chain([ROOT]).filter(is_held).collect();
+        if !directories.is_empty() {
+            fx.send.push((NodeId::Client(client), DirectoryMsg::Recall { directories }.into()));
+        }
+    }
+
+    /// A host may fence its own clients, and a gateway the other gateways of its iSCSI target.
+    pub fn may_fence(&self, client: Incarnation, victim: Incarnation) -> bool {
+        let state = &self.cx.state;
+        let Some(session) = state.session_of(victim).filter(|session| self.cx.is_session_live(*session)) else {
+            return true;
+        };
+        let is_own = |session| state.session(session).is_some_and(|row| is_same_host(row.incarnation, client));
+        let gateways = |target| volumes::attached_sessions(state, target);
+        let is_shared = |target| gateways(target).any(|other| other == session) && gateways(target).any(is_own);
+        is_own(session) || self.reserved.files_in(TARGETS_DIRECTORY).any(is_shared)
+    }
+
+    /// A write beyond the end would resize a volume, so only its gateways get a write lease.
+    fn may_lease(&self, OpRequest { op, want, session, .. }: &OpRequest) -> bool {
+        let state = &self.cx.state;
+        let ino = match (want, op) {
+            (LeaseKind::None | LeaseKind::Read, _) => return true,
+            (_, MetaOp::Lookup { parent, name } | MetaOp::Create { parent, name, .. }) => {
+                match state.query(&MetaOp::Lookup { parent: *parent, name: name.clone() }) {
+                    Ok(MetaOutcome::Attr { attr, .. }) => Some(attr.ino),
+                    _ => None,
+                }
+            }
+            _ => op.named_inodes().first().copied(),
+        };
+        ino.is_none_or(|ino| {
+            !self.reserved.contains(ino)
+                || (self.reserved.is_in(DIRECTORY, ino) && volumes::is_gateway_of(state, ino, *session))
+        })
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn allows(&self, request: &OpRequest) -> bool {
+        let is_ordinary = |ino: &InodeId| !self.reserved.contains(*ino);
+        let is_ordinary_entry = |parent: &InodeId, name: &[u8]| !self.reserved.contains_entry(*parent, name);
+        let has_size = |ino: &InodeId, size: u64| self.cx.state.inode(*ino).is_some_and(|i| i.attr.size == size);
+        match &request.op {
+            MetaOp::Create { parent, name, .. }
+            | MetaOp::Mkdir { parent, name, .. }
+            | MetaOp::Symlink { parent, name, .. }
+            | MetaOp::Mknod { parent, name, .. }
+            | MetaOp::MakeNode { parent, name, .. }
+            | MetaOp::Unlink { parent, name, .. }
+            | MetaOp::Rmdir { parent, name } => is_ordinary_entry(parent, name),
+            MetaOp::Link { ino, parent, name } => is_ordinary(ino) && is_ordinary_entry(parent, name),
+            MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
+                is_ordinary_entry(parent, name) && is_ordinary_entry(to_parent, to_name)
+            }
+            MetaOp::Tmpfile { parent: ino, .. }
+            | MetaOp::MakeTmpfile { parent: ino, .. }
+            | MetaOp::SetAcl { ino, .. } => is_ordinary(ino),
+            // The root directory has the cluster's default layout, and its flags apply to the reserved names.
+            MetaOp::SetLayout { ino, .. } | MetaOp::SetTier { ino, .. } | MetaOp::SetFlags { ino, .. } => {
+                is_ordinary(ino) && *ino != ROOT
+            }
+            MetaOp::Setattr { ino, set } => {
+                is_ordinary(ino) || *set == SetAttr { atime: set.atime, mtime: set.mtime, ..SetAttr::default() }
+            }
+            MetaOp::Truncate { ino, size, .. } => is_ordinary(ino) || has_size(ino, *size),
+            MetaOp::SetBody { ino, body, .. } => is_ordinary(ino) || has_size(ino, body.len() as u64),
+            MetaOp::Setxattr { ino, name, value, .. } => {
+                is_ordinary(ino) || self.may_set(request, *ino, name, Some(value))
+            }
+            MetaOp::Removexattr { ino, name } => is_ordinary(ino) || self.may_set(request, *ino, name, None),
+            MetaOp::Lookup { .. }
+            | MetaOp::Getattr { .. }
+            | MetaOp::Parent { .. }
+            | MetaOp::Readdir { .. }
+            | MetaOp::ReadBody { .. }
+            | MetaOp::Open { .. }
+            | MetaOp::Forget { .. }
+            | MetaOp::Unbody { .. }
+            | MetaOp::Getxattr { .. }
+            | MetaOp::Listxattr { .. }
+            | MetaOp::Statfs
+            | MetaOp::Info { .. }
+            | MetaOp::Lock { .. }
+            | MetaOp::Unlock { .. }
+            | MetaOp::Unwait { .. }
+            | MetaOp::TestLock { .. }
+            | MetaOp::Waiting { .. }
+            | MetaOp::Settings
+            | MetaOp::Lockers { .. }
+            | MetaOp::ReportSizes { .. }
+            | MetaOp::Space { .. } => true,
+            MetaOp::NewCs { .. }
+            | MetaOp::NewMds { .. }
+            | MetaOp::RmMds { .. }
+            | MetaOp::ReleaseCs { .. }
+            | MetaOp::KeepCs { .. }
+            | MetaOp::MaintainCs { .. }
+            | MetaOp::ChangePassword { .. }
+            | MetaOp::Revoke { .. }
+            | MetaOp::Configure { .. }
+            | MetaOp::EndSession { .. }
+            | MetaOp::SetQuota { .. } => false,
+        }
+    }
+
+    /// Whether an extended attribute of a reserved file is one in which a gateway records its own state.
+    fn may_set(&self, request: &OpRequest, ino: InodeId, name: &[u8], value: Option<&[u8]>) -> bool {
+        let (state, Ok(name)) = (&self.cx.state, str::from_utf8(name)) else { return false };
+        if let Some(id) = name.strip_prefix(PROCESS_XATTR_PREFIX) {
+            return u64::from_str_radix(id, 16).is_ok_and(|id| is_same_host(Incarnation(id), request.client));
+        }
+        // An iSCSI gateway without an agent has an exclusive lock.
+        volumes::attached_sessions(state, ino).any(|session| session == request.session)
+            && match (name, value) {
+                (OPENER_XATTR, _) => volumes::is_gateway_of(state, ino, request.session),
+                (TARGET_XATTR, Some(new)) => match state.query(&MetaOp::Getxattr { ino, name: name.into() }) {
+                    Ok(MetaOutcome::Body(old)) => targets::only_records_a_port(&old, new, request.client),
+                    _ => false,
+                },
+                _ => name.starts_with(SESSIONS_XATTR_PREFIX),
+            }
+    }
+}
