@@ -404,17 +404,18 @@ impl Consensus {
                 return;
             }
             let mut moved = !done.is_empty();
-            for d in done.drain(..) {
-                self.log_done(d);
+            if moved {
+                done.drain(..).for_each(|d| self.log_done(d));
             }
             moved |= self.release();
             if !self.stopping && self.node.has_ready() {
                 self.take_ready();
+                // One that only commits entries waits for nothing, and need not cost another round.
+                self.release();
                 moved = true;
             }
-            self.pin_election_timeout();
             if !moved {
-                return;
+                return self.pin_election_timeout();
             }
         }
     }
@@ -450,7 +451,14 @@ impl Consensus {
         moved
     }
 
+    /// Most lists are empty, and the check for that is cheaper than the call.
+    #[inline]
     fn send(&mut self, messages: Vec<pb::Message>) {
+        if !messages.is_empty() {
+            self.send_all(messages);
+        }
+    }
+    fn send_all(&mut self, messages: Vec<pb::Message>) {
         for m in messages {
             let to = convert::mds(m.to);
             match convert::to_wire(m) {
@@ -494,9 +502,10 @@ impl Consensus {
         // A heartbeat response depends only on the term. If it waited for earlier entries too, a slow flush, such as
         // one behind the deletion of a large snapshot, would make the leader step down.
         let is_independent =
-            |m: &pb::Message| m.msg_type == MessageType::MsgHeartbeatResponse && m.term <= self.durable_term;
-        let (independent, messages): (Vec<_>, Vec<_>) =
-            rd.take_persisted_messages().into_iter().partition(is_independent);
+            |m: &mut pb::Message| m.msg_type == MessageType::MsgHeartbeatResponse && m.term <= self.durable_term;
+        let mut messages = rd.take_persisted_messages();
+        let independent =
+            if messages.is_empty() { Vec::new() } else { messages.extract_if(.., is_independent).collect() };
         self.node.advance_append_async(rd);
         self.send(independent);
         let mut ticket = None;

@@ -221,6 +221,8 @@ impl World {
                 servers: vec![],
                 settings: vec![],
             },
+            // This report accompanies each heartbeat, and needs no reply.
+            Msg::Directory(report) if matches!(**report, directories::DirectoryMsg::Reserved { .. }) => return true,
             Msg::Integrity(integrity::IntegrityMsg::Report { integrity, events, incarnation, .. }) => {
                 self.reports.insert(cs, *integrity);
                 let newest = events.last().map_or(0, |n| n.0);
