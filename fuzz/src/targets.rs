@@ -5,6 +5,7 @@ mod commands;
 mod configuration;
 mod discovery;
 mod files;
+mod images;
 mod iscsi;
 mod messages;
 mod nbd;
@@ -37,6 +38,7 @@ pub fn all() -> Vec<Target> {
     all.extend(configuration::all());
     all.extend(nbd::all());
     all.extend(snapshots::all());
+    all.extend(images::all());
     all
 }
 

@@ -46,6 +46,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("pstorage", "iscsi"),
     ("pstorage", "vhost-user"),
     ("pstorage", "blockdev"),
+    ("pstorage", "disk-image"),
     // A mount joins the FUSE protocol to the client, and the command-line tool starts it.
     ("mount", "fuse"),
     ("pstorage", "fuse"),

@@ -25,6 +25,10 @@ const TESTS: &[Requirement] = &[
     ("nbdcopy", "libnbd-bin", "NBD tests"),
     ("fio", "fio", "I/O load with verification"),
     ("qemu-io", "qemu-utils", "NBD tests"),
+    ("xz", "xz-utils", "import tests"),
+    ("zstd", "zstd", "import tests"),
+    ("bzip2", "bzip2", "import tests"),
+    ("zip", "zip", "import tests"),
     ("openssl", "openssl", "certificates for NBD tests"),
     ("certtool", "gnutls-bin", "certificates for NBD tests"),
 ];

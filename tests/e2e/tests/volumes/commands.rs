@@ -66,7 +66,7 @@ fn images_survive_import_and_export_with_their_holes() -> Result<()> {
         pstorage volume export raw out.qcow2; qemu-img compare -F qcow2 disk.img out.qcow2
         pstorage volume import converted out.qcow2; pstorage volume export converted - | cmp - disk.img
         cat disk.img | pstorage volume import piped -; pstorage volume export piped - | cmp - disk.img
-        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2; gzip -c out.qcow2 > out.gz
+        qemu-img create -f qcow2 -F raw -b disk.img overlay.qcow2
         head -c 1500000 out.qcow2 > cut.qcow2; pstorage volume export raw /dev/stdout | cmp - disk.img
         qemu-img convert -O vpc -o subformat=fixed,force_size disk.img fixed.vhd
         pstorage volume import vhd fixed.vhd; pstorage volume export vhd - | cmp - disk.img")?;
@@ -74,7 +74,6 @@ fn images_survive_import_and_export_with_their_holes() -> Result<()> {
     assert!(c.path("raw.img").metadata()?.blocks() * 512 < 2 * data);
 
     c.refused("volume import x overlay.qcow2", "refers to other files")?;
-    c.refused("volume import x out.gz", "gzip -d")?;
     c.refused("volume import raw cut.qcow2", "truncated")?;
     c.refused("volume import raw missing.img", "missing.img")?;
     c.refused("volume export raw missing/out.img", "No such file")?;

@@ -85,3 +85,109 @@ fn exports_have_the_exact_size_and_their_own_name() -> Result<()> {
     assert_eq!(std::fs::read_dir(c.path("out"))?.count(), 7);
     Ok(())
 }
+
+/// Returns a cluster with `disk.raw`, a disk of 1 MiB that has no signature and does not compress, and `$TMPDIR` for scripts.
+fn with_disk(test: &str) -> Result<ManualCluster> {
+    let c = cluster(test, 1, 1, "1:1")?;
+    c.sh("(head -c 512 /dev/zero; head -c 1048064 /dev/urandom) > disk.raw; mkdir tmp")?;
+    Ok(c)
+}
+
+/// Checks that each pair of arguments is refused with its text, and reports all that are not.
+fn assert_refused(c: &ManualCluster, cases: &[(&str, &str)]) {
+    let results =
+        cases.iter().enumerate().map(|(n, (file, text))| c.refused(&format!("volume import bad{n} {file}"), text));
+    let failures: Vec<String> = results.filter_map(|result| Some(result.err()?.to_string())).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Imports each of the arguments, and compares the volume with a file.
+fn import_all(c: &ManualCluster, expected: &str, all: &[&str]) -> Result<()> {
+    all.iter().try_for_each(|arguments| {
+        c.sh(&format!(
+            "TMPDIR=tmp pstorage volume import good {arguments}; pstorage volume export good - | cmp - {expected}
+            pstorage volume delete good; test -z \"$(ls tmp)\""
+        ))
+        .map(drop)
+    })
+}
+
+#[test]
+fn truncated_images_are_refused() -> Result<()> {
+    let c = with_disk("import-truncated")?;
+    c.sh("convert() { format=$1; file=$2; shift 2; qemu-img convert -f raw -O $format \"$@\" disk.raw $file; }
+        for format in qcow2 qed vmdk vdi; do convert $format disk.$format; done
+        convert vhdx disk.vhdx -o block_size=1M; convert vmdk stream.vmdk -o subformat=streamOptimized
+        convert vpc disk.vhd -o force_size; convert vpc fixed.vhd -o force_size,subformat=fixed
+        convert vmdk split.vmdk -o subformat=twoGbMaxExtentSparse; convert vmdk flat.vmdk -o subformat=monolithicFlat
+        qemu-img create -f qcow2 -F qcow2 -b disk.qcow2 overlay.qcow2; /sbin/mkfs.ext4 -q ext4.img 2M")?;
+    import_all(&c, "disk.raw", &["stream.vmdk", "split.vmdk -f vmdk", "flat.vmdk -f vmdk", "overlay.qcow2 -f qcow2"])?;
+    import_all(&c, "ext4.img", &["ext4.img"])?;
+    c.sh("truncate -s -1 disk.qcow2 disk.qed disk.vmdk disk.vdi disk.vhdx split-s001.vmdk flat-flat.vmdk ext4.img
+        truncate -s 600K stream.vmdk disk.vhd fixed.vhd; gzip -k ext4.img")?;
+    let files = "disk.qcow2,disk.qed,disk.vmdk,disk.vdi,disk.vhdx,disk.vhd,fixed.vhd,stream.vmdk,ext4.img,ext4.img.gz,\
+                 split.vmdk -f vmdk,flat.vmdk -f vmdk,overlay.qcow2 -f qcow2";
+    assert_refused(&c, &files.split(',').map(|file| (file, "truncated")).collect::<Vec<_>>());
+    assert_eq!(names(&c)?, json!([]));
+    assert!(c.sh("pstorage volume import v ext4.img --format raw 2>&1")?.contains("may be truncated"));
+    Ok(())
+}
+
+#[test]
+fn other_files_become_disks_only_on_request() -> Result<()> {
+    let c = with_disk("import-foreign")?;
+    c.sh("echo '<html><body>404 Not Found</body></html>' > page.qcow2; seq 99999 | head -c 64K > text; xz -k text
+        (echo %PDF-1.4; cat disk.raw) > manual; : > empty; tar cf documents.tar text manual
+        qemu-img create -f qcow2 -F raw -b \"$PWD/disk.raw\" overlay.qcow2; tar cf overlay.tar overlay.qcow2
+        printf '# Disk DescriptorFile\\ncreateType=\"vmfs\"\\nRW 2048 VMFS \"%s\"\\n' \"$PWD/disk.raw\" > host.vmdk
+        qemu-img create -f qcow2 -F qcow2 -u -b loop.qcow2 loop 1M; mv loop loop.qcow2
+        tar cf host.ova host.vmdk; qemu-img convert -O vmdk -o subformat=twoGbMaxExtentSparse disk.raw split.vmdk")?;
+    assert_refused(
+        &c,
+        &[
+            ("page.qcow2", "an HTML page, not a disk image"),
+            ("text", "text, not a disk image"),
+            ("text.xz", "text, not a disk image"),
+            ("manual", "a PDF document"),
+            ("empty", "empty"),
+            ("documents.tar", "no disk image"),
+            ("split-s001.vmdk", "import the descriptor"),
+            ("loop.qcow2 -f qcow2", "form a loop"),
+            ("host.vmdk", "refers to other files"),
+            ("host.ova -f vmdk", "did not come with it"),
+            ("overlay.tar -f qcow2", "did not come with it"),
+        ],
+    );
+    assert_eq!(names(&c)?, json!([]));
+    import_all(&c, "text", &["text --format raw", "documents.tar --member text --format raw"])?;
+    import_all(&c, "documents.tar", &["documents.tar --format raw"])
+}
+
+#[test]
+fn compressed_files_and_archives_are_unpacked_unless_they_are_truncated() -> Result<()> {
+    let c = with_disk("import-packed")?;
+    c.sh("truncate -s 2M disk.raw; echo end >> disk.raw; truncate -s 3M disk.raw; echo '<Envelope/>' > vm.ovf
+        convert() { format=$1; file=$2; shift 2; qemu-img convert -f raw -O $format \"$@\" disk.raw $file; }
+        convert qcow2 disk.qcow2; convert vpc fixed.vhd -o force_size,subformat=fixed; mkdir vm
+        convert vmdk disk.vmdk -o subformat=streamOptimized; convert vmdk vm/split.vmdk -o subformat=twoGbMaxExtentSparse
+        (head -c 1000 disk.raw | gzip; tail -c +1001 disk.raw | gzip) > disk.gz
+        xz -0 -k disk.qcow2 fixed.vhd; zstd -q disk.raw; bzip2 -1 -k disk.raw; zip -qr split.zip vm vm.ovf
+        tar cf vm.ova vm.ovf disk.vmdk; tar czSf gnu.tgz disk.raw; tar cSf pax.tar --format=posix vm.ovf disk.raw
+        tar cf two.tar disk.qcow2 disk.vmdk; head -c 1024 vm.ova > cut.ova")?;
+    let files =
+        ["disk.gz", "disk.qcow2.xz", "fixed.vhd.xz", "disk.raw.zst", "disk.raw.bz2", "split.zip", "vm.ova", "gnu.tgz"];
+    import_all(&c, "disk.raw", &files)?;
+    let others = ["pax.tar", "- < split.zip", "- < gnu.tgz", "- < disk.qcow2", "two.tar --member disk.vmdk"];
+    import_all(&c, "disk.raw", &others)?;
+    c.sh(&format!("truncate -s -3 {}; truncate -s 600K vm.ova pax.tar", files.join(" ")))?;
+    assert_refused(
+        &c,
+        &files.iter().chain(&["pax.tar", "cut.ova"]).map(|file| (*file, "truncated")).collect::<Vec<_>>(),
+    );
+    assert_refused(
+        &c,
+        &[("two.tar", "`disk.qcow2`, `disk.vmdk` with --member"), ("two.tar --member x", "no file `x`")],
+    );
+    assert_eq!(names(&c)?, json!([]));
+    Ok(())
+}

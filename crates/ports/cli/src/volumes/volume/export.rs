@@ -1,6 +1,6 @@
 //! `volume export`: copies a volume into a disk image.
 
-use super::image::{self, Format};
+use super::image;
 use super::pipeline::{PIECE, Pipeline, nonzero_runs};
 use super::{CONNECT_TIMEOUT, Outcome};
 use crate::files::fs::progress;
@@ -10,6 +10,7 @@ use connect::cluster::ClusterSpec;
 use connect::link::Link;
 use connect::snapshots::manage;
 use connect::{ClusterStorage, Volume, volumes};
+use disk_image::Format;
 use net::SignalFlag;
 use rustix::fs::{OFlags, SeekFrom, seek};
 use std::ffi::OsStr;
@@ -167,9 +168,9 @@ fn write_image(link: Link, size: u64, a: &Export) -> Result<()> {
             copy_raw(&mut Pipeline::new(&volume, &stop), size, &mut destination, a.quiet)?;
             volume.close()?
         }
-        (_, None) => bail!("a {} image must be written to a regular file", format.name()),
+        (_, None) => bail!("a {format} image must be written to a regular file"),
         (_, Some((temporary, _))) => {
-            let (name, uri) = (format.name(), image::uri(&a.name));
+            let (name, uri) = (format.to_string(), image::uri(&a.name));
             let mut arguments = ["-f", "raw", "-O", &name].map(OsStr::new).to_vec();
             if format == Format::Vpc {
                 // The size would otherwise be rounded up to whole cylinders.
