@@ -1,7 +1,7 @@
 //! Replaces the whole content of a volume in one step, by renaming a new file over its file.
 
 use crate::link::Link;
-use crate::snapshots::manage;
+use crate::snapshots::{manage, registry};
 use crate::volumes::{self, VolumeFile, creation_error, new_inode};
 use anyhow::{Result, bail};
 use types::InodeId;
@@ -23,6 +23,10 @@ pub fn identity(link: &mut Link, ino: InodeId) -> Result<[u8; 16]> {
 /// attributes. The file has no name, and disappears with the session unless it is passed to [`commit`].
 pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
     manage::check_plain(link, old, "overwrite")?;
+    // Reservations belong to the identity, so new content does not make them current.
+    if let Some(fault) = registry::marks(link, old.ino)?.restore_fault().filter(|fault| fault.has_reservations) {
+        bail!("cannot overwrite volume `{}`: {}", old.name, fault.explain(&old.name));
+    }
     volumes::lock_detached(link, old, "overwrite")?;
     let MetaOutcome::Attr { attr, layout, .. } = link.meta(MetaOp::Getattr { ino: old.ino })?? else {
         bail!("unexpected reply from the cluster: expected attributes");

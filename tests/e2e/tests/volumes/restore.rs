@@ -171,6 +171,7 @@ fn a_preempted_initiator_does_not_get_its_lun_back() -> Result<()> {
     let mut first = IscsiClient::connect_as("iqn.2026-01.test.pstorage:first", paths.portal(0), IQN, 0);
     ensure!(!first.as_mut().is_ok_and(|first| first.write(0, &[3; 512]).is_ok_and(|outcome| outcome == Outcome::Good)));
     expect_advice(paths.cluster, "may admit a fenced initiator")?;
+    paths.cluster.refused(&format!("volume import {} image", volume.as_str().unwrap_or_default()), "volume recover")?;
     paths.cluster.ok("volume recover --all")?;
     let mut second = paths.connect("second", 0)?;
     ensure!(second.read(0, 512)? == [2; 512] && second.status()?.holder == Some(0xa));
