@@ -1,3 +1,5 @@
+//! Tests the assessment on small topologies, and compares its predictions with the placement.
+
 use super::*;
 use placement::{Rule, Tiers};
 use types::{CsId, Layout, MdsId};
