@@ -186,6 +186,8 @@ pub const NAMES: &[&str] = &[
     "takeover.all-equal",
     "takeover.answered-too-late",
     "takeover.below-stable",
+    "takeover.confirms-leadership",
+    "takeover.keeps-late-records",
     "takeover.members-dropped",
     "takeover.merge",
     "takeover.older-replica",

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 6;
+pub const FEATURE_LEVEL: u8 = 7;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -94,6 +94,8 @@ impl Features {
     pub const LOST_CONTENT: Features = Features(1 << 20);
     /// Space that chunk servers reserve for metadata write-back: the messages about it, and the writes that may use it.
     pub const RESERVED_SPACE: Features = Features(1 << 22);
+    /// The messages of [`crate::reach`], [`crate::MdsToCs::WitnessSession`] and [`crate::CsToMds::FencedWitness`].
+    pub const WITNESSES: Features = Features(1 << 23);
     /// [`crate::names::MetaError::ClientOnlyKey`].
     pub const CLIENT_ONLY_ERROR: Features = Features(1 << 24);
     /// The messages of [`crate::health`] that carry the types of [`crate::risks`].
@@ -118,6 +120,7 @@ impl Features {
         .union(Features::DIRECTORY_LEASES)
         .union(Features::LOST_CONTENT)
         .union(Features::RESERVED_SPACE)
+        .union(Features::WITNESSES)
         .union(Features::CLIENT_ONLY_ERROR)
         .union(Features::RISKS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);

@@ -233,6 +233,8 @@ impl Msg {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Path(_) => Features::PATHS,
+            Msg::MdsToCs(MdsToCs::WitnessSession { .. })
+            | Msg::CsToMds(CsToMds::FencedWitness { .. }) => Features::WITNESSES,
             Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
             Msg::Health(m) => m.required_features(),
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,

@@ -8,6 +8,9 @@ use types::{
     BootVerifier, ChunkId, CsId, Incarnation, LeaseEpoch, MdsId, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, Term,
 };
 
+/// The feature level from which chunk servers store what [`MdsToCs::WitnessSession`] asks for.
+pub const WITNESS_LEVEL: u16 = 7;
+
 /// The space usage of a chunk server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Space {
@@ -194,6 +197,14 @@ pub enum CsToMds {
         /// The number of the newest journal record.
         position: u64,
     },
+    /// `Fenced` for a replica that is unclean or has an unexpected id, from a server that has handled `WitnessSession`.
+    FencedWitness {
+        /// The epoch of the fence.
+        epoch: LeaseEpoch,
+        report: ReplicaReport,
+        /// Blocked sessions of which the replica still has every record that it ever accepted.
+        sessions: Vec<SessionId>,
+    },
 }
 
 /// Messages from a metadata server to a chunk server.
@@ -365,4 +376,7 @@ pub enum MdsToCs {
         servers: Vec<(NodeId, String)>,
         ended: EndedSessions,
     },
+    /// `FenceSession` from [`WITNESS_LEVEL`]. Before it replies, the server also stores which replicas have all that they
+    /// accepted from the session on disk.
+    WitnessSession { session: SessionId, epoch: LeaseEpoch, dead: bool },
 }

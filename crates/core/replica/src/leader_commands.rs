@@ -110,8 +110,21 @@ impl ReplicaContext<'_> {
 
     /// Checks a command, sent under the fence of `epoch`, which states that a clean replica ends at (`written`,
     /// `last`). A power loss leaves a replica exactly as it was after some record, so one that ends there too lacks
-    /// nothing. That does not hold for a corrupt replica.
-    pub fn check_clear(&self, epoch: LeaseEpoch, copy: ReplicaId, written: LeaseEpoch, last: Seq) -> ClearVerdict {
+    /// nothing. That does not hold for a corrupt replica. An initial replica that is known to have had no record is
+    /// created.
+    pub fn check_clear(
+        &self,
+        chunk: ChunkId,
+        epoch: LeaseEpoch,
+        copy: ReplicaId,
+        written: LeaseEpoch,
+        last: Seq,
+    ) -> ClearVerdict {
+        let is_empty = (written, last) == (LeaseEpoch::NONE, Seq(0)) && copy.is_some();
+        if self.replica.is_none() && is_empty && !self.witnessed_sessions(chunk, true).is_empty() {
+            let fresh = Box::new(ReplicaState { promised: epoch, ..ReplicaState::new(chunk, copy) });
+            return if self.reconciled { ClearVerdict::Store(fresh) } else { ClearVerdict::Ignore };
+        }
         let Some(c) = self.replica.filter(|c| c.copy == copy) else { return ClearVerdict::Fail };
         if epoch < c.promised {
             return ClearVerdict::Ignore;

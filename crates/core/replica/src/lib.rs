@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 extern crate alloc;
 
+pub mod late_records;
 pub mod leader_commands;
 pub mod lineage;
 pub mod member;

@@ -427,8 +427,9 @@ pub fn store_ended(rules: &Rules, server: &mut ServerState, ended: &EndedSession
 }
 
 fn drop_ended_entries(server: &mut ServerState) {
-    let ServerState { blocked, fenced, low_water, ended, .. } = server;
+    let ServerState { blocked, fenced, low_water, ended, witnessed, .. } = server;
     let is_needed = |s: &SessionId| s >= low_water && !ended.contains(*s);
     blocked.retain(|s, _| is_needed(s));
+    witnessed.retain(|s, _| is_needed(s));
     fenced.retain(|s, _| is_needed(s) || !s.is_some());
 }

@@ -57,6 +57,18 @@ marks::switches! {
     ended_tails_roll_back,
     /// A takeover keeps unconfirmed records of a fenced session only once a witness of that fence has replied.
     witnesses_are_awaited,
+    /// Every fence gets witnesses, not only one that an operator or a node fence waits for.
+    all_fences_have_witnesses,
+    /// A takeover also waits for a member that is no witness, but stored the fence well before those that replied.
+    earlier_fences_are_awaited,
+    /// A replica that was clean when its server blocked a session can undo late records even after a power loss.
+    witnesses_survive_power_loss,
+    /// A replica that had lost writes before its server blocked a session undoes none of that session's records.
+    witnesses_were_clean,
+    /// A leader merges differing replicas only if it was still the leader after they had replied.
+    merges_are_confirmed,
+    /// An event names the file if a takeover has to keep records that may be late.
+    late_records_are_reported,
     /// A replica that takes the winner's data in a merge also takes its file size.
     merges_carry_sizes,
     /// A replica refuses a write proxy's record for a shared writer whose session is blocked.

@@ -272,4 +272,18 @@ pub struct ServerState {
     /// level 3, it is stored after the other fields.
     #[serde(skip)]
     pub ended: EndedSessions,
+    /// What was on disk when each of these blocked sessions could no longer write. Unless it is empty, which it is below
+    /// feature level 7, it is stored after `ended`.
+    #[serde(skip)]
+    pub witnessed: BTreeMap<SessionId, Witnessed>,
+}
+
+/// Identifies the replicas that were intact when a session's block became durable. The block made all earlier records
+/// durable too, so no later power loss takes a record of that session from them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Witnessed {
+    /// The highest promised epoch among the replicas that were already unclean. An unclean replica's epoch never changes.
+    pub unclean_through: Option<LeaseEpoch>,
+    /// [`ServerState::absent_mark`] at that time.
+    pub absent_mark: ChunkId,
 }

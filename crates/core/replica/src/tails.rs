@@ -44,7 +44,7 @@ pub fn writers(report: &ReplicaReport) -> impl Iterator<Item = SessionId> {
 
 /// Whether `shorter` provably holds a proper prefix of the records of `longer`. A replica with an older written epoch may
 /// instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `prefix`.
-fn is_prefix(shorter: &ReplicaReport, longer: &ReplicaReport, prefix: Seq) -> bool {
+pub fn is_prefix(shorter: &ReplicaReport, longer: &ReplicaReport, prefix: Seq) -> bool {
     shorter.last < longer.last && (shorter.written == longer.written || shorter.last == prefix)
 }
 

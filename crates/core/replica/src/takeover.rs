@@ -2,6 +2,7 @@
 //! `docs/internals/protocols/replication.md`). There is one [`Takeover`] per chunk and fence. The metadata leader runs
 //! it and carries out its actions.
 
+use crate::late_records::{self, SessionFences};
 use crate::rules::Rules;
 use crate::state::RecordRange;
 use crate::tails::{self, Rollback};
@@ -45,6 +46,10 @@ pub enum Action {
     },
     /// Commit this many new replica ids. Then call [`Takeover::on_ids_allocated`].
     AllocateIds(u32),
+    /// Log that the chunk keeps records which this session may have sent after its fence.
+    ReportLateRecords(SessionId),
+    /// Have a majority confirm the leadership. See [`Servers::is_leader_confirmed`].
+    ConfirmLeadership,
     /// The takeover is complete: the chunk has no holder, and all members that replied have every record up to `last`.
     Done {
         /// The last record of those members.
@@ -111,17 +116,17 @@ pub struct Retry {
 const OUTSIDE: ReplicaId = ReplicaId(u32::MAX);
 
 /// The leader's knowledge of chunk servers, queried at every step.
-pub trait Servers {
+pub trait Servers: SessionFences {
     /// Whether the server is known to be dead, by certificate or after a long silence. Dead servers are not waited for.
     fn is_dead(&self, cs: CsId) -> bool;
     /// Chooses up to `n` servers outside `members` for new replicas of a chunk that has replicas on `members`.
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId>;
     /// Whether every lease holder of the file has confirmed its revocation or has an expired session.
     fn have_holders_stopped(&self) -> bool;
-    /// Whether the session is blocked, closed or retired.
-    fn has_ended(&self, session: SessionId) -> bool;
-    /// The servers in service that had blocked the session when its fence was declared final, if it was.
-    fn witnesses(&self, session: SessionId) -> Vec<CsId>;
+    /// Whether an operator has removed the server, or is removing it.
+    fn is_removed(&self, cs: CsId) -> bool;
+    /// Whether no other server can have become the leader before the newest clean reply arrived.
+    fn is_leader_confirmed(&self) -> bool;
 }
 
 /// A takeover of one chunk under one epoch.
@@ -140,6 +145,8 @@ pub struct Takeover {
     sent: Nanos,
     clean: BTreeMap<CsId, ReplicaReport>,
     unclean: BTreeMap<CsId, ReplicaReport>,
+    /// For unclean replicas, the blocked sessions of which they have lost no record.
+    witnessed: BTreeMap<CsId, Vec<SessionId>>,
     /// When unclean replicas were first and last asked to become clean.
     clearing: Option<(Nanos, Nanos)>,
     /// Replicas of the committed view that still have to be rebuilt.
@@ -184,6 +191,7 @@ impl Takeover {
             sent: Nanos::ZERO,
             clean: BTreeMap::new(),
             unclean: BTreeMap::new(),
+            witnessed: BTreeMap::new(),
             clearing: None,
             to_rebuild: Vec::new(),
             suspects: Vec::new(),
@@ -259,8 +267,8 @@ impl Takeover {
         }
     }
 
-    /// Handles a `Fenced` reply.
-    pub fn on_fenced(&mut self, cs: CsId, epoch: LeaseEpoch, mut report: ReplicaReport) {
+    /// Handles a `Fenced` reply. The replica has lost no record of the `witnessed` sessions.
+    pub fn on_fenced(&mut self, cs: CsId, epoch: LeaseEpoch, mut report: ReplicaReport, witnessed: Vec<SessionId>) {
         let Some(m) = self.view.on(cs) else { return };
         if epoch != self.epoch || self.phase != Phase::Fence || report.chunk != self.chunk {
             return;
@@ -285,6 +293,7 @@ impl Takeover {
             // An unclean report overrides a clean one from the same replica, in either order.
             self.clean.remove(&cs);
             self.unclean.insert(cs, report);
+            self.witnessed.insert(cs, witnessed);
         } else if !self.unclean.contains_key(&cs) {
             self.clean.insert(cs, report);
         }
@@ -419,14 +428,29 @@ impl Takeover {
         }
         best
     }
-    /// Whether the winner has records of a fenced session, and the only members that were certain to refuse late
-    /// records of that session are among `silent`.
-    fn lacks_witness(&self, silent: &[Member], servers: &dyn Servers) -> bool {
-        let is_unwitnessed = |session: SessionId| {
-            let witnesses = servers.witnesses(session);
-            !witnesses.iter().any(|cs| self.has_clean_reply(*cs)) && silent.iter().any(|m| witnesses.contains(&m.cs))
-        };
-        self.rules.witnesses_are_awaited && !self.clean.is_empty() && tails::writers(self.winner()).any(is_unwitnessed)
+    /// Returns a session whose late records the takeover would keep if it finished with the present replies.
+    fn suspected_session(&self, servers: &dyn Servers) -> Option<SessionId> {
+        let kept = if self.clean.is_empty() { self.unclean.get(&self.survivor()?)? } else { self.winner() };
+        let reply = |m: &Member| (m.cs, self.clean.get(&m.cs).or(self.unclean.get(&m.cs)));
+        late_records::suspected_session(kept, &self.view.members.iter().map(reply).collect::<Vec<_>>(), servers)
+    }
+    /// Whether the unclean replica on `cs` lacks records of `best`, but provably none that was acknowledged.
+    fn can_undo(&self, cs: CsId, best: &ReplicaReport) -> bool {
+        let (Some(report), Some(witnessed)) = (self.unclean.get(&cs), self.witnessed.get(&cs)) else { return false };
+        let prefix = tails::common_prefix(self.clean.values().chain([best]));
+        self.rules.witnesses_survive_power_loss
+            && late_records::lacks_only_unacknowledged(report, witnessed, best, prefix)
+    }
+    fn best_clean(&self) -> Option<&ReplicaReport> {
+        self.clean.values().max_by_key(|r| (r.written, r.last))
+    }
+    /// Whether the member may yet undo records of the winner: it has not replied, or is about to become clean.
+    fn may_yet_undo(&self, m: &Member) -> bool {
+        let Some(best) = self.best_clean() else { return false };
+        match self.unclean.get(&m.cs) {
+            Some(report) => report.unclean && report.replica == m.copy && self.can_undo(m.cs, best),
+            None => !self.has_clean_reply(m.cs),
+        }
     }
     /// The ranges in which the answering replicas may differ.
     fn ranges(&self) -> Vec<RecordRange> {
@@ -528,25 +552,38 @@ impl Takeover {
         }
         self.ended = self.clean.values().flat_map(tails::writers).filter(|s| servers.has_ended(*s)).collect();
         self.discard_unmergeable();
-        self.waiting_for_witness = self.lacks_witness(&silent, servers);
-        let clear = self.clear_complete_replicas(now);
-        if clear.is_some() {
-            out.extend(clear.into_iter().flatten());
+        let suspected = self.suspected_session(servers);
+        self.waiting_for_witness = self.rules.witnesses_are_awaited
+            && suspected.is_some()
+            && self.view.members.iter().any(|m| self.may_yet_undo(m) && !servers.is_removed(m.cs));
+        let mut decision = vec![];
+        if let Some(requests) = self.clear_complete_replicas(now) {
+            out.extend(requests);
         } else if self.waiting_for_witness {
             mark!("takeover.waits-for-witness");
+        } else if self.needs_confirmed_leader() && !servers.is_leader_confirmed() {
+            mark!("takeover.confirms-leadership");
+            out.push(Action::ConfirmLeadership);
         } else if self.clean.len() >= self.min {
-            out.extend(self.drop_members_or_merge(now));
+            decision = self.drop_members_or_merge(now);
         } else if all || waited >= WAIT_FOR_MEMBERS {
-            out.extend(self.replace_missing(&silent, servers));
+            decision = self.replace_missing(&silent, servers);
         }
+        // The event goes first, so that it is committed before the records can be read.
+        let reported = suspected.filter(|_| !decision.is_empty() && self.rules.late_records_are_reported);
+        out.extend(reported.map(Action::ReportLateRecords).into_iter().chain(decision));
         out
     }
+    /// Whether a merge would spread records. A deposed leader does not know whether its successor has fenced their session.
+    fn needs_confirmed_leader(&self) -> bool {
+        self.rules.merges_are_confirmed && !self.clean.values().all(|r| self.equals_winner(r))
+    }
 
-    /// Asks unclean members to become clean if they end at or beyond the best clean one. They lack nothing, so the view
-    /// need not change. Returns the messages to send while waiting for them, or `None` if there are none or they timed
-    /// out.
+    /// Asks unclean members to become clean if they end at or beyond the best clean one, or lack only records that they
+    /// have refused. They have every acknowledged write, so the view need not change. Returns the messages to send while
+    /// waiting for them, or `None` if there are none or they timed out.
     fn clear_complete_replicas(&mut self, now: Nanos) -> Option<Vec<Action>> {
-        let best = self.clean.values().map(|r| (r.written, r.last)).max()?;
+        let best = self.best_clean().map(|r| (r.written, r.last))?;
         // The position before the previous seal is equivalent to the position after it. A replica that outranks a clean
         // member lacks nothing either, because no write was acknowledged without that member.
         let before = self.sealed.filter(|s| (s.to, s.last) == best).map(|s| (s.was, s.last));
@@ -554,12 +591,12 @@ impl Takeover {
         let stands = |r: &ReplicaReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
         let equal = |r: &ReplicaReport| r.unclean && !r.absent && !r.joining && !r.corrupt && stands(r);
         let of = |m: &Member| {
-            let r = self.unclean.get(&m.cs).filter(|r| r.replica == m.copy && equal(r))?;
+            let r = self.unclean.get(&m.cs).filter(|r| r.replica == m.copy && (equal(r) || self.may_yet_undo(m)))?;
             Some((*m, r.written, r.last))
         };
         let equals: Vec<(Member, LeaseEpoch, Seq)> = self.view.members.iter().filter_map(of).collect();
         let (since, sent) = self.clearing.unwrap_or((now, Nanos::ZERO));
-        if equals.is_empty() || now.since(since) >= CLEAR_TIMEOUT {
+        if equals.is_empty() || now.since(since) >= CLEAR_TIMEOUT && !self.waiting_for_witness {
             return None;
         }
         if sent != Nanos::ZERO && now.since(sent) < RETRY_INTERVAL {
@@ -700,12 +737,15 @@ impl Takeover {
         self.phase = Phase::AllocatingIds { targets, all_unclean };
         vec![Action::AllocateIds(n)]
     }
-    /// Chooses the replica to promote when every member is unclean: the complete one with the highest position. If
-    /// there is none, a member whose initial replica never reached its disk proves that nothing was ever flushed, and
-    /// the chunk restarts empty.
+    /// Chooses the replica to promote when every member is unclean: the complete one with the highest position, or
+    /// one that lacks only its unacknowledged records. If there is none, a member whose initial replica never reached its
+    /// disk proves that nothing was ever flushed, and the chunk restarts empty.
     fn survivor(&self) -> Option<CsId> {
         let whole = self.unclean.iter().filter(|(_, r)| !r.absent && !r.joining);
-        let best = whole.max_by_key(|(_, r)| (r.written, r.last)).map(|(cs, _)| *cs);
+        let best = whole.max_by_key(|(_, r)| (r.written, r.last)).map(|(cs, best)| {
+            let shorter = self.unclean.iter().filter(|(other, _)| self.can_undo(**other, best));
+            *shorter.min_by_key(|(_, r)| r.last).map_or(cs, |(other, _)| other)
+        });
         let initial = |cs: CsId| self.view.on(cs).is_some_and(|m| m.copy <= self.initial_max);
         let never = self.unclean.iter().find(|(cs, r)| r.absent && initial(**cs)).map(|(cs, _)| *cs);
         best.or(never)

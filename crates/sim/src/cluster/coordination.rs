@@ -145,7 +145,7 @@ impl Hosts {
             world.add_slot("auditor", Role::Client, host, 0, Box::new(move |ctx| start_client(ctx, "", switches)));
         world.all_slots().into_iter().for_each(|slot| world.start_later(slot, MS));
         world.mark(TICK, 0);
-        let (checkers, storage) = Default::default();
+        let (checkers, storage) = (Checkers::default(), Storage::watching(&mut world));
         let mut hosts = Hosts {
             world,
             rng,

@@ -28,6 +28,7 @@ mod sizes;
 mod takeover;
 mod unresponsive;
 mod volumes;
+mod witnesses;
 
 use self::fixture::{expect_value, setup};
 use crate::actor::AppResult;
@@ -50,6 +51,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(repairs::all());
     all.extend(fences::all());
     all.extend(fenced_hosts::all());
+    all.extend(witnesses::all());
     all.extend(flushes::all());
     all.extend(cases::all());
     all.extend(corruption::all());
@@ -383,6 +385,16 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("merges_carry_sizes", "fenced-late-append"),
     ("witnesses_are_awaited", "fenced-only-replica-left"),
     ("witnesses_are_awaited", "fenced-witnesses-down"),
+    ("all_fences_have_witnesses", "witness-of-expired-session"),
+    ("witnesses_are_awaited", "witness-comes-late"),
+    ("earlier_fences_are_awaited", "witness-of-open-fence"),
+    ("witnesses_survive_power_loss", "witness-loses-power"),
+    ("witnesses_survive_power_loss", "witnesses-lose-power"),
+    ("witnesses_survive_power_loss", "witnesses-all-unclean"),
+    ("witnesses_survive_power_loss", "witness-of-a-new-chunk"),
+    ("witnesses_were_clean", "witness-lost-a-write"),
+    ("merges_are_confirmed", "deposed-leader-merges"),
+    ("late_records_are_reported", "witness-removed"),
     ("blocked_writers_refused", "fenced-shared-writer"),
     ("retired_stay_blocked", "fenced-and-retired"),
     ("requests_are_bounded", "many-partial-writes"),

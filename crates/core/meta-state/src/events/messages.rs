@@ -169,6 +169,9 @@ messages! {
          repaired and {lost} unrecoverable";
     session_revoked(session, client, operator): Revoked,
         "session of client {session} ({client}) was ended and its locks released by `revoke` on {operator}";
+    fenced_write_kept(session, inode, path): FencedWrite,
+        "inode {inode} may contain a write that client {session} sent after it was fenced: the replicas that could have \
+         undone it lost power, are corrupt or were removed. No acknowledged write is lost. Check the file: {path}";
     writeback_lost(session, client, directories): WritebackLost,
         "client {session} ({client}) has failed or is not responding, and lost its leases on {directories} directories; \
          its most recent changes are lost unless they were fsynced";

@@ -75,7 +75,7 @@ fn boxed(r: &Option<MemoryRing>) -> Option<Box<dyn Ring>> {
 
 /// Identifies a version of the server's state.
 fn server_key(s: &replica::state::ServerState) -> (u32, u64, u64) {
-    (0, s.absent_mark.0, (s.blocked.len() + s.ended.except.len()) as u64 + s.ended.below.0)
+    (0, s.absent_mark.0, (s.blocked.len() + s.ended.except.len() + s.witnessed.len()) as u64 + s.ended.below.0)
 }
 
 /// Runs workload `w` until `images` crash images have been taken and checked.
@@ -277,6 +277,10 @@ impl Sim<'_> {
                 // Every other state has ended sessions, which are stored separately.
                 s.ended.below = types::SessionId(s.absent_mark.0 % 2 * 7);
                 s.ended.except = [types::SessionId(3)].into_iter().filter(|id| *id < s.ended.below).collect();
+                // So are witnessed sessions, which two of three have.
+                let unclean_through = s.ended.below.is_some().then_some(LeaseEpoch(5));
+                let witnessed = replica::state::Witnessed { unclean_through, absent_mark: s.absent_mark };
+                s.witnessed = (0..s.absent_mark.0 % 3).map(|n| (types::SessionId(8 + n), witnessed)).collect();
                 let v = Version { key: Some(server_key(&s)), ..Version::absent() };
                 let r = self.store.set_server(t, s, durable, &mut self.fx);
                 self.record_change(r, t, ChunkId::NONE, v, durable)

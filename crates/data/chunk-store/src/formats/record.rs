@@ -3,6 +3,7 @@
 use replica::ops::{OPS_MAX, Ops};
 use replica::state::{ReplicaState, ServerState};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT};
 use wire::server::EndedSessions;
 use wire::{CompletedOp, WriteHeader, WriteKind, flags};
@@ -74,20 +75,27 @@ pub(crate) fn take_ops(rest: &[u8]) -> Option<Ops> {
     if rest.is_empty() { Some(Ops::default()) } else { decode_trailing_ops(rest) }
 }
 
-/// Appends the ended sessions recorded in `server`, if any, to `bytes`. There are none below feature level 3.
+/// Appends the ended and the witnessed sessions of `server`, if any, to `bytes`. There are none below feature levels 3
+/// and 7.
 pub(crate) fn with_ended(bytes: Vec<u8>, server: &ServerState) -> Vec<u8> {
-    if !server.ended.below.is_some() {
-        return bytes;
-    }
-    postcard::to_extend(&server.ended, bytes).expect("postcard can serialize every set of sessions")
+    let encoded = match (server.witnessed.is_empty(), server.ended.below.is_some()) {
+        (true, false) => Ok(bytes),
+        (true, true) => postcard::to_extend(&server.ended, bytes),
+        (false, _) => postcard::to_extend(&(&server.ended, &server.witnessed), bytes),
+    };
+    encoded.expect("postcard can serialize every set of sessions")
 }
 
-/// Decodes what [`with_ended`] appended. Returns `None` if it is malformed or would not have been stored.
-pub(crate) fn decode_trailing_ended(rest: &[u8]) -> Option<EndedSessions> {
-    match postcard::take_from_bytes::<EndedSessions>(rest) {
-        Ok((ended, [])) if ended.below.is_some() => Some(ended),
-        _ => None,
+/// Decodes what [`with_ended`] appended into `server`. Returns `None` if it is malformed or would not have been stored.
+pub(crate) fn decode_trailing_ended(rest: &[u8], server: &mut ServerState) -> Option<()> {
+    let (ended, rest) = postcard::take_from_bytes::<EndedSessions>(rest).ok()?;
+    match postcard::take_from_bytes::<BTreeMap<_, _>>(rest) {
+        Ok((witnessed, [])) if !witnessed.is_empty() => server.witnessed = witnessed,
+        _ if rest.is_empty() && ended.below.is_some() => {}
+        _ => return None,
     }
+    server.ended = ended;
+    Some(())
 }
 
 /// Maximum number of blocks in a chunk.
@@ -109,7 +117,7 @@ impl Ext {
             match (&mut e.state, &mut e.server) {
                 _ if rest.is_empty() => {}
                 (Some(s), _) => s.ops = decode_trailing_ops(rest).ok_or("extension length")?,
-                (None, Some(s)) => s.ended = decode_trailing_ended(rest).ok_or("extension length")?,
+                (None, Some(s)) => decode_trailing_ended(rest, s).ok_or("extension length")?,
                 (None, None) => return Err("extension length"),
             }
             e

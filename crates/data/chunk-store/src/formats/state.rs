@@ -24,7 +24,7 @@ const ALWAYS_ENCODES: &str = "postcard can serialize every state";
 /// Encodes the server's state as fragments.
 pub(crate) fn encode_server_state(server: &ServerState, lineage: &Lineage) -> Vec<Vec<u8>> {
     // The first release ignores trailing bytes after the server state, so appending the lineage is compatible.
-    let is_alone = lineage.is_empty() && !server.ended.below.is_some();
+    let is_alone = lineage.is_empty() && !server.ended.below.is_some() && server.witnessed.is_empty();
     let bytes = if is_alone { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
     leaf::fragments(&with_ended(bytes.expect(ALWAYS_ENCODES), server))
 }
@@ -34,7 +34,7 @@ pub(crate) fn decode_server_state(bytes: &[u8]) -> Option<(ServerState, Lineage)
     let (mut server, rest) = postcard::take_from_bytes::<ServerState>(bytes).ok()?;
     let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
     // The next registration supplies the ended sessions again before anything is served.
-    server.ended = decode_trailing_ended(rest).unwrap_or_default();
+    _ = decode_trailing_ended(rest, &mut server);
     Some((server, lineage))
 }
 

@@ -140,6 +140,10 @@ impl ReplicaTable {
     }
 
     pub fn mark_all_unclean(&mut self, is_corrupt: bool) {
+        // A replica may have vanished, so its absence no longer shows that it never had a record.
+        if is_corrupt && !std::mem::take(&mut self.server.witnessed).is_empty() {
+            self.changed_states.insert(ChunkId::NONE);
+        }
         let chunks: Vec<ChunkId> = self.replicas.keys().copied().collect();
         chunks.into_iter().for_each(|chunk| self.mark_unclean(chunk, is_corrupt));
     }

@@ -28,6 +28,8 @@ pub(crate) struct ChunkFence {
 /// A chunk fence whose reply is pending, or was sent and may be requested again.
 pub(super) struct Wait {
     reply: NodeId,
+    /// The replica that the leader expects.
+    replica: ReplicaId,
     /// When the read leases granted before the fence was stored expire.
     until: Nanos,
     /// Number of changes that are not yet durable.
@@ -48,7 +50,12 @@ impl Fences {
     pub fn fence_chunk(&mut self, cx: &mut Context, resync: &mut Resync, fence: &ChunkFence, initial: bool) {
         let state = match cx.member(fence.chunk).check_fence(fence.chunk, fence.epoch, fence.replica, initial) {
             FenceVerdict::Ignore => return,
-            FenceVerdict::Report(report) => return send_fenced(cx, fence.reply, fence.epoch, report),
+            FenceVerdict::Report(report) => {
+                // An older replica in the place of a lost one proves nothing about that one.
+                let is_described = report.absent == cx.store().replica(fence.chunk).is_none();
+                let sessions = is_described.then(|| cx.member(fence.chunk).witnessed_sessions(fence.chunk, initial));
+                return send_fenced(cx, fence.reply, fence.epoch, report, sessions.unwrap_or_default());
+            }
             FenceVerdict::Store(state) => Some(state),
             FenceVerdict::Known => None,
         };
@@ -64,7 +71,7 @@ impl Fences {
         last: Seq,
     ) {
         let ChunkFence { reply, chunk, epoch, replica, .. } = *fence;
-        let state = match cx.member(chunk).check_clear(epoch, replica, written, last) {
+        let state = match cx.member(chunk).check_clear(chunk, epoch, replica, written, last) {
             ClearVerdict::Ignore => return,
             ClearVerdict::Fail => {
                 let report = cx.store().replica(chunk).map_or_else(|| lost_report(chunk, replica), report);
@@ -93,7 +100,10 @@ impl Fences {
         }
         let until = cx.replicas.read_leases_end(fence.against, cx.cfg);
         match store(cx, resync, fence, state) {
-            Ok(storing) => _ = self.chunks.insert(key, Wait { reply, until, storing, has_replied: false, marks_clean }),
+            Ok(storing) => {
+                let replica = fence.replica;
+                self.chunks.insert(key, Wait { reply, replica, until, storing, has_replied: false, marks_clean });
+            }
             Err(error) => _ = cx.on_store_error(&error), // The leader retries.
         }
     }
@@ -123,7 +133,9 @@ impl Fences {
             let report = report(stored);
             match wait.marks_clean {
                 true => send_marked_clean(cx, wait.reply, epoch, true, report),
-                false => send_fenced(cx, wait.reply, epoch, report),
+                false if report.replica == wait.replica => send_fenced(cx, wait.reply, epoch, report, Vec::new()),
+                // The leader treats the result of an uncommitted replacement as unclean.
+                false => send_fenced(cx, wait.reply, epoch, report, cx.member(chunk).witnessed_sessions(chunk, false)),
             }
             wait.has_replied = true;
             true
@@ -153,8 +165,12 @@ fn store(
     Ok(changes)
 }
 
-fn send_fenced(cx: &mut Context, to: NodeId, epoch: LeaseEpoch, report: ReplicaReport) {
-    cx.send(to, Msg::CsToMds(CsToMds::Fenced { cs: cx.cfg.cs, incarnation: cx.cfg.incarnation, epoch, report }));
+fn send_fenced(cx: &mut Context, to: NodeId, epoch: LeaseEpoch, report: ReplicaReport, sessions: Vec<SessionId>) {
+    let reply = match sessions.is_empty() {
+        true => CsToMds::Fenced { cs: cx.cfg.cs, incarnation: cx.cfg.incarnation, epoch, report },
+        false => CsToMds::FencedWitness { epoch, report, sessions },
+    };
+    cx.send(to, Msg::CsToMds(reply));
 }
 
 fn send_marked_clean(cx: &mut Context, to: NodeId, epoch: LeaseEpoch, ok: bool, report: ReplicaReport) {

@@ -4,9 +4,21 @@ use super::Fences;
 use crate::replicas::Context;
 use crate::work::AfterServerState;
 use marks::mark;
+use replica::late_records::witness;
 use replica::member::{has_ended, needs_fence_report, report};
 use types::{LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::{CsToMds, Msg, ReplicaReport};
+
+/// A leader's command to block a session.
+pub(crate) struct SessionFence {
+    pub reply: NodeId,
+    pub session: SessionId,
+    pub epoch: LeaseEpoch,
+    /// The client's process has exited, so its read leases are not waited for.
+    pub dead: bool,
+    /// The feature level allows the server to store that it is a witness.
+    pub is_witnessed: bool,
+}
 
 /// A session fence whose reply is pending.
 pub(super) struct Wait {
@@ -14,6 +26,8 @@ pub(super) struct Wait {
     /// When the session's read leases expire.
     until: Nanos,
     storing: bool,
+    /// Which replicas are intact has yet to be stored, once the block is durable.
+    must_witness: bool,
 }
 
 impl Wait {
@@ -25,15 +39,9 @@ impl Wait {
 
 impl Fences {
     /// Blocks a session. The reply is sent once the block is durable, the session's writes have completed and its read
-    /// leases have expired. The read leases of a `dead` process are not waited for.
-    pub fn fence_session(
-        &mut self,
-        cx: &mut Context,
-        reply: NodeId,
-        session: SessionId,
-        epoch: LeaseEpoch,
-        dead: bool,
-    ) {
+    /// leases have expired.
+    pub fn fence_session(&mut self, cx: &mut Context, fence: SessionFence) {
+        let SessionFence { reply, session, epoch, dead, is_witnessed } = fence;
         if !session.is_some() || session == SessionId::GROUP {
             return;
         }
@@ -54,7 +62,8 @@ impl Fences {
         // A blocked session gets no new read leases, so only the existing ones have to expire.
         let until = cx.replicas.read_leases_end(session, cx.cfg);
         // A block that an earlier fence or a registration stored may not be durable yet.
-        let storing = !is_known || cx.storage.is_storing_server_state();
+        let must_witness = is_witnessed && !server.witnessed.contains_key(&session) && !has_ended(server, session);
+        let storing = !is_known || must_witness || cx.storage.is_storing_server_state();
         if storing {
             let mut server = server.clone();
             if !is_known {
@@ -65,11 +74,13 @@ impl Fences {
                 return; // The leader retries.
             }
         }
-        self.sessions.insert((session, epoch), Wait { reply, until, storing });
+        self.sessions.insert((session, epoch), Wait { reply, until, storing, must_witness });
     }
-    pub fn on_session_fence_stored(&mut self, session: SessionId, epoch: LeaseEpoch) {
-        if let Some(wait) = self.sessions.get_mut(&(session, epoch)) {
-            wait.storing = false;
+    pub fn on_session_fence_stored(&mut self, cx: &mut Context, session: SessionId, epoch: LeaseEpoch) {
+        let Some(wait) = self.sessions.get_mut(&(session, epoch)) else { return };
+        wait.storing = std::mem::take(&mut wait.must_witness);
+        if wait.storing && !store_witness(cx, session, epoch) {
+            self.sessions.remove(&(session, epoch)); // The leader retries.
         }
     }
 
@@ -90,4 +101,17 @@ impl Fences {
             false
         });
     }
+}
+
+/// Starts to store which replicas are intact, and returns whether that succeeded. Only a registered server knows which
+/// replicas it has lost.
+fn store_witness(cx: &mut Context, session: SessionId, epoch: LeaseEpoch) -> bool {
+    if cx.check_available().is_err() {
+        return false;
+    }
+    let mut server = cx.store().server().clone();
+    let witnessed = witness(&server, cx.store().replicas());
+    server.witnessed.entry(session).or_insert(witnessed);
+    let stored = cx.storage.set_server(server, AfterServerState::SessionFence(session, epoch));
+    stored.map_err(|error| cx.on_store_error(&error)).is_ok()
 }

@@ -59,7 +59,9 @@ impl Router {
             (Work::ServerState(then), _) => match then {
                 AfterServerState::Nothing => {}
                 AfterServerState::ChunkFence(chunk, epoch) => self.fences.on_chunk_fence_stored(chunk, epoch),
-                AfterServerState::SessionFence(session, epoch) => self.fences.on_session_fence_stored(session, epoch),
+                AfterServerState::SessionFence(session, epoch) => {
+                    self.fences.on_session_fence_stored(cx, session, epoch)
+                }
                 AfterServerState::Registered => self.link.on_registration_stored(cx),
             },
             (Work::Delete { reply, chunk, replica }, _) => cx.send_deleted(reply, chunk, replica),

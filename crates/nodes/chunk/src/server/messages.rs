@@ -1,7 +1,7 @@
 //! Routes received messages to the components.
 
 use super::Router;
-use crate::fences::ChunkFence;
+use crate::fences::{ChunkFence, SessionFence};
 use crate::link::{MdsLink, Registration, listing};
 use crate::replicas::Context;
 use crate::requests::read;
@@ -172,7 +172,10 @@ impl Router {
             MdsToCs::Probe => link.send_heartbeat(cx, resync),
 
             // Blocking a session is permanent regardless of which leader requested it, so no term is checked.
-            MdsToCs::FenceSession { session, epoch, dead } => fences.fence_session(cx, reply, session, epoch, dead),
+            MdsToCs::FenceSession { session, epoch, dead } | MdsToCs::WitnessSession { session, epoch, dead } => {
+                let is_witnessed = matches!(message, MdsToCs::WitnessSession { .. });
+                fences.fence_session(cx, SessionFence { reply, session, epoch, dead, is_witnessed })
+            }
             MdsToCs::FenceChunk { chunk, epoch, replica, initial, against } => {
                 fences.fence_chunk(cx, resync, &ChunkFence { reply, chunk, epoch, replica, against }, initial)
             }

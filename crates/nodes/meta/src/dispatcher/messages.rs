@@ -278,7 +278,10 @@ impl MetaServer {
                 fences.handle_reply(cx, log, leases, backlog, reply, |chunk| takeovers.contains(chunk));
             }
             CsToMds::Fenced { cs, epoch, report, .. } if cs == from => {
-                self.takeovers().on_fenced(cs, epoch, report, fx)
+                self.takeovers().on_fenced(cs, epoch, report, Vec::new(), fx)
+            }
+            CsToMds::FencedWitness { epoch, report, sessions } => {
+                self.takeovers().on_fenced(from, epoch, report, sessions, fx)
             }
             CsToMds::MarkedClean { cs, epoch, ok, report } if cs == from => {
                 self.takeovers().on_marked_clean(cs, epoch, ok, report, fx)

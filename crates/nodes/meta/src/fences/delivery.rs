@@ -15,7 +15,7 @@ use meta_state::{AdminState, ChunkRecord, Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::meta::FileEnd;
-use wire::{CsToMds, MdsToCs, Msg, ReplicaReport};
+use wire::{CsToMds, Msg, ReplicaReport};
 
 /// The number of a fence's chunks that one sweep checks.
 const CHECKED_CHUNKS: usize = 256;
@@ -67,6 +67,7 @@ impl Fences {
             reports.iter().map(|report| report.chunk).filter(|c| is_taking_over(*c)).collect();
         let Some(fence) = self.fences.get_mut(&session) else { return };
         fence.acked_by.extend(is_complete.then_some(cs));
+        fence.acked_at.entry(cs).or_insert(cx.now);
         let (mut complete, mut listed) = (vec![], vec![]);
         for report in &reports {
             let member = cx.state.replicas().member_on(cs, report.chunk) == Some(report.replica);
@@ -134,8 +135,7 @@ impl Fences {
                 let has_replied =
                     |cs: &CsId| fence.acked_by.contains(cs) || backlog.has_fence_report(NodeId::Cs(*cs), *session);
                 for (cs, _) in servers.iter().filter(|(cs, s)| is_ready_for_fences(s, now) && !has_replied(cs)) {
-                    let request = MdsToCs::FenceSession { session: *session, epoch: fence.epoch, dead: fence.dead };
-                    fx.send.push((NodeId::Cs(*cs), Msg::MdsToCs(request)));
+                    fx.send.push(fence.request(cx, *session, *cs));
                 }
             }
             for _ in 0..fence.chunks.len().min(CHECKED_CHUNKS) {

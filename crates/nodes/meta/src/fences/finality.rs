@@ -4,6 +4,7 @@
 
 use super::Fences;
 use crate::context::Context;
+use crate::limits::RETRY_INTERVAL;
 use crate::log::{OnApply, RaftLog};
 use crate::servers::ChunkServers;
 use meta_state::{Command, SESSION_RETIREMENT_LEVEL};
@@ -19,6 +20,8 @@ pub(super) struct FinalFences {
     /// With the time of the first request.
     wanted: BTreeMap<SessionId, Nanos>,
     proposed: BTreeSet<SessionId>,
+    /// When to look for fences that a server has missed.
+    next_check: Nanos,
 }
 
 impl Fences {
@@ -38,9 +41,42 @@ impl Fences {
         false
     }
 
+    /// Whether `earlier` stored the session's fence while `later` may still have accepted its records for some time.
+    pub fn was_stored_before(&self, cx: &Context, session: SessionId, earlier: CsId, later: CsId) -> bool {
+        let witnesses = cx.state.fence_witnesses(session).unwrap_or_default();
+        // The times are those of this term, in which the fence may have been repeated.
+        if witnesses.contains(&later) && !witnesses.contains(&earlier) {
+            return false;
+        }
+        let acked_at = |cs: CsId| self.get(session).and_then(|fence| fence.acked_at.get(&cs).copied());
+        let lead = acked_at(later).unwrap_or(cx.now).since(acked_at(earlier).unwrap_or(cx.now));
+        lead >= PATIENCE && cx.rules.earlier_fences_are_awaited
+    }
+
+    /// Makes the fences final that a server has missed, once every chunk has a member that has not. The witnesses are
+    /// chosen only once, so an earlier choice would leave chunks without one.
+    fn request_for_missed_fences(&mut self, cx: &Context) {
+        let FinalFences { wanted, proposed, next_check } = &mut self.final_fences;
+        if cx.now < *next_check || !cx.rules.all_fences_have_witnesses {
+            return;
+        }
+        *next_check = cx.now + RETRY_INTERVAL;
+        for (session, fence) in &self.fences {
+            let is_open = !proposed.contains(session) && cx.state.fence_witnesses(*session).is_none();
+            let Some(first) = fence.acked_at.values().min().filter(|_| is_open && fence.attempts > 1) else { continue };
+            let missing = fence.servers_without(&cx.state);
+            if !missing.is_empty() && !cx.state.replicas().may_have_chunks_within(&missing) {
+                wanted.entry(*session).or_insert(*first);
+            }
+        }
+    }
+
     /// Proposes the witnesses of the fences that have waited long enough.
     pub fn sweep_witnesses(&mut self, cx: &Context, log: &mut RaftLog, servers: &ChunkServers) {
-        let FinalFences { wanted, proposed } = &mut self.final_fences;
+        if cx.state.feature_level() >= SESSION_RETIREMENT_LEVEL {
+            self.request_for_missed_fences(cx);
+        }
+        let FinalFences { wanted, proposed, .. } = &mut self.final_fences;
         proposed.retain(|s| self.fences.contains_key(s));
         wanted.retain(|s, _| self.fences.contains_key(s) || self.pending_blocks.contains(s));
         if wanted.is_empty() || cx.state.feature_level() < SESSION_RETIREMENT_LEVEL {

@@ -22,15 +22,19 @@ use meta_state::{Command, Session, State};
 use pacing::FencePacing;
 use retirement::Retirement;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, SessionId, View};
-use wire::FromMds;
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, SessionId, View};
+use wire::hello::Features;
+use wire::server::WITNESS_LEVEL;
 use wire::share::Sharing;
+use wire::{FromMds, MdsToCs, Msg};
 
 /// A session fence in progress. See `docs/internals/protocols/sessions-and-leases.md`.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionFence {
     epoch: LeaseEpoch,
     pub acked_by: BTreeSet<CsId>,
+    /// When each of those servers acknowledged the fence.
+    acked_at: BTreeMap<CsId, Nanos>,
     sent: Nanos,
     /// How often the fence has been sent.
     attempts: u32,
@@ -58,6 +62,7 @@ impl SessionFence {
             epoch,
             reads_until: last_seen + SESSION_TIMEOUT,
             acked_by: BTreeSet::new(),
+            acked_at: BTreeMap::new(),
             sent: Nanos::ZERO,
             attempts: 0,
             checked: Nanos::ZERO,
@@ -67,6 +72,17 @@ impl SessionFence {
             chunks: ChunkSet::default(),
             writable: None,
         }
+    }
+
+    /// Returns the request that delivers the fence to a server.
+    fn request(&self, cx: &Context, session: SessionId, cs: CsId) -> (NodeId, Msg) {
+        let (to, epoch, dead) = (NodeId::Cs(cs), self.epoch, self.dead);
+        let is_supported = cx.features_of(to).is_some_and(|features| features.contains(Features::WITNESSES));
+        let request = match is_supported && cx.state.feature_level() >= WITNESS_LEVEL {
+            true => MdsToCs::WitnessSession { session, epoch, dead },
+            false => MdsToCs::FenceSession { session, epoch, dead },
+        };
+        (to, Msg::MdsToCs(request))
     }
 
     /// Returns the servers that have replicas but lack the fence.

@@ -11,7 +11,6 @@ use crate::limits::suspect_files_max;
 use crate::servers::{ChunkServers, Server};
 use host::node::Effects;
 use types::{CsId, Nanos, NodeId, SessionId};
-use wire::{MdsToCs, Msg};
 
 /// The most unclean replicas that a server may have to get all fences at once.
 const UNCLEAN_MAX: u64 = 256;
@@ -71,8 +70,7 @@ impl Fences {
         let Some((session, fence, cs, unclean)) = next_after(self.pacing.last).or_else(|| next_after(None)) else {
             return;
         };
-        let message = MdsToCs::FenceSession { session, epoch: fence.epoch, dead: fence.dead };
-        fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(message)));
+        fx.send.push(fence.request(cx, session, cs));
         let pause = Nanos(PAUSE_PER_REPLICA.0.saturating_mul(unclean)).min(PAUSE_MAX);
         self.pacing = FencePacing { next: now + pause, last: Some((session, cs)) };
     }

@@ -6,7 +6,7 @@ use crate::fences::Fences;
 use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::Leases;
-use crate::limits::SEALS_MAX;
+use crate::limits::{SEALS_MAX, TICK};
 use crate::log::{OnApply, RaftLog};
 use crate::observations::Observations;
 use crate::servers::ChunkServers;
@@ -16,10 +16,14 @@ use host::node::Effects;
 use marks::mark;
 use meta_state::{AdminState, ChunkRecord, Command, EndSource, Outcome, ViewChange, ViewResult, messages};
 use placement::Rule;
+use replica::late_records::SessionFences;
 use replica::takeover::{Action, Servers};
-use types::{ChunkId, CsId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, View};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, View};
 use wire::meta::FileEnd;
 use wire::{Msg, ReplicaReport};
+
+/// The number of directory entries that are examined to name a file in an event.
+const PATH_BUDGET: usize = 50_000;
 
 /// Carries out what the takeovers decide.
 pub(crate) struct TakeoverHandler<'a> {
@@ -53,8 +57,15 @@ impl TakeoverHandler<'_> {
         }
     }
 
-    /// Handles a server's reply to a chunk fence.
-    pub fn on_fenced(&mut self, cs: CsId, epoch: LeaseEpoch, report: ReplicaReport, fx: &mut Effects) {
+    /// Handles a server's reply to a chunk fence. The replica has lost no record of the `witnessed` sessions.
+    pub fn on_fenced(
+        &mut self,
+        cs: CsId,
+        epoch: LeaseEpoch,
+        report: ReplicaReport,
+        witnessed: Vec<SessionId>,
+        fx: &mut Effects,
+    ) {
         let chunk = report.chunk;
         let Some(running) = self.takeovers.running.get_mut(&chunk) else {
             // The takeover finished without this server. A server may have no trace of a lost replica and so cannot list it
@@ -69,7 +80,10 @@ impl TakeoverHandler<'_> {
             }
             return;
         };
-        running.takeover.on_fenced(cs, epoch, report);
+        if !report.unclean && !running.takeover.has_clean_reply(cs) {
+            running.replied_at = self.cx.now;
+        }
+        running.takeover.on_fenced(cs, epoch, report, witnessed);
         self.step(chunk, fx);
     }
 
@@ -77,6 +91,9 @@ impl TakeoverHandler<'_> {
     pub fn on_marked_clean(&mut self, cs: CsId, epoch: LeaseEpoch, ok: bool, report: ReplicaReport, fx: &mut Effects) {
         let chunk = report.chunk;
         let Some(running) = self.takeovers.running.get_mut(&chunk) else { return };
+        if ok && !running.takeover.has_clean_reply(cs) {
+            running.replied_at = self.cx.now;
+        }
         running.takeover.on_cleared(cs, epoch, report, ok);
         self.step(chunk, fx);
     }
@@ -151,8 +168,10 @@ impl TakeoverHandler<'_> {
             !cx.rules.fences_seen_before_growth || self.fences.allow_growth(&record.view, record.min, cx.now);
         let holders_gone = self.leases.is_unheld(ino) && fences_acked;
         let (rule, seed) = (cx.rule_of(chunk), running.takeover.epoch().0);
-        let actions =
-            running.takeover.step(cx.now, &ServersFor { cx, servers: self.servers, rule, seed, holders_gone });
+        let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
+        let (servers, fences) = (&*self.servers, self.fences);
+        let known = ServersFor { cx, servers, fences, rule, seed, holders_gone, is_leader_confirmed };
+        let actions = running.takeover.step(cx.now, &known);
         if running.takeover.has_no_replica() && !actions.is_empty() {
             self.log.propose_lost_mark(cx, chunk, true);
         }
@@ -198,6 +217,12 @@ impl TakeoverHandler<'_> {
                 Action::AllocateIds(count) => {
                     self.log.propose(cx, &Command::MintReplicaIds { chunk, count }, OnApply::Takeover { chunk, epoch });
                 }
+                Action::ReportLateRecords(session) => self.report_late_records(session, ino),
+                Action::ConfirmLeadership if cx.now < self.takeovers.next_confirmation => {}
+                Action::ConfirmLeadership => {
+                    self.takeovers.next_confirmation = cx.now + TICK;
+                    self.log.confirm_leadership(cx);
+                }
                 Action::Done { last, winner } => {
                     let (size, mtime, truncate_gen) = (winner.file_end, winner.mtime, winner.truncate_gen);
                     self.finish(chunk, last, FileEnd { ino, epoch, size, mtime, truncate_gen, zeroed: false });
@@ -205,6 +230,18 @@ impl TakeoverHandler<'_> {
                 Action::Restart(why) => return self.schedule_restart(chunk, why),
             }
         }
+    }
+
+    /// Logs, once per file, that a takeover keeps records which the session may have sent after its fence.
+    fn report_late_records(&mut self, session: SessionId, ino: InodeId) {
+        mark!("takeover.keeps-late-records");
+        if !self.takeovers.reported.insert((session, ino)) {
+            return;
+        }
+        self.takeovers.reported.retain(|(session, _)| self.fences.get(*session).is_some());
+        let path = self.cx.state.path_of(ino, &mut { PATH_BUDGET });
+        let path = path.map_or("path unknown".into(), |path| String::from_utf8_lossy(&path).into_owned());
+        self.log.record_event(self.cx, messages::fenced_write_kept(session, ino, path).about(session));
     }
 
     /// Records the result of a takeover: the chunk's last record, and the file size in that record.
@@ -237,7 +274,7 @@ impl TakeoverHandler<'_> {
     }
 
     fn schedule_restart(&mut self, chunk: ChunkId, why: &'static str) {
-        let Some(Running { takeover, ino, restarts }) = self.takeovers.running.remove(&chunk) else { return };
+        let Some(Running { takeover, ino, restarts, .. }) = self.takeovers.running.remove(&chunk) else { return };
         let (now, restarts) = (self.cx.now, restarts + 1);
         self.observations.record_failed_takeover(now, chunk, restarts, why);
         if restarts % 20 == 0 {
@@ -263,9 +300,11 @@ fn replacement_commands(chunk: ChunkId, view: &View, replace: ViewChange) -> Vec
 struct ServersFor<'a> {
     cx: &'a Context,
     servers: &'a ChunkServers,
+    fences: &'a Fences,
     rule: Rule,
     seed: u64,
     holders_gone: bool,
+    is_leader_confirmed: bool,
 }
 
 impl Servers for ServersFor<'_> {
@@ -281,13 +320,25 @@ impl Servers for ServersFor<'_> {
         self.holders_gone
     }
 
-    fn has_ended(&self, session: SessionId) -> bool {
-        self.cx.state.session(session).is_none_or(|s| s.block.is_some())
+    fn is_removed(&self, cs: CsId) -> bool {
+        matches!(self.cx.state.admin_state(cs), AdminState::Releasing | AdminState::Dropped)
     }
 
-    fn witnesses(&self, session: SessionId) -> Vec<CsId> {
-        let state = &self.cx.state;
-        let in_service = |cs: &CsId| !matches!(state.admin_state(*cs), AdminState::Releasing | AdminState::Dropped);
-        state.fence_witnesses(session).into_iter().flatten().filter(in_service).collect()
+    fn is_leader_confirmed(&self) -> bool {
+        self.is_leader_confirmed
+    }
+}
+
+impl SessionFences for ServersFor<'_> {
+    fn has_ended(&self, session: SessionId) -> bool {
+        !self.cx.is_session_live(session)
+    }
+
+    fn has_missed_fence(&self, session: SessionId, cs: CsId) -> bool {
+        self.cx.state.fence_witnesses(session).is_some_and(|witnesses| !witnesses.contains(&cs))
+    }
+
+    fn was_fenced_before(&self, session: SessionId, earlier: CsId, later: CsId) -> bool {
+        self.fences.was_stored_before(self.cx, session, earlier, later)
     }
 }

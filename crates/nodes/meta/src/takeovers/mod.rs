@@ -15,7 +15,7 @@ use crate::views::Views;
 use marks::mark;
 use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, InodeId, Nanos, ReplicaId, SessionId};
 
 /// A takeover in progress.
@@ -23,6 +23,8 @@ struct Running {
     takeover: Takeover,
     ino: InodeId,
     restarts: u32,
+    /// When the newest clean replica replied.
+    replied_at: Nanos,
 }
 
 /// A takeover that is scheduled to restart.
@@ -46,6 +48,10 @@ pub(crate) struct Takeovers {
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
     seals: BTreeMap<ChunkId, Seal>,
+    /// The earliest time at which a majority is asked again to confirm the leadership.
+    next_confirmation: Nanos,
+    /// The files that were reported to keep late records of a session whose fence is still in progress.
+    reported: BTreeSet<(SessionId, InodeId)>,
 }
 
 impl Takeovers {
@@ -197,7 +203,7 @@ impl Takeovers {
         let accused = views.unwanted_members(chunk).collect();
         let takeover =
             takeover.with_suspects(accused).with_previous_seal(self.seals.get(&chunk).copied()).retrying(retry);
-        self.running.insert(chunk, Running { takeover, ino: record.ino, restarts });
+        self.running.insert(chunk, Running { takeover, ino: record.ino, restarts, replied_at: now });
         self.new.push(chunk);
     }
 }

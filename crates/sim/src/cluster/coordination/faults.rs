@@ -93,7 +93,6 @@ fn power_cycle(hosts: &mut Hosts, slot: SlotId, span: u64) {
 }
 
 fn power_cycle_node(hosts: &mut Hosts, draw: &Draw) {
-    hosts.storage.power_losses[draw.node] = Some(hosts.world.now());
     power_cycle(hosts, hosts.nodes[draw.node].agent, draw.span);
 }
 

@@ -61,16 +61,20 @@ enum Variant {
     Outranked,
 }
 
-fn session_of(c: &mut Fixture, client: SlotId) -> Result<SessionId, String> {
+pub(super) fn session_of(c: &mut Fixture, client: SlotId) -> Result<SessionId, String> {
     c.driver.world.node::<Application>(client).map(|a| a.client.session()).ok_or("the client is down".into())
 }
-fn any_mds(c: &mut Fixture, holds: impl Fn(&meta_state::State) -> bool + Copy, what: &str) -> Result<(), String> {
+pub(super) fn any_mds(
+    c: &mut Fixture,
+    holds: impl Fn(&meta_state::State) -> bool + Copy,
+    what: &str,
+) -> Result<(), String> {
     let mds = c.mds.clone();
     c.driver.run_until(what, 30 * S, |d| {
         mds.iter().any(|s| d.world.node::<MetaActor>(*s).is_some_and(|m| m.0.is_leader() && holds(m.0.state())))
     })
 }
-fn change_leader(c: &mut Fixture) -> Result<(), String> {
+pub(super) fn change_leader(c: &mut Fixture) -> Result<(), String> {
     let leader = c.leader()?;
     c.kill(&[leader]);
     c.driver.world.start_later(leader, S);
@@ -78,7 +82,7 @@ fn change_leader(c: &mut Fixture) -> Result<(), String> {
 }
 
 /// Starts a write of two blocks by `client` and holds its records. Returns the holding rule.
-fn hold_write(c: &mut Fixture, client: SlotId, block: u32) -> Result<u32, String> {
+pub(super) fn hold_write(c: &mut Fixture, client: SlotId, block: u32) -> Result<u32, String> {
     let held = c.hold(move |from, _, m| from == client && matches!(m, Msg::Write(_) | Msg::Relay(_)));
     let values = vec![c.driver.value(), c.driver.value()];
     c.driver.begin(client, AppOp::Write { file: 0, block, values, buffered: false })?;
@@ -86,7 +90,7 @@ fn hold_write(c: &mut Fixture, client: SlotId, block: u32) -> Result<u32, String
     Ok(held)
 }
 /// Cuts `client` and `unfenced` off from the metadata servers, and waits until the client's fence is final.
-fn fence(c: &mut Fixture, client: SlotId, unfenced: &[SlotId]) -> Result<(), String> {
+pub(super) fn fence(c: &mut Fixture, client: SlotId, unfenced: &[SlotId]) -> Result<(), String> {
     let (session, mds) = (session_of(c, client)?, c.mds.clone());
     unfenced.iter().chain([&client]).for_each(|slot| c.partition(*slot, &mds));
     let operator = c.clients.iter().copied().rfind(|s| *s != client).ok_or("there is no other client")?;
@@ -96,20 +100,20 @@ fn fence(c: &mut Fixture, client: SlotId, unfenced: &[SlotId]) -> Result<(), Str
     };
     any_mds(c, is_final, "the fence to become final")
 }
-fn deliver_held(c: &mut Fixture, rule: u32) {
+pub(super) fn deliver_held(c: &mut Fixture, rule: u32) {
     c.driver.world.remove_rule(rule);
     c.driver.world.release(true, |_, _, _| true);
     c.driver.run_for(100 * MS);
 }
 /// Fails unless `unfenced` has a record that the other members lack.
-fn expect_ahead(c: &mut Fixture, unfenced: SlotId) -> Result<(), String> {
+pub(super) fn expect_ahead(c: &mut Fixture, unfenced: SlotId) -> Result<(), String> {
     let (chunk, members) = (c.first_chunk()?.id, c.members()?);
     let mut last = |s: SlotId| c.driver.world.node::<ChunkActor>(s).and_then(|s| s.0.replica(chunk)).map(|r| r.last);
     let late = last(unfenced);
     let is_ahead = members.iter().all(|m| *m == unfenced || last(*m) < late);
     ensure(is_ahead, "scenario precondition failed: the late record is not on exactly one member")
 }
-fn reconnect(c: &mut Fixture, server: SlotId) {
+pub(super) fn reconnect(c: &mut Fixture, server: SlotId) {
     let mds = c.mds.clone();
     c.heal_partition(server, &mds);
     c.driver.run_for(3 * S);

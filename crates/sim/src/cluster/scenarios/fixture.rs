@@ -10,6 +10,7 @@ use crate::world::{MS, S, Verdict};
 use std::collections::BTreeMap;
 use types::{CsId, Member};
 use wire::Msg;
+use wire::events::Kind;
 
 /// A running cluster and the slots of its processes.
 pub struct Fixture {
@@ -87,6 +88,14 @@ impl Fixture {
         self.mds.iter().copied().find(leads).ok_or_else(|| "there is no metadata leader".into())
     }
 
+    /// Returns the events of this kind in the leader's log.
+    pub fn events(&mut self, kind: Kind) -> Result<Vec<String>, String> {
+        let leader = self.leader()?;
+        let events = self.driver.world.node::<MetaActor>(leader).map(|m| m.0.state().events(usize::MAX));
+        let lines = events.into_iter().flatten().map(|event| event.text);
+        Ok(lines.filter(|line| line.split([' ', '\t']).next() == Some(kind.name())).collect())
+    }
+
     /// Writes a fresh value and waits until all members know that it is stable, so that no tail remains.
     pub fn settled_write(&mut self, client: SlotId, block: u32) -> Result<u64, String> {
         let value = self.driver.write(client, 0, block)?;
@@ -128,6 +137,13 @@ impl Fixture {
     /// Reverts [`Self::partition`].
     pub fn heal_partition(&mut self, slot: SlotId, others: &[SlotId]) {
         others.iter().for_each(|o| self.driver.heal(slot, *o));
+    }
+    /// Powers the hosts of these slots off for a moment. They lose all that was not flushed.
+    pub fn power_cycle(&mut self, slots: &[SlotId]) {
+        let hosts: Vec<_> = slots.iter().map(|slot| self.driver.world.slot(*slot).host).collect();
+        self.driver.power_off(&hosts, Tear::None);
+        self.driver.run_for(100 * MS);
+        hosts.into_iter().for_each(|host| self.driver.world.power_on(host));
     }
     /// Powers all server hosts off for one second.
     pub fn power_cycle_all(&mut self) {

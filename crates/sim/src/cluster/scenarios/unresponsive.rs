@@ -94,7 +94,7 @@ fn old_tail_and_a_dead_client(mutant: Option<&str>) -> Result<(), String> {
     c.driver.run_for(S);
     let (before, [_, silent, _]) = (c.first_chunk()?.members, c.three_members()?);
     c.kill(&[other]);
-    let fences = c.driver.rule_count(|m| matches!(m.msg, wire::Msg::MdsToCs(wire::MdsToCs::FenceSession { .. })));
+    let fences = c.driver.rule_count(|m| matches!(m.msg, wire::Msg::MdsToCs(wire::MdsToCs::WitnessSession { .. })));
     c.driver.run_until("the dead client's session to be fenced", 40 * S, |_| fences.get() > 0)?;
     c.driver.world.freeze(silent, 4 * S);
     c.driver.run_for(6 * S);
