@@ -5,7 +5,10 @@ use std::path::Path;
 
 /// The top-level modules of each crate, lowest first.
 const COMPONENTS: &[(&str, &str)] = &[
-    ("crates/nodes/chunk", "pace config validation work storage replicas requests resync fences link scrub server"),
+    (
+        "crates/nodes/chunk",
+        "pace config validation work storage replicas requests resync fences paths link scrub server",
+    ),
     (
         "crates/data/chunk-store",
         "rng block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
@@ -14,7 +17,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     ),
     (
         "crates/nodes/client",
-        "window config op event env operations session calls queries attr_cache inspections locks quota servers \
+        "window config op event env operations session calls queries attr_cache inspections locks quota servers detours \
          lease page_cache durability chunks fetch size buffer proxy write read share files flush writeback dispatch",
     ),
     (

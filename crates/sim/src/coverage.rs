@@ -26,6 +26,8 @@ kinds! {
     Msg::Hello(_) | Msg::Trust(_) | Msg::Path(_) => "Hello",
     Msg::Write(_) => "Write",
     Msg::Relay(_) => "Relay",
+    Msg::Reach(_) => "Reach",
+    Msg::Forwarded(_) => "Forwarded",
     Msg::Read(_) => "Read (reply)",
     Msg::ReplicaData(_) => "ReplicaData",
     Msg::Raft(_) => "Raft",

@@ -157,6 +157,8 @@ kinds! {
     Revoked = "revoked", Clnt, Warn;
     /// A file may contain a write that a client sent after it was fenced, because no replica was left that could undo it.
     FencedWrite = "fenced-write", Clnt, Warn;
+    /// A client cannot reach a chunk server that other chunk servers can reach.
+    ClientCutOff = "client-cut-off", Clnt, Warn;
     /// A mount with `metadata=writeback` lost changes that it had not committed, or the content of new files.
     WritebackLost = "writeback-lost", Clnt, Warn;
     /// A change of the cluster password started or finished.

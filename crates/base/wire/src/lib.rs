@@ -25,6 +25,7 @@ pub mod names;
 pub mod paths;
 mod privileges;
 pub mod raft;
+pub mod reach;
 pub mod risks;
 pub mod server;
 pub mod settings;

@@ -13,6 +13,7 @@ use crate::meta::{FromMds, ToMds};
 use crate::names::MetaError;
 use crate::paths::PathMsg;
 use crate::raft::RaftMessage;
+use crate::reach::{Forwarded, ReachMsg};
 use crate::server::{CsToMds, MdsToCs};
 use crate::share::ShareMsg;
 use crate::snapshot::{Piece, SnapshotMsg};
@@ -73,6 +74,10 @@ pub enum Msg {
     Csnap(Bytes),
     /// Directory leases, and the changes made under them.
     Directory(Box<DirectoryMsg>),
+    /// Checks of the paths to a chunk server.
+    Reach(ReachMsg),
+    /// Client ↔ CS ↔ CS: a message that avoids a broken path.
+    Forwarded(Box<Forwarded>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -109,8 +114,10 @@ mod opcode {
     pub const HA: u16 = 22;
     pub const CSNAP: u16 = 23;
     pub const DIRECTORY: u16 = 24;
+    pub const REACH: u16 = 27;
+    pub const FORWARDED: u16 = 28;
     /// The opcodes of the frames that may have a payload.
-    pub const WITH_PAYLOAD: [u16; 8] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP];
+    pub const WITH_PAYLOAD: [u16; 9] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP, FORWARDED];
 }
 
 impl From<VolumeMsg> for Msg {
@@ -172,6 +179,8 @@ impl Msg {
             Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
             Msg::Ha(m) => encode_postcard(opcode::HA, m, Bytes::new()),
             Msg::Directory(m) => encode_postcard(opcode::DIRECTORY, m, Bytes::new()),
+            Msg::Reach(m) => encode_postcard(opcode::REACH, m, Bytes::new()),
+            Msg::Forwarded(m) => encode_forwarded(m),
         }
     }
 
@@ -221,6 +230,8 @@ impl Msg {
             opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
             opcode::HA => Msg::Ha(Box::new(decode_postcard(body)?)),
             opcode::DIRECTORY => Msg::Directory(Box::new(decode_postcard(body)?)),
+            opcode::REACH => Msg::Reach(decode_postcard(body)?),
+            opcode::FORWARDED => decode_forwarded(body, payload)?.into(),
             opcode::CSNAP => decode_postcard(body).map(|()| Msg::Csnap(payload))?,
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
@@ -233,7 +244,9 @@ impl Msg {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Path(_) => Features::PATHS,
-            Msg::MdsToCs(MdsToCs::WitnessSession { .. })
+            Msg::Reach(_)
+            | Msg::Forwarded(_)
+            | Msg::MdsToCs(MdsToCs::WitnessSession { .. })
             | Msg::CsToMds(CsToMds::FencedWitness { .. }) => Features::WITNESSES,
             Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
             Msg::Health(m) => m.required_features(),
@@ -282,6 +295,12 @@ fn encode_write(opcode: u16, mut head: Vec<u8>, m: &WriteMsg) -> Encoded {
     finish_frame(opcode, head, m.payload.clone())
 }
 
+fn encode_forwarded(m: &Forwarded) -> Encoded {
+    let (mut head, inner) = (encode_head(&(m.client, m.server)), m.message.encode());
+    head.extend_from_slice(&inner.head);
+    finish_frame(opcode::FORWARDED, head, inner.payload)
+}
+
 fn finish_frame(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
     let body = &head[FRAME_HEADER_LEN..];
     let header = FrameHeader {
@@ -326,6 +345,16 @@ fn decode_relay(body: &[u8], payload: Bytes) -> Result<RelayMsg, DecodeError> {
         return Err(DecodeError::Field("relay chain"));
     }
     Ok(RelayMsg { write: decode_write(rest, payload)?, holder, onward })
+}
+
+fn decode_forwarded(body: &[u8], payload: Bytes) -> Result<Forwarded, DecodeError> {
+    let ((client, server), frame) = postcard::take_from_bytes(body).map_err(|_| DecodeError::Field("body"))?;
+    let header = FrameHeader::decode(frame)?;
+    // Checked before decoding, so that nested frames cannot exhaust the stack.
+    if ![opcode::WRITE, opcode::RELAY, opcode::READ, opcode::DATA].contains(&header.opcode) {
+        return Err(DecodeError::Field("forwarded opcode"));
+    }
+    Ok(Forwarded { client, server, message: Msg::decode(&header, &frame[FRAME_HEADER_LEN..], payload)? })
 }
 
 fn decode_data(body: &[u8], payload: Bytes) -> Result<DataMsg, DecodeError> {

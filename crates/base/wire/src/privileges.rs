@@ -15,6 +15,7 @@ use crate::health::HealthMsg;
 use crate::integrity::IntegrityMsg;
 use crate::names::MetaOp;
 use crate::paths::PathMsg;
+use crate::reach::ReachMsg;
 use crate::share::ShareCtl;
 use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
 use crate::{DataCtl, Msg, ToMds, TrustMsg};
@@ -36,6 +37,8 @@ impl Msg {
             Self::Coordination(m) => m.is_admin(),
             Self::Directory(m) => m.is_admin(),
             Self::Share(m) => m.ctl.is_admin(),
+            Self::Reach(m) => m.is_admin(),
+            Self::Forwarded(m) => m.message.is_admin(),
             Self::Read(..)
             | Self::ReplicaData(..)
             | Self::FromMds(..)
@@ -130,6 +133,19 @@ impl MetaOp {
             | Self::SetFlags { .. }
             | Self::ReportSizes { .. }
             | Self::Space { .. } => false,
+        }
+    }
+}
+
+impl ReachMsg {
+    fn is_admin(&self) -> bool {
+        match self {
+            Self::Check { .. }
+            | Self::Checking { .. }
+            | Self::Reached { .. }
+            | Self::Pong { .. }
+            | Self::Detour { .. } => true,
+            Self::Ping { .. } | Self::Unreachable { .. } | Self::Reachable { .. } => false,
         }
     }
 }

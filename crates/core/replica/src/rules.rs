@@ -53,6 +53,8 @@ marks::switches! {
     merges_are_bounded,
     /// When a replica cannot take unacknowledged records, the next attempt rolls the other replicas back to it.
     failed_merges_roll_back,
+    /// A member that alone fails a repeated merge is dropped.
+    stragglers_are_dropped,
     /// Unconfirmed records of a session that has ended count only if every replica that replied has them.
     ended_tails_roll_back,
     /// A takeover keeps unconfirmed records of a fenced session only once a witness of that fence has replied.
@@ -192,7 +194,11 @@ marks::switches! {
     suspects_are_probed,
     /// A member whose disk stalls for a few seconds is not dropped.
     short_stalls_are_tolerated,
-    /// Reports from a single holder can drop only a limited number of a server's replicas at a time.
+    /// A member whose server appears healthy is dropped on a client's report only if a second source confirms it.
+    complaints_need_second_opinions,
+    /// A client reaches a chunk server through another one while the direct path is broken.
+    broken_paths_are_avoided,
+    /// If one host alone confirms a holder's reports, only a limited number of a server's replicas is dropped at a time.
     drops_have_a_budget,
     /// The cluster waits for a server in maintenance instead of re-replicating its chunks.
     maintenance_is_waited_for,

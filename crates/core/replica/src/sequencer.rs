@@ -80,6 +80,7 @@ struct Join {
     /// The commit has been requested, so the joining replica now counts towards the read lease quorum.
     commit_requested: bool,
     last_sent: Nanos,
+    since: Nanos,
 }
 
 /// A write that some member or the joining replica does not have yet.
@@ -512,6 +513,7 @@ impl Sequencer {
             barrier: None,
             commit_requested: false,
             last_sent: Nanos::ZERO,
+            since: now,
         });
     }
 
@@ -615,6 +617,10 @@ impl Sequencer {
         let req = self.request(j.member, now);
         if !j.copied && now.since(j.last_sent) >= JOIN_RETRY_INTERVAL {
             out.send.push((j.member.cs, Msg::Data(DataCtl::JoinStart { req, base: j.base })));
+            if !j.started && now.since(j.since) >= UNRESPONSIVE_TIMEOUT {
+                // This changes no view. It makes the leader look for another path to the server.
+                out.view_changes.push(ViewRequest::Drop(j.member, DropReason::Silent));
+            }
             if j.started && self.done >= j.base {
                 let sources = self.view.members.clone();
                 out.send.push((j.member.cs, Msg::Data(DataCtl::Pull { req, sources })));

@@ -110,6 +110,9 @@ pub struct Seal {
 pub struct Retry {
     timeouts: u32,
     rollback: Option<Rollback>,
+    has_merge_failed: bool,
+    /// The only replica that could not apply a repeated merge, for example because it cannot reach the others.
+    straggler: Option<ReplicaId>,
 }
 
 /// Stands for any replica on a server outside the view. Such a replica is older than the new one and safe to destroy.
@@ -320,6 +323,9 @@ impl Takeover {
         let Phase::Converge { waiting, .. } = &mut self.phase else { return vec![] };
         if !ok {
             mark!("takeover.pull-failed");
+            let is_repeated = core::mem::replace(&mut self.retry.has_merge_failed, true);
+            let is_alone = waiting.iter().eq([&cs]);
+            self.retry.straggler = (is_repeated && is_alone && self.rules.stragglers_are_dropped).then_some(copy);
             let prefix = tails::common_prefix(self.clean.values());
             let failed = self.clean.get(&cs).filter(|_| self.rules.failed_merges_roll_back);
             self.retry.rollback = failed.and_then(|r| Rollback::to(r, self.winner(), prefix));
@@ -477,6 +483,14 @@ impl Takeover {
             self.unclean.extend(self.clean.remove_entry(&cs));
         }
     }
+    /// Treats a replica that alone fails the merges as unclean, if enough others remain.
+    fn discard_straggler(&mut self) {
+        let is_straggler = |r: &ReplicaReport| Some(r.replica) == self.retry.straggler && !self.equals_winner(r);
+        let straggler = self.clean.iter().find(|(_, r)| is_straggler(r)).map(|(cs, _)| *cs);
+        if let Some(cs) = straggler.filter(|_| self.clean.len() > self.min) {
+            self.unclean.extend(self.clean.remove_entry(&cs));
+        }
+    }
     /// Whether the current phase, which normally gets `limit`, has run out of time. If so, the next attempt gets more.
     fn times_out(&mut self, now: Nanos, limit: Nanos) -> bool {
         let late = now.since(self.since) > Nanos(limit.0 << self.retry.timeouts.min(DOUBLINGS_MAX));
@@ -552,6 +566,7 @@ impl Takeover {
         }
         self.ended = self.clean.values().flat_map(tails::writers).filter(|s| servers.has_ended(*s)).collect();
         self.discard_unmergeable();
+        self.discard_straggler();
         let suspected = self.suspected_session(servers);
         self.waiting_for_witness = self.rules.witnesses_are_awaited
             && suspected.is_some()

@@ -9,6 +9,7 @@
 //! - `requests` serves the writes, reads and flushes of lease holders.
 //! - `resync` fetches data for joins, merges and replacements, and serves it to other servers.
 //! - `fences` blocks former lease holders.
+//! - `paths` checks and relays for clients that cannot reach a server.
 //! - `link` registers with the metadata cluster and sends heartbeats.
 //! - `scrub` finds and repairs corruption.
 #![forbid(unsafe_code)]
@@ -17,6 +18,7 @@ mod config;
 mod fences;
 mod link;
 mod pace;
+mod paths;
 mod replicas;
 mod requests;
 mod resync;

@@ -21,6 +21,7 @@
 //! - `locks`: application file locks.
 //! - `quota`: the accounts of directories with a byte quota.
 //! - `servers`: what is known about each chunk server, including its read lease.
+//! - `detours`: the chunk servers that are reached through another one.
 //!
 //! With a part for each file, and mostly a client-wide part too:
 //!
@@ -49,6 +50,7 @@ mod buffer;
 mod calls;
 mod chunks;
 mod config;
+mod detours;
 mod dispatch;
 mod durability;
 mod env;

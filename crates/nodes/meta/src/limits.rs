@@ -42,15 +42,19 @@ pub const ATTACH_TIMEOUT: Nanos = STALE_PAGES_TIMEOUT;
 pub const DEAD_AFTER_RESET: Nanos = Nanos::from_millis(50);
 /// A chunk server that sends nothing for this long is declared dead.
 pub const SERVER_TIMEOUT: Nanos = Nanos::from_millis(2_000);
-/// A member is dropped after complaints for this long, even if its server appears healthy.
+/// A member whose server appears healthy is dropped only after complaints for this long.
 pub const COMPLAINT_DURATION: Nanos = Nanos::from_millis(2_000);
 /// A complaint expires unless it is repeated within this time.
 pub const COMPLAINT_TTL: Nanos = Nanos::from_millis(1_000);
 /// How long a server may take to reply to the leader's probe after a complaint.
 pub const PROBE_TIMEOUT: Nanos = Nanos::from_millis(300);
+/// The interval at which other chunk servers ping a server while there are complaints about it.
+pub const PEER_CHECK_INTERVAL: Nanos = Nanos::from_millis(200);
+/// How long those pings may go unanswered. It has passed when a complaint has lasted [`COMPLAINT_DURATION`].
+pub const PEER_CHECK_TIMEOUT: Nanos = Nanos::from_millis(1_800);
 /// How long a disk request may stall before writes continue without that disk.
 pub const DISK_STALL_TIMEOUT: Nanos = Nanos::from_secs(6);
-/// Maximum number of replicas dropped from a server per [`DROP_BUDGET_WINDOW`] on one holder's complaints. The limit is
+/// Maximum number of replicas dropped from a server per [`DROP_BUDGET_WINDOW`] if few others confirm it. The limit is
 /// 1 % of the server's replicas if that is more.
 pub const DROP_BUDGET: u64 = 16;
 /// The period to which [`DROP_BUDGET`] applies.

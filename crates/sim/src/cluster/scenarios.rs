@@ -1,5 +1,6 @@
 //! Scripted scenarios for the production cluster, based on the counterexamples that motivate the replication rules.
 
+mod broken_paths;
 mod cases;
 mod compare;
 mod content;
@@ -52,6 +53,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(fences::all());
     all.extend(fenced_hosts::all());
     all.extend(witnesses::all());
+    all.extend(broken_paths::all());
     all.extend(flushes::all());
     all.extend(cases::all());
     all.extend(corruption::all());
@@ -274,7 +276,16 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("deletes_name_terms", "delete-of-an-old-leader"),
     ("suspects_are_probed", "member-unresponsive-to-all"),
     ("short_stalls_are_tolerated", "brief-disk-stall"),
-    ("drops_have_a_budget", "member-unreachable-for-one-client"),
+    ("complaints_need_second_opinions", "path-broken"),
+    ("complaints_need_second_opinions", "clients-cut-off"),
+    ("complaints_need_second_opinions", "clients-hear-nothing"),
+    ("complaints_need_second_opinions", "host-cut-off"),
+    ("complaints_need_second_opinions", "path-breaks-between-replies"),
+    ("complaints_need_second_opinions", "path-flaps"),
+    ("stragglers_are_dropped", "host-cut-off"),
+    ("broken_paths_are_avoided", "path-drops-requests"),
+    ("broken_paths_are_avoided", "path-to-joiner"),
+    ("drops_have_a_budget", "server-with-one-accuser"),
     ("maintenance_is_waited_for", "offline-for-maintenance"),
     ("quorum_is_kept", "last-majority-stays"),
     ("own_ends_known", "size-includes-own-writes"),

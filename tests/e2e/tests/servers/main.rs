@@ -2,6 +2,7 @@
 //! fixture and links the test kit again.
 
 mod bad_input;
+mod broken_paths;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use wire::frame::{FRAME_HEADER_LEN, FrameHeader};
+use wire::reach::Forwarded;
 use wire::{Msg, RelayMsg, WriteHeader, WriteKind, WriteMsg};
 
 /// Enough for the deepest nesting of enums.
@@ -84,6 +85,7 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(21, Msg::Path);
     check_postcard(22, Msg::Ha);
     check_postcard(24, Msg::Directory);
+    check_postcard(27, Msg::Reach);
     check(23, |_| Msg::Csnap(bytes::Bytes::new()), [(Msg::Csnap(bytes::Bytes::new()), vec![".".into()])].into_iter());
 }
 
@@ -101,7 +103,8 @@ fn writes_are_unchanged() {
     let write = WriteMsg { header, crcs: Vec::new(), payload: bytes::Bytes::new() };
     let ((holder, onward), _) = Sampler::default().next();
     let relay = Msg::Relay(Box::new(RelayMsg { write: write.clone(), holder, onward }));
-    for (opcode, msg) in [(2, Msg::Write(write)), (15, relay)] {
+    let forwarded = Forwarded { client: holder, server: types::CsId(1025), message: Msg::Write(write.clone()) };
+    for (opcode, msg) in [(2, Msg::Write(write)), (15, relay), (28, forwarded.into())] {
         let decode = |body: &[u8]| {
             let frame =
                 FrameHeader { opcode, body_len: body.len() as u32, payload_len: 0, body_crc: checksum::crc32c(body) };

@@ -172,6 +172,10 @@ messages! {
     fenced_write_kept(session, inode, path): FencedWrite,
         "inode {inode} may contain a write that client {session} sent after it was fenced: the replicas that could have \
          undone it lost power, are corrupt or were removed. No acknowledged write is lost. Check the file: {path}";
+    client_cut_off(session, client, cs, address): ClientCutOff,
+        "client {session} ({client}) cannot reach chunk server {cs} at {address}, but other chunk servers can. Its \
+         replicas are kept. The client's requests go through another server if possible, and wait otherwise. Check the \
+         network between the two hosts";
     writeback_lost(session, client, directories): WritebackLost,
         "client {session} ({client}) has failed or is not responding, and lost its leases on {directories} directories; \
          its most recent changes are lost unless they were fsynced";

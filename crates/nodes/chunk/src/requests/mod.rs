@@ -12,6 +12,9 @@ use backlog::Backlog;
 use linger::Linger;
 use types::{Nanos, NodeId};
 
+/// Shorter than the time after which a client reports the server.
+const STUCK_AFTER: Nanos = Nanos::from_millis(750);
+
 /// The requests that have not been passed to the store yet. Reads never wait, so they have no state here.
 #[derive(Default)]
 pub(crate) struct Requests {
@@ -19,13 +22,19 @@ pub(crate) struct Requests {
     linger: Linger,
     flushes: Vec<FlushJob>,
     verifications: Vec<VerifyJob>,
+    disk_progress_at: Nanos,
 }
 
 impl Requests {
     pub fn has_queued_writes(&self) -> bool {
         !self.backlog.is_empty()
     }
-    pub fn on_disk_progress(&mut self) {
+    /// Whether writes are queued although the disk has been idle or hanging for some time.
+    pub fn is_stuck(&self, now: Nanos) -> bool {
+        self.has_queued_writes() && now.since(self.disk_progress_at) >= STUCK_AFTER
+    }
+    pub fn on_disk_progress(&mut self, now: Nanos) {
+        self.disk_progress_at = now;
         self.backlog.note_disk_progress();
     }
     pub fn on_reset(&mut self, node: NodeId) {

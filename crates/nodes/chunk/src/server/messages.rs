@@ -3,6 +3,7 @@
 use super::Router;
 use crate::fences::{ChunkFence, SessionFence};
 use crate::link::{MdsLink, Registration, listing};
+use crate::paths;
 use crate::replicas::Context;
 use crate::requests::read;
 use crate::resync::{MergeCommand, ReplaceCommand, source};
@@ -20,6 +21,12 @@ use wire::{DataCtl, MdsToCs, Msg, ReplicaRequest};
 
 impl Router {
     pub(super) fn on_message(&mut self, cx: &mut Context, from: NodeId, message: Msg) {
+        if let Some((from, message)) = self.paths.receive(cx, from, message) {
+            self.route(cx, from, message);
+        }
+    }
+
+    fn route(&mut self, cx: &mut Context, from: NodeId, message: Msg) {
         match (message, from) {
             (Msg::Write(write), _) => {
                 self.scrubber.note_client_request(cx.now);
@@ -35,6 +42,10 @@ impl Router {
             (Msg::Repair(reply), _) => self.scrubber.on_repair_reply(cx, from, reply),
             (Msg::MdsToCs(message), NodeId::Mds(sender)) if !cx.storage.has_failed() => {
                 self.on_mds_message(cx, sender, message)
+            }
+            (Msg::Reach(message), _) => {
+                let is_serving = cx.check_available().is_ok() && !self.requests.is_stuck(cx.now);
+                paths::on_check_message(cx, self.link.leader(), is_serving, from, message);
             }
             (Msg::Volume(message), _) => {
                 if let VolumeMsg::QueryUsage(chunks) = *message {

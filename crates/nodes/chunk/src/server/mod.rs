@@ -7,6 +7,7 @@ use crate::config::ChunkConfig;
 use crate::fences::Fences;
 use crate::link::{self, MdsLink};
 use crate::pace::Pace;
+use crate::paths::Paths;
 use crate::replicas::{Context, Replicas};
 use crate::requests::Requests;
 use crate::resync::Resync;
@@ -47,6 +48,7 @@ struct Router {
     requests: Requests,
     resync: Resync,
     fences: Fences,
+    paths: Paths,
     link: MdsLink,
     scrubber: Scrubber,
     /// The store has completed its shutdown.
@@ -81,6 +83,7 @@ impl ChunkServer {
                 requests: Requests::default(),
                 resync: Resync::default(),
                 fences: Fences::default(),
+                paths: Paths::default(),
                 link: MdsLink::new(&cfg, report.memory_lost || report.replicas_lost),
                 scrubber,
                 stopped: false,
@@ -195,16 +198,18 @@ impl Node for ChunkServer {
             return;
         }
         let cx = &mut Context { now, cfg: &self.cfg, storage: &mut self.storage, replicas: &mut self.replicas, fx };
+        let first_sent = cx.fx.send.len();
         match input {
             Input::Message(from, message) => self.router.on_message(cx, from, message),
             Input::Reset(node) => self.router.on_reset(cx, node),
             Input::Disk(tag, completion) => {
-                self.router.requests.on_disk_progress();
+                self.router.requests.on_disk_progress(now);
                 cx.storage.on_disk_completion(tag, completion);
             }
             Input::Time => {}
         }
         self.router.route_completions(cx);
+        self.router.paths.reroute(cx, first_sent);
     }
 
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
@@ -212,7 +217,9 @@ impl Node for ChunkServer {
         let cx = &mut Context { now, cfg: &self.cfg, storage: &mut self.storage, replicas: &mut self.replicas, fx };
         if !cx.storage.has_failed() {
             self.now = now;
+            let first_sent = cx.fx.send.len();
             self.router.end_turn(cx);
+            self.router.paths.reroute(cx, first_sent);
         }
         if let Some(reason) = cx.storage.check_failure() {
             let reason = format!("{}: {reason}", NodeId::Cs(cx.cfg.cs));

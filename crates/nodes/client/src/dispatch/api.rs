@@ -28,6 +28,7 @@ impl Client {
     /// operations in flight.
     pub fn submit(&mut self, now: Nanos, ticket: u64, op: ClientOp, fx: &mut Effects) {
         self.env.advance_clock(now);
+        let first_sent = fx.send.len();
         if self.writeback.is_enabled() {
             // Operations that can continue go first, so that this one does not overtake them.
             self.resume_writeback_waiters(fx);
@@ -38,6 +39,7 @@ impl Client {
             self.start(ticket, op, fx);
         }
         self.pump(fx);
+        self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
     }
     /// Returns the tickets and results of the operations that have ended since the last call.
     pub fn finished(&mut self) -> Vec<(u64, Result<ClientAnswer, ClientError>)> {

@@ -2,15 +2,18 @@
 
 use super::Client;
 use crate::calls::plain_reply;
+use crate::detours::Suggestion;
 use crate::event::Event;
 use crate::op::ClientAnswer;
 use crate::share::Assignment;
 use host::node::Effects;
+use std::cmp::Reverse;
 use types::{CsId, Incarnation, MdsId, Nanos, NodeId};
 use wire::coordination::CoordinationMsg;
 use wire::details::LeaseTerms;
 use wire::integrity::IntegrityMsg;
 use wire::meta::Grant;
+use wire::reach::ReachMsg;
 use wire::share::{FirstAttempt, ShareCtl, ShareMsg};
 use wire::{DataCtl, FromMds, Msg};
 
@@ -36,6 +39,15 @@ impl Client {
             (NodeId::Cs(cs), Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress })) => {
                 self.inspections.on_progress(cs, chunk, id, progress, &mut self.env);
             }
+            (NodeId::Mds(leader), Msg::Reach(ReachMsg::Detour { target, mut via })) => {
+                via.sort_by_key(|cs| Reverse(self.data.servers.newest(*cs)));
+                self.detours.on_suggested(&self.env, self.session.id(), Suggestion { leader, target, via }, fx);
+            }
+            (NodeId::Cs(cs), Msg::Reach(ReachMsg::Pong { .. })) => self.detours.on_pong(self.session.id(), cs, fx),
+            (NodeId::Cs(_), Msg::Forwarded(reply)) => {
+                self.detours.on_reply(reply.server);
+                self.on_message(NodeId::Cs(reply.server), reply.message, fx);
+            }
             (NodeId::Client(client), Msg::Share(message)) => self.on_share_message(client, message, fx),
             _ => {} // A message for another role, or from a newer version.
         }
@@ -43,7 +55,11 @@ impl Client {
     pub(super) fn on_reset(&mut self, node: NodeId, fx: &mut Effects) {
         match node {
             NodeId::Mds(mds) => self.session.on_reset(mds, &mut self.env),
-            NodeId::Cs(cs) => self.on_chunk_server_reset(cs, false, fx),
+            NodeId::Cs(cs) => {
+                if self.detours.on_reset(cs) {
+                    self.on_chunk_server_reset(cs, false, fx);
+                }
+            }
             NodeId::Client(client) => self.files_handler().with_all_files(|file| file.share().on_reset(client)),
         }
     }
@@ -166,7 +182,10 @@ impl Client {
             FromMds::ViewUpdate { ino, epoch, chunk, view } => {
                 self.files_handler().with_file(ino, |file| file.drive_chunks(|c| c.on_view(epoch, chunk, view, fx)));
             }
-            FromMds::Down { cs } => self.on_chunk_server_reset(cs, true, fx),
+            FromMds::Down { cs } => {
+                self.detours.on_down(cs);
+                self.on_chunk_server_reset(cs, true, fx);
+            }
         }
     }
     pub(super) fn on_grant(&mut self, grant: Grant, terms: LeaseTerms, fx: &mut Effects) {

@@ -13,6 +13,7 @@ pub use api::ClientStats;
 use crate::attr_cache::{AttrCache, DetailsCache};
 use crate::calls::Calls;
 use crate::config::ClientConfig;
+use crate::detours::Detours;
 use crate::env::{BUSY_TICK, Env};
 use crate::files::{DataPath, Files, FilesHandler};
 use crate::flush::{FlushHandler, Flushes};
@@ -43,6 +44,7 @@ pub struct Client {
     inspections: Inspections,
     locks: Locks,
     data: DataPath,
+    detours: Detours,
     files: Files,
     flushes: Flushes,
     writeback: Writeback,
@@ -64,6 +66,7 @@ impl Client {
             inspections: Inspections::default(),
             locks: Locks::default(),
             data: DataPath::new(),
+            detours: Detours::default(),
             files: Files::default(),
             flushes: Flushes::default(),
             writeback: Writeback::default(),
@@ -151,6 +154,7 @@ impl Node for Client {
     }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.env.advance_clock(now);
+        let first_sent = fx.send.len();
         match input {
             Input::Message(from, message) => {
                 if self.env.wake_time() == Nanos::NEVER {
@@ -161,11 +165,14 @@ impl Node for Client {
             Input::Reset(node) => self.on_reset(node, fx),
             Input::Disk(..) | Input::Time => {}
         }
+        self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.env.advance_clock(now);
+        let first_sent = fx.send.len();
         self.tick(fx);
         self.pump(fx);
+        self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
         if self.env.config().is_write_proxy() {
             for (ticket, result) in self.ops.take_finished() {
                 self.data.proxy.reply(ticket, result, |ino| self.files.size_of(ino), fx);

@@ -94,6 +94,7 @@ impl MetaServer {
             (NodeId::Cs(cs), Msg::Integrity(message)) if cx.is_leader() => {
                 servers.handle_integrity_message(cx, log, cs, message, fx)
             }
+            (_, Msg::Reach(message)) if cx.is_leader() => self.views().handle_reach_message(from, message),
             (NodeId::Cs(cs), Msg::Data(message)) => self.joins().handle_message(cs, message, fx),
             (NodeId::Cs(cs), Msg::CsToMds(message)) if cx.is_leader() => self.route_server(cs, message, fx),
             (NodeId::Cs(_), Msg::CsToMds(_)) => {

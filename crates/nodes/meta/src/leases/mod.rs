@@ -108,6 +108,10 @@ impl Leases {
         self.files.get(&ino)?.holders.get(&session).filter(|held| held.epoch == epoch).map(|held| held.kind)
     }
 
+    pub fn is_recalled(&self, ino: InodeId, session: SessionId) -> bool {
+        self.is(ino, |file| file.holders.get(&session).is_some_and(|held| held.recalled.is_some()))
+    }
+
     pub fn has_holders(&self, ino: InodeId) -> bool {
         self.is(ino, |file| !file.holders.is_empty())
     }

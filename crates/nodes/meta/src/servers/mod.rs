@@ -2,19 +2,21 @@
 
 mod address_updates;
 mod admission;
+mod complaints;
 mod deletions;
 mod disks;
 mod identity;
 mod integrity;
 mod inventory;
 mod leaving;
+mod peer_checks;
 mod placing;
 mod registration;
 mod reservations;
 mod space;
-mod witnesses;
 
 pub(crate) use address_updates::Sent;
+pub(crate) use complaints::{Reporter, Verdict};
 pub(crate) use integrity::{on_scrub_requested, request_scrub};
 pub(crate) use registration::ended_sessions;
 pub(crate) use registration::{Heartbeat, Registration};
@@ -24,6 +26,7 @@ use crate::context::Context;
 use crate::limits::{DEAD_AFTER_RESET, SERVER_TIMEOUT};
 use crate::members::Members;
 use address_updates::AddressChanges;
+use complaints::Suspicion;
 use deletions::Deletions;
 use disks::Disks;
 use host::node::Effects;
@@ -32,13 +35,12 @@ use meta_state::AdminState;
 use placing::PlacementCache;
 use reservations::Reservation;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId};
+use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId, SessionId};
 use wire::health::DiskReport;
 use wire::load::Load;
 use wire::server::{Site, Space};
 use wire::settings::{FILL_MARGIN, FREE_MARGIN};
 use wire::{FromMds, Msg};
-use witnesses::Suspicion;
 
 /// The leader's view of a chunk server.
 #[derive(Clone, Debug)]
@@ -161,6 +163,8 @@ struct TermState {
     inventoried: BTreeSet<CsId>,
     /// Servers for which `DropCs` is proposed but not yet applied.
     dropping: BTreeSet<CsId>,
+    /// When each session was logged as cut off from a server.
+    cut_off: BTreeMap<(SessionId, CsId), Nanos>,
     address_changes: AddressChanges,
     deletions: Deletions,
 }

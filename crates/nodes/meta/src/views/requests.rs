@@ -4,15 +4,18 @@ use super::{Complaint, Views};
 use crate::context::Context;
 use crate::fences::Fences;
 use crate::leases::Leases;
+use crate::limits::RECALL_TIMEOUT;
 use crate::log::RaftLog;
 use crate::observations::Observations;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, Reporter, Verdict};
 use crate::sessions::Sessions;
 use host::node::Effects;
 use marks::mark;
-use meta_state::ViewChange;
-use types::{ChunkId, InodeId, LeaseEpoch, Member, SessionId, ViewVer};
+use meta_state::{ViewChange, messages};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, NodeId, SessionId, ViewVer};
+use wire::hello::Features;
 use wire::meta::{DropReason, ViewRequest};
+use wire::reach::ReachMsg;
 use wire::{FromMds, Refusal};
 
 /// Decides on a holder's requests.
@@ -63,7 +66,41 @@ impl ViewHandler<'_> {
             ViewRequest::Drop(member, reason) if view.has(member) => {
                 self.handle_complaint(session, chunk, member, reason, fx);
             }
+            ViewRequest::Drop(member, _) if view.joiner == Some(member) => {
+                if let Verdict::Detour(via) = self.servers.find_detour(self.cx, &view, member.cs, session, fx) {
+                    self.send_detour(session, member.cs, via, fx);
+                }
+            }
             _ => {}
+        }
+    }
+
+    /// Handles what chunk servers and clients report about their paths to a chunk server.
+    pub fn handle_reach_message(&mut self, from: NodeId, message: ReachMsg) {
+        let is_from = |session| self.sessions.get(session).is_some_and(|c| from == NodeId::Client(c.incarnation));
+        match (from, message) {
+            (NodeId::Cs(peer), ReachMsg::Checking { target }) => self.servers.record_ping(self.cx, peer, target, false),
+            (NodeId::Cs(peer), ReachMsg::Reached { target }) => self.servers.record_ping(self.cx, peer, target, true),
+            (_, ReachMsg::Unreachable { session, target }) if is_from(session) => self.log_cut_off(session, target),
+            (_, ReachMsg::Reachable { session, target }) if is_from(session) => {
+                self.servers.record_reachable(self.cx, session, target)
+            }
+            _ => {}
+        }
+    }
+
+    /// Tells a holder which servers can relay its requests to `target`.
+    fn send_detour(&mut self, to: SessionId, target: CsId, via: Vec<CsId>, fx: &mut Effects) {
+        mark!("views.complaint-refuted");
+        if let Some(client) = self.sessions.get(to).filter(|_| self.cx.rules.broken_paths_are_avoided) {
+            fx.send.push((NodeId::Client(client.incarnation), ReachMsg::Detour { target, via }.into()));
+        }
+    }
+
+    fn log_cut_off(&mut self, session: SessionId, cs: CsId) {
+        if self.servers.record_cut_off(self.cx, session, cs) {
+            let (client, address) = (self.sessions.description(session), self.servers.get(cs).map_or("", |s| &s.addr));
+            self.log.record_event(self.cx, messages::client_cut_off(session, client, cs, address).about(session));
         }
     }
 
@@ -86,9 +123,23 @@ impl ViewHandler<'_> {
         let (gone, alone) = (dead(&member), others().all(dead));
         let complaint = self.views.complaints.entry((chunk, member)).or_insert(Complaint { first: now, newest: now });
         complaint.newest = now;
-        let first = complaint.first;
-        if !(proof || gone || self.servers.confirm_complaint(self.cx, &view, member.cs, by, first, fx)) {
-            return;
+        if !proof && !gone {
+            let client = self.sessions.get(by);
+            let can_detour = client.is_some_and(|c| self.cx.client_supports(c.incarnation, Features::WITNESSES));
+            let reporter = Reporter { session: by, can_detour, since: complaint.first };
+            match self.servers.judge_complaint(self.cx, &view, member.cs, reporter, fx) {
+                Verdict::Confirmed => {}
+                Verdict::Wait => return,
+                // No detour has helped, so the holder cannot finish its writes while another client waits for the file.
+                Verdict::Detour(_)
+                    if now.since(reporter.since) >= RECALL_TIMEOUT && self.leases.is_recalled(ino, by) =>
+                {
+                    self.views.complaints.remove(&(chunk, member));
+                    self.leases.mark_unsettled(ino, chunk);
+                    return self.leases.revoke_all(self.cx, self.sessions, ino, fx);
+                }
+                Verdict::Detour(via) => return self.send_detour(by, member.cs, via, fx),
+            }
         }
         if !proof && alone && self.cx.rules.one_member_stays {
             // If all members are unresponsive, this one may hold the last good replica. Wait until the state of the

@@ -112,7 +112,14 @@ impl Fixture {
     }
     /// Holds all future messages that match `which`. Returns the rule's id.
     pub fn hold(&mut self, which: impl Fn(SlotId, SlotId, &Msg) -> bool + 'static) -> u32 {
-        self.driver.rule(move |m| if which(m.from, m.to, m.msg) { Verdict::Hold } else { Verdict::Pass })
+        let servers: BTreeMap<CsId, SlotId> =
+            self.cs.clone().into_iter().filter_map(|slot| Some((self.id_of(slot).ok()?, slot))).collect();
+        self.driver.rule(move |m| {
+            // A client would otherwise get a held request through by sending it to another server.
+            let is_held_inside = matches!(m.msg, Msg::Forwarded(inner)
+                if servers.get(&inner.server).is_some_and(|to| which(m.from, *to, &inner.message)));
+            if is_held_inside || which(m.from, m.to, m.msg) { Verdict::Hold } else { Verdict::Pass }
+        })
     }
     /// Waits until one more message is held. A timeout means that the scenario did not reach the intended state.
     pub fn until_held(&mut self, what: &str, limit: u64) -> Result<(), String> {

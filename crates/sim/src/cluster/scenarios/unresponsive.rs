@@ -1,7 +1,5 @@
-//! Scenarios about a member that does not reply to a lease holder: how the failure is confirmed, and how many replicas
-//! are dropped.
+//! Scenarios about a member that does not reply to a lease holder because its process or its disk has stalled.
 
-use super::super::CHUNK_BLOCKS;
 use super::fixture::{ensure, setup};
 use crate::catalog::Script;
 use crate::world::{MS, S};
@@ -18,11 +16,6 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "brief-disk-stall",
             "a flush takes several seconds on one disk, and its replica stays in the view",
             brief_disk_stall as Script,
-        ),
-        (
-            "member-unreachable-for-one-client",
-            "one client cannot reach a healthy server, which loses at most 16 replicas at a time",
-            member_unreachable_for_one_client as Script,
         ),
         (
             "old-tail-and-a-dead-client",
@@ -62,24 +55,6 @@ fn brief_disk_stall(mutant: Option<&str>) -> Result<(), String> {
     c.driver.world.slot_mut(slow).disk.stuck_until = since + 20 * S;
     c.driver.flush(writer, 0)?;
     ensure(c.driver.world.now() < since + 14 * S, "the flush waited too long for a stalled disk")?;
-    c.driver.finish()
-}
-
-fn member_unreachable_for_one_client(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = setup(mutant)?;
-    let (writer, server) = (c.clients[0], c.cs[3]);
-    let blocks = || (0..40).map(|chunk| chunk * CHUNK_BLOCKS);
-    blocks().try_for_each(|block| c.driver.write(writer, 0, block).map(drop))?;
-    c.driver.run_for(S);
-    c.first_chunk()?;
-    let (before, cs) = (c.driver.system.survey.chunks().to_vec(), c.id_of(server)?);
-    c.driver.cut(writer, server);
-    blocks().try_for_each(|block| c.driver.begin_write(writer, 0, block).map(drop))?;
-    c.driver.run_for(6 * S);
-    c.first_chunk()?;
-    let both = before.iter().zip(c.driver.system.survey.chunks());
-    let lost = both.filter(|(a, b)| a.members.iter().any(|m| m.cs == cs && !b.members.contains(m))).count();
-    ensure(lost == 16, format!("the server lost {lost} replicas, expected 16"))?;
     c.driver.finish()
 }
 
