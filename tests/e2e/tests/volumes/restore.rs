@@ -93,16 +93,16 @@ fn clones_that_were_written_or_flattened_later_are_blocked_until_they_are_recove
 #[test]
 fn a_store_that_has_grown_since_the_backup_is_served() -> Result<()> {
     let mut c = start_cluster("restore-grown")?;
-    c.ok("volume create v --size 24M")?;
-    io(&c, "v", &["write -P 1 0 24M"])?;
+    c.ok("volume create v --size 64M")?;
+    io(&c, "v", &["write -P 1 0 64M"])?;
     c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
-    io(&c, "v", &["write -P 2 0 20M"])?;
+    io(&c, "v", &["write -P 2 0 48M"])?;
     c.ok("volume snapshot v@later")?;
     restore(&mut c)?;
 
-    io(&c, "v", &["write -P 3 22M 64k", "read -P 2 0 20M"])?;
-    io(&c, "c", &["read -P 1 0 24M"])?;
-    io(&c, "v@later", &["read -P 2 0 20M", "read -P 1 20M 4M"])?;
+    io(&c, "v", &["write -P 3 60M 64k", "read -P 2 0 48M"])?;
+    io(&c, "c", &["read -P 1 0 64M"])?;
+    io(&c, "v@later", &["read -P 2 0 48M", "read -P 1 48M 16M"])?;
     wait_healthy(&c).map(drop)
 }
 
@@ -134,14 +134,17 @@ fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<
     io(&c, "v", &["write -P 1 0 4M"])?;
     c.sh("pstorage volume snapshot v@a; pstorage metadata backup backup; pstorage volume delete v@a")?;
     io(&c, "v", &["write -P 2 0 1M"])?;
+    c.wait_status("the deletion of the store", |status| status["report"]["cs"][0]["replicas"] == 1)?;
+    // The chunk server deletes a replica in the background.
+    c.stop("cs1")?;
+    c.start("cs1")?;
     restore(&mut c)?;
 
     ensure!(io(&c, "v@a", &["read 0 4k"]).is_err());
-    // If the chunk server had not deleted the store yet, it opens and is empty.
-    if c.run("volume recover v")?.stderr.contains("--accept-loss") {
-        expect_advice(&c, "pstorage volume recover v")?;
-        c.ok("volume recover v --accept-loss")?;
-    }
+    ensure!(io(&c, "v", &["write -P 3 2M 4k"]).is_err_and(|e| e.to_string().contains("Input/output error")));
+    expect_advice(&c, "pstorage volume recover v")?;
+    c.refused("volume recover v", "--accept-loss")?;
+    c.ok("volume recover v --accept-loss")?;
     io(&c, "v", &["read -P 2 0 1M", "read -P 1 1M 3M", "write -P 3 0 4k"])?;
     wait_healthy(&c).map(drop)
 }
