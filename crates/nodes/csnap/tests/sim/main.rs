@@ -6,6 +6,7 @@ mod messages;
 mod model;
 mod relay;
 mod requirements;
+mod restore;
 mod seeds;
 mod space;
 mod world;
