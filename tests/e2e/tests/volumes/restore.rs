@@ -132,12 +132,11 @@ fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<
     let mut c = start_cluster("restore-removed")?;
     c.ok("volume create v --size 4M")?;
     io(&c, "v", &["write -P 1 0 4M"])?;
-    c.sh("pstorage volume snapshot v@a; pstorage metadata backup backup; pstorage volume delete v@a")?;
+    c.sh("pstorage volume snapshot v@a; pstorage metadata backup backup")?;
+    c.wait_status("the replica of the store", |status| status["report"]["cs"][0]["replicas"] == 2)?;
+    c.ok("volume delete v@a")?;
     io(&c, "v", &["write -P 2 0 1M"])?;
     c.wait_status("the deletion of the store", |status| status["report"]["cs"][0]["replicas"] == 1)?;
-    // The chunk server deletes a replica in the background.
-    c.stop("cs1")?;
-    c.start("cs1")?;
     restore(&mut c)?;
 
     ensure!(io(&c, "v@a", &["read 0 4k"]).is_err());
