@@ -145,7 +145,7 @@ impl Fixture {
 
     /// The pages of the journal's last transaction.
     fn commit_and_locate(&mut self) -> std::ops::Range<u64> {
-        let position = |disk: &mut MemoryDisk| recovery::recover(disk).unwrap().end.position;
+        let position = |disk: &mut MemoryDisk| recovery::recover(disk, false).unwrap().end.position;
         let start = position(&mut self.disk);
         self.commit();
         start..position(&mut self.disk)

@@ -9,7 +9,7 @@ fn read(disk: &mut MemoryDisk, block: u64) -> Page {
 }
 
 fn first_leaf(disk: &mut MemoryDisk) -> (u64, Node) {
-    let mut block = recovery::recover(disk).unwrap().header.root;
+    let mut block = recovery::recover(disk, false).unwrap().header.root;
     loop {
         match read(disk, block) {
             Page::Node(node) if node.level > 0 => block = node.entries[0].1.word,
@@ -26,13 +26,13 @@ fn change_leaf(disk: &mut MemoryDisk, change: fn(&mut Node)) {
 }
 
 fn change_header(disk: &mut MemoryDisk, change: fn(&mut Header)) {
-    let mut header = recovery::recover(disk).unwrap().header;
+    let mut header = recovery::recover(disk, false).unwrap().header;
     change(&mut header);
     disk.write(superblock::HEADER_PAGE * PAGE, header.encode(ID)).unwrap();
 }
 
 fn change_catalog(disk: &mut MemoryDisk, change: fn(&mut Catalog)) {
-    let mut catalog = recovery::recover(disk).unwrap().catalog;
+    let mut catalog = recovery::recover(disk, false).unwrap().catalog;
     change(&mut catalog);
     disk.write(superblock::CATALOG_PAGES.start * PAGE, catalog.encode(ID).unwrap().concat().into()).unwrap();
 }
