@@ -176,10 +176,15 @@ fn stat_during_continuous_writes(mutant: Option<&str>) -> Result<(), String> {
 fn three_take_turns(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup_with(ClusterConfig { clients: 6, pages: true, ..ClusterConfig::default() }, mutant)?;
     let writers = [c.clients[1], c.clients[3], c.clients[5]];
+    marks::take_counts();
     for round in 0..30 {
         let index = c.driver.begin_write(writers[round % 3], 0, 7)?.0;
-        // A lost turn costs about 100 ms.
         write_continuously(&mut c, &writers, index, 100 * MS)?;
+    }
+    // A single lost turn is too short to exceed the limit.
+    let mut counts = marks::NAMES.iter().zip(marks::take_counts());
+    if let Some((_, lost)) = counts.find(|(name, count)| **name == "client.grant-too-late" && *count > 0) {
+        return Err(format!("{lost} grants arrived after their recalls, and were discarded"));
     }
     c.driver.finish()
 }
