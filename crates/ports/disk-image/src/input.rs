@@ -2,7 +2,7 @@
 
 use crate::archive::{Members, is_requested, read_tar, read_zip};
 use crate::chain::{self, References};
-use crate::compression::plain_name;
+use crate::compression::{is_named_as_compressed, plain_name};
 use crate::content::Content;
 use crate::raw::{Data, Expectation, RawDisk};
 use crate::scratch::Scratch;
@@ -104,6 +104,10 @@ impl<'a> Layers<'a> {
             (_, None | Some(Format::Vpc)) if has_footer => Ok(Content::Image(Format::Vpc)),
             (Content::NotADisk(kind), _) => Err(Error::NotADisk(kind)),
             (Content::Unsupported(kind), _) => Err(Error::Unsupported(kind)),
+            // Some compressors write no signature.
+            (Content::Unknown, None) if is_named_as_compressed(&self.name) => {
+                Err(Error::Unsupported("a file that is named like a compressed one but has no known signature"))
+            }
             (Content::Disk | Content::Unknown, Some(Format::Vpc)) => Ok(Content::Image(Format::Vpc)),
             (_, Some(stated)) => Err(Error::WrongFormat(stated)),
             (_, None) => Ok(content),

@@ -179,6 +179,12 @@ fn compressed_files_and_archives_are_unpacked_unless_they_are_truncated() -> Res
     import_all(&c, "disk.raw", &files)?;
     let others = ["pax.tar", "- < split.zip", "- < gnu.tgz", "- < disk.qcow2", "two.tar --member disk.vmdk"];
     import_all(&c, "disk.raw", &others)?;
+    c.sh("xz -F lzma -0 < disk.raw > fast.lzma; xz -F lzma --lzma1=dict=3MiB,lc=1 < disk.qcow2 > odd.lzma
+        (cat disk.gz; head -c 200000 /dev/zero) > padded.gz; (cat disk.gz; echo more) > more.gz
+        (cat disk.gz; printf '{}FWx0' ; head -c 12 /dev/zero) > signed.gz; head -c -3 fast.lzma > cut.lzma
+        head -c 4096 /dev/zero | tr '\\0' '\\377' > disk.br")?;
+    import_all(&c, "disk.raw", &["fast.lzma", "- < odd.lzma", "padded.gz", "signed.gz"])?;
+    assert_refused(&c, &[("cut.lzma", "truncated"), ("more.gz", "after its end"), ("disk.br", "--format raw")]);
     c.sh(&format!("truncate -s -3 {}; truncate -s 600K vm.ova pax.tar", files.join(" ")))?;
     assert_refused(
         &c,

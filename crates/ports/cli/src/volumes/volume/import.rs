@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
   pstorage -c mycl volume import app appliance.ova --member appliance-disk1.vmdk
   curl -fL https://example.org/disk.img.xz | pstorage -c mycl volume import vm1 -
 
-The format is recognized by the image's content. Formats other than raw need qemu-img. Files packed with gzip, xz, zstd, bzip2,
+The format is recognized by the image's content. Formats other than raw need qemu-img. Files packed with gzip, xz, lzma, zstd, bzip2,
 zip or tar, and OVA files, are unpacked. Unless that yields a stream of raw data, it needs space in $TMPDIR or /var/tmp.
 
 A truncated image is refused, and so is a file that is plainly not a disk. --format raw stores any input as it is; state it for a
