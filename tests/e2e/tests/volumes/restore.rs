@@ -15,7 +15,10 @@ use testkit::snapshots::start_agents;
 const BUDGET_MS: u32 = 12_000;
 
 fn start_cluster(test: &str) -> Result<ManualCluster> {
-    let mut c = cluster(test, 1, 1, "1:1")?;
+    with_gateway(cluster(test, 1, 1, "1:1")?)
+}
+
+fn with_gateway(mut c: ManualCluster) -> Result<ManualCluster> {
     start_agents(&mut c, BUDGET_MS)?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     Ok(c)
@@ -23,9 +26,13 @@ fn start_cluster(test: &str) -> Result<ManualCluster> {
 
 /// Replaces the metadata server with one from the file `backup`, and waits until all stores have been checked.
 fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
+    c.kill("mds1")?;
+    start_restored(c)
+}
+
+fn start_restored(c: &mut ManualCluster) -> Result<()> {
     let are_online =
         |list: Value| list["nodes"].as_array().is_some_and(|all| all.iter().all(|node| node["state"] == "online"));
-    c.kill("mds1")?;
     std::fs::remove_dir_all(c.path("mds1"))?;
     c.ok("metadata restore backup -r mds1")?;
     c.start("mds1")?;
@@ -39,6 +46,10 @@ fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
 /// Like [`restore_metadata`]. The gateway exits if its node is fenced, so it is started again.
 fn restore(c: &mut ManualCluster) -> Result<()> {
     restore_metadata(c)?;
+    restart_gateway(c)
+}
+
+fn restart_gateway(c: &mut ManualCluster) -> Result<()> {
     c.kill("nbd")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")
 }
@@ -91,6 +102,38 @@ fn clones_that_were_written_or_flattened_later_are_blocked_until_they_are_recove
 }
 
 #[test]
+fn a_deleted_clone_whose_replicas_still_exist_is_not_taken_for_a_flattened_one() -> Result<()> {
+    let mut c = with_gateway(cluster("restore-deleted", 1, 3, "3:2")?)?;
+    c.ok("volume create gold --size 4M")?;
+    io(&c, "gold", &["write -P 1 0 3M"])?;
+    c.sh("pstorage volume snapshot gold@a; for v in deleted trimmed whole; do pstorage volume clone gold@a $v; done")?;
+    for clone in ["deleted", "trimmed", "whole"] {
+        io(&c, clone, &["write -P 2 1M 4k"])?;
+    }
+    c.sh("qemu-io -f raw -d unmap 'nbd+unix:///trimmed?socket=nbd.sock' -c 'discard 2M 64k'")?;
+    c.sh("pstorage metadata backup backup; pstorage volume flatten -q trimmed; pstorage volume flatten -q whole")?;
+    wait_healthy(&c)?;
+    // This server keeps its replicas, because it never learns of the deletion.
+    c.kill("cs3")?;
+    c.ok("volume delete deleted")?;
+    c.kill("mds1")?;
+    c.start("cs3")?;
+    start_restored(&mut c)?;
+    restart_gateway(&mut c)?;
+
+    c.refused("volume recover deleted", "empty where `gold@a` has data")?;
+    c.refused("volume recover trimmed", "--flattened")?;
+    ensure!(io(&c, "deleted", &["read 0 4k"]).is_err());
+    c.sh("pstorage volume recover whole; pstorage volume recover trimmed --flattened")?;
+    c.ok("volume recover deleted --accept-loss")?;
+    for clone in ["deleted", "trimmed", "whole"] {
+        let third = if clone == "trimmed" { "read -P 0 2M 64k" } else { "read -P 1 2M 64k" };
+        io(&c, clone, &["read -P 1 0 1M", "read -P 2 1M 4k", "read -P 1 1028k 1020k", third, "read -P 0 3M 1M"])?;
+    }
+    wait_healthy(&c).map(drop)
+}
+
+#[test]
 fn a_store_that_has_grown_since_the_backup_is_served() -> Result<()> {
     let mut c = start_cluster("restore-grown")?;
     c.ok("volume create v --size 64M")?;
@@ -133,14 +176,17 @@ fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<
     c.ok("volume create v --size 4M")?;
     io(&c, "v", &["write -P 1 0 4M"])?;
     c.sh("pstorage volume snapshot v@a; pstorage metadata backup backup")?;
-    c.wait_status("the replica of the store", |status| status["report"]["cs"][0]["replicas"] == 2)?;
+    // The chunk server deletes the replicas some time after the metadata has dropped them, and then reports less space.
+    let allocated = |status: &Value| status["report"]["cs"][0]["allocated"].as_u64().unwrap_or(0);
+    c.wait_status("the space of the store", |status| allocated(status) > 4 << 20)?;
     c.ok("volume delete v@a")?;
     io(&c, "v", &["write -P 2 0 1M"])?;
-    c.wait_status("the deletion of the store", |status| status["report"]["cs"][0]["replicas"] == 1)?;
+    c.wait_status("the deletion of the store", |status| allocated(status) == 4 << 20)?;
     restore(&mut c)?;
 
     ensure!(io(&c, "v@a", &["read 0 4k"]).is_err());
-    ensure!(io(&c, "v", &["write -P 3 2M 4k"]).is_err_and(|e| e.to_string().contains("Input/output error")));
+    let written = io(&c, "v", &["write -P 3 2M 4k"]);
+    ensure!(written.as_ref().is_err_and(|e| e.to_string().contains("Input/output error")), "{written:?}");
     expect_advice(&c, "pstorage volume recover v")?;
     c.refused("volume recover v", "--accept-loss")?;
     c.ok("volume recover v --accept-loss")?;

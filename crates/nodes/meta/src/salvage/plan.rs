@@ -15,9 +15,10 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
     let report = |ino, problem| step(SalvageStep::Report { ino, problem });
     let Some(record) = state.chunk(chunk) else {
         // The chunk was added to its file later, unless it is left over from a deletion or from an earlier restore.
+        let is_new = chunk.0 >= state.last_skipped_chunks().start;
         let is_later = |r: &&ReplicaSummary| {
             !state.may_have_allocated(chunk, r.replica)
-                && state.inode(r.file).is_some_and(|i| is_modified(restore, &i.attr, r))
+                && state.inode(r.file).is_some_and(|i| is_new || is_modified(restore, &i.attr, r))
         };
         return newest(found).filter(is_later).map(|r| report(r.file, FileProblem::Modified)).into_iter().collect();
     };

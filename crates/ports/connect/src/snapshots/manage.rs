@@ -191,9 +191,15 @@ pub fn remove_store(link: &mut Link, origin: &VolumeFile, store: StoreId) -> Res
 pub fn base_of(link: &mut Link, (store, id): (u128, u32)) -> Result<String> {
     let mut admin = StoreAdmin::open(&link.at, StoreId(store))?;
     admin.timeout = INFO_TIMEOUT;
-    let Status { catalog, origin, .. } = admin.status(Some(link))?;
-    let base = catalog.clones.iter().find(|clone| clone.id == id).and_then(|clone| catalog.snapshot(clone.base));
-    let (base, origin) = base.zip(origin).context("the store does not know the clone")?;
+    let status = admin.status(Some(link))?;
+    let clone = status.catalog.clones.iter().find(|clone| clone.id == id);
+    let base = clone.and_then(|clone| status.catalog.snapshot(clone.base));
+    snapshot_name(link, &mut admin, &status, base.context("the store does not know the clone")?)
+}
+
+/// Returns the `VOLUME@NAME` of a snapshot in the store that has this `status`.
+pub fn snapshot_name(link: &mut Link, admin: &mut StoreAdmin, status: &Status, base: &Snapshot) -> Result<String> {
+    let origin = status.origin.context("the snapshot's store has no origin")?;
     let volume = registry::volume_name(&mut admin.leader, volume::inode_of(link.cluster, origin))?;
     Ok(format!("{}@{}", volume.context("the base's volume no longer exists")?, base.name))
 }

@@ -30,6 +30,8 @@ struct Disk {
     held: Vec<BTreeSet<u32>>,
     /// The disks that it reads from, or once did.
     sources: BTreeSet<usize>,
+    /// What a clone started with.
+    inherited: Option<Content>,
 }
 
 impl Disk {
@@ -49,6 +51,10 @@ struct Model {
     /// The volume and the index of each snapshot that has been taken, by its name. No name is used twice.
     snapshots: BTreeMap<String, (usize, usize)>,
     deleted_snapshots: BTreeSet<String>,
+    /// The disks that were flattened since the backup.
+    flattened: BTreeSet<usize>,
+    /// The disks that were deleted since the backup.
+    deleted: BTreeSet<usize>,
     counter: u32,
 }
 
@@ -121,6 +127,7 @@ impl Model {
             (4..=6, Some((snapshot, base))) if has_room => {
                 self.run(&format!("volume clone {name}@{snapshot} {new}"))?;
                 let clone = self.add(self.disks[base].content.clone(), Some(base));
+                self.disks[clone].inherited = Some(self.disks[base].content.clone());
                 self.volumes.insert(new, clone);
             }
             (7, Some((snapshot, _))) if self.run(&format!("volume delete {name}@{snapshot}"))? => {
@@ -133,7 +140,9 @@ impl Model {
                 self.disks[disk].set(old);
             }
             (9 | 16, _) if !self.disks[disk].sources.is_empty() => {
-                _ = self.run(&format!("volume flatten -q {name}"))?
+                if self.run(&format!("volume flatten -q {name}"))? {
+                    self.flattened.insert(disk);
+                }
             }
             (10, _) => {
                 content.resize((4 + self.below(9)) * MIB / BLOCK, 0);
@@ -145,7 +154,7 @@ impl Model {
                 self.volumes.remove(&name);
                 self.volumes.insert(new, disk);
             }
-            (12, _) if self.run(&format!("volume delete {name}"))? => _ = self.volumes.remove(&name),
+            (12, _) if self.run(&format!("volume delete {name}"))? => self.deleted.extend(self.volumes.remove(&name)),
             (14, Some((snapshot, base))) if has_room => {
                 println!("sending {name}@{snapshot} to {new}");
                 self.c.sh(&format!("pstorage volume send {name}@{snapshot} | pstorage volume receive {new}"))?;
@@ -211,7 +220,7 @@ impl Model {
     }
 
     /// Reads everything. `status` and the report must explain each failure. With `accepts_loss`, the blocks that fail may
-    /// be zeros from now on.
+    /// be zeros from now on, or what a deleted clone had inherited.
     fn check(&mut self, accepts_loss: bool) -> Result<()> {
         for (name, disk, size) in self.list()? {
             let content = self.read(&name, disk, size)?;
@@ -230,9 +239,11 @@ impl Model {
             };
             ensure!(names.iter().any(is_named), "the report does not say why `{name}` fails: {report}");
             println!("{name}: {} blocks fail", content.iter().filter(|block| block.is_none()).count());
-            let failed =
-                self.disks[disk].held.iter_mut().zip(content).filter(|(_, read)| read.is_none() && accepts_loss);
-            failed.for_each(|(held, _)| _ = held.insert(0));
+            let Disk { held, inherited, .. } = &mut self.disks[disk];
+            let inherited = inherited.as_ref().filter(|_| self.deleted.contains(&disk));
+            for index in (0..size).filter(|index| content[*index].is_none() && accepts_loss) {
+                held[index].extend([0].iter().chain(inherited.and_then(|content| content.get(index))));
+            }
         }
         Ok(())
     }
@@ -250,6 +261,15 @@ impl Model {
         Ok(())
     }
 
+    /// Like an operator, the model knows which clones it has flattened.
+    fn recover_flattened(&self, options: &str) -> Result<()> {
+        for (name, _) in self.volumes.iter().filter(|(_, disk)| self.flattened.contains(disk)) {
+            let output = self.c.run(&format!("volume recover -q {name} --flattened {options}"))?;
+            println!("{}{}", output.stdout, output.stderr);
+        }
+        Ok(())
+    }
+
     fn round(&mut self) -> Result<()> {
         (0..8 + self.below(16)).try_for_each(|_| self.step())?;
         for disk in &mut self.disks {
@@ -259,6 +279,7 @@ impl Model {
         self.c.sh("rm -f backup")?;
         self.run("metadata backup backup")?;
         let saved = self.volumes.clone();
+        (self.flattened, self.deleted) = Default::default();
         (0..1 + self.below(16)).try_for_each(|_| self.step())?;
         let kept: Vec<String> = self.list()?.into_iter().map(|(name, ..)| name).collect();
         println!("restoring; the cluster has {kept:?}");
@@ -267,8 +288,10 @@ impl Model {
         self.check(false)?;
         let output = self.c.run("volume recover -q --all")?;
         println!("{}{}", output.stdout, output.stderr);
+        self.recover_flattened("")?;
         self.check(true)?;
         println!("{}", self.c.ok("metadata accept-loss --all --zeros")?);
+        self.recover_flattened("--accept-loss")?;
         println!("{}", self.c.ok("volume recover -q --all --accept-loss")?);
         self.c.wait_status("a healthy cluster", |status| status["healthy"] == true)?;
         self.settle()
@@ -279,8 +302,9 @@ pub fn run(seed: u64, rounds: usize) -> Result<()> {
     let (c, rng) = (start_cluster(&format!("restore-model-{seed}"))?, Rng::seeded(seed));
     // With small chunks, files and stores get new chunks after the backup.
     c.ok(&format!("set-attr -p -R / chunk-size={}M", [1, 4, 8][rng.below(3) as usize]))?;
-    let (volumes, snapshots, deleted_snapshots) = Default::default();
-    let mut model = Model { c, rng, disks: Vec::new(), volumes, snapshots, deleted_snapshots, counter: 0 };
+    let (volumes, snapshots, deleted_snapshots, flattened, deleted) = Default::default();
+    let mut model =
+        Model { c, rng, disks: Vec::new(), volumes, snapshots, deleted_snapshots, flattened, deleted, counter: 0 };
     let result = (0..rounds).try_for_each(|_| model.round()).and_then(|()| {
         (0..8).try_for_each(|_| model.step())?;
         model.settle()

@@ -1,6 +1,7 @@
 //! `volume recover`: makes volumes usable again that a restore of the metadata has left in doubt.
 
 mod clones;
+mod holes;
 mod mapped;
 mod snapshots;
 
@@ -35,7 +36,11 @@ pub struct Recover {
     /// The snapshot that a clone was made from, if that is no longer known.
     #[arg(long, value_name = "VOLUME@NAME", conflicts_with = "all")]
     base: Option<String>,
-    /// Delete snapshots that cannot be read, and give their clones zeros for what is missing. This cannot be undone.
+    /// The clone was flattened after the backup, not deleted, so its empty parts are not filled from its base.
+    #[arg(long, conflicts_with = "all")]
+    flattened: bool,
+    /// Delete snapshots that cannot be read, and give their clones zeros for what is missing. Fill the empty parts of a
+    /// deleted clone from its base. This cannot be undone.
     #[arg(long)]
     accept_loss: bool,
     /// Do not ask. Without a terminal, the command never does.
@@ -120,16 +125,14 @@ pub fn recover(at: &ClusterSpec, a: &Recover, as_json: bool) -> Result<()> {
     confirm("Give up the snapshots and the parts of clones that cannot be read?", a.yes || !a.accept_loss)?;
     let mut recovery = Recovery { at, options: a, actions: Vec::new() };
     let mut failures: Vec<_> = names.iter().filter_map(|name| Some((name, recovery.recover(name).err()?))).collect();
-    let line = |(volume, action): &(String, String)| format!("Volume `{volume}`: {action}.");
-    let text = recovery.actions.iter().map(line).collect::<Vec<_>>().join("\n");
     let json = json!({
         "actions": recovery.actions.iter().map(|(name, text)| json!({ "volume": name, "action": text })).collect::<Value>(),
         "failed": failures.iter().map(|(name, e)| json!({ "volume": name, "error": format!("{e:#}") })).collect::<Value>(),
     });
-    match (text.is_empty(), failures.is_empty()) {
-        (true, false) if !as_json => {}
-        (true, _) => Outcome { text: "Nothing needs to be recovered.".into(), json }.print(as_json),
-        (false, _) => Outcome { text, json }.print(as_json),
+    if as_json || recovery.actions.is_empty() && failures.is_empty() {
+        Outcome { text: "Nothing needs to be recovered.".into(), json }.print(as_json);
+    } else {
+        recovery.actions.iter().for_each(|(volume, action)| println!("Volume `{volume}`: {action}."));
     }
     if failures.len() > 1 {
         failures.iter().for_each(|(_, error)| eprintln!("pstorage: {error:#}"));

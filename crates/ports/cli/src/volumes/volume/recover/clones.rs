@@ -1,6 +1,7 @@
 //! Makes a clone's map in its store agree with the chunks that its file has after a restore.
 
 use super::Recovery;
+use super::holes::holes;
 use super::mapped::{complement, mapped_ranges};
 use crate::files::fs::progress;
 use crate::volumes::volume::pipeline::{PIECE, Pipeline};
@@ -72,20 +73,34 @@ impl Recovery<'_> {
             self.note(link, &file.name, action.into());
             return Ok(Relinked::Clone((store, id)));
         }
-        // The flatten has completed every chunk that the file has.
+        let base_name = manage::snapshot_name(link, &mut admin, &status, base)?;
+        let empty = match self.options.flattened {
+            true => Vec::new(),
+            false => self.empty_chunks(&base_name, &holes(link, file, &mapped)?, status.chunk_size.into())?,
+        };
+        if !empty.is_empty() {
+            let bytes = terminal::units::bytes(empty.iter().map(|range| range.end - range.start).sum());
+            let problem = format!(
+                "it was flattened or deleted after the backup, and {bytes} of it are empty where `{base_name}` has data; \
+                 if it was flattened, add --flattened to keep them empty"
+            );
+            let loss = "is for a deleted clone, and fills them from that snapshot, even if they had been discarded";
+            self.require_consent(&file.name, &problem, loss)?;
+        }
+        let mut inherited = [complement(&mapped, base.size), empty].concat();
+        inherited.sort_by_key(|range| range.start);
         restore::record_base(link, file.ino, base.uuid)?;
         admin.call(Some(link), Admin::EndClone(id, CloneState::Deleted))?;
         let new_id = match admin.call(Some(link), Admin::AddClone { base: base.uuid, device })? {
             Reply::Clone(id) => id,
             other => return Err(unexpected(&other)),
         };
-        if !self.change_map(link, &mut admin, (new_id, &status, base), &mapped, true)? {
+        if !self.change_map(link, &mut admin, (new_id, &status, base), &complement(&inherited, base.size), true)? {
             admin.call(Some(link), Admin::EndClone(new_id, CloneState::Deleted))?;
             return self.detach(link, file, DAMAGED_MAP);
         }
         let action = format!(
-            "it was flattened or deleted after the backup, and is a clone of `{}` again; check its file systems",
-            manage::base_of(link, (store, new_id))?
+            "it was flattened or deleted after the backup, and is a clone of `{base_name}` again; check its file systems"
         );
         self.note(link, &file.name, action);
         Ok(Relinked::Clone((store, new_id)))
