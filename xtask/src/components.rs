@@ -24,7 +24,7 @@ const COMPONENTS: &[(&str, &str)] = &[
         "crates/nodes/meta",
         "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
          servers sessions volumes details attr_caches leases fences views joins takeovers suspects maps grants \
-         directories namespace clients recovery salvage ha nodes permissions census risks reporting dispatcher",
+         directories namespace clients recovery salvage ha nodes relays permissions census risks reporting dispatcher",
     ),
 ];
 

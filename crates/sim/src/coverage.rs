@@ -37,7 +37,7 @@ kinds! {
     Msg::Volume(_) => "Volume",
     Msg::Csnap(_) => "Csnap",
     Msg::Directory(_) => "Directory",
-    Msg::Coordination(_) => "Coordination",
+    Msg::NodeRelay(_) | Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
     Msg::Snapshot(SnapshotMsg::Fetch(_)) => "SnapshotFetch",
     Msg::Snapshot(SnapshotMsg::Piece(_)) => "SnapshotPiece",

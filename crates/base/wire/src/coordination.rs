@@ -17,10 +17,14 @@ use core::net::{IpAddr, SocketAddr};
 use groups::{GroupEvent, GroupOp};
 use locks::{Grant, LockId, LockOp, Mode, SpaceId};
 use serde::{Deserialize, Serialize};
-use types::{MdsId, Nanos, Term};
+use types::{Incarnation, MdsId, Nanos, Term};
 
 /// The feature level that nodes, groups and locks need.
 pub const COORDINATION_LEVEL: u16 = 3;
+/// The feature level from which a node that only stands by is not fenced, and an agent can succeed one that has exited.
+pub const NODE_RECOVERY_LEVEL: u16 = 8;
+/// Starts the name of the group of a store's snapshot servers.
+pub const SNAPSHOT_GROUP_PREFIX: &str = "csnap/";
 pub const NODES_MAX: usize = 1024;
 pub const NODE_NAME_MAX: usize = 64;
 pub const ADDRESSES_MAX: usize = 8;
@@ -313,6 +317,14 @@ pub enum JoinRefusal {
     Fenced,
 }
 
+/// What an earlier agent of the same boot has left behind, apart from the HA manager. The default matches no agent.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Predecessor {
+    pub agent: Incarnation,
+    /// The processes that have locks or memberships, in ascending order.
+    pub pids: Vec<u32>,
+}
+
 /// Why the cluster opens no session for a storage client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum SessionDenial {
@@ -385,6 +397,15 @@ pub enum CoordinationMsg {
     },
     Query(query::Query),
     Answer(query::Answer),
+    /// Leader → agent, instead of [`JoinRefusal::PreviousLease`].
+    Predecessor(Predecessor),
+    /// Agent → metadata server: like `Join`, once the predecessor's processes have exited. It never ends a fence.
+    Succeed {
+        identity: NodeIdentity,
+        after: Epoch,
+        stamp: Nanos,
+        predecessor: Predecessor,
+    },
 }
 
 impl CoordinationMsg {
@@ -392,6 +413,7 @@ impl CoordinationMsg {
         match self {
             CoordinationMsg::Query(query) => query.required_features(),
             CoordinationMsg::Answer(query::Answer::Version(_)) => Features::SERVICES,
+            CoordinationMsg::Predecessor(_) | CoordinationMsg::Succeed { .. } => Features::NODE_RECOVERY,
             _ => Features::COORDINATION,
         }
     }

@@ -1,10 +1,11 @@
 //! The HA store: the configuration, the current plan and each node's report. See `docs/internals/protocols/ha.md`.
 //!
 //! The metadata servers decide who may replace which document, and do not read the documents. The messages need no
-//! session, and belong to [`Features::HA`](crate::hello::Features::HA). The rows and changes are also stored formats.
+//! session, and belong to [`Features::HA`]. The rows and changes are also stored formats.
 
 use crate::admin::BackupToken;
 use crate::coordination::HostId;
+use crate::hello::Features;
 use serde::{Deserialize, Serialize};
 use types::{Incarnation, MdsId};
 
@@ -93,6 +94,8 @@ pub enum Change {
     Report { host: HostId, number: u64, data: Vec<u8>, events: Vec<Event>, is_last: bool },
     /// Replaces the plan of the generation `parent`, if the sender is the controller and the basis is still current.
     Plan { parent: Revision, basis: Revision, data: Vec<u8> },
+    /// Like `Report`. The node runs nothing, and begins nothing until its next report is stored, so it needs no fence.
+    Idle { host: HostId, number: u64, data: Vec<u8>, events: Vec<Event> },
 }
 
 /// Replaces the configuration, if it is still at the revision `parent`.
@@ -151,4 +154,15 @@ pub enum HaMsg {
         mds: Vec<(MdsId, String)>,
     },
     Refused(String),
+    /// Leader → manager, with the reply to `Watch`: the cluster's feature level.
+    Level(u16),
+}
+
+impl HaMsg {
+    pub(crate) fn required_features(&self) -> Features {
+        match self {
+            HaMsg::Level(_) | HaMsg::Change(Change::Idle { .. }) => Features::NODE_RECOVERY,
+            _ => Features::HA,
+        }
+    }
 }

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 7;
+pub const FEATURE_LEVEL: u8 = 8;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -100,6 +100,8 @@ impl Features {
     pub const CLIENT_ONLY_ERROR: Features = Features(1 << 24);
     /// The messages of [`crate::health`] that carry the types of [`crate::risks`].
     pub const RISKS: Features = Features(1 << 25);
+    /// The messages of [`crate::node_relay`], those with which an agent succeeds another, and those about idle HA managers.
+    pub const NODE_RECOVERY: Features = Features(1 << 21);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -123,6 +125,7 @@ impl Features {
         .union(Features::WITNESSES)
         .union(Features::CLIENT_ONLY_ERROR)
         .union(Features::RISKS)
+        .union(Features::NODE_RECOVERY)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -22,6 +22,7 @@ pub mod meta;
 pub mod modes;
 mod msg;
 pub mod names;
+pub mod node_relay;
 pub mod paths;
 mod privileges;
 pub mod raft;

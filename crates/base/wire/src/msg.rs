@@ -11,6 +11,7 @@ use crate::hello::{Features, Hello};
 use crate::integrity::{IntegrityMsg, RepairReply};
 use crate::meta::{FromMds, ToMds};
 use crate::names::MetaError;
+use crate::node_relay::NodeRelay;
 use crate::paths::PathMsg;
 use crate::raft::RaftMessage;
 use crate::reach::{Forwarded, ReachMsg};
@@ -78,6 +79,8 @@ pub enum Msg {
     Reach(ReachMsg),
     /// Client ↔ CS ↔ CS: a message that avoids a broken path.
     Forwarded(Box<Forwarded>),
+    /// MDS ↔ MDS: a message of an agent or HA manager that avoids a broken path.
+    NodeRelay(NodeRelay),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -116,6 +119,7 @@ mod opcode {
     pub const DIRECTORY: u16 = 24;
     pub const REACH: u16 = 27;
     pub const FORWARDED: u16 = 28;
+    pub const NODE_RELAY: u16 = 29;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 9] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP, FORWARDED];
 }
@@ -181,6 +185,7 @@ impl Msg {
             Msg::Directory(m) => encode_postcard(opcode::DIRECTORY, m, Bytes::new()),
             Msg::Reach(m) => encode_postcard(opcode::REACH, m, Bytes::new()),
             Msg::Forwarded(m) => encode_forwarded(m),
+            Msg::NodeRelay(m) => encode_postcard(opcode::NODE_RELAY, m, Bytes::new()),
         }
     }
 
@@ -232,6 +237,7 @@ impl Msg {
             opcode::DIRECTORY => Msg::Directory(Box::new(decode_postcard(body)?)),
             opcode::REACH => Msg::Reach(decode_postcard(body)?),
             opcode::FORWARDED => decode_forwarded(body, payload)?.into(),
+            opcode::NODE_RELAY => Msg::NodeRelay(decode_postcard(body)?),
             opcode::CSNAP => decode_postcard(body).map(|()| Msg::Csnap(payload))?,
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
@@ -244,6 +250,7 @@ impl Msg {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
             Msg::Path(_) => Features::PATHS,
+            Msg::NodeRelay(_) => Features::NODE_RECOVERY,
             Msg::Reach(_)
             | Msg::Forwarded(_)
             | Msg::MdsToCs(MdsToCs::WitnessSession { .. })
@@ -252,7 +259,7 @@ impl Msg {
             Msg::Health(m) => m.required_features(),
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
-            Msg::Ha(_) => Features::HA,
+            Msg::Ha(m) => m.required_features(),
             Msg::Directory(m) => m.required_features(),
             Msg::Volume(m) => m.required_features(),
             Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,

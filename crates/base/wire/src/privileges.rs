@@ -40,6 +40,7 @@ impl Msg {
             Self::Reach(m) => m.is_admin(),
             Self::Forwarded(m) => m.message.is_admin(),
             Self::Read(..)
+            | Self::NodeRelay(..)
             | Self::ReplicaData(..)
             | Self::FromMds(..)
             | Self::CsToMds(..)
@@ -226,11 +227,16 @@ impl CoordinationMsg {
             Self::SessionDenied(..)
             | Self::Lease { .. }
             | Self::JoinRefused(..)
+            | Self::Predecessor(..)
             | Self::Ended(..)
             | Self::Deliveries { .. }
             | Self::NotLeader { .. }
             | Self::Answer(..) => true,
-            Self::Origin(..) | Self::Join { .. } | Self::Heartbeat { .. } | Self::Leave { .. } => false,
+            Self::Origin(..)
+            | Self::Join { .. }
+            | Self::Succeed { .. }
+            | Self::Heartbeat { .. }
+            | Self::Leave { .. } => false,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The commands of the Raft log and their encoding.
 
-use crate::coordination::{CoordinationCommand, HaCommand};
+use crate::coordination::{CoordinationCommand, HaCommand, NodeChange};
 use crate::events::EventRecord;
 use serde::de::Error as _;
 use serde::ser::SerializeSeq;
@@ -456,6 +456,14 @@ impl Command {
             | Command::SkipChunkIds { .. }
             | Command::Salvage { .. } => 2,
             Command::RetireSessions { .. } | Command::WitnessFence { .. } => crate::SESSION_RETIREMENT_LEVEL,
+            Command::Coordination {
+                command:
+                    CoordinationCommand::Succeed { .. } | CoordinationCommand::ChangeNode { change: NodeChange::Expire, .. },
+                ..
+            }
+            | Command::Ha { command: HaCommand::Change { change: wire::ha::Change::Idle { .. }, .. }, .. } => {
+                wire::coordination::NODE_RECOVERY_LEVEL
+            }
             Command::OpenSessionFrom { .. } | Command::SetOrigin { .. } | Command::Coordination { .. } => {
                 COORDINATION_LEVEL
             }

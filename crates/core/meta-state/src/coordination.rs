@@ -5,6 +5,7 @@ mod command;
 mod dlm;
 mod groups;
 mod ha;
+mod holdings;
 mod nodes;
 mod origins;
 mod rules;
@@ -95,11 +96,6 @@ impl Coordination {
         Ok(Coordination { nodes, origins, groups, dlm, ha: HaStore::open(kv)?, rules: CoordinationRules::ALL })
     }
 
-    /// Whether other nodes would take anything over from this one, which then has to be fenced first.
-    pub fn has_holdings(&self, host: HostId) -> bool {
-        self.dlm.locks_on(host) > 0 || self.groups.has_members_on(host) || self.ha.manager_of(host).is_some()
-    }
-
     /// Returns the HA store, without the documents that have not changed since `after`.
     pub fn ha_update(&self, after: Revision) -> Update {
         self.ha.update(after, self.nodes.iter().filter(|(_, node)| node.is_online()).count() as u32)
@@ -155,6 +151,18 @@ impl Coordination {
                 }
                 set_timing_bound(kv, timing_bound(kv).max(*timing));
                 self.join(kv, identity, *agent, *version, time, &mut out);
+            }
+            CoordinationCommand::Succeed { identity, agent, version, predecessor } => {
+                let known = self.nodes.by_name(&identity.name).filter(|(_, node)| node.version == *version);
+                if let Some((host, _)) = known
+                    && identity.is_valid()
+                    && self.predecessor(kv, identity).as_ref() == Some(predecessor)
+                {
+                    self.release_programs(kv, host, &mut out);
+                    // The streams of the new epoch start empty.
+                    self.begin_epoch(kv, host, identity, *agent, *version, time, &mut out);
+                    out.notices.retain(|(owner, _)| owner.host != host);
+                }
             }
             CoordinationCommand::ChangeNode { host, version, change } => {
                 if let Some(node) = self.nodes.get(*host).filter(|node| node.version == *version).cloned() {
@@ -244,6 +252,19 @@ impl Coordination {
         }
         let known = known.map(|(host, _)| host);
         let Some(host) = known.or_else(|| allocate(kv, system::NEXT_HOST).try_into().ok().map(HostId)) else { return };
+        self.begin_epoch(kv, host, identity, agent, version, time, out);
+    }
+
+    fn begin_epoch<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        host: HostId,
+        identity: &NodeIdentity,
+        agent: Incarnation,
+        version: u64,
+        time: i64,
+        out: &mut Output,
+    ) {
         self.end_idle_epoch(kv, host, out);
         let epoch = Epoch(allocate(kv, system::NEXT_EPOCH));
         self.nodes.put(kv, host, Node::online(identity.clone(), agent, epoch, version, time));
@@ -278,14 +299,20 @@ impl Coordination {
                 node.state = NodeState::Offline;
                 messages::node_left(&name)
             }
-            (NodeChange::Fail, NodeState::Online) if self.has_holdings(host) => {
+            (NodeChange::Expire, NodeState::Online) if self.has_holdings(host) && self.is_standing_by(kv, host) => {
+                self.release_programs(kv, host, out);
+                self.ha.dismiss(kv, host);
+                node.state = NodeState::Failed;
+                messages::standby_node_failed(&name)
+            }
+            (NodeChange::Fail | NodeChange::Expire, NodeState::Online) if self.has_holdings(host) => {
                 (node.state, node.is_lease_over) = (NodeState::Fencing, true);
                 match self.ha.manager_of(host) {
                     Some(_) => messages::ha_node_failed(&name),
                     None => messages::node_failed(&name, self.dlm.locks_on(host), self.groups.memberships_on(host)),
                 }
             }
-            (NodeChange::Fail, NodeState::Online) => {
+            (NodeChange::Fail | NodeChange::Expire, NodeState::Online) => {
                 node.state = NodeState::Failed;
                 messages::idle_node_failed(&name)
             }

@@ -16,7 +16,9 @@ use stream::Stream;
 use types::{Incarnation, MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::coordination::local::{FromAgent, Lease, ToAgent};
-use wire::coordination::{CoordinationMsg, Epoch, HostId, Lane, NodeIdentity, PerLane, ProgramId, Timing};
+use wire::coordination::{
+    CoordinationMsg, Epoch, HostId, JoinRefusal, Lane, NodeIdentity, PerLane, Predecessor, ProgramId, Timing,
+};
 use wire::hello::Features;
 
 /// How long programs get to disconnect when the agent stops or the node's epoch has ended.
@@ -25,6 +27,8 @@ pub const DRAIN_TIMEOUT: Nanos = Nanos::from_secs(10);
 const LEAVE_TIMEOUT: Nanos = Nanos::from_secs(3);
 /// An unanswered join is reported after this long.
 const SILENCE: Nanos = Nanos::from_secs(2);
+/// A new agent reports resources that have not stopped only after this long, because it may be about to adopt them.
+const SUCCESSION: Nanos = Nanos::from_secs(1);
 
 marks::switches! {
     /// The agent's safety rules. All are on in production; the simulator disables one at a time.
@@ -96,6 +100,7 @@ enum Phase {
 
 pub struct Agent {
     config: AgentConfig,
+    started: Nanos,
     now: Nanos,
     phase: Phase,
     /// The latest epoch that is known to have ended.
@@ -109,6 +114,8 @@ pub struct Agent {
     /// Why the node is not a member.
     obstacle: Option<String>,
     clearance: Clearance,
+    /// What an earlier agent has left behind, and whether its processes are known to have exited.
+    predecessor: Option<(Predecessor, bool)>,
     stats: AgentStats,
 }
 
@@ -118,6 +125,7 @@ impl Agent {
             leader: LeaderLink::new(config.mds.clone()),
             programs: Programs::default(),
             config,
+            started: now,
             now,
             phase: Phase::Joining { since: now },
             ended: Epoch(0),
@@ -125,6 +133,7 @@ impl Agent {
             is_join_pending: false,
             obstacle: None,
             clearance: Clearance::Granted,
+            predecessor: None,
             stats: AgentStats::default(),
         }
     }
@@ -154,6 +163,16 @@ impl Agent {
     /// It has no effect on a member until its epoch has ended.
     pub fn set_clearance(&mut self, clearance: Clearance) {
         self.clearance = clearance;
+    }
+
+    /// The earlier agent that this one can succeed, once the caller has confirmed that it ran on this host, and that it
+    /// and its processes have exited.
+    pub fn unconfirmed_predecessor(&self) -> Option<&Predecessor> {
+        self.predecessor.as_ref().filter(|(_, is_confirmed)| !is_confirmed).map(|(predecessor, _)| predecessor)
+    }
+
+    pub fn confirm_predecessor(&mut self) {
+        self.predecessor.iter_mut().for_each(|(_, is_confirmed)| *is_confirmed = true);
     }
 
     pub fn stats(&self) -> AgentStats {
@@ -217,6 +236,18 @@ impl Agent {
         }
     }
 
+    /// Gives the programs of a stopping agent their full time again.
+    pub fn postpone_stop(&mut self, now: Nanos) {
+        if !self.programs.is_empty() {
+            self.stop_by = self.stop_by.map(|_| now + DRAIN_TIMEOUT + LEAVE_TIMEOUT);
+        }
+    }
+
+    /// The number of programs that are connected, or whose locks and memberships have yet to be released.
+    pub fn remaining_programs(&self) -> usize {
+        self.programs.len()
+    }
+
     pub fn is_stopping(&self) -> bool {
         self.stop_by.is_some()
     }
@@ -257,7 +288,20 @@ impl Agent {
                     (*since, self.is_join_pending) = (self.now, false);
                     self.leader.slow_down(self.now);
                 }
-                self.report(refusal.to_string(), fx);
+                if self.predecessor.take().is_none() && !matches!(self.clearance, Clearance::Refused(_)) {
+                    self.report(refusal.to_string(), fx);
+                }
+            }
+            CoordinationMsg::Predecessor(predecessor) => {
+                let Phase::Joining { since } = &mut self.phase else { return };
+                (*since, self.is_join_pending) = (self.now, false);
+                match &self.predecessor {
+                    Some((known, true)) if *known == predecessor => {}
+                    Some((known, false)) if *known == predecessor => {
+                        self.report(JoinRefusal::PreviousLease.to_string(), fx)
+                    }
+                    _ => self.predecessor = Some((predecessor, false)),
+                }
             }
             CoordinationMsg::NotLeader { mds } => self.leader.on_not_leader(from, mds, fx),
             _ => {}
@@ -278,6 +322,7 @@ impl Agent {
             Phase::Joining { .. } if self.now < lease.stop_at => {
                 fx.log.push(format!("node {} has joined the cluster with id {host} and epoch {epoch}", self.name()));
                 let streams = PerLane::default();
+                self.predecessor = None;
                 self.phase =
                     Phase::Member(Box::new(Membership { host, epoch, timing, lease, is_suspended: false, streams }));
                 (self.obstacle, self.is_join_pending, self.stats.epochs) = (None, false, self.stats.epochs + 1);
@@ -302,6 +347,27 @@ impl Agent {
             fx.log.extend((self.stop_by.is_none() || self.programs.connected() > 0).then(|| reason.clone()));
             self.programs.end_epoch(&reason);
             (self.ended, self.phase) = (epoch, Phase::Draining { until: self.now + DRAIN_TIMEOUT });
+        }
+    }
+
+    fn join(&mut self, since: Nanos, fx: &mut Effects) {
+        let (now, after) = (self.now, self.ended);
+        let refusal = if let Clearance::Refused(reason) = &self.clearance { Some(reason.clone()) } else { None };
+        let confirmed = self.predecessor.as_ref().filter(|(_, is_confirmed)| *is_confirmed).map(|(known, _)| known);
+        let (identity, sent) = (|| self.config.identity.clone(), fx.send.len());
+        // Without a clearance, the agent can only continue a membership that has not ended.
+        let message = || match confirmed.cloned().or(refusal.as_ref().map(|_| Predecessor::default())) {
+            Some(predecessor) => CoordinationMsg::Succeed { identity: identity(), after, stamp: now, predecessor },
+            None => CoordinationMsg::Join { identity: identity(), after, stamp: now },
+        };
+        self.leader.send_if_due(now, message, fx);
+        self.is_join_pending |= fx.send.len() > sent && (refusal.is_none() || confirmed.is_some());
+        match refusal {
+            Some(reason) if self.predecessor.is_none() && now.since(self.started) >= SUCCESSION => {
+                self.report(reason, fx)
+            }
+            None if now.since(since) >= SILENCE => self.report(self.leader.explain_silence().into(), fx),
+            _ => {}
         }
     }
 
@@ -383,22 +449,7 @@ impl Node for Agent {
             }
             Phase::Member(_) => self.run_membership(fx),
             Phase::Joining { .. } if self.clearance == Clearance::Pending => {}
-            Phase::Joining { .. } if let Clearance::Refused(reason) = self.clearance.clone() => {
-                self.leader.slow_down(now);
-                self.report(reason, fx);
-            }
-            Phase::Joining { since } => {
-                let (identity, after, sent) = (&self.config.identity, self.ended, fx.send.len());
-                self.leader.send_if_due(
-                    now,
-                    || CoordinationMsg::Join { identity: identity.clone(), after, stamp: now },
-                    fx,
-                );
-                self.is_join_pending |= fx.send.len() > sent;
-                if now.since(since) >= SILENCE {
-                    self.report(self.leader.explain_silence().into(), fx);
-                }
-            }
+            Phase::Joining { since } => self.join(since, fx),
             Phase::Draining { .. } | Phase::Stopped { .. } => {}
         }
     }

@@ -58,6 +58,10 @@ impl Programs {
         self.all.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
     pub fn connected(&self) -> usize {
         self.all.values().filter(|program| program.state != State::Departed).count()
     }

@@ -38,7 +38,7 @@ impl Builtin {
 
     pub fn parameters(self) -> &'static [&'static str] {
         match self {
-            Builtin::Address => &["ip", "cidr_netmask", "nic"],
+            Builtin::Address => &["ip", "cidr_netmask", "nic", "check_duplicates"],
             Builtin::Filesystem => &["volume", "device", "directory", "fstype", "options", "format"],
             Builtin::Process => &["command", "user", "directory"],
             Builtin::IscsiPortal => &["target", "portal"],

@@ -108,27 +108,36 @@ impl Executor {
         self.queue.is_empty() && self.running.values().all(is_monitor)
     }
 
+    /// Whether no resource can be active, and no order is open that could change that.
+    pub fn runs_nothing(&self) -> bool {
+        self.held.is_empty() && self.is_idle()
+    }
+
+    pub fn held_primitives(&self) -> impl Iterator<Item = &str> {
+        self.held.keys().map(|name| primitive_of(name))
+    }
+
     pub fn has_failed_to_leave(&self) -> bool {
         let has_tried_all = |leaving: &Leaving| self.held.keys().all(|name| leaving.tried.contains(name));
         self.is_idle() && !self.held.is_empty() && self.leaving.as_ref().is_some_and(has_tried_all)
     }
 
     /// Returns the report and the new events if there is a change, and whether this is the last report.
-    pub fn take_report(&mut self) -> Option<(Report, Vec<Event>, bool)> {
+    pub fn take_report(&mut self, is_forced: bool) -> Option<(Report, Vec<Event>, bool)> {
         let is_last = self.leaving.is_some() && self.held.is_empty() && self.is_idle();
         if is_last {
             // Nothing may begin after this.
             (self.last_order, self.monitors) = (OrderId(u64::MAX), Monitors::default());
         }
-        self.history.take_report(is_last).map(|(report, events)| (report, events, is_last))
+        self.history.take_report(is_last || is_forced).map(|(report, events)| (report, events, is_last))
     }
 
     pub fn deadline(&self) -> Nanos {
         self.monitors.deadline()
     }
 
-    /// Takes the new orders, and begins all that is due.
-    pub fn run(&mut self, time: Time, view: &View) {
+    /// Takes the new orders, and begins all that is due. Orders wait unless the node `may_begin` them.
+    pub fn run(&mut self, time: Time, view: &View, may_begin: bool) {
         if view.problem().is_none() {
             self.accept_orders(time, view);
         }
@@ -137,7 +146,8 @@ impl Executor {
         let mut busy: BTreeSet<String> = calls.map(|own| own.primitive().into()).collect();
         for (order, job) in std::mem::take(&mut self.queue) {
             let is_probe = matches!(&job, Prepared::Invoke(own) if own.is_probe());
-            let must_wait = job.primitives().any(|id| busy.contains(id)) || is_probe && probes >= CONCURRENT_PROBES;
+            let must_wait =
+                !may_begin || job.primitives().any(|id| busy.contains(id)) || is_probe && probes >= CONCURRENT_PROBES;
             if must_wait || matches!(job, Prepared::Invoke(_)) {
                 busy.extend(job.primitives().map(String::from));
             }

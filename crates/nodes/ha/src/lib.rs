@@ -5,6 +5,7 @@
 //! does the [`Work`] that it returns, and stops all resources that it holds when it ends or the node's lease does.
 #![forbid(unsafe_code)]
 
+pub mod autonomy;
 pub mod builtin;
 mod components;
 mod controller;
@@ -36,5 +37,7 @@ marks::switches! {
     migrations_are_announced,
     /// An operation is recorded as held before it can make the resource active.
     holds_precede_starts,
+    /// A manager that has reported itself idle begins no order until the store has a later report.
+    idleness_ends_before_orders,
     }
 }

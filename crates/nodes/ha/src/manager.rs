@@ -12,7 +12,7 @@ use host::node::{Effects, Input, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Incarnation, MdsId, Nanos, NodeId};
 use wire::Msg;
-use wire::coordination::HostId;
+use wire::coordination::{HostId, NODE_RECOVERY_LEVEL};
 use wire::ha::{Change, Event, HaMsg, NodeState, Update};
 
 /// How long a manager that is asked to stop waits for an enrolment that it has sent.
@@ -60,6 +60,10 @@ pub struct Manager {
     view: View,
     /// The enrolment or the report in flight.
     unconfirmed: Option<Unconfirmed>,
+    /// Whether the latest report that the store is known to have says that the node runs nothing.
+    is_stored_as_idle: bool,
+    /// The cluster's feature level, or 0 while it is unknown.
+    level: u16,
     enrolled_at: Option<Nanos>,
     stop_requested: Option<Nanos>,
     executor: Executor,
@@ -79,6 +83,8 @@ impl Manager {
             lease_stop: Nanos::ZERO,
             view: View::default(),
             unconfirmed: None,
+            is_stored_as_idle: false,
+            level: 0,
             enrolled_at: None,
             stop_requested: None,
             controller: None,
@@ -127,6 +133,15 @@ impl Manager {
 
     pub fn view(&self) -> &View {
         &self.view
+    }
+
+    pub fn held_primitives(&self) -> impl Iterator<Item = &str> {
+        self.executor.held_primitives()
+    }
+
+    /// Whether the cluster lets a new agent continue the node's membership with this manager.
+    pub fn can_outlive_agent(&self) -> bool {
+        self.level >= NODE_RECOVERY_LEVEL && self.enrolled_at.is_some()
     }
 
     fn time(&self) -> Time {
@@ -185,22 +200,44 @@ impl Manager {
         }
     }
 
+    fn stored_reports(&self) -> u64 {
+        self.view.node_of(self.config.incarnation).map_or(0, |node| node.row.reports)
+    }
+
+    fn confirm_report(&mut self) {
+        let stored = self.stored_reports();
+        let is_stored = |sent: &mut Unconfirmed| matches!(sent.change, Change::Report { number, .. } | Change::Idle { number, .. } if number <= stored);
+        if let Some(sent) = self.unconfirmed.take_if(is_stored) {
+            self.is_stored_as_idle = matches!(sent.change, Change::Idle { .. });
+        }
+    }
+
+    /// Whether the node would be fenced if it failed now.
+    fn may_begin_orders(&self) -> bool {
+        let is_in_flight = self.unconfirmed.as_ref().is_some_and(|sent| matches!(sent.change, Change::Idle { .. }));
+        !(self.is_stored_as_idle || is_in_flight) || !self.config.rules.idleness_ends_before_orders
+    }
+
     fn report(&mut self, fx: &mut Effects) {
-        let stored = self.view.node_of(self.config.incarnation).map_or(0, |node| node.row.reports);
-        self.unconfirmed.take_if(|sent| matches!(sent.change, Change::Report { number, .. } if number <= stored));
         if self.unconfirmed.is_some() {
             return;
         }
         if self.executor.has_failed_to_leave() {
             self.end = Some(End::StopFailed);
         }
-        let Some((report, events, is_last)) = self.executor.take_report() else { return };
+        let is_idle = self.executor.runs_nothing() && self.level >= NODE_RECOVERY_LEVEL;
+        let Some((report, events, is_last)) = self.executor.take_report(is_idle != self.is_stored_as_idle) else {
+            return;
+        };
         for event in &events {
             fx.log.push(describe(event));
             self.alert(&AlertSubject::Event(event.clone()));
         }
-        let (host, number, data) = (self.config.host, stored.saturating_add(1), encode(&report));
-        self.unconfirmed = Some(Unconfirmed::new(Change::Report { host, number, data, events, is_last }));
+        let (host, number, data) = (self.config.host, self.stored_reports().saturating_add(1), encode(&report));
+        self.unconfirmed = Some(Unconfirmed::new(match is_idle && !is_last {
+            true => Change::Idle { host, number, data, events },
+            false => Change::Report { host, number, data, events, is_last },
+        }));
     }
 
     fn alert(&mut self, subject: &AlertSubject) {
@@ -247,6 +284,7 @@ impl Node for Manager {
             Input::Message(NodeId::Mds(from), Msg::Ha(message)) => match *message {
                 HaMsg::Update(update) => self.on_update(from, update, fx),
                 HaMsg::NotLeader { mds } => self.link.on_not_leader(from, mds, fx),
+                HaMsg::Level(level) => self.level = self.level.max(level),
                 _ => {}
             },
             Input::Reset(NodeId::Mds(server)) => self.link.on_reset(server),
@@ -265,7 +303,8 @@ impl Node for Manager {
         }
         self.link.watch(time.now, self.view.revision, fx);
         if let Some(since) = self.enrolled_at.filter(|_| time.now < self.lease_stop) {
-            self.executor.run(time, &self.view);
+            self.confirm_report();
+            self.executor.run(time, &self.view, self.may_begin_orders());
             self.report(fx);
             // Only a later enrolment can end a controller's term, and that ends this manager.
             if self.controller.is_none() && self.is_controller() {

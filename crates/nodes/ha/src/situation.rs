@@ -193,14 +193,23 @@ fn is_fence_device(primitive: &Primitive) -> bool {
     primitive.agent.class == AgentClass::Stonith
 }
 
-fn wants_power(configuration: &Configuration, resource: &Resource, has_devices: bool) -> bool {
+/// Returns the meta attribute `fence-with` of a primitive in the outermost `resource`.
+pub(crate) fn fence_method<'a>(
+    configuration: &'a Configuration,
+    resource: &'a Resource,
+    primitive: &'a Primitive,
+) -> Option<&'a str> {
     let group: &[AttributeSet] = match resource {
         Resource::Clone(clone) if let Cloned::Group(group) = &clone.child => &group.meta,
         _ => &[],
     };
+    let levels = [&primitive.meta, group, resource.meta(), &configuration.resource_defaults];
+    levels.into_iter().find_map(|sets| first_value(sets, "fence-with"))
+}
+
+fn wants_power(configuration: &Configuration, resource: &Resource, has_devices: bool) -> bool {
     resource.primitives().iter().filter(|primitive| !is_fence_device(primitive)).any(|primitive| {
-        let levels = [&primitive.meta, group, resource.meta(), &configuration.resource_defaults];
-        match levels.into_iter().find_map(|sets| first_value(sets, "fence-with")) {
+        match fence_method(configuration, resource, primitive) {
             Some(method) => method != "storage",
             None => has_devices || uses_foreign_storage(primitive),
         }

@@ -1,5 +1,6 @@
 //! The state of the resources and nodes, in the terms that commands show.
 
+use crate::autonomy;
 use crate::components::Component;
 use crate::controller::is_target;
 use crate::documents::{Job, Request};
@@ -296,6 +297,18 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
         let text = "no-quorum-policy=ignore is for evaluation only, and has no effect: nodes without a majority of the \
                     metadata servers stop their resources; remove the property";
         warnings.push(("ha-evaluation", text.into()));
+    }
+    if autonomy::wants_freeze(configuration) {
+        let protected = autonomy::protected_primitives(situation);
+        let mut others = situation.cluster.configuration.primitives().filter(|own| !protected.contains(&own.id));
+        warnings.extend(others.next().map(|own| {
+            let text = format!(
+                "no-quorum-policy=freeze has no effect on a node that runs {}, because no fence is known to stop it; add a \
+                 fence device, or set fence-with=storage on it if it writes only to this cluster",
+                own.id
+            );
+            ("ha-no-freeze", text)
+        }));
     }
     if view.controller().is_none() && !configuration.resources.is_empty() {
         let text = "no node runs an HA manager; run `service pstorage-agent start` on hosts that have a server key";

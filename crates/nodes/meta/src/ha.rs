@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use types::{Incarnation, Nanos, NodeId};
 use wire::coordination::HostId;
 use wire::ha::{Change, DOCUMENT_MAX, EVENTS_MAX, Edit, HA_LEVEL, HaMsg, Revision};
+use wire::hello::Features;
 
 /// Updates follow a watch for this long.
 const WATCH_TIME: Nanos = Nanos::from_secs(3);
@@ -73,6 +74,9 @@ impl Watchers {
                 let update = cx.state.coordination().ha_update(after);
                 self.0.insert(client, Watcher { sent: update.revision, heard: cx.now });
                 self.push(&cx.state, cx.now, fx);
+                if cx.client_supports(client, Features::NODE_RECOVERY) {
+                    fx.send.push((from, HaMsg::Level(cx.state.feature_level()).into()));
+                }
                 HaMsg::Update(update)
             }
             (NodeId::Client(manager), HaMsg::Change(change)) if cx.is_leader() && is_within_limits(&change) => {
@@ -88,7 +92,9 @@ impl Watchers {
 fn is_within_limits(change: &Change) -> bool {
     match change {
         Change::Enrol { .. } => true,
-        Change::Report { data, events, .. } => data.len() <= DOCUMENT_MAX && events.len() <= EVENTS_MAX,
+        Change::Report { data, events, .. } | Change::Idle { data, events, .. } => {
+            data.len() <= DOCUMENT_MAX && events.len() <= EVENTS_MAX
+        }
         Change::Plan { data, .. } => data.len() <= DOCUMENT_MAX,
     }
 }

@@ -53,6 +53,7 @@ mod nodes;
 mod observations;
 mod permissions;
 mod recovery;
+mod relays;
 mod reporting;
 mod requests;
 mod risks;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The signals with which a terminal ends a job.
 pub const INTERRUPTING: &[i32] = &[SIGINT, SIGQUIT];
+pub const INTERRUPT: &[i32] = &[SIGINT];
 /// The other signals that are sent to a service, and would end it.
 pub const TERMINATING: &[i32] = &[SIGHUP, SIGTERM, SIGUSR1, SIGUSR2];
 /// The signals with which a terminal stops a job.

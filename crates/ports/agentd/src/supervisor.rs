@@ -46,6 +46,12 @@ impl Supervisor {
         self.wanted = wanted;
     }
 
+    /// Leaves a service's process running, and forgets it.
+    pub fn release(&mut self, name: &str) {
+        self.wanted.remove(name);
+        self.running.remove(name);
+    }
+
     pub fn is_idle(&self) -> bool {
         self.wanted.is_empty() && self.running.is_empty()
     }

@@ -211,6 +211,11 @@ impl Session {
         self.connection.send(&ToAgent::Evictable);
     }
 
+    /// Whether a session that has ended was not closed by the agent, which therefore has exited.
+    pub fn has_agent_exited(&self) -> bool {
+        !self.connection.was_closed_by_agent
+    }
+
     fn has_valid_lease(&self) -> bool {
         clock::now() < self.lease.stop_at
     }

@@ -3,10 +3,11 @@
 mod address;
 mod alert;
 mod announce;
+mod duplicates;
 mod fence;
 mod filesystem;
 mod machine;
-mod mounts;
+pub(crate) mod mounts;
 mod netlink;
 mod process;
 mod script;
@@ -24,6 +25,7 @@ use process::Processes;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use types::Nanos;
 use wire::coordination::local::Lease;
 
 /// Asks for the monitors of the named resource to run now.
@@ -82,6 +84,11 @@ impl Agents {
     /// Must be called several times per second.
     pub fn follow_lease(&self, lease: Lease) {
         self.addresses.renew(lease);
+    }
+
+    /// Sets the time by which the processes of services must have ended if this process exits.
+    pub fn set_deadline(&self, deadline: Nanos) {
+        self.processes.set_deadline(deadline);
     }
 
     pub fn call(&self, call: &Call) -> CallResult {

@@ -9,7 +9,7 @@ use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, ensure};
 use host::clock;
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitOptions, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper, wait,
+    Pid, PidfdFlags, Signal, WaitOptions, getpid, getppid, pidfd_open, pidfd_send_signal, set_child_subreaper, wait,
 };
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -33,16 +33,18 @@ const RETRY_INTERVAL: Nanos = Nanos::from_secs(10);
 struct Guard {
     signals: Caught,
     is_stopping: bool,
+    /// The agent that has started this process.
+    agent: Option<i32>,
     watchdog: Watchdog,
 }
 
-/// Runs until a signal arrives or the agent stops.
-pub fn run(site: &Site, watchdog: Option<PathBuf>) -> Result<()> {
+/// Runs until a signal arrives, or until the parent process `agent` has exited and no worker is enrolled any more.
+pub fn run(site: &Site, watchdog: Option<PathBuf>, agent: Option<i32>) -> Result<()> {
     let signals = Caught::install(&[signals::INTERRUPTING, signals::TERMINATING].concat())?;
     // A guard that stopped with its job could not enforce the lease.
     Caught::install(signals::STOPPING).context("failed to install signal handlers")?;
     set_child_subreaper(Some(getpid()))?;
-    let mut guard = Guard { signals, is_stopping: false, watchdog: Watchdog::new(watchdog) };
+    let mut guard = Guard { signals, is_stopping: false, agent, watchdog: Watchdog::new(watchdog) };
     let lock = site.lock_file(LOCK)?;
     if !guard.acquire(&lock, site) || !guard.acquire(&site.lock_file(worker::LOCK)?, site) {
         return Ok(());
@@ -82,10 +84,14 @@ pub fn clean_up(site: &Site) -> Result<()> {
 }
 
 impl Guard {
+    fn has_lost_agent(&self) -> bool {
+        self.agent.is_some_and(|agent| getppid().map(Pid::as_raw_pid) != Some(agent))
+    }
+
     /// Waits, and returns false if this process is to stop instead.
     fn pause(&mut self, until: Nanos) -> bool {
         loop {
-            self.is_stopping |= self.signals.take();
+            self.is_stopping |= self.signals.take() || self.has_lost_agent();
             if self.is_stopping || clock::now() >= until {
                 return !self.is_stopping;
             }
@@ -132,7 +138,7 @@ impl Guard {
                 self.watchdog.arm((5 * lease.expires.since(lease.stop_at).as_millis()).div_ceil(1000).max(2));
                 self.watchdog.feed();
             }
-            self.is_stopping |= self.signals.take();
+            self.is_stopping |= self.signals.take() || lease.is_none() && self.has_lost_agent();
             if self.is_stopping {
                 let _ = pidfd_send_signal(&process, Signal::TERM);
             }

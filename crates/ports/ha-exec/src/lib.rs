@@ -8,13 +8,16 @@
 mod agents;
 mod command;
 pub mod guard;
+mod handover;
 pub mod keeper;
 mod ledger;
+mod membership;
 pub mod resignation;
 mod site;
 mod teardown;
 mod watchdog;
 pub mod worker;
 
+pub use handover::Handover;
 pub use ledger::Leftovers;
 pub use site::Site;

@@ -5,9 +5,11 @@ use crate::agents::Agents;
 use crate::ledger::{Entry, Ledger};
 use agentd::children::running_descendants;
 use anyhow::{Context, Result};
+use ha::autonomy::StopOrder;
 use ha::builtin::Builtin;
 use ha::work::{Call, CallResult, Resource};
-use ha_policy::model::ReturnCode;
+use ha_policy::model::value::parse_bool;
+use ha_policy::model::{ReturnCode, Task};
 use host::clock;
 use rustix::process::{Signal, kill_process};
 use std::cmp::Reverse;
@@ -17,13 +19,15 @@ use std::time::Duration;
 use types::Nanos;
 
 /// SIGKILL is sent this long before the lease expires.
-const KILL_MARGIN: Nanos = Nanos::from_millis(150);
+pub(crate) const KILL_MARGIN: Nanos = Nanos::from_millis(150);
 /// The processes get this long to stop if there is no lease to go by.
 pub const DEFAULT_GRACE: Nanos = Nanos::from_millis(650);
 /// A process that waits for a device stays until that answers, but runs no further instruction of its own.
 const KILL_PASSES: usize = 20;
 /// The longest time between two calls of `tick`.
 const TICK: Nanos = Nanos::from_millis(100);
+
+const ORDER_FILE: &str = "stop-order.json";
 
 /// A teardown has the worst result of its resources.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,7 +41,7 @@ pub enum Stopped {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Each stop waits for the one before it in its service.
+    /// Each stop waits for the one before it in its service, and for the services that depend on that.
     InOrder,
     /// A stop that began now would be killed as well.
     Killing,
@@ -57,7 +61,14 @@ struct Teardown {
     changed: Condvar,
 }
 
-/// Removes the addresses, and runs each service's stops in the reverse order of its starts. All descendants of this
+/// Stores the order between services for a later teardown.
+pub(crate) fn store_order(site: &Site, order: &StopOrder) -> std::io::Result<()> {
+    let temporary = site.dir.join(ORDER_FILE).with_extension("new");
+    std::fs::write(&temporary, serde_json::to_vec(order)?)?;
+    std::fs::rename(temporary, site.dir.join(ORDER_FILE))
+}
+
+/// Removes the addresses, and runs the other demotes and stops in the reverse order of the starts. All descendants of this
 /// process are killed before `expires`, and the stops that this interrupts are repeated.
 ///
 /// `tick` is called meanwhile, but after `expires` only while all that may still be running was killed for certain.
@@ -68,7 +79,11 @@ pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<Stoppe
         return Ok(Stopped::All);
     }
     // Resources that were found running are recorded in the order in which their probes ended.
-    entries.sort_by_key(|entry| Reverse(entry.resource.position));
+    let order = std::fs::read(site.dir.join(ORDER_FILE)).ok().and_then(|json| serde_json::from_slice(&json).ok());
+    let order: StopOrder = order.unwrap_or_default();
+    let dependents = |resource: &Resource| order.get(&resource.service).into_iter().flatten();
+    // A stop waits only for earlier entries, so a cycle cannot block it.
+    entries.sort_by_key(|entry| (dependents(&entry.resource).count(), Reverse(entry.resource.position)));
     let names: Vec<&str> = entries.iter().map(|entry| entry.resource.name.as_str()).collect();
     tracing::warn!("stopping {} without the cluster", names.join(", "));
     let progress = Mutex::new(Progress { phase: Phase::InOrder, results: BTreeMap::new() });
@@ -78,9 +93,10 @@ pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<Stoppe
         let mut latest: BTreeMap<&str, &str> = BTreeMap::new();
         for entry @ Entry { resource, .. } in &entries {
             let is_ordered = Builtin::of(&resource.agent) != Some(Builtin::Address);
-            let before = latest.get(resource.service.as_str()).copied().filter(|_| is_ordered);
+            let services = dependents(resource).chain([&resource.service]).filter(|_| is_ordered);
+            let before: Vec<&str> = services.filter_map(|service| latest.get(service.as_str()).copied()).collect();
             let thread = std::thread::Builder::new().name("stop".into());
-            if thread.spawn_scoped(scope, move || teardown.stop(entry, before)).is_err() {
+            if thread.spawn_scoped(scope, move || teardown.stop(entry, &before)).is_err() {
                 postponed.push(entry);
                 continue;
             }
@@ -93,7 +109,7 @@ pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<Stoppe
     kill_descendants();
     teardown.update(|progress| progress.phase = Phase::Hurried);
     for entry in postponed {
-        teardown.stop(entry, None);
+        teardown.stop(entry, &[]);
         kill_descendants();
     }
     Ok(teardown.lock().results.values().copied().max().unwrap_or(Stopped::All))
@@ -150,9 +166,12 @@ impl Teardown {
     }
 
     /// What a resource depends on is stopped even if the resource itself cannot be.
-    fn stop(&self, entry: &Entry, before: Option<&str>) {
-        let call = Call::stop(entry.resource.clone());
-        let is_next = |progress: &Progress| before.is_none_or(|name| progress.results.contains_key(name));
+    fn stop(&self, entry: &Entry, before: &[&str]) {
+        // An address that was never assigned may be one that the host has itself.
+        let is_held = entry.has_run || Builtin::of(&entry.resource.agent) != Some(Builtin::Address);
+        let call = Call { is_held, ..Call::stop(entry.resource.clone()) };
+        let is_next = |progress: &Progress| before.iter().all(|name| progress.results.contains_key(*name));
+        let is_promoted = self.is_promoted(&entry.resource);
         let attempt = |phase| {
             if phase == Phase::Hurried {
                 self.agents.kill(&call);
@@ -160,6 +179,11 @@ impl Teardown {
             self.agents.call(&call)
         };
         let mut phase = self.wait_until(|progress| is_next(progress) || progress.phase == Phase::Hurried);
+        if is_promoted {
+            // The stop follows even if this fails.
+            self.agents.call(&Call::once(Task::Demote, entry.resource.clone()));
+            phase = self.wait_until(|_| true);
+        }
         let (mut result, mut is_repeated) = (attempt(phase), false);
         while !result.is(ReturnCode::OK) {
             let earlier = std::mem::replace(&mut phase, self.wait_until(is_next));
@@ -171,6 +195,14 @@ impl Teardown {
         }
         let stopped = self.record(entry, &result);
         self.update(|progress| _ = progress.results.insert(entry.resource.name.clone(), stopped));
+    }
+
+    /// An instance whose monitor fails may be promoted.
+    fn is_promoted(&self, resource: &Resource) -> bool {
+        resource.meta.get("promotable").and_then(|value| parse_bool(value)) == Some(true) && {
+            let result = self.agents.call(&Call::once(Task::Monitor, resource.clone()));
+            ![ReturnCode::OK, ReturnCode::DEGRADED, ReturnCode::NOT_RUNNING].iter().any(|code| result.is(*code))
+        }
     }
 
     fn record(&self, Entry { resource, has_run, .. }: &Entry, result: &CallResult) -> Stopped {

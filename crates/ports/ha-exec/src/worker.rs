@@ -1,31 +1,35 @@
 //! The process that drives the manager for one enrolment. It never cleans up after a fault: it exits, and its guard does.
 
-use crate::agents::Agents;
+use crate::agents::{Agents, mounts};
 use crate::command::wait_readable;
 use crate::ledger::Ledger;
-use crate::{Site, resignation};
+use crate::membership::{Allowance, Membership};
+use crate::{Site, resignation, teardown};
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use connect::agent::{Event, Lease, Session};
+use connect::agent::{Lease, Session};
 use connect::leader::Leader;
 use connect::probe::{ClusterInfo, ProbeIdentity};
 use connect::{find, keys, known};
+use ha::autonomy;
 use ha::work::{CallId, CallResult, Resource};
-use ha::{End, HaRules, Manager, ManagerConfig, Work};
+use ha::{End, HaRules, Manager, ManagerConfig, Situation, Work};
 use ha_policy::model::Task;
 use host::clock;
 use host::node::Effects;
 use net::{Loop, LoopConfig, Stop};
 use rustix::fs::inotify;
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 use types::{Incarnation, Nanos, NodeId};
+use wire::ha::Revision;
 use wire::hello::Hello;
 
 pub(crate) const LOCK: &str = "worker.lock";
@@ -81,7 +85,12 @@ pub fn run(site: &Site, guard: i32) -> Result<()> {
     let guard = Pid::from_raw(guard.max(0)).context("invalid process id")?;
     let has_guard = || getppid() == Some(guard);
     let incarnation = keys::client_id(&site.cluster)?;
-    let Some((found, session)) = connect(site, incarnation, || signals.take() || !has_guard()) else { return Ok(()) };
+    let was_signalled = Cell::new(false);
+    let is_cancelled = || {
+        was_signalled.set(was_signalled.get() || signals.take());
+        was_signalled.get() || !has_guard()
+    };
+    let Some((found, session)) = connect(site, incarnation, is_cancelled) else { return Ok(()) };
     resignation::remember(site, incarnation);
     let result = serve(site, incarnation, &found, session, guard, &signals);
     if has_guard() {
@@ -106,6 +115,7 @@ fn connect(site: &Site, incarnation: Incarnation, is_cancelled: impl Fn() -> boo
             ensure!(leader.has_ha_configuration()?, "the cluster has no HA configuration");
             // Discovery may take longer than a lease lasts, so the session that counts is opened after it.
             Session::open_at(&site.at, TURN_LIMIT)?;
+            require_live_mounts(site, &is_cancelled)?;
             let found = find::find(&site.at, ProbeIdentity::with_key(incarnation), Duration::ZERO)?;
             anyhow::Ok((found, Session::open_at(&site.at, TURN_LIMIT)?))
         };
@@ -120,6 +130,24 @@ fn connect(site: &Site, incarnation: Incarnation, is_cancelled: impl Fn() -> boo
         std::thread::sleep(CONNECT_INTERVAL);
     }
     None
+}
+
+/// A service would run on a dead mount, and lose its writes. Simulated nodes see each other's mounts.
+fn require_live_mounts(site: &Site, is_cancelled: &impl Fn() -> bool) -> Result<()> {
+    if site.is_simulated {
+        return Ok(());
+    }
+    let (cluster, (sender, result)) = (site.cluster.clone(), channel());
+    std::thread::Builder::new().name("mounts".into()).spawn(move || sender.send(mounts::find_dead(&cluster)))?;
+    loop {
+        match result.recv_timeout(TURN_LIMIT) {
+            Ok(Some(point)) => {
+                bail!("the mount on `{}` is dead; if that lasts, mount it again or unmount it", point.display())
+            }
+            Err(RecvTimeoutError::Timeout) => ensure!(!is_cancelled(), "interrupted"),
+            _ => return Ok(()),
+        }
+    }
 }
 
 fn open_loop(site: &Site, incarnation: Incarnation, found: &ClusterInfo, session: &Session) -> Result<Loop<Manager>> {
@@ -140,7 +168,7 @@ fn serve(
     site: &Site,
     incarnation: Incarnation,
     found: &ClusterInfo,
-    mut session: Session,
+    session: Session,
     guard: Pid,
     signals: &Caught,
 ) -> Result<()> {
@@ -156,27 +184,19 @@ fn serve(
     let agents = Agents::new(site.clone(), Arc::new(move |name: &str| changes.send(Notice::Changed(name.into()))));
     let (agents, ledger) = (Arc::new(agents), Ledger::open(site)?);
     let mut runner = Runner { agents, ledger, unrecorded: BTreeMap::new(), inbox, alerts: Arc::default() };
+    let (mut membership, mut policies) = (Membership::new(session), Policies::default());
     let (mut relayed, mut attributes_due) = (None, Nanos::ZERO);
     while getppid() == Some(guard) {
-        let (now, manager) = (clock::now(), event_loop.node_mut());
-        let mut must_stop = signals.take();
-        while let Some(event) = session.next_event(Some(Duration::ZERO))? {
-            match event {
-                Event::Suspended => return Err(connect::agent::Error::Suspended.into()),
-                Event::Stopping => must_stop = true,
-                Event::Resumed | Event::Notice(_) => {}
-            }
+        let news = membership.poll(site, policies.allowance(site, event_loop.node()))?;
+        if let Some(descriptor) = membership.descriptor().filter(|_| news.has_new_agent) {
+            event_loop.watch(descriptor)?;
         }
-        if must_stop {
+        let (now, manager) = (clock::now(), event_loop.node_mut());
+        if signals.take() || news.must_leave {
             manager.stop(now);
         }
-        // The guard must know a lease before anything starts under it.
-        let lease = session.lease();
-        if relayed.replace(lease) != Some(lease) {
-            rustix::io::write(std::io::stdout(), &encode_lease(lease)).context("the guard has exited")?;
-            manager.set_lease(lease.stop_at);
-        }
-        runner.agents.follow_lease(lease);
+        manager.set_lease(membership.lease().stop_at);
+        runner.agents.follow_lease(membership.lease());
         let notices: Vec<Notice> = notices.try_iter().collect();
         // What an agent has set must be reported no later than its result.
         if !notices.is_empty() || now >= attributes_due {
@@ -196,6 +216,12 @@ fn serve(
         }
         event_loop.apply(fx);
         event_loop.settle()?;
+        // The guard must know a lease before anything starts under it.
+        let lease = membership.extended_lease(policies.allowance(site, event_loop.node()));
+        if relayed.replace(lease) != Some(lease) {
+            rustix::io::write(std::io::stdout(), &encode_lease(lease)).context("the guard has exited")?;
+            runner.agents.set_deadline(lease.expires);
+        }
         event_loop.node_mut().take_work().into_iter().try_for_each(|work| runner.begin(work, lease))?;
         match event_loop.node().end() {
             Some(End::Left) => {
@@ -203,10 +229,41 @@ fn serve(
                 return Ok(());
             }
             Some(end) => return Err(end.into()),
-            None => event_loop.turn(Some(session.poll_timeout().min(TURN_LIMIT)))?,
+            None => event_loop.turn(Some(membership.poll_timeout().min(TURN_LIMIT)))?,
         }
     }
     bail!("the guard has exited")
+}
+
+/// What follows from the configuration for the time when the node is on its own.
+#[derive(Default)]
+struct Policies {
+    configuration: Revision,
+    /// The primitives that may run without a lease.
+    frozen: BTreeSet<String>,
+    is_in_maintenance: bool,
+}
+
+impl Policies {
+    fn allowance(&mut self, site: &Site, manager: &Manager) -> Allowance {
+        let view = manager.view();
+        if view.problem().is_none()
+            && std::mem::replace(&mut self.configuration, view.stored.revision) != view.stored.revision
+        {
+            let protected = || autonomy::protected_primitives(&Situation::new(view, &view.orders));
+            self.frozen = autonomy::wants_freeze(&view.configuration).then(protected).unwrap_or_default();
+            self.is_in_maintenance = autonomy::is_in_maintenance(view, &site.node);
+            if let Err(e) = teardown::store_order(site, &autonomy::stop_order(&view.configuration)) {
+                tracing::warn!("cannot store the order of the stops in `{}`: {e}", site.dir.display());
+            }
+        }
+        let has_resources = manager.held_primitives().next().is_some();
+        Allowance {
+            may_outlive_agent: has_resources && manager.can_outlive_agent(),
+            may_freeze: has_resources && manager.held_primitives().all(|id| self.frozen.contains(id)),
+            is_in_maintenance: self.is_in_maintenance,
+        }
+    }
 }
 
 /// The agent gets the metadata servers with each lease, and stores their addresses.

@@ -1,5 +1,6 @@
 //! Tests agents, fencing, service groups and the lock manager with real processes.
 
+mod disturbances;
 mod fencing;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
@@ -7,6 +8,7 @@ mod fixture;
 mod groups;
 mod ha;
 mod locks;
+mod networks;
 
 use anyhow::{Context, Result};
 use serde_json::Value;

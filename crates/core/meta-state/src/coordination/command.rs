@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::Incarnation;
 use wire::coordination::locks::SpaceId;
-use wire::coordination::{Batch, Epoch, HostId, Lane, NodeIdentity, Timing};
+use wire::coordination::{Batch, Epoch, HostId, Lane, NodeIdentity, Predecessor, Timing};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CoordinationCommand {
@@ -41,6 +41,13 @@ pub enum CoordinationCommand {
         space: SpaceId,
         resources: Vec<String>,
     },
+    /// Starts an epoch in place of one whose agent and programs have exited. The node's HA manager continues.
+    Succeed {
+        identity: NodeIdentity,
+        agent: Incarnation,
+        version: u64,
+        predecessor: Predecessor,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -57,4 +64,6 @@ pub enum NodeChange {
     FinishFence,
     Unfence,
     Remove,
+    /// Like `Fail`, but a node that only stands by is not fenced.
+    Expire,
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use wire::coordination::groups::{GROUPS_MAX, GroupEvent, GroupOp, GroupOptions, MEMBERS_MAX, Member, NAME_MAX, View};
 use wire::coordination::query::{GroupInfo, MemberState, Phase};
-use wire::coordination::{Epoch, HostId, Limit, NodeIdentity, Notice, Owner, Refusal, Reply};
+use wire::coordination::{Epoch, HostId, Limit, NodeIdentity, Notice, Owner, Refusal, Reply, SNAPSHOT_GROUP_PREFIX};
 
 pub(super) struct Caller<'a> {
     pub owner: Owner,
@@ -193,6 +193,19 @@ impl Groups {
 
     pub(super) fn has_members_on(&self, host: HostId) -> bool {
         self.member_hosts().any(|other| other == host)
+    }
+
+    /// Whether the node has a member other than a snapshot server, which its successor fences by itself.
+    pub(super) fn has_member_to_fence_on(&self, host: HostId) -> bool {
+        let groups = self.0.iter().filter(|(name, _)| !name.starts_with(SNAPSHOT_GROUP_PREFIX));
+        groups.flat_map(|(_, group)| &group.entries).any(|entry| entry.member.owner.host == host && entry.has_started())
+    }
+
+    pub(super) fn pids_on(&self, host: HostId) -> impl Iterator<Item = u32> {
+        let entries = self.0.values().flat_map(|group| &group.entries);
+        entries
+            .filter(move |entry| entry.member.owner.host == host && entry.has_started())
+            .map(|entry| entry.member.pid)
     }
 
     pub(super) fn owners(&self) -> impl Iterator<Item = Owner> {

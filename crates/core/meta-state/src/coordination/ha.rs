@@ -5,7 +5,7 @@ use crate::events::{EventRecord, messages};
 use crate::kv::Kv;
 use crate::table::{self, HA, KeyBuf, KeyReader, Row, RowError, prefix_end};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::Incarnation;
 use wire::coordination::HostId;
 use wire::ha::{Change, Configuration, DOCUMENT_MAX, EVENTS_MAX, Edit, Event, Node, NodeState, Plan, Revision, Update};
@@ -18,6 +18,7 @@ const HEAD: u8 = 0;
 const CONFIGURATION: u8 = 1;
 const PLAN: u8 = 2;
 const NODE: u8 = 3;
+const IDLE: u8 = 4;
 
 /// The order of the variants defines their encoding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,6 +33,11 @@ struct Head {
     basis: Revision,
 }
 
+/// Marks a node whose latest report says that it runs nothing.
+#[derive(Serialize, Deserialize)]
+struct Idle;
+
+impl Row for Idle {}
 impl Row for Head {}
 impl Row for Configuration {}
 impl Row for Plan {}
@@ -43,6 +49,7 @@ pub struct HaStore {
     configuration: Configuration,
     plan: Plan,
     nodes: BTreeMap<HostId, Node>,
+    idle: BTreeSet<HostId>,
 }
 
 fn key(part: u8) -> KeyBuf {
@@ -61,6 +68,10 @@ impl HaStore {
                 (Some(NODE), &[a, b, c, d]) => {
                     store.nodes.insert(HostId(u32::from_be_bytes([a, b, c, d])), table::decode(&k, &v)?);
                 }
+                (Some(IDLE), &[a, b, c, d]) => {
+                    let Idle = table::decode(&k, &v)?;
+                    store.idle.insert(HostId(u32::from_be_bytes([a, b, c, d])));
+                }
                 _ => return Err(RowError::new(&k, "malformed key")),
             }
         }
@@ -75,6 +86,10 @@ impl HaStore {
     pub fn manager_of(&self, host: HostId) -> Option<Incarnation> {
         let may_run = |node: &&Node| matches!(node.state, NodeState::Active | NodeState::Lost);
         self.nodes.get(&host).filter(may_run).map(|node| node.manager)
+    }
+
+    pub(super) fn is_idle(&self, host: HostId) -> bool {
+        self.idle.contains(&host)
     }
 
     pub fn is_manager(&self, client: Incarnation) -> bool {
@@ -114,7 +129,13 @@ impl HaStore {
                     self.put(kv, Node { host, name, manager, state, enrolled: revision, revision, reports: 0, report });
                 }
             }
-            HaCommand::Change { manager, change: Change::Report { host, number, ref data, ref events, is_last } } => {
+            HaCommand::Change {
+                manager,
+                change:
+                    ref change @ (Change::Report { host, number, ref data, ref events, .. }
+                    | Change::Idle { host, number, ref data, ref events }),
+            } => {
+                let is_last = matches!(change, Change::Report { is_last: true, .. });
                 let is_next = |node: &&Node| {
                     (node.manager, node.state, node.reports.checked_add(1))
                         == (manager, NodeState::Active, Some(number))
@@ -128,6 +149,10 @@ impl HaStore {
                 let (revision, state) =
                     (self.advance(kv, is_last), if is_last { NodeState::Left } else { NodeState::Active });
                 self.put(kv, Node { host, name, manager, state, enrolled, revision, reports: number, report });
+                if matches!(change, Change::Idle { .. }) {
+                    table::put(kv, &key(IDLE).u32(host.0), &Idle);
+                    self.idle.insert(host);
+                }
             }
             HaCommand::Change { manager, change: Change::Plan { parent, basis, ref data } } => {
                 let active = self.nodes.values().filter(|node| node.state == NodeState::Active);
@@ -169,7 +194,22 @@ impl HaStore {
         }
     }
 
+    /// Ends the enrolment of an idle manager, as its last report would.
+    pub(super) fn dismiss<K: Kv>(&mut self, kv: &mut K, host: HostId) {
+        if let Some(node) = self.nodes.get(&host).filter(|node| node.state == NodeState::Active).cloned() {
+            let revision = self.advance(kv, true);
+            self.put(kv, Node { state: NodeState::Left, revision, ..node });
+        }
+    }
+
+    fn clear_idle<K: Kv>(&mut self, kv: &mut K, host: HostId) {
+        if self.idle.remove(&host) {
+            kv.delete(&key(IDLE).u32(host.0));
+        }
+    }
+
     pub(super) fn remove<K: Kv>(&mut self, kv: &mut K, host: HostId) {
+        self.clear_idle(kv, host);
         if self.nodes.remove(&host).is_some() {
             kv.delete(&key(NODE).u32(host.0));
             self.advance(kv, true);
@@ -185,6 +225,7 @@ impl HaStore {
     }
 
     fn put<K: Kv>(&mut self, kv: &mut K, node: Node) {
+        self.clear_idle(kv, node.host);
         table::put(kv, &key(NODE).u32(node.host.0), &node);
         self.nodes.insert(node.host, node);
     }

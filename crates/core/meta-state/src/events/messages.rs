@@ -234,6 +234,8 @@ messages! {
          group memberships";
     idle_node_failed(node): NodeFailed,
         "node {node} is not responding and its lease has expired; it is not fenced, because it has no locks or groups";
+    standby_node_failed(node): NodeFailed,
+        "node {node} is not responding and its lease has expired; it is not fenced, because it was only standing by";
     node_fence_requested(node): NodeFenced, "an operator is fencing node {node}";
     node_powered_off(node): NodeFenced, "an operator is fencing node {node}, and confirms that it is powered off";
     node_fenced(node): NodeFenced, "node {node} is fenced: it can no longer write, and its locks and groups are released";

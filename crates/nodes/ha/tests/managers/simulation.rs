@@ -15,8 +15,8 @@ use meta_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ClusterId, Incarnation, Layout, MdsId, Nanos, NodeId};
 use wire::Msg;
-use wire::coordination::{BootId, Epoch, HostId, NodeIdentity, Timing};
-use wire::ha::{Edit, HaMsg, Revision};
+use wire::coordination::{BootId, Epoch, HostId, NODE_RECOVERY_LEVEL, NodeIdentity, Timing};
+use wire::ha::{Edit, HaMsg, NodeState, Revision};
 
 /// All times are in milliseconds.
 const STEP: u64 = 20;
@@ -62,6 +62,7 @@ struct Simulation {
     /// Divides the rate of faults and delays.
     calm: u64,
     rules: HaRules,
+    level: u16,
     now: u64,
     is_traced: bool,
     state: State,
@@ -104,6 +105,7 @@ impl Simulation {
             rng: seed,
             calm: [2, 5, 12][(seed % 3) as usize],
             rules,
+            level: if seed % 5 == 3 { wire::ha::HA_LEVEL } else { NODE_RECOVERY_LEVEL },
             now: 0,
             is_traced: std::env::var_os("HA_SEED").is_some(),
             state: State::new(),
@@ -220,7 +222,7 @@ impl Simulation {
         };
         let mds = vec![(MdsId(1), "127.0.0.1:2510".into())];
         self.apply(Command::Init { cluster: ClusterId(1), name: "c".into(), layout, mds, time: 1 });
-        self.apply(Command::FeatureLevel { level: wire::ha::HA_LEVEL });
+        self.apply(Command::FeatureLevel { level: self.level });
         self.edit(None);
         while self.now < END {
             self.now += STEP;
@@ -312,7 +314,12 @@ impl Simulation {
         let now = Nanos::from_millis(self.now);
         match event {
             Event::ToLeader(server, ..) if server != self.leader.0 || !self.has_leader() => {}
-            Event::ToLeader(_, manager, HaMsg::Watch { after }) => self.send_update(manager, after),
+            Event::ToLeader(_, manager, HaMsg::Watch { after }) => {
+                self.send_update(manager, after);
+                if self.level >= NODE_RECOVERY_LEVEL {
+                    self.schedule(Event::ToManager(self.leader.0, manager, HaMsg::Level(self.level)));
+                }
+            }
             Event::ToLeader(server, manager, HaMsg::Change(change)) => {
                 // Some proposals outlive their leader.
                 let needs_leader = (self.below(2) == 0).then_some(server);
@@ -410,8 +417,16 @@ impl Simulation {
         let is_expired = self.now >= self.hosts[host].renewed.max(self.leader.1) + LEASE;
         let is_fencing = self.events.values().any(|event| matches!(event, Event::FinishFence(other) if *other == host));
         if is_online && is_expired {
-            self.change_node(host, NodeChange::Fail);
-            self.schedule(Event::FinishFence(host));
+            self.change_node(
+                host,
+                if self.level < NODE_RECOVERY_LEVEL { NodeChange::Fail } else { NodeChange::Expire },
+            );
+            let is_lost = self.view.nodes.get(&name(host)).is_some_and(|node| node.row.state == NodeState::Lost);
+            if is_lost || self.level < NODE_RECOVERY_LEVEL {
+                self.schedule(Event::FinishFence(host));
+            } else {
+                self.note("failures without a fence", host);
+            }
         } else if is_online && self.is_connected(host) {
             self.hosts[host].renewed = self.now;
         } else if self.is_connected(host) && !is_fencing && self.hosts[host].manager.is_none() {

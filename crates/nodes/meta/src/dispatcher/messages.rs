@@ -17,11 +17,19 @@ use wire::directories::DirectoryMsg;
 use wire::health::HealthMsg;
 use wire::integrity::IntegrityMsg;
 use wire::names::MetaOp;
+use wire::node_relay::NodeRelay;
 use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
 
 impl MetaServer {
     /// Handles a message, unless it has to wait in the backlog.
     pub(super) fn receive(&mut self, from: NodeId, message: Msg, fx: &mut Effects) {
+        match from {
+            NodeId::Client(client) if self.is_leader() => {
+                self.leader.routes.record_direct(self.cx.now, client, &message)
+            }
+            NodeId::Client(client) if self.redirects.relay(&self.cx, client, &message, fx) => return,
+            _ => {}
+        }
         let peers = self.servers.len() + self.cx.state.counts().sessions as usize;
         let admitted = match self.is_leader() {
             true => self.leader.backlog.admit(from, message, peers, !self.budgets.messages.is_spent()),
@@ -46,6 +54,14 @@ impl MetaServer {
                 IntegrityMsg::Event { text } if cx.is_leader() && cx.is_peer(peer) => log.propose_event_line(cx, text),
                 message => self.digests.handle(cx, log, peer, message, fx),
             },
+            (NodeId::Mds(peer), Msg::NodeRelay(NodeRelay { client, message })) if cx.is_peer(peer) => {
+                let message = message.into();
+                if cx.other_leader() == Some(peer) {
+                    fx.send.push((NodeId::Client(client), message));
+                } else if cx.is_leader() && leader.routes.accept(cx.now, client, peer, &message) {
+                    self.route(NodeId::Client(client), message, fx);
+                }
+            }
             (_, Msg::Ha(message)) => leader.watchers.handle(cx, log, members, from, *message, fx),
             (_, Msg::Admin(message)) => self.route_admin(from, *message, fx),
             (_, Msg::ToMds(ToMds::Death { node, incarnation })) => self.route_death(node, incarnation, fx),
@@ -367,6 +383,7 @@ impl MetaServer {
                 // A client's id is never used again after it has exited.
                 self.cx.features.remove(&node);
                 self.origins.forget(client);
+                self.redirects.forget(client);
                 self.leader.coordinator.disconnected(&self.cx.state, client);
                 self.leader.sessions.disconnected(&self.cx, client);
             }

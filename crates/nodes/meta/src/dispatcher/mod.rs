@@ -29,6 +29,7 @@ use crate::nodes::Coordinator;
 use crate::observations::Observations;
 use crate::permissions::Reserved;
 use crate::recovery::Recovery;
+use crate::relays::{Redirects, Routes};
 use crate::reporting::{Monitor, Reporter};
 use crate::risks::{Cluster, RiskAssessor};
 use crate::salvage::Salvage;
@@ -65,6 +66,7 @@ pub struct MetaServer {
     volume_events: EventBudget,
     quota_warnings: QuotaWarnings,
     origins: Origins,
+    redirects: Redirects,
     recovery: Recovery,
     risks: RiskAssessor,
     monitor: Monitor,
@@ -81,6 +83,7 @@ pub struct MetaServer {
 #[derive(Default)]
 struct Leader {
     backlog: Backlog,
+    routes: Routes,
     pressure: Pressure,
     hold: Hold,
     sessions: Sessions,
@@ -136,6 +139,7 @@ impl MetaServer {
             observations: Observations::default(),
             servers: ChunkServers::default(),
             volume_events: EventBudget::default(),
+            redirects: Redirects::default(),
             quota_warnings: QuotaWarnings::default(),
             origins: Origins::default(),
             recovery: Recovery::default(),
@@ -293,6 +297,14 @@ impl MetaServer {
         leases.sweep_shares(|ino| takeovers.all_in(ino).next().is_some());
         self.origins.record_missing(&self.cx, &mut self.log, sessions);
         self.nodes().sweep(fx);
+        if let Some((node, via)) =
+            self.leader.routes.sweep(&self.cx, |id| self.log.raft().membership().voters.contains(&id))
+        {
+            self.log.note(format!(
+                "node {node} cannot reach this server, so the leadership moves to metadata server {via}"
+            ));
+            self.log.transfer_leadership(via);
+        }
         self.clients().sweep(fx);
 
         let MetaServer { cx, log, servers, leader, .. } = self;
@@ -393,6 +405,7 @@ impl Node for MetaServer {
             self.clients().notify_all(fx);
         }
         self.log.flush_notes(fx);
+        self.leader.routes.divert(fx);
         let has_work = self.budgets.is_any_spent() || self.leader.takeovers.has_new();
         self.resume_at = if has_work { self.cx.now + Nanos(1) } else { Nanos::NEVER };
         self.budgets = Budgets::new(self.cx.options.turn_budget);

@@ -25,9 +25,10 @@ use streams::{Admission, Streams};
 use types::{Incarnation, Nanos, NodeId};
 use wire::coordination::query::NodeState;
 use wire::coordination::{
-    Batch, COORDINATION_LEVEL, CoordinationMsg, Epoch, HostId, JoinRefusal, Lane, NODES_MAX, NodeIdentity, PerLane,
-    Timing,
+    Batch, COORDINATION_LEVEL, CoordinationMsg, Epoch, HostId, JoinRefusal, Lane, NODE_RECOVERY_LEVEL, NODES_MAX,
+    NodeIdentity, PerLane, Predecessor, Timing,
 };
+use wire::hello::Features;
 use wire::settings::{FAILOVER_BUDGET, GROUP_FIRST_PORT, GROUP_LAST_PORT};
 
 /// The interval between requests for a confirmation of the leadership, while messages wait for one.
@@ -96,7 +97,7 @@ impl NodeHandler<'_> {
                     return;
                 }
             }
-            CoordinationMsg::Join { .. } | CoordinationMsg::Query(_) => {}
+            CoordinationMsg::Join { .. } | CoordinationMsg::Succeed { .. } | CoordinationMsg::Query(_) => {}
             _ => return,
         }
         let waiting = &mut self.coordinator.unconfirmed;
@@ -125,7 +126,10 @@ impl NodeHandler<'_> {
                 CoordinationMsg::Heartbeat { host, epoch, stamp, .. } => {
                     self.grant_lease(client, host, epoch, stamp, fx)
                 }
-                CoordinationMsg::Join { identity, after, stamp } => self.join(client, identity, after, stamp, fx),
+                CoordinationMsg::Join { identity, after, stamp } => self.join(client, identity, after, stamp, None, fx),
+                CoordinationMsg::Succeed { identity, after, stamp, predecessor } => {
+                    self.join(client, identity, after, stamp, Some(predecessor), fx)
+                }
                 CoordinationMsg::Query(query) => send(client, CoordinationMsg::Answer(self.answer(query, fx)), fx),
                 _ => {}
             }
@@ -147,7 +151,16 @@ impl NodeHandler<'_> {
         }
     }
 
-    fn join(&mut self, agent: Incarnation, identity: NodeIdentity, after: Epoch, stamp: Nanos, fx: &mut Effects) {
+    /// `exited` is the predecessor whose processes the agent has found to be gone.
+    fn join(
+        &mut self,
+        agent: Incarnation,
+        identity: NodeIdentity,
+        after: Epoch,
+        stamp: Nanos,
+        exited: Option<Predecessor>,
+        fx: &mut Effects,
+    ) {
         let (state, timing) = (self.cx.state.coordination(), self.configured_timing());
         let liveness = &self.coordinator.liveness;
         let decision = match state.nodes.by_name(&identity.name) {
@@ -164,10 +177,25 @@ impl NodeHandler<'_> {
             Some((host, node)) if node.is_online() && liveness.is_responding(host, timing, self.cx.now) => {
                 Err(node.identity.addresses.first().map_or(JoinRefusal::PreviousLease, |a| JoinRefusal::NameInUse(*a)))
             }
-            Some((host, node)) if node.is_online() && state.has_holdings(host) => Err(JoinRefusal::PreviousLease),
+            Some((host, node)) if node.is_online() && state.has_holdings(host) => {
+                let is_possible = self.cx.state.feature_level() >= NODE_RECOVERY_LEVEL
+                    && self.cx.client_supports(agent, Features::NODE_RECOVERY)
+                    && !liveness.is_condemned(host);
+                match is_possible.then(|| state.predecessor(self.cx.state.kv(), &identity)).flatten() {
+                    Some(predecessor) if exited.as_ref() == Some(&predecessor) => {
+                        let command =
+                            CoordinationCommand::Succeed { identity, agent, version: node.version, predecessor };
+                        self.propose(command, OnApply::Nothing);
+                        return;
+                    }
+                    Some(predecessor) => return send(agent, CoordinationMsg::Predecessor(predecessor), fx),
+                    None => Err(JoinRefusal::PreviousLease),
+                }
+            }
             Some((_, node)) => Ok(node.version),
         };
         match decision {
+            Ok(_) if exited.is_some() => send(agent, CoordinationMsg::JoinRefused(JoinRefusal::PreviousLease), fx),
             Ok(version) => {
                 let command = CoordinationCommand::Join { identity, agent, version, timing, after };
                 self.propose(command, OnApply::Nothing);
@@ -280,9 +308,11 @@ impl NodeHandler<'_> {
         {
             self.on_timing_bound_applied();
         }
+        let change =
+            if self.cx.state.feature_level() < NODE_RECOVERY_LEVEL { NodeChange::Fail } else { NodeChange::Expire };
         for (host, version) in failed {
             let is_new = !self.coordinator.liveness.is_condemned(host);
-            if is_new && self.propose_change(host, version, NodeChange::Fail) {
+            if is_new && self.propose_change(host, version, change) {
                 self.coordinator.liveness.condemn(host);
             }
         }

@@ -5,6 +5,7 @@ use crate::sessions::Sessions;
 use meta_state::{EventRecord, ROOT, State, messages};
 use types::{InodeId, Nanos, SessionId};
 use wire::LeaseKind;
+use wire::coordination::SNAPSHOT_GROUP_PREFIX;
 use wire::coordination::query::NodeState;
 use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
@@ -95,7 +96,7 @@ pub(super) fn answer(state: &State, sessions: &Sessions, now: Nanos, query: Stor
 }
 
 fn summary(state: &State, name: Vec<u8>, ino: InodeId) -> StoreSummary {
-    let group = state.coordination().groups.get(&format!("csnap/{}", String::from_utf8_lossy(&name)));
+    let group = state.coordination().groups.get(&format!("{SNAPSHOT_GROUP_PREFIX}{}", String::from_utf8_lossy(&name)));
     let active = group.and_then(|group| {
         let (owner, epoch) = group.active?;
         group.members.into_iter().find(|(member, _)| member.owner == owner).map(|(member, _)| (member.node, epoch))

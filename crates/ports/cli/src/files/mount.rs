@@ -1,5 +1,6 @@
 //! `mount`: mounts the cluster as a FUSE file system.
 
+mod after_fence;
 mod cache;
 mod dropped_options;
 mod guard;
@@ -12,7 +13,7 @@ use connect::link::{Link, MountOptions};
 use daemon::observe::{Observer, Ports};
 use daemon::{logging, notify};
 use fuse::options::{self, Cache, MountFlags, Options};
-use mount::serve::{ServeConfig, serve};
+use mount::serve::{ServeConfig, ServeError, serve};
 use mount::{Cache as Caching, Settings};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -350,7 +351,12 @@ fn run(a: &MountArgs, mut w: MountConfig, ready: impl FnOnce(Incarnation)) -> Re
     });
     let pages = w.settings.cache != Caching::None;
     let link_options = MountOptions { page_cache: pages, shared_writes: !pages, wait_for_space: w.wait_for_space };
-    let mut link = Link::open_mount(&w.at, CONNECT_TIMEOUT, link_options, &std::path::absolute(&w.point)?)?;
+    let remount = after_fence::Remount::new(&w.at, &w.point, w.options.flags)?;
+    let link = Link::open_mount(&w.at, CONNECT_TIMEOUT, link_options, &std::path::absolute(&w.point)?);
+    if let Some(failure) = after_fence::earlier_failure().filter(|_| link.is_err()) {
+        remount.follow(&failure, &|| false)?;
+    }
+    let mut link = link?;
     if let Some(path) = &w.subdirectory {
         match crate::files::fs::attributes(&mut link, path) {
             Ok(attr) if attr.kind == FileKind::Dir => w.settings.subdirectory = Some(attr.ino),
@@ -388,6 +394,9 @@ fn run(a: &MountArgs, mut w: MountConfig, ready: impl FnOnce(Incarnation)) -> Re
         stop: &stop,
         on_turn: &mut on_iteration,
     };
-    serve(event_loop, plan, || ready(me))?;
-    Ok(())
+    let result = serve(event_loop, plan, || ready(me));
+    if let Err(ServeError::Loop(net::LoopError::Node(failure))) = &result {
+        remount.follow(failure, &stop)?;
+    }
+    Ok(result?)
 }

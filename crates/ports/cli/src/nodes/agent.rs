@@ -6,6 +6,7 @@ pub use services::base_command;
 
 use agent::{Agent, AgentConfig, AgentRules, Clearance};
 use agentd::Server;
+use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::{ClusterSpec, own_address};
 use connect::node::{self, SocketPath};
@@ -39,8 +40,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 `systemctl enable --now pstorage-agent` runs it as a service. The first start stores the node's name in clusters/NAME/node in the
 configuration directory. The agent waits for the cluster as long as it takes.
 
-On SIGTERM the agent asks its programs to finish, and leaves the cluster. If it is killed or cut off while they hold locks or
-are members of groups, the cluster fences the node: all mounts and gateways on this host exit.")]
+On SIGTERM the agent moves its HA resources away, asks its programs to finish, and leaves the cluster. If it is cut off while they
+hold locks or run resources, or is killed and not started again within two seconds, the cluster may fence the node: all mounts and
+gateways on this host exit.")]
 pub struct AgentArgs {
     /// An address at which other nodes reach this one's services. Defaults to those that lead to the metadata servers.
     #[arg(short, long, value_name = "ADDR", value_parser = input::address::ip, value_delimiter = ',')]
@@ -54,6 +56,9 @@ pub struct AgentArgs {
     /// Do not start the HA manager. The node runs no HA resources, unless `ha-manager` is started separately.
     #[arg(long)]
     no_ha: bool,
+    /// Take SIGINT for the start of a restart: exit, and leave the HA resources running for the next agent.
+    #[arg(long)]
+    restart_on_interrupt: bool,
     /// Stop when the parent process exits.
     #[arg(long)]
     exit_with_parent: bool,
@@ -78,6 +83,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     daemon::stop_with_parent(a.exit_with_parent)?;
     host::open_files::raise_limit();
     let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    let interrupt = Caught::install(signals::INTERRUPT).context("failed to install signal handlers")?;
     match &a.log {
         Some(path) => logging::log_to_file(Some(path))?,
         None => logging::log_as_server("agent".into()),
@@ -97,6 +103,7 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
     let manager = ["ha-manager"].into_iter().chain(a.simulated.then_some("--simulated")).map(Into::into);
     let services = NodeServices::start(at, &identity.name, (!a.no_ha).then(|| manager.collect()))?;
     let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
+    let handover = ha_exec::Handover::new(cluster, &identity.name, incarnation)?;
     let mds = found.mds.iter().map(|(id, _)| *id).collect();
     let agent = Agent::new(AgentConfig { incarnation, identity, mds, rules: AgentRules::ALL }, host::clock::now());
     let mut config = LoopConfig::new(Hello::new(found.cluster, cluster, NodeId::Client(incarnation), incarnation));
@@ -114,6 +121,9 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
             Some(_) => Clearance::Pending,
             None => leftovers.describe().map_or(Clearance::Granted, Clearance::Refused),
         });
+        if agent.unconfirmed_predecessor().is_some_and(|predecessor| handover.can_succeed(predecessor)) {
+            agent.confirm_predecessor();
+        }
         server.turn(TURN_LIMIT)?;
         watchdog.tick();
         observer.tick(&mut server.event_loop);
@@ -137,10 +147,22 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
             ),
             None if stop.is_set() && !agent.is_stopping() => {
                 notify::stopping();
+                if a.restart_on_interrupt && interrupt.take() {
+                    handover.request();
+                }
                 services.stop();
                 agent.stop(now);
                 server.event_loop.apply(Effects::default());
             }
+            // The program that is left is the manager.
+            None if agent.is_stopping() && handover.is_accepted() => {
+                if agent.remaining_programs() <= 1 {
+                    tracing::info!("exiting, and leaving the HA resources running for the next agent");
+                    return Ok(());
+                }
+            }
+            // The resources get the time that their stops need.
+            None if agent.is_stopping() && leftovers.describe().is_some() => agent.postpone_stop(now),
             None => {}
         }
     }

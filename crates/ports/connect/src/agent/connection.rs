@@ -25,11 +25,12 @@ pub(super) struct Connection {
     output: Vec<u8>,
     /// Why the connection has ended.
     end: Option<String>,
+    pub was_closed_by_agent: bool,
 }
 
 impl Connection {
     pub fn new(socket: UnixStream) -> Connection {
-        Connection { socket, input: vec![], decoded: 0, output: vec![], end: None }
+        Connection { socket, input: vec![], decoded: 0, output: vec![], end: None, was_closed_by_agent: false }
     }
 
     /// Returns the node's name too.
@@ -85,7 +86,7 @@ impl Connection {
             }
             let mut rest = &self.input[self.decoded..];
             match local::decode(&mut rest) {
-                Ok(Some(FromAgent::Closed(reason))) => self.end = Some(reason),
+                Ok(Some(FromAgent::Closed(reason))) => (self.end, self.was_closed_by_agent) = (Some(reason), true),
                 Ok(Some(message)) => {
                     self.decoded = self.input.len() - rest.len();
                     return Ok(Some(message));

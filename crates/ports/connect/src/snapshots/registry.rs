@@ -21,7 +21,7 @@ pub use wire::volume::SERVICES_DIRECTORY;
 pub const CANNOT_OPEN: &str = "cannot open the store";
 
 pub fn group_name(store: StoreId) -> String {
-    format!("csnap/{store}")
+    format!("{}{store}", wire::coordination::SNAPSHOT_GROUP_PREFIX)
 }
 
 /// What the latest server of a store has published. Sizes are in bytes.

@@ -1,20 +1,26 @@
 //! The built-in agent for a virtual IP address. The kernel removes the address unless the node's lease keeps renewing it.
 
 use super::netlink::{self, Assignment, Link};
-use super::{OnChange, Outcome, announce, lock, misconfigured, required};
+use super::{OnChange, Outcome, announce, duplicates, lock, misconfigured, required};
+use crate::command::{deadline, time_until};
 use ha::work::{Call, CallResult};
+use ha_policy::model::value::parse_bool;
 use ha_policy::model::{ReturnCode, Task};
 use host::clock;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Once};
+use std::time::Duration;
 use types::Nanos;
 use wire::coordination::local::Lease;
 
 const RENEWAL_INTERVAL: Nanos = Nanos::from_millis(200);
 /// An address is announced at its start and with this many renewals, because a packet may be lost.
 const ANNOUNCEMENTS: u32 = 8;
+/// How long an address may stay in use before its start fails. The kernel of a frozen node removes one a little late.
+const DUPLICATE_WAIT: Duration = Duration::from_secs(2);
+const DUPLICATE_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Active {
     assignment: Assignment,
@@ -96,6 +102,10 @@ impl Addresses {
         let active = state.active.get(&call.resource.name).map(|active| active.assignment);
         match (&call.task, active) {
             (Task::Start, None) => {
+                // The other addresses have to be renewed meanwhile.
+                drop(state);
+                require_unused(call, choose(call, ip)?)?;
+                state = lock(&self.state);
                 let (assignment, link) = choose(call, ip)?;
                 let mut active = Active { assignment, mac: link.mac, announcements_left: 1 + ANNOUNCEMENTS };
                 let seconds = lifetime(state.lease).ok_or_else(|| CallResult::error("the node's lease has lapsed"))?;
@@ -107,9 +117,10 @@ impl Addresses {
                 state.active.remove(&call.resource.name);
                 assignment.remove().map_err(failed)?;
             }
-            // An earlier worker has assigned it. Anything with a longer life belongs to the host.
+            // An earlier worker has assigned it. A permanent one belongs to the host.
             (Task::Stop, None)
-                if !state.active.values().any(|active| active.assignment.ip == ip)
+                if call.is_held
+                    && !state.active.values().any(|active| active.assignment.ip == ip)
                     && state.lease == Lease::default() =>
             {
                 let all = netlink::addresses().map_err(failed)?;
@@ -132,6 +143,29 @@ impl Addresses {
         let watch = move || netlink::watch_links(|| lock(&state).active.keys().for_each(|name| on_change(name)));
         // The monitor finds a failure without it, only later.
         let _ = std::thread::Builder::new().name("links".into()).spawn(watch);
+    }
+}
+
+fn require_unused(call: &Call, (assignment, link): (Assignment, Link)) -> Result<(), CallResult> {
+    let is_wanted = call.resource.parameter("check_duplicates").and_then(parse_bool).unwrap_or(true);
+    let Some(mac) = link.mac.filter(|_| is_wanted) else { return Ok(()) };
+    let (ip, until) = (assignment.ip, deadline(DUPLICATE_WAIT));
+    loop {
+        match duplicates::is_in_use(&assignment, mac) {
+            Ok(true) if time_until(until).is_zero() => {
+                let reason = format!(
+                    "another host on {} has the address {ip}; remove it there, or choose an unused one",
+                    link.name
+                );
+                return Err(CallResult::failure(ReturnCode::INVALID_PARAMETER, reason));
+            }
+            Ok(true) => std::thread::sleep(DUPLICATE_INTERVAL),
+            Ok(false) => return Ok(()),
+            Err(e) => {
+                tracing::warn!("cannot ask whether another host has the address {ip}: {e}");
+                return Ok(());
+            }
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use super::netlink::Assignment;
 use rustix::net::{self, AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
@@ -17,9 +17,13 @@ pub fn send(assignment: &Assignment, mac: [u8; 6]) -> io::Result<()> {
 }
 
 fn arp(link: u32, ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<()> {
-    // Ethernet, IPv4, the lengths of their addresses, and "request".
-    let packet = [&[0, 1, 8, 0, 6, 4, 0, 1][..], &mac, &ip.octets(), &[0; 6], &ip.octets()].concat();
     let socket = net::socket_with(AddressFamily::PACKET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    broadcast_arp(&socket, link, mac, ip, ip)
+}
+
+pub fn broadcast_arp(socket: &OwnedFd, link: u32, mac: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> io::Result<()> {
+    // Ethernet, IPv4, the lengths of their addresses, and "request".
+    let packet = [&[0, 1, 8, 0, 6, 4, 0, 1][..], &mac, &sender.octets(), &[0; 6], &target.octets()].concat();
     let broadcast = libc::sockaddr_ll {
         sll_family: libc::AF_PACKET as u16,
         sll_protocol: (libc::ETH_P_ARP as u16).to_be(),
@@ -41,6 +45,12 @@ fn arp(link: u32, ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<()> {
 fn advertise(link: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<()> {
     // Type 136 with the override flag, and the option "target link-layer address". The kernel adds the checksum.
     let packet = [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat();
+    net::sendto(icmpv6_socket()?, &packet, SendFlags::DONTWAIT, &SocketAddrV6::new(ALL_NODES, 0, 0, link))?;
+    Ok(())
+}
+
+/// Returns a socket for neighbour discovery, whose messages must have the highest hop limit.
+pub fn icmpv6_socket() -> io::Result<OwnedFd> {
     let socket = net::socket_with(AddressFamily::INET6, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::ICMPV6))?;
     let hops: libc::c_int = 255;
     let (value, length) = ((&raw const hops).cast(), size_of_val(&hops) as libc::socklen_t);
@@ -52,6 +62,5 @@ fn advertise(link: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     sockopt::set_ipv6_multicast_loop(&socket, false)?;
-    net::sendto(&socket, &packet, SendFlags::DONTWAIT, &SocketAddrV6::new(ALL_NODES, 0, 0, link))?;
-    Ok(())
+    Ok(socket)
 }

@@ -14,6 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
+use types::Nanos;
 
 /// The variable by which the processes of a service are found once their keeper is gone.
 const MARKER: &str = "PSTORAGE_HA_SERVICE";
@@ -38,6 +39,8 @@ impl Keeper {
 pub struct Processes {
     keepers: Mutex<BTreeMap<String, Arc<Keeper>>>,
     on_change: OnChange,
+    /// Without it, a keeper that loses this process stops its service at once.
+    deadline: Option<keeper::Deadline>,
 }
 
 fn marker(site: &Site, call: &Call) -> String {
@@ -55,7 +58,11 @@ fn describe(status: Option<ExitStatus>) -> String {
 
 impl Processes {
     pub fn new(on_change: OnChange) -> Processes {
-        Processes { keepers: Mutex::default(), on_change }
+        Processes { keepers: Mutex::default(), on_change, deadline: keeper::Deadline::new().ok() }
+    }
+
+    pub fn set_deadline(&self, time: Nanos) {
+        self.deadline.iter().for_each(|deadline| deadline.set(time));
     }
 
     pub fn call(&self, site: &Site, builtin: Builtin, call: &Call) -> Outcome {
@@ -75,7 +82,8 @@ impl Processes {
         let mut command = site.manager(&format!("--keeper={}", std::process::id()));
         command.arg(format!("--grace={}", resource.stop_timeout.0 / 4 * 3));
         command.arg(format!("--directory={}", resource.parameter("directory").unwrap_or("/"))).arg("--").args(words);
-        command.env(MARKER, marker(site, call)).stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
+        let deadline = self.deadline.as_ref().map_or_else(Stdio::null, keeper::Deadline::share);
+        command.env(MARKER, marker(site, call)).stdin(deadline).stdout(Stdio::piped()).process_group(0);
         let failed = |e: std::io::Error| CallResult::error(format!("failed to start a process: {e}"));
         let mut child = command.spawn().map_err(failed)?;
         let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).map_err(|e| failed(e.into()))?;
@@ -168,9 +176,16 @@ fn end_strays(variable: &str, until: Instant) -> bool {
         };
         std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(pid_of).collect::<Vec<Pid>>()
     };
-    let kill_at = command::deadline(STRAY_GRACE).min(until);
+    let is_keeper = |pid: &&Pid| {
+        let words = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).unwrap_or_default();
+        words.split(|byte| *byte == 0).any(|word| word.starts_with(b"--keeper="))
+    };
     let mut pids = find();
-    pids.iter().for_each(|pid| _ = kill_process(*pid, Signal::TERM));
+    // The keeper of an earlier worker passes the signal on, and knows how long the service may take.
+    let keepers: Vec<Pid> = pids.iter().filter(is_keeper).copied().collect();
+    let (signalled, kill_at) =
+        if keepers.is_empty() { (&pids, command::deadline(STRAY_GRACE).min(until)) } else { (&keepers, until) };
+    signalled.iter().for_each(|pid| _ = kill_process(*pid, Signal::TERM));
     while !pids.is_empty() {
         if time_until(kill_at).is_zero() {
             pids.iter().for_each(|pid| _ = kill_process(*pid, Signal::KILL));

@@ -42,6 +42,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "an agent is killed and restarted at once, while its programs keep running",
             agent_restarts,
         ),
+        ("node-path-broken", "an agent reaches every metadata server but the leader, and keeps its lease", path_broken),
         ("node-agent-stops", "an agent stops cleanly, and its node is not fenced", agent_stops),
         (
             "node-fence-needs-storage",
@@ -188,6 +189,22 @@ fn agent_restarts(mutant: Option<&str>) -> Result<(), String> {
     hosts.world.kill(agent);
     hosts.world.start_later(agent, 20 * MS);
     hosts.run_until("a new epoch", 6 * S, |hosts| hosts.node_row(0).map(|row| row.epoch) > before)?;
+    hosts.finish()
+}
+
+fn path_broken(mutant: Option<&str>) -> Result<(), String> {
+    let mut hosts = with_members(mutant, false)?;
+    let (agent, epoch) = (hosts.nodes[0].agent, hosts.node_row(0).map(|row| row.epoch));
+    let leader = hosts.leader().ok_or("there is no leader")?;
+    let is_broken = move |ends| ends == (agent, leader) || ends == (leader, agent);
+    let rule =
+        hosts.world.add_rule(Box::new(move |m| if is_broken((m.from, m.to)) { Verdict::Drop } else { Verdict::Pass }));
+    hosts.run_until("another leader", 20 * S, |hosts| hosts.leader().is_some_and(|now| now != leader))?;
+    hosts.run_for(6 * S)?;
+    if !hosts.is_in_state(0, NodeState::Online) || hosts.node_row(0).map(|row| row.epoch) != epoch {
+        return Err("node 0 has lost its lease".into());
+    }
+    hosts.world.remove_rule(rule);
     hosts.finish()
 }
 

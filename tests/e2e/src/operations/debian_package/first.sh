@@ -98,19 +98,31 @@ must 3 "inactive" systemctl is-active clock
 must 1 "" test -e /run/marker
 must 0 "" systemctl start pstorage-ha
 expect_restart clock 0
-# The resources end with a killed agent, and return with the next one. A node without locks needs no fence for that.
+# The next agent adopts the resources of one that is restarted or killed.
 kill_agent() {
-	old_agent=$(server pstorage-agent) old=$(server clock)
+	old_agent=$(server pstorage-agent)
 	kill -9 "$old_agent"
 	expect_restart pstorage-agent "$old_agent"
-	expect_restart clock "$old"
 }
+expect_adoptions() {
+	for _ in $(seq 600); do
+		[ "$(journalctl -u pstorage-ha | grep -c "has adopted")" -lt "$1" ] || break
+		sleep 0.1
+	done
+	must 0 "" test "$(journalctl -u pstorage-ha | grep -c "has adopted") $(server clock)" = "$1 $clock"
+}
+must 0 "running" pstorage ha start both
+clock=$(server clock)
+must 0 "" systemctl restart pstorage-agent
+expect_adoptions 1
 must 0 "" systemctl stop pstorage-iscsi@store
 kill_agent
+expect_adoptions 2
 must 0 "" sh -c '! pstorage get-event --kind node-fenced | grep "is fenced"'
-# The iSCSI gateway holds locks, so now the node is fenced, and systemd must not restart any gateway.
+# The iSCSI gateway holds locks and outlives the agent, so now the node is fenced, and systemd must not restart any gateway.
 must 0 "" systemctl start pstorage-iscsi@store
 kill_agent
+expect_restart clock "$clock"
 must 0 "is fenced" pstorage get-event --kind node-fenced
 for gateway in $gateways; do
 	for _ in $(seq 600); do
@@ -120,9 +132,8 @@ for gateway in $gateways; do
 	must 0 "77" systemctl show -p ExecMainStatus --value "$gateway"
 	must 3 "failed" systemctl is-active "$gateway"
 done
-must 1 "not connected" cat /mnt/testcl/test
-must 0 "" umount /mnt/testcl
-must 0 "" mount /mnt/testcl
+# The node has run its resources again, so its mount is back.
+must 0 "" ls /mnt/testcl
 must 0 "" systemctl start $gateways
 gateways_serve
 

@@ -6,7 +6,7 @@ use meta_state::{Kv, RestoreRequest, State};
 use wire::coordination::query::NodeState;
 use wire::coordination::{Epoch, Origin};
 
-fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
+pub(super) fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
         std::fs::write(&path, bytes).unwrap();

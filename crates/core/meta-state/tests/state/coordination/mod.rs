@@ -3,6 +3,7 @@
 mod fencing;
 mod format;
 mod groups;
+mod holdings;
 mod queues;
 mod tables;
 

@@ -21,6 +21,7 @@ use wire::coordination::query::{Answer, Query};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(100);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
+const HA_MANAGER: &str = "HA manager";
 
 /// A kind of service.
 struct Source {
@@ -78,8 +79,15 @@ fn supervise(at: ClusterSpec, updates: &Receiver<Update>) {
         match updates.recv_timeout(if supervisor.is_idle() { Duration::MAX } else { SUPERVISION_INTERVAL }) {
             Ok(update) if !is_stopping => {
                 is_stopping = update.is_none();
+                // The manager learns of the stop through its session, and may stay for the next agent.
+                if is_stopping {
+                    supervisor.release(HA_MANAGER);
+                }
                 let mut wanted = update.unwrap_or_default();
-                wanted.values_mut().for_each(|arguments| arguments.push("--exit-with-parent".into()));
+                for (name, arguments) in &mut wanted {
+                    let as_manager = || format!("--agent={}", std::process::id());
+                    arguments.push(if name == HA_MANAGER { as_manager().into() } else { "--exit-with-parent".into() });
+                }
                 supervisor.set_wanted(wanted);
             }
             Err(RecvTimeoutError::Disconnected) => return,
@@ -117,7 +125,7 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
         let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| ha::manager::is_wanted(at, leader));
         let manager = ha_manager.take_if(is_wanted);
         if result.as_ref().ok() != Some(&false) || manager.is_some() {
-            known.extend(manager.map(|command| (None, Services::from([("HA manager".into(), command)]))));
+            known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
             _ = updates.send(Some(known.iter().flat_map(|(_, services)| services.clone()).collect()));
         }
         if let Some(e) = result.as_ref().err().filter(|_| !has_failed) {

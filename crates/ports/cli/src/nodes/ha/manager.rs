@@ -32,6 +32,8 @@ pub struct HaManager {
     #[arg(long, hide = true)]
     simulated: bool,
     #[arg(long, hide = true)]
+    agent: Option<i32>,
+    #[arg(long, hide = true)]
     worker: Option<i32>,
     #[arg(long, hide = true)]
     clean_up: bool,
@@ -59,7 +61,7 @@ pub fn run(at: &ClusterSpec, a: &HaManager) -> Result<ExitCode> {
         Some(guard) => worker::run(&site, guard),
         None if a.clean_up => guard::clean_up(&site),
         None if a.resign => resignation::send(&site),
-        None => guard::run(&site, a.watchdog.clone().or_else(default_watchdog)),
+        None => guard::run(&site, a.watchdog.clone().or_else(default_watchdog), a.agent),
     }?;
     Ok(ExitCode::SUCCESS)
 }
