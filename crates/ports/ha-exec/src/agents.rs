@@ -11,6 +11,7 @@ pub(crate) mod mounts;
 mod netlink;
 mod process;
 mod script;
+mod stalls;
 mod systemd;
 
 use crate::Site;

@@ -1,21 +1,22 @@
 //! The built-in agent for a file system on a volume or on any block device. Its monitor also reads from the device.
 
 use super::mounts::{self, Mount};
-use super::{OnChange, Outcome, duration, lock, misconfigured, required, watch_exit};
+use super::{OnChange, Outcome, duration, lock, misconfigured, required, stalls, watch_exit};
 use crate::Site;
 use crate::command::{self, time_until};
 use blockdev::{Mapping, State, Target};
 use connect::leader::Leader;
-use connect::monitor::{Connection, Monitor};
+use connect::monitor::Connection;
 use ha::work::{Call, CallResult};
 use ha_policy::model::{ExecutionStatus, ReturnCode, Task};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
-use types::NodeId;
 use wire::volume::VolumeMsg;
 
 /// The processes that keep a mount busy get SIGTERM, and SIGKILL after this long.
@@ -24,9 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const DETACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A volume is formatted only if this many bytes at its start are zero.
 const BLANK_BYTES: &str = "1048576";
-
-/// The most chunk servers that are tried to find out whether this host is cut off.
-const SAMPLED_SERVERS: usize = 64;
+const CUT_OFF: &str = "this host reaches none of the chunk servers";
 
 pub struct Filesystems {
     /// With the call that found each mounted.
@@ -142,6 +141,11 @@ impl Filesystems {
         let (mounted, on_change) = (self.mounted.clone(), self.on_change.clone());
         let watch = move || mounts::watch(|| lock(&mounted).keys().for_each(|name| on_change(name)));
         self.watcher.call_once(|| _ = std::thread::Builder::new().name("mounts".into()).spawn(watch));
+        if let Some(device) = mapping.as_ref().and_then(|mapping| device_number(mapping.device.as_ref()?)) {
+            let (mounted, on_change, name) = (self.mounted.clone(), self.on_change.clone(), name.to_owned());
+            let watch = move || stalls::watch(device, || lock(&mounted).contains_key(&name), || on_change(&name));
+            _ = std::thread::Builder::new().name("device".into()).spawn(watch);
+        }
         if let Some(Ok(daemon)) = mapping.as_ref().and_then(daemon_of).map(|pid| pidfd_open(pid, PidfdFlags::empty())) {
             watch_exit("mapping", daemon, name, &self.on_change);
         }
@@ -216,44 +220,41 @@ impl Filesystem<'_> {
             "status=none",
         ]);
         let is_stuck = command::is_lingering(&read);
-        let result =
-            if is_stuck { Err("an earlier read has not ended".into()) } else { command::check(&mut read, self.until) };
+        let result = if is_stuck { Err("an earlier read has not ended".into()) } else { self.read(&mut read) };
         let Err(reason) = result else { return Ok(CallResult::OK) };
         if matches!(self.source, Source::Volume(_)) && (is_stuck || time_until(self.until).is_zero()) {
-            if self.is_cluster_blocked() {
+            if stalls::is_cluster_blocked(self.site) {
                 return Ok(CallResult::OK);
             } else if self.call.interval.0 > 0 && !self.call.is_left_after_failure() {
                 // The processes that wait for the volume could not be stopped otherwise.
-                let until = command::deadline(DETACH_TIMEOUT);
-                let _ = Filesystem { until, point: PathBuf::new(), ..*self }.detach("it cannot be read");
+                let _ = self.detach_now("it cannot be read");
             }
         }
         Err(hard(format!("cannot read from the storage: {reason}")))
     }
 
-    /// Whether I/O waits for servers that are down, while this host reaches the others. No host would do better then.
-    fn is_cluster_blocked(&self) -> bool {
-        let Ok(mut monitor) = Monitor::open(&self.site.at, Duration::ZERO) else { return false };
-        let report = monitor.poll().ok().map(|snapshot| snapshot.report).filter(|r| r.current && r.blocked > 0);
-        let Some((report, cluster)) = report.zip(monitor.cluster()) else { return false };
-        let alive = report.cs.iter().filter(|server| server.alive).take(SAMPLED_SERVERS);
-        let servers: Vec<_> = alive
-            .filter_map(|server| {
-                Some((server.id, monitor.addresses_of(NodeId::Cs(server.id), server.addr.parse().ok()?)))
-            })
-            .collect();
+    /// Runs a read. A volume that it waits for is detached at once if this host alone is cut off from the chunk servers.
+    fn read(&self, read: &mut Command) -> Result<(), String> {
+        let may_detach = self.call.interval.0 > 0 && !self.call.is_left_after_failure();
+        if !(may_detach && matches!(self.source, Source::Volume(_))) {
+            return command::check(read, self.until).map(drop);
+        }
+        let (is_running, end) = channel::<()>();
         std::thread::scope(|scope| {
-            let attempts = servers.iter().map(|(id, addresses)| {
-                let connect =
-                    move || Connection::open_chunk_server(&self.site.cluster, addresses, cluster, *id).is_ok();
-                (std::thread::Builder::new().spawn_scoped(scope, connect), connect)
-            });
-            // An attempt that gets no thread runs on this one.
-            Vec::from_iter(attempts).into_iter().all(|(thread, connect)| match thread {
-                Ok(thread) => thread.join().unwrap_or(false),
-                Err(_) => connect(),
-            })
+            let check = move || {
+                let has_ended = |limit| end.recv_timeout(limit) != Err(RecvTimeoutError::Timeout);
+                stalls::is_cut_off(self.site, has_ended) && self.detach_now(CUT_OFF).is_ok()
+            };
+            let checker = std::thread::Builder::new().name("stall".into()).spawn_scoped(scope, check);
+            let result = command::check(read, self.until).map(drop);
+            drop(is_running);
+            if checker.is_ok_and(|checker| checker.join().unwrap_or(false)) { Err(CUT_OFF.into()) } else { result }
         })
+    }
+
+    /// Detaches the volume, however little time the call has left.
+    fn detach_now(&self, reason: &str) -> Result<(), CallResult> {
+        Filesystem { until: command::deadline(DETACH_TIMEOUT), point: PathBuf::new(), ..*self }.detach(reason)
     }
 
     fn start(&self) -> Outcome {
@@ -283,7 +284,7 @@ impl Filesystem<'_> {
         let (Source::Volume(volume), Some(kind)) = (&self.source, self.call.resource.parameter("format")) else {
             return Ok(());
         };
-        let code = |command: &mut std::process::Command| {
+        let code = |command: &mut Command| {
             command::run(command, "", time_until(self.until)).ok().and_then(|output| output.code())
         };
         let is_zero =
