@@ -8,6 +8,7 @@ use crate::situation::{Situation, Standing};
 use crate::view::View;
 use crate::work::CallResult;
 use ha_policy::model::value::is_true;
+use ha_policy::model::value::parse_bool;
 use ha_policy::model::{Agent, Resource, Role, Score, Task, Timestamp, first_value};
 use ha_policy::recorder::{has_failed, primitive_of};
 use ha_policy::{Operation, Plan, ResourcePlan, Warning};
@@ -297,6 +298,10 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
         let text = "no-quorum-policy=ignore is for evaluation only, and has no effect: nodes without a majority of the \
                     metadata servers stop their resources; remove the property";
         warnings.push(("ha-evaluation", text.into()));
+    }
+    if first_value(&configuration.properties, "stop-all-resources").and_then(parse_bool) == Some(true) {
+        let text = "all resources are kept stopped, as after `pstorage shutdown`; run `pstorage startup` to start them";
+        warnings.push(("ha-shut-down", text.into()));
     }
     if autonomy::wants_freeze(configuration) {
         let protected = autonomy::protected_primitives(situation);

@@ -16,7 +16,7 @@ mod nodes;
 mod setup;
 mod volumes;
 
-use admin::{config, jobs, maintenance, metadata, release, revoke, scrub, trash, upgrade};
+use admin::{config, jobs, maintenance, metadata, power, release, revoke, scrub, trash, upgrade};
 use clap::{CommandFactory, Parser, Subcommand};
 use connect::{cluster, find};
 use daemon::logging;
@@ -89,6 +89,8 @@ enum Command {
     RmMds(make::RmMds),
     RmCs(release::RmCs),
     Maintenance(maintenance::Maintenance),
+    Shutdown(power::Shutdown),
+    Startup(power::Startup),
     Jobs(jobs::Jobs),
     Trash(trash::Trash),
     Upgrade(upgrade::Upgrade),
@@ -187,6 +189,8 @@ fn main() -> ExitCode {
         Command::RmMds(a) => make::rm_mds(&at, &a),
         Command::RmCs(a) => release::rm_cs(&at, &a),
         Command::Maintenance(a) => maintenance::maintenance(&at, &a),
+        Command::Shutdown(a) => power::shutdown(&at, &a),
+        Command::Startup(a) => power::startup(&at, &a),
         Command::Jobs(a) => jobs::jobs(&at, &a),
         Command::Trash(a) => trash::trash(&a),
         Command::Upgrade(a) => upgrade::upgrade(&at, &a),

@@ -13,6 +13,7 @@ mod edits;
 mod explain;
 mod files;
 mod manage;
+pub mod power;
 mod scenario;
 mod simulate;
 mod status;

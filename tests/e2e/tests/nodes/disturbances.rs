@@ -163,3 +163,20 @@ fn a_node_without_its_agent_demotes_and_stops_in_order() -> Result<()> {
     ensure!(calls() == "stop app\ndemote db\nstop db\n", "{}", calls());
     Ok(())
 }
+
+#[test]
+fn a_cluster_that_was_shut_down_starts_its_services_only_on_command() -> Result<()> {
+    let mut c = cluster("shutdown", 1, 2, BUDGET_MS)?;
+    add_service(&c, "touch stopped")?;
+    ensure!(c.json("shutdown")?["stopped_resources"] == 1 && c.path("stopped").exists());
+    c.kill("a b cs1 cs2 mds1")?;
+    ["mds1", "cs1"].into_iter().try_for_each(|server| c.start(server))?;
+    ["a", "b"].into_iter().try_for_each(|node| start_agent(&mut c, node))?;
+    c.wait_status("the advice", |status| status["warnings"].to_string().contains("pstorage startup"))?;
+    c.refused("startup --timeout 3s", "--force")?;
+    ensure!(!c.path("starts").exists());
+    c.start("cs2")?;
+    let started = c.json("startup")?;
+    ensure!(started["resources"][0]["state"] == "running" && started["maintenance_ended"][1].is_u64(), "{started}");
+    expect_no_fence(&c)
+}

@@ -4,6 +4,7 @@ pub mod config;
 pub mod jobs;
 pub mod maintenance;
 pub mod metadata;
+pub mod power;
 pub mod release;
 pub mod revoke;
 pub mod scrub;
