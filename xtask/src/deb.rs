@@ -65,6 +65,7 @@ const CRM_TOOLS: &[&str] = &[
     "crm_mon",
     "crm_node",
     "crm_resource",
+    "crm_simulate",
     "crm_standby",
     "crm_verify",
     "crmadmin",

@@ -54,6 +54,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("pstorage", "ha-cli"),
     ("ha-cli", "cib"),
     ("ha-cli", "connect"),
+    ("ha-cli", "ha-exec"),
     ("ha-cli", "terminal"),
     ("pstorage", "ha-exec"),
     ("ha-exec", "agentd"),

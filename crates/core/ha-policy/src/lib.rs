@@ -15,6 +15,7 @@ pub mod recorder;
 pub mod scenario;
 mod schedule;
 
+pub use cluster::digest::restart_digest;
 pub use definition::{Definition, Definitions, with_definitions};
 pub use plan::*;
 pub use planner::{explain, plan, unfenceable_nodes};

@@ -40,7 +40,9 @@ impl Builtin {
         match self {
             Builtin::Address => &["ip", "cidr_netmask", "nic", "check_duplicates"],
             Builtin::Filesystem => &["volume", "device", "directory", "fstype", "options", "format"],
-            Builtin::Process => &["command", "user", "directory"],
+            Builtin::Process => {
+                &["command", "user", "directory", "check_command", "check_tcp", "check_http", "check_timeout"]
+            }
             Builtin::IscsiPortal => &["target", "portal"],
             Builtin::VirtualMachine => &["domain", "uuid", "xml", "volumes", "migration_uri"],
         }

@@ -4,6 +4,7 @@
 
 mod fencing;
 mod peers;
+mod retries;
 mod transition;
 
 use crate::HaRules;
@@ -16,6 +17,7 @@ use crate::view::View;
 use fencing::Fencing;
 pub use fencing::is_target;
 use ha_policy::{Operation, Plan};
+use retries::Retries;
 use std::collections::{BTreeMap, BTreeSet};
 use transition::{Split, Transition};
 use types::{Incarnation, Nanos};
@@ -50,6 +52,7 @@ pub struct Controller {
     /// The time until which each component's transitions have been paid for.
     spent: BTreeMap<Component, Nanos>,
     fencing: Fencing,
+    retries: Retries,
 }
 
 /// The orders that a step of the controller is about to store.
@@ -67,6 +70,15 @@ impl Draft<'_> {
     }
 }
 
+/// The nodes apply these requests without an order.
+fn finish_attribute_requests(draft: &mut Draft) {
+    let view = draft.view;
+    let pending: BTreeSet<u64> =
+        view.nodes.values().flat_map(|node| view.pending_changes(node)).map(|(id, _)| id).collect();
+    let requests = view.requests.open.iter().filter(|(_, request)| matches!(request, Request::SetAttribute(_)));
+    draft.orders.finished_requests.extend(requests.map(|(id, _)| id).filter(|id| !pending.contains(id)));
+}
+
 impl Controller {
     /// `since` is the time at which this node was enrolled.
     pub fn new(since: Nanos, rules: HaRules) -> Controller {
@@ -81,6 +93,7 @@ impl Controller {
             surprises: BTreeMap::new(),
             spent: BTreeMap::new(),
             fencing: Fencing::default(),
+            retries: Retries::default(),
         }
     }
 
@@ -117,9 +130,11 @@ impl Controller {
         self.collect_outcomes(time.now, &mut draft);
         self.notice_surprises(view);
         self.begin_cleanups(&mut draft);
-        self.transitions.retain(|transition| !transition.is_finished());
+        finish_attribute_requests(&mut draft);
 
         let situation = Situation::new(view, &draft.orders);
+        self.transitions.iter_mut().for_each(|transition| transition.skip_lost_recipients(&situation));
+        self.transitions.retain(|transition| !transition.is_finished());
         let plan = situation.plan(time.wall);
         let recheck = plan.recheck_at.map(|at| Nanos::from_secs(at.0.saturating_sub(time.wall.0).clamp(1, 60) as u64));
         self.next_plan = recheck.map_or(Nanos::NEVER, |wait| time.now + wait);
@@ -130,6 +145,8 @@ impl Controller {
             self.next_plan = time.now + RETRY_INTERVAL;
         }
         self.begin_transitions(time.now, &situation, &plan, &mut draft);
+        let busy = self.busy_components(&situation, &draft.orders);
+        self.next_plan = self.next_plan.min(self.retries.order(time, &situation, &plan, &busy, &mut draft));
         fencing::record_recovery(&situation, &mut draft);
         self.dispatch(&mut draft);
         draft.orders
@@ -192,12 +209,16 @@ impl Controller {
         }
     }
 
-    /// Gives each idle component the part of the plan that it may carry out now.
-    fn begin_transitions(&mut self, now: Nanos, situation: &Situation, plan: &Plan, draft: &mut Draft) {
-        let ordered = draft.orders.open.iter().flat_map(|order| order.job.primitives());
+    fn busy_components(&self, situation: &Situation, orders: &Orders) -> BTreeSet<Component> {
+        let ordered = orders.open.iter().flat_map(|order| order.job.primitives());
         let ordered = ordered.filter(|_| self.rules.open_orders_are_awaited);
         let busy = ordered.chain(self.transitions.iter().flat_map(Transition::primitives));
-        let busy: BTreeSet<Component> = busy.map(|id| situation.components.of(id)).collect();
+        busy.map(|id| situation.components.of(id)).collect()
+    }
+
+    /// Gives each idle component the part of the plan that it may carry out now.
+    fn begin_transitions(&mut self, now: Nanos, situation: &Situation, plan: &Plan, draft: &mut Draft) {
+        let busy = self.busy_components(situation, &draft.orders);
         let split = Split::new(situation, plan, &busy, &self.fencing, self.rules, draft.view);
 
         for (id, request) in &draft.view.requests.open {

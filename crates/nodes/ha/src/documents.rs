@@ -42,11 +42,73 @@ pub struct Requests {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(from = "StoredRequest", into = "StoredRequest")]
 pub enum Request {
     /// Counts as a location constraint until the resource has arrived, or cannot.
-    Move { resource: String, node: String },
+    Move {
+        resource: String,
+        node: String,
+    },
     /// Forgets the failures and the state of primitives, on one node or on all, so that they are probed again.
+    Cleanup {
+        primitives: Vec<String>,
+        node: Option<String>,
+    },
+    SetAttribute(AttributeChange),
+}
+
+/// Sets or deletes a transient attribute of a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AttributeChange {
+    /// A later manager of the same node ignores the change.
+    pub manager: Incarnation,
+    pub name: String,
+    pub value: Option<String>,
+}
+
+/// An unknown variant would make the requests unreadable for an older release, which would then stop planning. Newer kinds
+/// of request are therefore stored as a cleanup on a node with an empty name, which such a release finishes without effect.
+#[derive(Serialize, Deserialize)]
+enum StoredRequest {
+    Move { resource: String, node: String },
     Cleanup { primitives: Vec<String>, node: Option<String> },
+}
+
+/// The first word of a stored [`Request::SetAttribute`]. No resource has this ID.
+const SET_ATTRIBUTE: &str = "#set-attribute";
+
+impl From<Request> for StoredRequest {
+    fn from(request: Request) -> StoredRequest {
+        match request {
+            Request::Move { resource, node } => StoredRequest::Move { resource, node },
+            Request::Cleanup { primitives, node } => StoredRequest::Cleanup { primitives, node },
+            Request::SetAttribute(AttributeChange { manager, name, value }) => {
+                let words = [SET_ATTRIBUTE.into(), manager.0.to_string(), name].into_iter().chain(value);
+                StoredRequest::Cleanup { primitives: words.collect(), node: Some(String::new()) }
+            }
+        }
+    }
+}
+
+impl From<StoredRequest> for Request {
+    fn from(stored: StoredRequest) -> Request {
+        match stored {
+            StoredRequest::Move { resource, node } => Request::Move { resource, node },
+            StoredRequest::Cleanup { primitives, node } => match &primitives[..] {
+                [kind, manager, name, value @ ..]
+                    if kind == SET_ATTRIBUTE
+                        && let Ok(manager) = manager.parse().map(Incarnation) =>
+                {
+                    Request::SetAttribute(AttributeChange {
+                        manager,
+                        name: name.clone(),
+                        value: value.first().cloned(),
+                    })
+                }
+                _ => Request::Cleanup { primitives, node },
+            },
+        }
+    }
 }
 
 impl Requests {

@@ -5,6 +5,7 @@ mod jobs;
 mod monitors;
 
 use crate::HaRules;
+use crate::attributes;
 use crate::builtin::Builtin;
 use crate::components::Components;
 use crate::documents::{OrderId, Outcome, Report};
@@ -54,6 +55,8 @@ pub struct Executor {
     manager: Incarnation,
     rules: HaRules,
     last_order: OrderId,
+    /// The latest request for a change of an attribute that has been applied.
+    last_request: u64,
     /// The configuration that the history was last compared with.
     configuration: Revision,
     queue: VecDeque<(OrderId, Prepared)>,
@@ -74,6 +77,7 @@ impl Executor {
             manager,
             rules,
             last_order: OrderId(0),
+            last_request: 0,
             configuration: Revision(0),
             queue: VecDeque::new(),
             last_call: CallId(0),
@@ -93,7 +97,13 @@ impl Executor {
         self.monitors.hasten(resource);
     }
 
-    pub fn set_attributes(&mut self, attributes: BTreeMap<String, String>) {
+    pub fn set_attributes(&mut self, mut attributes: BTreeMap<String, String>) {
+        // The caller has not seen these changes yet.
+        for work in &self.work {
+            if let Work::SetAttribute(change) = work {
+                change.apply(&mut attributes);
+            }
+        }
         self.history.set_external_attributes(attributes);
     }
 
@@ -168,6 +178,7 @@ impl Executor {
     fn accept_orders(&mut self, time: Time, view: &View) {
         if std::mem::replace(&mut self.configuration, view.stored.revision) != view.stored.revision {
             self.history.configure(&view.configuration);
+            self.apply_attribute_requests(view);
             self.update_policies(time, view);
         }
         let is_in_use = |name: &str| {
@@ -185,6 +196,14 @@ impl Executor {
         with_preparer(view, &self.node, self.history.attributes(), time.wall, |preparer| {
             self.queue.extend(new.iter().map(|order| (order.id, preparer.order(order, self.rules))));
         });
+    }
+
+    fn apply_attribute_requests(&mut self, view: &View) {
+        for (id, change) in attributes::changes_after(&view.requests, self.manager, self.last_request) {
+            self.last_request = id;
+            self.history.apply_attribute_request(id, change);
+            self.work.push(Work::SetAttribute(change.clone()));
+        }
     }
 
     /// A change of what is to happen after a failure restarts neither a resource nor its monitors.
@@ -343,6 +362,9 @@ impl Executor {
             None => return,
             Some(Running::Fence(order, fence)) => (Some(order), self.history.record_fence(&fence, &result, time.wall)),
             Some(Running::Call(order, own)) if own.call.task == Task::Notify => (order, true),
+            Some(Running::Call(order, own)) if own.call.task == Task::ReloadAgent && !own.is_recurring() => {
+                (order, self.finish_reload(&own, &result))
+            }
             Some(Running::Call(order, own)) => {
                 let has_run = self.held.get(&own.call.resource.name).is_some_and(|held| held.has_run);
                 let is_news = !own.is_recurring() || self.monitors.finish(&own, &result, time.now) || order.is_some();
@@ -361,6 +383,17 @@ impl Executor {
         };
         let outcome = if is_expected { Outcome::AsExpected } else { Outcome::Unexpected };
         order.into_iter().for_each(|order| self.history.set_outcome(order, outcome));
+    }
+
+    /// Returns whether the reload has succeeded. The resource then has to be stopped with its new parameters.
+    fn finish_reload(&mut self, own: &Invocation, result: &CallResult) -> bool {
+        let (resource, has_succeeded) = (&own.call.resource, own.is_expected(result));
+        self.history.record_reload(own, result);
+        if let Some(held) = self.held.get_mut(&resource.name).filter(|_| has_succeeded) {
+            (held.resource, held.digest) = (resource.clone(), own.digest);
+            self.work.push(Work::Hold { resource: resource.clone(), has_run: held.has_run });
+        }
+        has_succeeded
     }
 
     fn update_hold(&mut self, own: &Invocation, result: &CallResult) {

@@ -5,12 +5,14 @@
 //! does the [`Work`] that it returns, and stops all resources that it holds when it ends or the node's lease does.
 #![forbid(unsafe_code)]
 
+mod attributes;
 pub mod autonomy;
 pub mod builtin;
 mod components;
 mod controller;
 pub mod documents;
 mod executor;
+pub mod health;
 mod link;
 mod manager;
 mod situation;

@@ -116,7 +116,7 @@ impl Situation {
         };
         let state_of = |name: &String| {
             let mut state = match view.nodes.get(name).zip(standings.get(name)) {
-                Some((node, &standing)) => node_state(node, standing, orders, &configured),
+                Some((node, &standing)) => node_state(view, node, standing, orders, &configured),
                 None => down(name, JoinState::Down),
             };
             state.resources.retain(is_visible);
@@ -245,7 +245,8 @@ fn down(name: &str, expected: JoinState) -> NodeState {
 }
 
 fn node_state(
-    Node { row, report }: &Node,
+    view: &View,
+    node @ Node { row, report }: &Node,
     standing: Standing,
     orders: &Orders,
     configured: &BTreeSet<&str>,
@@ -253,7 +254,7 @@ fn node_state(
     match standing {
         Standing::Down => down(&row.name, JoinState::Down),
         Standing::Online => NodeState {
-            attributes: report.attributes.clone(),
+            attributes: view.transient_attributes(node),
             fail_counts: report.fail_counts.clone(),
             resources: report.resources.clone(),
             ..NodeState::online(&row.name)

@@ -187,6 +187,7 @@ fn unsettled(view: &View, situation: &Situation, plan: &Plan) -> BTreeSet<Compon
     let requested = open.flat_map(|(_, request)| match request {
         Request::Move { resource, .. } => std::slice::from_ref(resource),
         Request::Cleanup { primitives, .. } => primitives,
+        Request::SetAttribute(_) => &[],
     });
     let ordered = view.orders.open.iter().flat_map(|order| order.job.primitives());
     planned.chain(requested).chain(ordered).map(|id| situation.components.of(id)).collect()
@@ -268,8 +269,11 @@ fn failures(view: &View, situation: &Situation) -> Vec<Failure> {
             let Some(record) = stop.or(history.operations.iter().find(|record| record.is_last_failure())) else {
                 continue;
             };
-            let result =
-                CallResult { code: record.return_code, status: record.status, reason: record.exit_reason.clone() };
+            let result = CallResult {
+                status: record.status,
+                reason: record.exit_reason.clone(),
+                ..CallResult::of(record.return_code)
+            };
             let counts = node.report.fail_counts.iter().filter(|failures| failures.resource == history.id);
             failures.push(Failure {
                 resource: history.id.clone(),

@@ -1,5 +1,6 @@
 //! What a manager asks of its host, and the results that it expects.
 
+use crate::documents::AttributeChange;
 use ha_policy::model::{Agent, ExecutionStatus, FenceAction, Millis, OnFail, ReturnCode, Task};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ pub enum Work {
     Call(CallId, Call),
     Fence(CallId, Fence),
     Alert(Alert),
+    /// Another host has changed a transient attribute of this node. Later calls must see the new value.
+    SetAttribute(AttributeChange),
 }
 
 /// A primitive or one of its instances, with all that its agent needs.
@@ -82,6 +85,8 @@ pub struct CallResult {
     pub code: ReturnCode,
     pub status: ExecutionStatus,
     pub reason: Option<String>,
+    /// If the agent can reload, the parameters that it cannot change without a restart.
+    pub restart_parameters: Option<Vec<String>>,
 }
 
 impl CallResult {
@@ -89,7 +94,7 @@ impl CallResult {
     pub const NOT_RUNNING: CallResult = CallResult::of(ReturnCode::NOT_RUNNING);
 
     pub const fn of(code: ReturnCode) -> CallResult {
-        CallResult { code, status: ExecutionStatus::Done, reason: None }
+        CallResult { code, status: ExecutionStatus::Done, reason: None, restart_parameters: None }
     }
 
     pub fn failure(code: ReturnCode, reason: impl Into<String>) -> CallResult {

@@ -66,7 +66,7 @@ pub fn pages(command: Command, a: &Pages) -> Result<()> {
     let mut crm_verify = ha_cli::CrmVerify::command();
     crm_verify.build();
     write(&crm_verify, &make("crm")?)?;
-    for tool in ha_cli::CrmTool::command().get_subcommands() {
+    for tool in ha_cli::CrmTool::command().get_subcommands().filter(|tool| !tool.is_hide_set()) {
         let mut tool = tool.clone();
         tool.build();
         write(&tool, &make("crm")?)?;

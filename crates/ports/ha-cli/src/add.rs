@@ -5,8 +5,11 @@ use crate::store::Store;
 use crate::{Console, edits};
 use anyhow::{Context, Result, ensure};
 use ha::builtin::Builtin;
+use ha::health::{CHECK_ATTEMPTS, CHECK_PAUSE, CHECK_TIMEOUT, Endpoint, Url};
 use ha::status::State;
-use ha_policy::model::{AttributeSet, Configuration, Group, Millis, Operation, Primitive, Resource, Task, first_value};
+use ha_policy::model::{
+    AttributeSet, Configuration, Group, Millis, Operation, Primitive, Resource, Task, first_value, set_value,
+};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
@@ -18,9 +21,11 @@ pub const FAILURE_POLICY: [(&str, &str); 2] = [("migration-threshold", "3"), ("f
 #[command(after_help = "Examples:
   pstorage ha add clock -- sleep infinity
   pstorage ha add web --vip 10.0.0.50/24 --volume www:/srv/www -- nginx -g 'daemon off;'
+  pstorage ha add api --check-http http://localhost:8080/health -- /opt/api/server
 
 The file systems are mounted first, then the addresses are added, and then the command starts. It must stay in the foreground,
-and exist on every node. It is restarted when it exits, and moves to another node after three failures within a minute.")]
+and exist on every node. It is restarted when it exits or fails three health checks in a row, and moves to another node after
+three failures within a minute.")]
 pub struct Add {
     /// The name of the service.
     #[arg(value_parser = parse_name)]
@@ -35,10 +40,61 @@ pub struct Add {
     #[arg(long, requires = "command")]
     user: Option<String>,
     #[command(flatten)]
+    checks: Checks,
+    #[command(flatten)]
     waiting: Waiting,
     /// The program and its arguments.
     #[arg(last = true, required_unless_present_any = ["vip", "volume"])]
     command: Vec<String>,
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("check").multiple(true).requires("command"))]
+struct Checks {
+    /// The service is healthy only if this shell command succeeds. It runs as the service's user.
+    #[arg(long, value_name = "COMMAND", group = "check", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    check_command: Option<String>,
+    /// The service is healthy only if it accepts a TCP connection.
+    #[arg(long, value_name = "[HOST:]PORT", group = "check")]
+    check_tcp: Option<Endpoint>,
+    /// The service is healthy only if this http:// URL returns a status from 200 to 399.
+    #[arg(long, value_name = "URL", group = "check")]
+    check_http: Option<Url>,
+    /// The time between health checks.
+    #[arg(long, value_name = "TIME", default_value = "10s", requires = "check", value_parser = input::duration::positive_seconds)]
+    check_interval: u64,
+    /// The time after which a health check has failed. Defaults to 5s.
+    #[arg(long, value_name = "TIME", requires = "check", value_parser = input::duration::positive_seconds)]
+    check_timeout: Option<u64>,
+    /// The time that the service may take to become healthy after its start.
+    #[arg(long, value_name = "TIME", default_value = "60s", requires = "check", value_parser = input::duration::positive_seconds)]
+    start_timeout: u64,
+}
+
+impl Checks {
+    fn add_to(&self, process: &mut Primitive) {
+        let checks = [
+            ("check_command", self.check_command.clone()),
+            ("check_tcp", self.check_tcp.as_ref().map(Endpoint::to_string)),
+            ("check_http", self.check_http.as_ref().map(Url::to_string)),
+        ];
+        let checks = Vec::from_iter(checks.into_iter().filter_map(|(name, value)| Some((name, value?))));
+        if checks.is_empty() {
+            return;
+        }
+        let timeout_s = self.check_timeout.unwrap_or(CHECK_TIMEOUT.as_secs());
+        checks.iter().for_each(|(name, value)| set_value(&mut process.parameters, name, value));
+        set_value(&mut process.parameters, "check_timeout", &Millis::from_secs(timeout_s).to_string());
+        let attempt_s = timeout_s.saturating_mul(checks.len() as u64).saturating_add(2 * CHECK_PAUSE.as_secs());
+        for operation in &mut process.operations {
+            if operation.task == Task::Start {
+                operation.timeout = Some(Millis::from_secs(self.start_timeout));
+            } else if operation.task == Task::Monitor {
+                operation.interval = Millis::from_secs(self.check_interval);
+                operation.timeout = Some(Millis::from_secs(attempt_s.saturating_mul(CHECK_ATTEMPTS.into())));
+            }
+        }
+    }
 }
 
 pub fn parse_name(text: &str) -> Result<String, &'static str> {
@@ -123,6 +179,7 @@ impl Add {
             let command = shlex::try_join([program].into_iter().chain(arguments.iter().map(String::as_str)))?;
             let user = self.user.as_deref().map(|user| ("user", user));
             add("process", 0, Builtin::Process, &Vec::from_iter([("command", &*command)].into_iter().chain(user)), 20);
+            members.last_mut().into_iter().for_each(|process| self.checks.add_to(process));
         }
         let mut values = members.iter().flat_map(|member| &member.parameters).flat_map(|set| &set.attributes);
         ensure!(

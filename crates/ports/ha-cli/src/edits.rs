@@ -70,6 +70,12 @@ pub fn add(configuration: &mut Configuration, resource: &Resource, claims: &[Str
     Ok(())
 }
 
+/// The primitive with this ID, or those in the group or clone with it.
+pub fn primitives_in<'a>(configuration: &'a Configuration, id: &str) -> Result<&'a [Primitive]> {
+    let all = find(configuration, id)?.primitives();
+    Ok(all.iter().find(|primitive| primitive.id == id).map_or(all, std::slice::from_ref))
+}
+
 pub fn unset(sets: &mut [AttributeSet], name: &str) {
     sets.iter_mut().for_each(|set| set.attributes.retain(|attribute| attribute.name != name));
 }
@@ -134,14 +140,19 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
 }
 
 pub fn request_cleanup(draft: &mut Draft, id: Option<&str>, node: Option<&str>) -> Result<()> {
-    let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
-    let mut primitives: Vec<String> = match id {
+    let primitives = match id {
         Some(id) => find(&draft.configuration, id)?.primitives().iter().map(|primitive| primitive.id.clone()).collect(),
         None => {
             let failures = ha::status::Status::new(draft.view, present()).failures;
             failures.iter().map(|failure| ha_policy::recorder::primitive_of(&failure.resource).to_owned()).collect()
         }
     };
+    request_probes(draft, primitives, node)
+}
+
+/// Asks the nodes to forget what they know about the primitives.
+pub fn request_probes(draft: &mut Draft, mut primitives: Vec<String>, node: Option<&str>) -> Result<()> {
+    let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
     primitives.sort();
     primitives.dedup();
     ensure!(
@@ -214,7 +225,7 @@ pub fn replace(
     store.edit_even_if_unreadable("it was replaced", &mut |draft| {
         check(&draft.configuration)?;
         draft.configuration = configuration.clone();
-        draft.requests.open.clear();
+        draft.requests.open.retain(|_, request| matches!(request, Request::SetAttribute(_)));
         Ok(())
     })
 }

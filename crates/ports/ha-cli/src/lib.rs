@@ -5,6 +5,7 @@
 
 mod add;
 mod add_vm;
+mod bans;
 mod builtin;
 mod columns;
 mod crm;
@@ -14,10 +15,12 @@ mod explain;
 mod files;
 mod manage;
 pub mod power;
+mod restart;
 mod scenario;
 mod simulate;
 mod status;
 mod store;
+mod validation;
 mod verify;
 mod what_if;
 
@@ -83,6 +86,7 @@ enum Command {
     /// Stop a resource, and delete it with its constraints. Its volumes are kept.
     #[command(after_help = "Example:\n  pstorage ha remove web")]
     Remove(manage::Target),
+    Restart(manage::Restart),
     Move(manage::Move),
     Cleanup(manage::Cleanup),
     Node(manage::SetNode),
@@ -107,6 +111,7 @@ impl Ha {
             Command::Start(target) => target.set_running(console, true),
             Command::Stop(target) => target.set_running(console, false),
             Command::Remove(target) => target.remove(console),
+            Command::Restart(command) => command.run(console),
             Command::Move(command) => command.run(console),
             Command::Cleanup(command) => command.run(console),
             Command::Node(command) => command.run(console),

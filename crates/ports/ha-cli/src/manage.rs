@@ -2,7 +2,7 @@
 
 use crate::columns::count;
 use crate::store::Store;
-use crate::{Console, edits, files, status};
+use crate::{Console, edits, files, restart, status, validation};
 use anyhow::{Context, Result, bail, ensure};
 use ha::Situation;
 use ha::status::{Service, State, Status};
@@ -119,6 +119,40 @@ impl Target {
             false => console.print(&format!("{name}: removed")),
         }
         Ok(())
+    }
+}
+
+/// Stop a resource and all that depends on it, and start them again.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage ha restart web
+  pstorage ha restart db-clone --on node2
+
+If this command is interrupted, the resource starts again when the timeout has passed.")]
+pub struct Restart {
+    /// The resource.
+    name: String,
+    /// Only the instance of a clone on this node.
+    #[arg(long, value_name = "NODE")]
+    on: Option<String>,
+    /// Fail if the stop or the start has not finished after this time.
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = input::duration::seconds)]
+    timeout: Duration,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Restart {
+    pub fn new(name: &str, on: Option<String>, timeout: Duration) -> Restart {
+        Restart { name: name.into(), on, timeout, json: false }
+    }
+
+    pub fn run(&self, console: &mut dyn Console) -> Result<()> {
+        let mut store = Store::open_configured(console)?;
+        restart::stop_and_release(&mut store, &self.name, self.on.as_deref(), self.timeout)?;
+        let waiting = Waiting { no_wait: false, timeout: self.timeout, json: self.json };
+        waiting.report(console, &mut store, &self.name, Some(State::Running))
     }
 }
 
@@ -245,6 +279,7 @@ impl Import {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
         let mut store = Store::open(console)?;
         let configuration = edits::read_document(console, &files::display_name(&self.file), &files::read(&self.file)?)?;
+        validation::warn_about_changes(console, &store.view.configuration, &configuration);
         edits::replace(&mut store, &configuration, |old| {
             let resources = count(old.resources.len(), "resource");
             ensure!(self.replace || old.resources.is_empty(), "the cluster has {resources}; add --replace");

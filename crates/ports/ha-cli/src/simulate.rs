@@ -202,7 +202,7 @@ impl Simulate {
     }
 }
 
-fn is_routine(action: &Action) -> bool {
+pub fn is_routine(action: &Action) -> bool {
     use Operation::{Cancel, Monitor, Notify, Probe, Recurring};
     matches!(
         action.task,

@@ -8,7 +8,7 @@ use cib::Severity;
 use connect::cluster::{own_address, peer_address};
 use connect::leader::{Leader, require_server_key};
 use connect::monitor::Connection;
-use ha::documents::{Requests, encode};
+use ha::documents::{Request, Requests, encode};
 use ha::status::{Service, State, Status};
 use ha::{Situation, View};
 use ha_policy::model::{self, AgentClass, Cluster, Configuration, Node, first_value, set_value};
@@ -19,7 +19,7 @@ use types::NodeId;
 use wire::admin::BackupToken;
 use wire::ha::{Edit, HaMsg};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 const EDIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the agents may take to start their managers after the first configuration.
@@ -50,6 +50,16 @@ pub struct Draft<'a> {
     pub view: &'a View,
     pub configuration: Configuration,
     pub requests: Requests,
+}
+
+impl<'a> Draft<'a> {
+    fn new(view: &'a View) -> Draft<'a> {
+        // A controller of an older release finishes a change of an attribute before the node has applied it.
+        let pending = Vec::from_iter(view.nodes.values().flat_map(|node| view.pending_changes(node)).map(|(id, _)| id));
+        let mut requests = view.requests.clone();
+        requests.open.retain(|id, _| !view.orders.finished_requests.contains(id) || pending.contains(id));
+        Draft { view, configuration: view.configuration.clone(), requests }
+    }
 }
 
 impl Store {
@@ -116,22 +126,50 @@ impl Store {
         self.edit_even_if_unreadable(summary, &mut change)
     }
 
+    /// Like [`Self::edit`], but stores nothing if `change` has no effect. Agents set the same value again and again, and each
+    /// edit interrupts the transitions that are under way.
+    pub fn edit_if_changed<T>(&mut self, summary: &str, mut change: impl FnMut(&mut Draft) -> Result<T>) -> Result<T> {
+        let mut draft = Draft::new(&self.view);
+        if self.view.is_configured() && self.view.problem().is_none() {
+            let result = change(&mut draft)?;
+            if draft.configuration == self.view.configuration && draft.requests.last == self.view.requests.last {
+                return Ok(result);
+            }
+        }
+        self.edit(summary, change)
+    }
+
+    /// Stores a request, and leaves the configuration and its epoch as they are. Returns the number of the request.
+    pub fn request(&mut self, summary: &str, request: &Request) -> Result<u64> {
+        self.submit(summary, |view| {
+            let mut requests = Draft::new(view).requests;
+            Ok((requests.add(request.clone()), view.stored.xml.clone(), requests))
+        })
+    }
+
     pub fn edit_even_if_unreadable<T>(
         &mut self,
         summary: &str,
         change: &mut dyn FnMut(&mut Draft) -> Result<T>,
     ) -> Result<T> {
+        let cluster = self.name.clone();
+        self.submit(summary, |view| {
+            let mut draft = Draft::new(view);
+            let result = change(&mut draft)?;
+            Ok((result, to_xml(draft.configuration, &view.configuration, &cluster)?, draft.requests))
+        })
+    }
+
+    /// Stores the XML and the requests that `next` returns beside its result.
+    fn submit<T>(&mut self, summary: &str, mut next: impl FnMut(&View) -> Result<(T, String, Requests)>) -> Result<T> {
         let started = Instant::now();
         loop {
-            let view = &self.view;
-            let mut draft = Draft { view, configuration: view.configuration.clone(), requests: view.requests.clone() };
-            draft.requests.open.retain(|id, _| !view.orders.finished_requests.contains(id));
-            let result = change(&mut draft)?;
+            let (result, xml, requests) = next(&self.view)?;
             let edit = Edit {
-                parent: view.stored.revision,
+                parent: self.view.stored.revision,
                 id: host::random::nonzero_u64().context("failed to get random bytes")?,
-                requests: encode(&draft.requests),
-                xml: to_xml(draft.configuration, &view.configuration, &self.name)?,
+                requests: encode(&requests),
+                xml,
                 summary: summary.into(),
             };
             let mut next_send = Instant::now();

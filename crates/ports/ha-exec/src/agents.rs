@@ -6,13 +6,17 @@ mod announce;
 mod duplicates;
 mod fence;
 mod filesystem;
+mod health;
 mod machine;
+mod messages;
+mod metadata;
 pub(crate) mod mounts;
 mod netlink;
 mod process;
 mod script;
 mod stalls;
 mod systemd;
+pub mod validation;
 
 use crate::Site;
 use crate::command::wait_readable;
@@ -143,7 +147,7 @@ impl Agents {
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Address) => self.addresses.call(call),
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Filesystem) => self.filesystems.call(&self.site, call),
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Process | Builtin::IscsiPortal) => {
-                self.processes.call(&self.site, builtin, call)
+                health::verify(&self.site, call, |call| self.processes.call(&self.site, builtin, call))
             }
             _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
         };

@@ -6,6 +6,7 @@
 #![deny(unsafe_code)]
 
 mod agents;
+pub mod attributes;
 mod command;
 pub mod guard;
 mod handover;
@@ -18,6 +19,7 @@ mod teardown;
 mod watchdog;
 pub mod worker;
 
+pub use agents::validation;
 pub use handover::Handover;
 pub use ledger::Leftovers;
 pub use site::Site;

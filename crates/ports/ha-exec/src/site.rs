@@ -11,8 +11,17 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The tools that resource agents call. They get this program under these names.
-const AGENT_TOOLS: [&str; 7] =
-    ["attrd_updater", "cibadmin", "crm_attribute", "crm_master", "crm_mon", "crm_node", "crm_resource"];
+const AGENT_TOOLS: [&str; 9] = [
+    "attrd_updater",
+    "cibadmin",
+    "crm_attribute",
+    "crm_master",
+    "crm_mon",
+    "crm_node",
+    "crm_resource",
+    "crm_simulate",
+    "pacemakerd",
+];
 /// Where OCF agents keep their state by default, and so where they find what another cluster manager has started.
 const AGENT_STATE: &str = "/run/resource-agents";
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";

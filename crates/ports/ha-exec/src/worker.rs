@@ -4,7 +4,7 @@ use crate::agents::{Agents, mounts};
 use crate::command::wait_readable;
 use crate::ledger::Ledger;
 use crate::membership::{Allowance, Membership};
-use crate::{Site, resignation, teardown};
+use crate::{Site, attributes, resignation, teardown};
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use connect::agent::{Lease, Session};
@@ -24,6 +24,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -41,9 +42,6 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
 const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
 /// Alerts beyond this many running ones are dropped.
 const CONCURRENT_ALERTS: usize = 64;
-/// The limits on the transient attributes of a node.
-const ATTRIBUTES_MAX: usize = 256;
-const ATTRIBUTE_BYTES: usize = 1024;
 
 fn encode_lease(lease: Lease) -> [u8; LEASE_RECORD] {
     (u128::from(lease.stop_at.0) << 64 | u128::from(lease.expires.0)).to_ne_bytes()
@@ -183,8 +181,9 @@ fn serve(
     let changes = inbox.clone();
     let agents = Agents::new(site.clone(), Arc::new(move |name: &str| changes.send(Notice::Changed(name.into()))));
     let (agents, ledger) = (Arc::new(agents), Ledger::open(site)?);
-    let mut runner = Runner { agents, ledger, unrecorded: BTreeMap::new(), inbox, alerts: Arc::default() };
     let (mut membership, mut policies) = (Membership::new(session), Policies::default());
+    let attributes = site.dir.join(connect::node::HA_ATTRIBUTES);
+    let mut runner = Runner { agents, ledger, attributes, unrecorded: BTreeMap::new(), inbox, alerts: Arc::default() };
     let (mut relayed, mut attributes_due) = (None, Nanos::ZERO);
     while getppid() == Some(guard) {
         let news = membership.poll(site, policies.allowance(site, event_loop.node()))?;
@@ -200,7 +199,7 @@ fn serve(
         let notices: Vec<Notice> = notices.try_iter().collect();
         // What an agent has set must be reported no later than its result.
         if !notices.is_empty() || now >= attributes_due {
-            manager.set_attributes(read_attributes(site));
+            manager.set_attributes(attributes::read(&runner.attributes));
             attributes_due = now + Nanos::from_millis(500);
         }
         let mut fx = Effects::default();
@@ -294,19 +293,11 @@ fn watch_known(cluster: &str) -> Option<OwnedFd> {
     inotify::add_watch(&changes, dir, inotify::WatchFlags::MOVED_TO).ok().map(|_| changes)
 }
 
-/// Each attribute is a file, which `crm_attribute` writes.
-fn read_attributes(site: &Site) -> BTreeMap<String, String> {
-    let files = std::fs::read_dir(site.dir.join(connect::node::HA_ATTRIBUTES)).into_iter().flatten().flatten();
-    let read = |file: std::fs::DirEntry| {
-        let name = file.file_name().into_string().ok().filter(|name| !name.starts_with('.'))?;
-        Some((name, std::fs::read_to_string(file.path()).ok().filter(|value| value.len() <= ATTRIBUTE_BYTES)?))
-    };
-    files.filter_map(read).take(ATTRIBUTES_MAX).collect()
-}
-
 struct Runner {
     agents: Arc<Agents>,
     ledger: Ledger,
+    /// The directory of the transient attributes.
+    attributes: PathBuf,
     /// The resources that must not start because the ledger lacks them, with the reasons.
     unrecorded: BTreeMap<String, String>,
     inbox: Inbox,
@@ -333,6 +324,12 @@ impl Runner {
         let task: Box<dyn FnOnce() + Send> = match work {
             Work::Hold { resource, has_run } => return self.hold(resource, has_run),
             Work::Release(name) => return self.ledger.release(&name).context("failed to write the ledger"),
+            Work::SetAttribute(change) => {
+                if let Err(e) = attributes::store(&self.attributes, &change.name, change.value.as_deref()) {
+                    tracing::warn!("{e:#}");
+                }
+                return Ok(());
+            }
             _ if clock::now() >= lease.stop_at => return Err(connect::agent::Error::Suspended.into()),
             Work::Call(id, call)
                 if matches!(call.task, Task::Start | Task::MigrateFrom)

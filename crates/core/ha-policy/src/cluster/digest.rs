@@ -7,7 +7,8 @@ use super::Cluster;
 use super::md5::md5;
 use super::rules::Values;
 use crate::ids::{NodeId, ResourceId};
-use crate::model::{Digest, Millis, OperationRecord, Task};
+use crate::model::{Digest, Millis, OperationRecord, PartialDigest, Task};
+use std::collections::BTreeMap;
 
 /// The only setting of a recurring operation that counts as a parameter.
 const TIMEOUT: &str = "CRM_meta_timeout";
@@ -33,6 +34,18 @@ pub struct Parameters<'a> {
     has_start_parameters: bool,
 }
 
+/// The digest by which the planner tells a reload from a restart. `names` are the parameters that need a restart.
+pub fn restart_digest(parameters: &BTreeMap<String, String>, names: Vec<String>) -> PartialDigest {
+    let values = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let values = values.filter(|(name, _)| is_digested(name)).collect();
+    let all = Parameters { values, timeout: None, is_fence_device: false, has_start_parameters: false };
+    PartialDigest { digest: all.digest_of(|name| names.iter().any(|own| own == name)), parameters: Some(names) }
+}
+
+fn is_digested(name: &str) -> bool {
+    !name.starts_with("CRM_meta") && !matches!(name, "id" | "crm_feature_set")
+}
+
 impl<'a> Parameters<'a> {
     pub fn new(cluster: &Cluster<'a>, resource: ResourceId, node: NodeId, task: &Task, interval: Millis) -> Self {
         let recurs = interval != Millis::ZERO;
@@ -46,7 +59,7 @@ impl<'a> Parameters<'a> {
         for (name, value) in own.into_iter().flatten() {
             values.entry(name).or_insert(value);
         }
-        values.retain(|name, _| !name.starts_with("CRM_meta") && !matches!(*name, "id" | "crm_feature_set"));
+        values.retain(|name, _| is_digested(name));
         let timeout = recurs.then(|| operations.timeout(task, interval).0.to_string());
         Parameters { values, timeout, has_start_parameters, is_fence_device: cluster.tree[resource].is_fence_device() }
     }

@@ -1,5 +1,6 @@
 //! The lists of instances that the agents of a clone with notifications expect.
 
+use crate::situation::Situation;
 use ha_policy::model::Role;
 use ha_policy::{Instance, Operation, Plan, Task};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub type Peers = BTreeMap<String, Vec<(Instance, String)>>;
 
 /// Returns the lists for each primitive that the plan notifies. They describe the transition as a whole.
-pub fn of_plan(plan: &Plan) -> BTreeMap<&str, Peers> {
+pub fn of_plan<'a>(plan: &'a Plan, situation: &Situation) -> BTreeMap<&'a str, Peers> {
     let operations = || {
         plan.runnable().filter_map(|action| match &action.task {
             Task::Resource { instance, node, operation, .. } => Some((instance, node, operation)),
@@ -31,12 +32,18 @@ pub fn of_plan(plan: &Plan) -> BTreeMap<&str, Peers> {
                 add("inactive", &resource.instance, "");
             }
             for location in &resource.current {
-                let list = match location.role {
-                    Role::Promoted => "promoted",
-                    Role::Unpromoted => "unpromoted",
-                    Role::Started | Role::Stopped => "active",
-                };
-                add(list, &resource.instance, &location.node);
+                // The fence of a lost node takes the place of these actions.
+                let (is_lost, is_promoted) = (!situation.is_online(&location.node), location.role == Role::Promoted);
+                let lists = [
+                    ("active", true),
+                    ("promoted", is_promoted),
+                    ("unpromoted", location.role == Role::Unpromoted),
+                    ("demote", is_lost && is_promoted),
+                    ("stop", is_lost),
+                ];
+                for (list, _) in lists.into_iter().filter(|(_, applies)| *applies) {
+                    add(list, &resource.instance, &location.node);
+                }
             }
         }
         peers

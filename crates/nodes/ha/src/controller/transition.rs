@@ -7,9 +7,9 @@ use crate::components::Component;
 use crate::documents::{Job, OrderId, Outcome};
 use crate::situation::{Proof, Situation, Standing};
 use crate::view::View;
-use ha_policy::model::{self, Digest};
+use ha_policy::model::{self, Digest, OrderAction};
 use ha_policy::recorder::primitive_of;
-use ha_policy::{Operation, Plan, Task};
+use ha_policy::{Instance, NotifyPhase, Operation, Plan, Task};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,27 +34,47 @@ impl Step {
     fn operation(&self) -> Option<&Operation> {
         if let Some((_, Job::Operate { operation, .. })) = &self.job { Some(operation) } else { None }
     }
+
+    /// The instance that the step operates on, and its node.
+    fn subject(&self) -> Option<(&Instance, &String)> {
+        if let Some((node, Job::Operate { instance, .. })) = &self.job { Some((instance, node)) } else { None }
+    }
+
+    fn performs(&self, action: OrderAction) -> bool {
+        let operation = match action {
+            OrderAction::Start => Operation::Start,
+            OrderAction::Stop => Operation::Stop,
+            OrderAction::Promote => Operation::Promote,
+            OrderAction::Demote => Operation::Demote,
+        };
+        self.operation() == Some(&operation)
+    }
+
+    /// The action whose completion the step notifies an instance of.
+    fn follows(&self) -> Option<OrderAction> {
+        if let Some(&Operation::Notify { when: NotifyPhase::Post, of }) = self.operation() { Some(of) } else { None }
+    }
 }
 
 /// The actions of one plan for one component.
 #[derive(Debug, Default)]
 pub struct Transition {
     steps: Vec<Step>,
-    /// All primitives of the component.
-    primitives: Vec<String>,
+    /// All primitives of the component, each with its outermost group or clone.
+    primitives: BTreeMap<String, Option<String>>,
 }
 
 impl Transition {
     pub fn primitives(&self) -> impl Iterator<Item = &String> {
-        self.primitives.iter()
+        self.primitives.keys()
     }
 
     pub fn is_finished(&self) -> bool {
         self.steps.iter().all(|step| step.job.is_none() || matches!(step.progress, Progress::Done | Progress::Dropped))
     }
 
-    /// Drops the steps that have not been ordered, except the second half of a live migration that has begun. The
-    /// resource would otherwise be found on two nodes, and restarted.
+    /// Drops the steps that have not been ordered, except those that complete an action which has begun. Without the
+    /// second half of a live migration the resource would be found on two nodes, and no later plan repeats a notification.
     pub fn abort(&mut self) {
         for index in 0..self.steps.len() {
             let step = &self.steps[index];
@@ -62,8 +82,56 @@ impl Transition {
                 |&before: &usize| matches!(self.steps[before].progress, Progress::Ordered(_) | Progress::Done);
             let completes_migration =
                 matches!(step.operation(), Some(Operation::MigrateFrom { .. })) && step.after.iter().all(has_begun);
-            if step.progress == Progress::Waiting && !completes_migration {
+            if step.progress == Progress::Waiting && !completes_migration && !self.keep_notification(index) {
                 self.steps[index].progress = Progress::Dropped;
+            }
+        }
+    }
+
+    /// The indices of the steps for the same clone as the step `index`.
+    fn siblings(&self, index: usize) -> impl Iterator<Item = usize> + Clone {
+        let clone_of = |index: usize| self.primitives.get(&self.steps[index].subject()?.0.resource);
+        (0..self.steps.len()).filter(move |&other| clone_of(other) == clone_of(index))
+    }
+
+    /// If the step is a notification that follows an action which has begun, restricts it to the instances for which that
+    /// is so, and returns true. The earlier steps must have been dropped or kept already.
+    fn keep_notification(&mut self, index: usize) -> bool {
+        let Some(action) = self.steps[index].follows() else { return false };
+        let actions = self.siblings(index).map(|other| &self.steps[other]).filter(|step| step.performs(action));
+        let (begun, dropped): (Vec<&Step>, Vec<&Step>) =
+            actions.partition(|step| matches!(step.progress, Progress::Ordered(_) | Progress::Done));
+        let is_absent = dropped.iter().any(|step| step.subject() == self.steps[index].subject());
+        // The stop or demotion of a fenced node's instance has no step.
+        if begun.is_empty() && !dropped.is_empty() || action == OrderAction::Start && is_absent {
+            return false;
+        }
+        let dropped = dropped.into_iter().filter_map(Step::subject);
+        let dropped: Vec<(Instance, String)> = dropped.map(|(own, node)| (own.clone(), node.clone())).collect();
+        let is_earlier = |&other: &usize| other < index && self.steps[other].follows() != Some(action);
+        self.steps[index].after = self.siblings(index).filter(is_earlier).collect();
+        if let Some((_, Job::Operate { peers, .. })) = &mut self.steps[index].job
+            && let Some(list) = peers.get_mut(&action.to_string())
+        {
+            list.retain(|peer| !dropped.contains(peer));
+        }
+        true
+    }
+
+    /// Drops the notifications for nodes that have been lost since the plan was made.
+    pub fn skip_lost_recipients(&mut self, situation: &Situation) {
+        let waiting = self.steps.iter_mut().filter(|s| s.progress == Progress::Waiting && s.follows().is_some());
+        let lost = waiting.filter(|step| step.subject().is_some_and(|(_, node)| !situation.is_online(node)));
+        lost.for_each(|step| step.progress = Progress::Dropped);
+    }
+
+    /// Notifications leave no record, so those for a deferred action would be sent again and again.
+    fn skip_premature_notifications(&mut self) {
+        for index in 0..self.steps.len() {
+            if let Some(&Operation::Notify { of, .. }) = self.steps[index].operation()
+                && !self.siblings(index).any(|other| self.steps[other].performs(of))
+            {
+                self.steps[index].job = None;
             }
         }
     }
@@ -88,9 +156,12 @@ impl Transition {
     pub fn dispatch(&mut self, place: &mut impl FnMut(&str, &Job) -> Option<OrderId>) {
         for index in 0..self.steps.len() {
             let step = &self.steps[index];
-            if step.progress == Progress::Waiting
-                && step.after.iter().all(|&i| self.steps[i].progress == Progress::Done)
-            {
+            let has_ended = |&before: &usize| match self.steps[before].progress {
+                Progress::Done => true,
+                Progress::Dropped => step.follows().is_some(),
+                Progress::Waiting | Progress::Ordered(_) => false,
+            };
+            if step.progress == Progress::Waiting && step.after.iter().all(has_ended) {
                 self.steps[index].progress = match &step.job {
                     Some((node, job)) => place(node, job).map_or(Progress::Waiting, Progress::Ordered),
                     None => Progress::Done,
@@ -192,7 +263,7 @@ impl Split {
         let with_work: BTreeSet<Component> = plan.runnable().filter_map(|action| component_of(&action.task)).collect();
         // An orphan may be the same service as a resource that has replaced it.
         let has_orphans = busy.contains(&Component::ORPHANS) || with_work.contains(&Component::ORPHANS);
-        let peers = peers::of_plan(plan);
+        let peers = peers::of_plan(plan, situation);
         let mut transitions: BTreeMap<Component, Transition> = BTreeMap::new();
         let mut incomplete = BTreeSet::new();
         let mut lineages: Vec<Lineage> = Vec::with_capacity(plan.actions.len());
@@ -241,21 +312,20 @@ impl Split {
         }
 
         for resource in &plan.resources {
-            let transition = transitions.get_mut(&situation.components.of(&resource.instance.resource));
-            transition
-                .into_iter()
-                .for_each(|transition| transition.primitives.push(resource.instance.resource.clone()));
+            if let Some(transition) = transitions.get_mut(&situation.components.of(&resource.instance.resource)) {
+                transition.primitives.insert(resource.instance.resource.clone(), resource.parent.clone());
+            }
         }
         for (component, transition) in &mut transitions {
-            // Notifications leave no record, so those for a deferred action would be sent again and again.
-            let notifications =
-                transition.steps.iter_mut().filter(|s| matches!(s.operation(), Some(Operation::Notify { .. })));
-            notifications.filter(|_| incomplete.contains(component)).for_each(|step| step.job = None);
+            if incomplete.contains(component) {
+                transition.skip_premature_notifications();
+            }
             transition.reduce_to_probes();
             if *component == Component::ORPHANS {
                 transition.serialize_by_age(view);
                 let jobs = transition.steps.iter().flat_map(|step| &step.job);
-                transition.primitives = jobs.flat_map(|(_, job)| job.primitives()).cloned().collect();
+                transition.primitives =
+                    jobs.flat_map(|(_, job)| job.primitives()).map(|id| (id.clone(), None)).collect();
             }
         }
         transitions.retain(|_, transition| !transition.is_finished());

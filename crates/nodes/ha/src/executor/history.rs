@@ -1,14 +1,15 @@
 //! What a node has to report: its operation history, its attributes, the outcomes of orders, and events.
 
 use super::jobs::Invocation;
-use crate::documents::{OrderId, Outcome, Report};
+use crate::attributes::APPLIED_REQUEST;
+use crate::documents::{AttributeChange, OrderId, Outcome, Report};
 use crate::work::{CallResult, Fence, Power};
-use ha_policy::Instance;
 use ha_policy::model::value::parse_bool;
 use ha_policy::model::{
     AgentClass, Configuration, Millis, NodeState, OperationRecord, ReturnCode, Task, Timestamp, first_value,
 };
 use ha_policy::recorder::{Recorder, has_failed, new_record, primitive_of};
+use ha_policy::{Instance, restart_digest};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::ha::{EVENTS_MAX, Event};
 
@@ -38,7 +39,8 @@ fn shortened(mut text: String) -> String {
 
 impl History {
     pub fn new(node: &str) -> History {
-        History { state: NodeState::online(node), ..History::default() }
+        let attributes = BTreeMap::from([(APPLIED_REQUEST.into(), "0".into())]);
+        History { state: NodeState { attributes, ..NodeState::online(node) }, ..History::default() }
     }
 
     pub fn configure(&mut self, configuration: &Configuration) {
@@ -77,6 +79,11 @@ impl History {
         self.external_attributes = attributes;
     }
 
+    pub fn apply_attribute_request(&mut self, id: u64, change: &AttributeChange) {
+        change.apply(&mut self.external_attributes);
+        self.set_attribute(APPLIED_REQUEST, &id.to_string());
+    }
+
     pub fn set_outcome(&mut self, order: OrderId, outcome: Outcome) {
         self.outcomes.insert(order, outcome);
         self.has_changed = true;
@@ -101,7 +108,10 @@ impl History {
 
     pub fn record(&mut self, own: &Invocation, result: &CallResult, now: Timestamp) {
         let (resource, task) = (&own.call.resource, &own.call.task);
+        let is_active = result.is(ReturnCode::OK) || result.is(ReturnCode::RUNNING_PROMOTED);
+        let restart_parameters = result.restart_parameters.clone().filter(|_| is_active);
         let record = OperationRecord {
+            restart_digest: restart_parameters.map(|names| Box::new(restart_digest(&resource.parameters, names))),
             return_code: result.code,
             status: result.status,
             exit_reason: result.reason.clone().filter(|_| !own.is_expected(result)).map(shortened),
@@ -122,6 +132,29 @@ impl History {
         }
         Recorder::new(&mut self.state).record(&resource.name, &resource.agent, record, self.is_start_failure_fatal);
         self.has_changed = true;
+    }
+
+    /// Updates the record that shows the resource's role. After a failure it no longer allows a reload, so the planner
+    /// restarts the resource.
+    pub fn record_reload(&mut self, own: &Invocation, result: &CallResult) {
+        let (name, has_succeeded) = (&own.call.resource.name, own.is_expected(result));
+        for history in self.state.resources.iter_mut().filter(|history| history.id == *name) {
+            // The reload has ended the monitors.
+            history.operations.retain(|record| record.interval == Millis::ZERO || record.is_last_failure());
+            for record in history.operations.iter_mut().filter(|record| record.interval == Millis::ZERO) {
+                match has_succeeded {
+                    true => record.digest = own.digest,
+                    false => record.restart_digest = None,
+                }
+            }
+        }
+        self.add_event(Event::Operation {
+            resource: name.clone(),
+            operation: Task::Reload.to_string(),
+            code: result.code.0,
+            expected: own.expected.0,
+            failure: (!has_succeeded).then(|| shortened(result.describe())),
+        });
     }
 
     /// Returns whether the fence has succeeded.

@@ -107,9 +107,15 @@ pub fn with_preparer(
 
 impl Preparer<'_> {
     pub fn order(&self, order: &Order, rules: HaRules) -> Prepared {
-        // These only bring the history up to date.
-        let is_harmless =
-            matches!(order.job, Job::Forget(_) | Job::Operate { operation: Operation::MigrateFrom { .. }, .. });
+        // These only report what has already happened.
+        let is_harmless = matches!(
+            order.job,
+            Job::Forget(_)
+                | Job::Operate {
+                    operation: Operation::MigrateFrom { .. } | Operation::Notify { when: NotifyPhase::Post, .. },
+                    ..
+                }
+        );
         let is_stale =
             order.configuration != self.view.stored.revision && !is_harmless && rules.stale_orders_are_refused;
         self.job(&order.job).filter(|_| !is_stale).unwrap_or(Prepared::Refuse)
@@ -202,8 +208,7 @@ impl Preparer<'_> {
             Operation::Stop => once(Task::Stop),
             Operation::Promote => once(Task::Promote),
             Operation::Demote => once(Task::Demote),
-            // The history has no digest for which the planner would choose it.
-            Operation::Reload => return None,
+            Operation::Reload => once(Task::ReloadAgent),
             Operation::Monitor { interval_ms, role } => {
                 let expected = match role {
                     Role::Stopped => ReturnCode::NOT_RUNNING,
@@ -242,6 +247,10 @@ impl Preparer<'_> {
             return None;
         }
         resource.meta.extend(meta.into_iter().chain(self.peer_lists(instance, peers)));
+        // An agent of OCF 1.0 has this action under another name.
+        let legacy = (task == Task::ReloadAgent && !is_listed)
+            .then(|| self.definitions.get(&instance.resource, self.node, &Task::Reload, interval));
+        let timeout = legacy.flatten().map_or(timeout, |reload| reload.timeout);
         let call = Call { resource, task, interval, timeout, on_fail, is_managed, is_held: false };
         Some(Prepared::Invoke(Box::new(Invocation { start_delay, ..Invocation::new(call, expected, digest) })))
     }

@@ -487,7 +487,7 @@ impl Simulation {
                     self.schedule(Event::CallEnds(id, call_id, Box::new(call)));
                 }
                 Work::Fence(call_id, fence) => self.schedule(Event::FenceEnds(id, call_id, fence)),
-                Work::Alert(_) => {}
+                Work::Alert(_) | Work::SetAttribute(_) => {}
             }
         }
         for (to, message) in fx.send {

@@ -1,15 +1,13 @@
 //! `crm_attribute`, `crm_standby`, `crm_master` and `attrd_updater`.
 
-use super::EXIT_NO_SUCH;
+use super::{EXIT_NO_SUCH, transient};
 use crate::store::Store;
 use crate::{Console, edits};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use connect::node::{HA_ATTRIBUTES, ha_dir};
 use ha_policy::model::value::parse_bool;
 use ha_policy::model::{AttributeSet, Configuration, first_value, set_value};
 use ha_policy::recorder::primitive_of;
-use std::fs;
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 #[value(rename_all = "snake_case")]
@@ -37,9 +35,15 @@ pub struct Access {
     /// The node. Defaults to this one.
     #[arg(long, short = 'N', short_alias = 'U', alias = "node-uname")]
     node: Option<String>,
-    /// The section, or for a node attribute its lifetime: forever or reboot.
-    #[arg(long = "type", short = 't', visible_alias = "lifetime", visible_short_alias = 'l', value_name = "SECTION")]
+    /// The section.
+    #[arg(long = "type", short = 't', value_name = "SECTION", overrides_with = "scope")]
     scope: Option<Scope>,
+    /// The lifetime of a node attribute: forever or reboot. It takes precedence over -t.
+    #[arg(long, short = 'l', hide_possible_values = true, overrides_with = "lifetime")]
+    lifetime: Option<Scope>,
+    /// Act on the capacity of a node, for the placement by utilization.
+    #[arg(long, short = 'z')]
+    utilization: bool,
     /// The value to print if there is none.
     #[arg(long, short = 'd', value_name = "VALUE", allow_hyphen_values = true)]
     default: Option<String>,
@@ -89,6 +93,12 @@ pub struct AttrdUpdater {
     /// The node. Defaults to this one.
     #[arg(long, short = 'N')]
     node: Option<String>,
+    /// Print the value of each node that has one.
+    #[arg(long, short = 'A', conflicts_with_all = ["update", "delete", "node"])]
+    all: bool,
+    /// Ignored: the attribute lasts as long as the node's HA manager.
+    #[arg(long, short = 'l')]
+    lifetime: Option<String>,
     /// Ignored: changes take effect at once.
     #[arg(long, short = 'd', value_name = "TIME")]
     delay: Option<String>,
@@ -106,7 +116,8 @@ impl CrmAttribute {
     pub fn run(self, console: &mut dyn Console) -> Result<u8> {
         match (self.promotion, self.name) {
             (None, Some(name)) => {
-                let scope = if self.access.node.is_some() { Scope::Nodes } else { Scope::CrmConfig };
+                let scope =
+                    if self.access.node.is_some() || self.access.utilization { Scope::Nodes } else { Scope::CrmConfig };
                 self.access.run(console, scope, &name)
             }
             (resource, _) => CrmMaster { resource: resource.flatten(), access: self.access }.run(console),
@@ -116,22 +127,34 @@ impl CrmAttribute {
 
 impl CrmMaster {
     pub fn run(self, console: &mut dyn Console) -> Result<u8> {
-        let resource = self.resource.or_else(|| std::env::var("OCF_RESOURCE_INSTANCE").ok());
+        // The variable has an instance number only in a unique clone, whose instances have a score each.
+        let resource = self.resource.map(|name| primitive_of(&name).to_owned());
+        let resource = resource.or_else(|| std::env::var("OCF_RESOURCE_INSTANCE").ok());
         let resource = resource.context("this is not a resource agent; name the resource")?;
-        self.access.run(console, Scope::Status, &format!("master-{}", primitive_of(&resource)))
+        self.access.run(console, Scope::Status, &format!("master-{resource}"))
     }
 }
 
 impl AttrdUpdater {
     pub fn run(self, console: &mut dyn Console) -> Result<u8> {
-        let AttrdUpdater { name, update, delete, node, .. } = self;
+        let AttrdUpdater { name, update, delete, node, all, .. } = self;
         let access = Access { update, delete, node, ..Access::default() };
         if access.is_change() {
             return access.run(console, Scope::Status, &name);
         }
-        let Some(value) = access.read(console, Scope::Status, &name)? else { return Ok(EXIT_NO_SUCH) };
-        console.print(&format!("name=\"{name}\" host=\"{}\" value=\"{value}\"", access.node(console)?));
-        Ok(0)
+        let values = if all {
+            let view = Store::open(console)?.view;
+            let value_of =
+                |node: &ha::Node| Some((node.row.name.clone(), view.transient_attributes(node).remove(&name)?));
+            view.nodes.values().filter_map(value_of).collect()
+        } else {
+            let node = access.node(console)?;
+            Vec::from_iter(transient::read(console, &node, &name)?.map(|value| (node, value)))
+        };
+        values
+            .iter()
+            .for_each(|(node, value)| console.print(&format!("name=\"{name}\" host=\"{node}\" value=\"{value}\"")));
+        Ok(if values.is_empty() { EXIT_NO_SUCH } else { 0 })
     }
 }
 
@@ -151,30 +174,28 @@ impl Access {
     }
 
     fn run(&self, console: &mut dyn Console, default_scope: Scope, name: &str) -> Result<u8> {
-        let (scope, node) = (self.scope.unwrap_or(default_scope), self.node(console)?);
+        let (scope, node) = (self.lifetime.or(self.scope).unwrap_or(default_scope), self.node(console)?);
+        ensure!(
+            !self.utilization || scope == Scope::Nodes,
+            "only a node has utilization, and it is permanent; use -t nodes"
+        );
         if !self.is_change() {
-            let Some(value) = self.read(console, scope, name)?.or(self.default.clone()) else {
+            let value = match scope {
+                Scope::Status => transient::read(console, &node, name)?,
+                _ => first_value(self.sets(&mut Store::open(console)?.view.configuration, scope, &node)?, name)
+                    .map(String::from),
+            };
+            let Some(value) = value.or(self.default.clone()) else {
                 console.warn(&format!("there is no attribute `{name}`"));
                 return Ok(EXIT_NO_SUCH);
             };
             let scope = scope.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
             console.print(&if self.quiet { value } else { format!("scope={scope}  name={name} value={value}") });
         } else if scope == Scope::Status {
-            let file = self.transient_file(console, name)?;
-            let file =
-                file.with_context(|| format!("only {node} can change its transient attributes; run this there"))?;
-            let temporary = file.with_file_name(format!(".{}", std::process::id()));
-            let result = match &self.update {
-                Some(value) => fs::write(&temporary, value).and_then(|()| fs::rename(&temporary, &file)),
-                None if file.exists() => fs::remove_file(&file),
-                None => Ok(()),
-            };
-            result.with_context(|| {
-                format!("failed to write `{}`; run as root on a node of the cluster", file.display())
-            })?;
+            transient::write(console, &node, name, self.update.as_deref())?;
         } else {
-            Store::open(console)?.edit(&format!("the attribute {name} was changed"), |draft| {
-                let sets = sets(&mut draft.configuration, scope, &node)?;
+            Store::open(console)?.edit_if_changed(&format!("the attribute {name} was changed"), |draft| {
+                let sets = self.sets(&mut draft.configuration, scope, &node)?;
                 match &self.update {
                     Some(value) => set_value(sets, name, value),
                     None => edits::unset(sets, name),
@@ -185,35 +206,18 @@ impl Access {
         Ok(0)
     }
 
-    fn read(&self, console: &dyn Console, scope: Scope, name: &str) -> Result<Option<String>> {
-        if scope == Scope::Status
-            && let Some(file) = self.transient_file(console, name)?
-        {
-            return Ok(fs::read_to_string(file).ok());
-        }
-        let (mut view, node) = (Store::open(console)?.view, self.node(console)?);
+    fn sets<'a>(
+        &self,
+        configuration: &'a mut Configuration,
+        scope: Scope,
+        node: &str,
+    ) -> Result<&'a mut Vec<AttributeSet>> {
         Ok(match scope {
-            Scope::Status => view.nodes.remove(&node).and_then(|mut node| node.report.attributes.remove(name)),
-            _ => first_value(sets(&mut view.configuration, scope, &node)?, name).map(String::from),
+            Scope::CrmConfig => &mut configuration.properties,
+            Scope::RscDefaults => &mut configuration.resource_defaults,
+            Scope::OpDefaults => &mut configuration.operation_defaults,
+            Scope::Nodes if self.utilization => &mut edits::find_node(configuration, node)?.utilization,
+            Scope::Nodes | Scope::Status => &mut edits::find_node(configuration, node)?.attributes,
         })
     }
-
-    /// Returns `None` for another node than this one.
-    fn transient_file(&self, console: &dyn Console, name: &str) -> Result<Option<std::path::PathBuf>> {
-        let is_valid = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-        ensure!(is_valid, "invalid name `{name}`: it must not start with `.` or contain `/`");
-        let at = console.cluster()?;
-        let own = connect::node::name(&at)?;
-        let file = ha_dir(at.name()?, &own)?.join(HA_ATTRIBUTES).join(name);
-        Ok(self.node(console)?.eq_ignore_ascii_case(&own).then_some(file))
-    }
-}
-
-fn sets<'a>(configuration: &'a mut Configuration, scope: Scope, node: &str) -> Result<&'a mut Vec<AttributeSet>> {
-    Ok(match scope {
-        Scope::CrmConfig => &mut configuration.properties,
-        Scope::RscDefaults => &mut configuration.resource_defaults,
-        Scope::OpDefaults => &mut configuration.operation_defaults,
-        Scope::Nodes | Scope::Status => &mut edits::find_node(configuration, node)?.attributes,
-    })
 }

@@ -6,22 +6,22 @@ use anyhow::{Context, Result};
 
 /// Show this node and the members of the cluster.
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  crm_node -n\n  crm_node -l", group = clap::ArgGroup::new("action").required(true))]
+#[command(after_help = "Examples:\n  crm_node -n\n  crm_node -l", group = clap::ArgGroup::new("action").required(true).multiple(true))]
 pub struct CrmNode {
     /// Print the name of this node.
-    #[arg(long, short = 'n', group = "action")]
+    #[arg(long, short = 'n', group = "action", conflicts_with_all = ["cluster_id", "list", "partition", "quorum"])]
     name: bool,
     /// Print the id of this node.
-    #[arg(long, short = 'i', group = "action")]
+    #[arg(long, short = 'i', group = "action", conflicts_with_all = ["list", "partition", "quorum"])]
     cluster_id: bool,
     /// List the id, name and state of each node.
     #[arg(long, short = 'l', group = "action")]
     list: bool,
-    /// Print the names of the nodes that are online.
+    /// Print the names of the nodes that are online. It takes precedence over -l.
     #[arg(long, short = 'p', group = "action")]
     partition: bool,
     /// Print 1 if a majority of the metadata servers is in reach, and otherwise 0.
-    #[arg(long, short = 'q', group = "action")]
+    #[arg(long, short = 'q', group = "action", conflicts_with_all = ["list", "partition"])]
     quorum: bool,
 }
 

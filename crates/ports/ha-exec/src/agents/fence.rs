@@ -50,7 +50,8 @@ pub fn run(site: &Site, fence: &Fence) -> Result<(), String> {
         let result = devices.iter().try_for_each(|device| device.check_target(target)).and_then(|()| match power {
             // A host with two power supplies would survive two separate reboots.
             Power::Fence(FenceAction::Reboot) if devices.len() > 1 => all("off").map(|()| {
-                for reason in devices.iter().filter_map(|device| device.switch("on", target).err()) {
+                let rebooting = devices.iter().filter(|device| action_for(device.resource, "reboot") != "off");
+                for reason in rebooting.filter_map(|device| device.switch("on", target).err()) {
                     tracing::warn!("{target} is fenced, but stays off: {reason}");
                 }
             }),
@@ -62,6 +63,13 @@ pub fn run(site: &Site, fence: &Fence) -> Result<(), String> {
         }
     }
     Err(if reasons.is_empty() { "no fence device is configured for it".into() } else { reasons.join("; ") })
+}
+
+/// The device's name for an action. As in Pacemaker, its parameter `action` replaces both ways of fencing, unless it is
+/// `reboot`, which many configurations state only because it is the agents' default.
+fn action_for<'a>(device: &'a Resource, action: &'a str) -> &'a str {
+    let general = device.parameter("action").filter(|own| *own != "reboot" && matches!(action, "reboot" | "off"));
+    device.parameter(&format!("pcmk_{action}_action")).or(general).unwrap_or(action)
 }
 
 /// Parses `node1:1;node2:2,3`.
@@ -129,7 +137,7 @@ impl Device<'_> {
         let (resource, kind) = (self.resource, self.resource.agent.kind.as_str());
         let timeout =
             resource.parameter(&format!("pcmk_{action}_timeout")).and_then(Millis::parse).unwrap_or(self.timeout);
-        let action = resource.parameter(&format!("pcmk_{action}_action")).unwrap_or(action);
+        let action = action_for(resource, action);
         let port = target.map(|target| self.mapped(target).unwrap_or(target));
         let own = resource.parameters.iter().filter(|(name, _)| !name.starts_with("pcmk_") && *name != "action");
         if self.is_plugin() {

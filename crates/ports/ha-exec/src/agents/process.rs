@@ -150,6 +150,11 @@ fn words(site: &Site, builtin: Builtin, call: &Call, until: Instant) -> Result<V
     }
     let words = shlex::split(required(call, "command")?).filter(|words| !words.is_empty());
     let words = words.ok_or_else(|| misconfigured("the parameter `command` is empty or has an unclosed quote"))?;
+    as_user(site, call, words, until)
+}
+
+/// Makes a command run as the resource's user.
+pub fn as_user(site: &Site, call: &Call, words: Vec<String>, until: Instant) -> Result<Vec<String>, CallResult> {
     let Some(user) = call.resource.parameter("user") else { return Ok(words) };
     let unknown = || CallResult::failure(ReturnCode::NOT_INSTALLED, format!("this host has no user `{user}`"));
     let entry = command::check(site.command("getent").args(["--", "passwd", user]), until).map_err(|_| unknown())?;
