@@ -31,6 +31,8 @@ const TESTS: &[Requirement] = &[
     ("zip", "zip", "import tests"),
     ("openssl", "openssl", "certificates for NBD tests"),
     ("certtool", "gnutls-bin", "certificates for NBD tests"),
+    ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
+    ("redis-server", "redis-server", "HA tests"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),
@@ -56,7 +58,8 @@ const END_TO_END: &[Requirement] = &[
     ("fence_apc_snmp", "fence-agents", "HA tests"),
     ("snmpd", "snmpd", "HA tests"),
     ("snmpset", "snmp", "HA tests"),
-    ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
+    ("mariadbd", "mariadb-server", "HA tests"),
+    ("/usr/lib/galera/libgalera_smm.so", "galera-4", "HA tests"),
     ("corosync", "corosync", "comparing HA outages"),
     ("pacemakerd", "pacemaker", "comparing HA outages"),
     ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),

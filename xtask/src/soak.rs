@@ -76,6 +76,7 @@ const TESTS: &[(&str, Run)] = &[
     ("ha-pvfs2", EndToEnd("ha-pvfs2 --rounds 20")),
     ("ha-vm", EndToEnd("ha-vm")),
     ("ha-comparison", EndToEnd("ha-comparison")),
+    ("ha-databases", EndToEnd("ha-databases")),
     ("ha-load", EndToEnd("ha-load")),
     ("ha-watchdog", EndToEnd("ha-watchdog")),
     // The file system.

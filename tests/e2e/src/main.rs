@@ -86,6 +86,9 @@ enum Command {
     /// The outages that a client sees, beside those under corosync and Pacemaker.
     #[command(name = "ha-comparison")]
     HaComparison(Flags),
+    /// Debian's agents for Redis, PostgreSQL and Galera keep their rows through a failover and a move.
+    #[command(name = "ha-databases")]
+    HaDatabases(Flags),
     /// Full CPU load fails no node and restarts no service.
     #[command(name = "ha-load")]
     HaLoad(Flags),
@@ -261,6 +264,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::HaPvfs2(flags) => run_test(name, flags, nodes::ha::pvfs2::run),
         Command::HaVm(flags) => run_test(name, flags, nodes::ha::vm::run),
         Command::HaComparison(flags) => run_test(name, flags, nodes::ha::comparison::run),
+        Command::HaDatabases(flags) => run_test(name, flags, nodes::ha::databases::run),
         Command::HaLoad(flags) => run_test(name, flags, nodes::ha::load::run),
         Command::HaWatchdog(flags) => run_test(name, flags, nodes::ha::watchdog::run),
         Command::NodeWitness(flags) => run_test(name, flags, nodes::witness::run),

@@ -2,6 +2,7 @@
 //! a file outside the cluster. No acknowledged line may be lost, and no instance may write after its successor has.
 
 pub mod comparison;
+pub mod databases;
 pub mod echo;
 pub mod failover;
 mod libvirt;

@@ -7,6 +7,7 @@ mod fencing;
 mod fixture;
 mod groups;
 mod ha;
+mod ha_agents;
 mod locks;
 mod networks;
 
