@@ -129,6 +129,7 @@ fn notifications_follow_an_action_that_changes_the_configuration() -> Result<()>
 #[test]
 fn a_node_changes_the_transient_attributes_of_another() -> Result<()> {
     let mut nodes = Nodes::start("ha-attributes")?;
+    nodes.install("ocf/db-start", "echo $PPID >$OCF_ROOT/worker.$node")?;
     nodes.import(&promotable("db"))?;
     let (first, export) = (nodes.promoted_node()?, nodes.sh("pstorage ha export")?);
     nodes.expect(
@@ -150,6 +151,12 @@ fn a_node_changes_the_transient_attributes_of_another() -> Result<()> {
     nodes.sh(&format!("PSTORAGE_NODE={other} crm_attribute -p db -N {first} -v -INFINITY"))?;
     nodes.wait_for("crm_mon -1", &format!("Promoted {other}"))?;
     ensure!(nodes.sh("pstorage ha export")? == export, "a transient attribute has changed the configuration");
+
+    // A node that hangs does not hold up the change, which counts although the node has not applied it.
+    let worker = nodes.sh("cat ocf/worker.b")?;
+    let change = "attrd_updater -n late -N b -U 1 && attrd_updater -n late -N b -Q";
+    nodes.expect(&format!("kill -STOP {0}; {change} || true; kill -CONT {0}", worker.trim()), r#"value="1""#)?;
+    nodes.wait_for("PSTORAGE_NODE=b attrd_updater -n late -Q", r#"value="1""#)?;
     nodes.0.stop("b")?;
     nodes.wait_for("crm_attribute -l reboot -N b -n state -v gone", "b is offline")?;
     nodes.expect("crm_attribute -l reboot -N b -n master-db -G || echo $?", "105")
@@ -276,6 +283,23 @@ fn only_a_change_of_a_reloadable_parameter_is_reloaded() -> Result<()> {
     let expected = [format!("db demote {promoted}"), "db stop a 2".into(), "db start a 3".into()];
     ensure!(expected.iter().all(|call| calls.contains(call)), "{calls}");
     nodes.expect("pstorage ha history db", "reload of db on a failed")
+}
+
+#[test]
+fn debians_dummy_agent_is_reloaded() -> Result<()> {
+    if !has("resource-agents", std::fs::exists("/usr/lib/ocf/resource.d/heartbeat/Dummy")?) {
+        return Ok(());
+    }
+    let nodes = Nodes::start("ha-stock-reload")?;
+    nodes.sh("ln -s /usr/lib/ocf/lib ocf; ln -s /usr/lib/ocf/resource.d/heartbeat ocf/resource.d")?;
+    let dummy =
+        primitive("app", &[("fake", "1")], &[]).replace(r#""test" type="Logger""#, r#""heartbeat" type="Dummy""#);
+    ensure!(!nodes.import(&dummy)?.contains("warning: app"));
+    nodes.sh("crm_resource -r app -p fake -v 2")?;
+    nodes.wait_for("pstorage ha history app", "reload of app")?;
+    nodes.take_calls()?;
+    ensure!(!nodes.sh("pstorage ha history app")?.contains("stop of app"));
+    Ok(())
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The documents outlive an upgrade, and pass between managers of different releases.
 
 use crate::simulation;
-use ha::documents::{Orders, Report, Request, Requests, decode, encode};
+use ha::documents::{AttributeChange, Orders, Report, Request, Requests, decode, encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -44,5 +44,18 @@ fn stored_documents_keep_their_meaning() {
         let bytes: Vec<u8> =
             (0..hex.len()).step_by(2).map(|i| u8::from_str_radix(&hex[i..i + 2], 16).unwrap()).collect();
         assert_eq!(line(kind, &bytes).trim_end(), pinned);
+    }
+}
+
+#[test]
+fn an_older_release_reads_a_change_of_an_attribute_as_a_cleanup_on_no_node() {
+    let stored = |request: Request| encode(&Requests { last: 1, open: [(1, request)].into() });
+    for value in [None, Some(""), Some("HS:sync")] {
+        let (manager, name) = (types::Incarnation(17), "state".into());
+        let change = Request::SetAttribute(AttributeChange { manager, name, value: value.map(String::from) });
+        let words = ["#set-attribute", "17", "state"].into_iter().chain(value).map(String::from);
+        let bytes = stored(Request::Cleanup { primitives: words.collect(), node: Some(String::new()) });
+        assert_eq!(stored(change.clone()), bytes);
+        assert_eq!(decode::<Requests>(&bytes).unwrap().open[&1], change);
     }
 }

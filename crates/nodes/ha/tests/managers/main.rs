@@ -2,6 +2,7 @@
 
 mod configuration;
 mod format;
+mod notifications;
 mod policies;
 mod proofs;
 mod simulation;
