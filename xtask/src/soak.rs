@@ -77,6 +77,7 @@ const TESTS: &[(&str, Run)] = &[
     ("ha-vm", EndToEnd("ha-vm")),
     ("ha-comparison", EndToEnd("ha-comparison")),
     ("ha-databases", EndToEnd("ha-databases")),
+    ("ha-disturbances", EndToEnd("ha-disturbances")),
     ("ha-load", EndToEnd("ha-load")),
     ("ha-watchdog", EndToEnd("ha-watchdog")),
     // The file system.

@@ -89,6 +89,9 @@ enum Command {
     /// Debian's agents for Redis, PostgreSQL and Galera keep their rows through a failover and a move.
     #[command(name = "ha-databases")]
     HaDatabases(Flags),
+    /// Harmless disturbances restart no service, and after real failures the services and mounts return by themselves.
+    #[command(name = "ha-disturbances")]
+    HaDisturbances(Flags),
     /// Full CPU load fails no node and restarts no service.
     #[command(name = "ha-load")]
     HaLoad(Flags),
@@ -265,6 +268,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::HaVm(flags) => run_test(name, flags, nodes::ha::vm::run),
         Command::HaComparison(flags) => run_test(name, flags, nodes::ha::comparison::run),
         Command::HaDatabases(flags) => run_test(name, flags, nodes::ha::databases::run),
+        Command::HaDisturbances(flags) => run_test(name, flags, nodes::ha::disturbances::run),
         Command::HaLoad(flags) => run_test(name, flags, nodes::ha::load::run),
         Command::HaWatchdog(flags) => run_test(name, flags, nodes::ha::watchdog::run),
         Command::NodeWitness(flags) => run_test(name, flags, nodes::witness::run),

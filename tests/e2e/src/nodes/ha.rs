@@ -3,6 +3,7 @@
 
 pub mod comparison;
 pub mod databases;
+pub mod disturbances;
 pub mod echo;
 pub mod failover;
 mod libvirt;
@@ -15,6 +16,7 @@ pub mod watchdog;
 use super::{Fixture, POLL_INTERVAL, TIMEOUT, cluster_name};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -104,9 +106,17 @@ impl Fixture {
 
     fn restart_ha_agent(&mut self, host: usize) -> Result<()> {
         let (joined, bin) = (self.log(host, "agent").matches("has joined").count(), self.file("bin"));
-        let mut command = self.cluster.command(self.hosts.host(host), &["agent"])?;
+        let mut command = self.cluster.command(self.hosts.host(host), &["agent", "--restart-on-interrupt"])?;
         command.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH")?));
         Ok(self.hosts.host(host).spawn("agent", command)?.wait_for("has joined", joined, TIMEOUT)?)
+    }
+
+    fn agent_process(&mut self, host: usize) -> Result<Pid> {
+        let is_agent = |pid: &Pid| {
+            let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            line.ends_with(b"\0agent\0--restart-on-interrupt\0")
+        };
+        self.hosts.host(host).namespaces()?.processes().into_iter().find(is_agent).context("the host has no agent")
     }
 
     fn restart_ha_host(&mut self, host: usize) -> Result<()> {
@@ -168,12 +178,7 @@ impl Fixture {
                 let chain = format!("type filter hook output priority 0; tcp dport {{ {} }} drop;", ports.join(", "));
                 self.sh(host, &format!("echo 'table ip storage {{ chain out {{ {chain} }}; }}' | nft -f -"))?;
             }
-            Fault::AgentKill => {
-                let agent = self.hosts.host(host).namespaces()?.processes().into_iter().find(|pid| {
-                    std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(b"\0agent\0"))
-                });
-                kill(agent.context("the host has no agent")?, Signal::SIGKILL)?;
-            }
+            Fault::AgentKill => kill(self.agent_process(host)?, Signal::SIGKILL)?,
             Fault::StorageLoss => {
                 let list = mapped.as_array().or(mapped["mappings"].as_array());
                 let mapping = list.into_iter().flatten().find(|mapping| mapping["volume"] == volume);
