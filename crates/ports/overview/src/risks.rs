@@ -176,6 +176,10 @@ pub(crate) fn evaluate(cluster: &str, r: &ClusterReport, risks: &Risks, verdict:
             // `single-replica` has said so.
             Some(NewChunks { cause: Cause::OneReplica, .. }) if r.norm == 1 => continue,
             Some(new) => remedy_for_new_chunks(cluster, new),
+            None if r.cs.iter().all(|server| server.alive) => format!(
+                "These chunks have no replica to spare, or several in one failure domain, and writes would wait for new ones: \
+                 see `pstorage -c {cluster} jobs`, and if that has nothing to do, add hosts or free space"
+            ),
             None => format!(
                 "These chunks lack replicas or have several in one failure domain: start the chunk servers that are down, and \
                  wait for `pstorage -c {cluster} jobs`"

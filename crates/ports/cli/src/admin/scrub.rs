@@ -76,6 +76,9 @@ fn sum(r: &ClusterReport) -> ScrubStats {
 }
 
 pub fn scrub(at: &ClusterSpec, a: &Scrub) -> Result<ExitCode> {
+    if a.now {
+        connect::leader::require_server_key(at.name()?)?;
+    }
     let mut link = Link::open(at, Duration::from_secs(5))?;
     if !a.paths.is_empty() {
         let done = scrub_paths(&mut link, a);
