@@ -333,6 +333,31 @@ impl Store {
         Ok(words.map(|index| found.get(&Key { owner, index }).map_or(0, |value| value.word)).collect())
     }
 
+    /// Whether a clone has any of these chunks itself, as far as its map can be read. No requests may be in flight.
+    pub fn has_clone_chunk(&mut self, disk: &mut dyn Disk, owner: u32, mut chunks: Range<u64>) -> Result<bool, Error> {
+        while !chunks.is_empty() {
+            let keys = Key { owner, index: chunks.start / 64 }..Key { owner, index: chunks.end.div_ceil(64) };
+            match self.edit(|edit| tree::range(edit, keys, 1)).map(|found| found.into_iter().next()) {
+                Ok(Some((key, value))) => {
+                    if (0..64).any(|bit| value.word >> bit & 1 == 1 && chunks.contains(&(key.index * 64 + bit))) {
+                        return Ok(true);
+                    }
+                    chunks.start = (key.index + 1) * 64;
+                }
+                Err(Stall::Busy) => self.run_requests(disk)?,
+                Ok(None) | Err(_) => break,
+            }
+        }
+        Ok(false)
+    }
+
+    fn run_requests(&mut self, disk: &mut dyn Disk) -> Result<(), Error> {
+        for (tag, request) in self.take_requests(Nanos::ZERO) {
+            self.on_result(Nanos::ZERO, tag, disk.run(request))?;
+        }
+        Ok(())
+    }
+
     /// Sets bits in one word of [`Self::clone_map`].
     pub fn mark_clone(&mut self, owner: u32, index: u64, bits: u64) -> Result<(), Stall> {
         self.check_room(4)?;

@@ -31,11 +31,15 @@ fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
 }
 
 fn start_restored(c: &mut ManualCluster) -> Result<()> {
-    let are_online =
-        |list: Value| list["nodes"].as_array().is_some_and(|all| all.iter().all(|node| node["state"] == "online"));
     std::fs::remove_dir_all(c.path("mds1"))?;
     c.ok("metadata restore backup -r mds1")?;
     c.start("mds1")?;
+    await_restore(c)
+}
+
+fn await_restore(c: &mut ManualCluster) -> Result<()> {
+    let are_online =
+        |list: Value| list["nodes"].as_array().is_some_and(|all| all.iter().all(|node| node["state"] == "online"));
     c.wait_status("the restore to finish", |s| s["metadata"]["restore"]["is_finished"] == true)?;
     wait_until("the node to join again", TIMEOUT, || c.json("node list").is_ok_and(are_online))?;
     let is_final = |report: String| !report.contains("run this command again") && !report.contains("writes wait");
@@ -131,6 +135,50 @@ fn a_deleted_clone_whose_replicas_still_exist_is_not_taken_for_a_flattened_one()
         io(&c, clone, &["read -P 1 0 1M", "read -P 2 1M 4k", "read -P 1 1028k 1020k", third, "read -P 0 3M 1M"])?;
     }
     wait_healthy(&c).map(drop)
+}
+
+#[test]
+fn a_clone_whose_later_chunk_is_on_an_unknown_server_does_not_read_zeros() -> Result<()> {
+    let mut c = start_cluster("restore-unknown-server")?;
+    c.ok("volume create gold --size 4M")?;
+    io(&c, "gold", &["write -P 1 0 4M"])?;
+    c.sh("pstorage volume snapshot gold@a; pstorage volume clone gold@a c; pstorage metadata backup backup")?;
+    c.add_cs(2)?;
+    c.wait_healthy(1, 2)?;
+    // A server that is being drained gets no new chunk.
+    c.sh(&format!("pstorage jobs pause; pstorage rm-cs {}", c.id("cs1")?))?;
+    io(&c, "c", &["write -P 2 1M 1M"])?;
+    c.kill("cs2")?;
+    restore(&mut c)?;
+
+    ensure!(io(&c, "c", &["read 1M 4k"]).is_err());
+    expect_advice(&c, "pstorage volume recover c")?;
+    c.ok("volume recover c")?;
+    io(&c, "c", &["read -P 1 0 4M"]).map(drop)
+}
+
+#[test]
+fn snapshots_whose_store_may_be_stale_are_read_only_with_consent() -> Result<()> {
+    let mut c = with_gateway(cluster("restore-stale", 1, 2, "2:1")?)?;
+    c.ok("volume create v --size 4M")?;
+    io(&c, "v", &["write -P 1 0 4M"])?;
+    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
+    io(&c, "v", &["write -P 2 0 1M"])?;
+    let given_up = c.id("cs2")?;
+    c.kill("mds1 cs2")?;
+    std::fs::remove_dir_all(c.path("mds1"))?;
+    c.ok("metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+    wait_until("the removal of the server", TIMEOUT, || c.ok(&format!("rm-cs --force {given_up}")).is_ok())?;
+    await_restore(&mut c)?;
+    restart_gateway(&mut c)?;
+
+    ensure!(io(&c, "v@a", &["read 0 4k"]).is_err() && io(&c, "c", &["read 0 4k"]).is_err());
+    expect_advice(&c, "pstorage volume recover v")?;
+    c.refused("volume recover c", "may show writes from after they were taken")?;
+    c.ok("volume recover --all --accept-loss")?;
+    io(&c, "c", &["read -P 1 0 4M"])?;
+    io(&c, "v", &["read -P 2 0 1M", "write -P 3 2M 4k"]).map(drop)
 }
 
 #[test]

@@ -80,6 +80,8 @@ pub struct StoreFindings {
     pub may_have_gaps: bool,
     /// The file was deleted after the backup, and only the replicas of servers that missed that remain.
     pub was_removed: bool,
+    /// The origin was written after the backup, and only servers that were given up may have had the copies for that.
+    pub may_be_stale: bool,
     /// The volumes that are marked as its clones.
     pub clones: Vec<InodeId>,
 }
@@ -94,6 +96,7 @@ impl StoreFindings {
             origin_has_gaps: words.contains(&"origin"),
             has_gaps: words.contains(&"gaps"),
             may_have_gaps: words.contains(&"unconfirmed"),
+            may_be_stale: words.contains(&"stale"),
             was_removed: words.contains(&"removed"),
             clones: words.iter().filter_map(|word| word.parse().ok().map(InodeId)).collect(),
         })
@@ -105,6 +108,7 @@ impl StoreFindings {
             ("gaps", self.has_gaps),
             ("unconfirmed", self.may_have_gaps),
             ("removed", self.was_removed),
+            ("stale", self.may_be_stale),
         ];
         let clones = self.clones.iter().map(|ino| ino.0.to_string());
         join(Self::PREFIX, &flags, std::iter::once(format!("time-{}", self.time)).chain(clones))
@@ -127,6 +131,7 @@ mod tests {
             has_gaps: true,
             may_have_gaps: true,
             was_removed: true,
+            may_be_stale: false,
             clones,
         };
         assert_eq!(findings.text(), "unchecked:origin,gaps,unconfirmed,removed,time-7,4,9");

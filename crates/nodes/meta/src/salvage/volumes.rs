@@ -24,6 +24,8 @@ struct Changes {
     may_have_gaps: bool,
     has_lost_chunk: bool,
     was_removed: bool,
+    /// Enough members of a chunk were given up to have gone on without the others.
+    may_be_stale: bool,
 }
 
 impl Changes {
@@ -51,6 +53,8 @@ impl Comparison<'_> {
             changes.is_modified |= found.iter().any(|(_, r)| super::plan::is_modified(self.restore, &inode.attr, r));
             changes.has_lost_chunk |= super::plan::usable_view(&record, found).is_none();
             changes.was_removed |= self.was_removed(chunk, &record);
+            let unlisted = record.view.members.iter().filter(|member| !self.survey.has_listed(member.cs)).count();
+            changes.may_be_stale |= !found.is_empty() && unlisted >= record.min.into();
         }
         changes
     }
@@ -102,10 +106,12 @@ pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<Met
         }
     };
     let (mut clones, mut origins_with_gaps) = (BTreeMap::<u128, Vec<InodeId>>::new(), BTreeSet::new());
+    let mut modified_origins = BTreeSet::new();
     for (_, ino) in files_in(state, DIRECTORY) {
         let (old, changes) = (marks(state, ino).unwrap_or_default(), comparison.changes(ino));
         old.clone.into_iter().for_each(|(store, _)| clones.entry(store).or_default().push(ino));
         origins_with_gaps.extend(old.origin.filter(|_| changes.may_lack_writes()));
+        modified_origins.extend(old.origin.filter(|_| changes.is_modified));
         if changes.has_gaps || changes.has_lost_chunk {
             // A guest that is still running has cached what the volume no longer has. This fails its open handles.
             set(ino, OPENER_XATTR, format!("restore-{}", restore.first_new_chunk.0).into_bytes());
@@ -126,6 +132,7 @@ pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<Met
             has_gaps: earlier.has_gaps || changes.has_gaps,
             may_have_gaps: earlier.may_have_gaps || is_in_cluster && changes.may_have_gaps,
             was_removed: earlier.was_removed || changes.was_removed,
+            may_be_stale: earlier.may_be_stale || changes.may_be_stale && modified_origins.contains(&store),
             clones: clones.remove(&store).unwrap_or_default(),
         };
         set(ino, MARKS_XATTR, Marks { incomplete: Some(findings.text()), ..old }.encode());

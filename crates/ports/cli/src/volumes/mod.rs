@@ -3,6 +3,7 @@
 pub mod csnap;
 pub mod iscsi;
 pub mod map;
+mod mapped;
 pub mod nbd;
 pub mod serve;
 pub mod vhost_user;

@@ -17,6 +17,8 @@ const BASE_XATTR: &str = "trusted.pstorage.base";
 /// Starts the [`Report::problem`] of a store whose server refuses all calls.
 pub const UNUSABLE: &str =
     "writes fail, and its snapshots and clones cannot be read, because the store cannot be opened";
+/// The reason in that problem if the store may lack the copies for later writes to its origin.
+pub const STALE: &str = "its only current replica may have been on a server that was given up";
 
 /// What restores have cost a store.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,15 +1,18 @@
 //! Opens a store for its active server. After a restore of the metadata, that includes checking it against the volumes.
 
+use crate::volumes::mapped::{complement, mapped_ranges};
 use anyhow::{Context, Result, bail, ensure};
 use block::{Access, Handle};
 use client::ClientOp;
 use connect::ClusterStorage;
 use connect::cluster::ClusterSpec;
+use connect::leader::Leader;
 use connect::link::Link;
 use connect::snapshots::disk::BlockingDisk;
 use connect::snapshots::restore::{self, Losses};
 use connect::snapshots::{manage, registry};
 use connect::volumes::{self, CHANGE_LOCK, VolumeFile};
+use csnap::protocol::chunks_of;
 use csnap::restore::Backup;
 use csnap_store::{Error, Stamp, Store, StoreId, Tuning};
 use std::time::Duration;
@@ -19,17 +22,24 @@ use wire::volume::{RestoreFault, SnapshotEvent, StoreFindings};
 /// Shorter than a session, because the server's own link is not polled meanwhile.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The store was deleted after the backup that has been restored, and an outdated part of it remains.
+/// What remains of the store after a restore cannot be trusted.
 #[derive(Debug)]
-pub struct WasRemoved;
+pub enum Outdated {
+    /// It was deleted after the backup.
+    Removed,
+    Stale,
+}
 
-impl std::fmt::Display for WasRemoved {
+impl std::fmt::Display for Outdated {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("it has been removed")
+        f.write_str(match self {
+            Outdated::Removed => "it has been removed",
+            Outdated::Stale => restore::STALE,
+        })
     }
 }
 
-impl std::error::Error for WasRemoved {}
+impl std::error::Error for Outdated {}
 
 pub struct Opened {
     pub store: Store,
@@ -65,7 +75,10 @@ impl Opener {
     /// `stamp` is the last one that was published.
     pub fn open(&self, storage: &mut ClusterStorage, stamp: Stamp) -> Result<Opened> {
         let Some(findings) = &self.findings else { return self.open_device(storage, stamp, false) };
-        ensure!(!findings.was_removed, WasRemoved);
+        ensure!(!findings.was_removed, Outdated::Removed);
+        // `volume recover` removes this finding.
+        let current = registry::marks(storage.link(), self.file)?.incomplete.as_deref().and_then(StoreFindings::parse);
+        ensure!(!current.is_some_and(|current| current.may_be_stale), Outdated::Stale);
         let has_gaps = findings.has_gaps || findings.may_have_gaps;
         let mut result = self.open_device(storage, stamp, has_gaps);
         if let Some(&Error::TooSmall { needs, .. }) = result.as_ref().err().and_then(|e| e.downcast_ref())
@@ -78,7 +91,7 @@ impl Opener {
         let mut opened = result?;
         if opened.store.catalog().is_retired && opened.store.catalog().live().next().is_some() {
             BlockingDisk::resume(storage, opened.handle, opened.size).close()?;
-            bail!(WasRemoved);
+            bail!(Outdated::Removed);
         }
         self.reconcile(storage, &mut opened, findings).context("cannot check the store after the restore")?;
         Ok(opened)
@@ -116,6 +129,14 @@ impl Opener {
             self.block_clone(&at, volume::inode_of(cluster, *device))?;
             link.poll(Duration::ZERO)?;
         }
+        // A server that the metadata does not know may have such chunks, and need not have made contact.
+        for (id, device) in backup.clones.iter().filter(|(_, device)| !result.unknown_clones.contains(device)) {
+            let ino = volume::inode_of(cluster, *device);
+            if lacks_own_chunks(storage, opened, *id, ino)? {
+                self.block_clone(&at, ino)?;
+            }
+        }
+        let (link, store) = (storage.link(), &mut opened.store);
         let origin = store.superblock().origin.map(|device| volume::inode_of(cluster, device));
         // Even a deleted snapshot keeps a smaller one from being taken.
         if let Some((origin, newest)) = origin.zip(result.catalog.snapshots.last()) {
@@ -124,7 +145,7 @@ impl Opener {
         let mut losses = Losses::of(link, self.file)?;
         losses.damaged_up_to = if findings.has_gaps { result.catalog.last_id } else { losses.damaged_up_to };
         if !result.removed.is_empty() {
-            let mut leader = connect::leader::Leader::open(&at)?;
+            let mut leader = Leader::open(&at)?;
             let name = origin.map(|ino| registry::volume_name(&mut leader, ino)).transpose()?.flatten();
             let problem = format!(
                 "the restore of the metadata has removed the snapshots {}, which were taken after the backup",
@@ -167,6 +188,20 @@ impl Opener {
             set_size(link, ino, size)
         })
     }
+}
+
+/// Whether a clone's map says that it has data where its file has no chunk.
+fn lacks_own_chunks(storage: &mut ClusterStorage, opened: &mut Opened, id: u32, ino: InodeId) -> Result<bool> {
+    let (link, chunk_size) = (storage.link(), opened.store.superblock().chunk_size);
+    let file = volumes::by_inode(link, ino)?;
+    let gaps = complement(&mapped_ranges(&mut Leader::open(&link.at)?, &file)?, file.size);
+    let mut disk = BlockingDisk::resume(storage, opened.handle, opened.size);
+    for gap in gaps {
+        if opened.store.has_clone_chunk(&mut disk, id, chunks_of(&gap, chunk_size))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn lock(link: &mut Link, ino: InodeId) -> Result<()> {

@@ -1,7 +1,7 @@
 //! `csnap server`: waits as a standby, takes a store over from its earlier servers, and serves it.
 
 use super::membership::Membership;
-use super::opening::{Opened, Opener, WasRemoved};
+use super::opening::{Opened, Opener, Outdated};
 use super::warden::{Task, Warden};
 use anyhow::{Context, Result, ensure};
 use block::{Access, Backend, Event, Handle};
@@ -288,8 +288,7 @@ impl Standby<'_> {
             report.origin.map(|ino| registry::volume_name(&mut self.leader, InodeId(ino))).transpose()?.flatten();
         Ok(match opener.follows_restore() {
             true => format!(
-                "{UNUSABLE} ({cause}). It may have been removed after the metadata backup that was restored; run `pstorage \
-                 volume recover {}`",
+                "{UNUSABLE} after the restore of the metadata ({cause}); run `pstorage volume recover {}`",
                 name.as_deref().unwrap_or("--all")
             ),
             false => format!(
@@ -325,7 +324,7 @@ fn lasting_cause(error: &anyhow::Error) -> Option<String> {
         Some(NotAStore) => Some("it has no superblock".into()),
         Some(TooSmall { has, needs }) => Some(format!("its file has {has} of {needs} bytes")),
         Some(Disk(block::Error::Io(why))) => Some(why.clone()),
-        _ => error.is::<WasRemoved>().then(|| WasRemoved.to_string()),
+        _ => error.downcast_ref().map(Outdated::to_string),
     }
 }
 

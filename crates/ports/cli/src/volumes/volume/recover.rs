@@ -2,8 +2,8 @@
 
 mod clones;
 mod holes;
-mod mapped;
 mod snapshots;
+mod stale;
 
 use super::{CONNECT_TIMEOUT, Outcome, with_link};
 use anyhow::{Context, Result, bail, ensure};
@@ -40,7 +40,7 @@ pub struct Recover {
     #[arg(long, conflicts_with = "all")]
     flattened: bool,
     /// Delete snapshots that cannot be read, and give their clones zeros for what is missing. Fill the empty parts of a
-    /// deleted clone from its base. This cannot be undone.
+    /// deleted clone from its base, and use snapshots that may have later writes. This cannot be undone.
     #[arg(long)]
     accept_loss: bool,
     /// Do not ask. Without a terminal, the command never does.
@@ -99,7 +99,8 @@ impl Recovery<'_> {
     }
 
     fn recover(&mut self, name: &str) -> Result<()> {
-        let result = self.clear_fault(name, self.options.base.as_deref()).and_then(|()| self.check_snapshots(name));
+        let result = self.accept_stale_stores(name).and_then(|()| self.clear_fault(name, self.options.base.as_deref()));
+        let result = result.and_then(|()| self.check_snapshots(name));
         result.with_context(|| format!("cannot recover volume `{name}`"))
     }
 }

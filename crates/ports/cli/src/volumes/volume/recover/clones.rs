@@ -2,8 +2,8 @@
 
 use super::Recovery;
 use super::holes::holes;
-use super::mapped::{complement, mapped_ranges};
 use crate::files::fs::progress;
+use crate::volumes::mapped::{complement, mapped_ranges};
 use crate::volumes::volume::pipeline::{PIECE, Pipeline};
 use crate::volumes::volume::{CONNECT_TIMEOUT, with_link};
 use anyhow::{Result, bail, ensure};
