@@ -198,6 +198,8 @@ fn the_tools_take_the_options_that_stock_agents_use() -> Result<()> {
         ("cibadmin -Q -l -o resources | sed -n '1p;$p'", "<resources>\n</resources>"),
         ("cibadmin -Q --xpath //node_state/@uname | grep -v '^   ' | cut -c 1-13", "<xpath-query>\n  <node_state"),
         ("cibadmin -Q --xpath //bundle || echo $?", "105"),
+        ("! cibadmin -Q --xpath //a:node", "has no namespaces"),
+        (r#"cibadmin -Q -A "/descendant::primitive[@id!='a:b' and @id='app']""#, r#"<primitive id="app""#),
         ("! cibadmin -Q --xpath '//['", "invalid XPath expression"),
         (
             "cibadmin -Q -o rsc_defaults | sed 's/\"4\"/\"6\"/' | cibadmin -R -o rsc_defaults -p; crm_resource -r db -m -g priority",

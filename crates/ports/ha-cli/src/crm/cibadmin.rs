@@ -6,11 +6,10 @@ use crate::{Console, edits, files};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::ArgGroup;
 use ha_policy::model::{Cluster, Configuration, State};
-use std::collections::HashSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use sxd_xpath::Value;
-use sxd_xpath::nodeset::Node;
+use sxd_xpath::nodeset::{Node, Nodeset};
 
 const SECTIONS: [&str; 11] = [
     "configuration",
@@ -109,9 +108,24 @@ fn path_of(section: &str) -> String {
     format!("/cib/{section} | /cib/configuration/{section}")
 }
 
+/// Whether the expression has a single colon outside its string literals.
+fn has_prefix(path: &str) -> bool {
+    let mut quote = None;
+    path.replace("::", "").chars().any(|c| {
+        match quote {
+            None if matches!(c, '"' | '\'') => quote = Some(c),
+            Some(open) if c == open => quote = None,
+            _ => {}
+        }
+        quote.is_none() && c == ':'
+    })
+}
+
 /// Returns the lines of each element that the expression selects, or whose attribute it selects. `xml` must come from
 /// [`cib::write`], which gives each tag a line of its own.
 fn select(xml: &str, path: &str) -> Result<Vec<Range<usize>>> {
+    // The evaluator panics on a prefix that it does not know.
+    ensure!(!has_prefix(path), "invalid XPath expression `{path}`: the CIB has no namespaces; remove the prefix");
     let package = sxd_document::parser::parse(xml).map_err(|e| anyhow!("cannot parse the configuration: {e}"))?;
     let document = package.as_document();
     let evaluate = |path: &str| match sxd_xpath::evaluate_xpath(&document, path) {
@@ -124,7 +138,7 @@ fn select(xml: &str, path: &str) -> Result<Vec<Range<usize>>> {
         Node::Attribute(_) => node.parent(),
         _ => Some(node),
     };
-    let selected: HashSet<Node> = evaluate(path)?.iter().filter_map(element_of).collect();
+    let selected: Nodeset = evaluate(path)?.iter().filter_map(element_of).collect();
 
     let (mut ranges, mut open): (Vec<Range<usize>>, Vec<usize>) = Default::default();
     for (number, tag) in xml.lines().map(str::trim).enumerate().filter(|(_, tag)| !tag.starts_with("<?")) {
@@ -136,7 +150,7 @@ fn select(xml: &str, path: &str) -> Result<Vec<Range<usize>>> {
         }
     }
     let elements = evaluate("/descendant::*")?.document_order().into_iter().zip(ranges);
-    Ok(elements.filter(|(element, _)| selected.contains(element)).map(|(_, range)| range).collect())
+    Ok(elements.filter(|(element, _)| selected.contains(*element)).map(|(_, range)| range).collect())
 }
 
 fn replace_section(
