@@ -44,6 +44,7 @@ const TESTS: &[(&str, Run)] = &[
     ("damage", Sim("seeds --damage --count 1000")),
     ("clocks", Sim("seeds --clocks 10 --count 1000")),
     ("coordination", Sim("seeds --system coordination --count 1000")),
+    ("ha-system", Sim("seeds --system ha --count 1000")),
     ("multipath-seeds", Sim("seeds --system multipath --count 1000")),
     ("writeback-seeds", Sim("seeds --system writeback --count 2000")),
     ("writeback-mutants", Sim("mutants --system writeback --limit 2000")),

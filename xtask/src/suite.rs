@@ -9,11 +9,12 @@ use serde_json::Value;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
-const SIM_STEPS: [(&str, &str); 7] = [
+const SIM_STEPS: [(&str, &str); 8] = [
     ("seeds", "seeds --count 60"),
     ("large-seeds", "seeds --large --count 6"),
     ("damage", "seeds --damage --count 12"),
     ("coordination", "seeds --system coordination --count 12"),
+    ("ha", "seeds --system ha --count 8"),
     ("multipath", "seeds --system multipath --count 8"),
     ("writeback", "seeds --system writeback --count 40"),
     ("images", "images --count 3000"),

@@ -103,6 +103,7 @@ impl Target {
             "coordination" => {
                 return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
             }
+            "ha" => return vec!["fences_wait_for_leases"],
             "multipath" => return multipath::MultipathRules::NAMES.to_vec(),
             _ => {}
         }
@@ -116,6 +117,7 @@ impl Target {
             use sim::cluster::coordination;
             let run = match self.system.as_str() {
                 "multipath" => coordination::multipath::run,
+                "ha" => coordination::ha::run,
                 "writeback" => sim::cluster::writeback::run,
                 _ => coordination::run,
             };
@@ -127,7 +129,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "coordination" | "multipath" | "writeback")
+    matches!(system, "coordination" | "ha" | "multipath" | "writeback")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.

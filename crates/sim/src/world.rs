@@ -501,6 +501,10 @@ impl World {
             s.frozen_until = s.frozen_until.max(self.now + time);
         }
     }
+    /// Whether the slot is paused.
+    pub fn is_frozen(&self, slot: SlotId) -> bool {
+        self.slots[slot.0].frozen_until > self.now
+    }
     /// Ends a pause of the slot early.
     pub fn thaw(&mut self, slot: SlotId) {
         let (now, s) = (self.now, &mut self.slots[slot.0]);

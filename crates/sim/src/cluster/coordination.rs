@@ -5,6 +5,7 @@ mod actors;
 mod disk_user;
 mod faults;
 mod group_user;
+pub mod ha;
 mod lock_user;
 pub mod multipath;
 mod node;
@@ -56,6 +57,8 @@ struct Hosts {
     storage: Storage,
     /// The initiators, if the storage clients are iSCSI gateways.
     paths: Option<multipath::Paths>,
+    /// One for each node, if the run has HA managers.
+    guards: Vec<ha::Guard>,
     last_pid: Pid,
     is_ending: bool,
     /// The highest log index that a metadata server is known to have applied.
@@ -101,7 +104,17 @@ fn add_node(world: &mut World, index: usize, config: ClusterConfig, client: Opti
     chunk_server.zip(proxy).into_iter().for_each(|(server, proxy)| world.join(server, proxy));
     // An evicted client exits, and is started again.
     storage.into_iter().for_each(|slot| world.allow_exit(slot, Box::new(|why| why.contains("was fenced"))));
-    SimulatedNode { name, host, agent, storage, chunk_server, sockets, services: Vec::new(), generations: (0, 0) }
+    SimulatedNode {
+        name,
+        host,
+        agent,
+        storage,
+        chunk_server,
+        worker: None,
+        sockets,
+        services: Vec::new(),
+        generations: (0, 0),
+    }
 }
 
 impl Hosts {
@@ -156,6 +169,7 @@ impl Hosts {
             checkers,
             storage,
             paths: None,
+            guards: Vec::new(),
             last_pid: 0,
             is_ending: false,
             applied: 0,
@@ -208,6 +222,7 @@ impl Hosts {
             program.into_iter().for_each(|program| program.io_result = Some(done.answer.clone()));
         }
         if is_tick || self.nodes.iter().any(|node| !node.sockets.borrow().to_programs.is_empty()) {
+            self.run_guards()?;
             self.run_programs()?;
         }
         self.world.violations().first().map_or(Ok(is_tick), |violation| Err(violation.clone()))

@@ -36,7 +36,7 @@ pub struct Sockets {
 
 /// The production agent with its connections.
 pub struct AgentActor {
-    agent: Agent,
+    pub agent: Agent,
     sockets: Rc<RefCell<Sockets>>,
     programs: BTreeMap<Pid, ProgramId>,
 }

@@ -24,6 +24,8 @@ pub struct SimulatedNode {
     /// The storage client, if the run has storage.
     pub storage: Option<SlotId>,
     pub chunk_server: Option<SlotId>,
+    /// The HA manager, if the run has them.
+    pub worker: Option<SlotId>,
     pub sockets: Rc<RefCell<Sockets>>,
     pub services: Vec<Service>,
     /// The generations of the agent and the storage client that the programs are using. 0 means that it is down.
@@ -43,7 +45,7 @@ pub struct Environment<'a> {
 impl SimulatedNode {
     /// The node's processes in the simulated world.
     pub fn slots(&self) -> Vec<SlotId> {
-        [Some(self.agent), self.storage, self.chunk_server].into_iter().flatten().collect()
+        [Some(self.agent), self.storage, self.chunk_server, self.worker].into_iter().flatten().collect()
     }
 
     pub fn programs(&mut self) -> impl Iterator<Item = &mut Program> {

@@ -44,7 +44,7 @@ pub(super) fn run_system(
     Outcome { seed, failure: result.err().map(|reason| Failure { reason, detail }), stats, hash }
 }
 
-fn use_storage(hosts: &mut Hosts) {
+pub(super) fn use_storage(hosts: &mut Hosts) {
     let node = hosts.rng.below(NODES as u64) as usize;
     match hosts.rng.below(20) {
         0 => hosts.audit(node),
