@@ -288,7 +288,8 @@ impl Agent {
                     (*since, self.is_join_pending) = (self.now, false);
                     self.leader.slow_down(self.now);
                 }
-                if self.predecessor.take().is_none() && !matches!(self.clearance, Clearance::Refused(_)) {
+                let was_succeeding = self.predecessor.take().is_some() && refusal == JoinRefusal::PreviousLease;
+                if !was_succeeding && !matches!(self.clearance, Clearance::Refused(_)) {
                     self.report(refusal.to_string(), fx);
                 }
             }

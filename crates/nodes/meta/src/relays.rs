@@ -26,9 +26,11 @@ const ROUTE_LIFETIME: Nanos = Nanos::from_secs(10);
 
 /// Whether a message comes from an agent or a manager, and its sender's key has been checked completely by now.
 fn is_relayed(message: &Msg) -> bool {
-    use CoordinationMsg::{Batch, Heartbeat, Join, Leave};
+    use CoordinationMsg::{Batch, Heartbeat, Join, Leave, Succeed};
     match message {
-        Msg::Coordination(message) => matches!(**message, Join { .. } | Heartbeat { .. } | Batch(_) | Leave { .. }),
+        Msg::Coordination(message) => {
+            matches!(**message, Join { .. } | Succeed { .. } | Heartbeat { .. } | Batch(_) | Leave { .. })
+        }
         Msg::Ha(message) => matches!(**message, HaMsg::Watch { .. } | HaMsg::Change(_)),
         _ => false,
     }

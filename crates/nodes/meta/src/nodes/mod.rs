@@ -163,7 +163,12 @@ impl NodeHandler<'_> {
     ) {
         let (state, timing) = (self.cx.state.coordination(), self.configured_timing());
         let liveness = &self.coordinator.liveness;
-        let decision = match state.nodes.by_name(&identity.name) {
+        let can_succeed = self.cx.state.feature_level() >= NODE_RECOVERY_LEVEL
+            && (exited.is_some() || self.cx.client_supports(agent, Features::NODE_RECOVERY));
+        let known = state.nodes.by_name(&identity.name);
+        let offer = known.filter(|(host, _)| can_succeed && state.has_holdings(*host) && !liveness.is_condemned(*host));
+        let offer = offer.and_then(|_| state.predecessor(self.cx.state.kv(), &identity));
+        let decision = match known {
             _ if self.cx.state.feature_level() < COORDINATION_LEVEL => Err(JoinRefusal::Level),
             _ if !identity.is_valid() => Err(JoinRefusal::Invalid),
             None if state.nodes.len() >= NODES_MAX => Err(JoinRefusal::TooManyNodes),
@@ -174,24 +179,16 @@ impl NodeHandler<'_> {
             }
             Some((_, node)) if node.is_fenced_by_operator => Err(JoinRefusal::Fenced),
             Some((_, node)) if node.state == NodeState::Fencing => Err(JoinRefusal::Fencing),
+            // The agent's proof counts for more than a last heartbeat that was handled late.
+            Some((_, node)) if let Some(predecessor) = exited.clone().filter(|_| exited == offer) => {
+                let command = CoordinationCommand::Succeed { identity, agent, version: node.version, predecessor };
+                self.propose(command, OnApply::Nothing);
+                return;
+            }
             Some((host, node)) if node.is_online() && liveness.is_responding(host, timing, self.cx.now) => {
                 Err(node.identity.addresses.first().map_or(JoinRefusal::PreviousLease, |a| JoinRefusal::NameInUse(*a)))
             }
-            Some((host, node)) if node.is_online() && state.has_holdings(host) => {
-                let is_possible = self.cx.state.feature_level() >= NODE_RECOVERY_LEVEL
-                    && self.cx.client_supports(agent, Features::NODE_RECOVERY)
-                    && !liveness.is_condemned(host);
-                match is_possible.then(|| state.predecessor(self.cx.state.kv(), &identity)).flatten() {
-                    Some(predecessor) if exited.as_ref() == Some(&predecessor) => {
-                        let command =
-                            CoordinationCommand::Succeed { identity, agent, version: node.version, predecessor };
-                        self.propose(command, OnApply::Nothing);
-                        return;
-                    }
-                    Some(predecessor) => return send(agent, CoordinationMsg::Predecessor(predecessor), fx),
-                    None => Err(JoinRefusal::PreviousLease),
-                }
-            }
+            Some((host, node)) if node.is_online() && state.has_holdings(host) => Err(JoinRefusal::PreviousLease),
             Some((_, node)) => Ok(node.version),
         };
         match decision {
@@ -200,7 +197,12 @@ impl NodeHandler<'_> {
                 let command = CoordinationCommand::Join { identity, agent, version, timing, after };
                 self.propose(command, OnApply::Nothing);
             }
-            Err(refusal) => send(agent, CoordinationMsg::JoinRefused(refusal), fx),
+            Err(refusal) => {
+                if offer.is_none() || refusal != JoinRefusal::PreviousLease {
+                    send(agent, CoordinationMsg::JoinRefused(refusal), fx);
+                }
+                offer.into_iter().for_each(|offer| send(agent, CoordinationMsg::Predecessor(offer), fx));
+            }
         }
     }
 
