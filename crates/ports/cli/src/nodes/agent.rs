@@ -155,14 +155,14 @@ pub fn agent(at: &ClusterSpec, a: &AgentArgs) -> Result<()> {
                 server.event_loop.apply(Effects::default());
             }
             // The program that is left is the manager.
-            None if agent.is_stopping() && handover.is_accepted() => {
-                if agent.remaining_programs() <= 1 {
-                    tracing::info!("exiting, and leaving the HA resources running for the next agent");
-                    return Ok(());
-                }
+            None if agent.is_stopping() && agent.remaining_programs() <= 1 && handover.is_accepted() => {
+                tracing::info!("exiting, and leaving the HA resources running for the next agent");
+                return Ok(());
             }
             // The resources get the time that their stops need.
-            None if agent.is_stopping() && leftovers.describe().is_some() => agent.postpone_stop(now),
+            None if agent.is_stopping() && leftovers.describe().is_some() && !handover.is_accepted() => {
+                agent.postpone_stop(now)
+            }
             None => {}
         }
     }

@@ -27,6 +27,6 @@ must 3 "inactive" systemctl is-active pstorage-csd@var-lib-pstorage-cs
 rm -rf /var/lib/pstorage/cs /var/lib/pstorage/mds
 # The servers are still registered, and their disks might only be unmounted.
 must 0 "rm -r /etc/pstorage" dpkg -P pstorage
-rm -r /etc/pstorage /var/lib/pstorage
+rm -r /etc/pstorage
 nothing_left
 echo "steps: $steps"
