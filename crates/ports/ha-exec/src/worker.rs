@@ -184,14 +184,17 @@ fn serve(
     let (mut membership, mut policies) = (Membership::new(session), Policies::default());
     let attributes = site.dir.join(connect::node::HA_ATTRIBUTES);
     let mut runner = Runner { agents, ledger, attributes, unrecorded: BTreeMap::new(), inbox, alerts: Arc::default() };
-    let (mut relayed, mut attributes_due) = (None, Nanos::ZERO);
+    let (mut relayed, mut attributes_due, mut is_leaving) = (None, Nanos::ZERO, false);
     while getppid() == Some(guard) {
         let news = membership.poll(site, policies.allowance(site, event_loop.node()))?;
+        is_leaving |= signals.take() || news.must_leave;
+        // Frozen resources cannot be moved away, so the guard stops them.
+        ensure!(!is_leaving || clock::now() < membership.lease().stop_at, connect::agent::Error::Suspended);
         if let Some(descriptor) = membership.descriptor().filter(|_| news.has_new_agent) {
             event_loop.watch(descriptor)?;
         }
         let (now, manager) = (clock::now(), event_loop.node_mut());
-        if signals.take() || news.must_leave {
+        if is_leaving {
             manager.stop(now);
         }
         manager.set_lease(membership.lease().stop_at);

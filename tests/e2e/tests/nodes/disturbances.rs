@@ -6,6 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::os::unix::fs::PermissionsExt;
 use testkit::manual_cluster::NAME;
+use testkit::prerequisite::has_device;
 
 /// Short enough to wait for, and long enough for a busy machine.
 const BUDGET_MS: u32 = 12_000;
@@ -57,9 +58,7 @@ fn a_new_agent_adopts_the_services() -> Result<()> {
     // Each agent then runs a snapshot server, which is in a group.
     c.sh("pstorage volume create v --size 1M; pstorage volume snapshot v@a")?;
     add_service(&c, "sleep 1; touch stopped")?;
-    hold(&mut c, "holder", "--node b x", "exec sleep 999")?;
     replace_agent(&mut c, Signal::SIGKILL)?;
-    c.ok("lock run x -- true")?;
     replace_agent(&mut c, Signal::SIGINT)?;
     let maintenance = |value| {
         format!(
@@ -79,6 +78,33 @@ fn a_new_agent_adopts_the_services() -> Result<()> {
     wait_json(&c, "ha status", |s| s["resources"][0]["state"] == "running" && s["resources"][0]["node"] == "a")?;
     ensure!(c.path("stopped").exists());
     expect_no_fence(&c)
+}
+
+#[test]
+fn neither_a_new_agent_nor_a_new_mount_serves_a_holder_that_has_survived() -> Result<()> {
+    let mut c = cluster("surviving-holder", 1, 1, 9000)?;
+    let mount = has_device("/dev/fuse").then(|| c.mount("mnt")).transpose()?;
+    hold(&mut c, "holder", "x", "setsid sh -c 'echo $$ >pid; exec sleep 99' & echo $PPID >guard; wait")?;
+    wait_until("the process ids", TIMEOUT, || c.sh("test -s pid; test -s guard").is_ok())?;
+    let holder = c.process("holder")?.pid();
+    c.sh(&format!("kill -STOP {holder} $(cat guard); kill -9 {holder} $(cat guard)"))?;
+    signal_agent(&mut c, "a", Signal::SIGKILL)?;
+    finish(&mut c, "a")?;
+    start_agent(&mut c, "a")?;
+    ensure!(is_running(&c, "pid")? && c.ok("get-event")?.contains("node a is fenced"));
+    let waited = mount.as_ref().map(|_| Ok(c.process("mnt")?.wait_for("has lost the lock", 0, TIMEOUT)?));
+    c.sh("kill $(cat pid)")?;
+    let Some((mount, waited)): Option<(_, Result<()>)> = mount.zip(waited) else { return Ok(()) };
+    waited?;
+    wait_until("the mount", TIMEOUT, || mount.is_dir() && c.sh("mountpoint mnt && touch mnt/file").is_ok())?;
+
+    // The mount learns of this fence only when it is over.
+    c.process("mnt")?.signal(Signal::SIGSTOP)?;
+    c.sh("pstorage node fence a; pstorage node unfence a")?;
+    wait_json(&c, "node list", |list| list["nodes"][0]["state"] == "online")?;
+    c.process("mnt")?.signal(Signal::SIGCONT)?;
+    ensure!(finish(&mut c, "mnt")?.0 != Some(0));
+    Ok(())
 }
 
 #[test]
@@ -102,7 +128,7 @@ fn a_node_that_stands_by_is_not_fenced_and_frozen_services_survive_without_a_quo
     add_service(&c, ":")?;
     hold(&mut c, "holder", "--node b x", "exec sleep 999")?;
     c.spawn_command("waiter", c.command("lock run x -- true"))?;
-    wait_json(&c, "node list", |list| list["nodes"][0]["locks"] == 1 && list["nodes"][0]["memberships"] == 1)?;
+    wait_json(&c, "node list", |list| list["nodes"][0]["locks"] == 1 && list["nodes"][0]["groups"] == 1)?;
     c.process("a")?.signal(Signal::SIGSTOP)?;
     wait_json(&c, "node list", |list| list["nodes"][0]["state"] == "failed")?;
     c.ok("volume snapshot v@b")?;
@@ -118,7 +144,14 @@ fn a_node_that_stands_by_is_not_fenced_and_frozen_services_survive_without_a_quo
     finish(&mut c, "holder")?;
     c.start("mds1")?;
     c.process("b")?.wait_for("lease was renewed", 0, TIMEOUT)?;
-    expect_undisturbed(&c)
+    expect_undisturbed(&c)?;
+
+    // An agent can be stopped without a quorum too.
+    c.kill("mds1")?;
+    signal_agent(&mut c, "b", Signal::SIGTERM)?;
+    finish(&mut c, "b")?;
+    ensure!(!is_running(&c, "pid")?);
+    Ok(())
 }
 
 #[test]

@@ -185,13 +185,18 @@ impl Dlm {
         self.counts_on(host).map(|(_, count)| u64::from(*count)).sum()
     }
 
-    /// Returns the process and the granted mode of each lock of a node. An orphan has no process.
-    pub(super) fn locks_of<K: Kv>(&self, kv: &K, host: HostId) -> impl Iterator<Item = (Option<u32>, Option<Mode>)> {
+    /// Returns the lockspace, the process and the granted mode of each lock of a node. An orphan has no process.
+    pub(super) fn locks_of<K: Kv>(
+        &self,
+        kv: &K,
+        host: HostId,
+    ) -> impl Iterator<Item = (SpaceId, Option<u32>, Option<Mode>)> {
         let places: BTreeSet<Place> =
             table::scan::<Place, K>(kv, &Departed::Node(host).prefix(OWNED_LOCK)).map(|(_, place)| place).collect();
-        let locks = places.into_iter().flat_map(|place| load(kv, &place).locks);
-        let own = locks.filter(move |lock| lock.owner.host == host);
-        own.map(|lock| ((lock.owner.program != ORPHAN).then_some(lock.pid), lock.granted))
+        places.into_iter().flat_map(move |place| {
+            let own = load(kv, &place).locks.into_iter().filter(move |lock| lock.owner.host == host);
+            own.map(move |lock| (place.space, (lock.owner.program != ORPHAN).then_some(lock.pid), lock.granted))
+        })
     }
 
     pub(super) fn has_programs_on(&self, host: HostId) -> bool {

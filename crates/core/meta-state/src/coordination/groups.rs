@@ -197,7 +197,9 @@ impl Groups {
 
     /// Whether the node has a member other than a snapshot server, which its successor fences by itself.
     pub(super) fn has_member_to_fence_on(&self, host: HostId) -> bool {
-        let groups = self.0.iter().filter(|(name, _)| !name.starts_with(SNAPSHOT_GROUP_PREFIX));
+        let is_store_id = |id: &str| id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let groups =
+            self.0.iter().filter(|(name, _)| !name.strip_prefix(SNAPSHOT_GROUP_PREFIX).is_some_and(is_store_id));
         groups.flat_map(|(_, group)| &group.entries).any(|entry| entry.member.owner.host == host && entry.has_started())
     }
 

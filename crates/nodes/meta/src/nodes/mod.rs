@@ -167,6 +167,9 @@ impl NodeHandler<'_> {
             && (exited.is_some() || self.cx.client_supports(agent, Features::NODE_RECOVERY));
         let known = state.nodes.by_name(&identity.name);
         let offer = known.filter(|(host, _)| can_succeed && state.has_holdings(*host) && !liveness.is_condemned(*host));
+        // Any other holder may have passed its connection on to processes that the agent does not know.
+        let is_gateway = |space: &str| space.starts_with(scsi::LOCKSPACE_PREFIX);
+        let offer = offer.filter(|(host, _)| state.programs_stand_by(self.cx.state.kv(), *host, is_gateway));
         let offer = offer.and_then(|_| state.predecessor(self.cx.state.kv(), &identity));
         let decision = match known {
             _ if self.cx.state.feature_level() < COORDINATION_LEVEL => Err(JoinRefusal::Level),

@@ -2,6 +2,8 @@
 
 mod run;
 
+pub use run::STARTED_VARIABLE;
+
 use crate::nodes::node::{complete, unexpected};
 use crate::volumes::iscsi::lockspace;
 use crate::volumes::volume::Outcome;

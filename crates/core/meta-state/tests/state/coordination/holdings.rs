@@ -8,6 +8,7 @@ use wire::coordination::query::NodeState;
 use wire::coordination::{NODE_RECOVERY_LEVEL, Predecessor};
 use wire::ha::{self, Change, Revision};
 
+const STORE_GROUP: &str = "csnap/0123456789abcdef0123456789abcdef";
 const MANAGER: Incarnation = Incarnation(5);
 
 impl Cluster {
@@ -81,8 +82,9 @@ fn a_member_is_fenced_unless_it_is_a_snapshot_server() {
     let cases = [
         ("g", false, [A, B], NodeState::Fencing),
         ("g", true, [A, B], NodeState::Fencing),
-        ("csnap/1", true, [A, B], NodeState::Failed),
-        ("csnap/1", true, [B, A], NodeState::Failed),
+        ("csnap/1f3a", true, [B, A], NodeState::Fencing),
+        (STORE_GROUP, true, [A, B], NodeState::Failed),
+        (STORE_GROUP, true, [B, A], NodeState::Failed),
     ];
     for (name, elect, members, expected) in cases {
         let (mut c, group) = (Cluster::at_level_8(), || name.to_owned());

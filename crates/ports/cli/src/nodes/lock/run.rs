@@ -35,6 +35,9 @@ const SHUTDOWN_TIME: Nanos = Nanos::from_secs(8);
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that the steps before the wait for the lock get, however short the timeout.
 const SETUP_TIME: Duration = Duration::from_secs(2);
+/// Holds the time on the boot clock at which the command was started, in nanoseconds. It identifies the command's processes
+/// after a fence.
+pub const STARTED_VARIABLE: &str = "PSTORAGE_LOCK_STARTED";
 /// The command inherits the agent's socket under a number that scripts do not use.
 const INHERITED_FD_MIN: i32 = 300;
 /// The exit code of a command that SIGINT has ended.
@@ -120,6 +123,7 @@ pub fn run(at: &ClusterSpec, a: &Run, as_json: bool) -> Result<ExitCode> {
     std::os::unix::process::CommandExt::arg0(&mut guard, "pstorage");
     guard.args([format!("--cluster={}", at.name()?), format!("--node={}", session.node())]);
     guard.args(["lock", "guard", &std::process::id().to_string(), "--"]).args(&a.command);
+    guard.env(STARTED_VARIABLE, host::clock::now().0.to_string());
     if let Some(path) = &a.value {
         if let Err(e) = std::fs::write(path, &value.bytes) {
             session.unlock(lock, ValueUpdate::Keep)?;
