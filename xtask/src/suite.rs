@@ -22,6 +22,8 @@ const SIM_STEPS: [(&str, &str); 8] = [
 
 /// Without all features, the simulator only tests itself.
 const CARGO_TEST: &str = "test --workspace --all-features";
+/// The test programs that take minutes, most of which they spend waiting.
+const LONGEST: [&str; 3] = ["volumes", "nodes", "servers"];
 /// The number of programs that run at a time. Many tests mostly wait for other processes.
 const JOBS: usize = 3;
 /// Keeps freed memory in the process. The simulator otherwise spends a third of its time in page faults.
@@ -56,7 +58,10 @@ fn build_tests(root: &Path) -> Result<Vec<Step>, String> {
     step::execute(root, &Step { is_echoed: false, ..build }, &mut lines)?;
     let mut steps: Vec<Step> = lines.iter().filter_map(|line| test_step(&serde_json::from_str(line).ok()?)).collect();
     // The longest tests start first.
-    steps.sort_by_key(|step| (!step.dir.ends_with("sim"), !step.dir.ends_with("e2e"), step.program.clone()));
+    let is_long = |step: &Step| LONGEST.iter().any(|name| step.program.contains(&format!("/{name}-")));
+    steps.sort_by_key(|step| {
+        (!is_long(step), !step.dir.ends_with("sim"), !step.dir.ends_with("e2e"), step.program.clone())
+    });
     if steps.is_empty() { Err("cargo reported no test programs".into()) } else { Ok(steps) }
 }
 
