@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::hosts::{Cluster, HostOptions, Hosts, Network};
+use testkit::process::wait_until;
 use testkit::product::Product;
 use testkit::work_dir::WorkDir;
 
@@ -113,6 +114,8 @@ fn fail_host(fx: &mut Fixture, victim: usize, fault: Fault) -> Result<Failover> 
     if fault != Fault::Killed {
         ensure!(!fx.wait_for_exit(victim, "member")?, "its member did not notice that it had failed");
         fx.wait_for_exit(victim, "writer")?;
+        let point = fx.cluster.point().display().to_string();
+        wait_until("its mount to return", TIMEOUT, || fx.sh(victim, &format!("ls {point}/host{victim}")).is_ok())?;
         fx.clear_mount(victim)?;
     }
     fx.wait_online(others[0], victim)?;

@@ -357,6 +357,10 @@ fn run(a: &MountArgs, mut w: MountConfig, ready: impl FnOnce(Incarnation)) -> Re
         remount.follow(&failure, &|| false)?;
     }
     let mut link = link?;
+    if after_fence::earlier_failure().is_some() && !remount.is_dead() {
+        tracing::info!("not mounting again, because the dead mount has been removed in the meantime");
+        return link.close();
+    }
     if let Some(path) = &w.subdirectory {
         match crate::files::fs::attributes(&mut link, path) {
             Ok(attr) if attr.kind == FileKind::Dir => w.settings.subdirectory = Some(attr.ino),

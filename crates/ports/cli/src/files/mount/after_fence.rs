@@ -71,7 +71,7 @@ impl Remount {
         Ok(Remount { at: at.clone(), point, directory, flags, mounted_at })
     }
 
-    fn is_dead(&self) -> bool {
+    pub fn is_dead(&self) -> bool {
         rustix::fs::statfs(&self.point).is_err_and(|e| e == rustix::io::Errno::NOTCONN)
     }
 
