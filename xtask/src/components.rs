@@ -6,22 +6,22 @@ use std::path::Path;
 /// The top-level modules of each crate, lowest first.
 const COMPONENTS: &[(&str, &str)] = &[
     (
-        "crates/nodes/chunk",
+        "crates/chunks/chunk",
         "pace config validation work storage replicas requests resync fences paths link scrub server",
     ),
     (
-        "crates/data/chunk-store",
+        "crates/chunks/chunk-store",
         "rng block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
          durability leaves replicas reads pages merge growth migration checkpoint throttle writes scrub recovery \
          store survey crash",
     ),
     (
-        "crates/nodes/client",
+        "crates/client/client",
         "window config op event env operations session calls queries attr_cache inspections locks quota servers detours \
          lease page_cache durability chunks fetch size buffer proxy write read share files flush writeback dispatch",
     ),
     (
-        "crates/nodes/meta",
+        "crates/metadata/meta",
         "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
          servers sessions volumes details attr_caches leases fences views joins takeovers suspects maps grants \
          directories namespace clients recovery salvage ha nodes relays permissions census risks reporting dispatcher",

@@ -2,73 +2,38 @@
 
 use crate::step::cargo;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Directories under `crates`, lowest layer first.
-const LAYERS: [&str; 6] = ["base", "core", "data", "nodes", "ports", "sim"];
-/// Directories of the test and tool packages, which form the top layer. No product crate may depend on them.
-const TOOL_DIRS: [&str; 8] =
-    ["tests/testkit", "tests/e2e", "tests/ha-check", "tests/guest", "bench", "bench/instructions", "fuzz", "xtask"];
-/// Allowed dependencies within one layer, as (dependent, dependency).
+/// The values of `package.metadata.layer` in the manifests under `crates`, lowest layer first. The test and tool packages
+/// outside `crates` form the top layer, so no product crate may depend on them.
+const LAYERS: [&str; 6] = ["base", "core", "data", "nodes", "ports", "binary"];
+/// Layers that process input from peers, disks and users without performing I/O, and must not panic on it.
+const DECIDING_LAYERS: [&str; 3] = ["core", "data", "nodes"];
+/// Layers whose crates link `clippy.toml` to `xtask/clippy/LAYER.toml`, which forbids clocks and threads.
+const LINTED_LAYERS: [&str; 2] = ["core", "data"];
+/// The crates of its own layer that each crate may use.
 const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
-    ("wire", "types"),
-    ("wire", "checksum"),
-    ("host", "types"),
-    ("host", "wire"),
-    ("trust", "types"),
-    ("trust", "wire"),
-    ("net", "types"),
-    ("net", "wire"),
-    ("net", "host"),
-    ("discovery", "host"),
-    ("discovery", "input"),
-    ("net", "trust"),
+    ("wire", "types checksum"),
+    ("host", "types wire"),
+    ("trust", "types wire"),
+    ("net", "types wire host trust"),
+    ("discovery", "host input"),
     ("chunk-store", "journal"),
     ("meta", "consensus"),
-    ("iscsi", "gateway"),
     ("volume", "client"),
     ("connect", "gateway"),
-    ("daemon", "connect"),
-    ("daemon", "terminal"),
-    ("daemon", "gateway"),
-    ("overview", "connect"),
-    ("overview", "dashboard"),
-    ("overview", "ha-cli"),
-    ("overview", "terminal"),
-    ("pstorage", "overview"),
-    ("pstorage", "daemon"),
-    ("pstorage", "terminal"),
-    ("pstorage", "connect"),
-    ("pstorage", "dashboard"),
-    ("pstorage", "gateway"),
-    ("pstorage", "nbd"),
-    ("pstorage", "iscsi"),
-    ("pstorage", "vhost-user"),
-    ("pstorage", "blockdev"),
-    ("pstorage", "disk-image"),
-    // A mount joins the FUSE protocol to the client, and the command-line tool starts it.
     ("mount", "fuse"),
-    ("pstorage", "fuse"),
-    ("pstorage", "mount"),
-    ("pstorage", "ha-cli"),
-    ("ha-cli", "cib"),
-    ("ha-cli", "connect"),
-    ("ha-cli", "ha-exec"),
-    ("ha-cli", "terminal"),
-    ("pstorage", "ha-exec"),
-    ("ha-exec", "agentd"),
-    ("ha-exec", "blockdev"),
-    ("ha-exec", "connect"),
     ("nbd", "gateway"),
-    ("agentd", "gateway"),
-    ("pstorage", "agentd"),
     ("vhost-user", "gateway"),
-    ("blockdev", "fuse"),
-    ("blockdev", "gateway"),
-    ("blockdev", "nbd"),
-    ("e2e", "testkit"),
-    ("e2e", "guest"),
+    ("blockdev", "fuse gateway nbd"),
+    ("iscsi", "gateway"),
+    ("agentd", "gateway"),
+    ("ha-exec", "agentd blockdev connect"),
+    ("ha-cli", "cib connect ha-exec terminal"),
+    ("daemon", "connect gateway terminal"),
+    ("overview", "connect dashboard ha-cli terminal"),
+    ("e2e", "testkit guest"),
     ("bench", "testkit"),
 ];
 /// The `base` crates that `core` may use. None of them accesses a disk, the network or a clock.
@@ -82,6 +47,8 @@ pub const VAGUE_NAMES: [&str; 5] = ["util", "utils", "common", "misc", "helpers"
 #[derive(Debug, Clone)]
 struct Package {
     name: String,
+    /// Relative to the root of the workspace.
+    dir: PathBuf,
     /// An index into [`LAYERS`], or its length for the tool layer.
     layer: usize,
     /// Dependencies within the workspace, including dev-dependencies.
@@ -90,12 +57,28 @@ struct Package {
     external: Vec<String>,
 }
 
-/// Returns one message per violation.
-pub fn run(root: &Path) -> Vec<String> {
-    match read_workspace(root) {
-        Ok(packages) => check(&packages),
-        Err(e) => vec![e],
-    }
+/// Returns one message per violation, and the directories of the crates in the [`DECIDING_LAYERS`].
+pub fn run(root: &Path) -> (Vec<String>, Vec<PathBuf>) {
+    let packages = match read_workspace(root) {
+        Ok(packages) => packages,
+        Err(e) => return (vec![e], Vec::new()),
+    };
+    let mut problems = check(&packages);
+    problems.extend(packages.iter().filter_map(|p| check_lints(root, p)));
+    let deciding = packages.into_iter().filter(|p| DECIDING_LAYERS.contains(&layer_name(p.layer)));
+    (problems, deciding.map(|p| p.dir).collect())
+}
+
+fn layer_name(layer: usize) -> &'static str {
+    LAYERS.get(layer).copied().unwrap_or("tools")
+}
+
+fn check_lints(root: &Path, p: &Package) -> Option<String> {
+    let layer = Some(layer_name(p.layer)).filter(|name| LINTED_LAYERS.contains(name))?;
+    let (link, rules) = (p.dir.join("clippy.toml"), format!("xtask/clippy/{layer}.toml"));
+    let resolve = |path: &Path| root.join(path).canonicalize().ok();
+    let is_linked = resolve(&link).is_some_and(|target| Some(target) == resolve(Path::new(&rules)));
+    (!is_linked).then(|| format!("{} must link to {rules}, which lists the calls that are forbidden", link.display()))
 }
 
 fn read_workspace(root: &Path) -> Result<Vec<Package>, String> {
@@ -115,21 +98,13 @@ fn read_workspace(root: &Path) -> Result<Vec<Package>, String> {
 fn parse_package(root: &Path, p: &Value) -> Result<Package, String> {
     let name = p["name"].as_str().unwrap_or_default().to_string();
     let manifest = Path::new(p["manifest_path"].as_str().unwrap_or_default());
-    let path = manifest.strip_prefix(root).unwrap_or(manifest);
-    let parts: Vec<&str> = path.iter().filter_map(|s| s.to_str()).collect();
-    let layer = match parts[..] {
-        ["crates", layer, dir, "Cargo.toml"] if dir == name => LAYERS.iter().position(|f| *f == layer),
-        ["crates", "ports", "cli", "Cargo.toml"] if name == "pstorage" => LAYERS.iter().position(|f| *f == "ports"),
-        ["crates", dir, "Cargo.toml"] if dir == name => LAYERS.iter().position(|f| *f == dir),
-        [.., dir, "Cargo.toml"] if dir == name && TOOL_DIRS.iter().any(|dir| path.parent() == Some(Path::new(dir))) => {
-            Some(LAYERS.len())
-        }
-        _ => None,
-    };
-    let layer = layer.ok_or_else(|| {
+    let dir = manifest.strip_prefix(root).unwrap_or(manifest).parent().unwrap_or(root).to_path_buf();
+    let declared = LAYERS.iter().position(|layer| p["metadata"]["layer"] == *layer);
+    let layer = if dir.starts_with("crates") { declared } else { Some(LAYERS.len()) };
+    let layer = layer.filter(|_| dir.ends_with(&name)).ok_or_else(|| {
         format!(
-            "{}: package is not in any layer; move it to crates/LAYER/{name}, where LAYER is one of: {}",
-            path.display(),
+            "{}: a crate belongs in crates/SUBSYSTEM/{name}, and sets `metadata.layer` in [package] to one of: {}",
+            dir.display(),
             LAYERS.join(", ")
         )
     })?;
@@ -142,12 +117,11 @@ fn parse_package(root: &Path, p: &Value) -> Result<Package, String> {
             external.push(to);
         }
     }
-    Ok(Package { name, layer, internal, external })
+    Ok(Package { name, dir, layer, internal, external })
 }
 
 fn check(packages: &[Package]) -> Vec<String> {
     let mut problems = Vec::new();
-    let layer_name = |f: usize| LAYERS.get(f).copied().unwrap_or("tools");
     let core = LAYERS.iter().position(|f| *f == "core");
     for p in packages {
         if VAGUE_NAMES.contains(&p.name.as_str()) {
@@ -158,7 +132,8 @@ fn check(packages: &[Package]) -> Vec<String> {
                 problems.push(format!("{} uses {to}, which is not a workspace member", p.name));
                 continue;
             };
-            let listed = SAME_LAYER_DEPENDENCIES.contains(&(p.name.as_str(), to.as_str()));
+            let is_entry = |(name, used): &(&str, &str)| *name == p.name && used.split(' ').any(|used| used == to);
+            let listed = SAME_LAYER_DEPENDENCIES.iter().any(is_entry);
             if t.layer > p.layer || (t.layer == p.layer && !listed) {
                 problems.push(format!(
                     "{} ({}) uses {to} ({}): a crate may only depend on lower layers; move the shared code down, \
@@ -195,7 +170,7 @@ mod tests {
 
     fn p(name: &str, layer: usize, internal: &[&str], external: &[&str]) -> Package {
         let own = |l: &[&str]| l.iter().map(|s| s.to_string()).collect();
-        Package { name: name.into(), layer, internal: own(internal), external: own(external) }
+        Package { name: name.into(), dir: name.into(), layer, internal: own(internal), external: own(external) }
     }
 
     #[test]
@@ -244,5 +219,9 @@ mod tests {
             "{wire:?}"
         );
         assert!(packages.iter().any(|p| p.name == "xtask" && p.layer == LAYERS.len()));
+        let mut replica = packages.iter().find(|p| p.name == "replica").unwrap().clone();
+        assert_eq!(check_lints(&crate::root(), &replica), None);
+        replica.dir = wire.dir.clone();
+        assert!(check_lints(&crate::root(), &replica).is_some());
     }
 }

@@ -17,7 +17,9 @@ pub fn check(root: &Path, path: &Path, text: &str) -> Option<String> {
 
 /// Returns the number of a line in which a test announces that it is skipped.
 fn find_own_skip(path: &Path, text: &str) -> Option<usize> {
-    let is_test = path.iter().any(|part| part == "tests") || text.contains("#[test]");
+    // The simulator is a program, which reports the rules that it does not check.
+    let is_simulator = path.starts_with("tests/sim/src");
+    let is_test = (!is_simulator && path.iter().any(|part| part == "tests")) || text.contains("#[test]");
     let is_skip = |line: &str| line.to_lowercase().contains(concat!("println!(\"", "skip"));
     let index = text.lines().position(is_skip).filter(|_| is_test && !path.ends_with("prerequisite.rs"))?;
     Some(index + 1)
@@ -36,8 +38,8 @@ mod tests {
     #[test]
     fn tests_that_skip_themselves_are_found() {
         let text = concat!("fn t() {\n    return eprintln!(\"", "Skipped: no root\");\n}");
-        assert_eq!(find_own_skip(Path::new("crates/ports/x/tests/a.rs"), text), Some(2));
-        assert_eq!(find_own_skip(Path::new("crates/ports/x/src/a.rs"), text), None);
+        assert_eq!(find_own_skip(Path::new("crates/block/x/tests/a.rs"), text), Some(2));
+        assert_eq!(find_own_skip(Path::new("crates/block/x/src/a.rs"), text), None);
     }
 
     #[test]

@@ -28,18 +28,12 @@ const REPLICATED_TEXT: &str = concat!("its copies are made an", "ew on others");
 const RELEASED_PROGRAM: &str = concat!("RELEASE_PROGRAM: &str = \"sto", "ries\"");
 /// Path prefixes that are specific to one developer's machine.
 const MACHINE_PATHS: [&str; 3] = [concat!("/wo", "rk/"), concat!("/ho", "me/"), concat!("/ro", "ot/")];
-/// Layers that process input from peers, disks and users, and must not panic on it.
-const NO_UNWRAP: [&str; 3] = ["crates/core/", "crates/data/", "crates/nodes/"];
-/// Clippy configurations that forbid clocks and threads in their layers.
-const REQUIRED_FILES: [&str; 2] = ["crates/core/clippy.toml", "crates/data/clippy.toml"];
 /// Extensions of the files that are checked.
 const TEXT_EXTENSIONS: [&str; 5] = ["rs", "md", "toml", "sh", "yml"];
 
 /// Returns one message per problem.
 pub fn run(root: &Path) -> Vec<String> {
-    let mut problems = layers::run(root);
-    let required = REQUIRED_FILES.iter().filter(|f| !root.join(f).is_file());
-    problems.extend(required.map(|f| format!("{f} is missing: it lists the calls that are forbidden in this layer")));
+    let (mut problems, deciding) = layers::run(root);
     let mut files = Vec::new();
     if let Err(e) = walk(root, Path::new(""), &mut files) {
         problems.push(e);
@@ -47,7 +41,8 @@ pub fn run(root: &Path) -> Vec<String> {
     for path in files {
         match std::fs::read_to_string(root.join(&path)) {
             Ok(text) => {
-                problems.extend(check(&path, &text).into_iter().chain(skipped_tests::check(root, &path, &text)))
+                problems.extend(check(&path, &text, deciding.iter().any(|dir| path.starts_with(dir))));
+                problems.extend(skipped_tests::check(root, &path, &text));
             }
             Err(e) => problems.push(format!("{}: {e}", path.display())),
         }
@@ -78,7 +73,8 @@ pub fn walk(root: &Path, below: &Path, out: &mut Vec<PathBuf>) -> Result<(), Str
     Ok(())
 }
 
-fn check(path: &Path, text: &str) -> Vec<String> {
+/// `is_deciding` says that the file belongs to a crate that must not panic on its input.
+fn check(path: &Path, text: &str, is_deciding: bool) -> Vec<String> {
     let mut problems = Vec::new();
     let name = path.display();
     for (i, line) in text.lines().enumerate() {
@@ -97,12 +93,12 @@ fn check(path: &Path, text: &str) -> Vec<String> {
         }
     }
     if path.extension().is_some_and(|e| e == "rs") {
-        check_rust(path, text, &mut problems);
+        check_rust(path, text, is_deciding, &mut problems);
     }
     problems
 }
 
-fn check_rust(path: &Path, text: &str, problems: &mut Vec<String>) {
+fn check_rust(path: &Path, text: &str, is_deciding: bool, problems: &mut Vec<String>) {
     let name = path.to_string_lossy();
     let first = text.lines().next().unwrap_or_default();
     if first.strip_prefix("//!").is_none_or(|rest| rest.trim().is_empty()) {
@@ -130,7 +126,7 @@ fn check_rust(path: &Path, text: &str, problems: &mut Vec<String>) {
     if lines > MAX_LINES {
         problems.push(format!("{name}: {lines} lines excluding tests, but the limit is {MAX_LINES}; split the file"));
     }
-    if NO_UNWRAP.iter().any(|f| name.starts_with(f)) {
+    if is_deciding {
         for n in source.lines_with(".unwrap()") {
             problems.push(format!(
                 "{name}:{n}: unwrap is not allowed here; return an error, or use `expect` with a reason"
@@ -171,13 +167,13 @@ mod tests {
     use super::*;
 
     fn found(path: &str, text: &str) -> Vec<String> {
-        check(Path::new(path), text)
+        check(Path::new(path), text, path.starts_with("crates/chunks"))
     }
 
     #[test]
     fn each_rule_reports_its_violation() {
         let head = "//! Holds a thing.\n";
-        assert_eq!(found("crates/core/x/src/a.rs", &format!("{head}fn f() {{ g().expect(\"why\") }}\n")), [""; 0]);
+        assert_eq!(found("crates/chunks/x/src/a.rs", &format!("{head}fn f() {{ g().expect(\"why\") }}\n")), [""; 0]);
         let one = |path: &str, text: &str, what: &str| {
             let w = found(path, text);
             assert!(
@@ -185,9 +181,9 @@ mod tests {
                 "{path}: expected one problem containing `{what}`, found {w:?}"
             );
         };
-        one("crates/core/x/src/a.rs", "fn f() {}\n", "missing `//!`");
-        one("crates/core/x/src/a.rs", "//!\nfn f() {}\n", "missing `//!`");
-        one("crates/data/x/src/a.rs", &format!("{head}fn f() {{ g().unwrap() }}\n"), ":2: unwrap");
+        one("crates/chunks/x/src/a.rs", "fn f() {}\n", "missing `//!`");
+        one("crates/chunks/x/src/a.rs", "//!\nfn f() {}\n", "missing `//!`");
+        one("crates/chunks/x/src/a.rs", &format!("{head}fn f() {{ g().unwrap() }}\n"), ":2: unwrap");
         one("crates/base/x/src/util.rs", head, "too vague");
         one("crates/base/x/src/misc/a.rs", head, "too vague");
         one("xtask/src/a.rs", &format!("{head}// {}: later\n", UNFINISHED_MARKERS[0]), ":2: ");
@@ -206,9 +202,9 @@ mod tests {
     fn valid_files_are_accepted() {
         let head = "//! Holds a thing.\n";
         let none = |path: &str, text: String| assert_eq!(found(path, &text), [""; 0]);
-        none("crates/data/x/tests/a.rs", format!("{head}fn f() {{ g().unwrap() }}\n"));
-        none("crates/data/x/src/a.rs", format!("{head}#[cfg(test)]\nmod t {{ fn f() {{ g().unwrap() }} }}\n"));
-        none("crates/data/x/src/a.rs", format!("{head}// .unwrap() panics\nfn f() {{ \".unwrap()\"; }}\n"));
+        none("crates/chunks/x/tests/a.rs", format!("{head}fn f() {{ g().unwrap() }}\n"));
+        none("crates/chunks/x/src/a.rs", format!("{head}#[cfg(test)]\nmod t {{ fn f() {{ g().unwrap() }} }}\n"));
+        none("crates/chunks/x/src/a.rs", format!("{head}// .unwrap() panics\nfn f() {{ \".unwrap()\"; }}\n"));
         none("crates/base/x/src/a.rs", format!("{head}fn f() {{ g().unwrap() }}\n"));
         none("crates/base/x/src/a.rs", format!("{head}const A{}B: u8 = 1;\n", UNFINISHED_MARKERS[0]));
         none("docs/a.md", format!("net{}x\n", MACHINE_PATHS[0]));

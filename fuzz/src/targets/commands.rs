@@ -13,7 +13,7 @@ pub fn all() -> Vec<Target> {
     ]
 }
 
-const SNAPSHOT: &[u8] = include_bytes!("../../../crates/core/meta-state/tests/golden/snapshot-v1.bin");
+const SNAPSHOT: &[u8] = include_bytes!("../../../crates/metadata/meta-state/tests/golden/snapshot-v1.bin");
 
 fn commands() -> Vec<Vec<u8>> {
     let id = |seq| OpId { session: SessionId(1), slot: 0, seq };

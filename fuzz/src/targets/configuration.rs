@@ -16,7 +16,7 @@ pub fn all() -> Vec<Target> {
 }
 
 fn document_seeds() -> Vec<Vec<u8>> {
-    let pinned = include_str!("../../../crates/nodes/ha/tests/managers/documents-v1.tsv").lines();
+    let pinned = include_str!("../../../crates/ha/ha/tests/managers/documents-v1.tsv").lines();
     let bytes =
         |hex: &str| (0..hex.len() / 2).filter_map(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).ok()).collect();
     pinned.filter_map(|line| line.split('\t').nth(1)).map(bytes).collect()

@@ -17,14 +17,14 @@ pub fn all() -> Vec<Target> {
     ]
 }
 
-const RUNNING: &[u8] = include_bytes!("../../../crates/data/chunk-store/tests/golden/v1-running.img");
-const STOPPED: &[u8] = include_bytes!("../../../crates/data/chunk-store/tests/golden/v1-stopped.img");
+const RUNNING: &[u8] = include_bytes!("../../../crates/chunks/chunk-store/tests/golden/v1-running.img");
+const STOPPED: &[u8] = include_bytes!("../../../crates/chunks/chunk-store/tests/golden/v1-stopped.img");
 const LOG: [(&str, &[u8]); 3] = [
-    ("super", include_bytes!("../../../crates/data/raft-log/tests/golden/v1/super")),
-    ("log-00000001", include_bytes!("../../../crates/data/raft-log/tests/golden/v1/log-00000001")),
+    ("super", include_bytes!("../../../crates/metadata/raft-log/tests/golden/v1/super")),
+    ("log-00000001", include_bytes!("../../../crates/metadata/raft-log/tests/golden/v1/log-00000001")),
     (
         "snap-0000000000000004-00000002",
-        include_bytes!("../../../crates/data/raft-log/tests/golden/v1/snap-0000000000000004-00000002"),
+        include_bytes!("../../../crates/metadata/raft-log/tests/golden/v1/snap-0000000000000004-00000002"),
     ),
 ];
 

@@ -1,6 +1,6 @@
 //! The data that is sent over sockets or written to logs: the write header, frames and messages.
 //!
-//! This crate only encodes and validates. The protocol logic is in the crates under `crates/core` and `crates/nodes`.
+//! This crate only encodes and validates. The protocol logic is in the crates of each subsystem.
 #![forbid(unsafe_code)]
 
 pub mod admin;
