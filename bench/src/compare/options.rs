@@ -21,9 +21,83 @@ const MIB: u64 = 1024;
 /// The default output directory, relative to the workspace.
 const DEFAULT_OUT: &str = "target/bench";
 
+/// The end of `--help`: how to run the comparison, its method and its workloads.
+const HELP: &str = "\
+Examples:
+  cargo xtask bench                                         everything
+  cargo xtask bench --only targets                          block path, pgbench and everyday commands
+  cargo xtask bench --quick --only everyday --files 4000    one group, with the full tree
+  cargo xtask bench --only iscsi-qd32 --peers tgt --size 4096
+  cargo xtask bench --profile NAME --only read-qd1          flame graph of pstorage alone
+  cargo xtask bench help                                    list the other benchmarks
+
+Run it as root on Debian. It installs the packages of the systems that the workloads need, and enables FUSE over
+io_uring; both remain afterwards. It writes figures.md, figures.svg and figures.jsonl, lists each target as reached or
+missed, and fails if one is missed. Without cargo it builds nothing, and skips commit a4571e1 (release 0.1) if its
+programs are missing. --quick uses loads of 2 to 5 s and 500 files, and can miss stalls that a longer load provokes.
+
+Method:
+  Each system runs in its own namespaces. A workload runs on one system after another, in reverse order in alternate
+  rounds. There are three rounds, or five within 20% of a target, which is evaluated on the median of the ratios
+  within each round. Reads and writes run for 3 s on a file of 1 GiB. CPU time includes the background work that
+  follows. A workload is repeated if a replica was missing or rebuilt, because a degraded cluster has less to write.
+  Results are not saved if unrelated processes used more than 0.3 of a CPU.
+
+Groups for --only:
+  library     library-read-qd1, library-read-qd32, library-write-qd32
+  gateways    nbd-qd32 and vhost-qd32, with library-qd32 for comparison
+  block       library, gateways, steady-write
+  everyday    tar, cp, chmod, git-clone, grep, rm
+  targets     block, pgbench, everyday
+
+Workloads for --only. Systems are compared where the completion of an operation means roughly the same.
+  read-qd1, read-qd32, large-read
+      Direct reads of 4 KiB or 1 MiB from one large file. pstorage verifies their checksums.
+  cached-qd32, large-cached
+      The same within 16 MiB, from the memory of the servers.
+  library-read-qd1, library-read-qd32
+      Reads of a file through the client library. Commit a4571e1 runs with its own servers and client.
+  library-qd32, nbd-qd32, vhost-qd32, iscsi-qd32
+      Aligned reads of a volume, with one connection or queue. Each chunk server has a read cache of 128 MiB, which
+      tgt lacks; with --size 4096, these caches hold less than a tenth of the volume.
+  write-qd1, write-qd32, large-write
+      Direct writes, complete when all three servers have them in memory that survives a process crash. GlusterFS runs
+      the small ones without write-behind. It and MooseFS complete the large ones in the mount.
+  buffered
+      Writes through the page cache.
+  fsync-1, fsync-16, fsync-16-files, large-flushed
+      Writes with fsync, complete on all three disks. MooseFS is left out, because it does not flush by default.
+  sync-qd1, sync-qd32, library-write-qd32
+      Library writes with durability sync, complete on all three disks, as in Ceph RBD.
+  steady-write
+      The same for 30 s. The result is the longest wait. The local disk does not flush.
+  gigabit-read, gigabit-write
+      I/O of 1 MiB from a fourth host, with every link limited to 1 Gbit/s.
+  create-1, create-8, create-apart, stat-1, stat-8, unlink-1, unlink-8, unlink-apart
+      5,000 empty files. A change is complete on the disks of two metadata servers, in the journal of CephFS, or in
+      the memory of MooseFS's only master. Before stat, the kernel's name cache is dropped, but not the mount's.
+  small-write-1, small-write-8, small-read-1, small-read-8
+      2,000 files of 64 KiB.
+  pgbench
+      The default transaction and settings, with 8 clients at scale 10 for 15 s. The database is verified afterwards.
+  tar, cp, chmod, git-clone, grep, rm
+      Commands on a generated tree, with twelve files per directory and a median size of 4 KiB. The kernel's caches
+      are dropped before, and the result is verified after. Targets use the time without a final syncfs.
+
+Systems:
+  gluster      three bricks, without TLS
+  moosefs      one master and three chunk servers, with default options
+  ceph         one monitor, one MDS without early replies, and three OSDs; no cephx and no RBD client cache
+  ext4         the same disk, without replication or network
+  nbdkit, tgt  one local file, through the page cache and with O_DIRECT respectively
+  classic      pstorage with the classic FUSE queue instead of io_uring
+  sealed       pstorage with a cluster password, so that all traffic is encrypted
+  writeback    pstorage mounted with metadata=writeback
+  memory       pstorage's transport, with servers that reply from memory and verify nothing";
+
 /// The command-line options of `bench compare`.
 #[derive(clap::Parser)]
-#[command(about = None, long_about = None)]
+#[command(about = None, long_about = None, after_long_help = HELP)]
 pub struct CompareFlags {
     /// Measure the group `targets` in about five minutes, with shorter loads, a smaller tree and no extra rounds.
     ///
