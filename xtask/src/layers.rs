@@ -31,6 +31,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("agentd", "gateway"),
     ("ha-exec", "agentd blockdev connect"),
     ("ha-cli", "cib connect ha-exec terminal"),
+    ("transfer", "connect"),
     ("daemon", "connect gateway terminal"),
     ("overview", "connect dashboard ha-cli terminal"),
     ("e2e", "testkit guest"),

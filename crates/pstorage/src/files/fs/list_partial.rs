@@ -1,14 +1,10 @@
-//! `fs partial-uploads`: lists or removes the partial files that interrupted uploads and copies left in the cluster.
+//! `fs partial-uploads`.
 
-use super::partial_upload::{PREFIX, Record};
-use super::path;
 use anyhow::Result;
 use connect::link::Link;
 use serde_json::json;
-use std::collections::VecDeque;
-use terminal::compat;
-use terminal::units;
-use wire::names::{DirEntry, FileKind};
+use terminal::{compat, units};
+use transfer::PartialUpload;
 
 /// List or remove the partial files left by interrupted uploads.
 #[derive(clap::Args)]
@@ -33,41 +29,18 @@ pub struct PartialUploads {
 }
 
 pub fn partial_uploads(link: &mut Link, a: &PartialUploads) -> Result<()> {
-    let (top, _) = path::resolve(link, &a.path)?;
     let mut found = vec![];
-    let mut todo = VecDeque::from([(top.ino, a.path.trim_end_matches('/').to_owned())]);
-    while let Some((dir, at)) = todo.pop_front() {
-        if let Some(r) = path::read_record(link, dir)? {
-            let path = if at.is_empty() { "/" } else { &at };
-            if !a.json {
-                println!("{path}: the upload of {} is incomplete", r.of.source);
-            }
-            found.push(json!({ "path": path, "source": r.of.source, "directory": true }));
-            if a.remove {
-                path::remove_record(link, dir)?;
-            }
+    transfer::partial_uploads(link, &a.path, a.remove, |path, partial| {
+        if !a.json {
+            println!("{path}: {}", describe(&partial, a.remove));
         }
-        let mut pages = path::DirReader::of(dir);
-        while let Some(entries) = pages.next(link)? {
-            for e in entries {
-                let path = format!("{at}/{}", String::from_utf8_lossy(&e.name));
-                if e.attr.kind == FileKind::Dir {
-                    todo.push_back((e.attr.ino, path));
-                } else if e.name.starts_with(PREFIX) {
-                    let record = path::read_record(link, e.attr.ino)?;
-                    if a.remove {
-                        path::unlink(link, dir, e.name.clone())?;
-                    }
-                    if !a.json {
-                        println!("{}", line(&path, &e, record.as_ref(), a.remove));
-                    }
-                    found.push(json!({ "path": path, "size": e.attr.size, "mtime_ns": e.attr.mtime,
-                        "source": record.as_ref().map(|r| &r.of.source), "source_size": record.as_ref().map(|r| r.of.size),
-                        "uploaded_bytes": record.as_ref().map(|r| r.upto), "removed": a.remove }));
-                }
-            }
-        }
-    }
+        found.push(match &partial {
+            PartialUpload::Directory { source } => json!({ "path": path, "source": source, "directory": true }),
+            PartialUpload::File { attr, record } => json!({ "path": path, "size": attr.size, "mtime_ns": attr.mtime,
+                "source": record.as_ref().map(|r| &r.of.source), "source_size": record.as_ref().map(|r| r.of.size),
+                "uploaded_bytes": record.as_ref().map(|r| r.upto), "removed": a.remove }),
+        });
+    })?;
     if a.json {
         println!("{}", compat::json("fs partial-uploads", found));
     } else if found.is_empty() {
@@ -75,10 +48,14 @@ pub fn partial_uploads(link: &mut Link, a: &PartialUploads) -> Result<()> {
     }
     Ok(())
 }
-fn line(path: &str, e: &DirEntry, record: Option<&Record>, removed: bool) -> String {
-    let what = match record {
-        Some(r) => format!("{} of {} uploaded from {}", units::bytes(r.upto), units::bytes(r.of.size), r.of.source),
-        None => format!("{}, not resumable", units::bytes(e.attr.size)),
-    };
-    format!("{path}: {what}{}", if removed { "; removed" } else { "" })
+
+fn describe(partial: &PartialUpload, removed: bool) -> String {
+    let removed = if removed { "; removed" } else { "" };
+    match partial {
+        PartialUpload::Directory { source } => format!("the upload of {source} is incomplete"),
+        PartialUpload::File { record: Some(r), .. } => {
+            format!("{} of {} uploaded from {}{removed}", units::bytes(r.upto), units::bytes(r.of.size), r.of.source)
+        }
+        PartialUpload::File { attr, .. } => format!("{}, not resumable{removed}", units::bytes(attr.size)),
+    }
 }

@@ -1,28 +1,24 @@
 //! `fs`: file operations on a cluster without mounting it.
 
-mod acl;
 mod copy;
-mod get;
 mod list_partial;
-mod partial_download;
-mod partial_upload;
-pub mod path;
 pub mod progress;
-mod put;
-mod rename;
 mod show;
-mod source;
-mod target;
-mod uploader;
 mod usage;
+
+pub use transfer::path::{self, DirReader, attributes};
 
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
+use progress::TransferBar;
+use serde_json::json;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
-use wire::names::Attr;
+use terminal::{compat, output, units};
+use transfer::{GetOptions, PutOptions, Summary};
 
 /// Work with files in the cluster without mounting it.
 #[derive(clap::Args)]
@@ -93,7 +89,7 @@ enum FsCommand {
         json: bool,
     },
     Cp(copy::Cp),
-    Mv(rename::Mv),
+    Mv(copy::Mv),
     Du(usage::Du),
     #[command(alias = "leftovers")]
     PartialUploads(list_partial::PartialUploads),
@@ -146,11 +142,6 @@ enum FsCommand {
     },
 }
 
-pub use path::DirReader;
-/// Returns the attributes of the file at `path`, which must exist.
-pub fn attributes(link: &mut Link, path: &str) -> Result<Attr> {
-    Ok(path::resolve(link, path)?.0)
-}
 /// Creates a progress bar whose length grows as work is discovered.
 pub fn progress_bar(quiet: bool, what: &'static str) -> indicatif::ProgressBar {
     progress::bar(quiet, 0, what)
@@ -171,35 +162,67 @@ pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
     let done = run_command(&mut link, a.command);
     let done = match done {
         Err(_) if link.was_interrupted() => Err(anyhow!("interrupted{hint}")),
-        Err(e) if is_resumable(&e) => Err(anyhow!("{e:#}{hint}")),
+        Err(e) if transfer::is_resumable(&e) => Err(anyhow!("{e:#}{hint}")),
         done => done,
     };
     // Close the session even if the command failed, but report the command's error first.
     let closed = link.close();
     done.and(closed)
 }
-/// Whether the error is a lost lease, session or write, after which the same command can succeed.
-fn is_resumable(e: &anyhow::Error) -> bool {
-    use client::ClientError::{LeaseLost, SessionLost, WritesLost};
-    e.chain().any(|c| matches!(c.downcast_ref(), Some(LeaseLost | SessionLost | WritesLost)))
-}
+
 fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
     match c {
         FsCommand::Put { recursive, durability, no_target_directory: exact, resume, source, target, quiet, json } => {
             let durability = durability.as_deref().map(crate::setup::make::parse_durability).transpose()?;
-            put::put(link, &source, &target, &put::Options { recursive, durability, exact, resume, quiet, json })
+            let how = PutOptions { recursive, durability, exact, resume };
+            let s = transfer::put(link, &source, &target, &how, &TransferBar::new(quiet || json, "put"))?;
+            if json {
+                print_json("fs put", &s);
+            } else if !quiet {
+                println!("uploaded {}, flushed{}", progress::totals(&s), already_present(&s, resume));
+            }
+            Ok(())
         }
         FsCommand::Get { recursive, no_target_directory: exact, resume, source, target, quiet, json } => {
-            get::get(link, &source, &target, &get::Options { recursive, exact, resume, quiet, json })
+            let how = GetOptions { recursive, exact, resume };
+            let s = transfer::get(link, &source, &target, &how, &TransferBar::new(quiet || json, "get"))?;
+            if json {
+                print_json("fs get", &s);
+            } else if !quiet {
+                println!("downloaded {}{}", progress::totals(&s), already_present(&s, resume));
+            }
+            Ok(())
         }
         FsCommand::Cp(a) => copy::cp(link, &a),
-        FsCommand::Mv(a) => rename::mv(link, &a),
+        FsCommand::Mv(a) => copy::mv(link, &a),
         FsCommand::Du(a) => usage::du(link, &a),
         FsCommand::PartialUploads(a) => list_partial::partial_uploads(link, &a),
         FsCommand::Ls { long, json, path } => show::ls(link, &path, long, json),
-        FsCommand::Cat { path } => get::cat(link, &path),
-        FsCommand::Rm { recursive, paths } => show::rm(link, &paths, recursive),
-        FsCommand::Mkdir { parents, path } => show::mkdir(link, &path, parents),
+        FsCommand::Cat { path } => transfer::read(link, &path, |data| {
+            output::write_raw(data);
+            while_output_is_open()
+        }),
+        FsCommand::Rm { recursive, paths } => paths.iter().try_for_each(|path| transfer::remove(link, path, recursive)),
+        FsCommand::Mkdir { parents, path } => transfer::mkdir(link, &path, parents),
         FsCommand::Info { json, path } => show::info(link, &path, json),
     }
+}
+
+fn print_json(command: &str, s: &Summary) {
+    let v = json!({
+        "files": s.files, "bytes": s.bytes, "seconds": s.elapsed.as_secs_f64(),
+        "skipped_files": s.skipped_files, "skipped_bytes": s.skipped_bytes,
+    });
+    println!("{}", compat::json(command, v));
+}
+
+fn already_present(s: &Summary, resume: bool) -> String {
+    match resume {
+        true => format!("; {} files and {} were already present", s.skipped_files, units::bytes(s.skipped_bytes)),
+        false => String::new(),
+    }
+}
+
+fn while_output_is_open() -> ControlFlow<()> {
+    if output::is_closed() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }

@@ -1,15 +1,13 @@
-//! `fs ls`, `fs rm`, `fs mkdir` and `fs info`.
+//! `fs ls` and `fs info`.
 
-use super::path;
-use anyhow::{Context, Result, bail};
-use client::ClientOp;
+use anyhow::{Result, bail};
 use connect::link::Link;
 use serde_json::json;
 use terminal::compat;
 use terminal::escape;
 use terminal::units;
-use wire::LeaseKind;
-use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
+use transfer::path;
+use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
 
 fn kind(k: FileKind) -> char {
     match k {
@@ -44,13 +42,7 @@ fn attr_json(name: &[u8], a: &Attr) -> serde_json::Value {
 }
 
 pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
-    let (attr, _) = path::resolve(link, at)?;
-    let entries = if attr.kind == FileKind::Dir {
-        path::list(link, attr.ino)?
-    } else {
-        let name = path::components(at)?.last().map(|n| n.to_vec()).unwrap_or_default();
-        vec![DirEntry { name, attr, certain: true, bare: false }]
-    };
+    let entries = transfer::list(link, at)?;
     if as_json {
         println!("{}", entries.iter().map(|e| attr_json(&e.name, &e.attr)).collect::<serde_json::Value>());
         return Ok(());
@@ -67,77 +59,6 @@ pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
     Ok(())
 }
 
-pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
-    let uid = rustix::process::geteuid().as_raw();
-    let gid = rustix::process::getegid().as_raw();
-    let new = NewInode { mode: 0o777, uid, gid, mtime: None, exact: false };
-    let make = |link: &mut Link, p: &str| -> Result<Option<MetaError>> {
-        let (parent, name) = path::parent(link, p)?;
-        let (name, new) = (name.to_vec(), new.clone());
-        Ok(link.meta(MetaOp::MakeNode { parent, name, new, umask: 0o022, kind: FileKind::Dir, rdev: 0 })?.err())
-    };
-    if !parents {
-        return match make(link, at)? {
-            None => Ok(()),
-            Some(e) => bail!("failed to create directory `{at}`: {e}"),
-        };
-    }
-    let names = path::components(at)?;
-    let mut so_far = String::new();
-    for n in names {
-        so_far = format!("{so_far}/{}", String::from_utf8_lossy(n));
-        match make(link, &so_far)? {
-            None => {}
-            Some(MetaError::Exists) if path::resolve(link, &so_far)?.0.kind == FileKind::Dir => {}
-            Some(e) => bail!("failed to create directory `{so_far}`: {e}"),
-        }
-    }
-    Ok(())
-}
-
-pub fn rm(link: &mut Link, paths: &[String], recursive: bool) -> Result<()> {
-    for p in paths {
-        let (attr, _) = path::resolve(link, p)?;
-        if attr.kind == FileKind::Dir && !recursive {
-            bail!("`{p}` is a directory; use -r");
-        }
-        let (parent, name) = path::parent(link, p)?;
-        let name = name.to_vec();
-        if attr.kind == FileKind::Dir {
-            remove_contents(link, attr)?;
-            link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove `{p}`"))?;
-        } else {
-            link.meta(MetaOp::Unlink { parent, name, keep: false })?
-                .with_context(|| format!("failed to remove `{p}`"))?;
-        }
-    }
-    Ok(())
-}
-/// Removes everything below a directory, with many requests in flight.
-fn remove_contents(link: &mut Link, dir: Attr) -> Result<()> {
-    let mut order = vec![];
-    let mut todo = vec![dir];
-    while let Some(d) = todo.pop() {
-        for e in path::list(link, d.ino)? {
-            if e.attr.kind == FileKind::Dir {
-                todo.push(e.attr.clone());
-                order.push((d.ino, e.name));
-            } else {
-                link.submit(ClientOp::Meta {
-                    op: MetaOp::Unlink { parent: d.ino, name: e.name, keep: false },
-                    want: LeaseKind::None,
-                });
-                link.drain(256)?;
-            }
-        }
-    }
-    link.drain(0)?;
-    for (parent, name) in order.into_iter().rev() {
-        let show = String::from_utf8_lossy(&name).into_owned();
-        link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove directory `{show}`"))?;
-    }
-    Ok(())
-}
 pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
     let (found, _) = path::resolve(link, at)?;
     let MetaOutcome::Info { attr, layout, inline, chunks } = link.meta(MetaOp::Info { ino: found.ino })?? else {

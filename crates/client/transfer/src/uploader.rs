@@ -3,14 +3,14 @@
 //! Many files are in flight at once, each as a small state machine driven by replies. A file gets its final name only
 //! after it is complete and flushed.
 
-use super::partial_upload::{self, Record};
-use super::path;
-use super::source::{self, Source};
+use crate::Observer;
+use crate::partial_upload::{self, Record};
+use crate::path;
+use crate::source::{self, Source};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientError, ClientOp};
 use connect::link::{Link, OpResult};
-use indicatif::ProgressBar;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{InodeId, Layout};
@@ -143,7 +143,7 @@ impl Job {
 /// Drives all files that are being written into the cluster.
 pub struct Uploader<'a> {
     pub link: &'a mut Link,
-    pub bar: ProgressBar,
+    pub observer: &'a dyn Observer,
     jobs: BTreeMap<u64, Job>,
     tickets: BTreeMap<u64, (u64, Request)>,
     next: u64,
@@ -160,11 +160,11 @@ pub struct Uploader<'a> {
     pub bytes: u64,
 }
 
-impl Uploader<'_> {
-    pub fn new(link: &mut Link, bar: ProgressBar) -> Uploader<'_> {
+impl<'a> Uploader<'a> {
+    pub fn new(link: &'a mut Link, observer: &'a dyn Observer) -> Uploader<'a> {
         Uploader {
             link,
-            bar,
+            observer,
             jobs: BTreeMap::new(),
             tickets: BTreeMap::new(),
             next: 1,
@@ -209,7 +209,7 @@ impl Uploader<'_> {
             *record = Some(left.record);
         }
         let id = self.next_id();
-        self.bar.inc(job.recorded);
+        self.observer.advance(job.recorded);
         if self.start_transfer(id, &mut job)? {
             self.jobs.insert(id, job);
         }
@@ -384,7 +384,7 @@ impl Uploader<'_> {
         self.advance(id, job)
     }
     fn write(&mut self, id: u64, job: &mut Job, at: u64, data: Bytes) {
-        self.bar.inc(data.len() as u64);
+        self.observer.advance(data.len() as u64);
         self.bytes += data.len() as u64;
         self.submit(id, Request::Write(at), ClientOp::Write { ino: job.ino, offset: at, data, buffered: false });
     }
@@ -527,7 +527,7 @@ impl Uploader<'_> {
                 if job.is_data() {
                     return self.start_transfer(id, job);
                 }
-                self.bar.inc(job.size());
+                self.observer.advance(job.size());
                 self.bytes += job.size();
                 self.set_attributes(id, job)
             }

@@ -1,25 +1,22 @@
-//! `fs get` and `fs cat`: download files from the cluster. Blocks of zeros become holes.
+//! Downloads files from the cluster. Blocks of zeros become holes.
 
-use super::acl::GroupPermissions;
-use super::partial_download::{PartialFile, PartialTree, Version};
-use super::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
-use super::path;
-use super::progress::bar;
+use crate::acl::GroupPermissions;
+use crate::partial_download::{PartialFile, PartialTree, Version};
+use crate::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
+use crate::path;
+use crate::{Observer, Summary, Warning};
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientOp};
 use connect::link::Link;
-use indicatif::ProgressBar;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
-use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
+use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use terminal::compat;
-use terminal::units;
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
@@ -27,15 +24,14 @@ const MAX_FILES_IN_FLIGHT: usize = 48;
 const READ_SIZE: u32 = 1 << 20;
 const MAX_READS_PER_FILE: usize = 8;
 
-/// Options of `fs get`.
-pub struct Options {
+/// Options of [`get`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GetOptions {
     pub recursive: bool,
     /// Treat the target as the new name, even if it is an existing directory.
     pub exact: bool,
     /// Resume an interrupted download of the same source.
     pub resume: bool,
-    pub quiet: bool,
-    pub json: bool,
 }
 
 struct Job {
@@ -63,15 +59,17 @@ struct Get<'a> {
     /// For files with several hard links: the first local path. The remaining links are queued in `links`.
     linked: BTreeMap<InodeId, PathBuf>,
     links: Vec<(InodeId, PathBuf)>,
-    bar: ProgressBar,
+    observer: &'a dyn Observer,
     root: bool,
     files: u64,
+    directories: u64,
     bytes: u64,
     skipped: u64,
     resumed_bytes: u64,
 }
 
-pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Result<()> {
+/// Downloads `source`. If `target` is an existing directory, the source is placed inside it.
+pub fn get(link: &mut Link, source: &str, target: &Path, how: &GetOptions, observer: &dyn Observer) -> Result<Summary> {
     let started = Instant::now();
     let (attr, _) = path::resolve(link, source)?;
     let attr = GroupPermissions::fetch(link, [&attr])?.restrict(attr);
@@ -80,7 +78,7 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Resul
     }
     let own = path::components(source)?.last().map(|n| n.to_vec());
     let version = Version::of(link.cluster, &attr);
-    // If the target directory was created by an interrupted run of this command, resume in it instead of nesting the
+    // If the target directory was created by an interrupted download, resume in it instead of nesting the
     // source below it.
     let mut tree = match how.resume && attr.kind == FileKind::Dir && target.is_dir() && target.file_name().is_some() {
         true => PartialTree::find(target, &version)?,
@@ -90,6 +88,7 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Resul
         Some(own) if target.is_dir() && !how.exact && tree.is_none() => target.join(OsStr::from_bytes(&own)),
         _ => target.to_path_buf(),
     };
+    observer.add_total(attr.size);
     let mut g = Get {
         link,
         resume: how.resume,
@@ -98,9 +97,10 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Resul
         next_job: 1,
         linked: BTreeMap::new(),
         links: vec![],
-        bar: bar(how.quiet || how.json, attr.size, "get"),
+        observer,
         root: rustix::process::geteuid().is_root(),
         files: 0,
+        directories: 0,
         bytes: 0,
         skipped: 0,
         resumed_bytes: 0,
@@ -115,28 +115,17 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Resul
         g.get_entry(attr, target)?;
         g.drain(0)?;
     }
-    g.bar.finish_and_clear();
-    let secs = started.elapsed().as_secs_f64();
-    if how.json {
-        let (files, bytes) = (g.files, g.bytes);
-        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "skipped_files": g.skipped, "skipped_bytes": g.resumed_bytes });
-        println!("{}", compat::json("fs get", v));
-    } else if !how.quiet {
-        g.print_summary(secs);
-    }
-    Ok(())
+    Ok(Summary {
+        files: g.files,
+        directories: g.directories,
+        bytes: g.bytes,
+        skipped_files: g.skipped,
+        skipped_bytes: g.resumed_bytes,
+        elapsed: started.elapsed(),
+    })
 }
 
 impl Get<'_> {
-    fn print_summary(&self, secs: f64) {
-        let rate = units::bytes((self.bytes as f64 / secs.max(0.001)) as u64);
-        let mut line =
-            format!("downloaded {} files, {} in {secs:.1} s ({rate}/s)", self.files, units::bytes(self.bytes));
-        if self.resume {
-            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.resumed_bytes));
-        }
-        println!("{line}");
-    }
     fn get_tree(&mut self, attr: Attr, target: PathBuf) -> Result<()> {
         let mut dirs = vec![];
         let mut todo = VecDeque::from([(attr, target)]);
@@ -155,13 +144,14 @@ impl Get<'_> {
                         todo.push_back((groups.restrict(e.attr), to));
                     } else if !e.name.starts_with(PREFIX) {
                         let attr = groups.restrict(self.current_attr(e)?);
-                        self.bar.inc_length(attr.size);
+                        self.observer.add_total(attr.size);
                         self.drain(MAX_FILES_IN_FLIGHT)?;
                         self.get_entry(attr, to)?;
                     }
                 }
             }
             dirs.push((attr, target));
+            self.directories += 1;
         }
         self.drain(0)?;
         for (ino, to) in std::mem::take(&mut self.links) {
@@ -191,7 +181,7 @@ impl Get<'_> {
             FileKind::Symlink => self.get_symlink(&attr, &to),
             FileKind::File => self.get_file(attr, to),
             other => {
-                eprintln!("pstorage: skipping `{}`: unsupported file type {other:?}", to.display());
+                self.observer.warn(Warning::NotDownloaded(to.display().to_string(), other));
                 self.linked.remove(&attr.ino);
                 Ok(())
             }
@@ -213,16 +203,16 @@ impl Get<'_> {
         if self.resume && is_downloaded(&to, &attr) {
             self.skipped += 1;
             self.resumed_bytes += attr.size;
-            self.bar.inc(attr.size);
+            self.observer.advance(attr.size);
             return self.apply_attr(&attr, &to);
         }
         if to.is_dir() {
             bail!("cannot overwrite local directory `{}` with a file", to.display());
         }
         let recorded = (attr.size >= MIN_RESUMABLE_SIZE).then(|| Version::of(self.link.cluster, &attr));
-        let (part, from) = PartialFile::open(&to, attr.size, recorded, self.resume)?;
+        let (part, from) = PartialFile::open(&to, attr.size, recorded, self.resume, self.observer)?;
         self.resumed_bytes += from;
-        self.bar.inc(from);
+        self.observer.advance(from);
         let id = self.next_job;
         self.next_job += 1;
         let mut job = Job { attr, path: to, part, from, next: from, in_flight: BTreeMap::new() };
@@ -273,7 +263,7 @@ impl Get<'_> {
                     ClientAnswer::Data(data) => {
                         write_sparse(&job.part.file, at, &data).with_context(|| format!("failed to write `{show}`"))?;
                         self.bytes += data.len() as u64;
-                        self.bar.inc(data.len() as u64);
+                        self.observer.advance(data.len() as u64);
                     }
                     other => bail!("failed to read `{show}`: unexpected reply {other:?}"),
                 }
@@ -340,14 +330,15 @@ fn write_sparse(f: &File, at: u64, data: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-pub fn cat(link: &mut Link, source: &str) -> Result<()> {
+/// Passes the content of a regular file to `sink` in order, until the file ends or `sink` breaks.
+pub fn read(link: &mut Link, source: &str, mut sink: impl FnMut(&[u8]) -> ControlFlow<()>) -> Result<()> {
     let (attr, _) = path::resolve(link, source)?;
     if attr.kind != FileKind::File {
         bail!("`{source}` is not a regular file");
     }
     let mut in_flight = VecDeque::new();
     let mut next = 0;
-    while !terminal::output::is_closed() {
+    loop {
         while in_flight.len() < MAX_READS_PER_FILE && next < attr.size {
             let length = (attr.size - next).min(u64::from(READ_SIZE)) as u32;
             in_flight.push_back(link.submit(ClientOp::Read { ino: attr.ino, offset: next, length }));
@@ -355,7 +346,11 @@ pub fn cat(link: &mut Link, source: &str) -> Result<()> {
         }
         let Some(t) = in_flight.pop_front() else { break };
         match link.wait(t)?? {
-            ClientAnswer::Data(d) => terminal::output::write_raw(&d),
+            ClientAnswer::Data(d) => {
+                if sink(&d).is_break() {
+                    break;
+                }
+            }
             other => bail!("failed to read `{source}`: unexpected reply {other:?}"),
         }
     }

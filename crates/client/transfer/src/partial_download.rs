@@ -1,7 +1,8 @@
 //! Partial downloads. A file is written under a hidden name next to its target, with a small state file that records
 //! how much of it a resumed download can trust.
 
-use super::partial_upload::hash;
+use crate::partial_upload::hash;
+use crate::{Observer, Warning};
 use anyhow::{Context, Result, bail};
 use host::boot::BootId;
 use rustix::fs::{FlockOperation, flock};
@@ -89,7 +90,13 @@ fn partial_paths(target: &Path) -> Result<(PathBuf, PathBuf)> {
 impl PartialFile {
     /// Opens the partial file for `target` and returns it with the offset to start from. The offset is nonzero only if
     /// `resume` is set and the existing data is of the same version.
-    pub fn open(target: &Path, size: u64, recorded: Option<Version>, resume: bool) -> Result<(PartialFile, u64)> {
+    pub fn open(
+        target: &Path,
+        size: u64,
+        recorded: Option<Version>,
+        resume: bool,
+        observer: &dyn Observer,
+    ) -> Result<(PartialFile, u64)> {
         let (path, state_path) = partial_paths(target)?;
         let show = || format!("failed to create `{}`", path.display());
         let mut options = OpenOptions::new();
@@ -107,12 +114,7 @@ impl PartialFile {
         if let (Some(now), true) = (&recorded, resume) {
             match State::read(&state_path).map(|s| s.resume_offset(now, &boot)) {
                 Some(Some(upto)) => from = upto.min(here),
-                Some(None) => {
-                    eprintln!(
-                        "pstorage: `{}` has changed since the partial download; restarting from the beginning",
-                        target.display()
-                    );
-                }
+                Some(None) => observer.warn(Warning::DownloadRestarted(target.display().to_string())),
                 None => {}
             }
         }
@@ -129,7 +131,7 @@ impl PartialFile {
     /// Records that all data below `low` has been written.
     pub fn record_progress(&mut self, low: u64) -> Result<()> {
         let Some(s) = &mut self.state else { return Ok(()) };
-        if low < s.upto + super::partial_upload::RECORD_INTERVAL_BYTES {
+        if low < s.upto + crate::partial_upload::RECORD_INTERVAL_BYTES {
             return Ok(());
         }
         if low >= s.synced + SYNC_INTERVAL_BYTES {
@@ -206,6 +208,7 @@ impl Drop for PartialFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Silent;
 
     fn version() -> Version {
         Version { cluster: "7".into(), inode: 5, generation: 1, size: 100 << 20, mtime: 3, ctime: 4, truncations: 0 }
@@ -241,10 +244,10 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let target = dir.join("file");
         std::fs::write(&target, "old").unwrap();
-        let open = |v: Version, resume| PartialFile::open(&target, v.size, Some(v), resume).unwrap();
+        let open = |v: Version, resume| PartialFile::open(&target, v.size, Some(v), resume, &Silent).unwrap();
         let (mut p, from) = open(version(), true);
         assert_eq!(from, 0);
-        assert!(PartialFile::open(&target, 9, None, true).is_err(), "another download holds the lock");
+        assert!(PartialFile::open(&target, 9, None, true, &Silent).is_err(), "another download holds the lock");
         p.file.write_all_at(&[7; 100], 0).unwrap();
         p.file.write_all_at(&[7; 100], 90 << 20).unwrap();
         p.record_progress(70 << 20).unwrap();

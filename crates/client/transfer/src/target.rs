@@ -1,6 +1,6 @@
-//! Resolves the sources and the target of `fs cp` and `fs mv`, following the rules of cp(1) and mv(1).
+//! Resolves the sources and the target of a copy or a rename, following the rules of cp(1) and mv(1).
 
-use super::path;
+use crate::path;
 use anyhow::{Context, Result, bail};
 use connect::link::Link;
 use types::InodeId;

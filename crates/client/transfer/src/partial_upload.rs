@@ -1,4 +1,4 @@
-//! Partial uploads: the temporary names and progress records that an interrupted `fs put` or `fs cp` leaves behind.
+//! Partial uploads: the temporary names and progress records that an interrupted upload or copy leaves behind.
 
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;

@@ -1,36 +1,33 @@
-//! `fs put`: uploads local files to the cluster.
+//! Uploads local files to the cluster.
 
-use super::partial_upload::{self, Identity, Record, Resumability, mtime};
-use super::path;
-use super::progress::bar;
-use super::source::Source;
-use super::uploader::{Content, Leftover, NewFile, Uploader};
+use crate::partial_upload::{self, Identity, Record, Resumability, mtime};
+use crate::path;
+use crate::source::Source;
+use crate::uploader::{Content, Leftover, NewFile, Uploader};
+use crate::{Observer, Summary, Warning};
 use anyhow::{Context, Result, anyhow, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
 use connect::link::Link;
-use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, Metadata};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use terminal::compat;
-use terminal::units;
 use types::{Durability, INLINE_MAX, InodeId, Layout};
 use wire::LeaseKind;
 use wire::names::{DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime};
 
-/// Options of `fs put`.
-pub struct Options {
+/// Options of [`put`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PutOptions {
     pub recursive: bool,
+    /// The durability of the new files, instead of the inherited one.
     pub durability: Option<Durability>,
     /// Treat the target as the new name, even if it is an existing directory.
     pub exact: bool,
     /// Resume an interrupted upload of the same source.
     pub resume: bool,
-    pub quiet: bool,
-    pub json: bool,
 }
 
 struct Plan {
@@ -45,7 +42,7 @@ struct Put<'a> {
     layout: Option<Layout>,
     resume: bool,
     inos: BTreeMap<PathBuf, InodeId>,
-    /// The local source as given on the command line. `absolute` is its absolute path.
+    /// The local source as the caller gave it. `absolute` is its absolute path.
     root: PathBuf,
     absolute: PathBuf,
     /// Directories that already exist in the cluster and still have to be looked up.
@@ -56,13 +53,13 @@ struct Put<'a> {
     resumed_bytes: u64,
 }
 
-pub fn put(link: &mut Link, source: &Path, target: &str, how: &Options) -> Result<()> {
+/// Uploads and flushes `source`. If `target` is an existing directory, the source is placed inside it.
+pub fn put(link: &mut Link, source: &Path, target: &str, how: &PutOptions, observer: &dyn Observer) -> Result<Summary> {
     let meta = std::fs::symlink_metadata(source).with_context(|| format!("failed to stat `{}`", source.display()))?;
     if meta.is_dir() && !how.recursive {
         bail!("`{}` is a directory; use -r", source.display());
     }
     let started = Instant::now();
-    // If the target is an existing directory, the source is placed inside it.
     let absolute = absolute(source)?;
     let own = absolute.file_name().map(|n| n.to_string_lossy().into_owned());
     let target = match path::find(link, target)? {
@@ -93,7 +90,7 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &Options) -> Resul
         None => None,
     };
     let mut p = Put {
-        to: Uploader::new(link, bar(how.quiet || how.json, meta.len(), "put")),
+        to: Uploader::new(link, observer),
         layout,
         resume: how.resume,
         inos: BTreeMap::new(),
@@ -106,22 +103,21 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &Options) -> Resul
     };
     if meta.is_dir() {
         let plan = plan(source)?;
-        p.to.bar.set_length(plan.bytes);
+        observer.add_total(plan.bytes);
         p.put_tree(parent, &name, &meta, plan)?;
     } else {
+        observer.add_total(meta.len());
         p.begin(source.to_path_buf(), p.absolute.clone(), parent, name, meta)?;
         p.to.flush()?;
     }
-    p.to.bar.finish_and_clear();
-    let secs = started.elapsed().as_secs_f64();
-    if how.json {
-        let (files, bytes) = (p.to.files, p.to.bytes);
-        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "skipped_files": p.skipped, "skipped_bytes": p.resumed_bytes });
-        println!("{}", compat::json("fs put", v));
-    } else if !how.quiet {
-        p.print_summary(secs);
-    }
-    Ok(())
+    Ok(Summary {
+        files: p.to.files,
+        directories: p.inos.len() as u64,
+        bytes: p.to.bytes,
+        skipped_files: p.skipped,
+        skipped_bytes: p.resumed_bytes,
+        elapsed: started.elapsed(),
+    })
 }
 /// Whether `dir` was created by an incomplete upload of the directory `source`.
 fn is_partial_upload_of(link: &mut Link, dir: InodeId, source: &Path) -> Result<bool> {
@@ -173,17 +169,6 @@ fn plan(root: &Path) -> Result<Plan> {
 }
 
 impl Put<'_> {
-    fn print_summary(&self, secs: f64) {
-        let bytes = self.to.bytes;
-        let rate = units::bytes((bytes as f64 / secs.max(0.001)) as u64);
-        let mut line =
-            format!("uploaded {} files, {} in {secs:.1} s ({rate}/s), flushed", self.to.files, units::bytes(bytes));
-        if self.resume {
-            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.resumed_bytes));
-        }
-        println!("{line}");
-    }
-
     fn put_tree(&mut self, parent: InodeId, name: &[u8], meta: &Metadata, plan: Plan) -> Result<()> {
         let root = self.make_root(parent, name, meta)?;
         self.inos.insert(PathBuf::new(), root);
@@ -317,7 +302,7 @@ impl Put<'_> {
             if self.resume && self.is_uploaded(parent, &name, &meta)? {
                 self.skipped += 1;
                 self.resumed_bytes += meta.len();
-                self.to.bar.inc(meta.len());
+                self.to.observer.advance(meta.len());
                 return Ok(());
             }
             let f = File::open(&source).with_context(|| format!("failed to open `{show}`"))?;
@@ -335,7 +320,7 @@ impl Put<'_> {
                 Content::Data { source: Source::Local(f), size, record }
             }
         } else if kind.is_fifo() || kind.is_socket() || kind.is_block_device() || kind.is_char_device() {
-            eprintln!("pstorage: skipping special file `{show}`");
+            self.to.observer.warn(Warning::NotUploaded(show));
             return Ok(());
         } else {
             bail!("cannot copy `{show}`: unsupported file type");
@@ -395,10 +380,7 @@ impl Put<'_> {
             match r.resumability(of) {
                 Resumability::Foreign => {}
                 Resumability::Changed => {
-                    eprintln!(
-                        "pstorage: `{}` has changed since the partial upload; restarting from the beginning",
-                        of.source
-                    );
+                    self.to.observer.warn(Warning::UploadRestarted(of.source.clone()));
                     path::unlink(link, parent, e.name)?;
                 }
                 Resumability::From(upto) if best.as_ref().is_none_or(|b| b.record.upto < upto) => {

@@ -1,46 +1,37 @@
-//! `fs mv`: renames files and directories in the cluster without copying data.
+//! Renames files and directories in the cluster without copying data.
 
-use super::path;
-use super::target::{Destination, SourceEntry, resolve_destination, resolve_source};
+use crate::path;
+use crate::target::{Destination, SourceEntry, resolve_destination, resolve_source};
 use anyhow::{Result, bail};
 use connect::link::Link;
-use serde_json::json;
 use wire::names::{FileKind, MetaError, MetaOp, RenameMode};
 
-/// Move or rename files and directories in the cluster.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  pstorage -c dev fs mv /a.txt /b.txt        rename; an existing target is replaced atomically
-  pstorage -c dev fs mv /a.txt /c /dir       move into an existing directory
-  pstorage -c dev fs mv -n /a.txt /b.txt     rename only if /b.txt does not exist")]
-pub struct Mv {
+/// Options of [`rename`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RenameOptions {
     /// Fail if the target exists, instead of replacing it.
-    #[arg(short, long)]
-    no_replace: bool,
-    /// Treat the target as the new name, even if it is an existing directory (which must then be empty).
-    #[arg(short = 'T', long)]
-    no_target_directory: bool,
-    /// Print the moved paths as JSON.
-    #[arg(long)]
-    json: bool,
-    /// Paths in the cluster. The last one is the target.
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
-    paths: Vec<String>,
+    pub no_replace: bool,
+    /// Treat the target as the new name, even if it is an existing directory.
+    pub exact: bool,
 }
 
-pub fn mv(link: &mut Link, a: &Mv) -> Result<()> {
-    let Some((target, sources)) = a.paths.split_last() else { bail!("specify a source and a target") };
+/// The old and the new path of one source.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
+pub struct Renamed {
+    pub from: String,
+    pub to: String,
+}
+
+/// Moves `sources` to `target` by the rules of mv(1), and stops at the first failure.
+pub fn rename(link: &mut Link, sources: &[impl AsRef<str>], target: &str, how: &RenameOptions) -> Result<Vec<Renamed>> {
     let mut moved = vec![];
     for source in sources {
-        let from = resolve_source(link, source)?;
-        let to = resolve_destination(link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
-        move_source(link, &from, &to, a.no_replace)?;
-        moved.push(json!({ "from": from.display_path, "to": to.display_path }));
+        let from = resolve_source(link, source.as_ref())?;
+        let to = resolve_destination(link, target, &from.name, how.exact, sources.len() > 1)?;
+        move_source(link, &from, &to, how.no_replace)?;
+        moved.push(Renamed { from: from.display_path, to: to.display_path });
     }
-    if a.json {
-        println!("{}", json!({ "moved": moved }));
-    }
-    Ok(())
+    Ok(moved)
 }
 
 fn move_source(link: &mut Link, from: &SourceEntry, to: &Destination, no_replace: bool) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Path resolution and directory helpers. Cluster paths are absolute, separated by `/`, and their components are bytes.
 
-use super::partial_upload::{self, Record};
+use crate::partial_upload::{self, Record};
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
 use connect::link::Link;
@@ -58,6 +58,10 @@ pub fn find(link: &mut Link, path: &str) -> Result<Option<(Attr, bool)>> {
 /// Resolves a path that must exist.
 pub fn resolve(link: &mut Link, path: &str) -> Result<(Attr, bool)> {
     find(link, path)?.with_context(|| format!("`{path}`: no such file or directory"))
+}
+/// Returns the attributes of the file at `path`, which must exist.
+pub fn attributes(link: &mut Link, path: &str) -> Result<Attr> {
+    Ok(resolve(link, path)?.0)
 }
 /// Returns the parent directory of a path and its last component.
 pub fn parent<'a>(link: &mut Link, path: &'a str) -> Result<(InodeId, &'a [u8])> {
@@ -121,7 +125,7 @@ pub fn list_with_prefix(link: &mut Link, dir: InodeId, prefix: &[u8]) -> Result<
     Ok(out)
 }
 /// Reads the progress record of an incomplete file. Returns `None` if it has no valid record.
-pub fn read_record(link: &mut Link, ino: InodeId) -> Result<Option<Record>> {
+pub(crate) fn read_record(link: &mut Link, ino: InodeId) -> Result<Option<Record>> {
     match link.meta(MetaOp::Getxattr { ino, name: partial_upload::ATTRIBUTE.to_vec() })? {
         Ok(MetaOutcome::Body(b)) => Ok(Record::decode(&b)),
         Ok(other) => bail!("unexpected reply from the cluster: expected an extended attribute, got {other:?}"),
@@ -130,11 +134,11 @@ pub fn read_record(link: &mut Link, ino: InodeId) -> Result<Option<Record>> {
     }
 }
 /// Returns the operation that stores a progress record.
-pub fn set_record_op(ino: InodeId, r: &Record) -> MetaOp {
+pub(crate) fn set_record_op(ino: InodeId, r: &Record) -> MetaOp {
     MetaOp::Setxattr { ino, name: partial_upload::ATTRIBUTE.to_vec(), value: r.encode(), mode: XattrMode::Either }
 }
 /// Removes the progress record of a complete file, if it has one.
-pub fn remove_record(link: &mut Link, ino: InodeId) -> Result<()> {
+pub(crate) fn remove_record(link: &mut Link, ino: InodeId) -> Result<()> {
     match link.meta(MetaOp::Removexattr { ino, name: partial_upload::ATTRIBUTE.to_vec() })? {
         Ok(_) | Err(MetaError::NoAttr) => Ok(()),
         Err(e) => Err(e.into()),
@@ -149,7 +153,12 @@ pub fn unlink(link: &mut Link, parent: InodeId, name: Vec<u8>) -> Result<()> {
 }
 /// Creates the hard link `to` for the file `first`, replacing any existing entry. Both are (directory, name) pairs.
 /// Returns false if the link already exists.
-pub fn hard_link(link: &mut Link, first: (InodeId, Vec<u8>), to: (InodeId, Vec<u8>), show: &str) -> Result<bool> {
+pub(crate) fn hard_link(
+    link: &mut Link,
+    first: (InodeId, Vec<u8>),
+    to: (InodeId, Vec<u8>),
+    show: &str,
+) -> Result<bool> {
     let lookup =
         |link: &mut Link, (parent, name)| anyhow::Ok(attr(link.meta(MetaOp::Lookup { parent, name })??)?.0.ino);
     let ino = lookup(link, first)?;
@@ -166,7 +175,7 @@ pub fn hard_link(link: &mut Link, first: (InodeId, Vec<u8>), to: (InodeId, Vec<u
     Ok(true)
 }
 /// Sets attributes on many inodes concurrently. Returns the first error.
-pub fn set_all(link: &mut Link, sets: impl Iterator<Item = Result<(InodeId, SetAttr)>>) -> Result<()> {
+pub(crate) fn set_all(link: &mut Link, sets: impl Iterator<Item = Result<(InodeId, SetAttr)>>) -> Result<()> {
     for set in sets {
         let (ino, set) = set?;
         link.submit(ClientOp::Meta { op: MetaOp::Setattr { ino, set }, want: LeaseKind::None });

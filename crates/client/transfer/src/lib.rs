@@ -1,0 +1,51 @@
+//! Works with the files of a cluster without mounting it: [`put`], [`get`], [`copy`], [`rename`], [`remove`] and disk
+//! [`usage`]. Every function takes an open [`Link`](connect::link::Link).
+//!
+//! ```no_run
+//! use connect::{cluster::ClusterSpec, link::Link};
+//! use std::time::Duration;
+//! use transfer::{GetOptions, PutOptions, Silent};
+//!
+//! let mut link = Link::open(&ClusterSpec::named("mycl"), Duration::from_secs(20))?;
+//! let options = PutOptions { recursive: true, resume: true, ..PutOptions::default() };
+//! let summary = transfer::put(&mut link, "/usr/share/doc".as_ref(), "/doc", &options, &Silent)?;
+//! println!("uploaded {} files", summary.files);
+//! transfer::get(&mut link, "/doc/bash/README", "/tmp".as_ref(), &GetOptions::default(), &Silent)?;
+//! link.close()?;
+//! # Ok::<(), anyhow::Error>(())
+//! ```
+//!
+//! A file gets its final name only once it is complete, so an interrupted transfer leaves the previous file or none.
+//! Implement [`Observer`] to receive progress and warnings.
+#![forbid(unsafe_code)]
+
+mod acl;
+mod copy;
+mod entries;
+mod get;
+mod list_partial;
+mod observer;
+mod partial_download;
+mod partial_upload;
+pub mod path;
+mod put;
+mod rename;
+mod source;
+mod target;
+mod uploader;
+pub mod usage;
+
+pub use copy::{CopyOptions, copy};
+pub use entries::{list, mkdir, remove};
+pub use get::{GetOptions, get, read};
+pub use list_partial::{PartialUpload, partial_uploads};
+pub use observer::{Observer, Silent, Summary, Warning};
+pub use partial_upload::{Identity, Record};
+pub use put::{PutOptions, put};
+pub use rename::{RenameOptions, Renamed, rename};
+
+/// Whether the error is a lost lease, session or write, after which the same transfer can succeed.
+pub fn is_resumable(e: &anyhow::Error) -> bool {
+    use client::ClientError::{LeaseLost, SessionLost, WritesLost};
+    e.chain().any(|c| matches!(c.downcast_ref(), Some(LeaseLost | SessionLost | WritesLost)))
+}
