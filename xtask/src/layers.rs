@@ -32,6 +32,8 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("ha-exec", "agentd blockdev connect"),
     ("ha-cli", "cib connect ha-exec terminal"),
     ("transfer", "connect"),
+    ("host-setup", "connect daemon fuse terminal"),
+    ("diagnostics", "connect daemon terminal"),
     ("daemon", "connect gateway terminal"),
     ("overview", "connect dashboard ha-cli terminal"),
     ("e2e", "testkit guest"),

@@ -82,8 +82,8 @@ enum Command {
     MakeMds(make::MakeMds),
     /// Create a chunk server repository.
     MakeCs(make::MakeCs),
-    ConfigureCs(ssd::configure::ConfigureCs),
-    AdviseConfiguration(ssd::advise::Advise),
+    ConfigureCs(ssd::ConfigureCs),
+    AdviseConfiguration(ssd::Advise),
     AuthNode(auth::AuthNode),
     /// Remove a metadata server from the cluster.
     RmMds(make::RmMds),
@@ -183,8 +183,8 @@ fn main() -> ExitCode {
     let result = match args.command {
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
-        Command::ConfigureCs(a) => ssd::configure::configure_cs(&a),
-        Command::AdviseConfiguration(a) => ssd::advise::advise(&at, &a),
+        Command::ConfigureCs(a) => ssd::configure_cs(a),
+        Command::AdviseConfiguration(a) => ssd::advise(&at, a),
         Command::AuthNode(a) => auth::auth_node(&at, &a),
         Command::RmMds(a) => make::rm_mds(&at, &a),
         Command::RmCs(a) => release::rm_cs(&at, &a),

@@ -140,6 +140,12 @@ pub fn create_repository_dir(dir: &Path) -> Result<()> {
     }
     create_private_dir(&store_dir(dir))
 }
+
+/// Undoes [`create_repository_dir`] after a failure, so that a retry finds an empty directory.
+pub fn discard_store(dir: &Path) {
+    let _ = std::fs::remove_dir_all(store_dir(dir));
+    let _ = std::fs::remove_file(dir.join(host::lock::LOCK_NAME));
+}
 /// Creates a directory that only its owner can enter. A store holds every user's data and, in a cluster with a password,
 /// the certificate authority.
 pub fn create_private_dir(dir: &Path) -> Result<()> {

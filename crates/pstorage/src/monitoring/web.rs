@@ -1,12 +1,12 @@
 //! `web`: runs the dashboard, and manages its tokens.
 
-use crate::setup::auth;
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result, ensure};
 use connect::cluster::{ClusterSpec, config_dirs};
 use daemon::{logging, notify};
 use dashboard::tokens::{Token, TokenFile};
 use dashboard::{Config, Dashboard, Tls};
+use host_setup::auth;
 use input::address::Address;
 use overview::Source;
 use serde_json::json;

@@ -1,23 +1,16 @@
 //! `service`: starts, stops and checks the servers configured on this host, through systemd where it runs and directly
 //! elsewhere.
 
-mod direct;
-mod holder;
 mod list;
-mod mounts;
-mod state;
-mod systemd;
 
 pub use list::{ListServices, list_services};
-pub use systemd::generate;
 
-use anyhow::{Context, Result, bail};
+use super::warn;
+use anyhow::{Result, bail};
 use clap::ValueEnum;
-use daemon::journal;
-use daemon::registry::{self, Entry, Kind};
-use daemon::repo::{self, CsRepo, MdsRepo};
-use state::Server;
-use std::path::{Path, PathBuf};
+use daemon::registry::{Entry, Kind};
+use host_setup::service::{self, Change, Server, Verb, mounts};
+use std::path::Path;
 use std::process::ExitCode;
 use terminal::exit::{NOT_CONFIGURED, NOT_RUNNING};
 
@@ -87,29 +80,20 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     let kind = match a.what {
         Target::Mdsd => Kind::Mds,
         Target::Csd => Kind::Cs,
-        Target::Mounts => {
-            return match (a.action, &a.which) {
-                (_, Some(w)) => {
-                    bail!(
-                        "cannot select `{w}`: mounts are started and stopped together; use mount(8) or \
-                         umount(8) for a single one"
-                    )
-                }
-                (Action::Start, _) => mounts::start(),
-                (Action::Stop, _) => mounts::stop(),
-                (Action::Restart, _) => mounts::stop().and_then(|_| mounts::start()),
-                (Action::Status, _) => mounts::status(a.json),
-                _ => bail!("mounts support only start, stop, restart and status"),
-            };
-        }
+        Target::Mounts => return control_mounts(a),
     };
-    match a.action {
+    let verb = match a.action {
         Action::Add => return add(kind, a.which.as_deref()),
         Action::Unregister => return unregister(a.which.as_deref()),
-        _ => {}
-    }
-    let all: Vec<Entry> = registry::read()?.into_iter().filter(|e| e.kind == kind).collect();
-    if all.is_empty() {
+        Action::Status => None,
+        Action::Start => Some(Verb::Start),
+        Action::Stop => Some(Verb::Stop),
+        Action::Restart => Some(Verb::Restart),
+        Action::Reload => Some(Verb::Reload),
+    };
+    let selection = service::select(kind, a.which.as_deref())?;
+    let servers = &selection.servers;
+    if servers.is_empty() {
         if a.json {
             list::print_json(&[]);
         }
@@ -119,146 +103,98 @@ pub fn service(a: &Service) -> Result<ExitCode> {
         );
         return Ok(ExitCode::from(NOT_CONFIGURED));
     }
-    let chosen = choose(kind, &all, a.which.as_deref())?;
-    let mut servers = Server::examine(chosen.iter().copied().cloned());
-    if a.action == Action::Status {
+    let Some(verb) = verb else {
         if a.json {
-            list::print_json(&servers)
+            list::print_json(servers)
         } else {
-            servers.iter().for_each(direct::print_status)
+            servers.iter().for_each(print_status)
         }
-        list::check_all_known(&servers)?;
+        list::check_all_known(servers)?;
         return Ok(ExitCode::from(if servers.iter().all(Server::is_healthy) { 0 } else { NOT_RUNNING }));
-    }
-    check_ownership(&servers)?;
-    if systemd::is_managed(kind) {
-        let whole = a.which.is_none();
-        return match a.action {
-            Action::Start => systemd::systemctl("start", kind, &chosen, whole),
-            Action::Stop => systemd::systemctl("stop", kind, &chosen, whole),
-            Action::Restart => systemd::systemctl("restart", kind, &chosen, whole),
-            _ => systemd::systemctl("reload", kind, &chosen, false),
-        };
-    }
-    // A server whose disk hangs may take long to stop.
-    servers.sort_by_key(|server| server.fault.is_some());
-    for_each_server(&servers, |server| match a.action {
-        Action::Start => direct::start(server),
-        Action::Stop => direct::stop(server),
-        Action::Restart => direct::restart(server),
-        _ => direct::reload(server),
-    })
-}
-
-/// Applies `act` to every server, continuing after failures.
-fn for_each_server(servers: &[Server], act: impl Fn(&Server) -> Result<()>) -> Result<ExitCode> {
+    };
     let mut code = ExitCode::SUCCESS;
-    for server in servers {
-        if let Err(why) = act(server) {
+    selection.control(verb, &super::this_program()?, |entry, result| match result {
+        Ok(change) => print_change(entry, change),
+        Err(why) => {
             eprintln!("pstorage: {why:#}");
             code = ExitCode::FAILURE;
         }
-    }
+    })?;
     Ok(code)
 }
 
-/// Selects the servers of a cluster, or the one in a repository if `which` contains a `/`.
-fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&'a Entry>> {
-    let Some(which) = which else { return Ok(all.iter().collect()) };
-    let chosen: Vec<&Entry> = if which.contains('/') {
-        let dir = registry_path(Path::new(which), all)?;
-        all.iter().filter(|e| e.repository == dir).collect()
-    } else {
-        all.iter().filter(|e| e.cluster == which).collect()
-    };
-    if chosen.is_empty() {
-        let known: Vec<String> = all.iter().map(|e| format!("{} in `{}`", e.cluster, e.repository.display())).collect();
+fn print_change(e: &Entry, change: Change) {
+    match change {
+        Change::Started(pid) => println!("The {e} is running, pid {pid}."),
+        Change::AlreadyRunning(pid) => println!("The {e} is already running, pid {pid}."),
+        Change::Stopped => println!("The {e} has stopped."),
+        Change::NotRunning => println!("The {e} is not running."),
+        Change::Reloading => println!("The {e} is reloading its configuration."),
+    }
+}
+
+fn print_status(server: &Server) {
+    let (e, dir) = (&server.entry, server.entry.repository.display());
+    match (server.pid(), server.problem()) {
+        (Some(pid), None) => println!("The {e} in `{dir}` is running, pid {pid}."),
+        (None, None) => println!("The {e} in `{dir}` is not running."),
+        (_, Some(problem)) if server.is_denied() => println!("The state of the {e} in `{dir}` is unknown: {problem}"),
+        (Some(pid), Some(problem)) => println!("The {e} still has a process, pid {pid}, but {problem}"),
+        (None, Some(problem)) => println!("The {e} is not running because {problem}"),
+    }
+}
+
+fn control_mounts(a: &Service) -> Result<ExitCode> {
+    if let Some(w) = &a.which {
         bail!(
-            "no {kind} for `{which}` is configured on this host; configured are: {}. To register an existing \
-             repository, run `pstorage service {} add DIR`",
-            known.join(", "),
-            kind.daemon()
+            "cannot select `{w}`: mounts are started and stopped together; use mount(8) or umount(8) for a single one"
         );
     }
-    Ok(chosen)
-}
-
-/// Returns a path in the form stored in the registry. A missing directory cannot be canonicalized, so it is only made
-/// absolute.
-fn registry_path(dir: &Path, all: &[Entry]) -> Result<PathBuf> {
-    let absolute = std::path::absolute(dir)?;
-    // Canonicalizing would block on a disk that hangs.
-    let is_registered = all.iter().any(|e| e.repository == absolute);
-    Ok(if is_registered { absolute } else { dir.canonicalize().unwrap_or(absolute) })
-}
-
-/// Checks that the user is root or owns the repositories of all these servers.
-fn check_ownership(servers: &[Server]) -> Result<()> {
-    use std::os::unix::fs::MetadataExt;
-    let me = rustix::process::geteuid();
-    let has_other_owner = |dir: &Path| std::fs::metadata(dir).is_ok_and(|m| m.uid() != me.as_raw());
-    let is_foreign = |s: &&Server| s.is_denied() || (s.fault.is_none() && has_other_owner(&s.entry.repository));
-    if !me.is_root()
-        && let Some(server) = servers.iter().find(is_foreign)
-    {
-        bail!("{} belongs to another user; run this command as root, for example with sudo", server.entry);
+    if matches!(a.action, Action::Reload | Action::Add | Action::Unregister) {
+        bail!("mounts support only start, stop, restart and status");
     }
-    Ok(())
+    if matches!(a.action, Action::Stop | Action::Restart) {
+        mounts::stop(crate::files::mount::is_any_server_running, &warn)?;
+        println!("No cluster is mounted.");
+    }
+    match a.action {
+        Action::Stop => return Ok(ExitCode::SUCCESS),
+        Action::Start | Action::Restart => mounts::start()?,
+        _ => {}
+    }
+    let all: Vec<String> = mounts::mounted()?.iter().map(|point| point.display().to_string()).collect();
+    match &all[..] {
+        _ if a.json => println!("{}", serde_json::json!({ "mounts": all })),
+        [] => println!("No cluster is mounted."),
+        _ => println!("Mounted: {}.", all.join(", ")),
+    }
+    Ok(ExitCode::from(if all.is_empty() && a.action == Action::Status { NOT_RUNNING } else { 0 }))
+}
+
+/// Writes systemd units into the generator directory `normal`.
+pub fn generate(normal: &Path) -> Result<()> {
+    service::generate(normal, &warn)
 }
 
 fn add(kind: Kind, which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service {} add DIR`", kind.daemon()) };
     let dir = Path::new(dir);
-    let (cluster, id) = match kind {
-        Kind::Mds => repo::read::<MdsRepo>(dir, "mds.json", kind.make_command()).map(|d| (d.cluster, d.id))?,
-        Kind::Cs => repo::read::<CsRepo>(dir, "cs.json", kind.make_command()).map(|d| (d.cluster, d.id))?,
-    };
-    let start = register_server(kind, &cluster, id, dir)?;
+    let (cluster, id) = service::identify(kind, dir)?;
+    let start = service::register(kind, &cluster, id, dir, &warn)?;
     println!("Registered {kind} {id} of cluster `{cluster}`. Start it with\n  {start}");
     Ok(ExitCode::SUCCESS)
 }
 
 fn unregister(which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd unregister DIR`") };
-    let all = registry::read()?;
-    let dir = registry_path(Path::new(dir), &all)?;
-    if let Some(pid) = Server::examine(all.into_iter().filter(|e| e.repository == dir)).iter().find_map(Server::pid) {
-        bail!("process {pid} is using `{}`; stop it first", dir.display());
-    }
-    if !registry::remove(&dir)? {
-        bail!(
-            "`{}` is not registered on this host; `pstorage service csd status` lists the registered servers",
-            dir.display()
-        );
-    }
-    systemd::daemon_reload();
+    let dir = service::unregister(Path::new(dir), &warn)?;
     println!("`{}` will no longer be started. Its data was not deleted.", dir.display());
     Ok(ExitCode::SUCCESS)
 }
 
-/// Registers a server on this host and returns the command that starts it.
-pub fn register_server(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
-    let repository = dir.canonicalize().with_context(|| format!("`{}`", dir.display()))?;
-    let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
-    registry::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::external_dirs(dir) })?;
-    systemd::daemon_reload();
-    let packaged = rustix::process::geteuid().is_root() && direct::init_script(kind).exists();
-    Ok(if packaged { format!("service {} start", kind.service()) } else { direct })
-}
-
-/// Updates the registry with the current journal directories of the repository `dir`, if it is registered.
-pub fn update_journal_dirs(dir: &Path) -> Result<()> {
-    let journals = journal::external_dirs(dir);
-    if let Some(e) = registry::read()?.into_iter().find(|e| e.repository == dir && e.journals != journals) {
-        registry::add(Entry { journals, ..e })?;
-        systemd::daemon_reload();
-    }
-    Ok(())
-}
-
 /// Registers a newly created repository and prints how to start its server.
 pub fn register_new_server(kind: Kind, cluster: &str, id: u32, dir: &Path) {
-    match register_server(kind, cluster, id, dir) {
+    match service::register(kind, cluster, id, dir, &warn) {
         Ok(start) => println!("Start it with\n  {start}"),
         // The repository is complete; only automatic startup is missing.
         Err(e) => {

@@ -1,7 +1,7 @@
 //! `metadata rebuild`: replaces a damaged metadata server with a new member in the same directory and at the same
 //! address. It gets a new id, because the old one may have cast votes that it no longer remembers.
 
-use crate::setup::{make, service};
+use crate::setup::service;
 use anyhow::{Context, Result, ensure};
 use connect::cluster::{ClusterSpec, client_address};
 use connect::link::Link;
@@ -45,16 +45,16 @@ pub fn rebuild(at: &ClusterSpec, a: &Rebuild) -> Result<()> {
     // An interrupted rebuild may have left another member at this address.
     let is_old = |m: &&wire::status::MdsReport| m.id.0 == old.id || m.addr == client_address(address).to_string();
     for member in link.status()?.mds.iter().filter(is_old) {
-        make::remove_member(&mut link, name, member.id, true)?;
+        host_setup::mds::remove_member(&mut link, name, member.id, true)?;
     }
     let store = repo::store_dir(dir);
     let kept = store.exists().then(|| super::set_aside(&store, "store.damaged")).transpose()?;
     repo::create_private_dir(&store)?;
     drop(lock);
-    let id = make::add_member(link, name, dir, address, &old.extra_addresses, old.announce)?;
+    let id = host_setup::mds::add_member(link, name, dir, address, &old.extra_addresses, old.announce)?;
     repo::give_to_owner_of(dir, &store)?;
     if a.json {
-        let is_registered = service::register_server(Kind::Mds, name, id.0, dir).is_ok();
+        let is_registered = host_setup::service::register(Kind::Mds, name, id.0, dir, &crate::setup::warn).is_ok();
         println!(
             "{}",
             json!({ "cluster": name, "replaced": old.id, "mds": id, "address": address, "registered": is_registered })

@@ -1,7 +1,6 @@
 //! `metadata recover` and `metadata restore`: start a new one-member cluster from a surviving server or from a backup.
 
 use super::backup_file;
-use crate::setup::make::LOG_SEGMENT;
 use crate::setup::service;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use connect::cluster::{ClusterSpec, MDS_PORT, client_address, parse_address};
@@ -12,6 +11,7 @@ use daemon::registry::Kind;
 use daemon::repo::{self, MdsRepo, REPO_VERSION};
 use host::lock::DirectoryLock;
 use host::real::{Options, RealDisk};
+use host_setup::mds::LOG_SEGMENT;
 use meta_state::{RestoreRequest, State};
 use rustix::fs::{CWD, RenameFlags};
 use serde_json::json;
@@ -225,7 +225,7 @@ fn finish(dir: &Path, desc: &MdsRepo, as_of: i64, json: bool) -> Result<()> {
     let (name, (id, address)) = (&desc.cluster, &desc.peers[0]);
     known::replace(name, repo::cluster_id(dir, &desc.cluster_id)?, &[(MdsId(*id), client_address(address.parse()?))]);
     if json {
-        let is_registered = service::register_server(Kind::Mds, name, *id, dir).is_ok();
+        let is_registered = host_setup::service::register(Kind::Mds, name, *id, dir, &crate::setup::warn).is_ok();
         println!(
             "{}",
             json!({ "cluster": name, "mds": id, "address": address, "as_of": as_of, "registered": is_registered })

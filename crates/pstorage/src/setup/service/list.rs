@@ -1,8 +1,8 @@
 //! `list-services`: lists the servers configured on this host.
 
-use super::state::Server;
 use anyhow::{Result, ensure};
 use daemon::registry::{self, Entry, Kind};
+use host_setup::service::Server;
 use terminal::compat;
 use terminal::table::{Cell, Table};
 

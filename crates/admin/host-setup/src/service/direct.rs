@@ -1,5 +1,6 @@
 //! Manages servers without systemd. They are started in the background and found through their repository locks.
 
+use super::Change;
 use super::state::Server;
 use anyhow::{Context, Result, bail, ensure};
 use daemon::notify;
@@ -23,28 +24,22 @@ fn log_path(e: &Entry) -> Result<PathBuf> {
     Ok(notify::log_dir()?.join(format!("{}-{}-{}.log", e.kind.daemon(), e.cluster, e.id)))
 }
 
-pub fn start(server: &Server) -> Result<()> {
+pub fn start(server: &Server, program: &Path) -> Result<Change> {
     match server.pid().filter(|_| server.is_healthy()) {
-        Some(pid) => println!("The {} is already running, pid {pid}.", server.entry),
-        None => launch(server)?,
+        Some(pid) => Ok(Change::AlreadyRunning(pid)),
+        None => launch(server, program),
     }
-    Ok(())
 }
 
-pub fn restart(server: &Server) -> Result<()> {
-    stop(server).and_then(|()| launch(server))
-}
-
-fn launch(server: &Server) -> Result<()> {
+pub fn launch(server: &Server, program: &Path) -> Result<Change> {
     let e = &server.entry;
     if let Some(problem) = server.problem() {
         bail!("failed to start {e}: {problem}");
     }
-    let mut command = Command::new(std::env::current_exe().context("failed to get the path of this executable")?);
+    let mut command = Command::new(program);
     command.args([e.kind.daemon(), "-r"]).arg(&e.repository).current_dir("/");
     let pid = notify::start(command, &log_path(e)?).with_context(|| format!("failed to start {e}"))?;
-    println!("The {e} is running, pid {pid}.");
-    Ok(())
+    Ok(Change::Started(pid))
 }
 
 fn signal(pid: u32, signal: Signal) -> Result<()> {
@@ -52,12 +47,11 @@ fn signal(pid: u32, signal: Signal) -> Result<()> {
     kill_process(p, signal).with_context(|| format!("failed to signal process {pid}"))
 }
 
-pub fn stop(server: &Server) -> Result<()> {
+pub fn stop(server: &Server) -> Result<Change> {
     let e = &server.entry;
     ensure!(!server.is_denied(), "{e} belongs to another user; run this command as root");
     let Some(process) = server.process.as_ref().filter(|process| process.is_running()) else {
-        println!("The {e} is not running.");
-        return Ok(());
+        return Ok(Change::NotRunning);
     };
     let pid = process.pid;
     signal(pid, Signal::TERM)?;
@@ -72,28 +66,15 @@ pub fn stop(server: &Server) -> Result<()> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    println!("The {e} has stopped.");
-    Ok(())
+    Ok(Change::Stopped)
 }
 
-pub fn reload(server: &Server) -> Result<()> {
+pub fn reload(server: &Server) -> Result<Change> {
     let e = &server.entry;
     if let Some(problem) = server.problem() {
         bail!("cannot reload {e}: {problem}");
     }
     let Some(pid) = server.pid() else { bail!("{e} is not running; start it first") };
     signal(pid, Signal::HUP)?;
-    println!("The {e} is reloading its configuration.");
-    Ok(())
-}
-
-pub fn print_status(server: &Server) {
-    let (e, dir) = (&server.entry, server.entry.repository.display());
-    match (server.pid(), server.problem()) {
-        (Some(pid), None) => println!("The {e} in `{dir}` is running, pid {pid}."),
-        (None, None) => println!("The {e} in `{dir}` is not running."),
-        (_, Some(problem)) if server.is_denied() => println!("The state of the {e} in `{dir}` is unknown: {problem}"),
-        (Some(pid), Some(problem)) => println!("The {e} still has a process, pid {pid}, but {problem}"),
-        (None, Some(problem)) => println!("The {e} is not running because {problem}"),
-    }
+    Ok(Change::Reloading)
 }

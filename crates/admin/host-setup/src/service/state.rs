@@ -16,9 +16,10 @@ pub enum Fault {
     Disk(PathBuf, io::Error),
 }
 
+/// A registered server, as it was when it was examined.
 pub struct Server {
     pub entry: Entry,
-    pub process: Option<Holder>,
+    pub(super) process: Option<Holder>,
     pub fault: Option<Fault>,
 }
 

@@ -1,6 +1,7 @@
 //! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
 
 use super::mounts::FS_TYPE;
+use crate::{OnWarning, Warning};
 use anyhow::{Context, Result, bail};
 use connect::cluster::{BOOTSTRAP_LIST, check_name, config_dir_override, config_dirs};
 use daemon::registry::{self, Entry, Kind};
@@ -8,7 +9,7 @@ use fuse::mountinfo::unescape;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 /// Directories in which packages and administrators install units.
 const UNITS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -53,7 +54,7 @@ fn escape(path: &Path) -> String {
 }
 
 /// Runs `systemctl VERB` on these servers. With `whole`, it also includes the umbrella service for their kind.
-pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<ExitCode> {
+pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<()> {
     let mut units: Vec<String> = chosen.iter().map(|e| unit(e)).collect();
     if whole {
         units.push(format!("{}.service", kind.service()));
@@ -62,22 +63,22 @@ pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Resu
     if !status.success() {
         bail!("systemctl {verb} failed ({status}); see `journalctl -e -u '{}@*'`", kind.service());
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Makes systemd rerun the generator after the registry has changed.
-pub fn daemon_reload() {
+pub fn daemon_reload(warn: OnWarning<'_>) {
     if !is_managed(Kind::Mds) && !is_managed(Kind::Cs) {
         return;
     }
     let done = Command::new("systemctl").arg("daemon-reload").status();
     if !done.is_ok_and(|s| s.success()) {
-        eprintln!("pstorage: failed to reload systemd; run `systemctl daemon-reload`");
+        warn(Warning::SystemdNotReloaded);
     }
 }
 
 /// Writes units into the generator directory `normal`. systemd calls this at boot and on every daemon-reload.
-pub fn generate(normal: &Path) -> Result<()> {
+pub fn generate(normal: &Path, warn: OnWarning<'_>) -> Result<()> {
     for e in registry::read()? {
         let Some(template) = template(e.kind) else { continue };
         let wants = normal.join(format!("{}.service.wants", e.kind.service()));
@@ -96,7 +97,7 @@ pub fn generate(normal: &Path) -> Result<()> {
     }
     protect_cluster_configuration(normal)?;
     let fstab = input::config::decode(&std::fs::read(FSTAB).unwrap_or_default());
-    for point in mounts(&fstab) {
+    for point in mounts(&fstab, warn) {
         let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
         std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let order = "[Unit]\nAfter=pstorage-mdsd.service pstorage-csd.service\n";
@@ -137,7 +138,7 @@ fn journal_drop_in(home: &Path) -> String {
 
 /// Returns the pstorage mount points in fstab that have `_netdev`. They must start after this host's servers and stop
 /// before them.
-fn mounts(fstab: &str) -> Vec<String> {
+fn mounts(fstab: &str, warn: OnWarning<'_>) -> Vec<String> {
     let mut out = vec![];
     for line in fstab.lines().filter(|l| !l.trim_start().starts_with('#')) {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -145,10 +146,7 @@ fn mounts(fstab: &str) -> Vec<String> {
             match options.split(',').any(|o| o == "_netdev") {
                 true => out.push(String::from_utf8_lossy(&unescape(point.as_bytes())).into_owned()),
                 // Without `_netdev` the mount is ordered before the network, so it cannot wait for the servers.
-                false => eprintln!(
-                    "pstorage: {FSTAB}: `{point}` needs the option _netdev, or it will be mounted before the \
-                     network is up"
-                ),
+                false => warn(Warning::MountBeforeNetwork(point.into())),
             }
         }
     }
@@ -176,6 +174,6 @@ mod tests {
     fn mounts_of_fstab_that_wait_for_the_network() {
         let fstab = "# pstorage://a /no fuse.pstorage _netdev 0 0\nUUID=1 / ext4 defaults 0 1\n\
                      pstorage://a /mnt/a\\040b fuse.pstorage rw,nofail,_netdev 0 0\npstorage://b /b fuse.pstorage rw\n";
-        assert_eq!(mounts(fstab), ["/mnt/a b"]);
+        assert_eq!(mounts(fstab, &drop), ["/mnt/a b"]);
     }
 }

@@ -19,21 +19,33 @@ const CLEAN_CLOSE_WINDOW: Duration = Duration::from_secs(2);
 /// Checks by run id.
 type Records = BTreeMap<u64, Record>;
 
-/// Serves writers until the process is killed.
-pub fn listen(at: SocketAddr) -> Result<()> {
-    let listener =
-        TcpListener::bind(at).with_context(|| format!("failed to listen on {at}; choose a free port with -p"))?;
-    println!("Listening on {}. Leave this server running until the check reports its result.", listener.local_addr()?);
-    let records = Arc::new(Mutex::new(Records::new()));
-    for stream in listener.incoming().flatten().filter(|_| Arc::strong_count(&records) <= MAX_CONNECTIONS) {
-        let records = records.clone();
-        // If the thread cannot be started, the connection closes and the writer reports the error.
-        let _ = std::thread::Builder::new().spawn(move || serve_connection(stream, &records));
+/// The server of a flush check. It does not authenticate writers.
+pub struct Witness(TcpListener);
+
+impl Witness {
+    pub fn bind(at: SocketAddr) -> Result<Witness> {
+        TcpListener::bind(at)
+            .map(Witness)
+            .with_context(|| format!("failed to listen on {at}; choose a free port with -p"))
     }
-    Ok(())
+
+    pub fn address(&self) -> Result<SocketAddr> {
+        Ok(self.0.local_addr()?)
+    }
+
+    /// Serves writers until the process is killed. `on_news` gets a disk's name, and the start or the result of its check.
+    /// Both texts come from the network.
+    pub fn serve(self, on_news: fn(&str, &str)) {
+        let records = Arc::new(Mutex::new(Records::new()));
+        for stream in self.0.incoming().flatten().filter(|_| Arc::strong_count(&records) <= MAX_CONNECTIONS) {
+            let records = records.clone();
+            // If the thread cannot be started, the connection closes and the writer reports the error.
+            let _ = std::thread::Builder::new().spawn(move || serve_connection(stream, &records, on_news));
+        }
+    }
 }
 
-fn serve_connection(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
+fn serve_connection(stream: TcpStream, records: &Mutex<Records>, on_news: fn(&str, &str)) -> Result<()> {
     let records = || records.lock().unwrap_or_else(PoisonError::into_inner);
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
@@ -42,7 +54,7 @@ fn serve_connection(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
         if let Request::Flushed { run, .. } = request {
             last = Some((run, Instant::now()));
         }
-        let answer = handle_request(&mut records(), request)?;
+        let answer = handle_request(&mut records(), request, on_news)?;
         if connection.send(&answer).is_err() {
             break;
         }
@@ -53,13 +65,13 @@ fn serve_connection(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
     Ok(())
 }
 
-fn handle_request(records: &mut Records, request: Request) -> Result<Option<Record>> {
+fn handle_request(records: &mut Records, request: Request, on_news: fn(&str, &str)) -> Result<Option<Record>> {
     match request {
         Request::Recall { disk } => return Ok(records.values().find(|r| r.disk == disk).cloned()),
         Request::Begin { disk, run, boot } => {
             ensure!(records.len() < MAX_CONNECTIONS, "too many checks");
             let flushed = vec![0; run.validated()?.threads.into()];
-            println!("{}: writing blocks", disk.escape_debug());
+            on_news(&disk, "writing blocks");
             records.insert(run.id, Record { disk, run, boot, flushed, left: false });
         }
         Request::Flushed { run, thread, number } => {
@@ -68,7 +80,7 @@ fn handle_request(records: &mut Records, request: Request) -> Result<Option<Reco
         }
         Request::Verdict { run, text } => {
             let record = records.remove(&run).context("no such check")?;
-            println!("{}: {}", record.disk.escape_debug(), text.escape_debug());
+            on_news(&record.disk, &text);
         }
     }
     Ok(None)

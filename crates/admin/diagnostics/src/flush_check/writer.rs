@@ -4,22 +4,50 @@ use super::blocks::{Run, path};
 use super::protocol::{Connection, Record, Request};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use host::boot::BootId;
+use std::fmt;
 use std::fs::File;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
-use terminal::exit::DISK_LOST_DATA;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of blocks that each thread must flush before the power may be cut.
 const MIN_FLUSHED_BLOCKS: u64 = 32;
 
+/// The result of a check. `required` counts the flushed blocks that the disk must hold.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Passed {
+        required: u64,
+    },
+    Failed {
+        lost: u64,
+        required: u64,
+    },
+    /// Nothing was lost, but for this reason the run proves nothing.
+    Inconclusive(&'static str),
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Verdict::Passed { required } => write!(f, "passed: the last {required} flushed blocks are all intact"),
+            Verdict::Failed { lost, required } => write!(
+                f,
+                "FAILED: {lost} of the last {required} flushed blocks were lost. Disable the volatile write cache of \
+                 this disk, or do not store data on it"
+            ),
+            Verdict::Inconclusive(why) => write!(f, "inconclusive: {why}. Start again and cut the power when prompted"),
+        }
+    }
+}
+
 struct Witness(Connection);
 impl Witness {
-    fn connect((host, port): (&str, u16)) -> Result<Witness> {
-        let stream = TcpStream::connect((host, port)).map_err(|e| {
+    fn connect(server: SocketAddr) -> Result<Witness> {
+        let (host, port) = (server.ip(), server.port());
+        let stream = TcpStream::connect(server).map_err(|e| {
             anyhow!("failed to connect to {host} port {port}: {e}; run `pstorage-hwflush-check -l` on that host first")
         })?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
@@ -31,8 +59,16 @@ impl Witness {
     }
 }
 
-/// Verifies the check that the server has recorded for this directory. If there is none, starts `new`.
-pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
+/// Verifies the check that the server has recorded for this directory. If there is none, starts `new`, calls
+/// `on_writing` once the power may be cut, and returns only on an error. `on_verdict` gets the canonical directory and the
+/// result before the clean-up, which may fail.
+pub fn run_writer(
+    server: SocketAddr,
+    dir: &Path,
+    new: Run,
+    on_writing: impl Fn(),
+    on_verdict: impl FnOnce(&Path, Verdict),
+) -> Result<Verdict> {
     let dir_error = |e| anyhow!("failed to open `{}`: {e}; specify an existing directory on the disk", dir.display());
     let (dir, open) = (dir.canonicalize().map_err(dir_error)?, File::open(dir).map_err(dir_error)?);
     // A good disk would appear to have lost blocks if it were verified during writing.
@@ -42,7 +78,9 @@ pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
     let boot = BootId::read()?.as_str().to_owned();
     let mut witness = Witness::connect(server)?;
     if let Some(record) = witness.request(&Request::Recall { disk: disk.clone() })? {
-        return verify(server, &dir, &record, &boot);
+        let verdict = verify(&dir, &record, &boot)?;
+        on_verdict(&dir, verdict);
+        return clean_up(server, &dir, record.run, verdict).map(|()| verdict);
     }
     ensure!(
         !path(&dir, 0).exists(),
@@ -66,7 +104,7 @@ pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
     for (ready, news) in (1..).zip(receiver) {
         news.with_context(|| format!("the check in `{}` failed", dir.display()))?;
         if ready == new.threads {
-            println!("Writing and flushing blocks. Cut the power to this host now, then run the same command again.");
+            on_writing();
         }
     }
     bail!("the writer threads exited; start the check again")
@@ -85,7 +123,7 @@ fn write(run: Run, thread: u16, file: &File, mut witness: Witness, sender: &Send
     Ok(())
 }
 
-fn verify(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result<ExitCode> {
+fn verify(dir: &Path, record: &Record, boot: &str) -> Result<Verdict> {
     let run = record.run.validated()?;
     let (mut required, mut lost) = (0u64, 0u64);
     for (thread, flushed) in (0..run.threads).zip(&record.flushed) {
@@ -102,31 +140,24 @@ fn verify(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Resul
             lost += u64::from(!run.has_block(&file, thread, number));
         }
     }
-    let inconclusive =
-        |why| (ExitCode::FAILURE, format!("inconclusive: {why}. Start again and cut the power when prompted"));
-    let (code, text) = if lost > 0 {
-        let next = "Disable the volatile write cache of this disk, or do not store data on it";
-        (
-            ExitCode::from(DISK_LOST_DATA),
-            format!("FAILED: {lost} of the last {required} flushed blocks were lost. {next}"),
-        )
+    Ok(if lost > 0 {
+        Verdict::Failed { lost, required }
     } else if record.boot == boot {
-        inconclusive("the host was not powered off")
+        Verdict::Inconclusive("the host was not powered off")
     } else if record.left {
-        inconclusive("the writer was stopped before the power was cut")
+        Verdict::Inconclusive("the writer was stopped before the power was cut")
     } else if record.flushed.iter().any(|n| *n < MIN_FLUSHED_BLOCKS) {
-        inconclusive("the power was cut too early")
+        Verdict::Inconclusive("the power was cut too early")
     } else {
-        (ExitCode::SUCCESS, format!("passed: the last {required} flushed blocks are all intact"))
-    };
-    match code == ExitCode::FAILURE {
-        true => eprintln!("pstorage: `{}`: {text}", dir.display()),
-        false => println!("{}: {text}.", dir.display()),
-    }
+        Verdict::Passed { required }
+    })
+}
+
+fn clean_up(server: SocketAddr, dir: &Path, run: Run, verdict: Verdict) -> Result<()> {
     // Reconnect, because verification may have taken longer than the server's idle timeout.
-    Witness::connect(server)?.request(&Request::Verdict { run: run.id, text })?;
+    Witness::connect(server)?.request(&Request::Verdict { run: run.id, text: verdict.to_string() })?;
     for path in (0..run.threads).map(|thread| path(dir, thread)) {
         std::fs::remove_file(&path).with_context(|| format!("failed to remove `{}`", path.display()))?;
     }
-    Ok(code)
+    Ok(())
 }

@@ -1,17 +1,11 @@
 //! `hwflush-check`: tests whether a disk keeps data that it has reported as flushed.
-//!
-//! A [`writer`] flushes numbered [`blocks`] and reports each one to a [`witness`] on another host, using [`protocol`].
-//! After a power cut, the disk must hold every block that the witness has recorded.
-
-mod blocks;
-mod protocol;
-mod witness;
-mod writer;
 
 use anyhow::Result;
+use diagnostics::flush_check::{Run, Verdict, Witness, run_writer};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use terminal::exit::DISK_LOST_DATA;
 
 /// Test whether a disk keeps flushed data across a power cut. Needs two hosts but no cluster.
 #[derive(clap::Args)]
@@ -59,12 +53,25 @@ pub struct HwflushCheck {
 /// addresses.
 pub fn check(a: &HwflushCheck, short_b: &[String]) -> Result<ExitCode> {
     let Some((server, dir)) = a.server.as_deref().zip(a.dir.as_deref()) else {
-        return witness::listen(SocketAddr::new(a.address, a.port)).map(|()| ExitCode::SUCCESS);
+        let witness = Witness::bind(SocketAddr::new(a.address, a.port))?;
+        println!("Listening on {}. Leave this server running until the check reports its result.", witness.address()?);
+        witness.serve(|disk, news| println!("{}: {}", disk.escape_debug(), news.escape_debug()));
+        return Ok(ExitCode::SUCCESS);
     };
     // A value that is not a size becomes 0 and is rejected as an invalid size.
     let block_size = short_b.last().map_or(a.block_size, |b| input::size::small_bytes(b).unwrap_or(0));
-    let run = blocks::Run { id: host::random::nonzero_u64()?, block_size, blocks: a.blocks, threads: a.threads };
+    let run = Run { id: host::random::nonzero_u64()?, block_size, blocks: a.blocks, threads: a.threads };
     let run = run.validated()?;
     let server = connect::cluster::parse_address(server, a.port)?;
-    writer::run((&server.ip().to_string(), server.port()), dir, run)
+    let on_writing =
+        || println!("Writing and flushing blocks. Cut the power to this host now, then run the same command again.");
+    let verdict = run_writer(server, dir, run, on_writing, |dir, verdict| match verdict {
+        Verdict::Inconclusive(_) => eprintln!("pstorage: `{}`: {verdict}", dir.display()),
+        _ => println!("{}: {verdict}.", dir.display()),
+    })?;
+    Ok(match verdict {
+        Verdict::Passed { .. } => ExitCode::SUCCESS,
+        Verdict::Failed { .. } => ExitCode::from(DISK_LOST_DATA),
+        Verdict::Inconclusive(_) => ExitCode::FAILURE,
+    })
 }

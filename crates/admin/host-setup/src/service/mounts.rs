@@ -1,10 +1,10 @@
 //! Starts and stops all mounts of this host together. They must stop before the host's servers and start after them.
 
+use crate::{OnWarning, Warning};
 use anyhow::{Context, Result, bail};
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::{Duration, Instant};
-use terminal::exit::NOT_RUNNING;
 
 /// The file system type of pstorage mounts, in the mount table and in fstab.
 pub const FS_TYPE: &str = "fuse.pstorage";
@@ -12,29 +12,29 @@ pub const FS_TYPE: &str = "fuse.pstorage";
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn mounted() -> Result<Vec<PathBuf>> {
+/// Returns the mount points of all clusters.
+pub fn mounted() -> Result<Vec<PathBuf>> {
     fuse::mountinfo::points(FS_TYPE).context("failed to read the mount table")
 }
 
 /// Mounts all clusters listed in fstab, except those with `noauto`.
-pub fn start() -> Result<ExitCode> {
+pub fn start() -> Result<()> {
     let status = Command::new("mount").args(["-a", "-t", FS_TYPE]).status().context("failed to run `mount`")?;
     if !status.success() {
         bail!("some pstorage entries in /etc/fstab failed to mount; see the errors from mount(8) above");
     }
-    print_mounts(&mounted()?);
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
-/// Unmounts all clusters and waits until buffered writes have reached the servers.
-pub fn stop() -> Result<ExitCode> {
+/// Unmounts all clusters and waits until buffered writes have reached the servers, which is when no mount process is
+/// left.
+pub fn stop(is_any_server_running: impl Fn() -> bool, warn: OnWarning<'_>) -> Result<()> {
     let started = Instant::now();
     let mut notified = false;
     loop {
         let all = mounted()?;
-        if all.is_empty() && !crate::files::mount::is_any_server_running() {
-            println!("No cluster is mounted.");
-            return Ok(ExitCode::SUCCESS);
+        if all.is_empty() && !is_any_server_running() {
+            return Ok(());
         }
         let late = started.elapsed() > UNMOUNT_TIMEOUT;
         for point in all.iter().rev() {
@@ -43,8 +43,7 @@ pub fn stop() -> Result<ExitCode> {
                 continue;
             }
             if !notified {
-                let (point, most) = (point.display(), UNMOUNT_TIMEOUT.as_secs());
-                eprintln!("pstorage: `{point}` is busy; waiting up to {most} s for it to be released");
+                warn(Warning::MountBusy(point.clone(), UNMOUNT_TIMEOUT));
                 notified = true;
             }
             if late {
@@ -60,24 +59,4 @@ pub fn stop() -> Result<ExitCode> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-}
-
-fn print_mounts(all: &[PathBuf]) {
-    let all: Vec<String> = all.iter().map(|p| p.display().to_string()).collect();
-    match &all[..] {
-        [] => println!("No cluster is mounted."),
-        all => println!("Mounted: {}.", all.join(", ")),
-    }
-}
-pub fn status(as_json: bool) -> Result<ExitCode> {
-    let all = mounted()?;
-    if as_json {
-        println!(
-            "{}",
-            serde_json::json!({ "mounts": all.iter().map(|point| point.to_string_lossy()).collect::<Vec<_>>() })
-        );
-    } else {
-        print_mounts(&all);
-    }
-    Ok(ExitCode::from(if all.is_empty() { NOT_RUNNING } else { 0 }))
 }

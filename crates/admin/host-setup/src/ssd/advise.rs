@@ -1,7 +1,6 @@
-//! `advise-configuration`: divides SSDs between journals and a read cache, and prints the commands that set this up.
+//! Divides SSDs between journals and a read cache, and lists the commands that set this up.
 
 use anyhow::{Context, Result, bail};
-use connect::cluster::ClusterSpec;
 use daemon::journal::{self, MIN_MIB};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,30 +15,22 @@ const SPARE: u64 = 5;
 /// File name prefix of the read cache.
 const CACHE: &str = "read-cache";
 
-/// Print commands that divide SSDs between journals and a read cache. Changes nothing.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  pstorage -c mycl advise-configuration --cs /disk1/cs /disk2/cs --ssd /ssd -m /mnt/mycl
-  pstorage -c mycl advise-configuration --cs /disk*/cs --ssd /ssd1 /ssd2     journals only
-
-One fifth of the free space is left unused. Each journal gets up to 1 GiB. With a read cache, the journals take at most half of
-the usable space and the cache gets the rest. The output is a shell script.")]
-pub struct Advise {
+/// What to divide the SSDs between.
+#[derive(Clone, Debug)]
+pub struct AdviceOptions {
     /// Chunk server repositories, existing or planned.
-    #[arg(long, value_name = "DIR", num_args = 1.., required_unless_present = "mount")]
-    cs: Vec<PathBuf>,
+    pub cs: Vec<PathBuf>,
     /// One directory on each SSD.
-    #[arg(long, value_name = "DIR", num_args = 1.., required = true)]
-    ssd: Vec<PathBuf>,
-    /// Mount point of the cluster on this host. That mount gets a read cache.
-    #[arg(short, long, value_name = "DIR")]
-    mount: Option<PathBuf>,
-    /// Plan write journals; implied by --cs.
-    #[arg(short, long, requires = "cs")]
-    write_journals: bool,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    pub ssd: Vec<PathBuf>,
+    /// The mount point that gets a read cache.
+    pub mount: Option<PathBuf>,
+}
+
+/// One line of a shell script.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Advice {
+    Note(String),
+    Command(String),
 }
 
 /// The allocation of one device, in MiB.
@@ -72,8 +63,8 @@ fn file_system(path: &Path) -> Option<u64> {
     std::path::absolute(path).ok()?.ancestors().find_map(|p| p.metadata().ok()).map(|m| m.dev())
 }
 
-pub fn advise(at: &ClusterSpec, a: &Advise) -> Result<()> {
-    let name = at.name()?;
+/// Plans journals and a cache for the cluster `name`. Changes nothing.
+pub fn advise(name: &str, a: &AdviceOptions) -> Result<Vec<Advice>> {
     let mut devices: Vec<(u64, PathBuf)> = vec![];
     for path in &a.ssd {
         let path = journal::device(path)?;
@@ -103,40 +94,35 @@ pub fn advise(at: &ClusterSpec, a: &Advise) -> Result<()> {
                 servers.len()
             );
         };
-        lines.push(format!(
-            "# {device:?}: {free} MiB free; journals {} x {journal} MiB, cache {cache} MiB",
+        lines.push(Advice::Note(format!(
+            "{device:?}: {free} MiB free; journals {} x {journal} MiB, cache {cache} MiB",
             servers.len()
-        ));
+        )));
         let ssd = shell_quote(device)?;
         for dir in servers {
             if file_system(dir) == file_system(device) {
-                lines.push(format!(
-                    "# Warning: {dir:?} is on the same file system, so moving its journal gains nothing."
-                ));
+                lines.push(Advice::Note(format!(
+                    "Warning: {dir:?} is on the same file system, so moving its journal gains nothing."
+                )));
             }
             let cs = shell_quote(dir)?;
             if dir.join("cs.json").exists() {
-                lines.push(format!("pstorage service csd stop {cs}"));
-                lines.push(format!("pstorage configure-cs -r {cs} -a {ssd} -s {journal}"));
+                lines.push(Advice::Command(format!("pstorage service csd stop {cs}")));
+                lines.push(Advice::Command(format!("pstorage configure-cs -r {cs} -a {ssd} -s {journal}")));
             } else {
-                lines.push(format!("pstorage -c {name} make-cs -r {cs} -j {ssd} -s {journal}"));
+                lines.push(Advice::Command(format!("pstorage -c {name} make-cs -r {cs} -j {ssd} -s {journal}")));
             }
-            lines.push(format!("pstorage service csd start {cs}"));
+            lines.push(Advice::Command(format!("pstorage service csd start {cs}")));
         }
         if let Some(point) = point {
             let file = shell_quote(&device.join(format!("{CACHE}-{name}")))?;
-            lines.push(format!("pstorage -c {name} mount -C {file} -R {cache} {}", shell_quote(point)?));
+            lines.push(Advice::Command(format!(
+                "pstorage -c {name} mount -C {file} -R {cache} {}",
+                shell_quote(point)?
+            )));
         }
     }
-    if a.json {
-        let (notes, commands): (Vec<&str>, Vec<&str>) =
-            lines.iter().map(String::as_str).partition(|line| line.starts_with("# "));
-        let notes: Vec<&str> = notes.iter().map(|note| &note[2..]).collect();
-        println!("{}", serde_json::json!({ "commands": commands, "notes": notes }));
-    } else {
-        lines.iter().for_each(|line| println!("{line}"));
-    }
-    Ok(())
+    Ok(lines)
 }
 
 #[cfg(test)]
