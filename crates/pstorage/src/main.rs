@@ -13,6 +13,7 @@ mod invocation;
 mod man_pages;
 mod monitoring;
 mod nodes;
+mod observer;
 mod setup;
 mod volumes;
 

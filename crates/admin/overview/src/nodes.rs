@@ -1,11 +1,12 @@
 //! Presents nodes, groups and locks in `node list`, `status`, the web page and the metrics.
 
 use crate::Verdict;
+use connect::leader::explain_delay;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::units;
-use wire::coordination::query::{FenceDelay, NodeInfo, NodeState, Overview};
+use wire::coordination::query::{NodeInfo, NodeState, Overview};
 use wire::status::ClusterReport;
 
 const COLUMNS: &[&str] = &["ID", "NAME", "STATE", "SINCE", "SESSIONS", "GROUPS", "LOCKS", "ADDRESSES"];
@@ -38,18 +39,6 @@ fn state(o: &Overview, node: &NodeInfo) -> String {
         format!("{name} (unconfirmed)")
     } else {
         name.into()
-    }
-}
-
-/// Describes what a fence is waiting for, with the remedy if it may last.
-pub fn explain(delay: &FenceDelay) -> String {
-    match delay {
-        FenceDelay::ChunkServers(_) => {
-            format!(
-                "{delay}: start one of them, or switch the host off and run `pstorage node fence NODE --powered-off`"
-            )
-        }
-        _ => delay.to_string(),
     }
 }
 
@@ -108,7 +97,7 @@ pub fn evaluate(cluster: &str, report: &ClusterReport, o: &Overview, verdict: &m
     };
     for (node, delay) in o.nodes.iter().filter_map(|node| Some((node, node.fence_delay.as_ref()?))) {
         verdict.limit(&format!("the locks and groups of node {} wait for its fence", node.name));
-        verdict.next.push(format!("[fencing] node {} is not fenced yet, because {}", node.name, explain(delay)));
+        verdict.next.push(format!("[fencing] node {} is not fenced yet, because {}", node.name, explain_delay(delay)));
     }
     let has_failed =
         |node: &NodeInfo| matches!(node.state, NodeState::Failed | NodeState::Fenced) && !node.fenced_by_operator;

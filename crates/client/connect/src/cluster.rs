@@ -1,5 +1,6 @@
 //! Parsing of cluster names and of metadata server addresses, as given with `-b` or in `clusters/NAME/bs.list`.
 
+use crate::bail_as;
 use crate::find::DiscoveryMethod;
 use anyhow::{Error, Result, bail};
 pub use discovery::MDS_PORT;
@@ -28,7 +29,7 @@ pub struct ClusterSpec {
 /// Checks that a cluster name is safe to use as a file name, a DNS label and a shell word.
 pub fn check_name(name: &str) -> Result<()> {
     if !discovery::is_valid_cluster_name(name) {
-        bail!("invalid cluster name `{name}`: use 1 to 63 characters from a-z, A-Z, 0-9, `_` and `-`");
+        bail_as!(InvalidInput, "invalid cluster name `{name}`: use 1 to 63 characters from a-z, A-Z, 0-9, `_` and `-`");
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! `PSTORAGE_KEY`.
 
 use crate::cluster::config_dirs;
+use crate::error_as;
 use anyhow::{Context, Result, anyhow, bail};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -123,7 +124,8 @@ pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
 }
 /// Returns the error for a host that has not been authenticated.
 pub fn missing_key_error(name: &str) -> anyhow::Error {
-    anyhow!(
+    error_as!(
+        PermissionDenied,
         "cluster `{name}` requires authentication and this host has no key; run `pstorage -c {name} \
          auth-node` once on this host"
     )

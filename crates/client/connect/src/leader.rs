@@ -1,17 +1,22 @@
 //! Sends administrative requests to a metadata server.
 
+use crate::bail_as;
 use crate::cluster::ClusterSpec;
 use crate::monitor::{Connection, Monitor};
+use crate::observer::Observer;
 use crate::quorum::NoQuorum;
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 use wire::admin::{MetadataStatus, Reply, Request};
-use wire::coordination::query::{Answer, Overview, Query};
+use wire::coordination::query::{Answer, FenceDelay, Overview, Query};
 
 /// How long a request is retried while there is no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a pending request is repeated.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const COMPLETION_INTERVAL: Duration = Duration::from_millis(20);
+/// A fence that takes longer than this reports what it is waiting for.
+const NOTICE_AFTER: Duration = Duration::from_secs(2);
 
 /// The file in a metadata server's repository that authorizes backups and HA changes in a cluster without a password.
 pub const TOKEN_FILE: &str = "backup.token";
@@ -41,6 +46,27 @@ impl Leader {
             answer => Ok(answer),
         }
     }
+    /// Repeats a request until its work is done.
+    pub fn complete(&mut self, query: &Query, timeout: Option<Duration>, observer: &dyn Observer) -> Result<()> {
+        let (started, mut reported) = (Instant::now(), None::<FenceDelay>);
+        loop {
+            match self.query(query)? {
+                Answer::Done => return Ok(()),
+                Answer::Pending(delay) if timeout.is_some_and(|timeout| started.elapsed() > timeout) => {
+                    let cause = delay.map_or("the request is not committed yet".into(), |delay| explain_delay(&delay));
+                    bail_as!(TimedOut, "timed out, because {cause}. The fence continues; see `pstorage node list`");
+                }
+                Answer::Pending(Some(delay))
+                    if started.elapsed() > NOTICE_AFTER && reported.as_ref() != Some(&delay) =>
+                {
+                    observer.status(&format!("waiting, because {}", explain_delay(&delay)));
+                    reported = Some(delay);
+                }
+                Answer::Pending(_) => std::thread::sleep(COMPLETION_INTERVAL),
+                other => bail!("unexpected reply from the cluster: {other:?}"),
+            }
+        }
+    }
     /// Returns the nodes, and the totals of their groups and locks.
     pub fn overview(&mut self) -> Result<Overview> {
         match self.query(&Query::Overview)? {
@@ -58,7 +84,8 @@ impl Leader {
         loop {
             let report = if self.monitor.leader().is_none() { Some(self.monitor.poll()?.report) } else { None };
             if let Some(leader) = self.monitor.leader().filter(|c| !is_supported(c)) {
-                bail!(
+                bail_as!(
+                    Unsupported,
                     "the metadata leader of cluster `{}` runs release {}, which does not have this command; upgrade \
                      the metadata servers first",
                     self.name,
@@ -102,10 +129,23 @@ impl Leader {
 /// Fails if this host's key does not allow administration.
 pub fn require_server_key(name: &str) -> Result<()> {
     if crate::keys::find(name)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
-        bail!(
+        bail_as!(
+            PermissionDenied,
             "permission denied: this host has a client-only key; run the command on another host, or get a server key \
              with `auth-node`"
         );
     }
     Ok(())
+}
+
+/// Says why a fence is waiting, with the remedy if there is one.
+pub fn explain_delay(delay: &FenceDelay) -> String {
+    match delay {
+        FenceDelay::ChunkServers(_) => {
+            format!(
+                "{delay}: start one of them, or switch the host off and run `pstorage node fence NODE --powered-off`"
+            )
+        }
+        _ => delay.to_string(),
+    }
 }

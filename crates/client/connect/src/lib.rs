@@ -18,6 +18,7 @@
 pub mod agent;
 mod blocking;
 pub mod cluster;
+pub mod error;
 pub mod find;
 pub mod inventory;
 pub mod json_file;
@@ -29,6 +30,7 @@ pub mod link;
 pub mod local_servers;
 pub mod monitor;
 pub mod node;
+pub mod observer;
 pub mod probe;
 pub mod quorum;
 pub mod replacement;

@@ -1,5 +1,6 @@
 //! A blocking client for commands. The calling thread drives the event loop, so no other thread is involved.
 
+use crate::bail_as;
 use crate::cluster::ClusterSpec;
 use crate::host_name;
 use crate::monitor::Monitor;
@@ -27,6 +28,9 @@ pub use host::clock::wall_base;
 /// The `tracing` target of the lines about a link's connections.
 pub const COMMAND_CONNECTION: &str = "command-connection";
 
+/// How long a command waits for its session.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The result of a client operation.
 pub type OpResult = Result<ClientAnswer, ClientError>;
 
@@ -41,6 +45,7 @@ pub struct Link {
     outstanding: usize,
     timeout: Duration,
     stop: Option<SignalFlag>,
+    deadline: Option<Instant>,
     /// The session in which the caller has taken a lock. Blocking calls fail once it has ended.
     locked_in: Option<SessionId>,
     /// Set during cleanup, when operations must run even though a signal has been received.
@@ -153,6 +158,7 @@ impl Link {
             outstanding: 0,
             timeout,
             stop: None,
+            deadline: None,
             locked_in: None,
             closing: false,
             closed: false,
@@ -168,6 +174,10 @@ impl Link {
     pub fn stop_on_signals(&mut self) -> Result<()> {
         self.stop = Some(SignalFlag::install().context("failed to install signal handlers")?);
         Ok(())
+    }
+    /// Makes [`Self::poll`], and with it every blocking call, fail from this time on.
+    pub fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
     }
     /// Whether a stop signal has been received and cleanup has not started yet.
     pub fn should_stop(&self) -> bool {
@@ -193,7 +203,10 @@ impl Link {
     /// Runs one event loop iteration, blocking for at most `limit`.
     pub fn poll(&mut self, limit: Duration) -> Result<()> {
         if self.should_stop() {
-            bail!("interrupted");
+            bail_as!(Cancelled, "interrupted");
+        }
+        if self.deadline.is_some_and(|deadline| !self.closing && Instant::now() >= deadline) {
+            bail_as!(TimedOut, "timed out waiting for the cluster");
         }
         self.event_loop().turn(Some(limit)).map_err(|e| anyhow::anyhow!("{e}"))?;
         self.collect_results();
@@ -269,7 +282,7 @@ impl Link {
                 return Ok(a);
             }
         }
-        bail!("timed out waiting for the cluster")
+        bail_as!(TimedOut, "timed out waiting for the cluster")
     }
     /// Runs one operation to completion.
     pub fn run(&mut self, op: ClientOp) -> Result<OpResult> {
@@ -320,7 +333,8 @@ impl Link {
     }
     fn check_permission(&self, op: &MetaOp) -> Result<()> {
         if op.is_for_operators() && self.key().is_some_and(|k| k.facts.role == Role::Client) {
-            bail!(
+            bail_as!(
+                PermissionDenied,
                 "permission denied: this host has a client-only key; run the command on another host, or get \
                  a server key with `auth-node`"
             );
@@ -380,6 +394,14 @@ impl Link {
         self.poll(Duration::ZERO) // Sends the last queued message.
     }
 }
+
+/// Runs `work` in a session of its own, whose end releases the locks that it has taken.
+pub fn with_link<T>(at: &ClusterSpec, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let result = work(&mut link)?;
+    link.close().map(|()| result)
+}
+
 /// Separates metadata errors from all other failures of an operation.
 fn outcome(answer: OpResult) -> Result<Result<MetaOutcome, MetaError>> {
     match answer {

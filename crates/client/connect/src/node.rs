@@ -1,7 +1,8 @@
 //! This host as a node: its name, its boot, and the place of its agent's socket.
 
 use crate::cluster::{ClusterSpec, config_dir_override, config_dirs};
-use anyhow::{Context, Result, ensure};
+use crate::ensure_as;
+use anyhow::{Context, Result};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ const NAME_FILE: &str = "node";
 const SYSTEM_SOCKETS: &str = "/run/pstorage/agent";
 
 pub fn check_name(name: &str) -> Result<()> {
-    ensure!(
+    ensure_as!(
+        InvalidInput,
         is_valid_node_name(name),
         "invalid node name `{name}`: use 1 to {NODE_NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_` and `-`, not \
          starting with `.` or `-`"

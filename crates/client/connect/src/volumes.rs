@@ -1,6 +1,8 @@
 //! Creates, changes and deletes volumes. Each step is a file operation; see `docs/internals/formats/volumes.md`.
 
+use crate::error::ErrorKind;
 use crate::link::Link;
+use crate::{bail_as, ensure_as, error_as};
 use anyhow::{Context, Result, bail, ensure};
 use client::{ClientAnswer, ClientOp, LockAction, LockCall};
 use std::ops::Range;
@@ -79,7 +81,7 @@ pub fn create_directory(link: &mut Link, name: &str) -> Result<InodeId> {
 
 pub(crate) fn creation_error(error: MetaError) -> anyhow::Error {
     match error {
-        MetaError::NoSpace => anyhow::anyhow!("the cluster has no space for more metadata; see `pstorage status`"),
+        MetaError::NoSpace => error_as!(NoSpace, "the cluster has no space for more metadata; see `pstorage status`"),
         other => other.into(),
     }
 }
@@ -183,20 +185,22 @@ pub fn get(link: &mut Link, name: &str) -> Result<VolumeFile> {
 
 pub fn not_found(name: &str) -> anyhow::Error {
     match csnap::split_name(name) {
-        Some((volume, _)) => anyhow::anyhow!(
+        Some((volume, _)) => error_as!(
+            InvalidInput,
             "`{name}` is the name of a snapshot, but this command needs a volume; `pstorage volume snapshots {volume}` \
              shows snapshots"
         ),
-        None => anyhow::anyhow!("volume `{name}` does not exist; `pstorage volume list` shows the existing ones"),
+        None => error_as!(NotFound, "volume `{name}` does not exist; `pstorage volume list` shows the existing ones"),
     }
 }
 
 fn exists(name: &str) -> anyhow::Error {
-    anyhow::anyhow!("volume `{name}` already exists; choose another name, or delete it first")
+    error_as!(Exists, "volume `{name}` already exists; choose another name, or delete it first")
 }
 
 fn check_size(size: u64) -> Result<()> {
-    ensure!(
+    ensure_as!(
+        InvalidInput,
         (1..=SIZE_MAX).contains(&size),
         "invalid size of {size} bytes: a volume must have between 1 byte and 1 PiB"
     );
@@ -232,7 +236,8 @@ pub fn get_for_change(link: &mut Link, name: &str) -> Result<VolumeFile> {
     loop {
         let ino = get(link, name)?.ino;
         if let Err(holders) = lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)? {
-            bail!(
+            bail_as!(
+                Busy,
                 "another command is changing volume `{name}` (it is open on {}); try again later",
                 holders.join(", ")
             );
@@ -272,7 +277,8 @@ pub(crate) fn lock_against_users(link: &mut Link, file: &VolumeFile, range: Rang
         }
         link.sleep(Duration::from_millis(200))?;
     };
-    bail!(
+    bail_as!(
+        InUse,
         "cannot {action} volume `{}`: it is attached, and in use by {}; stop its users first. A gateway that has died counts \
          as attached for up to 35 s",
         file.name,
@@ -338,9 +344,9 @@ pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> 
 /// Adds to a refusal that the volume's users may only be reading its snapshots.
 fn name_clones(link: &mut Link, file: &VolumeFile, refusal: anyhow::Error) -> anyhow::Error {
     match crate::snapshots::registry::marks(link, file.ino) {
-        Ok(marks) if marks.origin.is_some() => anyhow::anyhow!(
+        Ok(marks) if marks.origin.is_some() => ErrorKind::of(&refusal).error(format!(
             "{refusal:#}. So does one that has a snapshot of it open, or that runs an earlier release and serves a clone"
-        ),
+        )),
         _ => refusal,
     }
 }

@@ -1,7 +1,6 @@
 //! `pstorage ha add`: makes a group of built-in agents from a command line.
 
 use crate::manage::Waiting;
-use crate::store::Store;
 use crate::{Console, edits};
 use anyhow::{Context, Result, ensure};
 use ha::builtin::Builtin;
@@ -126,7 +125,7 @@ fn parse_volume(text: &str) -> Result<(String, String), &'static str> {
 impl Add {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
         let (name, group) = (&self.name, self.group()?);
-        let mut store = Store::open(console)?;
+        let mut store = console.store()?;
         self.volume.iter().try_for_each(|(volume, _)| store.check_volume(volume))?;
         let volumes = self.volume.iter().map(|(volume, _)| volume.clone());
         let claims = Vec::from_iter(volumes.chain(self.vip.iter().map(|(ip, _)| ip.to_string())));

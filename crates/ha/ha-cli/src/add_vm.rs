@@ -3,7 +3,6 @@
 use crate::add::{FAILURE_POLICY, parse_name};
 use crate::domain::{BYTES_MAX, Domain};
 use crate::manage::Waiting;
-use crate::store::Store;
 use crate::{Console, edits, files};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ha::builtin::{Builtin, GUEST_DESTROY_TIME};
@@ -84,7 +83,7 @@ impl AddVm {
                  --fence-with if all nodes share it"
             );
         }
-        let mut store = Store::open(console)?;
+        let mut store = console.store()?;
         for volume in &domain.volumes {
             store.check_volume(volume.split_once('@').map_or(volume, |(origin, _snapshot)| origin))?;
         }

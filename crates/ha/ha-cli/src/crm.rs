@@ -9,7 +9,6 @@ mod simulate;
 mod transient;
 
 use crate::Console;
-use crate::store::Store;
 use anyhow::{Context, Result, bail};
 use clap::ArgGroup;
 
@@ -91,7 +90,7 @@ pub struct Crmadmin {
 
 impl Crmadmin {
     fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let status = Store::open_configured(console)?.status();
+        let status = console.configured_store()?.status();
         let mut print = |before: &str, value: &str, after: &str| match self.quiet {
             true => console.print(value),
             false => console.print(&format!("{before}{value}{after}")),

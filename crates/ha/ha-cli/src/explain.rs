@@ -2,8 +2,7 @@
 
 use crate::scenario::Scenario;
 use crate::{Console, columns};
-use anyhow::{Result, anyhow};
-use ha_policy::model::{Cluster, Resource};
+use anyhow::Result;
 use ha_policy::{Explanation, NodeScore};
 use serde_json::{Value, json};
 
@@ -29,20 +28,9 @@ A group or a clone is explained member by member.";
 impl Explain {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
         let (simulation, _) = self.scenario.load_running(console)?;
-        let Cluster { configuration, state } = &simulation.cluster;
-        let explanations = ha_policy::explain(configuration, state, simulation.now, simulation.rules, &self.resource);
-        let explanations = explanations.ok_or_else(|| {
-            let ids: Vec<&str> = configuration.resources.iter().map(Resource::id).take(11).collect();
-            let remedy = match ids.len() {
-                0 => "the file has no resources".to_string(),
-                11 => format!("use an ID from the file, such as {}", ids[..10].join(", ")),
-                _ => format!("use one of {}, or a resource in them", ids.join(", ")),
-            };
-            anyhow!("there is no resource `{}`; {remedy}", self.resource)
-        })?;
+        let explanations = ha_control::operations::explain(&simulation, &self.resource)?;
         if self.json {
-            let instances: Value = explanations.iter().map(to_json).collect();
-            console.print(&json!({"resource": self.resource, "instances": instances}).to_string());
+            console.print(&placement_json(&self.resource, &explanations).to_string());
             return Ok(());
         }
         if explanations.is_empty() {
@@ -56,6 +44,10 @@ impl Explain {
         }
         Ok(())
     }
+}
+
+pub fn placement_json(resource: &str, explanations: &[Explanation]) -> Value {
+    json!({"resource": resource, "instances": explanations.iter().map(to_json).collect::<Value>()})
 }
 
 fn to_json(explanation: &Explanation) -> Value {

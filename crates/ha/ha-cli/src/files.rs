@@ -1,8 +1,11 @@
 //! Reads input files, and saves CIB files.
 
-use anyhow::{Result, anyhow};
+use crate::Console;
+use anyhow::{Result, anyhow, ensure};
+use cib::Severity;
 use cib::limits::MAX_BYTES;
 use ha_policy::model::Cluster;
+use ha_policy::model::{Configuration, Primitive};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -72,4 +75,28 @@ fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
         let _ = fs::remove_file(&temporary);
     }
     result
+}
+
+/// Reads a user's CIB, and prints what is wrong with it.
+pub fn read_document(console: &mut dyn Console, name: &str, bytes: &[u8]) -> Result<Configuration> {
+    let cib::Document { cluster, findings } = cib::read(bytes).map_err(|error| anyhow!("{name}: {error}"))?;
+    findings.iter().for_each(|finding| console.warn(&format!("{}: {name}: {finding}", finding.severity)));
+    let is_valid = findings.iter().all(|finding| finding.severity != Severity::Error);
+    ensure!(is_valid, "{name} has errors; correct the lines listed above");
+    let is_secret = |name: &str| {
+        ["passw", "secret", "community"].iter().any(|word| name.contains(word)) && !name.ends_with("script")
+    };
+    let has_secret = |primitive: &&Primitive| {
+        primitive.parameters.iter().flat_map(|set| &set.attributes).any(|a| is_secret(&a.name))
+    };
+    if let Some(primitive) = cluster.configuration.primitives().find(has_secret)
+        && connect::keys::find(console.cluster()?.name()?)?.is_none()
+    {
+        console.warn(&format!(
+            "warning: {} has a password, which anyone who reaches this cluster can read, because the cluster has none; \
+             give a fence agent `password_script` instead",
+            primitive.id
+        ));
+    }
+    Ok(cluster.configuration)
 }

@@ -5,31 +5,29 @@
 
 mod add;
 mod add_vm;
-mod bans;
-mod builtin;
 mod columns;
 mod crm;
 mod domain;
-mod edits;
 mod explain;
 mod files;
 mod manage;
-pub mod power;
-mod restart;
 mod scenario;
 mod simulate;
 mod status;
-mod store;
 mod validation;
 mod verify;
 mod what_if;
 
 pub use crm::CrmTool;
-pub use manage::check_removal;
-pub use scenario::present;
-pub use status::status_json;
-pub use store::parse;
+pub use explain::placement_json;
+pub use ha_control::present;
+pub use ha_control::store::parse;
+pub use manage::describe_outcome;
+pub use status::{print as print_status, status_json};
 pub use verify::{CrmVerify, EXIT_INVALID, EXIT_USAGE};
+
+use ha_control::store::Store;
+use ha_control::{bans, edits};
 
 /// Where the commands' output goes. Lines quote the user's files, so an implementation must escape control characters.
 pub trait Console {
@@ -49,6 +47,16 @@ pub trait Console {
 
     /// Whether standard output has lost its reader, so that further work is pointless.
     fn is_closed(&self) -> bool;
+}
+
+impl dyn Console + '_ {
+    fn store(&self) -> anyhow::Result<Store> {
+        Store::open(&self.cluster()?)
+    }
+
+    fn configured_store(&self) -> anyhow::Result<Store> {
+        Store::open_configured(&self.cluster()?)
+    }
 }
 
 /// Keep services running when nodes fail, and work out what a failure would do.

@@ -1,12 +1,12 @@
 //! The `pstorage ha` commands that change a running cluster, other than `add`.
 
 use crate::columns::count;
-use crate::store::Store;
-use crate::{Console, edits, files, restart, status, validation};
-use anyhow::{Context, Result, bail, ensure};
-use ha::Situation;
-use ha::status::{Service, State, Status};
-use ha_policy::model::{Configuration, Role, first_value, set_value};
+use crate::{Console, edits, files, status, validation};
+use anyhow::{Result, ensure};
+use ha::status::State;
+use ha_control::operations::{self, NodeMode, Outcome, Warn};
+use ha_control::store::Store;
+use ha_policy::model::{Configuration, first_value};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,11 +25,8 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    fn settle(&self, store: &mut Store, name: Option<&str>) -> Result<Status> {
-        let is_concerned = |service: &Service| name.is_none_or(|name| service.name == name);
-        let mut status = if self.no_wait { store.status() } else { store.settle(self.timeout, is_concerned)? };
-        status.warnings.extend(store.node_warnings());
-        Ok(status)
+    fn limit(&self) -> Option<Duration> {
+        (!self.no_wait).then_some(self.timeout)
     }
 
     /// Prints the state in which a resource ends up, and fails if it is not the expected one.
@@ -40,42 +37,29 @@ impl Waiting {
         id: &str,
         expected: Option<State>,
     ) -> Result<()> {
-        let name = edits::find(&store.view.configuration, id)?.id().to_owned();
-        let status = self.settle(store, Some(&name))?;
-        let service =
-            status.service_of(&name).with_context(|| format!("{name} has no members, or has been removed"))?;
-        let member = service.members.iter().find(|member| member.name == id);
-        let (state, nodes) = member.map_or((service.state, &service.nodes), |member| (member.state, &member.nodes));
-        let fenced = status.warnings.iter().filter(|(code, _)| *code == "ha-fenced-node");
-        fenced.for_each(|(_, message)| console.warn(&format!("warning: {message}")));
-        if expected.is_some_and(|expected| expected != state) && !self.no_wait {
-            status::ensure_managed(service).context("the change is saved, but has no effect yet")?;
-            let failure =
-                status.failures.iter().find(|f| service.members.iter().any(|member| member.name == f.resource));
-            let unseen =
-                status.warnings.iter().find(|(code, _)| *code == "ha-unseen-node").map(|(_, text)| text.clone());
-            let cause = failure.map_or(unseen.unwrap_or(format!("see `pstorage ha explain {name}`")), |failure| {
-                format!(
-                    "{}; see the HA manager's log on that node, and run `pstorage ha cleanup {name}` once that is corrected",
-                    status::describe_failure(failure)
-                )
-            });
-            bail!("the change is saved, but the state of {id} is `{}`: {cause}", state.name());
-        }
-        let place = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
+        self.print(console, id, |warn| operations::outcome(store, id, expected, self.limit(), warn))
+    }
+
+    fn print(&self, console: &mut dyn Console, id: &str, run: impl FnOnce(Warn) -> Result<Outcome>) -> Result<()> {
+        let outcome = run(&mut |message| console.warn(&format!("warning: {message}")))?;
         match self.json {
-            true => console.print(&status::service_json(service).to_string()),
+            true => console.print(&status::service_json(&outcome.service).to_string()),
             false if self.no_wait => console.print(&format!("{id}: the change is saved")),
-            false => console.print(&format!("{id}: {}{place}", state.name())),
+            false => console.print(&describe_outcome(id, &outcome)),
         }
         Ok(())
     }
 
     /// Prints the state in which all resources end up.
     fn report_all(&self, console: &mut dyn Console, store: &mut Store) -> Result<()> {
-        status::print(console, &self.settle(store, None)?, self.json);
+        status::print(console, &operations::settle(store, None, self.limit())?, self.json);
         Ok(())
     }
+}
+
+pub fn describe_outcome(id: &str, Outcome { state, nodes, .. }: &Outcome) -> String {
+    let place = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
+    format!("{id}: {}{place}", state.name())
 }
 
 #[derive(clap::Args)]
@@ -88,34 +72,17 @@ pub struct Target {
 
 impl Target {
     pub fn set_running(&self, console: &mut dyn Console, is_running: bool) -> Result<()> {
-        let (name, mut store) = (&self.name, Store::open_configured(console)?);
-        let (role, state) = if is_running { (Role::Started, State::Running) } else { (Role::Stopped, State::Stopped) };
-        store.edit(&format!("the target role of {name} is {role}"), |draft| edits::set_role(draft, name, role))?;
-        self.waiting.report(console, &mut store, name, Some(state))
+        let (name, mut store) = (&self.name, console.configured_store()?);
+        let wait = self.waiting.limit();
+        self.waiting.print(console, name, |warn| operations::set_running(&mut store, name, is_running, wait, warn))
     }
 
     pub fn remove(&self, console: &mut dyn Console) -> Result<()> {
-        let (name, mut store) = (&self.name, Store::open_configured(console)?);
-        let top = edits::find(&store.view.configuration, name)?.id();
-        ensure!(top == name, "{name} is part of {top}; remove that, or import a configuration without {name}");
-        let is_active = |status: &Status| status.service_of(name).is_some_and(|service| !service.nodes.is_empty());
-        // While it is configured, it stops in the order of its constraints.
-        if !self.waiting.no_wait
-            && let before = store.status()
-            && is_active(&before)
-        {
-            before.service_of(name).map_or(Ok(()), status::ensure_managed)?;
-            store
-                .edit(&format!("{name} is about to be removed"), |draft| edits::set_role(draft, name, Role::Stopped))?;
-            ensure!(
-                !is_active(&self.waiting.settle(&mut store, Some(name))?),
-                "{name} has not stopped, and was not removed; see `pstorage ha status`, or remove it with --no-wait"
-            );
-        }
-        store.edit(&format!("{name} was removed"), |draft| edits::remove(&mut draft.configuration, name))?;
+        let (name, mut store) = (&self.name, console.configured_store()?);
+        let is_stopping = operations::remove(&mut store, name, self.waiting.limit())?;
         match self.waiting.json {
             true => console.print(&json!({"name": name, "state": "removed", "node": null}).to_string()),
-            false if is_active(&store.status()) => console.print(&format!("{name}: removed, and still stopping")),
+            false if is_stopping => console.print(&format!("{name}: removed, and still stopping")),
             false => console.print(&format!("{name}: removed")),
         }
         Ok(())
@@ -149,10 +116,11 @@ impl Restart {
     }
 
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let mut store = Store::open_configured(console)?;
-        restart::stop_and_release(&mut store, &self.name, self.on.as_deref(), self.timeout)?;
+        let mut store = console.configured_store()?;
         let waiting = Waiting { no_wait: false, timeout: self.timeout, json: self.json };
-        waiting.report(console, &mut store, &self.name, Some(State::Running))
+        waiting.print(console, &self.name, |warn| {
+            operations::restart(&mut store, &self.name, self.on.as_deref(), self.timeout, warn)
+        })
     }
 }
 
@@ -171,16 +139,10 @@ pub struct Move {
 
 impl Move {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let (name, mut store) = (&self.name, Store::open_configured(console)?);
-        let request = |draft: &mut crate::store::Draft| edits::request_move(draft, name, self.target.as_deref());
-        let target = store.edit(&format!("a move of {name} was requested"), request)?;
+        let (name, mut store) = (&self.name, console.configured_store()?);
+        let target = operations::request_move(&mut store, name, self.target.as_deref())?;
         self.waiting.report(console, &mut store, name, Some(State::Running))?;
-        let has_arrived = store.status().service_of(name).is_some_and(|service| service.nodes.contains(&target));
-        ensure!(
-            has_arrived || self.waiting.no_wait,
-            "{name} did not stay on {target}; see `pstorage ha history {name}`"
-        );
-        Ok(())
+        if self.waiting.no_wait { Ok(()) } else { operations::check_arrival(&store, name, &target) }
     }
 }
 
@@ -199,9 +161,8 @@ pub struct Cleanup {
 
 impl Cleanup {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let (name, mut store) = (self.name.as_deref(), Store::open_configured(console)?);
-        let summary = format!("a cleanup of {} was requested", name.unwrap_or("all failed resources"));
-        store.edit(&summary, |draft| edits::request_cleanup(draft, name, self.on.as_deref()))?;
+        let (name, mut store) = (self.name.as_deref(), console.configured_store()?);
+        operations::request_cleanup(&mut store, name, self.on.as_deref())?;
         match name {
             Some(name) => self.waiting.report(console, &mut store, name, None),
             None => self.waiting.report_all(console, &mut store),
@@ -234,24 +195,15 @@ enum Mode {
 
 impl SetNode {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let mut store = Store::open_configured(console)?;
+        let mut store = console.configured_store()?;
         let mode = match self.mode {
-            Mode::Standby => "in standby",
-            Mode::Online => "online",
-            Mode::Spare => "a spare",
+            Mode::Standby => NodeMode::Standby,
+            Mode::Online => NodeMode::Online,
+            Mode::Spare => NodeMode::Spare,
         };
-        store.edit(&format!("node {} is {mode}", self.name), |draft| {
-            let attributes = &mut edits::find_node(&mut draft.configuration, &self.name)?.attributes;
-            match self.mode {
-                Mode::Standby => set_value(attributes, "standby", "on"),
-                Mode::Online | Mode::Spare => ["standby", "spare"].iter().for_each(|n| edits::unset(attributes, n)),
-            }
-            if self.mode == Mode::Spare {
-                set_value(attributes, "spare", "true");
-            }
-            Ok(())
-        })?;
-        self.waiting.report_all(console, &mut store)
+        let status = operations::set_node_mode(&mut store, &self.name, mode, self.waiting.limit())?;
+        status::print(console, &status, self.waiting.json);
+        Ok(())
     }
 }
 
@@ -277,8 +229,8 @@ pub struct Import {
 
 impl Import {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let mut store = Store::open(console)?;
-        let configuration = edits::read_document(console, &files::display_name(&self.file), &files::read(&self.file)?)?;
+        let mut store = console.store()?;
+        let configuration = files::read_document(console, &files::display_name(&self.file), &files::read(&self.file)?)?;
         validation::warn_about_changes(console, &store.view.configuration, &configuration);
         edits::replace(&mut store, &configuration, |old| {
             let resources = count(old.resources.len(), "resource");
@@ -301,26 +253,8 @@ impl Import {
 }
 
 pub fn export(console: &mut dyn Console) -> Result<()> {
-    let store = Store::open(console)?;
+    let store = console.store()?;
     ensure!(store.view.is_configured(), "the cluster has no HA configuration; create one with `pstorage ha add`");
     store.view.stored.xml.lines().for_each(|line| console.print(line));
-    Ok(())
-}
-
-/// Fails if removing the node would let resources start that it may still run, or keep them from ever starting.
-pub fn check_removal(console: &dyn Console, node: &str) -> Result<()> {
-    let view = Store::open_configured(console)?.view;
-    let situation = Situation::new(&view, &view.orders);
-    ensure!(
-        !situation.awaits_power_fence(node),
-        "HA resources wait until it is powered off; switch it off, and run `pstorage node fence {node} --powered-off`"
-    );
-    let stored = crate::parse(&view.stored.xml, &[]).map_err(anyhow::Error::msg)?;
-    let is_listed = stored.nodes.iter().any(|listed| listed.name.eq_ignore_ascii_case(node));
-    ensure!(
-        !is_listed || !view.configuration.resources.iter().any(|resource| situation.needs_power(resource.id())),
-        "the HA configuration lists it, and would wait for it; delete it from the output of `pstorage ha export`, and load \
-         that with `pstorage ha import --replace`"
-    );
     Ok(())
 }

@@ -1,19 +1,18 @@
 //! The options that the planning commands share: the file, the rules, the time and the events to play.
 
 use crate::columns::count;
-use crate::store::Store;
 use crate::{Console, files};
 use anyhow::{Context, Result, anyhow, bail};
 use cib::Severity;
 use cib::limits::MAX_ID_BYTES;
 use clap::builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser};
 use ha::Situation;
+use ha_control::present;
 use ha_policy::Warning;
 use ha_policy::model::{Cluster, Keyword, PlacementRules, Role, Task, Timestamp, first_value};
 use ha_policy::scenario::{OperationResult, Simulation};
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const EVENTS: &str = "Events, applied in this order";
 
@@ -117,10 +116,6 @@ fn parse_node(text: &str) -> Result<String, String> {
     Ok(name.to_string())
 }
 
-pub fn present() -> Timestamp {
-    Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64))
-}
-
 impl Scenario {
     /// Reads the file and plays the events.
     pub fn load(&self, console: &mut dyn Console) -> Result<Simulation> {
@@ -145,12 +140,8 @@ impl Scenario {
 
     fn open(&self, console: &mut dyn Console) -> Result<(Simulation, Option<Situation>)> {
         let Some(path) = &self.cib else {
-            let view = Store::open_configured(console).context("without --cib FILE, the running cluster is used")?.view;
-            let situation = Situation::new(&view, &view.orders);
-            let mut simulation =
-                Simulation::new(situation.cluster.clone(), self.now.unwrap_or_else(present), self.rules);
-            // The quorum is that of the metadata servers, which need not run on these nodes.
-            simulation.set_quorum(true);
+            let store = console.configured_store().context("without --cib FILE, the running cluster is used")?;
+            let (simulation, situation) = store.simulation(self.now.unwrap_or_else(present), self.rules);
             return Ok((simulation, Some(situation)));
         };
         let name = files::display_name(path);

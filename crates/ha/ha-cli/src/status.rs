@@ -1,10 +1,10 @@
 //! `pstorage ha status` and `history`.
 
-use crate::store::Store;
 use crate::{Console, columns, edits};
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use connect::link::Link;
 use ha::status::{Failure, Member, Node, Service, State, Status};
+use ha_control::operations::{describe_failure, is_unmanaged};
 use ha_policy::model::{Resource, Timestamp};
 use ha_policy::recorder::primitive_of;
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ pub struct ShowStatus {
 
 impl ShowStatus {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let mut store = Store::open(console)?;
+        let mut store = console.store()?;
         let mut status = store.status();
         status.warnings.extend(store.node_warnings());
         print(console, &status, self.json);
@@ -74,24 +74,6 @@ pub fn status_json(status: &Status) -> Value {
     })
 }
 
-/// A resource whose stop has failed is not managed either, but its failure says more.
-fn is_unmanaged(service: &Service) -> bool {
-    service.members.iter().any(|member| !member.is_managed && member.state != State::Blocked)
-}
-
-pub fn ensure_managed(service: &Service) -> Result<()> {
-    ensure!(
-        !is_unmanaged(service),
-        "{} is not managed; see the attributes is-managed, maintenance and maintenance-mode",
-        service.name
-    );
-    Ok(())
-}
-
-pub fn describe_failure(Failure { resource, node, operation, reason, .. }: &Failure) -> String {
-    format!("{operation} of {resource} on {node} failed: {reason}")
-}
-
 pub fn print(console: &mut dyn Console, status: &Status, as_json: bool) {
     if as_json {
         return console.print(&status_json(status).to_string());
@@ -141,7 +123,7 @@ pub struct History {
 
 impl History {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let store = Store::open(console)?;
+        let store = console.store()?;
         let resource = store.view.configuration.resources.iter().find(|r| Some(r.id()) == self.name.as_deref());
         let names: Vec<&str> = resource.into_iter().flat_map(Resource::ids).chain(self.name.as_deref()).collect();
         let mut link = Link::open_for_queries(&console.cluster()?, Duration::from_secs(15))?;

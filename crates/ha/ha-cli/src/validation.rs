@@ -1,8 +1,8 @@
 //! Has the OCF agents that are installed on this host check the parameters of resources.
 
-use crate::scenario::present;
 use crate::{Console, parse};
 use anyhow::Result;
+use ha_control::present;
 use ha_exec::Site;
 use ha_exec::validation::{self, Depth, Validation};
 use ha_policy::model::{Configuration, Millis, Primitive, ReturnCode, State};

@@ -1,8 +1,7 @@
 //! `pstorage ha verify` and `crm_verify`: check a configuration, with the options and exit codes of Pacemaker's tool.
 
 use crate::columns::count;
-use crate::store::Store;
-use crate::{Console, files, scenario};
+use crate::{Console, files};
 use anyhow::Result;
 use cib::Severity;
 use clap::{ArgAction, ArgGroup, ValueEnum};
@@ -124,7 +123,7 @@ impl Verify {
         let (source, bytes) = match (path, &self.xml_text) {
             (Some(path), _) => (files::display_name(path), files::read(path)?),
             (_, Some(text)) => ("the text".to_string(), text.as_encoded_bytes().to_vec()),
-            _ if self.live_check => match Store::open_configured(console) {
+            _ if self.live_check => match console.configured_store() {
                 Ok(store) => ("the configuration".to_string(), cib::write(&store.cluster()).into_bytes()),
                 Err(error) => {
                     console.warn(&format!("error: {error:#}"));
@@ -184,7 +183,7 @@ fn planning_issues(cluster: &Cluster) -> Vec<Issue> {
         ..NodeState::online(&node.name)
     };
     let state = State { has_quorum: true, nodes: configuration.nodes.iter().map(online).collect(), ..State::default() };
-    let now = cluster.state.recorded_at.unwrap_or_else(scenario::present);
+    let now = cluster.state.recorded_at.unwrap_or_else(ha_control::present);
     let issue = |warning: Warning| {
         let severity = match warning {
             Warning::NoFenceDevice | Warning::OrderCycle { .. } | Warning::TooManyInstances { .. } => Severity::Error,

@@ -1,6 +1,5 @@
 //! `shutdown` and `startup`: prepare the whole cluster for a power cut, and bring it back.
 
-use crate::nodes::ha::console;
 use anyhow::{Context, Result, ensure};
 use connect::cluster::ClusterSpec;
 use connect::leader::require_server_key;
@@ -73,7 +72,7 @@ pub fn shutdown(at: &ClusterSpec, a: &Shutdown) -> Result<()> {
     require_server_key(name)?;
     confirm(&format!("Stop all HA resources of cluster `{name}`?"), a.yes)?;
     eprintln!("Stopping the HA resources...");
-    let stopped = ha_cli::power::stop_all(&mut console(at), a.timeout)?;
+    let stopped = ha_control::power::stop_all(at, a.timeout)?;
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let running = servers(&mut link, |server| server.alive && server.state != CsState::Releasing)?;
     change_all(link, &running, |cs| MetaOp::MaintainCs { cs })?;
@@ -118,7 +117,7 @@ pub fn startup(at: &ClusterSpec, a: &Startup) -> Result<()> {
     let back = servers(&mut link, |server| server.state == CsState::Maintenance && server.alive)?;
     change_all(link, &back, |cs| MetaOp::KeepCs { cs })?;
     eprintln!("Starting the HA resources...");
-    let resources = ha_cli::power::start_all(&mut console(at), a.timeout)?;
+    let resources = ha_control::power::start_all(at, a.timeout)?;
     if a.json {
         let resources: Vec<_> = resources.iter().map(|(name, state)| json!({ "name": name, "state": state })).collect();
         println!("{}", json!({ "maintenance_ended": numbers(&back), "resources": resources }));

@@ -69,15 +69,6 @@ pub fn ha(at: &ClusterSpec, command: &Ha) -> Result<ExitCode> {
     command.run(&mut Terminal::new(at.clone())).map(ExitCode::from)
 }
 
-pub fn console(at: &ClusterSpec) -> impl Console {
-    Terminal::new(at.clone())
-}
-
-/// Fails if the HA manager still depends on what the cluster knows about the node.
-pub fn check_removal(at: &ClusterSpec, node: &str) -> Result<()> {
-    ha_cli::check_removal(&Terminal::new(at.clone()), node)
-}
-
 /// Acts as the Pacemaker tool of this name, if there is one.
 pub fn crm_tool(name: &str) -> Option<Result<ExitCode>> {
     if name == CRM_VERIFY {

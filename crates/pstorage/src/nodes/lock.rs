@@ -5,11 +5,11 @@ mod run;
 pub use run::STARTED_VARIABLE;
 
 use crate::nodes::node::{complete, unexpected};
-use crate::volumes::iscsi::lockspace;
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
 use connect::leader::{self, Leader};
+use iscsi_cluster::lockspace;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;

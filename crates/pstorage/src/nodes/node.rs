@@ -7,12 +7,8 @@ use connect::leader::{self, Leader};
 use connect::snapshots::presence;
 use overview::nodes;
 use serde_json::json;
-use std::time::{Duration, Instant};
-use wire::coordination::query::{Answer, FenceDelay, Overview, Query};
-
-/// A fence that takes longer than this reports what it is waiting for.
-const PROGRESS_AFTER: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use std::time::Duration;
+use wire::coordination::query::{Answer, Overview, Query};
 
 /// List, fence and unfence nodes: the hosts that run an agent.
 #[derive(clap::Args)]
@@ -78,7 +74,7 @@ fn list(o: &Overview, as_json: bool) {
     }
     nodes::table(o).print();
     for (node, delay) in o.nodes.iter().filter_map(|node| Some((node, node.fence_delay.as_ref()?))) {
-        println!("The fence of {} is waiting, because {}.", node.name, nodes::explain(delay));
+        println!("The fence of {} is waiting, because {}.", node.name, leader::explain_delay(delay));
     }
 }
 
@@ -99,7 +95,7 @@ pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
     }
     let failed = || format!("cannot {action} node `{name}`");
     if matches!(query, Query::Remove { .. }) && leader.has_ha_configuration()? {
-        crate::nodes::ha::check_removal(at, name).with_context(failed)?;
+        ha_control::operations::check_removal(at, name).with_context(failed)?;
     }
     if matches!(query, Query::Remove { .. })
         && let Some((store, process)) = presence::release_node(at, &mut leader, name).with_context(failed)?.first()
@@ -128,20 +124,5 @@ pub fn unexpected(answer: &Answer) -> anyhow::Error {
 
 /// Repeats a request until its work is done.
 pub fn complete(leader: &mut Leader, query: &Query, timeout: Option<Duration>) -> Result<()> {
-    let (started, mut reported) = (Instant::now(), None::<FenceDelay>);
-    loop {
-        match leader.query(query)? {
-            Answer::Done => return Ok(()),
-            Answer::Pending(delay) if timeout.is_some_and(|timeout| started.elapsed() > timeout) => {
-                let cause = delay.map_or("the request is not committed yet".into(), |delay| nodes::explain(&delay));
-                bail!("timed out, because {cause}. The fence continues; see `pstorage node list`");
-            }
-            Answer::Pending(Some(delay)) if started.elapsed() > PROGRESS_AFTER && reported.as_ref() != Some(&delay) => {
-                eprintln!("waiting, because {}", nodes::explain(&delay));
-                reported = Some(delay);
-            }
-            Answer::Pending(_) => std::thread::sleep(POLL_INTERVAL),
-            other => return Err(unexpected(&other)),
-        }
-    }
+    leader.complete(query, timeout, &crate::observer::Terminal::default())
 }

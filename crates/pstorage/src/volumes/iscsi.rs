@@ -1,15 +1,13 @@
 //! `iscsi`: manages iSCSI targets.
 
 mod gateway;
-pub mod lockspace;
 mod lun_settings;
 mod portals;
 mod restart;
 mod serve;
-mod sessions;
 mod show;
-mod store;
 
+use crate::observer::Terminal;
 use crate::setup::auth;
 use crate::volumes::volume::settings::Settings;
 use crate::volumes::volume::{self, NewSize, Outcome, parse_new_size, parse_size, with_link};
@@ -18,13 +16,11 @@ use connect::cluster::ClusterSpec;
 use connect::link::Link;
 use connect::volumes;
 use iscsi::config::{Secret, Target};
+use iscsi_cluster::lockspace;
+use iscsi_cluster::store::{self, StoredTarget, find_lun};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
-use store::StoredTarget;
 use terminal::units;
-
-pub use portals::services;
-pub use store::DIRECTORY;
 
 /// Export volumes over iSCSI.
 #[derive(clap::Args)]
@@ -236,12 +232,6 @@ When the last gateway of a LUN stops, only the registrations that were made with
     Serve(serve::Serve),
 }
 
-/// Returns a target that has this volume as a LUN, and the LUN's number.
-pub fn find_lun(link: &mut Link, volume: &str) -> Result<Option<(String, u8)>> {
-    let lun_of = |target: &Target| target.luns().iter().find(|lun| lun.volume == volume).map(|lun| lun.number);
-    Ok(store::all(link)?.iter().find_map(|target| Some((target.config.name().to_owned(), lun_of(&target.config)?))))
-}
-
 pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
     match &a.command {
         Command::Serve(serve) => serve::serve(at, serve),
@@ -256,7 +246,10 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
         Command::Delete(of) => {
             let name = with_link(at, |link| {
                 let (name, config) = store::delete(link, &of.target)?;
-                config.iter().flat_map(Target::luns).try_for_each(|lun| lockspace::purge(at, link, lun))?;
+                config
+                    .iter()
+                    .flat_map(Target::luns)
+                    .try_for_each(|lun| lockspace::purge(link, lun, &Terminal::default()))?;
                 Ok(name)
             })?;
             let text = format!("Deleted iSCSI target `{name}`. Its volumes are kept.");
@@ -294,7 +287,7 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
                 Ok(())
             })?;
             lockspace::wait_until_left(at, link, &removed[0])?;
-            lockspace::purge(at, link, &removed[0])?;
+            lockspace::purge(link, &removed[0], &Terminal::default())?;
             Ok((target, format!("Removed LUN {lun}. Its volume `{}` is kept.", removed[0].volume)))
         }),
         Command::PortalAdd { of, address } => {

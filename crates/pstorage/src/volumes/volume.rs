@@ -12,11 +12,12 @@ pub mod settings;
 mod show;
 pub mod snapshot;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
 use connect::snapshots::{manage, rewrite};
 use connect::volumes::{self, VolumeFile};
+use iscsi_cluster::store::refuse_if_lun;
 use serde_json::{Value, json};
 use settings::Settings;
 use std::time::Duration;
@@ -305,14 +306,4 @@ pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink:
     volumes::set_size(link, file, size)?;
     link.report(VolumeEvent::Resized { volume: name, size });
     Ok(text)
-}
-
-pub fn refuse_if_lun(link: &mut Link, name: &str, action: &str) -> Result<()> {
-    if let Some((target, lun)) = crate::volumes::iscsi::find_lun(link, name)? {
-        bail!(
-            "cannot {action} volume `{name}`: it is in use as LUN {lun} of iSCSI target `{target}`; remove it there first \
-             with `pstorage iscsi lun-delete -t {target} -l {lun}`"
-        );
-    }
-    Ok(())
 }

@@ -9,6 +9,8 @@ use super::restore;
 use super::rewrite::Rewrite;
 use crate::ClusterStorage;
 use crate::cluster::ClusterSpec;
+use crate::ensure_as;
+use crate::error::{ErrorKind, OrError};
 use crate::leader::Leader;
 use crate::link::Link;
 use crate::volumes::{self, VolumeFile, creation_error, new_inode};
@@ -36,13 +38,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Splits `VOLUME@NAME`, and checks both parts.
 pub fn parse_name(text: &str) -> Result<(&str, &str)> {
-    let (volume, name) = csnap::split_name(text).with_context(|| format!("`{text}` is not of the form VOLUME@NAME"))?;
+    let (volume, name) = csnap::split_name(text)
+        .or_error(ErrorKind::InvalidInput, || format!("`{text}` is not of the form VOLUME@NAME"))?;
     volume::check_name(volume)?;
     check_name(name).map(|()| (volume, name))
 }
 
 pub fn check_name(name: &str) -> Result<()> {
-    ensure!(
+    ensure_as!(
+        InvalidInput,
         csnap::is_valid_name(name),
         "invalid snapshot name `{name}`: use 1 to {} characters from a-z, A-Z, 0-9, `.`, `_` and `-`, starting with a letter or \
          a digit",
@@ -91,9 +95,10 @@ pub fn find(link: &mut Link, file: &VolumeFile, name: &str) -> Result<Found> {
     let missing = || {
         format!("snapshot `{volume}@{name}` does not exist; `pstorage volume snapshots {volume}` lists those that do")
     };
-    let mut admin = store_of(link, file)?.with_context(missing)?;
+    let mut admin = store_of(link, file)?.or_error(ErrorKind::NotFound, missing)?;
     let status = admin.status(Some(link))?;
-    let snapshot = status.catalog.live().find(|snapshot| snapshot.name == name).with_context(missing)?.clone();
+    let snapshot =
+        status.catalog.live().find(|snapshot| snapshot.name == name).or_error(ErrorKind::NotFound, missing)?.clone();
     Ok(Found { admin, status, snapshot })
 }
 
@@ -227,7 +232,8 @@ pub fn check_no_snapshots(link: &mut Link, file: &VolumeFile, action: &str) -> R
     } else {
         "end its schedules with `pstorage volume schedule --remove`, and "
     };
-    ensure!(
+    ensure_as!(
+        InUse,
         catalog.live().next().is_none(),
         "cannot {action} volume `{name}`: it has snapshots; {first}delete them first. `pstorage volume snapshots {name}` lists them"
     );
@@ -243,12 +249,14 @@ pub fn remove_empty_store(link: &mut Link, file: &VolumeFile) -> Result<Marks> {
 /// Fails if a volume's file cannot be changed directly, because snapshots or a base depend on it.
 pub fn check_plain(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
     let (name, marks) = (&file.name, registry::marks(link, file.ino)?);
-    ensure!(
+    ensure_as!(
+        InUse,
         marks.clone.is_none(),
         "cannot {action} volume `{name}`: it is a clone; run `pstorage volume flatten {name}` first"
     );
     check_no_snapshots(link, file, action)?;
-    ensure!(
+    ensure_as!(
+        InUse,
         marks.origin.is_none(),
         "cannot {action} volume `{name}`: it has a snapshot store; remove that with `pstorage csnap rmsnapstore {name}`"
     );
@@ -367,7 +375,7 @@ pub fn delete(link: &mut Link, found: &mut Found, is_patient: bool) -> Result<()
     if let Some(origin) = status.origin
         && let Some(rewrite) = Rewrite::of(link, volume::inode_of(link.cluster, origin))?
     {
-        ensure!(!rewrite.depends_on(snapshot), "the volume still needs it: {}", rewrite.explain());
+        ensure_as!(InUse, !rewrite.depends_on(snapshot), "the volume still needs it: {}", rewrite.explain());
     }
     // A command that was interrupted may have left the record of a clone that does not exist.
     for clone in status.catalog.clones_of(snapshot.id) {

@@ -1,5 +1,6 @@
 //! What the cluster records about snapshot stores: their files, their servers' reports, and the marks of volumes.
 
+use crate::error::{ErrorKind, OrError};
 use crate::leader::Leader;
 use crate::link::Link;
 use crate::monitor::Connection;
@@ -166,7 +167,7 @@ pub fn store_file(link: &mut Link, store: StoreId) -> Result<VolumeFile> {
     let parent = volumes::directory(link, STORES_DIRECTORY)?;
     let found = parent.map(|parent| volumes::lookup(link, parent, &store.to_string())).transpose()?.flatten();
     let missing = || format!("the cluster has no snapshot store {store}; `pstorage csnap status` lists those it has");
-    found.map(|(_, file)| file).with_context(missing)
+    found.map(|(_, file)| file).or_error(ErrorKind::NotFound, missing)
 }
 
 /// Like [`store_file`], but leaves the server its lease.

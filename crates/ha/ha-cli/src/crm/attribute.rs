@@ -1,7 +1,6 @@
 //! `crm_attribute`, `crm_standby`, `crm_master` and `attrd_updater`.
 
 use super::{EXIT_NO_SUCH, transient};
-use crate::store::Store;
 use crate::{Console, edits};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
@@ -143,7 +142,7 @@ impl AttrdUpdater {
             return access.run(console, Scope::Status, &name);
         }
         let values = if all {
-            let view = Store::open(console)?.view;
+            let view = console.store()?.view;
             let value_of =
                 |node: &ha::Node| Some((node.row.name.clone(), view.transient_attributes(node).remove(&name)?));
             view.nodes.values().filter_map(value_of).collect()
@@ -182,7 +181,7 @@ impl Access {
         if !self.is_change() {
             let value = match scope {
                 Scope::Status => transient::read(console, &node, name)?,
-                _ => first_value(self.sets(&mut Store::open(console)?.view.configuration, scope, &node)?, name)
+                _ => first_value(self.sets(&mut console.store()?.view.configuration, scope, &node)?, name)
                     .map(String::from),
             };
             let Some(value) = value.or(self.default.clone()) else {
@@ -194,7 +193,7 @@ impl Access {
         } else if scope == Scope::Status {
             transient::write(console, &node, name, self.update.as_deref())?;
         } else {
-            Store::open(console)?.edit_if_changed(&format!("the attribute {name} was changed"), |draft| {
+            console.store()?.edit_if_changed(&format!("the attribute {name} was changed"), |draft| {
                 let sets = self.sets(&mut draft.configuration, scope, &node)?;
                 match &self.update {
                     Some(value) => set_value(sets, name, value),

@@ -1,10 +1,10 @@
 //! `cibadmin`: the configuration and the state as XML.
 
 use super::EXIT_NO_SUCH;
-use crate::store::Store;
 use crate::{Console, edits, files};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::ArgGroup;
+use ha_control::store::Store;
 use ha_policy::model::{Cluster, Configuration, State};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,7 @@ pub struct Cibadmin {
 
 impl Cibadmin {
     pub fn run(&self, console: &mut dyn Console) -> Result<u8> {
-        let mut store = Store::open(console)?;
+        let mut store = console.store()?;
         if self.query {
             store.view.problem().map_or(Ok(()), |problem| Err(anyhow!(problem)))?;
             return self.print(console, &cib::write(&store.cluster()));
@@ -72,7 +72,7 @@ impl Cibadmin {
         if let Some(section) = &self.scope {
             return replace_section(console, &mut store, section, &name, &bytes).map(|()| 0);
         }
-        let new = edits::read_document(console, &name, &bytes)?;
+        let new = files::read_document(console, &name, &bytes)?;
         let epoch = |configuration: &Configuration| (configuration.version.admin_epoch, configuration.version.epoch);
         edits::replace(&mut store, &new, |old| {
             let remedy = "make the change in the output of `cibadmin -Q`, or add --force";
@@ -179,7 +179,7 @@ fn replace_section(
         let old = select(&xml, &path_of(section))?.pop().unwrap_or(end..end);
         // What precedes the file takes no line, so that messages have the file's line numbers.
         let document = [lines[..old.start].concat(), text.into(), lines[old.end..].concat()].concat();
-        draft.configuration = edits::read_document(console, name, document.as_bytes())?;
+        draft.configuration = files::read_document(console, name, document.as_bytes())?;
         Ok(())
     })
 }

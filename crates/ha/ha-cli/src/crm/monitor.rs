@@ -4,11 +4,11 @@ mod page;
 mod xml;
 
 use crate::Console;
-use crate::status::describe_failure;
-use crate::store::Store;
 use anyhow::Result;
 use ha::View;
 use ha::status::{Kind, Member, State, Status};
+use ha_control::operations::describe_failure;
+use ha_control::store::Store;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl CrmMon {
             Some(Some(path)) => Some(path),
             None => None,
         };
-        let mut store = Store::open(console)?;
+        let mut store = console.store()?;
         if self.output_as == "xml" || self.as_xml {
             xml::print(console, &store.view, &store.status(), self.as_xml);
             return Ok(());

@@ -1,7 +1,6 @@
 //! `crm_node`, with the queries that resource agents make.
 
 use crate::Console;
-use crate::store::Store;
 use anyhow::{Context, Result};
 
 /// Show this node and the members of the cluster.
@@ -29,11 +28,11 @@ impl CrmNode {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
         let own = connect::node::name(&console.cluster()?)?;
         if self.name || self.quorum {
-            let text = if self.name { own } else { u8::from(Store::open(console).is_ok()).to_string() };
+            let text = if self.name { own } else { u8::from(console.store().is_ok()).to_string() };
             console.print(&text);
             return Ok(());
         }
-        let view = Store::open_configured(console)?.view;
+        let view = console.configured_store()?.view;
         let is_member = |node: &ha::Node| node.row.state == wire::ha::NodeState::Active;
         if self.cluster_id {
             let node = view.nodes.get(&own).context("this node has no HA manager; start `pstorage agent`")?;

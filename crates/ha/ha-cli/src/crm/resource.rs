@@ -5,12 +5,12 @@ mod parameters;
 
 use super::monitor;
 use crate::manage::Restart;
-use crate::scenario::present;
-use crate::store::Store;
 use crate::{Console, bans, edits, validation};
 use anyhow::{Context, Result, bail, ensure};
 use clap::ArgGroup;
 use ha::status::Kind;
+use ha_control::present;
+use ha_control::store::Store;
 use ha_exec::validation::{Depth, Validation};
 use ha_policy::model::{Millis, ReturnCode, Role, Timestamp};
 use ha_policy::recorder::primitive_of;
@@ -106,7 +106,7 @@ impl CrmResource {
         if self.restart {
             return Restart::new(id, self.node.clone(), Duration::from_millis(self.timeout.0)).run(console).map(|()| 0);
         }
-        let mut store = Store::open_configured(console)?;
+        let mut store = console.configured_store()?;
         let section = match (self.meta, self.utilization) {
             (_, true) => Section::Utilization,
             (true, _) => Section::Meta,

@@ -2,11 +2,10 @@
 
 use super::monitor;
 use crate::Console;
-use crate::scenario::present;
 use crate::simulate::is_routine;
-use crate::store::Store;
 use anyhow::Result;
 use ha::Situation;
+use ha_control::present;
 use ha_policy::model::Cluster;
 
 /// Show what the cluster is about to do. To try out failures, use `pstorage ha simulate`.
@@ -23,7 +22,7 @@ pub struct CrmSimulate {
 
 impl CrmSimulate {
     pub fn run(&self, console: &mut dyn Console) -> Result<()> {
-        let (store, now) = (Store::open_configured(console)?, present());
+        let (store, now) = (console.configured_store()?, present());
         let situation = Situation::new(&store.view, &store.view.orders);
         console.print("Current cluster status:");
         monitor::print_resources(console, &store.status(), true);

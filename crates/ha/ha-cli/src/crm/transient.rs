@@ -1,11 +1,11 @@
 //! Reads and writes the transient attributes of any node.
 
-use crate::store::{POLL_INTERVAL, Store};
 use crate::{Console, edits};
 use anyhow::{Result, ensure};
 use connect::node::{HA_ATTRIBUTES, ha_dir};
 use ha::View;
 use ha::documents::{AttributeChange, Request};
+use ha_control::store::POLL_INTERVAL;
 use ha_exec::attributes::{self, VALUE_BYTES_MAX};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ pub fn read(console: &dyn Console, node: &str, name: &str) -> Result<Option<Stri
     if let Some(directory) = local_directory(console, node)? {
         return Ok(std::fs::read_to_string(directory.join(name)).ok());
     }
-    let view = Store::open(console)?.view;
+    let view = console.store()?.view;
     Ok(active_node(&view, node).and_then(|node| view.transient_attributes(node).remove(name)))
 }
 
@@ -45,7 +45,7 @@ pub fn write(console: &mut dyn Console, node: &str, name: &str, value: Option<&s
         value.is_none_or(|value| value.len() <= VALUE_BYTES_MAX),
         "the value must have at most {VALUE_BYTES_MAX} bytes"
     );
-    let mut store = Store::open_configured(console)?;
+    let mut store = console.configured_store()?;
     edits::find_node(&mut store.view.configuration, node)?;
     // Agents repeat a failed change until they time out, and cannot know that the node has just been lost.
     let Some(target) = active_node(&store.view, node) else {

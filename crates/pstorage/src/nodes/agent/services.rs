@@ -4,7 +4,6 @@
 //! heartbeats must not wait. The agent has a storage session only while it reads a configuration that has changed.
 
 use crate::nodes::{ha, node};
-use crate::volumes::iscsi;
 use agentd::{Services, Supervisor};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -33,7 +32,7 @@ struct Source {
 }
 
 const SOURCES: &[Source] = &[
-    Source { directory: iscsi::DIRECTORY, read: iscsi::services },
+    Source { directory: iscsi_cluster::store::DIRECTORY, read: iscsi_cluster::portals::services },
     Source { directory: connect::snapshots::registry::SERVICES_DIRECTORY, read: crate::volumes::csnap::services },
 ];
 

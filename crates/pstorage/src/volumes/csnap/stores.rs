@@ -184,7 +184,7 @@ fn format_volume(at: &ClusterSpec, a: &Make, superblock: &Superblock, catalog: i
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let file = volumes::get_for_change(&mut link, &a.store)?;
     manage::check_plain(&mut link, &file, "format")?;
-    crate::volumes::volume::refuse_if_lun(&mut link, &a.store, "format")?;
+    iscsi_cluster::store::refuse_if_lun(&mut link, &a.store, "format")?;
     volumes::lock_detached(&mut link, &file, "format")?;
     let mut storage = ClusterStorage::new(link);
     storage.volumes().adopt(STORE_DEVICE, file.ino, file.size);

@@ -1,11 +1,12 @@
 //! `lun-set`: the settings of a LUN, which have the names of SCST's device attributes.
 
-use super::{lockspace, store};
+use crate::observer::Terminal;
 use anyhow::{Result, bail};
 use connect::cluster::ClusterSpec;
 use connect::leader::Leader;
 use connect::link::Link;
 use iscsi::config::Target;
+use iscsi_cluster::{lockspace, store};
 
 #[derive(Clone, Debug)]
 pub enum Setting {
@@ -65,7 +66,7 @@ pub fn apply(
         if lockspace::has_registrations(&mut Leader::open(at)?, link, &before)? {
             bail!("LUN {number} has registrations, which a new t10_dev_id would drop; clear them first");
         }
-        lockspace::purge(at, link, &before)?;
+        lockspace::purge(link, &before, &Terminal::default())?;
     }
     let id = lockspace::t10_dev_id(link, after)?.unwrap_or("unknown".into());
     Ok(format!("LUN {number} has cluster_mode={} and t10_dev_id={id}.", u8::from(after.cluster_mode)))

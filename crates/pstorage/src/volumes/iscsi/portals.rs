@@ -1,37 +1,19 @@
 //! `portal-add`, `portal-delete`, `start` and `stop`: the gateways that the agents run.
 
-use super::serve::list;
-use super::store::{self, PortState, StoredTarget};
-use agentd::Services;
 use anyhow::{Result, bail, ensure};
 use connect::cluster::{ClusterSpec, parse_address};
 use connect::leader::Leader;
 use connect::link::Link;
 use iscsi::config::{Port, Target};
-use std::ffi::OsString;
+use iscsi_cluster::portals::{list, obstacle};
+use iscsi_cluster::store::{self, PortState, StoredTarget};
 use std::time::{Duration, Instant};
 use terminal::escape;
-use wire::coordination::query::{NodeInfo, NodeState};
-use wire::events::Kind;
+use wire::coordination::query::NodeInfo;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 const PROGRESS_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Returns the gateways that a node's agent has to run.
-pub fn services(link: &mut Link, node: &str) -> Result<Services> {
-    let (targets, unreadable) = store::read_all(link)?;
-    let label = |name: &str| format!("the gateway of iSCSI target {name}");
-    let started = targets.iter().map(|target| &target.config).filter(|target| target.ports().is_started());
-    let service = |target: &Target| {
-        let port = target.ports().managed().find(|port| port.node == node)?;
-        let mut arguments = vec!["iscsi".to_owned(), "serve".into(), format!("--target={}", target.name())];
-        arguments.extend(port.portals.iter().map(|portal| format!("--portal={portal}")));
-        arguments.extend(target.ports().is_insecure().then(|| "--insecure".into()));
-        Some((label(target.name()), arguments.into_iter().map(OsString::from).collect()))
-    };
-    Ok(started.filter_map(service).chain(unreadable.iter().map(|name| (label(name), Vec::new()))).collect())
-}
 
 pub fn nodes(at: &ClusterSpec) -> Result<Vec<NodeInfo>> {
     Ok(Leader::open(at)?.overview()?.nodes)
@@ -71,17 +53,6 @@ pub fn delete(at: &ClusterSpec, target: &mut Target, address: Option<&str>) -> R
     target.ports_mut().remove_portals(&node, portal)?;
     let what = portal.map_or("all portals".into(), |portal| format!("portal {portal}"));
     Ok(format!("Removed {what} on node {}.", escape::text(&node)))
-}
-
-/// Returns why an agent does not run the gateway of a port, as far as the nodes and the events after `since` show it.
-pub fn obstacle(link: &mut Link, target: &str, port: &Port, nodes: &[NodeInfo], since: u64) -> Result<Option<String>> {
-    if !nodes.iter().any(|node| node.name == port.node && node.state == NodeState::Online) {
-        return Ok(Some("the node is not online; see `pstorage node list`".into()));
-    }
-    let gateway = format!(" iscsi {target} {} has ", list(&port.portals));
-    let last = link.events(since)?.into_iter().rfind(|event| event.text.contains(&gateway));
-    let failure = last.filter(|event| event.kind == Kind::GatewayFailed.name());
-    Ok(failure.and_then(|event| Some(event.text.split_once(" has failed: ")?.1.to_owned())))
 }
 
 pub fn start(at: &ClusterSpec, link: &mut Link, name: &str, insecure: bool) -> Result<(StoredTarget, String)> {

@@ -1,10 +1,7 @@
 //! `iscsi serve`: starts one gateway of a target, and keeps it in step with the target's configuration.
 
 use super::gateway::{Membership, TargetServer};
-use super::lockspace;
 use super::restart::Predecessor;
-use super::sessions::Publisher;
-use super::store::{self, GATEWAY_LOCK, PortState, StoredTarget};
 use crate::volumes::serve::GatewayArgs;
 use crate::volumes::volume::Outcome;
 use anyhow::{Result, bail, ensure};
@@ -17,6 +14,10 @@ use connect::link::Link;
 use connect::volumes::{self, RELEASE_TIMEOUT};
 use gateway::{Gateway, Server as _};
 use iscsi::Portals;
+use iscsi_cluster::lockspace;
+use iscsi_cluster::portals::list;
+use iscsi_cluster::sessions::Publisher;
+use iscsi_cluster::store::{self, GATEWAY_LOCK, PortState, StoredTarget};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -54,10 +55,6 @@ pub struct Serve {
     insecure: bool,
     #[command(flatten)]
     gateway: GatewayArgs,
-}
-
-pub fn list(portals: &[SocketAddr]) -> String {
-    portals.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Reads the target's configuration at intervals.

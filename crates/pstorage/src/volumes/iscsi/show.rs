@@ -1,13 +1,13 @@
 //! Describes targets, with their gateways and the shared state of their LUNs.
 
-use super::store::{self, PortState, StoredTarget};
-use super::{lockspace, portals, serve, sessions};
 use crate::volumes::volume::{Outcome, with_link};
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::leader::Leader;
 use connect::link::Link;
 use connect::volumes;
+use iscsi_cluster::store::{self, PortState, StoredTarget};
+use iscsi_cluster::{lockspace, portals, sessions};
 use serde_json::{Value, json};
 use terminal::{escape, units};
 
@@ -28,7 +28,7 @@ pub fn describe(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Res
             (PortState::Running, false) => "running, from `iscsi serve`".into(),
             (PortState::Starting, _) => "starting".into(),
             (PortState::Stopped, true) if view.started => {
-                let known = portals::obstacle(link, &view.name, port, &portals::nodes(at)?, 0)?;
+                let known = portals::obstacle(link, &view.name, port, &super::portals::nodes(at)?, 0)?;
                 format!(
                     "DOWN: {}",
                     escape::text(problem.insert(known.unwrap_or("see the log of the node's agent".into())))
@@ -39,7 +39,7 @@ pub fn describe(at: &ClusterSpec, link: &mut Link, target: &StoredTarget) -> Res
         };
         add(
             &format!("port {}:", port.id),
-            &format!("{} on node {}, {condition}", serve::list(&port.portals), escape::text(&port.node)),
+            &format!("{} on node {}, {condition}", portals::list(&port.portals), escape::text(&port.node)),
         );
         let listed = if state == PortState::Running { sessions::read(link, target.ino, port.id)? } else { None };
         for session in listed.iter().flat_map(|listed| &listed.sessions) {

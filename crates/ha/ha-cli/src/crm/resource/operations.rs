@@ -1,9 +1,9 @@
 //! `crm_resource --list-operations`.
 
-use crate::store::Store;
 use crate::{Console, edits};
 use anyhow::Result;
 use ha::documents::Job;
+use ha_control::store::Store;
 use ha_policy::Operation;
 use ha_policy::recorder::primitive_of;
 

@@ -1,9 +1,9 @@
 //! Reads and changes the parameters, meta attributes and utilization of a resource.
 
 use crate::crm::EXIT_NO_SUCH;
-use crate::store::Store;
 use crate::{Console, edits};
 use anyhow::{Context, Result};
+use ha_control::store::Store;
 use ha_policy::model::{AttributeSet, Configuration, Keyword, Resource, Role, first_value, set_value};
 
 #[derive(Clone, Copy, PartialEq)]

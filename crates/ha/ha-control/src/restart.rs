@@ -2,9 +2,8 @@
 //!
 //! The first change has a rule that ends it after the timeout, so that an interrupted command cannot leave a service stopped.
 
-use crate::scenario::present;
 use crate::store::{Draft, Store};
-use crate::{bans, edits, status};
+use crate::{bans, edits, operations, present};
 use anyhow::{Context, Result, bail, ensure};
 use ha::documents::Request;
 use ha::status::{Kind, Service, Status};
@@ -24,7 +23,7 @@ pub fn stop_and_release(store: &mut Store, id: &str, node: Option<&str>, timeout
     let primitives = Vec::from_iter(edits::primitives_in(&store.view.configuration, id)?.iter().map(|p| p.id.clone()));
     let (top, before) = (edits::find(&store.view.configuration, id)?.id().to_owned(), store.status());
     let service = before.service_of(&top).with_context(|| format!("{top} has no members"))?;
-    status::ensure_managed(service)?;
+    operations::ensure_managed(service)?;
     let active_node = |status: &Status| {
         let members = status.service_of(&top).into_iter().flat_map(|service| &service.members);
         let own = members.filter(|member| primitives.iter().any(|id| id == primitive_of(&member.name)));

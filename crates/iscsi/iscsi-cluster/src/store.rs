@@ -4,6 +4,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use client::{ClientAnswer, ClientError, ClientOp, LockAction};
 use connect::link::{Link, OpResult};
 use connect::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, RELEASE_TIMEOUT, WHOLE_FILE};
+use connect::{bail_as, ensure_as, error_as};
 use iscsi::config::Target;
 use std::ops::Range;
 use types::InodeId;
@@ -75,7 +76,7 @@ pub fn decode(name: &str, result: OpResult) -> Result<Option<Target>> {
 }
 
 fn not_found(name: &str) -> anyhow::Error {
-    anyhow!("iSCSI target `{name}` does not exist; `pstorage iscsi list` shows the existing ones")
+    error_as!(NotFound, "iSCSI target `{name}` does not exist; `pstorage iscsi list` shows the existing ones")
 }
 
 /// Returns the name and file of every target.
@@ -107,7 +108,7 @@ pub fn read_all(link: &mut Link) -> Result<(Vec<StoredTarget>, Vec<String>)> {
         match decode(&name, link.run(read_operation(ino))?) {
             Ok(config) => all.extend(config.map(|config| StoredTarget { ino, config })),
             Err(e) => {
-                eprintln!("pstorage: {e}");
+                tracing::warn!("{e}");
                 unreadable.push(name);
             }
         }
@@ -137,7 +138,7 @@ pub fn get(link: &mut Link, name: &str) -> Result<StoredTarget> {
 
 pub fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
     let value = serde_json::to_vec(config)?;
-    anyhow::ensure!(value.len() <= XATTR_VALUE_MAX, "the configuration would exceed 64 KiB; use another target");
+    ensure_as!(NoSpace, value.len() <= XATTR_VALUE_MAX, "the configuration would exceed 64 KiB; use another target");
     let written = link.meta(MetaOp::Setxattr { ino, name: TARGET_XATTR.into(), value, mode: XattrMode::Either })?;
     written.map(drop).with_context(|| format!("cannot store iSCSI target `{}`", config.name()))
 }
@@ -146,20 +147,25 @@ pub fn write(link: &mut Link, ino: InodeId, config: &Target) -> Result<()> {
 pub fn replace(link: &mut Link, ino: InodeId, old: &Target, new: &Target) -> Result<()> {
     write(link, ino, new)?;
     let mut removed = old.ports().all().iter().filter(|port| new.ports().all().iter().all(|kept| kept.id != port.id));
-    removed.try_for_each(|port| super::sessions::remove(link, ino, port.id))
+    removed.try_for_each(|port| crate::sessions::remove(link, ino, port.id))
 }
 
 pub fn create(link: &mut Link, config: &Target) -> Result<()> {
     let shares_iqn = |other: &&StoredTarget| other.config.iqn() == config.iqn() && other.config.name() != config.name();
     if let Some(other) = all(link)?.iter().find(shares_iqn) {
-        bail!("iSCSI target `{}` already has the IQN {}; choose another with --iqn", other.config.name(), config.iqn());
+        bail_as!(
+            Exists,
+            "iSCSI target `{}` already has the IQN {}; choose another with --iqn",
+            other.config.name(),
+            config.iqn()
+        );
     }
     let (parent, name) = (volumes::create_directory(link, DIRECTORY)?, config.name());
     let ino = volumes::create_unnamed(link, parent, name)?.ino;
     write(link, ino, config)?;
     match link.meta(MetaOp::Link { ino, parent, name: name.into() })? {
         Ok(_) => link.report(VolumeEvent::TargetCreated { target: name.into() }),
-        Err(MetaError::Exists) => bail!("iSCSI target `{name}` already exists; choose another name"),
+        Err(MetaError::Exists) => bail_as!(Exists, "iSCSI target `{name}` already exists; choose another name"),
         Err(e) => return Err(e.into()),
     }
     Ok(())
@@ -169,7 +175,7 @@ pub fn create(link: &mut Link, config: &Target) -> Result<()> {
 pub fn get_for_change(link: &mut Link, name: &str) -> Result<StoredTarget> {
     let (name, ino) = find(link, name)?;
     if volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)?.is_err() {
-        bail!("another command is changing iSCSI target `{name}`; try again later");
+        bail_as!(Busy, "another command is changing iSCSI target `{name}`; try again later");
     }
     read(link, &name, ino)
 }
@@ -200,13 +206,38 @@ pub fn delete(link: &mut Link, name: &str) -> Result<(String, Option<Target>)> {
     let (name, ino) = find(link, name)?;
     let config = read(link, &name, ino).ok().map(|target| target.config);
     if config.as_ref().is_some_and(|config| config.ports().is_started()) {
-        bail!("cannot delete iSCSI target `{name}`: it is started; run `pstorage iscsi stop -t {name}` first");
+        bail_as!(
+            InUse,
+            "cannot delete iSCSI target `{name}`: it is started; run `pstorage iscsi stop -t {name}` first"
+        );
     }
     if let Err(holders) = volumes::lock(link, ino, WHOLE_FILE, RELEASE_TIMEOUT)? {
-        bail!("cannot delete iSCSI target `{name}`: it is served by {}; stop that gateway first", holders.join(", "));
+        bail_as!(
+            InUse,
+            "cannot delete iSCSI target `{name}`: it is served by {}; stop that gateway first",
+            holders.join(", ")
+        );
     }
     let parent = volumes::create_directory(link, DIRECTORY)?;
     link.meta(MetaOp::Unlink { parent, name: name.clone().into(), keep: false })??;
     link.report(VolumeEvent::TargetDeleted { target: name.clone() });
     Ok((name, config))
+}
+
+/// Returns a target that has this volume as a LUN, and the LUN's number.
+pub fn find_lun(link: &mut Link, volume: &str) -> Result<Option<(String, u8)>> {
+    let lun_of = |target: &Target| target.luns().iter().find(|lun| lun.volume == volume).map(|lun| lun.number);
+    Ok(all(link)?.iter().find_map(|target| Some((target.config.name().to_owned(), lun_of(&target.config)?))))
+}
+
+/// Fails if the volume is a LUN. `action` completes "cannot …".
+pub fn refuse_if_lun(link: &mut Link, name: &str, action: &str) -> Result<()> {
+    if let Some((target, lun)) = find_lun(link, name)? {
+        bail_as!(
+            InUse,
+            "cannot {action} volume `{name}`: it is in use as LUN {lun} of iSCSI target `{target}`; remove it there first \
+             with `pstorage iscsi lun-delete -t {target} -l {lun}`"
+        );
+    }
+    Ok(())
 }

@@ -1,10 +1,10 @@
 //! Reads and describes the records in the lockspaces of LUNs. None of this needs an agent.
 
-use crate::nodes::node;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::leader::{self, Leader};
 use connect::link::Link;
+use connect::observer::Observer;
 use connect::snapshots::manage;
 use iscsi::config::{Lun, Target};
 use multipath::{LOCKSPACE_PREFIX, RECORD_RESOURCE};
@@ -78,16 +78,16 @@ pub fn wait_until_left(at: &ClusterSpec, link: &mut Link, lun: &Lun) -> Result<(
 }
 
 /// Drops the record that stopped gateways have left of a deleted LUN. Running ones drop theirs.
-pub fn purge(at: &ClusterSpec, link: &mut Link, lun: &Lun) -> Result<()> {
-    let (mut leader, Some(id)) = (Leader::open(at)?, t10_dev_id(link, lun)?) else { return Ok(()) };
+pub fn purge(link: &mut Link, lun: &Lun, observer: &dyn Observer) -> Result<()> {
+    let (mut leader, Some(id)) = (Leader::open(&link.at)?, t10_dev_id(link, lun)?) else { return Ok(()) };
     let space = format!("{LOCKSPACE_PREFIX}{id}");
-    match (read(&mut leader, &id)?, leader::require_server_key(at.name()?)) {
+    match (read(&mut leader, &id)?, leader::require_server_key(link.at.name()?)) {
         (None, _) => {}
         (Some(_), Ok(())) => {
-            node::complete(&mut leader, &Query::Purge { space, resources: vec![RECORD_RESOURCE.into()] }, None)?
+            leader.complete(&Query::Purge { space, resources: vec![RECORD_RESOURCE.into()] }, None, observer)?
         }
         (Some(_), Err(_)) => {
-            eprintln!("pstorage: to drop the LUN's reservations, run `pstorage lock purge {space}` on a server")
+            observer.note(&format!("to drop the LUN's reservations, run `pstorage lock purge {space}` on a server"))
         }
     }
     Ok(())

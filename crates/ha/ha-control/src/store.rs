@@ -1,17 +1,19 @@
 //! Reads and edits the HA store of a running cluster.
 
-use crate::Console;
-use crate::columns::count;
-use crate::scenario::present;
+use crate::present;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cib::Severity;
-use connect::cluster::{own_address, peer_address};
+use connect::cluster::{ClusterSpec, own_address, peer_address};
 use connect::leader::{Leader, require_server_key};
 use connect::monitor::Connection;
+use connect::{ensure_as, error_as};
 use ha::documents::{Request, Requests, encode};
 use ha::status::{Service, State, Status};
 use ha::{Situation, View};
-use ha_policy::model::{self, AgentClass, Cluster, Configuration, Node, first_value, set_value};
+use ha_policy::model::{
+    self, AgentClass, Cluster, Configuration, Node, PlacementRules, Timestamp, first_value, set_value,
+};
+use ha_policy::scenario::Simulation;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -63,18 +65,18 @@ impl<'a> Draft<'a> {
 }
 
 impl Store {
-    pub fn open(console: &dyn Console) -> Result<Store> {
-        let at = console.cluster()?;
+    pub fn open(at: &ClusterSpec) -> Result<Store> {
         require_server_key(at.name()?)?;
-        let mut store = Store { name: at.name()?.into(), leader: Leader::open(&at)?, view: View::default() };
+        let mut store = Store { name: at.name()?.into(), leader: Leader::open(at)?, view: View::default() };
         store.refresh()?;
         Ok(store)
     }
 
     /// Like [`Self::open`], but fails unless the cluster has a readable configuration.
-    pub fn open_configured(console: &dyn Console) -> Result<Store> {
-        let store = Store::open(console)?;
-        ensure!(
+    pub fn open_configured(at: &ClusterSpec) -> Result<Store> {
+        let store = Store::open(at)?;
+        ensure_as!(
+            NotFound,
             store.view.is_configured(),
             "cluster `{}` has no HA configuration; create one with `pstorage ha add` or `pstorage ha import`",
             store.name
@@ -113,10 +115,23 @@ impl Store {
         Cluster { configuration: self.view.configuration.clone(), state }
     }
 
+    /// Returns a simulation that starts from the observed state, and the manager's view of that state.
+    pub fn simulation(&self, now: Timestamp, rules: Option<PlacementRules>) -> (Simulation, Situation) {
+        let situation = Situation::new(&self.view, &self.view.orders);
+        let mut simulation = Simulation::new(situation.cluster.clone(), now, rules);
+        // The quorum is that of the metadata servers, which need not run on these nodes.
+        simulation.set_quorum(true);
+        (simulation, situation)
+    }
+
     pub fn check_volume(&mut self, name: &str) -> Result<()> {
         let volumes = self.leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))?;
         let exists = volumes.iter().any(|volume| volume.name == name.as_bytes());
-        ensure!(exists, "there is no volume `{name}`; create it with `pstorage volume create {name} --size SIZE`");
+        ensure_as!(
+            NotFound,
+            exists,
+            "there is no volume `{name}`; create it with `pstorage volume create {name} --size SIZE`"
+        );
         Ok(())
     }
 
@@ -174,7 +189,8 @@ impl Store {
             };
             let mut next_send = Instant::now();
             while self.view.stored.revision == edit.parent {
-                ensure!(
+                ensure_as!(
+                    TimedOut,
                     started.elapsed() < EDIT_TIMEOUT,
                     "the cluster has not confirmed the change; check whether it took effect with `pstorage ha history`"
                 );
@@ -206,7 +222,8 @@ impl Store {
             let mut submit = |token| connection.query_ha(HaMsg::Edit { token, edit: edit.clone() });
             let mut reply = submit(BackupToken::default());
             if let Ok(HaMsg::NeedsToken { directory }) = &reply {
-                error = Some(anyhow!(
+                error = Some(error_as!(
+                    PermissionDenied,
                     "permission denied: the configuration runs programs as root on all nodes, and the cluster has no \
                      password; run the command as root on the host of a metadata server"
                 ));
@@ -235,7 +252,8 @@ impl Store {
                     "the change is saved, but no node runs an HA manager; start `pstorage agent` on hosts that have a \
                      server key"
                 ),
-                Some(service) => ensure!(
+                Some(service) => ensure_as!(
+                    TimedOut,
                     started.elapsed() < timeout,
                     "the change is saved, but {} has not settled yet, and is {}; follow it with `pstorage ha status`",
                     service.name,
@@ -290,7 +308,7 @@ fn to_xml(mut configuration: Configuration, old: &Configuration, cluster: &str) 
         );
     }
     let instances = cib::limits::instances(&configuration);
-    ensure!(instances <= INSTANCES_MAX, "{} exceed the limit of {INSTANCES_MAX}", count(instances, "resource"));
+    ensure!(instances <= INSTANCES_MAX, "{instances} resources exceed the limit of {INSTANCES_MAX}");
     let xml = cib::write(&Cluster { configuration, state: model::State { has_quorum: true, ..Default::default() } });
     parse(&xml, &[]).map_err(|error| anyhow!("the configuration would be invalid: {error}"))?;
     Ok(xml)

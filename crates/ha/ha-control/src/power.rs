@@ -1,9 +1,9 @@
 //! The part of `pstorage shutdown` and `pstorage startup` that concerns the HA resources.
 
-use crate::Console;
 use crate::edits::unset;
 use crate::store::Store;
 use anyhow::{Result, ensure};
+use connect::cluster::ClusterSpec;
 use ha::status::State;
 use ha_policy::model::set_value;
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ const NODES_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Stops all resources in their order, and keeps them stopped. Returns their number.
-pub fn stop_all(console: &mut dyn Console, timeout: Duration) -> Result<usize> {
-    let mut store = Store::open(console)?;
+pub fn stop_all(at: &ClusterSpec, timeout: Duration) -> Result<usize> {
+    let mut store = Store::open(at)?;
     if !store.view.is_configured() {
         return Ok(0);
     }
@@ -37,8 +37,8 @@ pub fn stop_all(console: &mut dyn Console, timeout: Duration) -> Result<usize> {
 }
 
 /// Lets the resources run again. Returns the name and the state of each.
-pub fn start_all(console: &mut dyn Console, timeout: Duration) -> Result<Vec<(String, &'static str)>> {
-    let (mut store, started) = (Store::open(console)?, Instant::now());
+pub fn start_all(at: &ClusterSpec, timeout: Duration) -> Result<Vec<(String, &'static str)>> {
+    let (mut store, started) = (Store::open(at)?, Instant::now());
     if !store.view.is_configured() {
         return Ok(Vec::new());
     }

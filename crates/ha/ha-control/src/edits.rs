@@ -1,10 +1,10 @@
 //! The changes of the configuration that the `ha` commands and the `crm_*` tools have in common.
 
-use crate::Console;
-use crate::scenario::present;
+use crate::present;
 use crate::store::{Draft, Store};
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use cib::Severity;
+use anyhow::{Context, Result, bail, ensure};
+use connect::error::{ErrorKind, OrError};
+use connect::{bail_as, ensure_as};
 use ha::Situation;
 use ha::documents::Request;
 use ha_policy::model::{
@@ -16,12 +16,13 @@ use ha_policy::scenario::Simulation;
 /// The top-level resource that has or contains this ID.
 pub fn find<'a>(configuration: &'a Configuration, id: &str) -> Result<&'a Resource> {
     let resource = configuration.resources.iter().find(|resource| resource.ids().any(|other| other == id));
-    resource.with_context(|| format!("there is no resource `{id}`; list them with `pstorage ha status`"))
+    resource
+        .or_error(ErrorKind::NotFound, || format!("there is no resource `{id}`; list them with `pstorage ha status`"))
 }
 
 pub fn find_node<'a>(configuration: &'a mut Configuration, name: &str) -> Result<&'a mut Node> {
     let node = configuration.nodes.iter_mut().find(|node| node.name.eq_ignore_ascii_case(name));
-    node.with_context(|| format!("there is no HA node `{name}`; list them with `pstorage ha status`"))
+    node.or_error(ErrorKind::NotFound, || format!("there is no HA node `{name}`; list them with `pstorage ha status`"))
 }
 
 /// The meta attributes and the parameters of a resource.
@@ -56,14 +57,14 @@ pub fn has_parameter(primitive: &Primitive, name: &str, value: &str) -> bool {
 /// Adds a resource. `claims` are the addresses and volumes that no other may use, perhaps on another node.
 pub fn add(configuration: &mut Configuration, resource: &Resource, claims: &[String]) -> Result<()> {
     for id in configuration.resources.iter().flat_map(Resource::ids) {
-        ensure!(resource.ids().all(|own| own != id), "`{id}` exists; remove it, or choose another name");
+        ensure_as!(Exists, resource.ids().all(|own| own != id), "`{id}` exists; remove it, or choose another name");
     }
     for (index, claim) in claims.iter().enumerate() {
-        ensure!(!claims[..index].contains(claim), "{claim} is given twice; remove one");
+        ensure_as!(InvalidInput, !claims[..index].contains(claim), "{claim} is given twice; remove one");
         let uses =
             |other: &&Primitive| ["ip", "volume", "volumes"].iter().any(|name| has_parameter(other, name, claim));
         if let Some(other) = configuration.primitives().find(uses) {
-            bail!("{} already uses {claim}; choose another one", other.id);
+            bail_as!(InUse, "{} already uses {claim}; choose another one", other.id);
         }
     }
     configuration.resources.push(resource.clone());
@@ -92,11 +93,15 @@ pub fn set_role(draft: &mut Draft, id: &str, role: Role) -> Result<()> {
 /// Asks for a move to `node`, or to the best other node. Returns that node.
 pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<String> {
     let resource = find(&draft.configuration, id)?;
-    ensure!(!matches!(resource, Resource::Clone(_)), "{id} is a clone, which cannot be moved; put the node in standby");
+    ensure_as!(
+        InvalidInput,
+        !matches!(resource, Resource::Clone(_)),
+        "{id} is a clone, which cannot be moved; put the node in standby"
+    );
     let (id, first) = (resource.id().to_owned(), resource.primitives().first().map(|primitive| primitive.id.clone()));
     let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
     let status = ha::status::Status::new(draft.view, present());
-    status.service_of(&id).map_or(Ok(()), crate::status::ensure_managed)?;
+    status.service_of(&id).map_or(Ok(()), crate::operations::ensure_managed)?;
     let nodes = status.nodes;
     if let Some(target) = nodes.iter().find(|other| Some(&other.name) == node.as_ref() && other.state() != "online") {
         bail!("the state of {} is `{}`; choose a node that is online", target.name, target.state());
@@ -190,30 +195,6 @@ pub fn remove(configuration: &mut Configuration, id: &str) -> Result<()> {
     // The other devices of a level do not suffice.
     configuration.fencing_levels.retain(|level| !level.devices.iter().any(|device| ids.contains(device)));
     Ok(())
-}
-
-/// Reads a user's CIB, and prints what is wrong with it.
-pub fn read_document(console: &mut dyn Console, name: &str, bytes: &[u8]) -> Result<Configuration> {
-    let cib::Document { cluster, findings } = cib::read(bytes).map_err(|error| anyhow!("{name}: {error}"))?;
-    findings.iter().for_each(|finding| console.warn(&format!("{}: {name}: {finding}", finding.severity)));
-    let is_valid = findings.iter().all(|finding| finding.severity != Severity::Error);
-    ensure!(is_valid, "{name} has errors; correct the lines listed above");
-    let is_secret = |name: &str| {
-        ["passw", "secret", "community"].iter().any(|word| name.contains(word)) && !name.ends_with("script")
-    };
-    let has_secret = |primitive: &&Primitive| {
-        primitive.parameters.iter().flat_map(|set| &set.attributes).any(|a| is_secret(&a.name))
-    };
-    if let Some(primitive) = cluster.configuration.primitives().find(has_secret)
-        && connect::keys::find(console.cluster()?.name()?)?.is_none()
-    {
-        console.warn(&format!(
-            "warning: {} has a password, which anyone who reaches this cluster can read, because the cluster has none; \
-             give a fence agent `password_script` instead",
-            primitive.id
-        ));
-    }
-    Ok(cluster.configuration)
 }
 
 /// Replaces the whole configuration, if `check` accepts the present one.

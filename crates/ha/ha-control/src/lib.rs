@@ -1,0 +1,19 @@
+//! Reads and changes the HA configuration of a running cluster, and waits for the changes to take effect. It prints nothing.
+//!
+//! [`operations`] has what an administrator asks for. It combines the [`edits`] with a [`store::Store`].
+#![forbid(unsafe_code)]
+
+pub mod bans;
+mod builtin;
+pub mod edits;
+pub mod operations;
+pub mod power;
+mod restart;
+pub mod store;
+
+use ha_policy::model::Timestamp;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub fn present() -> Timestamp {
+    Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64))
+}

@@ -1,0 +1,42 @@
+//! The portals whose gateways the agents run.
+
+use crate::store;
+use agentd::Services;
+use anyhow::Result;
+use connect::link::Link;
+use iscsi::config::{Port, Target};
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use wire::coordination::query::{NodeInfo, NodeState};
+use wire::events::Kind;
+
+/// Joins addresses as they appear in messages and in the purpose of a gateway's session.
+pub fn list(portals: &[SocketAddr]) -> String {
+    portals.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the gateways that a node's agent has to run.
+pub fn services(link: &mut Link, node: &str) -> Result<Services> {
+    let (targets, unreadable) = store::read_all(link)?;
+    let label = |name: &str| format!("the gateway of iSCSI target {name}");
+    let started = targets.iter().map(|target| &target.config).filter(|target| target.ports().is_started());
+    let service = |target: &Target| {
+        let port = target.ports().managed().find(|port| port.node == node)?;
+        let mut arguments = vec!["iscsi".to_owned(), "serve".into(), format!("--target={}", target.name())];
+        arguments.extend(port.portals.iter().map(|portal| format!("--portal={portal}")));
+        arguments.extend(target.ports().is_insecure().then(|| "--insecure".into()));
+        Some((label(target.name()), arguments.into_iter().map(OsString::from).collect()))
+    };
+    Ok(started.filter_map(service).chain(unreadable.iter().map(|name| (label(name), Vec::new()))).collect())
+}
+
+/// Returns why an agent does not run the gateway of a port, as far as the nodes and the events after `since` show it.
+pub fn obstacle(link: &mut Link, target: &str, port: &Port, nodes: &[NodeInfo], since: u64) -> Result<Option<String>> {
+    if !nodes.iter().any(|node| node.name == port.node && node.state == NodeState::Online) {
+        return Ok(Some("the node is not online; see `pstorage node list`".into()));
+    }
+    let gateway = format!(" iscsi {target} {} has ", list(&port.portals));
+    let last = link.events(since)?.into_iter().rfind(|event| event.text.contains(&gateway));
+    let failure = last.filter(|event| event.kind == Kind::GatewayFailed.name());
+    Ok(failure.and_then(|event| Some(event.text.split_once(" has failed: ")?.1.to_owned())))
+}

@@ -1,0 +1,65 @@
+//! Shows the progress and the warnings of a management operation on the terminal.
+
+use crate::files::fs::progress;
+use anyhow::{Context, Result};
+use connect::observer::Observer;
+use indicatif::ProgressBar;
+use net::SignalFlag;
+use std::io::IsTerminal;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Default)]
+pub struct Terminal {
+    is_quiet: bool,
+    assumes_yes: bool,
+    bar: Mutex<Option<ProgressBar>>,
+    stop: Mutex<Option<SignalFlag>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Observer for Terminal {
+    fn warn(&self, message: &str) {
+        eprintln!("pstorage: warning: {message}");
+    }
+
+    fn note(&self, message: &str) {
+        eprintln!("pstorage: {message}");
+    }
+
+    fn status(&self, message: &str) {
+        eprintln!("{message}");
+    }
+
+    fn progress(&self, activity: &'static str, done: u64, total: u64) {
+        let mut bar = lock(&self.bar);
+        let bar = bar.get_or_insert_with(|| progress::bar(self.is_quiet, total, activity));
+        bar.set_length(total);
+        bar.set_position(done);
+    }
+
+    fn end_progress(&self) {
+        lock(&self.bar).take().inspect(|bar| bar.finish_and_clear());
+    }
+
+    fn confirm(&self, question: &str) -> Result<()> {
+        terminal::confirm::confirm(question, self.assumes_yes)
+    }
+
+    fn enable_cancellation(&self) -> Result<()> {
+        *lock(&self.stop) = Some(SignalFlag::install().context("failed to install signal handlers")?);
+        Ok(())
+    }
+
+    fn is_cancelled(&self) -> bool {
+        lock(&self.stop).as_ref().is_some_and(SignalFlag::is_set)
+    }
+
+    fn start_conversion(&self) -> bool {
+        // The private server's connections are of no interest.
+        daemon::logging::set_level(1);
+        !self.is_quiet && std::io::stderr().is_terminal()
+    }
+}
