@@ -113,7 +113,7 @@ enum Command {
     /// Show whether data is safe and available, and what to do next.
     Status(status::Status),
     Stat(stat::Stat),
-    Top(stat::top::Top),
+    Top(stat::Top),
     Web(web::Web),
     GetEvent(events::GetEvent),
     GetConfig(config::GetConfig),
@@ -206,7 +206,7 @@ fn main() -> ExitCode {
         Command::Fs(a) => fs::fs(&at, a),
         Command::Status(a) => return invocation.finish(status::status(&at, &a)),
         Command::Stat(a) => stat::stat(&at, &a),
-        Command::Top(a) => stat::top::top(&at, &a),
+        Command::Top(a) => stat::top(&at, &a),
         Command::Web(a) => web::web(&at, &a),
         Command::GetEvent(a) => events::get_event(&at, &a),
         Command::GetConfig(a) => config::get_config(&at, &a),

@@ -1,5 +1,5 @@
 //! Presents the state of a cluster: as a verdict, tables, JSON, metrics and a web page. `status`, `stat`, `top` and the
-//! dashboard all use it, so they agree. It prints nothing itself.
+//! dashboard all use it, so they agree. Only [`top`] writes to the terminal.
 #![forbid(unsafe_code)]
 
 pub mod metadata;
@@ -10,8 +10,10 @@ pub mod resources;
 pub mod risks;
 pub mod servers;
 mod source;
+pub mod stat;
 pub mod status;
 pub mod stores;
+pub mod top;
 mod verdict;
 pub mod view;
 pub mod volumes;

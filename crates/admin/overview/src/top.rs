@@ -1,13 +1,10 @@
-//! `top`: a full-screen, periodically refreshed view of the cluster. [`Screen`] holds the display logic and depends on
+//! A full-screen, periodically refreshed view of the cluster. `Screen` holds the display logic and depends on
 //! neither a terminal nor a cluster.
 
-use super::{DisplayArgs, DisplayOptions};
-use crate::defaults;
-use anyhow::{Context, Result, bail};
-use connect::cluster::ClusterSpec;
+use crate::stat::DisplayOptions;
+use crate::view;
+use anyhow::{Context, Result};
 use connect::monitor::{Monitor, Snapshot};
-use input::duration::{self, MILLISECOND};
-use overview::view;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
@@ -15,31 +12,10 @@ use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 use ratatui::{DefaultTerminal, Frame};
 use std::collections::VecDeque;
-use std::io::IsTerminal;
-use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 use terminal::escape;
 use terminal::table::{Key, Table};
 use terminal::units;
-
-/// Show cluster statistics in a continuously updated display.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  pstorage -c mycl top
-  pstorage -c mycl top -T 5s -S iolat=inv   refresh every 5 seconds, slowest chunk servers first
-
-Keys: a all tables, m metadata servers, c chunk servers, t clients and gateways, v volumes, e events, s sort by the next column,
-r reverse the order, / filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in
-pstorage-stat(1).")]
-pub struct Top {
-    #[command(flatten)]
-    display: DisplayArgs,
-    /// Refresh interval, such as 5s, or a number of milliseconds.
-    #[arg(short = 'T', long, value_name = "TIME", value_parser = |text: &str| duration::within(text, MILLISECOND, REFRESH_LIMITS))]
-    refresh: Option<Duration>,
-}
-
-const REFRESH_LIMITS: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(600);
 
 /// The content of the lower pane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -188,7 +164,7 @@ impl Screen {
             Pane::Mds => shown(&mds),
             Pane::Cs => shown(&cs),
             Pane::Clients => shown(&clients),
-            Pane::Volumes => shown(&overview::volumes::table(volumes.as_deref().unwrap_or_default())),
+            Pane::Volumes => shown(&crate::volumes::table(volumes.as_deref().unwrap_or_default())),
             Pane::All => [shown(&mds), shown(&cs), shown(&clients)].join(&(false, String::new())),
             Pane::Help => plain(HELP.lines().map(str::to_owned).collect()),
             Pane::Events => {
@@ -244,15 +220,9 @@ impl Screen {
 /// Interval between keyboard polls.
 const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub fn top(at: &ClusterSpec, a: &Top) -> Result<()> {
-    if !std::io::stdout().is_terminal() {
-        bail!("`top` needs a terminal; use `pstorage stat` to print the same data once");
-    }
-    let configured = || defaults::display_value("refresh.time", |text| duration::parse(text, MILLISECOND));
-    let every = a.refresh.map_or_else(configured, |given| Ok(Some(given)))?;
-    let every = every.unwrap_or(duration::SECOND).max(*REFRESH_LIMITS.start());
-    let mut screen = Screen::new(at.name()?, a.display.resolve()?);
-    let mut monitor = Monitor::open(at, Duration::from_secs(5))?;
+/// Takes over the terminal and shows the cluster `name`, refreshed at the interval `every`, until the user quits.
+pub fn run(mut monitor: Monitor, name: &str, options: DisplayOptions, every: Duration) -> Result<()> {
+    let mut screen = Screen::new(name, options);
     let mut terminal = ratatui::try_init().context("failed to initialize the terminal")?;
     let ended = show(&mut monitor, &mut terminal, &mut screen, every);
     ratatui::restore();
@@ -291,8 +261,8 @@ mod tests {
     use wire::status::{ClusterReport, CsReport};
 
     fn screen() -> Screen {
-        let args = DisplayArgs { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
-        let mut s = Screen::new("mycl", args.resolve().unwrap());
+        let options = DisplayOptions { numeric: true, ..DisplayOptions::default() };
+        let mut s = Screen::new("mycl", options);
         let cs = |id: u32| CsReport { id: CsId(id), addr: format!("host{id}:1"), ..CsReport::default() };
         let r = ClusterReport { current: true, cs: (1025..1065).map(cs).collect(), ..ClusterReport::default() };
         s.update(Snapshot { report: Box::new(r), ..Snapshot::default() });

@@ -1,21 +1,18 @@
-//! `stat`: prints cluster statistics once, as tables, XML or JSON. [`top`] shows the same data continuously.
-
-pub mod top;
+//! `stat` prints cluster statistics once, as tables, XML or JSON, and `top` shows them continuously.
 
 use crate::defaults;
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use connect::cluster::ClusterSpec;
 use connect::monitor::Monitor;
 use connect::quorum::NoQuorum;
+use input::duration::{self, MILLISECOND};
+use overview::stat::{DisplayOptions, table_lines, xml};
 use overview::view::{self, CLIENTS, CS, LowSpaceThreshold, MDS};
+use std::io::IsTerminal;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use terminal::compat;
-use terminal::escape::markup;
-use terminal::table::{Order, Table, column_name, parse_order};
-use wire::status::ClusterReport;
-
-/// Tables wider than this are printed with narrower column gaps.
-const TERMINAL_WIDTH: usize = 80;
+use terminal::table::parse_order;
 
 /// Table display options.
 #[derive(clap::Args, Clone)]
@@ -62,13 +59,27 @@ pub struct Stat {
     json: bool,
 }
 
-/// The effective display options: the command line, with defaults from `pstorage.conf`.
-struct DisplayOptions {
-    numeric: bool,
-    orders: [Order; 3],
-    low_space: LowSpaceThreshold,
+/// Show cluster statistics in a continuously updated display.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl top
+  pstorage -c mycl top -T 5s -S iolat=inv   refresh every 5 seconds, slowest chunk servers first
+
+Keys: a all tables, m metadata servers, c chunk servers, t clients and gateways, v volumes, e events, s sort by the next column,
+r reverse the order, / filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in
+pstorage-stat(1).")]
+pub struct Top {
+    #[command(flatten)]
+    display: DisplayArgs,
+    /// Refresh interval, such as 5s, or a number of milliseconds.
+    #[arg(short = 'T', long, value_name = "TIME", value_parser = |text: &str| duration::within(text, MILLISECOND, REFRESH_LIMITS))]
+    refresh: Option<Duration>,
 }
+
+const REFRESH_LIMITS: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(600);
+
 impl DisplayArgs {
+    /// Fills in the defaults from `pstorage.conf`.
     fn resolve(&self) -> Result<DisplayOptions> {
         let order = |given: &Option<String>, name: &str, columns: &[&str]| {
             let text = given.as_deref().or_else(|| defaults::display_option(name)).unwrap_or_default();
@@ -93,14 +104,6 @@ impl DisplayArgs {
         })
     }
 }
-impl DisplayOptions {
-    /// Returns the sorted tables of metadata servers, chunk servers and clients.
-    fn tables(&self, r: &ClusterReport) -> [Table; 3] {
-        let mut all = [view::mds(r, self.numeric), view::cs(r, self.numeric), view::clients(r)];
-        all.iter_mut().zip(&self.orders).for_each(|(t, o)| t.sort(o));
-        all
-    }
-}
 
 pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
     let shape = a.display.resolve()?;
@@ -120,11 +123,7 @@ pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
         xml(name, &lines, &tables).lines().for_each(|line| println!("{line}"));
         return Ok(());
     }
-    for t in &tables {
-        lines.push(String::new());
-        let wide = t.lines("  ");
-        lines.extend(if wide.iter().all(|l| l.chars().count() <= TERMINAL_WIDTH) { wide } else { t.lines(" ") });
-    }
+    lines.extend(tables.iter().flat_map(table_lines));
     lines.iter().for_each(|line| println!("{line}"));
     if !r.current {
         return Err(NoQuorum::from_report(name, r).into());
@@ -132,55 +131,13 @@ pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
     Ok(())
 }
 
-/// Renders each table row as an element whose attributes are the lowercase column titles.
-fn xml(name: &str, head: &[String], tables: &[Table; 3]) -> String {
-    let mut out = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<cluster name=\"{}\">\n", markup(name));
-    for line in head {
-        out.push_str(&format!("  <line>{}</line>\n", markup(line)));
+pub fn top(at: &ClusterSpec, a: &Top) -> Result<()> {
+    if !std::io::stdout().is_terminal() {
+        bail!("`top` needs a terminal; use `pstorage stat` to print the same data once");
     }
-    for (element, t) in ["mds", "cs", "client"].into_iter().zip(tables) {
-        for row in &t.rows {
-            let cells = t.columns.iter().zip(row).map(|(c, cell)| {
-                let text = cell.shown.split_whitespace().collect::<Vec<_>>().join(" ");
-                let text = match (element, *c) {
-                    ("mds", "STATUS") => compat::MDS_STATES.old(&text),
-                    // As in the JSON report.
-                    ("cs", "STATUS") if text == view::FULL => "failed",
-                    _ => &text,
-                };
-                format!(" {}=\"{}\"", column_name(c), markup(text))
-            });
-            out.push_str(&format!("  <{element}{}/>\n", cells.collect::<String>()));
-        }
-    }
-    out.push_str("</cluster>");
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use types::MdsId;
-    use wire::status::MdsReport;
-
-    #[test]
-    fn xml_has_an_element_for_each_row() {
-        let m = MdsReport {
-            id: MdsId(2),
-            addr: "h<1>".into(),
-            leader: true,
-            alive: true,
-            voter: true,
-            leaving: false,
-            vitals: Default::default(),
-        };
-        let r = ClusterReport { mds: vec![MdsReport { alive: false, ..m.clone() }, m], ..ClusterReport::default() };
-        let args = DisplayArgs { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
-        let out = xml("a&b", &["x".into()], &args.resolve().unwrap().tables(&r));
-        assert!(out.contains("status=\"silent\""), "{out}");
-        assert!(out.contains("<cluster name=\"a&amp;b\">") && out.contains("<line>x</line>"), "{out}");
-        assert!(
-            out.contains("<mds mdsid=\"M 2\" status=\"avail\" ctime=\"0%\"") && out.contains("host=\"h&lt;1&gt;\"/>")
-        );
-    }
+    let configured = || defaults::display_value("refresh.time", |text| duration::parse(text, MILLISECOND));
+    let every = a.refresh.map_or_else(configured, |given| Ok(Some(given)))?;
+    let every = every.unwrap_or(duration::SECOND).max(*REFRESH_LIMITS.start());
+    let (name, options) = (at.name()?, a.display.resolve()?);
+    overview::top::run(Monitor::open(at, Duration::from_secs(5))?, name, options, every)
 }
