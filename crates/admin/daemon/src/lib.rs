@@ -26,6 +26,7 @@ pub mod repo;
 pub mod site;
 mod space;
 mod syslog;
+pub mod trash;
 pub mod trust_setup;
 mod user;
 pub mod vitals;
