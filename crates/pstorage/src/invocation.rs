@@ -1,6 +1,8 @@
 //! How the program was called, which decides how its arguments are parsed and how a failure is reported.
 
 use crate::files::mount;
+use crate::help;
+use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, Parser};
 use serde_json::json;
 use std::ffi::OsString;
@@ -65,7 +67,11 @@ impl Invocation {
                 self.wants_json = self.args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
                 // The message quotes arguments, so parse again with escaped arguments to get a safe one.
                 let escaped = self.args.iter().map(|arg| escape::bytes(arg.as_encoded_bytes()));
-                Err(self.as_called(A::command()).try_get_matches_from(escaped).err().unwrap_or(e))
+                let is_help =
+                    matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand);
+                let root =
+                    if is_help && self.link().is_none() { help::with_groups(A::command()) } else { A::command() };
+                Err(self.as_called(root).try_get_matches_from(escaped).err().unwrap_or(e))
             }
         }
     }

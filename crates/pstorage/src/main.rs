@@ -9,6 +9,7 @@ extern crate terminal;
 mod admin;
 mod defaults;
 mod files;
+mod help;
 mod invocation;
 mod man_pages;
 mod monitoring;

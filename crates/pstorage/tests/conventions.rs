@@ -86,9 +86,13 @@ fn subcommands(host: &TestHost, command: &[String]) -> Vec<String> {
     let args: Vec<&str> = command.iter().map(String::as_str).chain(["--help"]).collect();
     let (code, help) = host.call(&args);
     assert_eq!(code, 0, "{command:?}: {help}");
-    let list = help.split_once("\nCommands:\n").map_or("", |l| l.1);
+    let list = match command {
+        // The program's own commands are listed under several headings.
+        [] => help.split_once("\nUsage:").and_then(|l| l.1.split_once("\nOptions:\n")),
+        _ => help.split_once("\nCommands:\n").and_then(|l| l.1.split_once("\n\n")),
+    };
     // Names are indented by two spaces, and continuation lines by more.
-    let names = list.lines().take_while(|l| !l.is_empty()).filter_map(|l| l.strip_prefix("  "));
+    let names = list.map_or("", |l| l.0).lines().filter_map(|l| l.strip_prefix("  "));
     let names = names.filter(|l| !l.starts_with(' ')).filter_map(|l| l.split_whitespace().next());
     names.filter(|n| *n != "help").map(String::from).collect()
 }
@@ -101,6 +105,25 @@ fn all_commands(host: &TestHost) -> Vec<Vec<String>> {
         at += 1;
     }
     all
+}
+
+#[test]
+fn help_lists_every_visible_command_exactly_once() {
+    let host = TestHost::new("groups");
+    host.assert_output(&["pages", "pages"], 0, &[]);
+    // The man page lists the commands as they are defined, without the table of groups.
+    let page = std::fs::read_to_string(host.dir.join("pages/man1/pstorage.1")).unwrap().replace("\\-", "-");
+    let section = page.split_once(".SH SUBCOMMANDS\n").unwrap().1.split(".SH").next().unwrap();
+    let pages = section.split(".TP\n").filter_map(|entry| entry.lines().next()?.strip_suffix("(1)"));
+    let mut defined: Vec<&str> = pages.map(|name| name.trim_start_matches("pstorage-")).collect();
+    let mut listed = subcommands(&host, &[]);
+    assert_eq!(listed[0], "status");
+    defined.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(listed, defined);
+    let (_, help) = host.call(&["--help"]);
+    assert_eq!(host.call(&["help"]), (0, help));
+    host.assert_output(&[], 2, &["Everyday commands:"]);
 }
 
 #[test]
