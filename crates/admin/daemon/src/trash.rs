@@ -22,7 +22,7 @@ pub struct DeletedChunk {
     pub chunk: ChunkId,
     /// The space that it occupies.
     pub bytes: u64,
-    /// The file size that the chunk's writes imply.
+    /// The file's size as of the chunk's newest write.
     pub file_end: u64,
     /// In nanoseconds since the Unix epoch.
     pub removed: i64,

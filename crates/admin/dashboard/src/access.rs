@@ -209,8 +209,8 @@ pub fn require_same_origin(request: &Request) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::Peer;
     use crate::http::tests::{LOCAL, request};
+    use http_server::Peer;
 
     #[test]
     fn only_this_origin_and_scripts_pass() {

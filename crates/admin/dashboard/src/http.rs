@@ -1,16 +1,19 @@
-//! HTTP/1.1 requests and responses, one of each per connection.
+//! The limits and the headers of the dashboard's HTTP server.
 
-use serde_json::{Value, json};
-use std::io::{self, Read, Write};
-use std::net::IpAddr;
-use std::time::SystemTime;
+pub use http_server::{Failure, JSON, Request, Response, TEXT, percent_decode};
 
-const HEAD_MAX: usize = 16 << 10;
-const HEADERS_MAX: usize = 100;
-const BODY_MAX: usize = 16 << 10;
+use http_server::{Limits, Server, Tls};
+use std::net::TcpListener;
+use std::time::Duration;
 
-pub const JSON: &str = "application/json";
-pub const TEXT: &str = "text/plain; charset=utf-8";
+const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_PER_ADDRESS_MAX: usize = 64;
+const LIMITS: Limits = Limits {
+    head_bytes: 16 << 10,
+    body_bytes: 16 << 10,
+    transfer: Duration::from_secs(15),
+    linger: Duration::from_millis(500),
+};
 
 /// Sent with every response. Trusted Types without a policy turn any use of `innerHTML` into an error.
 const SECURITY_HEADERS: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; \
@@ -19,242 +22,23 @@ const SECURITY_HEADERS: &str = "Content-Security-Policy: default-src 'none'; scr
     X-Content-Type-Options: nosniff\r\nReferrer-Policy: same-origin\r\nCross-Origin-Resource-Policy: same-origin\r\n\
     Cross-Origin-Opener-Policy: same-origin\r\nCache-Control: no-store\r\n";
 
-/// The other end of a connection.
-#[derive(Clone, Copy, Debug)]
-pub struct Peer {
-    pub ip: IpAddr,
-    /// The connection uses TLS, or does not leave this host.
-    pub is_private: bool,
-}
-
-#[derive(Debug)]
-pub struct Request {
-    pub peer: Peer,
-    pub method: String,
-    /// Still percent-encoded, like `query`.
-    pub path: String,
-    pub query: String,
-    headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
-}
-
-impl Request {
-    /// The inner error is the response to a malformed request.
-    pub fn read(stream: &mut (impl Read + Write), peer: Peer) -> io::Result<Result<Request, Failure>> {
-        let (mut buffer, mut length) = (vec![0; HEAD_MAX], 0);
-        let (mut request, head_length) = loop {
-            match Request::parse_head(&buffer[..length], peer) {
-                Ok(Some(parsed)) => break parsed,
-                Ok(None) if length == HEAD_MAX => {
-                    return Ok(Err(Failure::new(431, "the request's headers exceed 16 KiB")));
-                }
-                Ok(None) => {}
-                Err(e) => return Ok(Err(Failure::new(400, format!("malformed HTTP request: {e}")))),
-            }
-            match stream.read(&mut buffer[length..])? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => length += count,
-            }
-        };
-        let is_repeated =
-            |name: &&str| request.headers.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name)).count() > 1;
-        if let Some(name) = ["Host", "Content-Length", "Authorization"].into_iter().find(is_repeated) {
-            return Ok(Err(Failure::new(400, format!("the request has more than one {name} header"))));
-        }
-        match request.header("content-length").map_or(Ok(0), str::parse) {
-            _ if request.header("transfer-encoding").is_some() => Ok(Err(Failure::new(411, "send a Content-Length"))),
-            Ok(size @ ..=BODY_MAX) => {
-                if request.header("expect").is_some_and(|value| value.eq_ignore_ascii_case("100-continue")) {
-                    stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
-                    stream.flush()?;
-                }
-                request.body = vec![0; size];
-                buffer[head_length..length].chain(stream).read_exact(&mut request.body)?;
-                Ok(Ok(request))
-            }
-            Ok(_) => Ok(Err(Failure::new(413, "the request's body exceeds 16 KiB"))),
-            Err(_) => Ok(Err(Failure::new(400, "invalid Content-Length"))),
-        }
-    }
-
-    fn parse_head(bytes: &[u8], peer: Peer) -> Result<Option<(Request, usize)>, httparse::Error> {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut head = httparse::Request::new(&mut headers);
-        let httparse::Status::Complete(length) = head.parse(bytes)? else { return Ok(None) };
-        let target = head.path.unwrap_or_default();
-        // The absolute form (RFC 9112, section 3.2.2).
-        let absolute = ["http://", "https://"].into_iter().find_map(|scheme| target.strip_prefix(scheme));
-        let target = absolute.map_or(target, |rest| rest.find('/').map_or("/", |start| &rest[start..]));
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let headers = head.headers.iter().map(|h| (h.name.into(), String::from_utf8_lossy(h.value).into())).collect();
-        let method = head.method.unwrap_or_default().into();
-        Ok(Some((Request { peer, method, path: path.into(), query: query.into(), headers, body: Vec::new() }, length)))
-    }
-
-    pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
-    }
-
-    pub fn is_read(&self) -> bool {
-        matches!(self.method.as_str(), "GET" | "HEAD")
-    }
-
-    /// Returns the decoded names and values of the query string.
-    pub fn parameters(&self) -> impl Iterator<Item = (String, String)> {
-        let pairs = self
-            .query
-            .split('&')
-            .filter(|pair| !pair.is_empty())
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        pairs.map(|(name, value)| (percent_decode(name), percent_decode(&value.replace('+', " "))))
-    }
-
-    /// Parses the body, which may be empty. The content type is not checked, so that `curl -d` works.
-    pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Failure> {
-        let text = input::config::decode(&self.body);
-        let parsed = serde_json::from_str(if text.trim().is_empty() { "{}" } else { &text });
-        parsed.map_err(|e| Failure::new(400, format!("invalid JSON body: {e}")))
-    }
-}
-
-pub fn percent_decode(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    while let [first, tail @ ..] = rest {
-        let escaped = tail.first().and_then(digit).zip(tail.get(1).and_then(digit)).filter(|_| *first == b'%');
-        bytes.push(escaped.map_or(*first, |(high, low)| (high * 16 + low) as u8));
-        rest = &tail[if escaped.is_some() { 2 } else { 0 }..];
-    }
-    String::from_utf8_lossy(&bytes).into()
-}
-
-/// A request that was not carried out.
-#[derive(Clone, Debug)]
-pub struct Failure {
-    pub status: u16,
-    pub message: String,
-    /// In seconds.
-    pub retry_after: Option<u64>,
-}
-
-impl Failure {
-    pub fn new(status: u16, message: impl Into<String>) -> Failure {
-        Failure { status, message: message.into(), retry_after: None }
-    }
-}
-
-pub struct Response {
-    status: u16,
-    content_type: &'static str,
-    /// Complete lines.
-    headers: String,
-    body: String,
-}
-
-impl Response {
-    pub fn new(status: u16, content_type: &'static str, body: impl Into<String>) -> Response {
-        Response { status, content_type, headers: String::new(), body: body.into() }
-    }
-
-    /// Adds the methods that a response with the status 405 must list.
-    pub fn allowing(self, methods: &str) -> Response {
-        Response { headers: format!("Allow: {methods}\r\n"), ..self }
-    }
-
-    pub fn json(value: &Value) -> Response {
-        Response::new(200, JSON, format!("{value}\n"))
-    }
-
-    pub fn write(&self, stream: &mut dyn Write, with_body: bool) -> io::Result<()> {
-        let Response { status, content_type, headers, body } = self;
-        let head = format!(
-            "HTTP/1.1 {status} {}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\
-             Date: {}\r\n{SECURITY_HEADERS}{headers}\r\n",
-            describe(*status).0,
-            body.len(),
-            httpdate::fmt_http_date(SystemTime::now())
-        );
-        stream.write_all((head + if with_body { body } else { "" }).as_bytes())?;
-        stream.flush()
-    }
-}
-
-impl From<Failure> for Response {
-    fn from(Failure { status, message, retry_after }: Failure) -> Response {
-        let body = json!({ "error": { "kind": describe(status).1, "message": message } });
-        let headers = match retry_after {
-            Some(seconds) => format!("Retry-After: {seconds}\r\n"),
-            None if status == 401 => "WWW-Authenticate: Bearer\r\n".into(),
-            None => String::new(),
-        };
-        Response { status, headers, ..Response::json(&body) }
-    }
-}
-
-/// Returns the reason phrase of a status code, and the `kind` of its errors.
-fn describe(status: u16) -> (&'static str, &'static str) {
-    match status {
-        200 => ("OK", ""),
-        400 => ("Bad Request", "usage"),
-        401 => ("Unauthorized", "login"),
-        403 => ("Forbidden", "forbidden"),
-        404 => ("Not Found", "usage"),
-        405 => ("Method Not Allowed", "usage"),
-        411 => ("Length Required", "usage"),
-        413 => ("Content Too Large", "usage"),
-        422 => ("Unprocessable Content", "failure"),
-        429 => ("Too Many Requests", "rate-limit"),
-        431 => ("Request Header Fields Too Large", "usage"),
-        503 => ("Service Unavailable", "unavailable"),
-        504 => ("Gateway Timeout", "timeout"),
-        _ => ("Internal Server Error", "failure"),
-    }
+pub fn serve(socket: TcpListener, tls: Option<Tls>, respond: impl Fn(&Request) -> Response + Sync) {
+    let handler = |request: Result<&Request, Failure>| Some(request.map_or_else(Response::from, &respond));
+    let server = Server { socket, tls, limits: LIMITS, headers: SECURITY_HEADERS, handler };
+    server.serve_concurrently(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX);
 }
 
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use http_server::Peer;
+    use std::net::{IpAddr, Ipv4Addr};
 
-    pub const LOCAL: Peer = Peer { ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_private: true };
-
-    /// What the server writes goes after the request.
-    fn connection(text: String) -> io::Cursor<Vec<u8>> {
-        io::Cursor::new(text.into())
-    }
+    pub const LOCAL: Peer = Peer { ip: IpAddr::V4(Ipv4Addr::LOCALHOST), is_private: true };
 
     pub fn request(peer: Peer, line: &str, headers: &[&str], body: &str) -> Request {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let text = format!("{line} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
-        Request::read(&mut connection(text), peer).unwrap().unwrap()
-    }
-
-    #[test]
-    fn a_request_is_parsed() {
-        let request = request(LOCAL, "POST /a?since=2026-01-01+08%3A00&x=%zz%", &["HOST: h"], "\u{feff}[1]");
-        assert_eq!((request.path.as_str(), request.header("host")), ("/a", Some("h")));
-        assert_eq!(request.parameters().map(|(_, value)| value).collect::<Vec<_>>(), ["2026-01-01 08:00", "%zz%"]);
-        assert_eq!(request.json::<Vec<u8>>().unwrap(), [1]);
-    }
-
-    #[test]
-    fn an_absolute_target_and_an_expectation_are_understood() {
-        let mut stream = connection("POST http://h:1/a?b HTTP/1.1\r\nExpect: 100-continue\r\n\r\n".into());
-        assert_eq!(Request::read(&mut stream, LOCAL).unwrap().unwrap().path, "/a");
-        assert!(stream.get_ref().ends_with(b"HTTP/1.1 100 Continue\r\n\r\n"));
-    }
-
-    #[test]
-    fn requests_beyond_the_limits_are_refused() {
-        for (rest, status) in [
-            (format!("A: {}", "a".repeat(HEAD_MAX)), 431),
-            ("Content-Length: 99999999999\r\n\r\n".into(), 413),
-            ("Content-Length: -1\r\n\r\n".into(), 400),
-            ("Content-Length: 0\r\ncontent-length: 9\r\n\r\n".into(), 400),
-            ("Transfer-Encoding: chunked\r\n\r\n".into(), 411),
-            ("\0\r\n\r\n".into(), 400),
-        ] {
-            let text = format!("POST / HTTP/1.1\r\n{rest}");
-            assert_eq!(Request::read(&mut connection(text), LOCAL).unwrap().unwrap_err().status, status);
-        }
+        Request::read(&mut std::io::Cursor::new(text.into_bytes()), peer, &LIMITS).unwrap().unwrap()
     }
 }

@@ -9,14 +9,12 @@ mod api;
 mod commands;
 mod history;
 mod http;
-mod listener;
 mod observer;
 mod routes;
-mod tls;
 pub mod tokens;
 
 pub use history::Measurement;
-pub use tls::Tls;
+pub use http_server::Tls;
 
 use access::{Access, Readers};
 use anyhow::{Context, Result};
@@ -96,7 +94,7 @@ impl Dashboard {
         });
         let (sampled, served) = (site.clone(), site.clone());
         std::thread::Builder::new().name("history".into()).spawn(move || sampled.observer.record_history())?;
-        let serve = move || listener::serve(&socket, tls.as_ref(), &|request| served.respond(request));
+        let serve = move || http::serve(socket, tls, |request| served.respond(request));
         std::thread::Builder::new().name("http".into()).spawn(serve)?;
         Ok(Dashboard { scheme, address, site })
     }

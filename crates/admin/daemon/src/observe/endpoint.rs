@@ -2,20 +2,20 @@
 //! buffer, and the event loop renders at most ten pages per second.
 
 use anyhow::{Context, Result};
+use http_server::{Failure, Limits, Request, Response, Server};
 use input::address::PortRange;
 use net::Stop;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::str::FromStr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use terminal::prometheus;
 
 /// Time limit for each of reading the request, rendering the page and sending the response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum delay between requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-const REQUEST_MAX: usize = 8192;
+const LIMITS: Limits = Limits { head_bytes: 8192, body_bytes: 0, transfer: TIMEOUT, linger: Duration::ZERO };
 
 /// `ADDR:PORT`, or a range `ADDR:FIRST-LAST` from which each process on a host takes the first free port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,13 +53,9 @@ impl Endpoint {
             waker.wake();
             receiver.recv_timeout(TIMEOUT).ok()
         };
-        std::thread::Builder::new().name("metrics".into()).spawn(move || {
-            for stream in listener.incoming() {
-                // Slow or disconnected clients get no response.
-                let _ = stream.and_then(|s| serve(s, &page));
-                std::thread::sleep(REQUEST_INTERVAL);
-            }
-        })?;
+        let handler = move |request: Result<&Request, Failure>| answer(request, &page);
+        let server = Server { socket: listener, tls: None, limits: LIMITS, headers: "", handler };
+        std::thread::Builder::new().name("metrics".into()).spawn(move || server.serve_serially(REQUEST_INTERVAL))?;
         Ok(Endpoint { address, requests })
     }
     /// Renders the page if a request is waiting for it.
@@ -71,25 +67,15 @@ impl Endpoint {
     }
 }
 
-fn serve(mut stream: TcpStream, page: impl Fn() -> Option<String>) -> io::Result<()> {
-    let (started, mut request, mut length) = (Instant::now(), [0; REQUEST_MAX], 0);
-    while !request[..length].ends_with(b"\r\n\r\n") {
-        // Both limits end the loop: a zero timeout is an error, and a read into a full buffer returns 0.
-        stream.set_read_timeout(Some(TIMEOUT.saturating_sub(started.elapsed())))?;
-        match stream.read(&mut request[length..])? {
-            0 => return Ok(()),
-            n => length += n,
-        }
-    }
-    let (status, body) = match request.strip_prefix(b"GET /metrics") {
-        Some([b' ' | b'?', ..]) => match page() {
-            Some(page) => ("200 OK", page),
-            None => ("503 Service Unavailable", "the process is not responding; check its log\n".into()),
+fn answer(request: Result<&Request, Failure>, page: impl Fn() -> Option<String>) -> Option<Response> {
+    let (status, body) = match request {
+        Ok(request) if request.method == "GET" && request.path == "/metrics" => match page() {
+            Some(page) => (200, page),
+            None => (503, "the process is not responding; check its log\n".into()),
         },
-        _ => ("404 Not Found", "not found; use GET /metrics\n".into()),
+        // A client that exceeds the limit on headers is disconnected.
+        Err(Failure { status: 431, .. }) => return None,
+        _ => (404, "not found; use GET /metrics\n".into()),
     };
-    let (kind, length) = (prometheus::CONTENT_TYPE, body.len());
-    let head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close");
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+    Some(Response::new(status, prometheus::CONTENT_TYPE, body))
 }
