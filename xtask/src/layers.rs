@@ -36,6 +36,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("diagnostics", "connect daemon terminal"),
     ("iscsi-cluster", "agentd connect iscsi terminal"),
     ("ha-control", "cib connect"),
+    ("meta-recovery", "connect daemon host-setup terminal transfer"),
     ("daemon", "connect gateway terminal http-server"),
     ("dashboard", "http-server"),
     ("overview", "connect dashboard ha-cli terminal"),

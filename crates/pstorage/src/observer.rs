@@ -16,6 +16,18 @@ pub struct Terminal {
     stop: Mutex<Option<SignalFlag>>,
 }
 
+impl Terminal {
+    /// Hides the progress bar if `is_quiet` is set.
+    pub fn quiet(self, is_quiet: bool) -> Terminal {
+        Terminal { is_quiet, ..self }
+    }
+
+    /// Confirms every step without a prompt if `assumes_yes` is set.
+    pub fn assuming_yes(self, assumes_yes: bool) -> Terminal {
+        Terminal { assumes_yes, ..self }
+    }
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,6 +7,7 @@ mod metrics;
 pub mod nodes;
 mod page;
 pub mod resources;
+pub mod restore;
 pub mod risks;
 pub mod servers;
 mod source;

@@ -1,15 +1,12 @@
 //! `metadata`: backups of the metadata, and recovery from disasters.
 
 mod backup;
-mod backup_file;
 mod files;
 mod rebuild;
 mod restore;
-mod volumes;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Back up the metadata, and recover from lost metadata servers or lost chunks.
@@ -53,12 +50,4 @@ pub fn metadata(at: &ClusterSpec, a: &Metadata) -> Result<ExitCode> {
         Command::AcceptLoss(a) => files::accept_loss(at, a),
     };
     done.map(|()| ExitCode::SUCCESS)
-}
-
-/// Renames a directory to an unused name that consists of `prefix` and the time, and returns its new path.
-fn set_aside(dir: &Path, prefix: &str) -> Result<PathBuf> {
-    let mut names = (connect::keys::unix_time()..).map(|time| dir.with_file_name(format!("{prefix}-{time}")));
-    let kept = names.find(|path| !path.exists()).unwrap_or_default();
-    std::fs::rename(dir, &kept).with_context(|| format!("failed to move `{}` aside", dir.display()))?;
-    Ok(kept)
 }

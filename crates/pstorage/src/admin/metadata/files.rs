@@ -1,20 +1,15 @@
 //! `metadata report`, `metadata lost` and `metadata accept-loss`: the files that a disaster has affected.
 
-use anyhow::{Context, Result, bail, ensure};
+use crate::observer::Terminal;
+use anyhow::{Result, bail};
 use connect::cluster::ClusterSpec;
-use connect::leader::{self, Leader, POLL_INTERVAL};
-use connect::link::Link;
+use meta_recovery::files::{self, Accepted, RestoreReport, Selection};
 use overview::metadata::{describe, file_json};
 use serde_json::{Value, json};
 use std::process::ExitCode;
-use std::time::Duration;
 use terminal::exit::UNHEALTHY;
 use terminal::units;
-use types::InodeId;
-use wire::admin::{AffectedFile, FileProblem, Reply, Request};
-
-/// The number of files in one request to accept a loss.
-const FILES_PER_REQUEST: usize = 1024;
+use wire::admin::{AffectedFile, FileProblem};
 
 #[derive(clap::Args)]
 pub struct List {
@@ -62,18 +57,6 @@ fn explanation(problem: FileProblem) -> (&'static str, &'static str) {
     }
 }
 
-fn list(leader: &mut Leader, request: impl Fn(InodeId) -> Request) -> Result<Vec<AffectedFile>> {
-    let (mut all, mut next) = (Vec::new(), Some(InodeId::NONE));
-    while let Some(after) = next {
-        let Reply::Page(page) = leader.request(&request(after))? else {
-            bail!("unexpected reply from the cluster: expected a list of files")
-        };
-        all.extend(page.files);
-        next = page.next;
-    }
-    Ok(all)
-}
-
 fn print_files(files: &[AffectedFile]) {
     files.iter().for_each(|file| println!("{:<11} {}", explanation(file.problem).0, describe(file)));
     let problems: std::collections::BTreeSet<FileProblem> = files.iter().map(|file| file.problem).collect();
@@ -84,15 +67,9 @@ fn print_files(files: &[AffectedFile]) {
 }
 
 pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
-    leader::require_server_key(at.name()?)?;
-    let mut leader = Leader::open(at)?;
-    let restore = leader.status(&Request::Status)?.restore;
-    ensure!(
-        restore.as_ref().is_none_or(|r| r.is_finished),
-        "the restore has not finished, so the report is incomplete; `pstorage status` shows what it waits for"
-    );
-    let (files, as_of) = (list(&mut leader, |after| Request::RestoreReport { after })?, restore.map(|r| r.as_of));
-    let volumes = if as_of.is_some() { super::volumes::findings(at, &mut leader)? } else { Vec::new() };
+    let mut leader = files::open(at)?;
+    let RestoreReport { as_of, files } = files::restore_report(&mut leader)?;
+    let volumes = if as_of.is_some() { overview::restore::findings(at, &mut leader)? } else { Vec::new() };
     if a.json {
         let files: Value = files.iter().map(file_json).collect();
         println!("{}", json!({ "restored_as_of": as_of, "files": files, "volumes": volumes }));
@@ -116,8 +93,7 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
 }
 
 pub fn lost(at: &ClusterSpec, a: &List) -> Result<ExitCode> {
-    leader::require_server_key(at.name()?)?;
-    let files = list(&mut Leader::open(at)?, |after| Request::UnreadableFiles { after })?;
+    let files = files::unreadable(&mut files::open(at)?)?;
     match (a.json, files.is_empty()) {
         (true, _) => println!("{}", json!({ "files": files.iter().map(file_json).collect::<Value>() })),
         (false, true) => println!("No file has a lost or offline chunk."),
@@ -127,26 +103,12 @@ pub fn lost(at: &ClusterSpec, a: &List) -> Result<ExitCode> {
 }
 
 pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
-    leader::require_server_key(at.name()?)?;
-    let mut leader = Leader::open(at)?;
-    // An empty request checks the feature level and the state of the cluster.
-    accept(&mut leader, &[], a.zeros)?;
-    let files = select(at, a, list(&mut leader, |after| Request::UnreadableFiles { after })?)?;
-    terminal::confirm::confirm(
-        &format!("Accept the loss of data in {} files?", files.len()),
-        a.yes || files.is_empty(),
-    )?;
-    let mut left = Vec::new();
-    for batch in files.chunks(FILES_PER_REQUEST) {
-        let still_lost = accept(&mut leader, batch, a.zeros)?;
-        left.extend(batch.iter().filter(|file| still_lost.contains(&file.ino)));
-    }
+    let selection = if a.all { Selection::All } else { Selection::Paths(&a.paths) };
+    let Accepted { readable, lost: left } =
+        files::accept_loss(at, selection, a.zeros, &Terminal::default().assuming_yes(a.yes))?;
     match a.json {
-        true => println!(
-            "{}",
-            json!({ "readable": files.len() - left.len(), "lost": left.iter().map(|f| file_json(f)).collect::<Value>() })
-        ),
-        false => println!("{} files are readable again. `metadata report` lists them.", files.len() - left.len()),
+        true => println!("{}", json!({ "readable": readable, "lost": left.iter().map(file_json).collect::<Value>() })),
+        false => println!("{readable} files are readable again. `metadata report` lists them."),
     }
     if let Some(first) = left.first() {
         bail!(
@@ -156,45 +118,4 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Returns the files with lost chunks that the arguments name.
-fn select(at: &ClusterSpec, a: &AcceptLoss, unreadable: Vec<AffectedFile>) -> Result<Vec<AffectedFile>> {
-    if a.all {
-        return Ok(unreadable.into_iter().filter(|file| file.problem == FileProblem::Lost).collect());
-    }
-    let mut link = Link::open(at, Duration::from_secs(10))?;
-    let mut find = |path: &String| {
-        let ino = crate::files::fs::path::resolve(&mut link, path)
-            .context("give a path inside the cluster, not on a mount")?
-            .0
-            .ino;
-        match unreadable.iter().find(|file| file.ino == ino) {
-            Some(file) if file.problem == FileProblem::Lost => Ok(file.clone()),
-            Some(_) => bail!(
-                "`{path}` is waiting for its chunk servers; start them, or give them up with `pstorage rm-cs --force ID`"
-            ),
-            None => bail!("`{path}` has no lost chunks; `pstorage metadata lost` lists the files that do"),
-        }
-    };
-    a.paths.iter().map(&mut find).collect()
-}
-
-const ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
-
-/// Returns the files that still have lost chunks afterwards.
-fn accept(leader: &mut Leader, files: &[AffectedFile], allow_zeros: bool) -> Result<Vec<InodeId>> {
-    let request = Request::AcceptLoss { files: files.iter().map(|file| file.ino).collect(), allow_zeros };
-    let started = std::time::Instant::now();
-    loop {
-        match leader.request(&request)? {
-            Reply::Pending if started.elapsed() > ACCEPT_TIMEOUT => bail!(
-                "timed out waiting for the chunk servers to list their replicas; see `pstorage status`, then run the \
-                 command again"
-            ),
-            Reply::Pending => std::thread::sleep(POLL_INTERVAL),
-            Reply::Files(left) => return Ok(left.iter().map(|file| file.ino).collect()),
-            _ => bail!("unexpected reply from the cluster: expected a list of files"),
-        }
-    }
 }

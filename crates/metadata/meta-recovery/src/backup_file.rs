@@ -1,6 +1,7 @@
 //! Backup files. A backup has the format of a Raft snapshot file, so a server's own snapshot can serve as one.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use connect::observer::{Observer, Progress};
 use consensus::{Identity, LogError, SNAPSHOT_DATA_OFFSET, SnapshotInfo};
 use meta_state::{SnapshotLoader, State};
 use std::fs::{self, File};
@@ -29,13 +30,13 @@ pub fn decode_header(block: &[u8]) -> Result<(Identity, SnapshotInfo)> {
 }
 
 /// Reads a backup and verifies its checksums.
-pub fn read(path: &Path) -> Result<Contents> {
+pub fn read(path: &Path, observer: &dyn Observer) -> Result<Contents> {
     let read = || {
         let (mut file, mut buffer) = (File::open(path)?, Vec::new());
         (&mut file).take(SNAPSHOT_DATA_OFFSET).read_to_end(&mut buffer)?;
         buffer.resize(SNAPSHOT_DATA_OFFSET as usize, 0);
         let (origin, info) = decode_header(&buffer)?;
-        let bar = crate::files::fs::progress::bar(false, info.len, "reading");
+        let progress = Progress::start(observer, "reading", info.len);
         let (mut data, mut loader, mut crc) = (file.take(info.len), SnapshotLoader::default(), 0);
         while data.limit() > 0 {
             buffer.clear();
@@ -44,9 +45,9 @@ pub fn read(path: &Path) -> Result<Contents> {
             }
             crc = checksum::crc32c_append(crc, &buffer);
             loader.feed(&buffer);
-            bar.inc(buffer.len() as u64);
+            progress.set_position(info.len - data.limit());
         }
-        bar.finish_and_clear();
+        drop(progress);
         ensure!(crc == info.crc, "its data does not match its checksum; use another backup");
         Ok(Contents { origin, info, state: loader.finish()? })
     };

@@ -1,5 +1,6 @@
 //! The part of `metadata report` on volumes, snapshots and clones.
 
+use crate::stores::Stores;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::leader::Leader;
@@ -7,7 +8,6 @@ use connect::link::Link;
 use connect::snapshots::registry::{self, Report};
 use connect::snapshots::restore::Losses;
 use csnap_store::StoreId;
-use overview::stores::Stores;
 use wire::volume::{RestoreFault, StoreFindings};
 
 /// What a restore has done to a volume, or to a snapshot store without one.
