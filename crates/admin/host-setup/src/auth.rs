@@ -1,10 +1,10 @@
 //! Authenticates this host to a password-protected cluster, changes the password, and revokes hosts.
 
-use crate::{OnWarning, Warning};
 use anyhow::{Result, anyhow, bail};
 use connect::cluster::{ClusterSpec, client_address, parse_bootstrap};
 use connect::leader::Leader;
 use connect::link::Link;
+use connect::observer::Observer;
 use connect::probe::ProbeIdentity;
 use connect::{find, keys, known};
 use net::{BlockingConnection, ConnectionError};
@@ -116,7 +116,7 @@ struct KeyRequest<'a> {
     role: Role,
     is_interactive: bool,
     read_password: &'a dyn Fn() -> Result<Vec<u8>>,
-    warn: OnWarning<'a>,
+    observer: &'a dyn Observer,
     /// The password, once the user has entered it.
     password: Option<Vec<u8>>,
 }
@@ -141,7 +141,7 @@ impl KeyRequest<'_> {
                     Err(EnrolFailure::Clock(why))
                 }
                 warning => {
-                    warning.into_iter().for_each(|why| (self.warn)(Warning::ClockDifference(why)));
+                    warning.inspect(|why| self.observer.warn(why));
                     Ok(key)
                 }
             },
@@ -201,7 +201,7 @@ pub fn authenticate(
     at: &ClusterSpec,
     a: &KeyOptions,
     read_password: &dyn Fn() -> Result<Vec<u8>>,
-    warn: OnWarning<'_>,
+    observer: &dyn Observer,
 ) -> Result<PathBuf> {
     let name = at.name()?;
     let role = if a.client_only { Role::Client } else { Role::Server };
@@ -222,7 +222,7 @@ pub fn authenticate(
     let addresses: Vec<_> = std::iter::once(asked).chain(others.into_iter().filter(|o| *o != asked)).collect();
     let host = a.host.clone();
     let mut request =
-        KeyRequest { name, host, role, is_interactive: a.is_interactive, read_password, warn, password: None };
+        KeyRequest { name, host, role, is_interactive: a.is_interactive, read_password, observer, password: None };
     let key = request.try_servers(&addresses)?;
     let path = keys::write(name, &key)?;
     // Cache the cluster's addresses, so that later commands do not need -b.
@@ -254,7 +254,7 @@ pub fn is_password(at: &ClusterSpec, password: &[u8]) -> Result<bool> {
 pub fn change_password(
     at: &ClusterSpec,
     read_password: impl FnOnce() -> Result<Vec<u8>>,
-    warn: OnWarning<'_>,
+    observer: &dyn Observer,
 ) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, REPLY_TIMEOUT)?;
@@ -295,7 +295,8 @@ pub fn change_password(
     while link.is_changing_password() {
         if !notified && started.elapsed() > Duration::from_nanos(2 * change::MIN_DURATION.0) {
             notified = true;
-            warn(Warning::WaitingForNewKeys);
+            observer
+                .note("the password was changed; waiting up to a minute for the remaining hosts to receive new keys");
         }
         if started.elapsed() > Duration::from_nanos(change::MAX_DURATION.0) + PASSWORD_CHANGE_TIMEOUT {
             bail!(

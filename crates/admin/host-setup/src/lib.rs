@@ -4,14 +4,14 @@
 //! This adds a chunk server to a cluster without a password, and starts it:
 //!
 //! ```no_run
-//! use connect::cluster::ClusterSpec;
+//! use connect::{cluster::ClusterSpec, observer::Unattended};
 //! use daemon::registry::Kind;
 //! use host_setup::cs::{self, CsOptions};
 //! use host_setup::service::{self, Verb};
 //!
 //! let options = CsOptions::new("/disk1/cs".into());
 //! let created = cs::create(&ClusterSpec::named("mycl"), &options)?;
-//! service::register(Kind::Cs, "mycl", created.id.0, &options.repository, &|warning| eprintln!("{warning}"))?;
+//! service::register(Kind::Cs, "mycl", created.id.0, &options.repository, &Unattended)?;
 //! let servers = service::select(Kind::Cs, Some("/disk1/cs"))?;
 //! servers.control(Verb::Start, "/usr/bin/pstorage".as_ref(), |server, change| println!("{server}: {change:?}"))?;
 //! # Ok::<(), anyhow::Error>(())
@@ -26,6 +26,3 @@ pub mod discover;
 pub mod mds;
 pub mod service;
 pub mod ssd;
-mod warning;
-
-pub use warning::{OnWarning, Warning};

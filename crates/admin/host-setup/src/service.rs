@@ -9,8 +9,8 @@ mod systemd;
 pub use state::{Fault, Server};
 pub use systemd::generate;
 
-use crate::OnWarning;
 use anyhow::{Context, Result, bail};
+use connect::observer::Observer;
 use daemon::journal;
 use daemon::registry::{self, Entry, Kind};
 use daemon::repo::{self, CsRepo, MdsRepo};
@@ -134,7 +134,7 @@ pub fn identify(kind: Kind, dir: &Path) -> Result<(String, u32)> {
 }
 
 /// Stops starting the server of a repository, and returns the path under which it was registered. Its data is kept.
-pub fn unregister(dir: &Path, warn: OnWarning<'_>) -> Result<PathBuf> {
+pub fn unregister(dir: &Path, observer: &dyn Observer) -> Result<PathBuf> {
     let all = registry::read()?;
     let dir = registry_path(dir, &all)?;
     if let Some(pid) = Server::examine(all.into_iter().filter(|e| e.repository == dir)).iter().find_map(Server::pid) {
@@ -146,26 +146,26 @@ pub fn unregister(dir: &Path, warn: OnWarning<'_>) -> Result<PathBuf> {
             dir.display()
         );
     }
-    systemd::daemon_reload(warn);
+    systemd::daemon_reload(observer);
     Ok(dir)
 }
 
 /// Registers a server on this host and returns the command that starts it.
-pub fn register(kind: Kind, cluster: &str, id: u32, dir: &Path, warn: OnWarning<'_>) -> Result<String> {
+pub fn register(kind: Kind, cluster: &str, id: u32, dir: &Path, observer: &dyn Observer) -> Result<String> {
     let repository = dir.canonicalize().with_context(|| format!("`{}`", dir.display()))?;
     let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
     registry::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::external_dirs(dir) })?;
-    systemd::daemon_reload(warn);
+    systemd::daemon_reload(observer);
     let packaged = rustix::process::geteuid().is_root() && direct::init_script(kind).exists();
     Ok(if packaged { format!("service {} start", kind.service()) } else { direct })
 }
 
 /// Updates the registry with the current journal directories of the repository `dir`, if it is registered.
-pub(crate) fn update_journal_dirs(dir: &Path, warn: OnWarning<'_>) -> Result<()> {
+pub(crate) fn update_journal_dirs(dir: &Path, observer: &dyn Observer) -> Result<()> {
     let journals = journal::external_dirs(dir);
     if let Some(e) = registry::read()?.into_iter().find(|e| e.repository == dir && e.journals != journals) {
         registry::add(Entry { journals, ..e })?;
-        systemd::daemon_reload(warn);
+        systemd::daemon_reload(observer);
     }
     Ok(())
 }

@@ -3,13 +3,14 @@
 use crate::acl::GroupPermissions;
 use crate::partial_upload::{ATTRIBUTE, PREFIX};
 use crate::path;
+use crate::progress::{Meter, Summary};
 use crate::source::Source;
 use crate::target::{Destination, SourceEntry, is_within, resolve_destination, resolve_source};
 use crate::uploader::{Content, NewFile, Uploader};
-use crate::{Observer, Summary};
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
 use connect::link::Link;
+use connect::observer::Observer;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 use types::InodeId;
@@ -46,7 +47,7 @@ pub fn copy(
 ) -> Result<Summary> {
     let started = Instant::now();
     let mut c = Copy {
-        to: Uploader::new(link, observer),
+        to: Uploader::new(link, Meter::new(observer, "cp")),
         archive: how.archive,
         first: BTreeMap::new(),
         links: vec![],
@@ -226,7 +227,7 @@ impl Copy<'_> {
         }
         let what = self.content_of(&attr, body).with_context(|| format!("`{show}`"))?;
         let xattrs = self.read_xattrs(attr.ino).with_context(|| format!("`{show}`"))?;
-        self.to.observer.add_total(attr.size);
+        self.to.meter.add_total(attr.size);
         let (new, atime) = (new_inode(&attr), self.archive.then_some(attr.atime));
         self.to.begin(NewFile { display_path: show, parent, name, new, atime, xattrs, layout: None, content: what })
     }

@@ -4,10 +4,11 @@ use crate::acl::GroupPermissions;
 use crate::partial_download::{PartialFile, PartialTree, Version};
 use crate::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
 use crate::path;
-use crate::{Observer, Summary, Warning};
+use crate::progress::{Meter, Summary};
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientOp};
 use connect::link::Link;
+use connect::observer::Observer;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
@@ -59,7 +60,7 @@ struct Get<'a> {
     /// For files with several hard links: the first local path. The remaining links are queued in `links`.
     linked: BTreeMap<InodeId, PathBuf>,
     links: Vec<(InodeId, PathBuf)>,
-    observer: &'a dyn Observer,
+    meter: Meter<'a>,
     root: bool,
     files: u64,
     directories: u64,
@@ -88,7 +89,8 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &GetOptions, obser
         Some(own) if target.is_dir() && !how.exact && tree.is_none() => target.join(OsStr::from_bytes(&own)),
         _ => target.to_path_buf(),
     };
-    observer.add_total(attr.size);
+    let meter = Meter::new(observer, "get");
+    meter.add_total(attr.size);
     let mut g = Get {
         link,
         resume: how.resume,
@@ -97,7 +99,7 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &GetOptions, obser
         next_job: 1,
         linked: BTreeMap::new(),
         links: vec![],
-        observer,
+        meter,
         root: rustix::process::geteuid().is_root(),
         files: 0,
         directories: 0,
@@ -144,7 +146,7 @@ impl Get<'_> {
                         todo.push_back((groups.restrict(e.attr), to));
                     } else if !e.name.starts_with(PREFIX) {
                         let attr = groups.restrict(self.current_attr(e)?);
-                        self.observer.add_total(attr.size);
+                        self.meter.add_total(attr.size);
                         self.drain(MAX_FILES_IN_FLIGHT)?;
                         self.get_entry(attr, to)?;
                     }
@@ -181,7 +183,7 @@ impl Get<'_> {
             FileKind::Symlink => self.get_symlink(&attr, &to),
             FileKind::File => self.get_file(attr, to),
             other => {
-                self.observer.warn(Warning::NotDownloaded(to.display().to_string(), other));
+                self.meter.observer.note(&format!("skipping `{}`: unsupported file type {other:?}", to.display()));
                 self.linked.remove(&attr.ino);
                 Ok(())
             }
@@ -203,16 +205,16 @@ impl Get<'_> {
         if self.resume && is_downloaded(&to, &attr) {
             self.skipped += 1;
             self.resumed_bytes += attr.size;
-            self.observer.advance(attr.size);
+            self.meter.advance(attr.size);
             return self.apply_attr(&attr, &to);
         }
         if to.is_dir() {
             bail!("cannot overwrite local directory `{}` with a file", to.display());
         }
         let recorded = (attr.size >= MIN_RESUMABLE_SIZE).then(|| Version::of(self.link.cluster, &attr));
-        let (part, from) = PartialFile::open(&to, attr.size, recorded, self.resume, self.observer)?;
+        let (part, from) = PartialFile::open(&to, attr.size, recorded, self.resume, self.meter.observer)?;
         self.resumed_bytes += from;
-        self.observer.advance(from);
+        self.meter.advance(from);
         let id = self.next_job;
         self.next_job += 1;
         let mut job = Job { attr, path: to, part, from, next: from, in_flight: BTreeMap::new() };
@@ -263,7 +265,7 @@ impl Get<'_> {
                     ClientAnswer::Data(data) => {
                         write_sparse(&job.part.file, at, &data).with_context(|| format!("failed to write `{show}`"))?;
                         self.bytes += data.len() as u64;
-                        self.observer.advance(data.len() as u64);
+                        self.meter.advance(data.len() as u64);
                     }
                     other => bail!("failed to read `{show}`: unexpected reply {other:?}"),
                 }

@@ -2,21 +2,21 @@
 //! [`usage`]. Every function takes an open [`Link`](connect::link::Link).
 //!
 //! ```no_run
-//! use connect::{cluster::ClusterSpec, link::Link};
+//! use connect::{cluster::ClusterSpec, link::Link, observer::Unattended};
 //! use std::time::Duration;
-//! use transfer::{GetOptions, PutOptions, Silent};
+//! use transfer::{GetOptions, PutOptions};
 //!
 //! let mut link = Link::open(&ClusterSpec::named("mycl"), Duration::from_secs(20))?;
 //! let options = PutOptions { recursive: true, resume: true, ..PutOptions::default() };
-//! let summary = transfer::put(&mut link, "/usr/share/doc".as_ref(), "/doc", &options, &Silent)?;
+//! let summary = transfer::put(&mut link, "/usr/share/doc".as_ref(), "/doc", &options, &Unattended)?;
 //! println!("uploaded {} files", summary.files);
-//! transfer::get(&mut link, "/doc/bash/README", "/tmp".as_ref(), &GetOptions::default(), &Silent)?;
+//! transfer::get(&mut link, "/doc/bash/README", "/tmp".as_ref(), &GetOptions::default(), &Unattended)?;
 //! link.close()?;
 //! # Ok::<(), anyhow::Error>(())
 //! ```
 //!
 //! A file gets its final name only once it is complete, so an interrupted transfer leaves the previous file or none.
-//! Implement [`Observer`] to receive progress and warnings.
+//! Implement [`Observer`](connect::observer::Observer) to receive progress and notes on skipped files.
 #![forbid(unsafe_code)]
 
 mod acl;
@@ -24,10 +24,10 @@ mod copy;
 mod entries;
 mod get;
 mod list_partial;
-mod observer;
 mod partial_download;
 mod partial_upload;
 pub mod path;
+mod progress;
 mod put;
 mod rename;
 mod source;
@@ -39,8 +39,8 @@ pub use copy::{CopyOptions, copy};
 pub use entries::{list, mkdir, remove};
 pub use get::{GetOptions, get, read};
 pub use list_partial::{PartialUpload, partial_uploads};
-pub use observer::{Observer, Silent, Summary, Warning};
 pub use partial_upload::{Identity, Record};
+pub use progress::Summary;
 pub use put::{PutOptions, put};
 pub use rename::{RenameOptions, Renamed, rename};
 

@@ -2,8 +2,8 @@
 //! how much of it a resumed download can trust.
 
 use crate::partial_upload::hash;
-use crate::{Observer, Warning};
 use anyhow::{Context, Result, bail};
+use connect::observer::Observer;
 use host::boot::BootId;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -114,7 +114,10 @@ impl PartialFile {
         if let (Some(now), true) = (&recorded, resume) {
             match State::read(&state_path).map(|s| s.resume_offset(now, &boot)) {
                 Some(Some(upto)) => from = upto.min(here),
-                Some(None) => observer.warn(Warning::DownloadRestarted(target.display().to_string())),
+                Some(None) => observer.note(&format!(
+                    "`{}` has changed since the partial download; restarting from the beginning",
+                    target.display()
+                )),
                 None => {}
             }
         }
@@ -208,7 +211,7 @@ impl Drop for PartialFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Silent;
+    use connect::observer::Unattended;
 
     fn version() -> Version {
         Version { cluster: "7".into(), inode: 5, generation: 1, size: 100 << 20, mtime: 3, ctime: 4, truncations: 0 }
@@ -244,10 +247,10 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let target = dir.join("file");
         std::fs::write(&target, "old").unwrap();
-        let open = |v: Version, resume| PartialFile::open(&target, v.size, Some(v), resume, &Silent).unwrap();
+        let open = |v: Version, resume| PartialFile::open(&target, v.size, Some(v), resume, &Unattended).unwrap();
         let (mut p, from) = open(version(), true);
         assert_eq!(from, 0);
-        assert!(PartialFile::open(&target, 9, None, true, &Silent).is_err(), "another download holds the lock");
+        assert!(PartialFile::open(&target, 9, None, true, &Unattended).is_err(), "another download holds the lock");
         p.file.write_all_at(&[7; 100], 0).unwrap();
         p.file.write_all_at(&[7; 100], 90 << 20).unwrap();
         p.record_progress(70 << 20).unwrap();

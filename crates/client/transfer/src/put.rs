@@ -2,12 +2,13 @@
 
 use crate::partial_upload::{self, Identity, Record, Resumability, mtime};
 use crate::path;
+use crate::progress::{Meter, Summary};
 use crate::source::Source;
 use crate::uploader::{Content, Leftover, NewFile, Uploader};
-use crate::{Observer, Summary, Warning};
 use anyhow::{Context, Result, anyhow, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
 use connect::link::Link;
+use connect::observer::Observer;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, Metadata};
 use std::os::unix::ffi::OsStrExt;
@@ -90,7 +91,7 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &PutOptions, obser
         None => None,
     };
     let mut p = Put {
-        to: Uploader::new(link, observer),
+        to: Uploader::new(link, Meter::new(observer, "put")),
         layout,
         resume: how.resume,
         inos: BTreeMap::new(),
@@ -103,10 +104,10 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &PutOptions, obser
     };
     if meta.is_dir() {
         let plan = plan(source)?;
-        observer.add_total(plan.bytes);
+        p.to.meter.add_total(plan.bytes);
         p.put_tree(parent, &name, &meta, plan)?;
     } else {
-        observer.add_total(meta.len());
+        p.to.meter.add_total(meta.len());
         p.begin(source.to_path_buf(), p.absolute.clone(), parent, name, meta)?;
         p.to.flush()?;
     }
@@ -302,7 +303,7 @@ impl Put<'_> {
             if self.resume && self.is_uploaded(parent, &name, &meta)? {
                 self.skipped += 1;
                 self.resumed_bytes += meta.len();
-                self.to.observer.advance(meta.len());
+                self.to.meter.advance(meta.len());
                 return Ok(());
             }
             let f = File::open(&source).with_context(|| format!("failed to open `{show}`"))?;
@@ -320,7 +321,7 @@ impl Put<'_> {
                 Content::Data { source: Source::Local(f), size, record }
             }
         } else if kind.is_fifo() || kind.is_socket() || kind.is_block_device() || kind.is_char_device() {
-            self.to.observer.warn(Warning::NotUploaded(show));
+            self.to.meter.observer.note(&format!("skipping special file `{show}`"));
             return Ok(());
         } else {
             bail!("cannot copy `{show}`: unsupported file type");
@@ -380,7 +381,10 @@ impl Put<'_> {
             match r.resumability(of) {
                 Resumability::Foreign => {}
                 Resumability::Changed => {
-                    self.to.observer.warn(Warning::UploadRestarted(of.source.clone()));
+                    self.to.meter.observer.note(&format!(
+                        "`{}` has changed since the partial upload; restarting from the beginning",
+                        of.source
+                    ));
                     path::unlink(link, parent, e.name)?;
                 }
                 Resumability::From(upto) if best.as_ref().is_none_or(|b| b.record.upto < upto) => {

@@ -3,9 +3,9 @@
 //! Many files are in flight at once, each as a small state machine driven by replies. A file gets its final name only
 //! after it is complete and flushed.
 
-use crate::Observer;
 use crate::partial_upload::{self, Record};
 use crate::path;
+use crate::progress::Meter;
 use crate::source::{self, Source};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -143,7 +143,7 @@ impl Job {
 /// Drives all files that are being written into the cluster.
 pub struct Uploader<'a> {
     pub link: &'a mut Link,
-    pub observer: &'a dyn Observer,
+    pub meter: Meter<'a>,
     jobs: BTreeMap<u64, Job>,
     tickets: BTreeMap<u64, (u64, Request)>,
     next: u64,
@@ -161,10 +161,10 @@ pub struct Uploader<'a> {
 }
 
 impl<'a> Uploader<'a> {
-    pub fn new(link: &'a mut Link, observer: &'a dyn Observer) -> Uploader<'a> {
+    pub fn new(link: &'a mut Link, meter: Meter<'a>) -> Uploader<'a> {
         Uploader {
             link,
-            observer,
+            meter,
             jobs: BTreeMap::new(),
             tickets: BTreeMap::new(),
             next: 1,
@@ -209,7 +209,7 @@ impl<'a> Uploader<'a> {
             *record = Some(left.record);
         }
         let id = self.next_id();
-        self.observer.advance(job.recorded);
+        self.meter.advance(job.recorded);
         if self.start_transfer(id, &mut job)? {
             self.jobs.insert(id, job);
         }
@@ -384,7 +384,7 @@ impl<'a> Uploader<'a> {
         self.advance(id, job)
     }
     fn write(&mut self, id: u64, job: &mut Job, at: u64, data: Bytes) {
-        self.observer.advance(data.len() as u64);
+        self.meter.advance(data.len() as u64);
         self.bytes += data.len() as u64;
         self.submit(id, Request::Write(at), ClientOp::Write { ino: job.ino, offset: at, data, buffered: false });
     }
@@ -527,7 +527,7 @@ impl<'a> Uploader<'a> {
                 if job.is_data() {
                     return self.start_transfer(id, job);
                 }
-                self.observer.advance(job.size());
+                self.meter.advance(job.size());
                 self.bytes += job.size();
                 self.set_attributes(id, job)
             }

@@ -1,6 +1,6 @@
 //! `auth-node`, and the prompts for passwords.
 
-use super::warn;
+use crate::observer::Terminal;
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
 use host_setup::auth::{self, KeyOptions};
@@ -51,7 +51,7 @@ fn authenticate(at: &ClusterSpec, name: &str, a: &AuthNode) -> Result<()> {
     let host = a.host.clone().unwrap_or_else(connect::host_name);
     let options = KeyOptions { host, client_only: a.client_only, is_interactive: !a.stdin };
     let password = || read_password(a.stdin, &format!("Password for cluster {name}"), false);
-    let path = auth::authenticate(at, &options, &password, &warn)?;
+    let path = auth::authenticate(at, &options, &password, &Terminal::default())?;
     let (host, may) = (options.host, if a.client_only { "mount" } else { "run servers and mount" });
     println!(
         "Host {host} is authenticated and can {may} in cluster `{name}`. Its key is in {}; keep it secret.",
@@ -61,7 +61,11 @@ fn authenticate(at: &ClusterSpec, name: &str, a: &AuthNode) -> Result<()> {
 }
 
 fn change_password(at: &ClusterSpec, name: &str, stdin: bool) -> Result<()> {
-    auth::change_password(at, || read_password(stdin, &format!("New password for cluster {name}"), true), &warn)?;
+    auth::change_password(
+        at,
+        || read_password(stdin, &format!("New password for cluster {name}"), true),
+        &Terminal::default(),
+    )?;
     println!(
         "The password of cluster `{name}` was changed. Connected hosts receive new keys automatically. On \
          every other host, run\n  pstorage -c {name} auth-node"

@@ -11,11 +11,6 @@ pub mod ssd;
 use anyhow::{Context, Result};
 use std::path::PathBuf;
 
-/// Prints a warning of [`host_setup`].
-pub fn warn(warning: host_setup::Warning) {
-    eprintln!("pstorage: {warning}");
-}
-
 /// Returns the path of this executable, which also runs the servers.
 fn this_program() -> Result<PathBuf> {
     std::env::current_exe().context("failed to get the path of this executable")

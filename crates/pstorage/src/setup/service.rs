@@ -5,7 +5,7 @@ mod list;
 
 pub use list::{ListServices, list_services};
 
-use super::warn;
+use crate::observer::Terminal;
 use anyhow::{Result, bail};
 use clap::ValueEnum;
 use daemon::registry::{Entry, Kind};
@@ -154,7 +154,7 @@ fn control_mounts(a: &Service) -> Result<ExitCode> {
         bail!("mounts support only start, stop, restart and status");
     }
     if matches!(a.action, Action::Stop | Action::Restart) {
-        mounts::stop(crate::files::mount::is_any_server_running, &warn)?;
+        mounts::stop(crate::files::mount::is_any_server_running, &Terminal::default())?;
         println!("No cluster is mounted.");
     }
     match a.action {
@@ -173,28 +173,28 @@ fn control_mounts(a: &Service) -> Result<ExitCode> {
 
 /// Writes systemd units into the generator directory `normal`.
 pub fn generate(normal: &Path) -> Result<()> {
-    service::generate(normal, &warn)
+    service::generate(normal, &Terminal::default())
 }
 
 fn add(kind: Kind, which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service {} add DIR`", kind.daemon()) };
     let dir = Path::new(dir);
     let (cluster, id) = service::identify(kind, dir)?;
-    let start = service::register(kind, &cluster, id, dir, &warn)?;
+    let start = service::register(kind, &cluster, id, dir, &Terminal::default())?;
     println!("Registered {kind} {id} of cluster `{cluster}`. Start it with\n  {start}");
     Ok(ExitCode::SUCCESS)
 }
 
 fn unregister(which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd unregister DIR`") };
-    let dir = service::unregister(Path::new(dir), &warn)?;
+    let dir = service::unregister(Path::new(dir), &Terminal::default())?;
     println!("`{}` will no longer be started. Its data was not deleted.", dir.display());
     Ok(ExitCode::SUCCESS)
 }
 
 /// Registers a newly created repository and prints how to start its server.
 pub fn register_new_server(kind: Kind, cluster: &str, id: u32, dir: &Path) {
-    match service::register(kind, cluster, id, dir, &warn) {
+    match service::register(kind, cluster, id, dir, &Terminal::default()) {
         Ok(start) => println!("Start it with\n  {start}"),
         // The repository is complete; only automatic startup is missing.
         Err(e) => {

@@ -1,5 +1,6 @@
 //! `advise-configuration` and `configure-cs`: place journals and a read cache on SSDs.
 
+use crate::observer::Terminal;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use host_setup::ssd::{self, Advice, AdviceOptions, JournalChange, JournalPlace};
@@ -82,7 +83,7 @@ pub fn configure_cs(a: ConfigureCs) -> Result<()> {
         None if a.drop => JournalPlace::DataDisk,
         None => JournalPlace::Unchanged,
     };
-    let new = ssd::configure_journal(&a.repository, &JournalChange { place, size: a.size }, &super::warn)?;
+    let new = ssd::configure_journal(&a.repository, &JournalChange { place, size: a.size }, &Terminal::default())?;
     println!("Chunk server {} has a journal of {} in {}.", new.cs.0, units::bytes(new.bytes), new.file.display());
     println!("Start it with\n  pstorage service csd start {}", new.repository.display());
     Ok(())

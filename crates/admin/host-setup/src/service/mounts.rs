@@ -1,7 +1,7 @@
 //! Starts and stops all mounts of this host together. They must stop before the host's servers and start after them.
 
-use crate::{OnWarning, Warning};
 use anyhow::{Context, Result, bail};
+use connect::observer::Observer;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ pub fn start() -> Result<()> {
 
 /// Unmounts all clusters and waits until buffered writes have reached the servers, which is when no mount process is
 /// left.
-pub fn stop(is_any_server_running: impl Fn() -> bool, warn: OnWarning<'_>) -> Result<()> {
+pub fn stop(is_any_server_running: impl Fn() -> bool, observer: &dyn Observer) -> Result<()> {
     let started = Instant::now();
     let mut notified = false;
     loop {
@@ -43,7 +43,8 @@ pub fn stop(is_any_server_running: impl Fn() -> bool, warn: OnWarning<'_>) -> Re
                 continue;
             }
             if !notified {
-                warn(Warning::MountBusy(point.clone(), UNMOUNT_TIMEOUT));
+                let (point, most) = (point.display(), UNMOUNT_TIMEOUT.as_secs());
+                observer.note(&format!("`{point}` is busy; waiting up to {most} s for it to be released"));
                 notified = true;
             }
             if late {

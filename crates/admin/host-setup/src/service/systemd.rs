@@ -1,9 +1,9 @@
 //! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
 
 use super::mounts::FS_TYPE;
-use crate::{OnWarning, Warning};
 use anyhow::{Context, Result, bail};
 use connect::cluster::{BOOTSTRAP_LIST, check_name, config_dir_override, config_dirs};
+use connect::observer::Observer;
 use daemon::registry::{self, Entry, Kind};
 use fuse::mountinfo::unescape;
 use std::os::unix::ffi::OsStrExt;
@@ -67,18 +67,18 @@ pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Resu
 }
 
 /// Makes systemd rerun the generator after the registry has changed.
-pub fn daemon_reload(warn: OnWarning<'_>) {
+pub fn daemon_reload(observer: &dyn Observer) {
     if !is_managed(Kind::Mds) && !is_managed(Kind::Cs) {
         return;
     }
     let done = Command::new("systemctl").arg("daemon-reload").status();
     if !done.is_ok_and(|s| s.success()) {
-        warn(Warning::SystemdNotReloaded);
+        observer.note("failed to reload systemd; run `systemctl daemon-reload`");
     }
 }
 
 /// Writes units into the generator directory `normal`. systemd calls this at boot and on every daemon-reload.
-pub fn generate(normal: &Path, warn: OnWarning<'_>) -> Result<()> {
+pub fn generate(normal: &Path, observer: &dyn Observer) -> Result<()> {
     for e in registry::read()? {
         let Some(template) = template(e.kind) else { continue };
         let wants = normal.join(format!("{}.service.wants", e.kind.service()));
@@ -97,7 +97,7 @@ pub fn generate(normal: &Path, warn: OnWarning<'_>) -> Result<()> {
     }
     protect_cluster_configuration(normal)?;
     let fstab = input::config::decode(&std::fs::read(FSTAB).unwrap_or_default());
-    for point in mounts(&fstab, warn) {
+    for point in mounts(&fstab, observer) {
         let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
         std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let order = "[Unit]\nAfter=pstorage-mdsd.service pstorage-csd.service\n";
@@ -138,7 +138,7 @@ fn journal_drop_in(home: &Path) -> String {
 
 /// Returns the pstorage mount points in fstab that have `_netdev`. They must start after this host's servers and stop
 /// before them.
-fn mounts(fstab: &str, warn: OnWarning<'_>) -> Vec<String> {
+fn mounts(fstab: &str, observer: &dyn Observer) -> Vec<String> {
     let mut out = vec![];
     for line in fstab.lines().filter(|l| !l.trim_start().starts_with('#')) {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -146,7 +146,9 @@ fn mounts(fstab: &str, warn: OnWarning<'_>) -> Vec<String> {
             match options.split(',').any(|o| o == "_netdev") {
                 true => out.push(String::from_utf8_lossy(&unescape(point.as_bytes())).into_owned()),
                 // Without `_netdev` the mount is ordered before the network, so it cannot wait for the servers.
-                false => warn(Warning::MountBeforeNetwork(point.into())),
+                false => observer.note(&format!(
+                    "{FSTAB}: `{point}` needs the option _netdev, or it will be mounted before the network is up"
+                )),
             }
         }
     }
@@ -174,6 +176,6 @@ mod tests {
     fn mounts_of_fstab_that_wait_for_the_network() {
         let fstab = "# pstorage://a /no fuse.pstorage _netdev 0 0\nUUID=1 / ext4 defaults 0 1\n\
                      pstorage://a /mnt/a\\040b fuse.pstorage rw,nofail,_netdev 0 0\npstorage://b /b fuse.pstorage rw\n";
-        assert_eq!(mounts(fstab, &drop), ["/mnt/a b"]);
+        assert_eq!(mounts(fstab, &connect::observer::Unattended), ["/mnt/a b"]);
     }
 }

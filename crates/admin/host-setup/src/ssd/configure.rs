@@ -1,7 +1,8 @@
 //! Attaches, moves, resizes or drops the journal of a stopped chunk server.
 
-use crate::{OnWarning, service};
+use crate::service;
 use anyhow::{Context, Result, bail};
+use connect::observer::Observer;
 use daemon::journal;
 use daemon::repo::{self, CsRepo};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ pub struct Journal {
 }
 
 /// Replaces the journal. After an interruption the server can start with either the old or the new one.
-pub fn configure_journal(repository: &Path, a: &JournalChange, warn: OnWarning<'_>) -> Result<Journal> {
+pub fn configure_journal(repository: &Path, a: &JournalChange, observer: &dyn Observer) -> Result<Journal> {
     let bytes = a.size.map(journal::size).transpose()?;
     let desc: CsRepo = repo::read(repository, "cs.json", "make-cs")?;
     let dir = &repository.canonicalize()?;
@@ -59,9 +60,10 @@ pub fn configure_journal(repository: &Path, a: &JournalChange, warn: OnWarning<'
     let home = device.map(journal::device).transpose()?.map(|d| journal::server_dir(&d, cluster, CsId(desc.id)));
     // During the switch the server's unit gets access to both locations, because a crash can leave either journal
     // active.
-    let replaced =
-        journal::replace(dir, home.as_deref(), bytes.unwrap_or(old.bytes), || service::update_journal_dirs(dir, warn));
-    replaced.and(service::update_journal_dirs(dir, warn)).context(who)?;
+    let replaced = journal::replace(dir, home.as_deref(), bytes.unwrap_or(old.bytes), || {
+        service::update_journal_dirs(dir, observer)
+    });
+    replaced.and(service::update_journal_dirs(dir, observer)).context(who)?;
     let new = journal::active(dir)?;
     Ok(Journal { cs: CsId(desc.id), repository: dir.clone(), file: journal::path(dir, &new), bytes: new.bytes })
 }

@@ -1,5 +1,6 @@
 //! `metadata rebuild`.
 
+use crate::observer::Terminal;
 use crate::setup::service;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
@@ -26,7 +27,7 @@ pub fn rebuild(at: &ClusterSpec, a: &Rebuild) -> Result<()> {
     let dir = a.repository.as_path();
     let Rebuilt { cluster: name, replaced, id, address, kept } = meta_recovery::rebuild(at, dir)?;
     if a.json {
-        let is_registered = host_setup::service::register(Kind::Mds, &name, id.0, dir, &crate::setup::warn).is_ok();
+        let is_registered = host_setup::service::register(Kind::Mds, &name, id.0, dir, &Terminal::default()).is_ok();
         println!(
             "{}",
             json!({ "cluster": name, "replaced": replaced, "mds": id, "address": address, "registered": is_registered })

@@ -72,7 +72,7 @@ pub fn restore(at: &ClusterSpec, a: &Restore) -> Result<()> {
 fn finish(dir: &Path, restored: &Restored, json: bool) -> Result<()> {
     let Restored { cluster: name, id, address, as_of, kept } = restored;
     if json {
-        let is_registered = host_setup::service::register(Kind::Mds, name, id.0, dir, &crate::setup::warn).is_ok();
+        let is_registered = host_setup::service::register(Kind::Mds, name, id.0, dir, &Terminal::default()).is_ok();
         println!(
             "{}",
             json!({ "cluster": name, "mds": id, "address": address, "as_of": as_of, "registered": is_registered })

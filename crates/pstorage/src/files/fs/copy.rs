@@ -1,6 +1,7 @@
 //! `fs cp` and `fs mv`.
 
-use super::progress::{self, TransferBar};
+use super::progress;
+use crate::observer::Terminal;
 use anyhow::{Result, bail};
 use connect::link::Link;
 use serde_json::json;
@@ -60,7 +61,7 @@ pub struct Mv {
 pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
     let Some((target, sources)) = a.paths.split_last() else { bail!("specify a source and a target") };
     let how = CopyOptions { recursive: a.recursive, archive: a.archive, exact: a.no_target_directory };
-    let s = transfer::copy(link, sources, target, &how, &TransferBar::new(a.quiet || a.json, "cp"))?;
+    let s = transfer::copy(link, sources, target, &how, &Terminal::default().quiet(a.quiet || a.json))?;
     if a.json {
         let seconds = s.elapsed.as_secs_f64();
         let v = json!({ "files": s.files, "directories": s.directories, "bytes": s.bytes, "seconds": seconds });

@@ -8,11 +8,11 @@ mod usage;
 
 pub use transfer::path::{self, DirReader, attributes};
 
+use crate::observer::Terminal;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
-use progress::TransferBar;
 use serde_json::json;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -175,7 +175,7 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
         FsCommand::Put { recursive, durability, no_target_directory: exact, resume, source, target, quiet, json } => {
             let durability = durability.as_deref().map(crate::setup::make::parse_durability).transpose()?;
             let how = PutOptions { recursive, durability, exact, resume };
-            let s = transfer::put(link, &source, &target, &how, &TransferBar::new(quiet || json, "put"))?;
+            let s = transfer::put(link, &source, &target, &how, &Terminal::default().quiet(quiet || json))?;
             if json {
                 print_json("fs put", &s);
             } else if !quiet {
@@ -185,7 +185,7 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
         }
         FsCommand::Get { recursive, no_target_directory: exact, resume, source, target, quiet, json } => {
             let how = GetOptions { recursive, exact, resume };
-            let s = transfer::get(link, &source, &target, &how, &TransferBar::new(quiet || json, "get"))?;
+            let s = transfer::get(link, &source, &target, &how, &Terminal::default().quiet(quiet || json))?;
             if json {
                 print_json("fs get", &s);
             } else if !quiet {

@@ -3,7 +3,7 @@
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use terminal::units;
-use transfer::{Observer, Summary, Warning};
+use transfer::Summary;
 
 /// Creates a bar for a total of `bytes`. Pass 0 if the total is not known yet.
 pub fn bar(quiet: bool, bytes: u64, what: &'static str) -> ProgressBar {
@@ -17,27 +17,6 @@ pub fn bar(quiet: bool, bytes: u64, what: &'static str) -> ProgressBar {
     b.set_style(style.expect("the progress bar template is valid"));
     b.set_message(what);
     b
-}
-
-/// Shows the progress and the warnings of a transfer. The bar is cleared when it is dropped.
-pub struct TransferBar(ProgressBar);
-
-impl TransferBar {
-    pub fn new(quiet: bool, what: &'static str) -> TransferBar {
-        TransferBar(bar(quiet, 0, what))
-    }
-}
-
-impl Observer for TransferBar {
-    fn add_total(&self, bytes: u64) {
-        self.0.inc_length(bytes);
-    }
-    fn advance(&self, bytes: u64) {
-        self.0.inc(bytes);
-    }
-    fn warn(&self, warning: Warning) {
-        eprintln!("pstorage: {warning}");
-    }
 }
 
 /// Describes the files, size, time and rate of a transfer.
