@@ -6,7 +6,7 @@ pub mod progress;
 mod show;
 mod usage;
 
-pub use transfer::path::{self, DirReader, attributes};
+pub use transfer::path::{DirReader, attributes};
 
 use crate::observer::Terminal;
 use anyhow::{Result, anyhow};
