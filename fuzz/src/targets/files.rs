@@ -125,11 +125,11 @@ fn open_store(b: &[u8], only: Option<&str>) -> Result<(), String> {
     apply_edits(&mut disk, &found, b);
     let options = || chunk_store::OpenOptions::new(BootVerifier(77));
     let Ok((first, _)) = chunk_store::open(&mut disk.clone(), None, options()) else { return Ok(()) };
-    let was: Vec<_> = first.replicas().map(|c| (c.chunk, c.copy, c.last)).collect();
+    let was: Vec<_> = first.replicas().map(|c| (c.chunk, c.replica, c.last)).collect();
     drop(first);
     match chunk_store::open(&mut disk.clone(), None, options()) {
         Ok((second, _)) => {
-            let now: Vec<_> = second.replicas().map(|c| (c.chunk, c.copy, c.last)).collect();
+            let now: Vec<_> = second.replicas().map(|c| (c.chunk, c.replica, c.last)).collect();
             if was == now { Ok(()) } else { Err(format!("reopening changed the replicas from {was:?} to {now:?}")) }
         }
         Err(e) => Err(format!("failed to reopen a store that opened once: {e}")),

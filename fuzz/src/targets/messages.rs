@@ -39,7 +39,7 @@ fn frames() -> Vec<Vec<u8>> {
     let op = MetaOp::Lookup { parent: InodeId(1), name: b"name".to_vec() };
     let header = WriteHeader { kind: wire::WriteKind::Zero, chunk: req.chunk, length: 4096, ..WriteHeader::default() };
     let write = wire::WriteMsg { header, crcs: vec![], payload: Bytes::new() };
-    let onward = vec![types::Member { cs: CsId(1026), copy: req.replica }];
+    let onward = vec![types::Member::new(CsId(1026), req.replica)];
     let messages = [
         Msg::Hello(Box::new(Hello::new(ClusterId(1), "a cluster", NodeId::Cs(CsId(1025)), incarnation))),
         Msg::Relay(Box::new(wire::RelayMsg { write, holder: incarnation, onward })),

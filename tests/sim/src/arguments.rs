@@ -116,8 +116,8 @@ pub struct RunOptions {
     #[arg(long, value_name = "PERCENT", default_value_t = 0)]
     pub clocks: u64,
     /// Inject disk corruption, including lost and misdirected writes
-    #[arg(long)]
-    pub damage: bool,
+    #[arg(long = "damage")]
+    pub corruption: bool,
     /// Use production sizes and add bursts of multi-megabyte operations
     #[arg(long)]
     pub large: bool,

@@ -28,11 +28,11 @@ struct Target {
 impl Target {
     /// Fails if the system has no such mutant.
     fn new(system: String, options: &RunOptions) -> Result<Target, String> {
-        let mut plan = Plan { corruption: options.damage, large: options.large, ..Plan::default() };
+        let mut plan = Plan { corruption: options.corruption, large: options.large, ..Plan::default() };
         if options.clocks > 0 {
             plan.clock_drift = options.clocks * 10_000;
         }
-        if has_own_workload(&system) && (options.damage || options.large || options.clocks > 0) {
+        if has_own_workload(&system) && (options.corruption || options.large || options.clocks > 0) {
             return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
         }
         let target = Target { system, mutant: options.mutant.clone(), plan };
@@ -162,14 +162,14 @@ pub fn execute(Arguments { system, command }: Arguments) -> Result<bool, String>
 
 /// Prints the coverage of the seeds next to that of the scenarios, which are run for this purpose.
 fn print_coverage(target: &Target, runs: &Coverage, json: bool) {
-    // Discard this thread's earlier coverage marks, which are already in the totals.
-    Coverage::default().collect_marks();
+    // Discard this thread's earlier coverage points, which are already in the totals.
+    Coverage::default().collect_points();
     let mut scripted = Coverage::default();
     for (_, _, script) in sim::catalog::scenarios(&target.system) {
         // Only coverage matters here. The `scenarios` subcommand reports failures.
         let _ = script(target.mutant.as_deref());
     }
-    scripted.collect_marks();
+    scripted.collect_points();
     if json {
         println!("{}", runs.json(&scripted));
     } else {
@@ -207,7 +207,7 @@ impl Totals {
         self.runs += 1;
         self.acknowledged += o.stats.acknowledged;
         self.faults += o.stats.faults.values().sum::<u64>();
-        self.corruptions += o.stats.faults.get(&sim::faults::Fault::Damage).copied().unwrap_or(0);
+        self.corruptions += o.stats.faults.get(&sim::faults::Fault::Corruption).copied().unwrap_or(0);
         self.frames += o.stats.net.sent;
         self.losses += o.stats.losses;
         self.time += o.stats.time / 1_000_000_000;

@@ -1,4 +1,4 @@
-//! Coverage counters: messages by kind and fate, refusals by reason, and coverage marks by name. The report lists
+//! Coverage counters: messages by kind and fate, refusals by reason, and coverage points by name. The report lists
 //! everything that was never hit, because a rule that no run exercises is untested.
 
 use std::collections::BTreeMap;
@@ -241,12 +241,12 @@ const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
 pub struct Coverage {
     messages: BTreeMap<&'static str, [u64; 6]>,
     refusals: BTreeMap<String, u64>,
-    marks: Vec<u64>,
+    points: Vec<u64>,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Coverage { messages: BTreeMap::new(), refusals: BTreeMap::new(), marks: vec![0; marks::NAMES.len()] }
+        Coverage { messages: BTreeMap::new(), refusals: BTreeMap::new(), points: vec![0; marks::NAMES.len()] }
     }
 }
 
@@ -277,9 +277,9 @@ impl Coverage {
             *self.refusals.entry(format!("{r:?}")).or_default() += 1;
         }
     }
-    /// Adds the coverage marks that this thread has hit since the last call.
-    pub fn collect_marks(&mut self) {
-        self.marks.iter_mut().zip(marks::take_counts()).for_each(|(sum, n)| *sum += n);
+    /// Adds the coverage points that this thread has hit since the last call.
+    pub fn collect_points(&mut self) {
+        self.points.iter_mut().zip(marks::take_counts()).for_each(|(sum, n)| *sum += n);
     }
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
@@ -290,7 +290,7 @@ impl Coverage {
         for (reason, n) in &other.refusals {
             *self.refusals.entry(reason.clone()).or_default() += n;
         }
-        self.marks.iter_mut().zip(&other.marks).for_each(|(a, b)| *a += b);
+        self.points.iter_mut().zip(&other.points).for_each(|(a, b)| *a += b);
     }
 
     fn count(&self, kind: &str, fate: Fate) -> u64 {
@@ -305,8 +305,8 @@ impl Coverage {
         for reason in REFUSALS.iter().map(|r| format!("{r:?}")).filter(|r| !self.refusals.contains_key(r)) {
             out.push(with_reason(format!("refusal {reason}")));
         }
-        for (i, name) in marks::NAMES.iter().enumerate().filter(|(i, _)| self.marks[*i] == 0) {
-            match elsewhere.marks[i] {
+        for (i, name) in marks::NAMES.iter().enumerate().filter(|(i, _)| self.points[*i] == 0) {
+            match elsewhere.points[i] {
                 0 => out.push(with_reason(format!("branch {name}"))),
                 n => out.push((format!("branch {name}"), format!("hit {n} times by scenarios"))),
             }
@@ -314,7 +314,7 @@ impl Coverage {
         out
     }
 
-    /// Formats a human-readable table. `scenarios` holds the coverage marks hit by the scenarios.
+    /// Formats a human-readable table. `scenarios` holds the coverage points hit by the scenarios.
     pub fn table(&self, scenarios: &Coverage) -> String {
         let mut out = format!("{:<22}", "message");
         FATES.iter().for_each(|f| write!(out, "{f:>12}").expect("writing to a String cannot fail"));
@@ -329,7 +329,7 @@ impl Coverage {
         }
         writeln!(out, "{:<36}{:>12}{:>12}", "branch", "seeds", "scenarios").expect("writing to a String cannot fail");
         for (i, name) in marks::NAMES.iter().enumerate() {
-            writeln!(out, "{name:<36}{:>12}{:>12}", self.marks[i], scenarios.marks[i])
+            writeln!(out, "{name:<36}{:>12}{:>12}", self.points[i], scenarios.points[i])
                 .expect("writing to a String cannot fail");
         }
         let never = self.uncovered(scenarios);
@@ -352,7 +352,7 @@ impl Coverage {
         let refusals = self.refusals.iter().map(|(r, n)| format!("\"{r}\":{n}"));
         let branches = marks::NAMES.iter().enumerate();
         let branches = branches
-            .map(|(i, n)| format!("\"{n}\":{{\"seeds\":{},\"scenarios\":{}}}", self.marks[i], scenarios.marks[i]));
+            .map(|(i, n)| format!("\"{n}\":{{\"seeds\":{},\"scenarios\":{}}}", self.points[i], scenarios.points[i]));
         let never = self
             .uncovered(scenarios)
             .into_iter()
@@ -379,7 +379,7 @@ mod tests {
         c.message("Write", Fate::Received);
         let mut other = Coverage::default();
         other.message("Write", Fate::Received);
-        other.marks[2] = 5;
+        other.points[2] = 5;
         c.add(&other);
         assert_eq!(c.count("Write", Fate::Received), 2);
         let none = Coverage::default();

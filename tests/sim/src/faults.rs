@@ -51,7 +51,7 @@ pub enum Fault {
     /// or tier.
     Release,
     /// Data on a disk is corrupted, or its next write is lost or misdirected.
-    Damage,
+    Corruption,
 }
 
 const WEIGHTS: [(Fault, u64); 19] = [
@@ -105,7 +105,7 @@ impl Faults {
             .collect();
         if corruption {
             let others: u64 = weights.iter().map(|w| w.1).sum();
-            weights.push((Fault::Damage, others / 3 + 1));
+            weights.push((Fault::Corruption, others / 3 + 1));
         }
         Faults { gap: rng.range(1_500, 4_000) * MS, weights, rng, admin_commands: 0, counts: BTreeMap::new() }
     }
@@ -262,7 +262,7 @@ impl Faults {
                 self.admin_commands += 1;
                 return world.submit(client, FIRST_ADMIN_TICKET + self.admin_commands, AppOp::Admin(op));
             }
-            Fault::Damage => return system.corrupt_disk(world, &mut self.rng),
+            Fault::Corruption => return system.corrupt_disk(world, &mut self.rng),
             Fault::LoseDisk => {
                 let Some(slot) = self.rng.pick(&servers).copied() else { return false };
                 let before = everyone.iter().any(|s| world.slot(*s).disk_failed);

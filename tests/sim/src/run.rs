@@ -111,9 +111,9 @@ pub struct Outcome {
     pub hash: u64,
 }
 
-const MARK_FAULT: u64 = 0;
-const MARK_PHASE: u64 = 1;
-const MARK_SLOT: u64 = 16;
+const ALARM_FAULT: u64 = 0;
+const ALARM_PHASE: u64 = 1;
+const ALARM_SLOT: u64 = 16;
 
 struct Run<'a> {
     world: World,
@@ -177,9 +177,9 @@ impl Run<'_> {
             self.world.start_later(slot, MS);
         }
         for slot in self.world.slots_of(Role::Client) {
-            self.world.mark(MS, MARK_SLOT + slot.0 as u64);
+            self.world.alarm(MS, ALARM_SLOT + slot.0 as u64);
         }
-        self.world.mark(2 * S, MARK_FAULT);
+        self.world.alarm(2 * S, ALARM_FAULT);
         self.until(plan.fault_phase, |_| false)?;
 
         self.faults_ended = true;
@@ -246,30 +246,30 @@ impl Run<'_> {
     /// Runs until `done` returns true or time reaches `at`, and returns whether `done` was reached. `done` is polled
     /// every 50 ms.
     fn until(&mut self, at: u64, mut done: impl FnMut(&mut Self) -> bool) -> Result<bool, Failure> {
-        self.world.mark(self.world.now() + 50 * MS, MARK_PHASE);
+        self.world.alarm(self.world.now() + 50 * MS, ALARM_PHASE);
         while self.world.next_event().is_some_and(|t| t <= at) {
-            let mark = self.world.step();
+            let alarm = self.world.step();
             self.work.collect(&mut self.world, self.system);
             if let Some(v) = self.world.violations().first() {
                 return Err(failure(v.clone()));
             }
-            match mark {
+            match alarm {
                 None => {}
-                Some(MARK_FAULT) if self.faults_ended => {}
-                Some(MARK_FAULT) => {
+                Some(ALARM_FAULT) if self.faults_ended => {}
+                Some(ALARM_FAULT) => {
                     let next = self.faults.inject_next(&mut self.world, self.system, &mut self.work.history);
-                    self.world.mark(next, MARK_FAULT);
+                    self.world.alarm(next, ALARM_FAULT);
                 }
-                Some(MARK_PHASE) => {
+                Some(ALARM_PHASE) => {
                     self.work.refresh_all(&self.world);
                     if done(self) {
                         return Ok(true);
                     }
-                    self.world.mark(self.world.now() + 50 * MS, MARK_PHASE);
+                    self.world.alarm(self.world.now() + 50 * MS, ALARM_PHASE);
                 }
                 Some(slot) => {
-                    let next = self.work.turn(&mut self.world, SlotId((slot - MARK_SLOT) as usize));
-                    self.world.mark(next, slot);
+                    let next = self.work.turn(&mut self.world, SlotId((slot - ALARM_SLOT) as usize));
+                    self.world.alarm(next, slot);
                 }
             }
         }
@@ -352,7 +352,7 @@ impl Run<'_> {
             stale: self.stale.get(),
             coverage: {
                 let mut c = self.world.coverage.clone();
-                c.collect_marks();
+                c.collect_points();
                 c
             },
         }

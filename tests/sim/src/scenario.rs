@@ -208,7 +208,7 @@ impl<Sys: System> Driver<Sys> {
             }
             next = now + 50 * MS;
             // Schedule an event so that time advances even if the system is idle.
-            s.world.mark(next, 0);
+            s.world.alarm(next, 0);
             match s.system.settled(&mut s.world) {
                 Ok(()) if s.work.outstanding() == 0 => now - *since.get_or_insert(now) >= SETTLED_FOR,
                 Ok(()) => {

@@ -38,7 +38,7 @@ enum Event {
     PowerOn { host: HostId },
     DiskSpeed { slot: SlotId },
     KillUnlessStopped { slot: SlotId, generation: u32 },
-    Mark(u64),
+    Alarm(u64),
 }
 
 /// A completed application operation.
@@ -202,20 +202,20 @@ impl World {
         self.sequence += 1;
         self.queue.insert((at.max(self.now), self.sequence), event);
     }
-    /// Makes [`Self::step`] return `mark` at time `at`.
-    pub fn mark(&mut self, at: u64, mark: u64) {
-        self.push(at, Event::Mark(mark));
+    /// Makes [`Self::step`] return `alarm` at time `at`.
+    pub fn alarm(&mut self, at: u64, alarm: u64) {
+        self.push(at, Event::Alarm(alarm));
     }
     /// Returns the time of the next event.
     pub fn next_event(&self) -> Option<u64> {
         self.queue.keys().next().map(|k| k.0)
     }
-    /// Processes the next event, if there is one. Returns `Some` if it was a mark.
+    /// Processes the next event, if there is one. Returns `Some` if it was an alarm.
     pub fn step(&mut self) -> Option<u64> {
         let ((at, _), event) = self.queue.pop_first()?;
         self.now = at;
         match event {
-            Event::Mark(mark) => return Some(mark),
+            Event::Alarm(alarm) => return Some(alarm),
             Event::Deliver { from, to, frame } => self.deliver(from, to, frame),
             Event::Reset { to, from } => {
                 self.trace.hash(at, 2, self.names.get(&to).map_or(u64::MAX, |s| s.0 as u64));
@@ -250,7 +250,7 @@ impl World {
         }
         None
     }
-    /// Advances the clock to `at`. Marks on the way are discarded, so drivers that use marks must call `step` instead.
+    /// Advances the clock to `at`. Alarms on the way are discarded, so drivers that use alarms must call `step` instead.
     pub fn run_until(&mut self, at: u64) {
         while self.next_event().is_some_and(|t| t <= at) {
             self.step();

@@ -183,12 +183,12 @@ impl PowerLossCluster {
                 let replica = store
                     .replica(*chunk)
                     .with_context(|| format!("chunk server {} has no replica of chunk {chunk}", member.cs))?;
-                if replica.copy != member.copy || replica.unclean || replica.joining.is_some() {
+                if replica.replica != member.replica() || replica.unclean || replica.joining.is_some() {
                     bail!(
                         "chunk server {} should have a clean member of chunk {chunk} with replica id {}, but \
                          has {replica:?}",
                         member.cs,
-                        member.copy
+                        member.replica()
                     );
                 }
                 let (data, crcs) = store.read_blocking(&mut disk.directory(), *chunk, 0, bytes)?;

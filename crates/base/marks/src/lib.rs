@@ -1,7 +1,7 @@
-//! Test instrumentation for product code: coverage marks at rare branches, and switches that disable protocol rules.
+//! Test instrumentation for product code: coverage points at rare branches, and switches that disable protocol rules.
 //!
-//! In release builds a mark compiles to nothing, so the state machines stay pure. With the `count` feature, each thread
-//! counts the marks it hits.
+//! In release builds a coverage point compiles to nothing, so the state machines stay pure. With the `count` feature, each thread
+//! counts the points it hits.
 #![cfg_attr(not(feature = "count"), no_std)]
 #![forbid(unsafe_code)]
 
@@ -10,13 +10,13 @@ mod switches;
 
 pub use names::NAMES;
 
-/// Marks a branch for coverage, as in `mark!("member.refuse.diverged")`. Each name must be used in exactly one place,
+/// Declares a coverage point at a branch, as in `coverage_point!("member.refuse.diverged")`. Each name must be used in exactly one place,
 /// and must be listed in [`NAMES`] or the code does not compile.
 #[macro_export]
-macro_rules! mark {
+macro_rules! coverage_point {
     ($name:literal) => {{
-        const MARK: usize = $crate::index($name);
-        $crate::pass(MARK);
+        const POINT: usize = $crate::index($name);
+        $crate::pass(POINT);
     }};
 }
 
@@ -29,7 +29,7 @@ pub const fn index(name: &str) -> usize {
         }
         i += 1;
     }
-    panic!("unknown coverage mark: add it to `NAMES` in the `marks` crate")
+    panic!("unknown coverage point: add it to `NAMES` in the `marks` crate")
 }
 
 const fn equal(a: &[u8], b: &[u8]) -> bool {
@@ -46,10 +46,10 @@ const fn equal(a: &[u8], b: &[u8]) -> bool {
     true
 }
 
-/// Records that a mark was hit. Does nothing without the `count` feature.
+/// Records that a coverage point was hit. Does nothing without the `count` feature.
 #[cfg(not(feature = "count"))]
 #[inline(always)]
-pub fn pass(_mark: usize) {}
+pub fn pass(_point: usize) {}
 
 #[cfg(feature = "count")]
 mod count {
@@ -60,9 +60,9 @@ mod count {
         static PASSED: [Cell<u64>; NAMES.len()] = const { [const { Cell::new(0) }; NAMES.len()] };
     }
 
-    /// Records that a mark was hit.
-    pub fn pass(mark: usize) {
-        PASSED.with(|p| p[mark].set(p[mark].get() + 1));
+    /// Records that a coverage point was hit.
+    pub fn pass(point: usize) {
+        PASSED.with(|p| p[point].set(p[point].get() + 1));
     }
     /// Returns and resets this thread's hit counts, in the order of [`NAMES`].
     pub fn take_counts() -> Vec<u64> {

@@ -1,6 +1,6 @@
-//! The sorted list of all coverage marks.
+//! The sorted list of all coverage points.
 
-/// The names of all coverage marks.
+/// The names of all coverage points.
 pub const NAMES: &[&str] = &[
     "client.answer-behind-own-writes",
     "client.cached-late",

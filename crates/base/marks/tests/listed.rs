@@ -1,10 +1,10 @@
-//! Tests that every coverage mark is listed once, is used in exactly one place, and is counted when counting is
+//! Tests that every coverage point is listed once, is used in exactly one place, and is counted when counting is
 //! enabled.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Counts the uses of each mark in the sources under `directory`.
+/// Counts the uses of each coverage point in the sources under `directory`.
 fn count_uses(directory: &Path, out: &mut BTreeMap<String, u32>) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -12,7 +12,7 @@ fn count_uses(directory: &Path, out: &mut BTreeMap<String, u32>) {
             count_uses(&path, out);
         } else if path.extension().is_some_and(|e| e == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();
-            for rest in text.split("mark!(\"").skip(1) {
+            for rest in text.split("coverage_point!(\"").skip(1) {
                 *out.entry(rest.split('"').next().unwrap().to_string()).or_default() += 1;
             }
         }
@@ -20,7 +20,7 @@ fn count_uses(directory: &Path, out: &mut BTreeMap<String, u32>) {
 }
 
 #[test]
-fn each_mark_is_used_exactly_once() {
+fn each_point_is_used_exactly_once() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap();
     let mut places = BTreeMap::new();
     for layer in ["core", "data", "nodes"] {

@@ -10,9 +10,23 @@ use serde::{Deserialize, Serialize};
 pub struct Member {
     /// The chunk server that stores the replica.
     pub cs: CsId,
-    /// The id of the replica on that server.
+    /// The id of the replica on that server. The field keeps its released name; prefer [`Member::replica`].
     pub copy: ReplicaId,
 }
+
+impl Member {
+    /// The replica with the id `replica` on the server `cs`.
+    #[inline]
+    pub const fn new(cs: CsId, replica: ReplicaId) -> Member {
+        Member { cs, copy: replica }
+    }
+    /// The id of the replica on its server.
+    #[inline]
+    pub const fn replica(self) -> ReplicaId {
+        self.copy
+    }
+}
+
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "({},{})", self.cs.0, self.copy.0)

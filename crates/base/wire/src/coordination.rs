@@ -107,29 +107,33 @@ impl NodeIdentity {
 
 /// Each node has two independent streams of requests and notices, so that lock traffic cannot delay a view change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Lane {
+pub enum Channel {
     Groups,
     Locks,
 }
 
-impl Lane {
-    pub const ALL: [Lane; 2] = [Lane::Groups, Lane::Locks];
+/// The former name of [`Channel`], kept for existing programs.
+#[doc(hidden)]
+pub use self::Channel as Lane;
+
+impl Channel {
+    pub const ALL: [Channel; 2] = [Channel::Groups, Channel::Locks];
 }
 
-/// One value for each lane.
+/// One value for each channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct PerLane<T>(pub [T; 2]);
+pub struct PerChannel<T>(pub [T; 2]);
 
-impl<T> core::ops::Index<Lane> for PerLane<T> {
+impl<T> core::ops::Index<Channel> for PerChannel<T> {
     type Output = T;
-    fn index(&self, lane: Lane) -> &T {
-        &self.0[lane as usize]
+    fn index(&self, channel: Channel) -> &T {
+        &self.0[channel as usize]
     }
 }
 
-impl<T> core::ops::IndexMut<Lane> for PerLane<T> {
-    fn index_mut(&mut self, lane: Lane) -> &mut T {
-        &mut self.0[lane as usize]
+impl<T> core::ops::IndexMut<Channel> for PerChannel<T> {
+    fn index_mut(&mut self, channel: Channel) -> &mut T {
+        &mut self.0[channel as usize]
     }
 }
 
@@ -137,16 +141,22 @@ impl<T> core::ops::IndexMut<Lane> for PerLane<T> {
 pub enum Op {
     Group(GroupOp),
     Lock(LockOp),
-    /// The program has disconnected. Only the agent sends this, in each lane, until the reply is not [`Reply::More`].
-    Exit(Lane),
+    /// The program has disconnected. Only the agent sends this, in each channel, until the reply is not [`Reply::More`].
+    Exit(Channel),
 }
 
 impl Op {
-    pub fn lane(&self) -> Lane {
+    /// The former name of [`Op::channel`], kept for existing programs.
+    #[doc(hidden)]
+    pub fn lane(&self) -> Channel {
+        self.channel()
+    }
+
+    pub fn channel(&self) -> Channel {
         match self {
-            Op::Group(_) => Lane::Groups,
-            Op::Lock(_) => Lane::Locks,
-            Op::Exit(lane) => *lane,
+            Op::Group(_) => Channel::Groups,
+            Op::Lock(_) => Channel::Locks,
+            Op::Exit(channel) => *channel,
         }
     }
 }
@@ -166,10 +176,10 @@ pub struct Request {
 pub struct Batch {
     pub host: HostId,
     pub epoch: Epoch,
-    pub lane: Lane,
-    /// Counts the lane's batches in this epoch, from 1.
+    pub channel: Channel,
+    /// Counts the channel's batches in this epoch, from 1.
     pub seq: u64,
-    /// The number of the lane's deliveries that the agent has received.
+    /// The number of the channel's deliveries that the agent has received.
     pub received: u64,
     pub requests: Vec<Request>,
 }
@@ -270,7 +280,7 @@ impl From<Limit> for Refusal {
     }
 }
 
-/// A message for a program. Those of one lane arrive in the order in which they were caused.
+/// A message for a program. Those of one channel arrive in the order in which they were caused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Notice {
     /// Every request gets exactly one.
@@ -362,7 +372,7 @@ pub enum CoordinationMsg {
         host: HostId,
         epoch: Epoch,
         stamp: Nanos,
-        received: PerLane<u64>,
+        received: PerChannel<u64>,
     },
     /// Agent → leader.
     Batch(Batch),
@@ -383,10 +393,10 @@ pub enum CoordinationMsg {
     JoinRefused(JoinRefusal),
     /// The epoch is over, along with its locks and memberships.
     Ended(Epoch),
-    /// Leader → agent: the lane's deliveries after the first `skipped`, and the number of its applied batches.
+    /// Leader → agent: the channel's deliveries after the first `skipped`, and the number of its applied batches.
     Deliveries {
         epoch: Epoch,
-        lane: Lane,
+        channel: Channel,
         applied: u64,
         skipped: u64,
         deliveries: Vec<Delivery>,

@@ -86,7 +86,7 @@ kinds! {
     /// A metadata server joined or left the cluster, or the set of voters changed.
     MdsGroup = "mds-group", Jrn, Info;
     /// Raft log files of a metadata server are corrupt.
-    LogDamaged = "log-damaged", Jrn, Warn;
+    LogCorrupt = "log-damaged", Jrn, Warn;
     /// The corrupt Raft log of a metadata server was repaired.
     LogRepaired = "log-whole", Jrn, Info;
     /// The states of the metadata servers have diverged.
@@ -106,7 +106,7 @@ kinds! {
     /// A chunk server failed because its disk failed.
     CsFailed = "cs-failed", Cs, Err;
     /// The store of a chunk server was corrupted while the server was down.
-    CsDamaged = "cs-damaged", Cs, Warn;
+    CsCorrupt = "cs-damaged", Cs, Warn;
     /// A chunk server runs on an older copy of its store; its replicas are checked and repaired.
     CsRestored = "cs-restored", Cs, Warn;
     /// A second process with the id of a running chunk server was refused.
@@ -193,7 +193,7 @@ kinds! {
     Volume = "volume", Clnt, Info;
     /// A snapshot was taken, cloned or deleted, or a volume was rolled back or flattened.
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
-    /// A full snapshot store dropped a snapshot, a store is damaged, a scheduled snapshot failed, or writes to a volume with snapshots fail.
+    /// A full snapshot store dropped a snapshot, a store is corrupt, a scheduled snapshot failed, or writes to a volume with snapshots fail.
     SnapshotStore = "snapshot-store", Clnt, Warn;
     /// An iSCSI target was created, changed or deleted.
     Target = "iscsi-target", Clnt, Info;

@@ -290,6 +290,7 @@ pub enum MetaOp {
     },
     /// Discards the inline data of a file after it has been written to a chunk. The size is unchanged. The caller must
     /// hold the write lease. Returns `Attr`.
+    #[doc(alias = "RemoveInlineData")]
     Unbody {
         ino: InodeId,
         /// The epoch of the write lease. The operation fails with `NotHeld` if that lease is no longer held.

@@ -369,7 +369,7 @@ impl Server for Mapper {
                 result.map_err(|e| self.open_error(e)).and_then(|(handle, info)| self.on_opened(backend, handle, info))
             }
             (_, Some(Event::Opened { result: Ok((handle, _)), .. })) => return backend.close(handle),
-            // A damaged first sector is no reason to withhold the rest.
+            // A corrupt first sector is no reason to withhold the rest.
             (Phase::Opening, Some(Event::Completed { tag: PROBE, .. })) => self.prepare(),
             (Phase::Flushing, Some(Event::Completed { tag: FLUSH, result })) => {
                 return self.on_flushed(backend, result.map(drop));

@@ -86,7 +86,7 @@ impl<R: BufRead> Read for GzipMembers<R> {
     }
 }
 
-/// Anything but zeros or the metadata of an OpenWrt image may be a member whose header is damaged.
+/// Anything but zeros or the metadata of an OpenWrt image may be a member whose header is corrupt.
 fn check_gzip_trailer(mut rest: impl Read) -> Result<(), Error> {
     let mut trailer = read_up_to(&mut rest, BUFFER)?;
     if trailer.len() < BUFFER && trailer.len().checked_sub(16).is_some_and(|at| trailer.has(at, b"FWx0")) {

@@ -21,7 +21,7 @@ pub trait SessionFences {
 /// Describes the server's replicas for [`ServerState::witnessed`]. The session's block must already be durable: recovery
 /// can drop a write from the journal and still replay a later record.
 pub fn witness<'a>(server: &ServerState, replicas: impl Iterator<Item = &'a ReplicaState>) -> Witnessed {
-    let unclean_through = replicas.filter(|r| r.unclean && !r.damaged).map(|r| r.promised).max();
+    let unclean_through = replicas.filter(|r| r.unclean && !r.corrupt).map(|r| r.promised).max();
     Witnessed { unclean_through, absent_mark: server.absent_mark }
 }
 
@@ -30,7 +30,7 @@ impl ReplicaContext<'_> {
     /// to be the chunk's `initial` one.
     pub fn witnessed_sessions(&self, chunk: ChunkId, initial: bool) -> Vec<SessionId> {
         let was_intact = |then: &Witnessed| match self.replica {
-            Some(c) if c.damaged || c.is_incomplete() => false,
+            Some(c) if c.corrupt || c.is_incomplete() => false,
             _ if !self.rules.witnesses_were_clean => true,
             Some(c) => Some(c.promised) > then.unclean_through,
             None => initial && chunk > then.absent_mark,

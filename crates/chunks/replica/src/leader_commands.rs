@@ -7,7 +7,7 @@ use crate::rules::Rules;
 use crate::state::{Joining, RECENT_MAX, ReplicaState, TAIL_MAX, UNKNOWN_VERSION};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use marks::mark;
+use marks::coverage_point;
 use types::{ChunkId, CsId, LeaseEpoch, Member, ReplicaId, Seq};
 use wire::{CompletedOp, RecordRange, ReplicaReport};
 
@@ -64,43 +64,43 @@ pub enum ReplaceVerdict {
     /// The local content becomes the new replica. Store this state durably.
     Adopt(ReplicaState),
     /// Durably replace the local replica with this empty one, then copy everything from the source.
-    Copy(ReplicaState),
+    Rebuild(ReplicaState),
 }
 
 impl ReplicaContext<'_> {
-    /// Checks a fence of `epoch` for replica `copy`. `initial` means that the replica was assigned when the chunk was
+    /// Checks a fence of `epoch` for the replica id `replica`. `initial` means that the replica was assigned when the chunk was
     /// created.
-    pub fn check_fence(&self, chunk: ChunkId, epoch: LeaseEpoch, copy: ReplicaId, initial: bool) -> FenceVerdict {
+    pub fn check_fence(&self, chunk: ChunkId, epoch: LeaseEpoch, replica: ReplicaId, initial: bool) -> FenceVerdict {
         let Some(c) = self.replica else {
             if !self.reconciled {
-                mark!("fence.starting");
+                coverage_point!("fence.starting");
                 return FenceVerdict::Ignore;
             }
-            if !initial || !self.may_be_absent(chunk) || !copy.is_some() {
-                mark!("fence.absent-lost");
-                return FenceVerdict::Report(lost_report(chunk, copy));
+            if !initial || !self.may_be_absent(chunk) || !replica.is_some() {
+                coverage_point!("fence.absent-lost");
+                return FenceVerdict::Report(lost_report(chunk, replica));
             }
-            mark!("fence.absent-created");
-            let mut fresh = ReplicaState::new(chunk, copy);
+            coverage_point!("fence.absent-created");
+            let mut fresh = ReplicaState::new(chunk, replica);
             fresh.promised = epoch;
             return FenceVerdict::Store(fresh);
         };
-        if c.copy < copy {
+        if c.replica < replica {
             // The leader has seen the requested replica on this server, but an older one is here, so the requested one
             // is lost.
-            mark!("fence.older-replica-in-place");
-            return FenceVerdict::Report(lost_report(chunk, copy));
+            coverage_point!("fence.older-replica-in-place");
+            return FenceVerdict::Report(lost_report(chunk, replica));
         }
         if c.unclean && self.rules.unclean {
-            mark!("fence.unclean");
+            coverage_point!("fence.unclean");
             return FenceVerdict::Report(report(c));
         }
         if epoch < c.promised && self.rules.epochs {
-            mark!("fence.low-epoch");
+            coverage_point!("fence.low-epoch");
             return FenceVerdict::Ignore;
         }
         if epoch <= c.promised {
-            mark!("fence.known");
+            coverage_point!("fence.known");
             return FenceVerdict::Known;
         }
         let mut raised = c.clone();
@@ -116,23 +116,23 @@ impl ReplicaContext<'_> {
         &self,
         chunk: ChunkId,
         epoch: LeaseEpoch,
-        copy: ReplicaId,
+        replica: ReplicaId,
         written: LeaseEpoch,
         last: Seq,
     ) -> ClearVerdict {
-        let is_empty = (written, last) == (LeaseEpoch::NONE, Seq(0)) && copy.is_some();
+        let is_empty = (written, last) == (LeaseEpoch::NONE, Seq(0)) && replica.is_some();
         if self.replica.is_none() && is_empty && !self.witnessed_sessions(chunk, true).is_empty() {
-            let fresh = Box::new(ReplicaState { promised: epoch, ..ReplicaState::new(chunk, copy) });
+            let fresh = Box::new(ReplicaState { promised: epoch, ..ReplicaState::new(chunk, replica) });
             return if self.reconciled { ClearVerdict::Store(fresh) } else { ClearVerdict::Ignore };
         }
-        let Some(c) = self.replica.filter(|c| c.copy == copy) else { return ClearVerdict::Fail };
+        let Some(c) = self.replica.filter(|c| c.replica == replica) else { return ClearVerdict::Fail };
         if epoch < c.promised {
             return ClearVerdict::Ignore;
         }
         if !c.unclean {
             return if epoch == c.promised { ClearVerdict::Known } else { ClearVerdict::Fail };
         }
-        if c.damaged || c.joining.is_some() || (c.written, c.last) != (written, last) {
+        if c.corrupt || c.joining.is_some() || (c.written, c.last) != (written, last) {
             return ClearVerdict::Fail;
         }
         ClearVerdict::Store(Box::new(ReplicaState { promised: epoch, unclean: false, ..c.clone() }))
@@ -144,7 +144,7 @@ impl ReplicaContext<'_> {
         &self,
         me: CsId,
         epoch: LeaseEpoch,
-        copy: ReplicaId,
+        replica: ReplicaId,
         winner: Member,
         last: Seq,
         ranges: &[(u32, u32)],
@@ -152,24 +152,24 @@ impl ReplicaContext<'_> {
         let Some(c) = self.replica else { return ConvergeVerdict::Fail };
         let newest = epoch == c.promised || !self.rules.merges_of_this_fence;
         if epoch < c.promised && !newest {
-            mark!("converge.low-epoch");
+            coverage_point!("converge.low-epoch");
             return ConvergeVerdict::Ignore;
         }
-        let foreign = c.copy != copy && self.rules.replica_ids;
+        let foreign = c.replica != replica && self.rules.replica_ids;
         if foreign || c.unclean && self.rules.unclean || !newest {
-            mark!("converge.not-this-replica");
+            coverage_point!("converge.not-this-replica");
             return ConvergeVerdict::Fail;
         }
         if c.is_incomplete() {
-            mark!("converge.half-filled");
+            coverage_point!("converge.half-filled");
             return ConvergeVerdict::Fail;
         }
         if c.written == epoch && c.joining.is_none() {
-            mark!("converge.again");
+            coverage_point!("converge.again");
             return if c.last == last { ConvergeVerdict::Done } else { ConvergeVerdict::Fail };
         }
         if winner.cs == me || ranges.is_empty() {
-            let mine = winner.cs != me || winner.copy == c.copy;
+            let mine = winner.cs != me || winner.replica() == c.replica;
             // Without ranges to pull, a replica that ends at a different record cannot catch up.
             let ends = c.last == last || !self.rules.merge_tails;
             return if mine && ends { ConvergeVerdict::Keep } else { ConvergeVerdict::Fail };
@@ -184,38 +184,38 @@ impl ReplicaContext<'_> {
         chunk: ChunkId,
         me: CsId,
         epoch: LeaseEpoch,
-        copy: ReplicaId,
+        replica: ReplicaId,
         supersedes: ReplicaId,
         source: Member,
     ) -> ReplaceVerdict {
-        let adopts = source == Member { cs: me, copy: supersedes };
+        let adopts = source == Member::new(me, supersedes);
         if let Some(c) = self.replica {
-            if epoch < c.promised && self.rules.epochs || copy < c.copy && self.rules.no_older_replica {
-                mark!("replace.low-epoch-or-older");
+            if epoch < c.promised && self.rules.epochs || replica < c.replica && self.rules.no_older_replica {
+                coverage_point!("replace.low-epoch-or-older");
                 return ReplaceVerdict::Ignore;
             }
-            if copy == c.copy {
-                mark!("replace.again");
+            if replica == c.replica {
+                coverage_point!("replace.again");
                 let whole = c.joining.is_none() && !(c.unclean && self.rules.unclean);
                 return if whole { ReplaceVerdict::Done } else { ReplaceVerdict::Fail };
             }
             // A replica older than `supersedes` may be destroyed in its place: the leader knows that the newer one is
             // lost.
-            if supersedes < c.copy || adopts && supersedes != c.copy {
-                mark!("replace.not-superseded");
+            if supersedes < c.replica || adopts && supersedes != c.replica {
+                coverage_point!("replace.not-superseded");
                 return ReplaceVerdict::Fail;
             }
             if adopts {
                 if c.is_incomplete() {
-                    mark!("replace.successor-half-filled");
+                    coverage_point!("replace.successor-half-filled");
                     return ReplaceVerdict::Fail;
                 }
-                mark!("replace.selected");
+                coverage_point!("replace.selected");
                 let mut s = c.clone();
-                s.copy = copy;
+                s.replica = replica;
                 s.promised = epoch;
                 s.unclean = false;
-                s.damaged = false;
+                s.corrupt = false;
                 s.end_join();
                 // Replicas that left the view earlier may hold more than this survivor, so the missed regions no longer
                 // apply.
@@ -226,32 +226,32 @@ impl ReplicaContext<'_> {
             }
         } else if !self.reconciled {
             return ReplaceVerdict::Ignore;
-        } else if !copy.is_some() {
+        } else if !replica.is_some() {
             return ReplaceVerdict::Fail;
         } else if adopts {
             // No member has any content, so the chunk restarts empty, provided that the leader expects no replica here.
             if supersedes.is_some() {
                 return ReplaceVerdict::Fail;
             }
-            mark!("replace.selected-empty");
-            let mut s = ReplicaState::new(chunk, copy);
+            coverage_point!("replace.selected-empty");
+            let mut s = ReplicaState::new(chunk, replica);
             s.promised = epoch;
             return ReplaceVerdict::Adopt(s);
         }
         if source.cs == me {
             return ReplaceVerdict::Fail;
         }
-        let mut fresh = ReplicaState::new(chunk, copy);
+        let mut fresh = ReplicaState::new(chunk, replica);
         fresh.promised = epoch;
         fresh.recent = None;
         fresh.last_full_ver = UNKNOWN_VERSION;
         fresh.joining = Some(Joining { base: Seq(0), copied: false });
-        ReplaceVerdict::Copy(fresh)
+        ReplaceVerdict::Rebuild(fresh)
     }
 
     /// Whether the local replica has exactly the id that is to be deleted.
-    pub fn should_delete(&self, copy: ReplicaId) -> bool {
-        self.replica.is_some_and(|c| c.copy == copy)
+    pub fn should_delete(&self, replica: ReplicaId) -> bool {
+        self.replica.is_some_and(|c| c.replica == replica)
     }
 }
 
@@ -293,10 +293,10 @@ pub fn state_after_merge(
     s
 }
 
-/// Returns the state of a replica rebuilt from `source` with the id `copy` under the fence `epoch`. It inherits all
+/// Returns the state of a replica rebuilt from `source` with the id `replica` under the fence `epoch`. It inherits all
 /// record metadata from the source, so that a merge treats the two alike.
-pub fn state_after_replace(copy: ReplicaId, epoch: LeaseEpoch, source: &ReplicaReport) -> ReplicaState {
-    let mut s = ReplicaState::new(source.chunk, copy);
+pub fn state_after_replace(replica: ReplicaId, epoch: LeaseEpoch, source: &ReplicaReport) -> ReplicaState {
+    let mut s = ReplicaState::new(source.chunk, replica);
     s.file = source.file;
     s.last_full_ver = UNKNOWN_VERSION;
     s.promised = epoch;

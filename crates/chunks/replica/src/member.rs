@@ -7,7 +7,7 @@ use crate::rules::Rules;
 use crate::state::{Joining, ReplicaState, ServerState, TAIL_BYTES_MAX, TAIL_MAX, UNKNOWN_VERSION};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use marks::mark;
+use marks::coverage_point;
 use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, LeaseEpoch, ReplicaId, Seq, SessionId};
 use wire::server::EndedSessions;
 use wire::{RecordRange, Refusal, ReplicaReport, ReplicaRequest, WriteHeader, flags};
@@ -111,30 +111,30 @@ impl ReplicaContext<'_> {
     /// because they are how the new holder learns that position.
     pub fn admit(&self, req: &ReplicaRequest, access: Access) -> Result<Verdict, Refusal> {
         if self.is_session_blocked(req.session) {
-            mark!("member.refuse.session");
+            coverage_point!("member.refuse.session");
             return Err(Refusal::Fenced);
         }
         let Some(c) = self.replica else { return self.admit_while_absent(req, access) };
-        if c.copy != req.replica && self.rules.replica_ids {
-            mark!("member.refuse.other-replica");
+        if c.replica != req.replica && self.rules.replica_ids {
+            coverage_point!("member.refuse.other-replica");
             return Err(Refusal::NoReplica);
         }
         if c.unclean && self.rules.unclean {
-            mark!("member.refuse.unclean");
+            coverage_point!("member.refuse.unclean");
             return Err(Refusal::Unclean);
         }
         if self.is_abandoned() {
-            mark!("member.refuse.half-filled");
+            coverage_point!("member.refuse.half-filled");
             return Err(Refusal::NoReplica);
         }
         if req.epoch < c.promised && self.rules.epochs {
-            mark!("member.refuse.low-epoch");
+            coverage_point!("member.refuse.low-epoch");
             return Err(Refusal::Fenced);
         }
         let mut becomes_member = false;
         if let Some(j) = c.joining {
             if req.member && j.copied {
-                mark!("member.meet");
+                coverage_point!("member.meet");
                 becomes_member = true;
             } else {
                 return self.admit_while_joining(c, req, access);
@@ -143,11 +143,11 @@ impl ReplicaContext<'_> {
         let reading = matches!(access, Access::Read | Access::PeerRead | Access::ReadLease | Access::Stable);
         let agrees = req.epoch <= c.promised || req.stable == c.last;
         if access != Access::State && self.rules.stable_equals_last && (!agrees || reading && req.stable > c.last) {
-            mark!("member.refuse.diverged");
+            coverage_point!("member.refuse.diverged");
             return Err(Refusal::Diverged);
         }
         if req.ver < c.ver && matches!(access, Access::Write { .. } | Access::Read) {
-            mark!("member.refuse.stale-view");
+            coverage_point!("member.refuse.stale-view");
             return Err(Refusal::StaleView);
         }
         let act = match access {
@@ -162,7 +162,7 @@ impl ReplicaContext<'_> {
     /// knows which proxies to recall before it blocks a session.
     pub fn admit_shared_writer(&self, h: &WriteHeader) -> Result<(), Refusal> {
         if h.op.session.is_some() && self.is_session_blocked(h.op.session) && self.rules.blocked_writers_refused {
-            mark!("member.refuse.ended-writer");
+            coverage_point!("member.refuse.ended-writer");
             return Err(Refusal::Fenced);
         }
         Ok(())
@@ -182,19 +182,19 @@ impl ReplicaContext<'_> {
     /// it cannot have been lost, and only a request that expects it to be empty may create it.
     fn admit_while_absent(&self, req: &ReplicaRequest, access: Access) -> Result<Verdict, Refusal> {
         if !self.reconciled {
-            mark!("member.absent.starting");
+            coverage_point!("member.absent.starting");
             return Err(Refusal::Starting);
         }
         if !self.may_be_absent(req.chunk) {
-            mark!("member.absent.lost");
+            coverage_point!("member.absent.lost");
             return Err(Refusal::Unclean);
         }
         let first = !matches!(access, Access::Write { seq } if seq != Seq(1));
         if !req.replica.is_some() || !first || req.stable != Seq(0) && access != Access::State {
-            mark!("member.absent.not-first");
+            coverage_point!("member.absent.not-first");
             return Err(Refusal::NoReplica);
         }
-        mark!("member.absent.created");
+        coverage_point!("member.absent.created");
         let act = if matches!(access, Access::Write { .. }) { Act::Apply { skips: false } } else { Act::Serve };
         let read_lease = !matches!(access, Access::PeerRead) && req.session != SessionId::GROUP;
         Ok(Verdict { create: true, becomes_member: false, act, grants_read_lease: read_lease })
@@ -216,12 +216,12 @@ impl ReplicaContext<'_> {
 
     fn append(&self, c: &ReplicaState, req: &ReplicaRequest, seq: Seq) -> Act {
         if seq <= c.last {
-            mark!("member.append.again");
+            coverage_point!("member.append.again");
             return Act::Repeat;
         }
         let skips = seq != c.last.next();
         if skips && self.rules.no_gaps {
-            mark!("member.append.gap");
+            coverage_point!("member.append.gap");
             return Act::Repeat;
         }
         // A holder that exceeds the limit on outstanding records violates the protocol. Refuse, to keep the tail
@@ -229,7 +229,7 @@ impl ReplicaContext<'_> {
         let stable = if req.stable <= c.last { req.stable.max(c.stable) } else { c.stable };
         let open = c.tail.iter().filter(|r| r.seq > stable);
         if open.clone().count() >= TAIL_MAX || open.map(|r| u64::from(r.length)).sum::<u64>() > 2 * TAIL_BYTES_MAX {
-            mark!("member.append.too-many");
+            coverage_point!("member.append.too-many");
             return Act::Repeat;
         }
         Act::Apply { skips }
@@ -247,7 +247,7 @@ pub enum JoinVerdict {
 }
 
 impl ReplicaContext<'_> {
-    /// Checks a request to begin a join as replica `req.copy`, with all records up to `base` to be resynced. A server
+    /// Checks a request to begin a join as replica `req.replica`, with all records up to `base` to be resynced. A server
     /// never returns to an older replica id or to an epoch below the promised one.
     pub fn check_join_start(&self, req: &ReplicaRequest, base: Seq) -> Result<JoinVerdict, Refusal> {
         if self.is_session_blocked(req.session) {
@@ -258,18 +258,18 @@ impl ReplicaContext<'_> {
         }
         if let Some(c) = self.replica {
             if req.epoch < c.promised && self.rules.epochs {
-                mark!("join.low-epoch");
+                coverage_point!("join.low-epoch");
                 return Err(Refusal::Fenced);
             }
-            if req.replica == c.copy && c.joining.is_some() && req.epoch == c.promised {
+            if req.replica == c.replica && c.joining.is_some() && req.epoch == c.promised {
                 if c.unclean && self.rules.unclean {
                     return Err(Refusal::Unclean);
                 }
-                mark!("join.known");
+                coverage_point!("join.known");
                 return if self.is_abandoned() { Err(Refusal::NoReplica) } else { Ok(JoinVerdict::Known) };
             }
-            if req.replica <= c.copy && self.rules.no_older_replica {
-                mark!("join.older-id");
+            if req.replica <= c.replica && self.rules.no_older_replica {
+                coverage_point!("join.older-id");
                 return Err(Refusal::NoReplica);
             }
         } else if !req.replica.is_some() {
@@ -289,11 +289,11 @@ impl ReplicaContext<'_> {
         Ok(JoinVerdict::Fresh(Box::new(fresh)))
     }
 
-    /// Whether resync data for replica `copy` under `epoch` is still accepted, which it is only while that join is
+    /// Whether resync data for the replica id `replica` under `epoch` is still accepted, which it is only while that join is
     /// running.
-    pub fn accepts_resync_data(&self, copy: ReplicaId, epoch: LeaseEpoch) -> bool {
+    pub fn accepts_resync_data(&self, replica: ReplicaId, epoch: LeaseEpoch) -> bool {
         self.replica.is_some_and(|c| {
-            (c.copy == copy || !self.rules.replica_ids)
+            (c.replica == replica || !self.rules.replica_ids)
                 && c.promised == epoch
                 && c.is_incomplete()
                 && !(c.unclean && self.rules.unclean)
@@ -307,7 +307,7 @@ impl ReplicaContext<'_> {
             return Err(Refusal::Fenced);
         }
         let c = self.replica.ok_or(if self.reconciled { Refusal::NoReplica } else { Refusal::Starting })?;
-        if c.copy != req.replica && self.rules.replica_ids || self.is_abandoned() {
+        if c.replica != req.replica && self.rules.replica_ids || self.is_abandoned() {
             return Err(Refusal::NoReplica);
         }
         if c.unclean && self.rules.unclean {
@@ -324,9 +324,9 @@ impl ReplicaContext<'_> {
 pub fn report(c: &ReplicaState) -> ReplicaReport {
     ReplicaReport {
         chunk: c.chunk,
-        replica: c.copy,
+        replica: c.replica,
         unclean: c.unclean,
-        corrupt: c.damaged,
+        corrupt: c.corrupt,
         joining: c.is_incomplete(),
         absent: false,
         promised: c.promised,
@@ -346,8 +346,8 @@ pub fn report(c: &ReplicaState) -> ReplicaReport {
 }
 
 /// Builds the report for a replica that should exist on this server but does not.
-pub fn lost_report(chunk: ChunkId, copy: ReplicaId) -> ReplicaReport {
-    let mut r = report(&ReplicaState::new(chunk, copy));
+pub fn lost_report(chunk: ChunkId, replica: ReplicaId) -> ReplicaReport {
+    let mut r = report(&ReplicaState::new(chunk, replica));
     r.unclean = true;
     r.absent = true;
     r

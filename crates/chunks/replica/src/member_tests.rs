@@ -219,23 +219,24 @@ fn joins_never_return_to_an_older_id_or_epoch() {
     let (rules, server) = (Rules::ALL, ServerState::default());
     let context =
         ReplicaContext { rules: &rules, server: &server, replica: Some(&c), resyncing: false, reconciled: true };
-    let start =
-        |copy, epoch| context.check_join_start(&ReplicaRequest { replica: ReplicaId(copy), ..req(epoch, 9) }, Seq(9));
+    let start = |replica, epoch| {
+        context.check_join_start(&ReplicaRequest { replica: ReplicaId(replica), ..req(epoch, 9) }, Seq(9))
+    };
     assert_eq!(start(3, 5), Err(Refusal::NoReplica));
     assert_eq!(start(2, 5), Err(Refusal::NoReplica));
     assert_eq!(start(4, 3), Err(Refusal::Fenced));
     let Ok(JoinVerdict::Fresh(s)) = start(4, 5) else { panic!() };
-    assert_eq!((s.copy, s.last, s.stable, s.promised, s.written), (ReplicaId(4), Seq(9), Seq(9), ep(5), ep(5)));
+    assert_eq!((s.replica, s.last, s.stable, s.promised, s.written), (ReplicaId(4), Seq(9), Seq(9), ep(5), ep(5)));
     assert_eq!(s.joining, Some(Joining { base: Seq(9), copied: false }));
 }
 #[test]
 fn fences() {
     let server = ServerState { absent_mark: ChunkId(5), ..ServerState::default() };
     let fence =
-        |c: Option<&ReplicaState>, chunk, epoch, copy, initial| {
+        |c: Option<&ReplicaState>, chunk, epoch, replica, initial| {
             let rules = Rules::ALL;
             ReplicaContext { rules: &rules, server: &server, replica: c, resyncing: false, reconciled: true }
-                .check_fence(ChunkId(chunk), ep(epoch), ReplicaId(copy), initial)
+                .check_fence(ChunkId(chunk), ep(epoch), ReplicaId(replica), initial)
         };
     let c = replica();
     let FenceVerdict::Store(s) = fence(Some(&c), 10, 9, 3, true) else { panic!() };
@@ -250,17 +251,17 @@ fn fences() {
     assert!(matches!(fence(None, 10, 9, 4, false), FenceVerdict::Report(r) if r.unclean && r.replica == ReplicaId(4)));
     assert!(matches!(fence(None, 5, 9, 4, true), FenceVerdict::Report(r) if r.unclean));
     assert!(
-        matches!(fence(None, 6, 9, 4, true), FenceVerdict::Store(s) if s.promised == ep(9) && s.copy == ReplicaId(4))
+        matches!(fence(None, 6, 9, 4, true), FenceVerdict::Store(s) if s.promised == ep(9) && s.replica == ReplicaId(4))
     );
 }
 #[test]
 fn merges_are_accepted_only_under_the_promised_epoch() {
     let rules = Rules::ALL;
     let server = ServerState::default();
-    let w = Member { cs: CsId(2), copy: ReplicaId(8) };
-    let judge = |c: &ReplicaState, epoch, copy, winner, last, ranges: &[(u32, u32)]| {
+    let w = Member::new(CsId(2), ReplicaId(8));
+    let judge = |c: &ReplicaState, epoch, replica, winner, last, ranges: &[(u32, u32)]| {
         ReplicaContext { rules: &rules, server: &server, replica: Some(c), resyncing: false, reconciled: true }
-            .check_converge(CsId(1), ep(epoch), ReplicaId(copy), winner, Seq(last), ranges)
+            .check_converge(CsId(1), ep(epoch), ReplicaId(replica), winner, Seq(last), ranges)
     };
     let c = ReplicaState { promised: ep(9), ..replica() };
     let r = [(4096 * 4, 8192)];
@@ -269,7 +270,7 @@ fn merges_are_accepted_only_under_the_promised_epoch() {
     assert_eq!(judge(&c, 10, 3, w, 7, &r), ConvergeVerdict::Fail);
     assert_eq!(judge(&c, 9, 4, w, 7, &r), ConvergeVerdict::Fail);
     assert_eq!(judge(&ReplicaState { unclean: true, ..c.clone() }, 9, 3, w, 7, &r), ConvergeVerdict::Fail);
-    assert_eq!(judge(&c, 9, 3, Member { cs: CsId(1), copy: ReplicaId(3) }, 5, &r), ConvergeVerdict::Keep);
+    assert_eq!(judge(&c, 9, 3, Member::new(CsId(1), ReplicaId(3)), 5, &r), ConvergeVerdict::Keep);
     assert_eq!(judge(&c, 9, 3, w, 7, &[]), ConvergeVerdict::Fail, "a replica cannot advance without ranges to pull");
     let s = state_after_merge(&Rules::ALL, &c, ep(9), Seq(7), &r, &[]);
     assert_eq!((s.last, s.stable, s.written, s.promised), (Seq(7), Seq(3), ep(9), ep(9)));
@@ -282,11 +283,11 @@ fn merges_are_accepted_only_under_the_promised_epoch() {
 #[test]
 fn replacements_destroy_only_what_they_name() {
     let (rules, server) = (Rules::ALL, ServerState::default());
-    let source = Member { cs: CsId(2), copy: ReplicaId(8) };
+    let source = Member::new(CsId(2), ReplicaId(8));
     let judge =
-        |c: Option<&ReplicaState>, epoch, copy, supersedes, source| {
+        |c: Option<&ReplicaState>, epoch, replica, supersedes, source| {
             ReplicaContext { rules: &rules, server: &server, replica: c, resyncing: false, reconciled: true }
-                .check_replace(ChunkId(10), CsId(1), ep(epoch), ReplicaId(copy), ReplicaId(supersedes), source)
+                .check_replace(ChunkId(10), CsId(1), ep(epoch), ReplicaId(replica), ReplicaId(supersedes), source)
         };
     let c = replica();
     assert_eq!(judge(Some(&c), 9, 9, 0, source), ReplaceVerdict::Fail);
@@ -294,13 +295,13 @@ fn replacements_destroy_only_what_they_name() {
     assert_eq!(judge(Some(&c), 3, 9, 3, source), ReplaceVerdict::Ignore);
     assert_eq!(judge(Some(&c), 9, 2, 3, source), ReplaceVerdict::Ignore);
     assert!(
-        matches!(judge(Some(&c), 9, 9, 3, source), ReplaceVerdict::Copy(s) if s.copy == ReplicaId(9) && s.last == Seq(0))
+        matches!(judge(Some(&c), 9, 9, 3, source), ReplaceVerdict::Rebuild(s) if s.replica == ReplicaId(9) && s.last == Seq(0))
     );
-    assert!(matches!(judge(None, 9, 9, 0, source), ReplaceVerdict::Copy(_)));
+    assert!(matches!(judge(None, 9, 9, 0, source), ReplaceVerdict::Rebuild(_)));
     let bad = ReplicaState { unclean: true, ..replica() };
-    let own = Member { cs: CsId(1), copy: ReplicaId(3) };
+    let own = Member::new(CsId(1), ReplicaId(3));
     let ReplaceVerdict::Adopt(s) = judge(Some(&bad), 9, 9, 3, own) else { panic!() };
-    assert_eq!((s.copy, s.unclean, s.last, s.written, s.promised), (ReplicaId(9), false, Seq(5), ep(4), ep(9)));
+    assert_eq!((s.replica, s.unclean, s.last, s.written, s.promised), (ReplicaId(9), false, Seq(5), ep(4), ep(9)));
     assert_eq!(judge(Some(&s), 9, 9, 3, own), ReplaceVerdict::Done);
     let r = state_after_replace(ReplicaId(9), ep(9), &report(&replica()));
     assert_eq!((r.last, r.stable, r.written, r.tail.len()), (Seq(5), Seq(3), ep(4), 2));

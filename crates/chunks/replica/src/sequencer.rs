@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
-use marks::mark;
+use marks::coverage_point;
 use types::{
     BootVerifier, ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, View, ViewVer,
 };
@@ -238,7 +238,7 @@ impl Sequencer {
     pub fn request(&self, m: Member, now: Nanos) -> ReplicaRequest {
         ReplicaRequest {
             chunk: self.chunk,
-            replica: m.copy,
+            replica: m.replica(),
             member: self.view.has(m),
             session: self.session,
             epoch: self.epoch,
@@ -312,7 +312,7 @@ impl Sequencer {
         if !self.route.stop_relaying() || self.is_idle() {
             return;
         }
-        mark!("sequencer.relay-left");
+        coverage_point!("sequencer.relay-left");
         out.relay_failed = true;
         for m in self.view.members.clone() {
             self.resend(m.cs, now, out);
@@ -335,7 +335,7 @@ impl Sequencer {
     fn message_for(&self, to: Member, seq: Seq, now: Nanos) -> Option<WriteMsg> {
         let mut msg = self.records.get(&seq)?.msg.clone();
         let h: &mut WriteHeader = &mut msg.header;
-        h.replica = to.copy;
+        h.replica = to.replica();
         h.ver = self.view.ver;
         h.stable = self.done;
         h.flushed = self.flushed;
@@ -372,7 +372,7 @@ impl Sequencer {
         let is_joiner = self.join.as_ref().is_some_and(|j| j.member.cs == cs);
         let issued = self.issued();
         let Some(p) = self.peers.get_mut(&cs) else { return };
-        if p.member.copy != ans.replica && self.rules.replica_ids {
+        if p.member.replica() != ans.replica && self.rules.replica_ids {
             return;
         }
         if let Some(r) = ans.refusal {
@@ -389,13 +389,13 @@ impl Sequencer {
         }
         p.reset = false;
         if p.boot.is_some() && p.boot != ans.boot {
-            mark!("sequencer.memory-lost");
+            coverage_point!("sequencer.memory-lost");
             // The host has rebooted, so its earlier replies no longer describe what it holds.
             p.last = ans.last;
             p.flushed = ans.flushed;
             p.sent = ans.last;
         } else if p.incarnation.is_some() && p.incarnation != ans.incarnation {
-            mark!("sequencer.new-incarnation");
+            coverage_point!("sequencer.new-incarnation");
             p.sent = ans.last.max(p.last);
         }
         p.boot = ans.boot;
@@ -412,12 +412,12 @@ impl Sequencer {
     /// Handles a progress report from the joining replica.
     pub fn on_join_state(&mut self, cs: CsId, ans: &ReplicaReply, copied: bool, now: Nanos, out: &mut SeqOut) {
         let Some(j) = &mut self.join else { return };
-        if ans.epoch != self.epoch || j.member.cs != cs || j.member.copy != ans.replica {
+        if ans.epoch != self.epoch || j.member.cs != cs || j.member.replica() != ans.replica {
             return;
         }
         if let Some(r) = ans.refusal {
             if r != Refusal::Starting {
-                mark!("sequencer.join-refused");
+                coverage_point!("sequencer.join-refused");
                 out.view_changes.push(ViewRequest::Cancel(j.member));
             }
             return;
@@ -472,7 +472,7 @@ impl Sequencer {
     /// Adopts a committed view. Older views are ignored (L8).
     pub fn adopt(&mut self, view: View, now: Nanos, out: &mut SeqOut) {
         if view.ver <= self.view.ver {
-            mark!("sequencer.old-view");
+            coverage_point!("sequencer.old-view");
             return;
         }
         let joiner = view.joiner;
@@ -485,7 +485,7 @@ impl Sequencer {
         }
         self.view = View { ver: view.ver, members: view.members, joiner: None };
         if self.join.as_ref().is_some_and(|j| joiner != Some(j.member)) {
-            mark!("sequencer.join-over");
+            coverage_point!("sequencer.join-over");
             self.join = None;
         }
         self.start_join(joiner, now);
@@ -536,7 +536,7 @@ impl Sequencer {
     /// once.
     pub fn on_server_down(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         if let Some(p) = self.peers.get_mut(&cs) {
-            mark!("sequencer.server-down");
+            coverage_point!("sequencer.server-down");
             p.drop_requested_at = Nanos::ZERO;
         }
         self.on_connection_reset(cs, now, out);
@@ -638,7 +638,7 @@ impl Sequencer {
                 if ready && (!j.commit_requested || now.since(j.last_sent) >= JOIN_RETRY_INTERVAL) {
                     j.commit_requested = true;
                     j.last_sent = now;
-                    mark!("sequencer.join-requested");
+                    coverage_point!("sequencer.join-requested");
                     out.view_changes.push(ViewRequest::Add(j.member));
                 }
             }
@@ -677,7 +677,7 @@ impl Sequencer {
                 _ => 0,
             };
             if backlog > JOIN_BACKLOG_MAX {
-                mark!("sequencer.joiner-far-behind");
+                coverage_point!("sequencer.joiner-far-behind");
                 out.view_changes.push(ViewRequest::Cancel(p.member));
             }
         }

@@ -63,7 +63,7 @@ pub struct ReplicaState {
     /// The file that the newest record belongs to.
     pub file: InodeId,
     /// The replica id.
-    pub copy: ReplicaId,
+    pub replica: ReplicaId,
     /// Highest epoch accepted, by a fence or with a write.
     pub promised: LeaseEpoch,
     /// Epoch of the newest record, or of the merge that set `last`.
@@ -91,7 +91,7 @@ pub struct ReplicaState {
     /// The replica must not be trusted (L4). Set when a store opens after a power loss or finds corruption.
     pub unclean: bool,
     /// The replica is unclean because of corruption rather than a power loss, so its content may not match this state.
-    pub damaged: bool,
+    pub corrupt: bool,
     /// Session of the newest record.
     pub session: SessionId,
     /// File size in bytes, as of the newest record.
@@ -107,11 +107,11 @@ pub struct ReplicaState {
 
 impl ReplicaState {
     /// Creates an empty, clean replica.
-    pub fn new(chunk: ChunkId, copy: ReplicaId) -> ReplicaState {
+    pub fn new(chunk: ChunkId, replica: ReplicaId) -> ReplicaState {
         ReplicaState {
             chunk,
             file: InodeId::NONE,
-            copy,
+            replica,
             promised: LeaseEpoch::NONE,
             written: LeaseEpoch::NONE,
             ver: ViewVer(0),
@@ -125,7 +125,7 @@ impl ReplicaState {
             last_full_ver: ViewVer(0),
             missed: None,
             unclean: false,
-            damaged: false,
+            corrupt: false,
             session: SessionId::NONE,
             file_end: 0,
             mtime: 0,
@@ -215,7 +215,7 @@ impl ReplicaState {
     pub fn as_resync_base(&self, rules: &Rules) -> Option<ResyncBase> {
         let unknown = ResyncBase { ver: ViewVer(0), regions: Regions::default() };
         match self.joining {
-            _ if self.damaged => None,
+            _ if self.corrupt => None,
             _ if self.unclean && rules.unclean_are_compared => Some(unknown),
             Some(_) => Some(self.resync_base.clone().unwrap_or(unknown)),
             None => Some(ResyncBase { ver: self.ver, regions: self.tail_regions() }),

@@ -62,7 +62,7 @@ pub fn shortest_prefix<'a>(
 /// acknowledged or read, so the next attempt may roll the other replicas back to this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rollback {
-    copy: ReplicaId,
+    replica: ReplicaId,
     written: LeaseEpoch,
     last: Seq,
 }
@@ -70,12 +70,12 @@ pub struct Rollback {
 impl Rollback {
     /// Returns a rollback to `failed` if it provably holds a prefix of the winner's records.
     pub fn to(failed: &ReplicaReport, winner: &ReplicaReport, prefix: Seq) -> Option<Rollback> {
-        let rollback = Rollback { copy: failed.replica, written: failed.written, last: failed.last };
+        let rollback = Rollback { replica: failed.replica, written: failed.written, last: failed.last };
         is_prefix(failed, winner, prefix).then_some(rollback)
     }
     /// Whether `report` is that replica, unchanged.
     pub fn is_target(&self, report: &ReplicaReport) -> bool {
-        (report.replica, report.written, report.last) == (self.copy, self.written, self.last)
+        (report.replica, report.written, report.last) == (self.replica, self.written, self.last)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::tails::{self, Rollback};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
-use marks::mark;
+use marks::coverage_point;
 use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, ReplicaId, Seq, SessionId, View};
 use wire::{MdsToCs, ReplicaReport};
 
@@ -276,15 +276,15 @@ impl Takeover {
         if epoch != self.epoch || self.phase != Phase::Fence || report.chunk != self.chunk {
             return;
         }
-        if m.copy != report.replica && self.rules.replica_ids {
-            if report.replica > m.copy {
-                mark!("takeover.uncommitted-replacement");
+        if m.replica() != report.replica && self.rules.replica_ids {
+            if report.replica > m.replica() {
+                coverage_point!("takeover.uncommitted-replacement");
                 // An uncommitted replacement has overwritten the member. Treat it as unclean: it serves nothing, and
                 // its content matters only if no clean replica is left.
                 report.unclean = true;
             } else if report.replica.is_some() {
                 report.unclean = true;
-                mark!("takeover.older-replica");
+                coverage_point!("takeover.older-replica");
                 report.joining = true; // Older than the member, so it must not become the survivor.
             } else if !report.unclean {
                 return;
@@ -316,16 +316,16 @@ impl Takeover {
         }
     }
     /// Handles a `Converged` reply.
-    pub fn on_converged(&mut self, cs: CsId, epoch: LeaseEpoch, copy: ReplicaId, ok: bool) -> Vec<Action> {
-        if epoch != self.epoch || self.view.on(cs).map(|m| m.copy) != Some(copy) {
+    pub fn on_converged(&mut self, cs: CsId, epoch: LeaseEpoch, replica: ReplicaId, ok: bool) -> Vec<Action> {
+        if epoch != self.epoch || self.view.on(cs).map(|m| m.replica()) != Some(replica) {
             return vec![];
         }
         let Phase::Converge { waiting, .. } = &mut self.phase else { return vec![] };
         if !ok {
-            mark!("takeover.pull-failed");
+            coverage_point!("takeover.pull-failed");
             let is_repeated = core::mem::replace(&mut self.retry.has_merge_failed, true);
             let is_alone = waiting.iter().eq([&cs]);
-            self.retry.straggler = (is_repeated && is_alone && self.rules.stragglers_are_dropped).then_some(copy);
+            self.retry.straggler = (is_repeated && is_alone && self.rules.stragglers_are_dropped).then_some(replica);
             let prefix = tails::common_prefix(self.clean.values());
             let failed = self.clean.get(&cs).filter(|_| self.rules.failed_merges_roll_back);
             self.retry.rollback = failed.and_then(|r| Rollback::to(r, self.winner(), prefix));
@@ -347,17 +347,19 @@ impl Takeover {
             return vec![];
         }
         let Phase::Replacing { targets, survivor, committed } = self.phase.clone() else { return vec![] };
-        let Some((_, m)) = targets.iter().find(|(t, m)| t.cs == cs && m.copy == report.replica) else { return vec![] };
+        let Some((_, m)) = targets.iter().find(|(t, m)| t.cs == cs && m.replica() == report.replica) else {
+            return vec![];
+        };
         if !ok || report.unclean {
-            mark!("takeover.replacement-failed");
+            coverage_point!("takeover.replacement-failed");
             return self.restart("failed to create a replacement replica");
         }
         let first = !self.clean.contains_key(&m.cs);
         self.clean.insert(m.cs, report);
         self.since = if first { now } else { self.since };
-        let made = |m: &Member| self.clean.get(&m.cs).is_some_and(|r| r.replica == m.copy);
+        let made = |m: &Member| self.clean.get(&m.cs).is_some_and(|r| r.replica == m.replica());
         if survivor.is_some() && !committed {
-            mark!("takeover.successor-selected");
+            coverage_point!("takeover.successor-selected");
             // The survivor has its new id. After the commit it is the only clean member, and the others are rebuilt
             // from it.
             let w = self.winner();
@@ -373,10 +375,10 @@ impl Takeover {
         if committed {
             return self.merge(now);
         }
-        mark!("takeover.replaced");
+        coverage_point!("takeover.replaced");
         let add: Vec<Member> = targets.iter().map(|(_, m)| *m).collect();
         let keep: BTreeSet<ReplicaId> = self.clean.values().map(|r| r.replica).collect();
-        let drop = self.view.members.iter().filter(|m| !keep.contains(&m.copy)).copied().collect();
+        let drop = self.view.members.iter().filter(|m| !keep.contains(&m.replica())).copied().collect();
         self.phase = Phase::Committing;
         vec![Action::Change { drop, add, loss: None }]
     }
@@ -388,7 +390,7 @@ impl Takeover {
         self.view = view;
         self.unclean.clear();
         let view = &self.view;
-        self.clean.retain(|cs, r| view.has(Member { cs: *cs, copy: r.replica }));
+        self.clean.retain(|cs, r| view.has(Member::new(*cs, r.replica)));
         let targets = core::mem::take(&mut self.to_rebuild);
         if targets.is_empty() {
             return self.merge(now);
@@ -404,7 +406,7 @@ impl Takeover {
         if ids.len() != targets.len() {
             return self.restart("fewer replica ids were allocated than requested");
         }
-        let targets = targets.iter().zip(ids).map(|(t, id)| (*t, Member { cs: t.cs, copy: *id })).collect();
+        let targets = targets.iter().zip(ids).map(|(t, id)| (*t, Member::new(t.cs, *id))).collect();
         let survivor = if all_unclean { self.survivor() } else { None };
         self.phase = Phase::Replacing { targets, survivor, committed: false };
         self.since = now;
@@ -413,7 +415,7 @@ impl Takeover {
     }
     /// Handles a refused commit, which means that the view has changed concurrently.
     pub fn on_commit_refused(&mut self) -> Vec<Action> {
-        mark!("takeover.view-changed");
+        coverage_point!("takeover.view-changed");
         self.restart("the view changed concurrently")
     }
 
@@ -454,7 +456,7 @@ impl Takeover {
     fn may_yet_undo(&self, m: &Member) -> bool {
         let Some(best) = self.best_clean() else { return false };
         match self.unclean.get(&m.cs) {
-            Some(report) => report.unclean && report.replica == m.copy && self.can_undo(m.cs, best),
+            Some(report) => report.unclean && report.replica == m.replica() && self.can_undo(m.cs, best),
             None => !self.has_clean_reply(m.cs),
         }
     }
@@ -534,11 +536,11 @@ impl Takeover {
             self.sent = now;
             for m in &self.view.members {
                 if !self.clean.contains_key(&m.cs) {
-                    let initial = m.copy <= self.initial_max;
+                    let initial = m.replica() <= self.initial_max;
                     let fence = MdsToCs::FenceChunk {
                         chunk: self.chunk,
                         epoch: self.epoch,
-                        replica: m.copy,
+                        replica: m.replica(),
                         initial,
                         against: self.against,
                     };
@@ -557,9 +559,9 @@ impl Takeover {
         let prefix = tails::common_prefix(self.clean.values());
         if self.rules.unclean {
             for r in self.clean.values().filter(|r| r.last < prefix).cloned().collect::<Vec<_>>() {
-                if let Some(cs) = self.view.members.iter().find(|m| m.copy == r.replica).map(|m| m.cs) {
+                if let Some(cs) = self.view.members.iter().find(|m| m.replica() == r.replica).map(|m| m.cs) {
                     self.clean.remove(&cs);
-                    mark!("takeover.below-stable");
+                    coverage_point!("takeover.below-stable");
                     self.unclean.insert(cs, r);
                 }
             }
@@ -575,9 +577,9 @@ impl Takeover {
         if let Some(requests) = self.clear_complete_replicas(now) {
             out.extend(requests);
         } else if self.waiting_for_witness {
-            mark!("takeover.waits-for-witness");
+            coverage_point!("takeover.waits-for-witness");
         } else if self.needs_confirmed_leader() && !servers.is_leader_confirmed() {
-            mark!("takeover.confirms-leadership");
+            coverage_point!("takeover.confirms-leadership");
             out.push(Action::ConfirmLeadership);
         } else if self.clean.len() >= self.min {
             decision = self.drop_members_or_merge(now);
@@ -606,7 +608,8 @@ impl Takeover {
         let stands = |r: &ReplicaReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
         let equal = |r: &ReplicaReport| r.unclean && !r.absent && !r.joining && !r.corrupt && stands(r);
         let of = |m: &Member| {
-            let r = self.unclean.get(&m.cs).filter(|r| r.replica == m.copy && (equal(r) || self.may_yet_undo(m)))?;
+            let r =
+                self.unclean.get(&m.cs).filter(|r| r.replica == m.replica() && (equal(r) || self.may_yet_undo(m)))?;
             Some((*m, r.written, r.last))
         };
         let equals: Vec<(Member, LeaseEpoch, Seq)> = self.view.members.iter().filter_map(of).collect();
@@ -621,7 +624,7 @@ impl Takeover {
         let (chunk, epoch, against) = (self.chunk, self.epoch, self.against);
         let clear = |(m, written, last): &(Member, LeaseEpoch, Seq)| {
             let (written, last) = (*written, *last);
-            Action::Send(m.cs, MdsToCs::MarkClean { chunk, epoch, replica: m.copy, against, written, last })
+            Action::Send(m.cs, MdsToCs::MarkClean { chunk, epoch, replica: m.replica(), against, written, last })
         };
         Some(equals.iter().map(clear).collect())
     }
@@ -645,7 +648,7 @@ impl Takeover {
         if drop.is_empty() && self.view.joiner.is_none() {
             return self.merge(now);
         }
-        mark!("takeover.members-dropped");
+        coverage_point!("takeover.members-dropped");
         self.phase = Phase::Committing;
         vec![Action::Change { drop, add: vec![], loss: None }]
     }
@@ -660,10 +663,10 @@ impl Takeover {
         // epoch.
         let seals = self.leaves_unresponsive_member();
         if seals {
-            mark!("takeover.seals");
+            coverage_point!("takeover.seals");
         }
         if equal && !seals {
-            mark!("takeover.all-equal");
+            coverage_point!("takeover.all-equal");
             return self.finish();
         }
         let winner = self
@@ -674,9 +677,9 @@ impl Takeover {
             .copied()
             .expect("the winner is a member");
         let ranges = self.ranges();
-        mark!("takeover.merge");
+        coverage_point!("takeover.merge");
         if self.clean.values().any(|r| (r.written, r.last) > (written, last)) {
-            mark!("takeover.rolled-back");
+            coverage_point!("takeover.rolled-back");
         }
         let waiting: BTreeSet<CsId> = self.clean.keys().copied().collect();
         self.since = now;
@@ -703,7 +706,7 @@ impl Takeover {
                 let msg = MdsToCs::Converge {
                     chunk: self.chunk,
                     epoch: self.epoch,
-                    replica: m.copy,
+                    replica: m.replica(),
                     winner,
                     last,
                     ranges: ranges.to_vec(),
@@ -717,33 +720,33 @@ impl Takeover {
     /// Starts replacing replicas when fewer than `min` are clean.
     fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
         // Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
-        let copy_on = |cs: CsId| self.unclean.get(&cs).map_or(ReplicaId::NONE, |r| r.replica);
+        let replica_on = |cs: CsId| self.unclean.get(&cs).map_or(ReplicaId::NONE, |r| r.replica);
         let (targets, all_unclean): (Vec<Target>, bool) = if self.clean.is_empty() {
             // Every member is unclean. Wait for all members to reply, then promote the best one.
             if !silent.is_empty() && self.rules.all_reply_before_reset || self.survivor().is_none() {
-                mark!("takeover.waits-for-silent");
+                coverage_point!("takeover.waits-for-silent");
                 return vec![];
             }
-            let all = self.view.members.iter().map(|m| Target { cs: m.cs, supersedes: copy_on(m.cs) });
+            let all = self.view.members.iter().map(|m| Target { cs: m.cs, supersedes: replica_on(m.cs) });
             (all.collect(), true)
         } else {
             if !servers.have_holders_stopped() && self.rules.holders_leave_first {
-                mark!("takeover.waits-for-holders");
+                coverage_point!("takeover.waits-for-holders");
                 self.waiting_for_holders = true;
                 return vec![];
             }
             let missing = self.min - self.clean.len();
             let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
-            let silent = silent.map(|m| Target { cs: m.cs, supersedes: m.copy });
+            let silent = silent.map(|m| Target { cs: m.cs, supersedes: m.replica() });
             let mut list: Vec<Target> =
-                silent.chain(unclean.map(|cs| Target { cs, supersedes: copy_on(cs) })).collect();
+                silent.chain(unclean.map(|cs| Target { cs, supersedes: replica_on(cs) })).collect();
             list.truncate(missing);
             let members: Vec<CsId> = self.view.members.iter().map(|m| m.cs).collect();
             let outside = servers.choose(missing - list.len(), &members);
             list.extend(outside.into_iter().map(|cs| Target { cs, supersedes: OUTSIDE }));
             if list.len() < missing {
-                mark!("takeover.too-few-servers");
+                coverage_point!("takeover.too-few-servers");
                 return vec![];
             }
             (list, false)
@@ -761,7 +764,7 @@ impl Takeover {
             let shorter = self.unclean.iter().filter(|(other, _)| self.can_undo(**other, best));
             *shorter.min_by_key(|(_, r)| r.last).map_or(cs, |(other, _)| other)
         });
-        let initial = |cs: CsId| self.view.on(cs).is_some_and(|m| m.copy <= self.initial_max);
+        let initial = |cs: CsId| self.view.on(cs).is_some_and(|m| m.replica() <= self.initial_max);
         let never = self.unclean.iter().find(|(cs, r)| r.absent && initial(**cs)).map(|(cs, _)| *cs);
         best.or(never)
     }
@@ -772,27 +775,28 @@ impl Takeover {
         self.sent = now;
         let mut out = vec![];
         for (t, m) in targets {
-            if self.clean.get(&m.cs).is_some_and(|r| r.replica == m.copy) {
+            if self.clean.get(&m.cs).is_some_and(|r| r.replica == m.replica()) {
                 continue;
             }
             let source = match survivor {
                 Some(cs) if cs == t.cs => {
                     let nothing = self.unclean.get(&cs).is_some_and(|r| r.absent);
-                    Member { cs, copy: if nothing { ReplicaId::NONE } else { t.supersedes } }
+                    Member::new(cs, if nothing { ReplicaId::NONE } else { t.supersedes })
                 }
                 Some(_) => continue,
                 None => {
-                    let copy = self.winner().replica;
-                    let Some(w) = self.view.members.iter().find(|m| m.copy == copy) else { continue };
+                    let replica = self.winner().replica;
+                    let Some(w) = self.view.members.iter().find(|m| m.replica() == replica) else { continue };
                     *w
                 }
             };
             let supersedes = match t.supersedes {
-                OUTSIDE => ReplicaId(m.copy.0 - 1),
-                _ if source.cs == t.cs => source.copy,
+                OUTSIDE => ReplicaId(m.replica().0 - 1),
+                _ if source.cs == t.cs => source.replica(),
                 known => known,
             };
-            let msg = MdsToCs::Replace { chunk: self.chunk, epoch: self.epoch, replica: m.copy, supersedes, source };
+            let msg =
+                MdsToCs::Replace { chunk: self.chunk, epoch: self.epoch, replica: m.replica(), supersedes, source };
             out.push(Action::Send(t.cs, msg));
         }
         out

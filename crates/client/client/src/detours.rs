@@ -3,7 +3,7 @@
 
 use crate::env::Env;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeMap, VecDeque};
 use types::{CsId, MdsId, Nanos, NodeId, SessionId};
 use wire::reach::{Forwarded, ReachMsg};
@@ -129,7 +129,7 @@ impl Detours {
             if detour.waiting_since.is_some_and(|since| now.since(since) >= RELAY_TIMEOUT) {
                 detour.try_next();
             }
-            mark!("client.detour");
+            coverage_point!("client.detour");
             detour.waiting_since.get_or_insert(now);
             fx.send.push((NodeId::Cs(detour.via[0]), Forwarded { client, server, message }.into()));
         }

@@ -17,7 +17,7 @@ use types::{Incarnation, MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::coordination::local::{FromAgent, Lease, ToAgent};
 use wire::coordination::{
-    CoordinationMsg, Epoch, HostId, JoinRefusal, Lane, NodeIdentity, PerLane, Predecessor, ProgramId, Timing,
+    Channel, CoordinationMsg, Epoch, HostId, JoinRefusal, NodeIdentity, PerChannel, Predecessor, ProgramId, Timing,
 };
 use wire::hello::Features;
 
@@ -80,7 +80,7 @@ struct Membership {
     timing: Timing,
     lease: Lease,
     is_suspended: bool,
-    streams: PerLane<Stream>,
+    streams: PerChannel<Stream>,
 }
 
 #[derive(Debug)]
@@ -202,7 +202,7 @@ impl Agent {
                     && let Some(request) = self.programs.request(program, number, op)
                 {
                     self.stats.requests += 1;
-                    membership.streams[request.op.lane()].push(request);
+                    membership.streams[request.op.channel()].push(request);
                 }
             }
         }
@@ -273,12 +273,12 @@ impl Agent {
                 let lease = Lease { stop_at: start + timing.stop_after(), expires: start + timing.lease() };
                 self.on_lease(host, epoch, timing, lease, is_new_leader, fx);
             }
-            CoordinationMsg::Deliveries { epoch, lane, applied, skipped, deliveries } => {
+            CoordinationMsg::Deliveries { epoch, channel, applied, skipped, deliveries } => {
                 let Phase::Member(membership) = &mut self.phase else { return };
                 if membership.epoch == epoch {
-                    let stream = &mut membership.streams[lane];
+                    let stream = &mut membership.streams[channel];
                     for (program, notice) in stream.on_deliveries(applied, skipped, deliveries, self.config.rules) {
-                        stream.push_all(self.programs.notify(program, lane, notice));
+                        stream.push_all(self.programs.notify(program, channel, notice));
                     }
                 }
             }
@@ -322,7 +322,7 @@ impl Agent {
             // A lease that has already run out would only make the first programs stop.
             Phase::Joining { .. } if self.now < lease.stop_at => {
                 fx.log.push(format!("node {} has joined the cluster with id {host} and epoch {epoch}", self.name()));
-                let streams = PerLane::default();
+                let streams = PerChannel::default();
                 self.predecessor = None;
                 self.phase =
                     Phase::Member(Box::new(Membership { host, epoch, timing, lease, is_suspended: false, streams }));
@@ -389,11 +389,11 @@ impl Agent {
                 .push(format!("process {pid} has not responded for a whole lease, and has lost its locks and groups"));
         }
         for request in self.programs.due_exits(now) {
-            membership.streams[request.op.lane()].push(request);
+            membership.streams[request.op.channel()].push(request);
         }
-        for lane in Lane::ALL {
+        for channel in Channel::ALL {
             if let Some(leader) = self.leader.known()
-                && let Some(batch) = membership.streams[lane].next_batch(host, epoch, lane, now)
+                && let Some(batch) = membership.streams[channel].next_batch(host, epoch, channel, now)
             {
                 fx.send.push((leader, CoordinationMsg::Batch(batch).into()));
             }
@@ -403,7 +403,7 @@ impl Agent {
         if is_leaving {
             self.leader.send_if_due(now, || CoordinationMsg::Leave { host, epoch }, fx);
         } else if self.leader.is_heartbeat_due(now, timing) || is_urgent {
-            let received = PerLane(membership.streams.0.each_mut().map(Stream::confirm));
+            let received = PerChannel(membership.streams.0.each_mut().map(Stream::confirm));
             self.leader.send_heartbeat(
                 now,
                 timing,

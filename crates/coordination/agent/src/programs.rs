@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use types::Nanos;
 use wire::coordination::local::{FromAgent, LOCAL_VERSION, Lease};
-use wire::coordination::{HostId, Lane, Notice, Op, Owner, PerLane, ProgramId, Reply, Request};
+use wire::coordination::{Channel, HostId, Notice, Op, Owner, PerChannel, ProgramId, Reply, Request};
 
 /// A program with this many unanswered requests is not read from. That bounds how long it delays other programs.
 const UNANSWERED_MAX: u32 = 256;
@@ -26,8 +26,8 @@ enum State {
 struct Program {
     pid: u32,
     state: State,
-    /// The lanes in which it may hold something.
-    lanes: PerLane<bool>,
+    /// The channels in which it may hold something.
+    channels: PerChannel<bool>,
     unanswered: u32,
     /// The latest lease that it was sent.
     lease: Lease,
@@ -49,8 +49,8 @@ pub struct Programs {
     output: Vec<(ProgramId, FromAgent)>,
 }
 
-fn exit_request(program: ProgramId, pid: u32, lane: Lane) -> Request {
-    Request { program, pid, number: EXIT, op: Op::Exit(lane) }
+fn exit_request(program: ProgramId, pid: u32, channel: Channel) -> Request {
+    Request { program, pid, number: EXIT, op: Op::Exit(channel) }
 }
 
 impl Programs {
@@ -85,8 +85,9 @@ impl Programs {
                 break;
             }
         }
-        let (lanes, lease) = Default::default();
-        self.all.insert(ProgramId(self.last_id), Program { pid, state: State::Connected, lanes, unanswered: 0, lease });
+        let (channels, lease) = Default::default();
+        self.all
+            .insert(ProgramId(self.last_id), Program { pid, state: State::Connected, channels, unanswered: 0, lease });
         ProgramId(self.last_id)
     }
 
@@ -159,13 +160,13 @@ impl Programs {
     pub fn request(&mut self, id: ProgramId, number: u64, op: Op) -> Option<Request> {
         let is_allowed = |program: &&mut Program| program.state == State::Active && !matches!(op, Op::Exit(_));
         let program = self.all.get_mut(&id).filter(is_allowed).filter(|_| number != EXIT)?;
-        program.lanes[op.lane()] = true;
+        program.channels[op.channel()] = true;
         program.unanswered += 1;
         Some(Request { program: id, pid: program.pid, number, op })
     }
 
     /// Passes a notice on. Returns the request to repeat if the release of a departed program's locks is not finished.
-    pub fn notify(&mut self, id: ProgramId, lane: Lane, notice: Notice) -> Option<Request> {
+    pub fn notify(&mut self, id: ProgramId, channel: Channel, notice: Notice) -> Option<Request> {
         let program = self.all.get_mut(&id)?;
         match (program.state, &notice) {
             (State::Active, _) => {
@@ -173,11 +174,11 @@ impl Programs {
                 self.output.push((id, FromAgent::Notice(notice)));
             }
             (State::Departed, Notice::Reply { number: EXIT, result: Ok(Reply::More) }) => {
-                return Some(exit_request(id, program.pid, lane));
+                return Some(exit_request(id, program.pid, channel));
             }
             (State::Departed, Notice::Reply { number: EXIT, .. }) => {
-                program.lanes[lane] = false;
-                if program.lanes == PerLane::default() {
+                program.channels[channel] = false;
+                if program.channels == PerChannel::default() {
                     self.all.remove(&id);
                 }
             }
@@ -190,7 +191,7 @@ impl Programs {
     pub fn remove(&mut self, id: ProgramId, release_at: Nanos) {
         self.asleep.remove(&id);
         match self.all.get_mut(&id) {
-            Some(program) if program.state == State::Active && program.lanes != PerLane::default() => {
+            Some(program) if program.state == State::Active && program.channels != PerChannel::default() => {
                 program.state = State::Departed;
                 self.exits.insert((release_at, id));
             }
@@ -205,8 +206,8 @@ impl Programs {
             && let Some((_, id)) = self.exits.pop_first()
             && let Some(program) = self.all.get(&id)
         {
-            let lanes = Lane::ALL.into_iter().filter(|lane| program.lanes[*lane]);
-            requests.extend(lanes.map(|lane| exit_request(id, program.pid, lane)));
+            let channels = Channel::ALL.into_iter().filter(|channel| program.channels[*channel]);
+            requests.extend(channels.map(|channel| exit_request(id, program.pid, channel)));
         }
         requests
     }

@@ -1,11 +1,11 @@
-//! The agent's end of one lane: the requests that wait for the next batch, the batch in flight, and the deliveries.
+//! The agent's end of one channel: the requests that wait for the next batch, the batch in flight, and the deliveries.
 
 use crate::AgentRules;
 use std::collections::VecDeque;
 use types::Nanos;
 use wire::coordination::groups::GroupOp;
 use wire::coordination::locks::{LockOp, ValueUpdate};
-use wire::coordination::{BATCH_REQUESTS_MAX, Batch, Delivery, Epoch, HostId, Lane, Notice, Op, ProgramId, Request};
+use wire::coordination::{BATCH_REQUESTS_MAX, Batch, Channel, Delivery, Epoch, HostId, Notice, Op, ProgramId, Request};
 
 const RESEND_INTERVAL: Nanos = Nanos::from_millis(300);
 /// A batch is closed once its value blocks and names have this many bytes.
@@ -53,7 +53,7 @@ impl Stream {
     }
 
     /// Returns the batch to send now: the next one, or the one in flight again.
-    pub fn next_batch(&mut self, host: HostId, epoch: Epoch, lane: Lane, now: Nanos) -> Option<Batch> {
+    pub fn next_batch(&mut self, host: HostId, epoch: Epoch, channel: Channel, now: Nanos) -> Option<Batch> {
         if self.in_flight.is_empty() {
             let mut bytes = 0;
             while self.in_flight.len() < BATCH_REQUESTS_MAX
@@ -68,7 +68,7 @@ impl Stream {
             return None;
         }
         self.resend_at = now + RESEND_INTERVAL;
-        Some(Batch { host, epoch, lane, seq: self.seq, received: self.confirm(), requests: self.in_flight.clone() })
+        Some(Batch { host, epoch, channel, seq: self.seq, received: self.confirm(), requests: self.in_flight.clone() })
     }
 
     /// Returns the notices that are new. After a gap there are none, and the leader sends them again.

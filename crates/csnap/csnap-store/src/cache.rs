@@ -15,7 +15,7 @@ enum Content {
     Loading,
     Ready(Rc<Page>),
     /// Forgotten after the next round, because the cause may go away.
-    Damaged(String),
+    Corrupt(String),
 }
 
 #[derive(Debug)]
@@ -25,13 +25,13 @@ pub(crate) struct Cache {
     pages: BTreeMap<u64, (Content, u64)>,
     /// Changed since the last transaction started.
     dirty: BTreeSet<u64>,
-    damaged: Vec<u64>,
+    corrupt: Vec<u64>,
     round: u64,
 }
 
 impl Cache {
     pub fn new(store: StoreId) -> Cache {
-        Cache { store, pages: BTreeMap::new(), dirty: BTreeSet::new(), damaged: Vec::new(), round: 0 }
+        Cache { store, pages: BTreeMap::new(), dirty: BTreeSet::new(), corrupt: Vec::new(), round: 0 }
     }
 
     /// Returns a page, or starts to load it.
@@ -47,9 +47,9 @@ impl Cache {
         match content {
             Content::Loading => Err(Stall::Busy),
             Content::Ready(page) => Ok(page.clone()),
-            Content::Damaged(why) => {
-                self.damaged.push(number);
-                Err(Stall::Damaged(why.clone()))
+            Content::Corrupt(why) => {
+                self.corrupt.push(number);
+                Err(Stall::Corrupt(why.clone()))
             }
         }
     }
@@ -59,8 +59,8 @@ impl Cache {
         *used = self.round;
         *content = match result {
             Ok(Reply::Data(page)) => decode(self.store, number, &page),
-            Ok(_) => Content::Damaged(format!("page {number} cannot be read")),
-            Err(e) => Content::Damaged(format!("page {number} cannot be read: {e}")),
+            Ok(_) => Content::Corrupt(format!("page {number} cannot be read")),
+            Err(e) => Content::Corrupt(format!("page {number} cannot be read: {e}")),
         };
     }
 
@@ -97,8 +97,8 @@ impl Cache {
     /// Evicts the least recently used pages beyond `limit`. Those of this round stay, so that an operation that is waiting
     /// for one page does not lose the others.
     pub fn end_round(&mut self, limit: usize) {
-        for number in self.damaged.drain(..) {
-            if matches!(self.pages.get(&number), Some((Content::Damaged(_), _))) {
+        for number in self.corrupt.drain(..) {
+            if matches!(self.pages.get(&number), Some((Content::Corrupt(_), _))) {
                 self.pages.remove(&number);
             }
         }
@@ -120,6 +120,6 @@ impl Cache {
 fn decode(store: StoreId, number: u64, page: &[u8]) -> Content {
     match Page::decode(store, number, page) {
         Some(page) => Content::Ready(Rc::new(page)),
-        None => Content::Damaged(format!("page {number} is corrupt")),
+        None => Content::Corrupt(format!("page {number} is corrupt")),
     }
 }

@@ -5,7 +5,7 @@ use crate::recovery::{Recovered, recover};
 use crate::{Disk, Error, free_map};
 use std::collections::BTreeMap;
 
-/// A badly damaged store would otherwise have a problem for each block.
+/// A badly corrupt store would otherwise have a problem for each block.
 const PROBLEMS_MAX: usize = 1000;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

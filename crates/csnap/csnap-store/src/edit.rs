@@ -29,7 +29,7 @@ impl Edit<'_> {
     pub fn check_block(&self, block: u64) -> Result<(), Stall> {
         match (self.superblock.first_block()..self.header.blocks).contains(&block) {
             true => Ok(()),
-            false => Err(Stall::Damaged(format!("block {block} is outside the store"))),
+            false => Err(Stall::Corrupt(format!("block {block} is outside the store"))),
         }
     }
 
@@ -38,7 +38,7 @@ impl Edit<'_> {
         let number = self.superblock.page_of(block);
         match self.changed.get(&number) {
             Some(Some(page)) => Ok(page.clone()),
-            Some(None) => Err(Stall::Damaged(format!("block {block} is used twice"))),
+            Some(None) => Err(Stall::Corrupt(format!("block {block} is used twice"))),
             None => self.cache.get(number, self.journal, self.io),
         }
     }

@@ -27,7 +27,7 @@ pub(crate) fn is_set(bits: &[u8], bit: usize) -> bool {
 }
 
 fn not_a_bitmap(group: u64) -> Stall {
-    Stall::Damaged(format!("group {group} has no bitmap"))
+    Stall::Corrupt(format!("group {group} has no bitmap"))
 }
 
 /// Returns a block that can be used, without marking it.
@@ -75,7 +75,7 @@ fn flip(edit: &mut Edit<'_>, block: u64, to: bool) -> Result<(), Stall> {
         return Err(not_a_bitmap(group));
     };
     if bit == 0 || is_set(&bits, bit) == to {
-        return Err(Stall::Damaged(format!("the free map is wrong about block {block}")));
+        return Err(Stall::Corrupt(format!("the free map is wrong about block {block}")));
     }
     bits[bit / 8] ^= 1 << (bit % 8);
     edit.put(edit.superblock.group_start(group), Some(Page::Bitmap(bits)));

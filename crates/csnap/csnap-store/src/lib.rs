@@ -90,5 +90,5 @@ pub enum Stall {
     Busy,
     Full,
     /// A page that the operation needs is corrupt or unreadable.
-    Damaged(String),
+    Corrupt(String),
 }

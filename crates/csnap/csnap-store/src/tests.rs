@@ -158,7 +158,7 @@ fn flip_bit(disk: &mut MemoryDisk, bit: u64) {
 }
 
 #[test]
-fn defect_1_replay_restores_every_page_of_a_transaction() {
+fn replay_restores_every_page_of_a_transaction() {
     let mut fixture = Fixture::new(200);
     fixture.snapshot();
     (0..24).for_each(|chunk| fixture.preserve(chunk, chunk as u8).unwrap());
@@ -172,7 +172,7 @@ fn defect_1_replay_restores_every_page_of_a_transaction() {
 }
 
 #[test]
-fn defect_2_no_flipped_bit_of_a_transaction_is_replayed() {
+fn no_flipped_bit_of_a_transaction_is_replayed() {
     let mut fixture = Fixture::new(200);
     fixture.snapshot();
     fixture.preserve(0, 1).unwrap();
@@ -196,7 +196,7 @@ fn defect_2_no_flipped_bit_of_a_transaction_is_replayed() {
 }
 
 #[test]
-fn defect_3_user_data_that_looks_like_a_commit_page_is_only_data() {
+fn user_data_that_looks_like_a_commit_page_is_only_data() {
     let mut fixture = Fixture::new(200);
     fixture.snapshot();
     let next = fixture.commit_and_locate().end;

@@ -10,7 +10,7 @@ use std::ops::Range;
 fn as_node(page: &Page, block: u64, parent: Option<u8>) -> Result<&Node, Stall> {
     match page {
         Page::Node(node) if parent.is_none_or(|level| node.level + 1 == level) => Ok(node),
-        _ => Err(Stall::Damaged(format!("block {block} is not the expected node of the tree"))),
+        _ => Err(Stall::Corrupt(format!("block {block} is not the expected node of the tree"))),
     }
 }
 

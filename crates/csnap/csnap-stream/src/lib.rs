@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn defect_8_swapped_bytes_and_every_truncation_are_detected() {
+    fn swapped_bytes_and_every_truncation_are_detected() {
         let (_, _, stream) = sample();
         for at in 0..stream.len() {
             assert!(matches!(decode(&stream[..at]), Err(Error::Truncated)), "{at}");

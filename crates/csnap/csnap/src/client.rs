@@ -7,11 +7,11 @@ mod calls;
 mod chunk_map;
 mod clone;
 mod copier;
-mod errands;
 mod gather;
 mod layer;
 mod ordered;
 mod origin;
+mod relayed_queries;
 mod snapshot;
 
 use crate::Rules;

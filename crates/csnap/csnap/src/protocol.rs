@@ -11,8 +11,8 @@ pub const VERSION: u8 = 1;
 pub const DATA_MAX: u64 = 1 << 20;
 /// The most words of a map, or chunks of a mark, in one request.
 pub const RANGE_MAX: u64 = 1024;
-/// Starts the [`Refusal::Failed`] of a request that needs a damaged part of the store.
-pub const DAMAGED: &str = "the snapshot store is damaged";
+/// Starts the [`Refusal::Failed`] of a request that needs a corrupt part of the store.
+pub const CORRUPT: &str = "the snapshot store is damaged";
 /// The most chunks in one [`Admin::ChangeMap`].
 pub const MAP_CHANGE_MAX: u64 = 64 * (RANGE_MAX - 1);
 
@@ -119,10 +119,10 @@ pub enum Request {
     },
     /// Has a writer query the origin, so that its lease need not move. Returns [`Reply::Relayed`].
     Relay(OriginQuery),
-    /// A writer's request for [`Reply::Errands`], which are none after a second.
-    Offer,
-    /// The result of an errand, or `None` if it has failed.
-    Deliver(ErrandId, Option<OriginData>),
+    /// A writer's long poll for relayed queries. After a second it is answered with none.
+    PollQueries,
+    /// The result of a relayed query, or `None` if it has failed.
+    Deliver(QueryId, Option<OriginData>),
 }
 
 /// Valid at the server that issued it, until someone asks whether the clone has one of the announced chunks.
@@ -134,7 +134,11 @@ pub struct Announcement {
 
 /// The client and the id of a [`Request::Relay`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct ErrandId(pub u64, pub u64);
+pub struct QueryId(pub u64, pub u64);
+
+/// The former name of [`QueryId`], kept for existing programs.
+#[doc(hidden)]
+pub use self::QueryId as ErrandId;
 
 /// Each has a range of bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -239,6 +243,11 @@ pub enum Admin {
 }
 
 impl Request {
+    /// The former name of [`Request::PollQueries`], kept for existing programs.
+    #[doc(hidden)]
+    #[expect(non_upper_case_globals, reason = "stands in for a variant")]
+    pub const Offer: Request = Request::PollQueries;
+
     /// Whether the caller needs a server key. A new request does not compile until it is classified here.
     pub fn is_admin(&self) -> bool {
         match self {
@@ -271,7 +280,7 @@ impl Request {
             | Request::Mark { .. }
             | Request::Announce { .. }
             | Request::Relay(_)
-            | Request::Offer
+            | Request::PollQueries
             | Request::Deliver(..) => false,
         }
     }
@@ -318,7 +327,7 @@ pub enum Reply {
     /// What the store has of the requested bytes, in order. The rest is in the origin, as of the time of the reply.
     Pieces {
         pieces: Vec<Piece>,
-        /// Another client is writing the origin, and runs errands.
+        /// Another client is writing the origin, and runs relayed queries.
         can_relay: bool,
     },
     /// The answer covers the chunks before `end`.
@@ -337,7 +346,8 @@ pub enum Reply {
     Announced(Announcement),
     /// With `None`, the caller has to query the origin itself.
     Relayed(Option<OriginData>),
-    Errands(Vec<(ErrandId, OriginQuery)>),
+    /// The relayed queries that a polling writer is to run. The variant keeps its released name.
+    Errands(Vec<(QueryId, OriginQuery)>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -401,7 +411,7 @@ pub enum Refusal {
     PauseEnded,
     #[error("the snapshot server no longer accepts this process's writes; start it again")]
     Stale,
-    /// The request is invalid or exceeds a limit, or the store is damaged.
+    /// The request is invalid or exceeds a limit, or the store is corrupt.
     #[error("{0}")]
     Failed(String),
     #[error("the chunks have been read since they were announced")]

@@ -10,7 +10,7 @@ mod transfer;
 
 use crate::Rules;
 use crate::protocol::{
-    Admin, Answer, Call, DATA_MAX, ErrandId, OriginQuery, Refusal, Reply, Request, Status, bytes_of, chunks_of,
+    Admin, Answer, Call, DATA_MAX, OriginQuery, QueryId, Refusal, Reply, Request, Status, bytes_of, chunks_of,
 };
 use announcements::Announcements;
 use block::Tag;
@@ -52,15 +52,15 @@ pub enum Incident {
     Dropped(String),
     /// Writes have begun to fail for this reason.
     Failing(String),
-    /// A part of the store has turned out to be damaged.
-    Damaged(String),
+    /// A part of the store has turned out to be corrupt.
+    Corrupt(String),
 }
 
 /// Why a job has no reply.
 enum Stop {
     Wait,
     Refuse(Refusal),
-    Damaged(String),
+    Corrupt(String),
 }
 
 impl From<Refusal> for Stop {
@@ -74,7 +74,7 @@ impl From<Stall> for Stop {
         match stall {
             Stall::Busy => Stop::Wait,
             Stall::Full => Refusal::NoSpace.into(),
-            Stall::Damaged(why) => Stop::Damaged(why),
+            Stall::Corrupt(why) => Stop::Corrupt(why),
         }
     }
 }
@@ -104,7 +104,7 @@ struct Job {
     stamp: Option<Stamp>,
 }
 
-/// The most data that a job needs in memory. The result of an errand counts for the job that waits for it.
+/// The most data that a job needs in memory. The result of a relayed query counts for the job that waits for it.
 fn data_bytes(request: &Request, chunk_size: u32) -> u64 {
     let length = |bytes: Range<u64>| bytes.end.saturating_sub(bytes.start).min(2 * DATA_MAX);
     match request {
@@ -252,11 +252,11 @@ impl Server {
                     continue;
                 }
                 Err(Stop::Refuse(refusal)) => Err(refusal),
-                Err(Stop::Damaged(why)) => {
-                    self.space.on_damage(&mut self.shared, &why);
+                Err(Stop::Corrupt(why)) => {
+                    self.space.on_corruption(&mut self.shared, &why);
                     Err(Refusal::Failed(format!(
                         "{}: {why}; run `pstorage csnap check --data`",
-                        crate::protocol::DAMAGED
+                        crate::protocol::CORRUPT
                     )))
                 }
                 Ok(reply) => Ok(reply),
@@ -272,7 +272,7 @@ impl Server {
                     | Request::Admin(Admin::Status)
                     | Request::Announce { .. }
                     | Request::Relay(_)
-                    | Request::Offer
+                    | Request::PollQueries
                     | Request::Deliver(..)
             );
             match is_exempt || !self.shared.rules.answers_wait_for_commits {
@@ -323,10 +323,10 @@ impl Server {
                 let pieces = job.fetch.step(shared, data, *snapshot, bytes)?;
                 Ok(Reply::Pieces { pieces, can_relay: relay.is_available_to(job.client) })
             }
-            Request::Relay(query) => relay.ask(shared.now, ErrandId(job.client, job.id), query),
-            Request::Offer => relay.offer(shared.now, job.arrived, job.client),
-            Request::Deliver(errand, result) => {
-                relay.deliver(*errand, result);
+            Request::Relay(query) => relay.ask(shared.now, QueryId(job.client, job.id), query),
+            Request::PollQueries => relay.poll(shared.now, job.arrived, job.client),
+            Request::Deliver(id, result) => {
+                relay.deliver(*id, result);
                 Ok(Reply::Done)
             }
             Request::Locate { snapshot, chunks } => lookup::locate(&mut shared.store, *snapshot, chunks),

@@ -196,7 +196,7 @@ impl Member {
                     RecordError::UnknownVersion(_) => {
                         format!("its reservations cannot be read: {error}; upgrade pstorage")
                     }
-                    RecordError::Damaged => format!("its reservations cannot be read: {error}; to drop them, {advice}"),
+                    RecordError::Corrupt => format!("its reservations cannot be read: {error}; to drop them, {advice}"),
                 })
             }
             other => {

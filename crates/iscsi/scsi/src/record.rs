@@ -99,7 +99,7 @@ pub enum RecordError {
     #[error("it has format version {0}, which this program cannot read")]
     UnknownVersion(u16),
     #[error("it is damaged")]
-    Damaged,
+    Corrupt,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -187,15 +187,15 @@ impl Record {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Record, RecordError> {
-        let rest = bytes.strip_prefix(&MAGIC).ok_or(RecordError::Damaged)?;
-        let (version, rest) = rest.split_first_chunk().ok_or(RecordError::Damaged)?;
+        let rest = bytes.strip_prefix(&MAGIC).ok_or(RecordError::Corrupt)?;
+        let (version, rest) = rest.split_first_chunk().ok_or(RecordError::Corrupt)?;
         if u16::from_le_bytes(*version) != VERSION {
             return Err(RecordError::UnknownVersion(u16::from_le_bytes(*version)));
         }
-        let (crc, body) = rest.split_first_chunk().ok_or(RecordError::Damaged)?;
+        let (crc, body) = rest.split_first_chunk().ok_or(RecordError::Corrupt)?;
         match postcard::take_from_bytes(body) {
             Ok((record, [])) if checksum::crc32c(body) == u32::from_le_bytes(*crc) => Ok(record),
-            _ => Err(RecordError::Damaged),
+            _ => Err(RecordError::Corrupt),
         }
     }
 }

@@ -203,7 +203,7 @@ impl Target {
         }
     }
 
-    /// Fails a command whose data has been lost or damaged on the way. The initiator may repeat it.
+    /// Fails a command whose data has been lost or corrupted on the way. The initiator may repeat it.
     pub fn fail_transfer(&mut self, task: TaskId) {
         self.end(task, End::Check(Sense::PROTOCOL_CRC_ERROR));
         self.start_enabled(task.nexus);

@@ -266,7 +266,7 @@ pub enum Command {
         /// The replica's chunk.
         chunk: ChunkId,
         /// The replica id.
-        copy: ReplicaId,
+        replica: ReplicaId,
     },
     /// Appends to the event log. The text is truncated to [`crate::EVENT_TEXT_MAX`] bytes. Outcome: `Done`.
     Event {

@@ -30,8 +30,8 @@ use types::{Incarnation, SessionId};
 use wire::coordination::groups::GroupOp;
 use wire::coordination::query::NodeState;
 use wire::coordination::{
-    BATCH_REQUESTS_MAX, Batch, Epoch, HostId, Lane, NODES_MAX, NodeIdentity, Notice, Op, Origin, Owner, Refusal, Reply,
-    Request, SessionDenial, Timing,
+    BATCH_REQUESTS_MAX, Batch, Channel, Epoch, HostId, NODES_MAX, NodeIdentity, Notice, Op, Origin, Owner, Refusal,
+    Reply, Request, SessionDenial, Timing,
 };
 use wire::ha::{self as store, Revision, Update};
 
@@ -141,8 +141,8 @@ impl Coordination {
             CoordinationCommand::Requests { batch, ports, is_memory_full } => {
                 self.apply_batch(kv, batch, &(ports.0..=ports.1), *is_memory_full, &mut out);
             }
-            CoordinationCommand::Trim { host, epoch, lane, received } if self.nodes.is_current(*host, *epoch) => {
-                streams::trim(kv, *host, *lane, *received);
+            CoordinationCommand::Trim { host, epoch, channel, received } if self.nodes.is_current(*host, *epoch) => {
+                streams::trim(kv, *host, *channel, *received);
             }
             CoordinationCommand::Trim { .. } => {}
             CoordinationCommand::Join { identity, agent, version, timing, after } => {
@@ -177,9 +177,9 @@ impl Coordination {
         let notices = std::mem::take(&mut out.notices).into_iter();
         let notices = notices.filter(|(owner, _)| self.nodes.get(owner.host).is_some_and(Node::is_online));
         let notices = notices.map(|(owner, notice)| match (&notice, command) {
-            (Notice::Reply { .. }, CoordinationCommand::Requests { batch, .. }) => (owner, batch.lane, notice),
-            (Notice::Group { .. }, _) => (owner, Lane::Groups, notice),
-            _ => (owner, Lane::Locks, notice),
+            (Notice::Reply { .. }, CoordinationCommand::Requests { batch, .. }) => (owner, batch.channel, notice),
+            (Notice::Group { .. }, _) => (owner, Channel::Groups, notice),
+            _ => (owner, Channel::Locks, notice),
         });
         streams::append(kv, notices, &mut out.changes.hosts);
         out
@@ -193,17 +193,17 @@ impl Coordination {
         is_memory_full: bool,
         out: &mut Output,
     ) {
-        let Batch { host, epoch, lane, seq, received, ref requests } = *batch;
+        let Batch { host, epoch, channel, seq, received, ref requests } = *batch;
         if !self.nodes.is_current(host, epoch) || requests.len() > BATCH_REQUESTS_MAX {
             return;
         }
         out.changes.hosts.insert(host);
-        streams::trim(kv, host, lane, received);
-        if !streams::admit(kv, host, lane, seq) && self.rules.batches_apply_once {
+        streams::trim(kv, host, channel, received);
+        if !streams::admit(kv, host, channel, seq) && self.rules.batches_apply_once {
             return;
         }
         let mut releases = RELEASES_PER_COMMAND;
-        for request in requests.iter().filter(|r| r.op.lane() == lane && r.program != dlm::ORPHAN) {
+        for request in requests.iter().filter(|r| r.op.channel() == channel && r.program != dlm::ORPHAN) {
             let Request { program, pid, number, ref op } = *request;
             let (owner, position) = (Owner { host, program }, out.notices.len());
             let result = match op {
@@ -216,11 +216,11 @@ impl Coordination {
                     let caller = groups::Caller { owner, pid, node: &node.identity, ports, is_memory_full };
                     self.groups.apply(kv, &caller, op, self.rules, out)
                 }
-                Op::Exit(Lane::Groups) => {
+                Op::Exit(Channel::Groups) => {
                     self.groups.remove(kv, |member| member == owner, self.rules, out);
                     Ok(Reply::Done)
                 }
-                Op::Exit(Lane::Locks) => {
+                Op::Exit(Channel::Locks) => {
                     let is_done = self.dlm.release(kv, dlm::Departed::Program(owner), &mut releases, self.rules, out);
                     Ok(if is_done { Reply::Done } else { Reply::More })
                 }

@@ -227,8 +227,8 @@ impl<K: Kv> State<K> {
         chunks::has_resync_base(&self.kv, cs, chunk)
     }
     /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
-    pub fn may_have_allocated(&self, chunk: ChunkId, copy: ReplicaId) -> bool {
-        chunks::may_have_allocated(&self.kv, chunk, copy)
+    pub fn may_have_allocated(&self, chunk: ChunkId, replica: ReplicaId) -> bool {
+        chunks::may_have_allocated(&self.kv, chunk, replica)
     }
     /// Returns the losses of a file, ordered by chunk.
     pub fn losses(&self, ino: InodeId) -> impl Iterator<Item = Loss> {

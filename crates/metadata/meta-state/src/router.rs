@@ -15,7 +15,7 @@ use crate::sessions::{self, Admission, Sessions};
 use crate::settings::{self, Cluster, TEXT_MAX};
 use crate::table::{self, Row, RowError, system, system_key};
 use crate::trust;
-use marks::mark;
+use marks::coverage_point;
 use serde::{Deserialize, Serialize};
 use types::{CsId, InodeId, OpId, SessionId};
 use wire::meta::FileEnd;
@@ -226,8 +226,8 @@ impl<K: Kv> State<K> {
                 let loss = Loss { chunk: *chunk, epoch: *epoch, written: *written, last: *last, time: *time };
                 done(chunks::record_loss(kv, loss).then_some(()).ok_or(Refused::NoChunk(*chunk)))
             }
-            Command::Deleted { cs, chunk, copy } => {
-                chunks::remove_tombstone(kv, *cs, *chunk, *copy);
+            Command::Deleted { cs, chunk, replica } => {
+                chunks::remove_tombstone(kv, *cs, *chunk, *replica);
                 Outcome::Done
             }
             Command::MdsLeft { mds, time } => {
@@ -357,7 +357,7 @@ impl<K: Kv> State<K> {
             Admission::Stale(last) => return Outcome::Stale { last },
             Admission::Replay(result) => {
                 if on_locks {
-                    mark!("locks.requested-twice");
+                    coverage_point!("locks.requested-twice");
                 }
                 return Outcome::Op { result, replayed: true, gone: Vec::new() };
             }

@@ -64,9 +64,9 @@ pub const REPORTED_FILE: u8 = 24;
 pub const FENCE_WITNESSES: u8 = 25;
 /// Node: [host u32]. Feature level 3, like the tables up to [`OWNED_LOCK`].
 pub const NODE: u8 = 26;
-/// Counters of a node's lane: [host u32][lane u8].
+/// Counters of a node's channel: [host u32][channel u8].
 pub const STREAM: u8 = 27;
-/// Notices that an agent has yet to receive: [host u32][lane u8][number].
+/// Notices that an agent has yet to receive: [host u32][channel u8][number].
 pub const DELIVERY: u8 = 28;
 /// Host of a session: [session].
 pub const ORIGIN: u8 = 29;

@@ -8,7 +8,7 @@
 use crate::context::Context;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::BTreeMap;
 use types::{InodeId, Nanos, SessionId};
 use wire::FromMds;
@@ -114,7 +114,7 @@ impl AttrCaches {
             return None;
         }
         if self.cached.len() + inos.len() > ENTRIES_MAX {
-            mark!("names.many-cached");
+            coverage_point!("names.many-cached");
             self.remove_expired(now);
         }
         if self.cached.len() + inos.len() > ENTRIES_MAX {
@@ -168,7 +168,7 @@ impl AttrCaches {
             invalidations.push(Invalidation { session: *session, number: k.invalidations, inos: cached });
         }
         if !invalidations.is_empty() {
-            mark!("names.invalidate");
+            coverage_point!("names.invalidate");
             self.contended.retain(|_, t| now < *t);
             self.contended.extend(invalidations.iter().flat_map(|d| &d.inos).map(|i| (*i, now + CONTENTION_BACKOFF)));
         }

@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use crate::log::{OnApply, RaftLog};
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, Restore, SalvageStep, State, messages};
 use std::collections::BTreeSet;
 use types::{ChunkId, CsId, LeaseEpoch, ReplicaId};
@@ -71,7 +71,7 @@ impl Hold {
             self.last_chunk = self.last_chunk.max(horizon.chunk);
             self.announced.extend(cx.state.may_adopt(cs).then_some(cs));
             if is_epoch_ahead || horizon.term > cx.term() {
-                mark!("salvage.term-raised");
+                coverage_point!("salvage.term-raised");
                 log.raise_term(horizon.epoch.term().max(horizon.term).0 + 1);
             }
         } else if is_epoch_ahead || !cx.state.has_issued(horizon.session) {
@@ -104,7 +104,7 @@ impl Hold {
 
     fn set_ahead(&mut self, cx: &Context, log: &mut RaftLog, cs: CsId) {
         if cx.rules.old_metadata_is_held && self.ahead.insert(cs) {
-            mark!("salvage.metadata-behind");
+            coverage_point!("salvage.metadata-behind");
             // A deposed leader also gets here, but cannot commit this.
             let key = format!("{}{}", meta_state::AHEAD_KEY_PREFIX, cs.0);
             log.propose(cx, &Command::SetSetting { key, value: "1".into() }, OnApply::Nothing);

@@ -9,7 +9,7 @@ use crate::sessions::Sessions;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::FromMds;
@@ -134,10 +134,10 @@ impl SuspectHandler<'_> {
     ) {
         let belongs = self.cx.state.chunk(chunk).is_some_and(|record| record.ino == ino);
         if self.leases.held(ino, session, epoch).is_none() || !belongs {
-            mark!("lease.unsettled-not-held");
+            coverage_point!("lease.unsettled-not-held");
             return self.sessions.send(session, FromMds::Revoke { ino, epoch }, fx);
         }
-        mark!("lease.unsettled");
+        coverage_point!("lease.unsettled");
         self.leases.mark_unsettled(ino, chunk);
         self.mark_following_suspect(ino, chunk);
         self.leases.revoke_all(self.cx, self.sessions, ino, fx);
@@ -163,7 +163,7 @@ impl SuspectHandler<'_> {
         let after = self.cx.state.chunks_on(gone, ChunkId(chunk.0 + 1)).take(SPECULATIVE_SCAN_BATCH);
         let next: Vec<ChunkId> = after.filter(is_due).take(budget).collect();
         for chunk in next {
-            mark!("suspects.next-too");
+            coverage_point!("suspects.next-too");
             self.leases.mark_suspect(self.cx, chunk);
         }
     }
@@ -190,7 +190,7 @@ impl SuspectHandler<'_> {
         // An offline member must be dropped first. The writer is waiting for that too.
         let all = record.view.members.iter().all(|m| !self.servers.is_dead(self.cx, m.cs));
         if member && all && !known && !suspected {
-            mark!("suspects.tail-stands");
+            coverage_point!("suspects.tail-stands");
             self.leases.mark_suspect(self.cx, chunk);
         }
     }

@@ -588,9 +588,9 @@ fn statfs_divides_reported_space_by_the_replica_count() {
         assert!(matches!(g.call(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
         g.register(n, 15_000 * n);
     }
-    let copies = u64::from(LAYOUT.norm);
+    let replicas = u64::from(LAYOUT.norm);
     let free: u64 = (0..4).map(|n| 95_000 - 15_000 * n).sum();
-    assert_eq!(ask(&mut g), (380_000 / copies, free / copies, 1));
+    assert_eq!(ask(&mut g), (380_000 / replicas, free / replicas, 1));
     // Once all servers have timed out, no space is available.
     g.advance(60);
     assert_eq!(ask(&mut g), (0, 0, 1));
@@ -635,14 +635,14 @@ fn loss_reported_after_the_takeover_triggers_another() {
         g.fenced_chunks.contains(&chunk)
     };
     assert!(
-        !late(&mut g, ReplicaReport { unclean: false, absent: false, ..lost_report(chunk, member.copy) }),
+        !late(&mut g, ReplicaReport { unclean: false, absent: false, ..lost_report(chunk, member.replica()) }),
         "a clean replica needs no takeover"
     );
     assert!(
-        !late(&mut g, lost_report(chunk, ReplicaId(member.copy.0 + 9))),
+        !late(&mut g, lost_report(chunk, ReplicaId(member.replica().0 + 9))),
         "a replica outside the view needs no takeover"
     );
-    assert!(late(&mut g, lost_report(chunk, member.copy)));
+    assert!(late(&mut g, lost_report(chunk, member.replica())));
 }
 
 /// A writer and the leader both die, so only the replicas know the file size. Queries must wait for the replicas
@@ -679,7 +679,7 @@ fn query_waits_for_a_size_that_only_replicas_know() {
         session: dead,
         file: ino,
         file_end: 8192,
-        ..lost_report(chunk, member.copy)
+        ..lost_report(chunk, member.replica())
     };
     let m = CsToMds::SessionFenced { cs: member.cs, session: dead, epoch: fence, reports: vec![report] };
     g.message(NodeId::Cs(member.cs), Msg::CsToMds(m));

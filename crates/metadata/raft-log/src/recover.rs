@@ -99,10 +99,10 @@ fn read_super(dir: &mut dyn Directory, files: &[(String, u64)]) -> Result<(FileI
     let Some((_, size)) = files.iter().find(|(n, _)| n == SUPER) else {
         return Err(LogError::NotFormatted("`super` is missing".into()));
     };
-    let damage =
+    let corruption =
         |what: &str| Corruption { file: SUPER.into(), offset: 0, from_index: 0, what: format!("superblock: {what}") };
     if *size < SUPER_BYTES {
-        return Err(LogError::Corrupt(damage("the file is too short")));
+        return Err(LogError::Corrupt(corruption("the file is too short")));
     }
     let file = dir.open(SUPER)?;
     let bytes = dir.read(file, 0, SUPER_BYTES as usize)?;
@@ -119,7 +119,7 @@ fn read_super(dir: &mut dyn Directory, files: &[(String, u64)]) -> Result<(FileI
         None if both.iter().all(|b| *b == Err(BadBlock::Blank)) => {
             Err(LogError::NotFormatted("`super` exists but was never written".into()))
         }
-        None => Err(LogError::Corrupt(damage("both slots are invalid"))),
+        None => Err(LogError::Corrupt(corruption("both slots are invalid"))),
     }
 }
 

@@ -215,12 +215,12 @@ impl Inspection<'_> {
                 if silent {
                     chunk.unresponsive.insert(m.cs);
                 }
-                if look.copy == m.copy || look.found > 0 {
+                if look.copy == m.replica() || look.found > 0 {
                     self.total.add(&look);
                 }
                 // If the server has a different replica or none, the next round's view shows whether this one still
                 // matters.
-                if !silent && look.copy == m.copy {
+                if !silent && look.copy == m.replica() {
                     chunk.done.insert(m);
                 }
             }
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn new_replicas_are_scrubbed_and_removed_ones_are_not_reported_missing() {
-        let m = |cs, copy| Member { cs: CsId(cs), copy: ReplicaId(copy) };
+        let m = |cs, replica| Member::new(CsId(cs), ReplicaId(replica));
         let mut c = Chunk { members: vec![m(1, 1), m(2, 2), m(3, 3)], ..Chunk::default() };
         c.done.extend([m(1, 1), m(2, 2)]);
         c.unresponsive.insert(CsId(3));

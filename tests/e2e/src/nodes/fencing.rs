@@ -65,8 +65,8 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     let scrub = fx.run(OBSERVER, "scrub /file --json")?;
     let kinds = "copies-differ,copy-given-up,mended,lost";
-    let damage = fx.run(OBSERVER, &format!("get-event --kind {kinds} --json"))?;
-    ensure!(damage.trim().is_empty(), "the replicas differed: {damage} {scrub}");
+    let corruption = fx.run(OBSERVER, &format!("get-event --kind {kinds} --json"))?;
+    ensure!(corruption.trim().is_empty(), "the replicas differed: {corruption} {scrub}");
     fx.cluster.unmount(&mut fx.hosts, OBSERVER)?;
     drop(fx);
     let (trials, queued) = (outcomes.len(), outcomes.iter().filter(|o| o.queued >= 4096).count());

@@ -23,7 +23,7 @@ fn wait_restored(c: &ManualCluster) -> Result<()> {
 }
 
 #[test]
-fn a_damaged_server_is_rebuilt_from_its_peers() -> Result<()> {
+fn a_corrupt_server_is_rebuilt_from_its_peers() -> Result<()> {
     let mut c = cluster("rebuild")?;
     c.create(3, 1, "1:1")?;
     c.put("/file", &pattern(1, MIB))?;
@@ -269,11 +269,11 @@ fn backups_are_automatic_restricted_and_verified() -> Result<()> {
     let newest = list().max().unwrap_or_default();
     c.ok(&format!("metadata verify {}", newest.display()))?;
 
-    let mut damaged = fs::read(&newest)?;
-    damaged[4200] ^= 1;
-    fs::write(c.path("damaged"), &damaged)?;
+    let mut corrupt = fs::read(&newest)?;
+    corrupt[4200] ^= 1;
+    fs::write(c.path("damaged"), &corrupt)?;
     c.refused("metadata restore damaged -r new", "does not match its checksum")?;
-    fs::write(c.path("damaged"), &damaged[..4300])?;
+    fs::write(c.path("damaged"), &corrupt[..4300])?;
     c.refused("metadata verify damaged", "truncated")?;
     c.refused("metadata verify mds1/mds.json", "not a metadata backup")?;
     c.refused(&format!("metadata restore {} -r new", newest.display()), "still has working metadata servers")?;

@@ -34,7 +34,7 @@ fn names(c: &ManualCluster, volume: &str) -> Result<Vec<Value>> {
 }
 
 #[test]
-fn cs_7_and_defect_7_snapshots_stay_the_same_while_their_servers_are_killed() -> Result<()> {
+fn snapshots_stay_the_same_while_their_servers_are_killed() -> Result<()> {
     let mut c = with_agents("snapshot-failover")?;
     let mut scene = Scene::on_volume(&mut c, 4 * MIB, WRITE_PAUSE)?;
     for signal in [Signal::SIGKILL, Signal::SIGTERM] {
@@ -58,7 +58,7 @@ fn cs_7_and_defect_7_snapshots_stay_the_same_while_their_servers_are_killed() ->
 }
 
 #[test]
-fn cs_1_shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<()> {
+fn shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<()> {
     let mut c = with_agents("snapshot-files")?;
     let mut scene = Scene::on_files(&mut c, 4 * MIB, WRITE_PAUSE)?;
     scene.snapshot(&c, 2)?;

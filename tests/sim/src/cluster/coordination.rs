@@ -157,7 +157,7 @@ impl Hosts {
         let auditor =
             world.add_slot("auditor", Role::Client, host, 0, Box::new(move |ctx| start_client(ctx, "", switches)));
         world.all_slots().into_iter().for_each(|slot| world.start_later(slot, MS));
-        world.mark(TICK, 0);
+        world.alarm(TICK, 0);
         let (checkers, storage) = (Checkers::default(), Storage::watching(&mut world));
         let mut hosts = Hosts {
             world,
@@ -211,7 +211,7 @@ impl Hosts {
     fn step(&mut self) -> Result<bool, String> {
         let is_tick = self.world.step().is_some();
         if is_tick {
-            self.world.mark(self.world.now() + TICK, 0);
+            self.world.alarm(self.world.now() + TICK, 0);
         }
         if let Some(paths) = &mut self.paths {
             paths.run(&mut self.world, &self.nodes, &mut self.rng, is_tick)?;

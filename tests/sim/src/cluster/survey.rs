@@ -99,13 +99,15 @@ impl Survey {
                     let clean = match s.0.replica(c.id) {
                         // A fully resynced member of a committed view learns of its membership only from the next
                         // request that names it as a member.
-                        Some(copy) => copy.copy == m.copy && !copy.unclean && copy.joining.is_none_or(|j| j.copied),
+                        Some(stored) => {
+                            stored.replica == m.replica() && !stored.unclean && stored.joining.is_none_or(|j| j.copied)
+                        }
                         // A missing replica has simply not been written yet, unless the host lost power. In that case
                         // it may have been lost entirely, and the server reports it so until it is recreated.
                         None => !self.lost_power.contains(&slot) && c.id > s.0.store().server().absent_mark,
                     };
                     self.clean.insert((m.cs.0, c.id), clean);
-                    self.last.insert((m.cs.0, c.id), s.0.replica(c.id).map_or(Seq(0), |copy| copy.last));
+                    self.last.insert((m.cs.0, c.id), s.0.replica(c.id).map_or(Seq(0), |stored| stored.last));
                 }
             }
             if s.0.is_ready() {
@@ -187,9 +189,9 @@ impl Survey {
             .map(|cs| (cs, "has failed permanently"))
             .chain(self.leaving.iter().map(|cs| (cs, "is being drained")))
         {
-            let copies = m.0.state().replicas_on(*cs);
-            if copies > 0 {
-                return Err(format!("{copies} replicas remain on chunk server {cs}, which {why}"));
+            let replicas = m.0.state().replicas_on(*cs);
+            if replicas > 0 {
+                return Err(format!("{replicas} replicas remain on chunk server {cs}, which {why}"));
             }
         }
         if let Some((ino, _, lock)) = m.0.state().locks().held().next() {
@@ -216,7 +218,7 @@ impl Survey {
             let mut records = BTreeSet::new();
             for m in &c.members {
                 let server = self.slot(*m).and_then(|s| world.node::<ChunkActor>(s));
-                records.extend(server.and_then(|s| s.0.replica(c.id)).map(|copy| copy.last));
+                records.extend(server.and_then(|s| s.0.replica(c.id)).map(|stored| stored.last));
             }
             if records.len() > 1 {
                 return Err(format!("members of {:?} {:?} differ: {records:?}", c.id, c.members));

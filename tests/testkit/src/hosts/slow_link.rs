@@ -65,14 +65,14 @@ pub(super) fn redirect(space: &Namespaces) -> Result<()> {
 pub fn serve(slow: SlowLink) -> Result<ExitCode> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("failed to bind the slow link proxy")?;
     println!("{READY}");
-    let lanes = [Arc::new(RateLimiter::new(slow)), Arc::new(RateLimiter::new(slow))];
+    let limiters = [Arc::new(RateLimiter::new(slow)), Arc::new(RateLimiter::new(slow))];
     for inner in listener.incoming() {
         let inner = inner.context("failed to accept a connection")?;
-        let lanes = lanes.clone();
+        let limiters = limiters.clone();
         std::thread::spawn(move || {
             // If the destination is unreachable, closing the connection is the only way to report it.
             if let Ok(outer) = connect_upstream(&inner) {
-                proxy(inner, outer, lanes);
+                proxy(inner, outer, limiters);
             }
         });
     }
@@ -94,19 +94,19 @@ fn connect_upstream(inner: &TcpStream) -> Result<TcpStream> {
 }
 
 /// Starts forwarding data in both directions.
-fn proxy(inner: TcpStream, outer: TcpStream, lanes: [Arc<RateLimiter>; 2]) {
+fn proxy(inner: TcpStream, outer: TcpStream, limiters: [Arc<RateLimiter>; 2]) {
     let _ = (inner.set_nodelay(true), outer.set_nodelay(true));
     let (Ok(inner_too), Ok(outer_too)) = (inner.try_clone(), outer.try_clone()) else { return };
-    let [there, back] = lanes;
+    let [there, back] = limiters;
     forward(inner, outer_too, there);
     forward(outer, inner_too, back);
 }
 
 /// Forwards one direction of a connection, with a reader thread and a writer thread that applies the delay.
-fn forward(mut from: TcpStream, to: TcpStream, lane: Arc<RateLimiter>) {
+fn forward(mut from: TcpStream, to: TcpStream, limiter: Arc<RateLimiter>) {
     let (send, receive) = sync_channel(QUEUE_LENGTH);
-    let delay = lane.slow.delay;
-    std::thread::spawn(move || deliver(to, &receive, &lane));
+    let delay = limiter.slow.delay;
+    std::thread::spawn(move || deliver(to, &receive, &limiter));
     std::thread::spawn(move || {
         loop {
             let mut piece = vec![0; BUFFER_SIZE];
@@ -122,9 +122,9 @@ fn forward(mut from: TcpStream, to: TcpStream, lane: Arc<RateLimiter>) {
 fn enqueue(send: &SyncSender<(Instant, Vec<u8>)>, piece: (Instant, Vec<u8>)) -> bool {
     send.send(piece).is_ok()
 }
-fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, lane: &RateLimiter) {
+fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, limiter: &RateLimiter) {
     while let Ok((at, piece)) = pieces.recv() {
-        let at = at.max(lane.reserve(piece.len()));
+        let at = at.max(limiter.reserve(piece.len()));
         std::thread::sleep(at.saturating_duration_since(Instant::now()));
         if piece.is_empty() || to.write_all(&piece).is_err() {
             break;

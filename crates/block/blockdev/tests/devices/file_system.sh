@@ -44,7 +44,7 @@ ln -s "$device" link
 tool unmap "$DIR/link"
 reap
 expect_no_trace
-e2fsck -fn disk >/dev/null 2>&1 || fail "the file system is damaged"
+e2fsck -fn disk >/dev/null 2>&1 || fail "the file system is corrupt"
 
 start vol disk --read-only
 has_size 50331648

@@ -63,7 +63,7 @@ umount mnt
 crash
 tool unmap "$device"
 expect_no_trace
-e2fsck -fn disk >/dev/null 2>&1 || fail "the file system is damaged"
+e2fsck -fn disk >/dev/null 2>&1 || fail "the file system is corrupt"
 
 # A used one only by force, which fails the waiting requests.
 start vol disk

@@ -226,8 +226,8 @@ fn a_bad_file_is_named_with_its_problem() {
         ("ln -sf missing ca-cert.pem", "ca-cert.pem` for TLS: No such file"),
         ("sed 's/CERTIFICATE/X509 CRL/' ca-cert.pem > ca-crl.pem", "ca-crl.pem` for TLS"),
     ];
-    for (damage, problem) in cases {
-        certificates.run(&format!("rm -rf server; cp -r good server; cd server; {damage}"));
+    for (corruption, problem) in cases {
+        certificates.run(&format!("rm -rf server; cp -r good server; cd server; {corruption}"));
         assert_contains(&load(&certificates).unwrap_err(), problem);
     }
 }

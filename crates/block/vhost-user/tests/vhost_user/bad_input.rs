@@ -227,7 +227,7 @@ impl Random {
 }
 
 #[test]
-fn random_damage_to_queues_and_inflight_records_is_survived() {
+fn random_corruption_of_queues_and_inflight_records_is_survived() {
     let (server, mut random) = (Server::new(), Random(1));
     for _ in 0..150 {
         let mut driver = Driver::new(&server);

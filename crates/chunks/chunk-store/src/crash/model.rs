@@ -59,7 +59,7 @@ impl Model {
 }
 
 pub(super) fn key_of(s: &ReplicaState) -> StateKey {
-    (s.copy.0, s.last.0, s.promised.0)
+    (s.replica.0, s.last.0, s.promised.0)
 }
 
 /// Fills `out` with the block content for `stamp`.

@@ -347,7 +347,7 @@ impl Sim<'_> {
             kind,
             flags: if durable { flags::DURABLE } else { 0 },
             chunk,
-            replica: c.copy,
+            replica: c.replica,
             epoch: c.promised,
             seq: c.last.next(),
             stable: Seq(c.last.0.saturating_sub(3)),
@@ -357,7 +357,7 @@ impl Sim<'_> {
         };
         let mut v = self.model.newest(chunk);
         Rc::make_mut(&mut v.blocks)[first as usize..(first + count) as usize].copy_from_slice(&stamps);
-        v.key = Some((c.copy.0, h.seq.0, c.promised.0));
+        v.key = Some((c.replica.0, h.seq.0, c.promised.0));
         let r = self.store.write(t, &h, crcs, payload, &mut self.fx);
         self.record_change(r, t, chunk, v, durable)
     }

@@ -9,15 +9,17 @@ use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 impl ReplicaTable {
     /// Returns the first range of at most `max_units` stored units at or after `unit` of `chunk`, outside the trash.
     pub fn next_stored(&self, chunk: ChunkId, unit: u32, max_units: u32) -> Option<UnitRange> {
-        self.replicas.range(chunk..).filter(|(_, replica)| replica.state.copy != TRASHED).find_map(|(id, replica)| {
-            let first = replica.next_stored_unit(if *id == chunk { unit } else { 0 })?;
-            let mut units = 1;
-            while units < max_units && replica.next_stored_unit(first + units) == Some(first + units) {
-                units += 1;
-            }
-            let blocks = (first..first + units).map(|unit| replica.allocated_mask(unit).count_ones()).sum();
-            Some(UnitRange { chunk: *id, unit: first, units, blocks })
-        })
+        self.replicas.range(chunk..).filter(|(_, replica)| replica.state.replica != TRASHED).find_map(
+            |(id, replica)| {
+                let first = replica.next_stored_unit(if *id == chunk { unit } else { 0 })?;
+                let mut units = 1;
+                while units < max_units && replica.next_stored_unit(first + units) == Some(first + units) {
+                    units += 1;
+                }
+                let blocks = (first..first + units).map(|unit| replica.allocated_mask(unit).count_ones()).sum();
+                Some(UnitRange { chunk: *id, unit: first, units, blocks })
+            },
+        )
     }
 }
 

@@ -75,7 +75,7 @@ impl ReplicaTable {
     /// Returns the states of the replicas outside the trash whose chunk ids are greater than `chunk`.
     pub fn states_after(&self, chunk: ChunkId) -> impl Iterator<Item = &ReplicaState> {
         let states = self.replicas.range((Excluded(chunk), Unbounded)).map(|(_, replica)| &replica.state);
-        states.filter(|state| state.copy != TRASHED)
+        states.filter(|state| state.replica != TRASHED)
     }
 
     pub fn totals(&self) -> ReplicaTotals {
@@ -130,10 +130,10 @@ impl ReplicaTable {
     /// Marks a replica as untrusted. With `is_corrupt`, its stored state is untrusted too.
     pub fn mark_unclean(&mut self, chunk: ChunkId, is_corrupt: bool) {
         let Some(Replica { state, .. }) = self.replicas.get_mut(&chunk) else { return };
-        if !state.unclean || is_corrupt && !state.damaged {
+        if !state.unclean || is_corrupt && !state.corrupt {
             self.totals.remove(state);
             state.unclean = true;
-            state.damaged |= is_corrupt;
+            state.corrupt |= is_corrupt;
             self.totals.add(state);
             self.changed_states.insert(chunk);
         }

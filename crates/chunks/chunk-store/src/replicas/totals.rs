@@ -17,14 +17,14 @@ impl ReplicaTotals {
     }
 
     pub(super) fn add(&mut self, state: &ReplicaState) {
-        if state.copy != TRASHED {
+        if state.replica != TRASHED {
             self.replicas += 1;
             self.unclean += u64::from(state.unclean);
         }
     }
 
     pub(super) fn remove(&mut self, state: &ReplicaState) {
-        if state.copy != TRASHED {
+        if state.replica != TRASHED {
             self.replicas -= 1;
             self.unclean -= u64::from(state.unclean);
         }

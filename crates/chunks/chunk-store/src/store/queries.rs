@@ -17,7 +17,7 @@ use types::ChunkId;
 impl ChunkStore {
     /// Returns the state of the replica of `chunk`, unless it is in the trash.
     pub fn replica(&self, chunk: ChunkId) -> Option<&ReplicaState> {
-        self.replicas.get(chunk).map(Replica::state).filter(|state| state.copy != TRASHED)
+        self.replicas.get(chunk).map(Replica::state).filter(|state| state.replica != TRASHED)
     }
 
     /// Returns the states of all replicas outside the trash, in chunk order.
@@ -38,7 +38,7 @@ impl ChunkStore {
     /// Returns the states of the replicas in the trash, in chunk order. They can be read and removed like any other
     /// replica.
     pub fn trash(&self) -> impl Iterator<Item = &ReplicaState> {
-        self.replicas.iter().map(Replica::state).filter(|state| state.copy == TRASHED)
+        self.replicas.iter().map(Replica::state).filter(|state| state.replica == TRASHED)
     }
 
     /// Returns the server-wide state.

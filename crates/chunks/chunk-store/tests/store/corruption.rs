@@ -286,7 +286,7 @@ fn after_a_kill_an_invalid_journal_tail_is_corruption() {
         image.flip_bits(name, at, 8);
         let (s, r) = start(&image, Some(&ring.fork()), 1).unwrap();
         let c = s.replica(ChunkId(1)).unwrap();
-        assert!(c.unclean && c.damaged && !r.events.is_empty(), "{name} {at}: {r:?}");
+        assert!(c.unclean && c.corrupt && !r.events.is_empty(), "{name} {at}: {r:?}");
         // The replica stays unclean after another restart, whatever the first recovery wrote.
         drop(s);
         let (s, _) = start(&image, Some(&ring.fork()), 1).unwrap();

@@ -158,7 +158,7 @@ fn all_versions_are_read_before_and_after_an_upgrade() {
         }
         assert_eq!(s.format_version(), if upgrades { 2 } else { version });
         let c = s.replica(ChunkId(5)).unwrap();
-        assert_eq!((c.copy, c.last, c.promised), (ReplicaId(2), Seq(4), LeaseEpoch(3)), "{name}");
+        assert_eq!((c.replica, c.last, c.promised), (ReplicaId(2), Seq(4), LeaseEpoch(3)), "{name}");
         assert_eq!(s.server().absent_mark, ChunkId(99));
         let (bytes, crcs) = s.read_blocking(&mut d.clone(), ChunkId(5), 0, (FAR + 32) * 4096).unwrap();
         for (i, b) in bytes.chunks(4096).enumerate() {

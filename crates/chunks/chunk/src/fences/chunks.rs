@@ -5,7 +5,7 @@ use crate::replicas::Context;
 use crate::resync::Resync;
 use crate::work::{AfterPatch, AfterServerState};
 use chunk_store::StoreError;
-use marks::mark;
+use marks::coverage_point;
 use replica::leader_commands::{ClearVerdict, FenceVerdict};
 use replica::member::{lost_report, report, store_fence};
 use replica::state::ReplicaState;
@@ -123,11 +123,11 @@ impl Fences {
             }
             let Some(stored) = cx.store().replica(chunk) else { return false };
             if stored.promised > epoch && !stored.unclean {
-                mark!("fence.overtaken");
+                coverage_point!("fence.overtaken");
                 return false; // A higher epoch has superseded this fence, so the leader no longer needs the reply.
             }
             if cx.replicas.has_changes_in_flight(chunk) {
-                mark!("fence.waits-for-writes");
+                coverage_point!("fence.waits-for-writes");
                 return true; // Writes accepted before the fence must complete first.
             }
             let report = report(stored);

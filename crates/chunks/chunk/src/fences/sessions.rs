@@ -3,7 +3,7 @@
 use super::Fences;
 use crate::replicas::Context;
 use crate::work::AfterServerState;
-use marks::mark;
+use marks::coverage_point;
 use replica::late_records::witness;
 use replica::member::{has_ended, needs_fence_report, report};
 use types::{LeaseEpoch, Nanos, NodeId, SessionId};
@@ -46,11 +46,11 @@ impl Fences {
             return;
         }
         if dead {
-            mark!("fence.session-dead");
+            coverage_point!("fence.session-dead");
             cx.replicas.revoke_read_leases(session);
         }
         if let Some(wait) = self.sessions.get_mut(&(session, epoch)) {
-            mark!("fence.session-again");
+            coverage_point!("fence.session-again");
             wait.reply = reply;
             if dead {
                 wait.until = Nanos::ZERO;

@@ -40,7 +40,7 @@ impl MdsLink {
     pub fn on_registration_stored(&mut self, cx: &mut Context) {
         self.storing = false;
         cx.replicas.set_registered(true);
-        let replicas = cx.store().replicas().map(|stored| (stored.chunk, stored.copy)).collect();
+        let replicas = cx.store().replicas().map(|stored| (stored.chunk, stored.replica)).collect();
         self.inventory.insert(Inventory { replicas, part: 0, resend_at: cx.now }).send_part(cx, self.leader);
     }
     pub fn on_inventory_reply(&mut self, cx: &mut Context, sender: MdsId, part: u32) {

@@ -40,12 +40,12 @@ pub(crate) fn page(store: &ChunkStore, after: ChunkId) -> Vec<ReplicaSummary> {
 fn summarize(r: &ReplicaState) -> ReplicaSummary {
     ReplicaSummary {
         chunk: r.chunk,
-        replica: r.copy,
+        replica: r.replica,
         ver: r.ver,
         written: r.written,
         last: r.last,
         unclean: r.unclean,
-        corrupt: r.damaged,
+        corrupt: r.corrupt,
         file: r.file,
         session: r.session,
         file_end: r.file_end,

@@ -23,7 +23,7 @@ impl Context<'_> {
     pub fn member(&self, chunk: ChunkId) -> ReplicaContext<'_> {
         let replica = self.store().replica(chunk);
         let resyncing = match (replica, self.replicas.get(chunk)) {
-            (Some(stored), Some(volatile)) => volatile.replica == stored.copy && volatile.resync.is_some(),
+            (Some(stored), Some(volatile)) => volatile.replica == stored.replica && volatile.resync.is_some(),
             _ => false,
         };
         let reconciled = self.replicas.reconciled;

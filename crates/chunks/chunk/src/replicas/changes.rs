@@ -4,7 +4,7 @@ use super::{Context, Replicas};
 use crate::work::{AfterPatch, Requester, Work};
 use bytes::Bytes;
 use chunk_store::{Extent, StoreError, Ticket};
-use marks::mark;
+use marks::coverage_point;
 use replica::state::ReplicaState;
 use types::{ChunkId, NodeId, ReplicaId, Seq, SessionId, Term};
 use wire::{CsToMds, Msg, WriteHeader, flags};
@@ -85,7 +85,7 @@ impl Context<'_> {
         // The replica's promised epoch preserves the newest term across restarts.
         let newest = self.store().replica(chunk).map_or(term, |stored| stored.promised.term()).max(seen);
         if term < newest && self.cfg.rules.deletes_name_terms {
-            mark!("delete.outdated");
+            coverage_point!("delete.outdated");
             return false;
         }
         if !self.member(chunk).should_delete(replica) {

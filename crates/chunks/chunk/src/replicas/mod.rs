@@ -125,9 +125,9 @@ impl Context<'_> {
     /// held and those up to `flushed` as durable.
     pub fn volatile(&mut self, chunk: ChunkId) -> Option<&mut VolatileState> {
         let stored = self.storage.store().replica(chunk)?;
-        let initial = || VolatileState::new(stored.copy, stored.last, stored.flushed);
+        let initial = || VolatileState::new(stored.replica, stored.last, stored.flushed);
         let state = self.replicas.volatile.entry(chunk).or_insert_with(initial);
-        if state.replica != stored.copy {
+        if state.replica != stored.replica {
             *state = initial();
         }
         Some(state)

@@ -21,7 +21,7 @@ impl Context<'_> {
         };
         let store = self.storage.store();
         let is_servable = |stored: &ReplicaState| {
-            stored.copy == to.replica
+            stored.replica == to.replica
                 && !stored.unclean
                 && stored.joining.is_none()
                 && to.epoch >= stored.promised
@@ -65,7 +65,7 @@ impl Context<'_> {
     }
     /// Returns the replica that a request named, if it still exists.
     pub fn requested_replica(&self, requester: &Requester) -> Option<&ReplicaState> {
-        let is_named = |stored: &&ReplicaState| stored.copy == requester.replica || !self.cfg.rules.replica_ids;
+        let is_named = |stored: &&ReplicaState| stored.replica == requester.replica || !self.cfg.rules.replica_ids;
         self.store().replica(requester.chunk).filter(is_named)
     }
     pub fn send_ack(&mut self, to: &Requester, refusal: Option<Refusal>) {

@@ -69,7 +69,7 @@ impl Requests {
         for VerifyJob { reply, number, mut replicas } in verifications {
             // A replica that has finished its resync may already be a member without having learned of the commit.
             let is_whole = |stored: &ReplicaState| !stored.unclean && !stored.is_incomplete();
-            replicas.retain(|(chunk, id)| cx.store().replica(*chunk).is_some_and(|r| r.copy == *id && is_whole(r)));
+            replicas.retain(|(chunk, id)| cx.store().replica(*chunk).is_some_and(|r| r.replica == *id && is_whole(r)));
             cx.send(reply, Msg::CsToMds(CsToMds::Verified { cs, incarnation, number, replicas }));
         }
     }

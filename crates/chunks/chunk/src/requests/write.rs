@@ -35,7 +35,7 @@ impl Requests {
         };
         if let Some((next, onward)) = relayed.onward.split_first() {
             let mut write = relayed.write.clone();
-            write.header.replica = next.copy;
+            write.header.replica = next.replica();
             cx.send(NodeId::Cs(next.cs), Msg::Relay(Box::new(RelayMsg { write, holder, onward: onward.to_vec() })));
         }
         self.write(cx, NodeId::Client(holder), relayed.write);

@@ -9,7 +9,7 @@ use super::source::split_request_id;
 use crate::replicas::Context;
 use crate::validation::as_cs;
 use crate::work::{PageDigest, Work};
-use marks::mark;
+use marks::coverage_point;
 use replica::rules::Rules;
 use sha2::{Digest, Sha256};
 use types::{ChunkId, NodeId, ReplicaId, UNIT};
@@ -60,7 +60,7 @@ impl Resync {
     ) {
         let own = page_digests(rules, own);
         if let Some(pull) = self.pulls.get_mut(&chunk).filter(|pull| pull.to == to) {
-            mark!("pull.compared");
+            coverage_point!("pull.compared");
             pull.compared(piece, |page| own.get(page).is_some_and(|digest| theirs.get(page) == Some(digest)));
         }
     }

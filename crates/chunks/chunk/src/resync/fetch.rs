@@ -5,7 +5,7 @@ use super::{Resync, zero_extents};
 use crate::replicas::Context;
 use crate::validation::as_cs;
 use crate::work::{AfterPatch, PullKind};
-use marks::mark;
+use marks::coverage_point;
 use replica::regions::{Regions, difference, intersection};
 use types::{BLOCK, ChunkId, NodeId, ReplicaId, Seq};
 use wire::{Refusal, ReplicaReply, ReplicaReport};
@@ -63,7 +63,7 @@ impl Resync {
         let pull = self.pulls.get_mut(&reply.chunk);
         let Some(pull) = pull.filter(|p| p.to == to && p.awaits(Phase::List, as_cs(from), reply)) else { return };
         if reply.refusal == Some(Refusal::Starting) {
-            mark!("pull.source-starts");
+            coverage_point!("pull.source-starts");
             return pull.back_off();
         }
         if reply.refusal.is_some() || !are_valid_ranges(extents) || !changed.is_none_or(are_valid_ranges) {

@@ -5,7 +5,7 @@ use super::pull::{Merge, Phase, Pull, Purpose};
 use crate::replicas::Context;
 use crate::work::{AfterPatch, ResyncStep};
 use chunk_store::{Extent, StoreError};
-use marks::mark;
+use marks::coverage_point;
 use replica::leader_commands::{ConvergeVerdict, state_after_merge};
 use replica::member::union;
 use replica::state::TAIL_BYTES_MAX;
@@ -45,7 +45,7 @@ impl Resync {
     pub fn merge(&mut self, cx: &mut Context, reply: NodeId, command: MergeCommand) {
         let MergeCommand { chunk, epoch, replica, winner, last, ranges, ops } = command;
         let Some(ranges) = union(&ranges, TAIL_BYTES_MAX) else {
-            mark!("merge.foreign-ranges");
+            coverage_point!("merge.foreign-ranges");
             cx.log(format!("{chunk}: refused merge under epoch {epoch}: ranges are invalid or too large"));
             return send_result(cx, reply, chunk, replica, epoch, false);
         };
@@ -80,7 +80,7 @@ impl Resync {
                 staged.sort_by_key(|extent| extent.offset);
                 store_or_fail(cx, reply, (chunk, to), epoch, &merge, staged);
             }
-            ConvergeVerdict::Ignore => mark!("merge.overtaken"),
+            ConvergeVerdict::Ignore => coverage_point!("merge.overtaken"),
             _ => send_result(cx, reply, chunk, to, epoch, false),
         }
     }

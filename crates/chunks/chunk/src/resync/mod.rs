@@ -13,7 +13,7 @@ pub(crate) mod source;
 use crate::replicas::Context;
 use crate::work::{AfterPatch, ResyncStep, Work};
 use chunk_store::{Extent, StoreError, Ticket};
-use marks::mark;
+use marks::coverage_point;
 pub(crate) use merge::MergeCommand;
 use pull::{Phase, Pull, Purpose};
 use rate_limit::RateLimit;
@@ -135,7 +135,7 @@ impl Resync {
     /// Abandons a pull. A join stays open until its driver retries; a merge or replacement gets a failure reply.
     fn fail(&mut self, cx: &mut Context, chunk: ChunkId, reason: &str) {
         let Some(Pull { to, epoch, purpose, .. }) = self.pulls.remove(&chunk) else { return };
-        mark!("pull.failed");
+        coverage_point!("pull.failed");
         cx.log(format!("{chunk}: failed to fetch data for replica {to} under epoch {epoch}: {reason}"));
         match purpose {
             Purpose::Join { .. } => {}
@@ -175,7 +175,7 @@ impl Resync {
             // The replica is complete, so every record that it held when the flush started is durable.
             Ok(()) => cx.replicas.on_flushed(chunk, last, ticket),
             Err(error) => {
-                mark!("pull.mark-not-taken");
+                coverage_point!("pull.mark-not-taken");
                 // All data is here and only the state update is missing. Flush again, which retries it.
                 cx.on_store_error(&error);
                 _ = start_flush(cx, chunk, to, last);

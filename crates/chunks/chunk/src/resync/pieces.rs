@@ -8,7 +8,7 @@ use crate::validation::{as_cs, matches_crcs};
 use crate::work::{AfterPatch, ResyncStep};
 use bytes::Bytes;
 use chunk_store::Extent;
-use marks::mark;
+use marks::coverage_point;
 use types::{BLOCK, NodeId};
 use wire::{DataMsg, Refusal};
 
@@ -80,7 +80,7 @@ impl Resync {
             }
             Err(Some(_)) => self.fail(cx, chunk, "no space left in the store"),
             Err(None) => {
-                mark!("pull.no-space");
+                coverage_point!("pull.no-space");
                 pull.hold(id);
                 return Some(piece);
             }

@@ -5,7 +5,7 @@ use super::rate_limit::RateLimit;
 use crate::replicas::ResyncProgress;
 use crate::work::PullKind;
 use chunk_store::Extent;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, UNIT, ViewVer};
 use wire::server::REPLICA_OVERHEAD_BYTES;
@@ -175,7 +175,7 @@ impl Pull {
     fn request(&self, source: Member, now: Nanos) -> ReplicaRequest {
         ReplicaRequest {
             chunk: self.chunk,
-            replica: source.copy,
+            replica: source.replica(),
             member: true,
             session: self.session,
             epoch: self.epoch,
@@ -188,7 +188,8 @@ impl Pull {
     }
     /// Whether `reply` from server `from` is the one that the pull waits for in `phase`.
     pub fn awaits(&self, phase: Phase, from: Option<CsId>, reply: &ReplicaReply) -> bool {
-        let is_source = self.current().is_some_and(|source| Some(source.cs) == from && source.copy == reply.replica);
+        let is_source =
+            self.current().is_some_and(|source| Some(source.cs) == from && source.replica() == reply.replica);
         is_source && self.epoch == reply.epoch && self.phase == phase
     }
     /// The source to ask next.
@@ -246,7 +247,7 @@ impl Pull {
                 }
                 while self.flight.len() < IN_FLIGHT_MAX {
                     if rate_limit.blocked_until(now).is_some() {
-                        mark!("pull.paced");
+                        coverage_point!("pull.paced");
                         break;
                     }
                     let Some(whole) = self.todo.pop_front() else { break };

@@ -41,11 +41,13 @@ impl Resync {
                 let then = AfterPatch::Resync(ResyncStep::Replaced { reply, epoch });
                 cx.patch(chunk, Some(state), Vec::new(), true, None, then)
             }
-            ReplaceVerdict::Copy(fresh) => self.install_replica(cx, fresh, ResyncStep::ReplacementStarted).map(|()| {
-                let (request, purpose) =
-                    (fetch_request(chunk, replica, epoch), Purpose::Replace { reply, state: None });
-                self.pulls.insert(chunk, Pull::new(&request, vec![source], purpose, Phase::Begin));
-            }),
+            ReplaceVerdict::Rebuild(fresh) => {
+                self.install_replica(cx, fresh, ResyncStep::ReplacementStarted).map(|()| {
+                    let (request, purpose) =
+                        (fetch_request(chunk, replica, epoch), Purpose::Replace { reply, state: None });
+                    self.pulls.insert(chunk, Pull::new(&request, vec![source], purpose, Phase::Begin));
+                })
+            }
         };
         if let Err(error) = result
             && cx.on_store_error(&error).is_some()
@@ -87,7 +89,7 @@ pub(super) fn send_result(
     epoch: LeaseEpoch,
     ok: bool,
 ) {
-    let stored = cx.store().replica(chunk).filter(|stored| stored.copy == replica);
+    let stored = cx.store().replica(chunk).filter(|stored| stored.replica == replica);
     let report = stored.map_or_else(|| lost_report(chunk, replica), report);
     cx.send(to, Msg::CsToMds(CsToMds::Replaced { cs: cx.cfg.cs, epoch, ok, report }));
 }

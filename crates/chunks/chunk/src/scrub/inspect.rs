@@ -22,7 +22,7 @@ const COMPARE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
 #[derive(Debug)]
 struct Inspection {
     chunk: ChunkId,
-    copy: ReplicaId,
+    replica: ReplicaId,
     /// The next unit to read, or `None` once all have been read.
     unit: Option<u32>,
     checked: u64,
@@ -64,16 +64,16 @@ impl Scrubber {
     pub(super) fn inspect(&mut self, cx: &mut Context, from: NodeId, chunk: ChunkId, id: u64) {
         let (incarnation, key, all) = (cx.cfg.incarnation, (from, id), &mut self.inspections.all);
         let known = all.get_mut(&key).filter(|l| l.chunk == chunk).map(|l| l.polled_at = cx.now).is_some();
-        let progress = match cx.store().replica(chunk).map(|c| c.copy) {
+        let progress = match cx.store().replica(chunk).map(|c| c.replica) {
             _ if known => self.inspection_progress(cx, key),
             None => ChunkScrub { life: incarnation, ended: true, given_up: true, ..ChunkScrub::default() },
-            Some(copy) if all.len() >= INSPECTIONS_MAX => {
-                ChunkScrub { life: incarnation, copy, queued: true, ..ChunkScrub::default() }
+            Some(replica) if all.len() >= INSPECTIONS_MAX => {
+                ChunkScrub { life: incarnation, copy: replica, queued: true, ..ChunkScrub::default() }
             }
-            Some(copy) => {
+            Some(replica) => {
                 let new = Inspection {
                     chunk,
-                    copy,
+                    replica,
                     unit: Some(0),
                     checked: 0,
                     bad: BTreeMap::new(),
@@ -94,11 +94,11 @@ impl Scrubber {
         let Some(l) = self.inspections.all.get(&key) else {
             return ChunkScrub { life: incarnation, ..ChunkScrub::default() };
         };
-        let usable = replica_position(cx, l.chunk).is_some_and(|s| s.replica == l.copy);
+        let usable = replica_position(cx, l.chunk).is_some_and(|s| s.replica == l.replica);
         let repairs = self.repairs.get(&l.chunk).filter(|_| usable);
         let mut progress = ChunkScrub {
             life: incarnation,
-            copy: l.copy,
+            copy: l.replica,
             given_up: !usable,
             checked: l.checked,
             found: l.bad.len() as u64,

@@ -177,8 +177,8 @@ impl Scrubber {
             return;
         }
         let me = cx.cfg.cs;
-        let copy = cx.store().replica(chunk).map(|c| c.copy);
-        let own = members.iter().any(|m| m.cs == me && Some(m.copy) == copy);
+        let replica = cx.store().replica(chunk).map(|c| c.replica);
+        let own = members.iter().any(|m| m.cs == me && Some(m.replica()) == replica);
         let first = members.iter().map(|m| m.cs).min() == Some(me);
         if !own || !first || members.len() < 2 {
             return self.record_inspection_comparison(cx.now, chunk, ReplicaComparison::Elsewhere);
@@ -202,7 +202,7 @@ impl Scrubber {
     ) {
         let Some(a) = self.light.comparisons.get_mut(&chunk).filter(|a| a.id == id) else { return };
         let Some(m) = a.members.iter().find(|m| m.cs == cs) else { return };
-        a.replies.insert(cs, (position.filter(|s| s.replica == m.copy), digest));
+        a.replies.insert(cs, (position.filter(|s| s.replica == m.replica()), digest));
         if a.replies.len() + 1 < a.members.len() {
             return;
         }
@@ -267,7 +267,7 @@ pub(super) fn replica_digest(cx: &Context, chunk: ChunkId) -> (Option<ReplicaPos
         !cx.replicas.has_changes_in_flight(chunk) && cx.store().has_map(chunk) && !cx.store().has_lost_units(chunk);
     match cx.store().replica(chunk).filter(|c| quiet && !c.unclean && !c.is_incomplete()) {
         Some(c) => {
-            let position = ReplicaPosition { replica: c.copy, written: c.written, last: c.last };
+            let position = ReplicaPosition { replica: c.replica, written: c.written, last: c.last };
             (Some(position), digest(cx.store().blocks(chunk).into_iter()))
         }
         None => (None, 0),

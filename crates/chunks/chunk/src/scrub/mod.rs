@@ -138,7 +138,7 @@ impl Scrubber {
                 "chunk server {cs} found corruption at startup: {replicas} of its replicas are discarded and \
                  will be re-replicated from other servers ({first})"
             );
-            self.events.push(Kind::CsDamaged, cs, text);
+            self.events.push(Kind::CsCorrupt, cs, text);
         }
     }
     fn allocate_id(&mut self) -> u64 {
@@ -274,7 +274,7 @@ impl Scrubber {
     fn abandon_replica(&mut self, cx: &mut Context, chunk: ChunkId, why: &str) {
         self.repairs.remove(&chunk);
         let Some(mut s) = cx.store().replica(chunk).filter(|c| !c.unclean).cloned() else { return };
-        (s.unclean, s.damaged) = (true, true);
+        (s.unclean, s.corrupt) = (true, true);
         match cx.patch(chunk, Some(s), Vec::new(), true, None, AfterPatch::Nothing) {
             Ok(()) => {
                 self.counts.given_up += 1;
@@ -347,6 +347,6 @@ fn chunk_to_compare(message: &IntegrityMsg) -> Option<ChunkId> {
 /// Returns the replica's position if it is clean and not joining.
 fn replica_position(cx: &Context, chunk: ChunkId) -> Option<ReplicaPosition> {
     let usable = |c: &&ReplicaState| !c.unclean && c.joining.is_none();
-    let position = |c: &ReplicaState| ReplicaPosition { replica: c.copy, written: c.written, last: c.last };
+    let position = |c: &ReplicaState| ReplicaPosition { replica: c.replica, written: c.written, last: c.last };
     cx.store().replica(chunk).filter(usable).map(position)
 }

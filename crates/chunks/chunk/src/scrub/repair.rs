@@ -119,9 +119,9 @@ impl Scrubber {
     /// Handles the leader's list of the members of `chunk`.
     pub(super) fn on_repair_members(&mut self, cx: &mut Context, chunk: ChunkId, members: &[Member]) {
         let me = cx.cfg.cs;
-        let Some(copy) = cx.store().replica(chunk).map(|c| c.copy) else { return };
+        let Some(replica) = cx.store().replica(chunk).map(|c| c.replica) else { return };
         let Some(m) = self.repairs.get_mut(&chunk) else { return };
-        if !members.contains(&Member { cs: me, copy }) {
+        if !members.contains(&Member::new(me, replica)) {
             // This replica is not in the view. Abandon the repair unless the replica is joining.
             if cx.store().replica(chunk).is_none_or(|c| c.joining.is_none()) {
                 self.counts.overtaken += m.blocks.len() as u64;

@@ -25,7 +25,7 @@ pub(super) struct PendingRepairReply {
     position: Option<ReplicaPosition>,
     pending_reads: usize,
     blocks: BTreeMap<u32, Bytes>,
-    damaged: Vec<u32>,
+    corrupt: Vec<u32>,
 }
 
 impl Scrubber {
@@ -52,7 +52,7 @@ impl Scrubber {
         let number = self.allocate_id();
         let position = replica_position(cx, chunk);
         let mut reply =
-            PendingRepairReply { to, chunk, id, position, pending_reads: 0, blocks: BTreeMap::new(), damaged: vec![] };
+            PendingRepairReply { to, chunk, id, position, pending_reads: 0, blocks: BTreeMap::new(), corrupt: vec![] };
         for block in wanted {
             let work = Work::Scrub(ScrubTask::ReadForRepair { id: number, block });
             if cx.storage.start(work, |store, t, fx| store.read(t, chunk, block * BLOCK, BLOCK, true, fx)).is_ok() {
@@ -71,8 +71,8 @@ impl Scrubber {
         match done {
             Done::Read { data, .. } => drop(g.blocks.insert(block, data)),
             _ => {
-                g.damaged.push(block);
-                g.damaged.sort_unstable();
+                g.corrupt.push(block);
+                g.corrupt.sort_unstable();
                 self.suspect_unit(g.chunk, block / BLOCKS_PER_UNIT, true);
             }
         }
@@ -94,7 +94,7 @@ fn send(g: PendingRepairReply, fx: &mut Effects) {
         id: g.id,
         position: g.position,
         blocks: g.blocks.keys().copied().collect(),
-        corrupt: g.damaged,
+        corrupt: g.corrupt,
         payload: buf.freeze(),
     };
     fx.send.push((g.to, Msg::Repair(m)));

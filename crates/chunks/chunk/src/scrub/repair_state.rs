@@ -188,19 +188,19 @@ impl Repair {
         self.id == id && matches!(self.phase, Phase::Requested(c, _) if c == cs)
     }
     /// Records the reply from `cs`. The caller has already removed the repaired blocks from `blocks`. `ours` and
-    /// `theirs` are the positions of the two replicas, and `damaged` lists the blocks that are corrupt on `cs` too.
+    /// `theirs` are the positions of the two replicas, and `corrupt` lists the blocks that are corrupt on `cs` too.
     pub fn on_reply(
         &mut self,
         cs: CsId,
         ours: Option<ReplicaPosition>,
         theirs: Option<ReplicaPosition>,
-        damaged: &[u32],
+        corrupt: &[u32],
     ) {
         let mut asked = self.blocks.range(..=self.cursor.unwrap_or(u32::MAX));
-        let differs = asked.any(|(b, _)| !damaged.contains(b));
+        let differs = asked.any(|(b, _)| !corrupt.contains(b));
         let same = |a: ReplicaPosition, b: ReplicaPosition| a.written == b.written && a.last == b.last;
         // Ignore the position of a replica on that server other than the member listed in the view.
-        let theirs = theirs.filter(|s| self.members.first().is_some_and(|m| m.cs == cs && m.copy == s.replica));
+        let theirs = theirs.filter(|s| self.members.first().is_some_and(|m| m.cs == cs && m.replica() == s.replica));
         let same_position = matches!((ours, theirs), (Some(a), Some(b)) if same(a, b));
         let not_ahead = matches!((ours, theirs), (Some(a), Some(b)) if (b.written, b.last) <= (a.written, a.last));
         let before = self.replies.get(&cs).copied();
@@ -234,7 +234,7 @@ mod tests {
     use types::{LeaseEpoch, ReplicaId, Seq};
 
     fn member(cs: u32) -> Member {
-        Member { cs: CsId(cs), copy: ReplicaId(1) }
+        Member::new(CsId(cs), ReplicaId(1))
     }
     fn stands(last: u64) -> Option<ReplicaPosition> {
         Some(ReplicaPosition { replica: ReplicaId(1), written: LeaseEpoch(4), last: Seq(last) })

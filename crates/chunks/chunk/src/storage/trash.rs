@@ -4,7 +4,7 @@
 use super::Storage;
 use crate::work::Work;
 use chunk_store::{ChunkStore, StoreError};
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, NodeId, ReplicaId};
 
@@ -96,7 +96,7 @@ impl Storage {
     pub fn purge(&mut self, chunk: ChunkId) -> Result<(), StoreError> {
         let Some(&(time, bytes)) = self.trash.chunks.get(&chunk) else { return Ok(()) };
         self.submit(|store, ticket, fx| store.remove(ticket, chunk, false, fx))?;
-        mark!("trash.emptied");
+        coverage_point!("trash.emptied");
         self.trash.chunks.remove(&chunk);
         self.trash.by_age.remove(&(time, chunk));
         self.trash.bytes -= bytes;

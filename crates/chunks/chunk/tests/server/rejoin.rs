@@ -20,8 +20,8 @@ fn zeros(w: &mut World, to: u32, r: ReplicaRequest, seq: u64, block: u32) {
     w.deliver(HOLDER, to, Msg::Write(m));
 }
 /// Builds a request sent under view version `ver`, which is degraded if `short`.
-fn under(ver: u32, degraded: bool, copy: u32, stable: u64) -> ReplicaRequest {
-    ReplicaRequest { ver: ViewVer(ver), degraded, ..req(copy, 1, stable) }
+fn under(ver: u32, degraded: bool, replica: u32, stable: u64) -> ReplicaRequest {
+    ReplicaRequest { ver: ViewVer(ver), degraded, ..req(replica, 1, stable) }
 }
 
 /// Writes eight records to both servers, one per region. Then 1026 leaves with a ninth record that only it has, and
@@ -45,7 +45,7 @@ fn join(w: &mut World, r: ReplicaRequest) -> u32 {
     let (joiner, base) = (ReplicaRequest { member: false, ..r }, r.stable);
     w.ctl(1026, DataCtl::JoinStart { req: joiner, base });
     w.take();
-    w.ctl(1026, DataCtl::Pull { req: joiner, sources: vec![Member { cs: CsId(1025), copy: ReplicaId(1) }] });
+    w.ctl(1026, DataCtl::Pull { req: joiner, sources: vec![Member::new(CsId(1025), ReplicaId(1))] });
     w.run(ms(100));
     let states = w.take().into_iter().filter_map(|x| match x.2 {
         Msg::Data(DataCtl::JoinState { copied: true, done, .. }) => Some(done),
@@ -132,7 +132,7 @@ fn a_replica_that_lost_nothing_in_a_power_loss_becomes_clean() {
     w.start(1026);
     w.run(ms(700));
     w.take();
-    assert!(w.replica(1026).unclean && !w.replica(1026).damaged);
+    assert!(w.replica(1026).unclean && !w.replica(1026).corrupt);
     assert_eq!(clear(&mut w, 8, 4), Some((false, true)), "one record is missing");
     assert_eq!(clear(&mut w, 9, 3), Some((true, false)));
     assert_eq!(clear(&mut w, 9, 3), Some((true, false)), "a retry gets the same reply");

@@ -11,7 +11,7 @@ use wire::*;
 /// Creates three servers whose replicas hold blocks `0..n` in the data area, with block i filled with i + 1.
 fn filled(n: u32) -> World {
     let mut w = World::new(&[1, 2, 3]);
-    w.members = (1..=3).map(|i| Member { cs: CsId(i), copy: ReplicaId(i) }).collect();
+    w.members = (1..=3).map(|i| Member::new(CsId(i), ReplicaId(i))).collect();
     for i in 0..n {
         for cs in 1..=3 {
             w.deliver(HOLDER, cs, Msg::Write(write(req(cs, 1, u64::from(i)), u64::from(i) + 1, i, 1, i as u8 + 1)));

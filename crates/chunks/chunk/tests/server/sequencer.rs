@@ -18,7 +18,7 @@ struct Holder {
 
 impl Holder {
     fn new(members: &[(u32, u32)], now: Nanos) -> Holder {
-        let members = members.iter().map(|(cs, copy)| Member { cs: CsId(*cs), copy: ReplicaId(*copy) }).collect();
+        let members = members.iter().map(|(cs, replica)| Member::new(CsId(*cs), ReplicaId(*replica))).collect();
         let view = View { ver: ViewVer(1), members, joiner: None };
         let seq = Sequencer::new(Rules::ALL, CHUNK, InodeId(7), S1, ep(1), 3, 2, view, Seq(0), now);
         Holder { seq, model: BTreeMap::new(), issued: 0, completed: 0 }
@@ -75,7 +75,7 @@ fn a_join_under_load_ends_with_equal_replicas() {
             rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (rng >> 33) % n
         };
-        let joiner = Member { cs: CsId(1027), copy: ReplicaId(4) };
+        let joiner = Member::new(CsId(1027), ReplicaId(4));
         let (mut began, mut joined, mut killed) = (false, false, false);
         for step in 0..900u64 {
             for _ in 0..next(4) {
@@ -122,8 +122,8 @@ fn a_join_under_load_ends_with_equal_replicas() {
         assert_eq!((h.issued, h.completed), (h.seq.done().0, h.issued), "seed {seed}: everything is acknowledged");
         assert!(h.issued > 200, "seed {seed}: {}", h.issued);
         let done = h.seq.done().0;
-        for (cs, copy) in [(1025, 1), (1026, 1), (1027, 4)] {
-            let r = ReplicaRequest { ver: ViewVer(3), ..req(copy, 1, done) };
+        for (cs, replica) in [(1025, 1), (1026, 1), (1027, 4)] {
+            let r = ReplicaRequest { ver: ViewVer(3), ..req(replica, 1, done) };
             let got = w.bytes(cs, r, 0, 600);
             let want: Vec<u8> = (0..600).map(|b| h.model.get(&b).copied().unwrap_or(0)).collect();
             assert_eq!(got, want, "seed {seed}: content of cs{cs}");

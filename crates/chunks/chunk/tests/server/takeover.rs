@@ -3,11 +3,11 @@ use crate::harness::*;
 use types::*;
 use wire::*;
 
-fn fence(epoch: u64, copy: u32, initial: bool) -> MdsToCs {
-    MdsToCs::FenceChunk { chunk: CHUNK, epoch: ep(epoch), replica: ReplicaId(copy), initial, against: S1 }
+fn fence(epoch: u64, replica: u32, initial: bool) -> MdsToCs {
+    MdsToCs::FenceChunk { chunk: CHUNK, epoch: ep(epoch), replica: ReplicaId(replica), initial, against: S1 }
 }
-fn member(cs: u32, copy: u32) -> Member {
-    Member { cs: CsId(cs), copy: ReplicaId(copy) }
+fn member(cs: u32, replica: u32) -> Member {
+    Member::new(CsId(cs), ReplicaId(replica))
 }
 /// Writes records 1..=n to server `to`. Record s fills block s with the byte s, and announces at most `stable`.
 fn fill(w: &mut World, to: u32, n: u64, stable: u64) {
@@ -334,10 +334,10 @@ fn a_replacement_takes_content_and_state() {
     w.deliver_from_leader(1025, fence(9, 1, true));
     w.run(ms(700));
     w.take();
-    let replace = |supersedes, copy, source| MdsToCs::Replace {
+    let replace = |supersedes, replica, source| MdsToCs::Replace {
         chunk: CHUNK,
         epoch: ep(9),
-        replica: ReplicaId(copy),
+        replica: ReplicaId(replica),
         supersedes: ReplicaId(supersedes),
         source,
     };
@@ -359,7 +359,7 @@ fn a_replacement_takes_content_and_state() {
     w.cut_power(1026);
     w.start(1026);
     let c = w.replica(1026);
-    assert_eq!((c.copy, c.last, c.joining), (ReplicaId(8), Seq(5), None));
+    assert_eq!((c.replica, c.last, c.joining), (ReplicaId(8), Seq(5), None));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::env::Env;
 use crate::event::Event;
 use crate::session::Session;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::BTreeSet;
 use types::{InodeId, Nanos, Term};
 use wire::ToMds;
@@ -74,7 +74,7 @@ impl AttrCache {
         // A reply that predates an invalidation may contain the invalidated attributes.
         let is_late = grant.term == self.term && grant.invalidations < self.last_invalidation;
         if !session.is_attached_in(grant.term) || (is_late && env.rules().invalidated_stays_invalid) {
-            mark!("client.cached-late");
+            coverage_point!("client.cached-late");
             return;
         }
         self.set_term(grant.term);
@@ -110,7 +110,7 @@ impl AttrCache {
         self.generation += u64::from(removed > 0);
         // An earlier invalidation of the same inodes may still be in progress in the front end.
         if (removed > 0 && !has_expired) || env.now() < self.unknown_until || !self.pending_invalidations.is_empty() {
-            mark!("client.invalidate");
+            coverage_point!("client.invalidate");
             self.pending_invalidations.insert(number);
             return env.notify(Event::Forget { number, inos });
         }

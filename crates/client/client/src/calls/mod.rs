@@ -4,7 +4,7 @@
 use crate::env::Env;
 use crate::session::{CALL_RETRY_INTERVAL, Session};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeSet, VecDeque};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::details::{DetailedReply, LeaseTerms};
@@ -188,7 +188,7 @@ impl Calls {
                 if !env.rules().one_id_per_request {
                     slot.seq += 1;
                 }
-                mark!("client.call-again");
+                coverage_point!("client.call-again");
                 refusals.extend(slot.send(index as u16, session, env.now(), fx));
             }
         }

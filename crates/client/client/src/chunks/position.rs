@@ -3,7 +3,7 @@
 use super::ChunkHandler;
 use crate::durability::Unflushed;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use types::{CsId, LeaseEpoch, Member, Nanos, NodeId, Seq};
@@ -29,7 +29,7 @@ impl ChunkHandler<'_> {
         for member in chunk.view.members.iter().filter(|member| !chunk.positions.contains_key(&member.cs)) {
             let request = ReplicaRequest {
                 chunk: chunk.id,
-                replica: member.copy,
+                replica: member.replica(),
                 member: true,
                 session: self.session.id(),
                 epoch,
@@ -42,7 +42,7 @@ impl ChunkHandler<'_> {
             fx.send.push((NodeId::Cs(member.cs), Msg::Data(DataCtl::ChunkState(request))));
         }
         if now.since(chunk.since) >= POSITION_TIMEOUT {
-            mark!("client.members-silent");
+            coverage_point!("client.members-silent");
             self.request_takeover(index, fx);
         }
     }
@@ -75,7 +75,7 @@ impl ChunkHandler<'_> {
         fx: &mut Effects,
     ) -> Option<Seq> {
         let chunk = self.chunks.mapped.get_mut(&index)?;
-        let is_member = chunk.view.members.contains(&Member { cs, copy: reply.replica });
+        let is_member = chunk.view.members.contains(&Member::new(cs, reply.replica));
         if self.lease.epoch() != Some(reply.epoch) || chunk.sequencer.is_some() || !is_member {
             return None;
         }
@@ -104,7 +104,7 @@ impl ChunkHandler<'_> {
             *last == first_last && (*written == first_written || !rules.written_epoch_decides)
         };
         if !chunk.positions.values().all(is_same) {
-            mark!("client.members-differ");
+            coverage_point!("client.members-differ");
             self.request_takeover(index, fx);
             return None;
         }

@@ -37,7 +37,7 @@ impl ChunkHandler<'_> {
     pub fn on_reply(&mut self, index: u32, cs: CsId, reply: &ReplicaReply, fx: &mut Effects) -> Vec<u64> {
         let is_current = self.lease.epoch() == Some(reply.epoch);
         let Some(chunk) = self.chunks.mapped.get_mut(&index).filter(|_| is_current) else { return vec![] };
-        let is_member = chunk.view.members.contains(&Member { cs, copy: reply.replica });
+        let is_member = chunk.view.members.contains(&Member::new(cs, reply.replica));
         chunk.full |= is_member && reply.refusal == Some(Refusal::NoSpace);
         if let (Some(fence), true, None) = (reply.read_lease, is_member, reply.refusal) {
             self.servers.note_read_lease(cs, Nanos(reply.stamp), fence);

@@ -6,7 +6,7 @@ use crate::op::{ClientAnswer, ClientError};
 use crate::operations::OpKind;
 use crate::write::Writer;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{InodeId, LeaseEpoch};
 use wire::details::{ByteQuota, DetailedReply};
 use wire::names::{MetaOp, MetaOutcome, SetTime, cacheable_inodes};
@@ -74,7 +74,7 @@ impl Client {
             && !self.files.correct_attrs(attr)
             && written.contains(&attr.ino)
         {
-            mark!("client.answer-behind-own-writes");
+            coverage_point!("client.answer-behind-own-writes");
             return self.calls.refresh_attrs(call, attr.ino);
         }
         if let Ok(MetaOutcome::Names { entries, .. }) = &mut outcome

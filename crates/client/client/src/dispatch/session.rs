@@ -4,7 +4,7 @@ use super::Client;
 use crate::op::ClientError;
 use crate::session::Due;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{Nanos, SessionId, Term};
 use wire::meta::HeldLease;
 use wire::names::MetaError;
@@ -37,7 +37,7 @@ impl Client {
     /// Drops what is invalid in the session and term that the leader has confirmed.
     pub(super) fn on_attached(&mut self, session: SessionId, term: Term, now: Nanos) {
         if self.session.id().is_some() && self.session.id() != session {
-            mark!("client.other-session");
+            coverage_point!("client.other-session");
             self.writeback_handler().on_session_lost();
             self.files_handler().on_session_lost();
         }
@@ -64,7 +64,7 @@ impl Client {
 
     pub(super) fn on_session_gone(&mut self, session: SessionId, term: Term) {
         if session == self.session.id() && !self.session.is_stale_term(term, self.env.rules()) {
-            mark!("client.session-over");
+            coverage_point!("client.session-over");
             self.end_session();
         }
     }

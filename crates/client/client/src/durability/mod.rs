@@ -7,7 +7,7 @@ pub(crate) use schedule::{FlushNotice, FlushSchedule};
 
 use crate::env::Env;
 use crate::op::ClientError;
-use marks::mark;
+use marks::coverage_point;
 use predictor::FlushPredictor;
 use std::collections::BTreeMap;
 use types::{ChunkId, InodeId, LeaseEpoch, Seq};
@@ -122,7 +122,7 @@ impl Unflushed {
             }
         }
         if has_lost {
-            mark!("client.loss-by-mark");
+            coverage_point!("client.loss-by-mark");
             self.fail(ClientError::WritesLost);
         }
     }
@@ -134,7 +134,7 @@ impl Unflushed {
     pub fn on_position_known(&mut self, chunk: ChunkId, last: Seq) {
         if self.newest.get(&chunk).is_some_and(|(_, newest)| *newest > last) {
             // An acknowledged write is missing, so every server of the chunk must have lost power.
-            mark!("client.loss-by-number");
+            coverage_point!("client.loss-by-number");
             self.newest.remove(&chunk);
             self.fail(ClientError::WritesLost);
         }

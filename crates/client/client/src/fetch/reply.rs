@@ -3,7 +3,7 @@
 use super::{Fetched, Fetcher, Found, HEDGE_DELAY};
 use crate::chunks::{ChunkRange, block_crcs};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{CsId, Member, Nanos, NodeId};
 use wire::integrity::IntegrityMsg;
 use wire::{DataMsg, Msg, Refusal, ReplicaReply};
@@ -26,13 +26,13 @@ impl Fetcher<'_> {
         }
         let is_intact = block_crcs(&payload) == crcs || !self.env.rules().reads_are_compared;
         if payload.len() != length || !is_intact {
-            mark!("client.read-corrupt");
+            coverage_point!("client.read-corrupt");
             self.fetches.corrupt_replies += 1; // R4
             fx.log
                 .push(format!("checksum mismatch reading {:?} from {cs:?}; retrying on another replica", reply.chunk));
             return self.on_corruption(id, cs, fx);
         }
-        self.fetches.window.get_mut(&id)?.reply = Some((Member { cs, copy: reply.replica }, Found::Data(payload)));
+        self.fetches.window.get_mut(&id)?.reply = Some((Member::new(cs, reply.replica), Found::Data(payload)));
         self.deliver(id, fx)
     }
     /// Handles a member's list of allocated ranges.
@@ -51,7 +51,7 @@ impl Fetcher<'_> {
         if let Some(refusal) = reply.refusal {
             return self.on_refusal(id, cs, refusal, fx);
         }
-        self.fetches.window.get_mut(&id)?.reply = Some((Member { cs, copy: reply.replica }, Found::Extents(runs)));
+        self.fetches.window.get_mut(&id)?.reply = Some((Member::new(cs, reply.replica), Found::Extents(runs)));
         self.deliver(id, fx)
     }
     /// Returns whether fetch `id` is waiting for this reply.
@@ -76,7 +76,7 @@ impl Fetcher<'_> {
         if sequencer.is_some_and(|s| s.view().members.iter().any(|member| !fetch.tried.contains(&member.cs))) {
             self.send_to_next_member(id, fx);
         } else {
-            mark!("client.read-refused-by-all");
+            coverage_point!("client.read-refused-by-all");
             fetch.sent_at = self.env.now(); // Retry after a delay instead of as fast as the servers refuse.
             self.env.wake_within(HEDGE_DELAY);
         }
@@ -118,13 +118,13 @@ impl Fetcher<'_> {
         };
         let is_member = sequencer.view().has(*from) || !rules.replica_ids;
         if (fetch.invalidated && rules.reads_wait_for_writes) || !is_member {
-            mark!("client.read-crossed");
+            coverage_point!("client.read-crossed");
             self.fetches.repeated += 1;
             self.fetches.stall(id, self.stalled, self.env);
             return None;
         }
         if self.session.has_expired(now) && rules.reads_end_with_session {
-            mark!("client.session-run-out");
+            coverage_point!("client.session-run-out");
             self.session.hurry_renewal(now);
             return None;
         }
@@ -133,7 +133,7 @@ impl Fetcher<'_> {
             || sequencer.view().members.iter().filter(has_lease).count() >= sequencer.read_leases_needed();
         let data = if let Found::Data(data) = found { Some(&data[..]) } else { None };
         if !is_validated && !self.is_only_for_record(&fetch.purpose, data) {
-            mark!("client.read-leases-missing");
+            coverage_point!("client.read-leases-missing");
             self.request_read_leases(id, Nanos::ZERO, fx);
             return None;
         }

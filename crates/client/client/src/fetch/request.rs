@@ -5,7 +5,7 @@ use crate::chunks::{ChunkRange, Ready};
 use crate::env::BUSY_TICK;
 use crate::servers::READ_LEASE_DURATION;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{CsId, Member, Nanos, NodeId};
 use wire::{DataCtl, Msg};
 
@@ -38,7 +38,7 @@ impl Fetcher<'_> {
         }
         let sequencer = self.chunks.sequencer(range.index)?;
         if self.env.rules().reads_wait_for_writes && sequencer.overlaps(range.offset, range.length) {
-            mark!("client.read-waits");
+            coverage_point!("client.read-waits");
             return None; // R1
         }
         self.stalled.0.remove(&id);

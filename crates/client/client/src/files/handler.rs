@@ -13,7 +13,7 @@ use crate::session::Session;
 use crate::share::ShareHandler;
 use crate::write::{QueuedChange, Writer};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{CsId, InodeId, LeaseEpoch};
 use wire::meta::ChunkGrant;
 use wire::names::MetaError;
@@ -162,7 +162,7 @@ impl FileHandler<'_> {
             Mapped::Allocated { index } => return Some(index),
             // The leader has ended the lease. In-flight operations wait for the next one.
             Mapped::Failed { error: MetaError::NotHeld, .. } => {
-                mark!("client.map-not-held");
+                coverage_point!("client.map-not-held");
                 self.suspend();
             }
             Mapped::Failed { index, error } => self.writer().on_map_failed(index, error),

@@ -5,7 +5,7 @@ use crate::durability::FlushNotice;
 use crate::lease::{GrantKind, Recalled};
 use crate::op::ClientError;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::LeaseEpoch;
 use wire::details::LeaseTerms;
 use wire::meta::Grant;
@@ -26,18 +26,18 @@ impl FileHandler<'_> {
         match kind {
             GrantKind::Stale => return,
             GrantKind::Ended => {
-                mark!("client.grant-too-late");
+                coverage_point!("client.grant-too-late");
                 self.file.lease.end_request(); // This was the reply to it.
                 self.confirm_revocation(grant.epoch, fx);
                 return self.resume();
             }
             GrantKind::New => {}
             GrantKind::Upgrade => {
-                mark!("client.upgraded");
+                coverage_point!("client.upgraded");
                 self.end_lease(Ending::Upgraded);
             }
             GrantKind::AfterLoss => {
-                mark!("client.grant-while-held");
+                coverage_point!("client.grant-while-held");
                 self.lose_lease(ClientError::LeaseLost);
             }
         }
@@ -96,7 +96,7 @@ impl FileHandler<'_> {
             // Returning the lease would pass the file on while writes from before the revocation are unfinished.
             Recalled::Nothing if self.file.writes.has_unfinished() => return self.confirm_revocation(epoch, fx),
             Recalled::Nothing => {
-                mark!("client.recall-of-nothing");
+                coverage_point!("client.recall-of-nothing");
                 ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] }
             }
         };
@@ -129,7 +129,7 @@ impl FileHandler<'_> {
         let was_held = self.file.lease.on_revoked(epoch);
         let is_cache_dropped = self.file.pages.revoke_after_fence(&self.file.lease, epoch, self.env);
         if was_held {
-            mark!("client.lease-taken");
+            coverage_point!("client.lease-taken");
             self.suspend();
         }
         if is_cache_dropped {

@@ -7,7 +7,7 @@ use crate::operations::OpKind;
 use crate::share::Assignment;
 use crate::write::{Change, PriorAttempt, QueuedChange};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{Incarnation, InodeId};
 use wire::share::{RecordLocation, ShareMsg, ShareOp};
 
@@ -84,7 +84,7 @@ impl FileHandler<'_> {
             file.unflushed.is_known_lost(location) || sequencer.is_some_and(|s| location.record > s.done())
         };
         if file.lease.current().is_some() && records.iter().any(is_lost) {
-            mark!("proxy.writer-lost-writes");
+            coverage_point!("proxy.writer-lost-writes");
             self.ops.report(ticket, Err(ClientError::WritesLost));
             return false;
         }

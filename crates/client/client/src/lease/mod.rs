@@ -4,7 +4,7 @@ use crate::calls::{CallPurpose, Calls};
 use crate::env::Env;
 use crate::session::Session;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use replica::rules::Rules;
 use types::{ChunkId, InodeId, LeaseEpoch, Nanos, Seq};
 use wire::details::{InodeFlags, LeaseTerms};
@@ -196,7 +196,7 @@ impl FileLease {
     /// Makes reads request a write lease from now on.
     pub fn require_write_lease_for_reads(&mut self) {
         if !std::mem::replace(&mut self.reads_need_write_lease, true) {
-            mark!("client.greedy");
+            coverage_point!("client.greedy");
         }
     }
     /// Records that the request was answered with something other than a lease.
@@ -254,7 +254,7 @@ impl FileLease {
             return Recalled::Nothing;
         }
         // The recall is for a replacement lease whose grant has not arrived. Both must end, the held one first.
-        mark!("client.recall-of-more");
+        coverage_point!("client.recall-of-more");
         Recalled::Other
     }
     /// Starts returning the lease as if the leader had recalled it.

@@ -5,7 +5,7 @@ use crate::env::Env;
 use crate::event::Event;
 use crate::op::{ClientAnswer, ClientError, LockAction, LockCall, to_client_error};
 use crate::operations::Operations;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Nanos, SessionId};
 use wire::locks::{Lock, LockFamily, LockOwner, LockResult, TO_END};
@@ -89,7 +89,7 @@ impl LockHandler<'_> {
         waiter.queued = true;
         waiter.polled_at = self.env.now();
         if waiter.cancelled {
-            mark!("client.lock-given-up-early");
+            coverage_point!("client.lock-given-up-early");
             self.send_cancel(ticket);
         }
         self.env.wake_within(POLL_INTERVAL);
@@ -112,7 +112,7 @@ impl LockHandler<'_> {
     pub fn end_wait(&mut self, ticket: u64, outcome: Outcome) {
         if self.locks.waiters.remove(&ticket).is_some() {
             if outcome == Ok(MetaOutcome::Lock(LockResult::Held)) {
-                mark!("client.lock-given-up-late");
+                coverage_point!("client.lock-given-up-late");
             }
             self.ops.complete(ticket, outcome.map(ClientAnswer::Meta).map_err(to_client_error), self.env.now());
         }
@@ -128,7 +128,7 @@ impl LockHandler<'_> {
     pub fn on_poll_reply(&mut self, ticket: u64, outcome: Outcome) {
         match outcome {
             Ok(MetaOutcome::Lock(LockResult::Held)) => {
-                mark!("client.lock-granted-without-notice");
+                coverage_point!("client.lock-granted-without-notice");
                 self.on_granted(ticket);
             }
             Ok(_) => {}
@@ -143,7 +143,7 @@ impl LockHandler<'_> {
         let now = self.env.now();
         for (&number, waiter) in &mut self.locks.waiters {
             if waiter.queued && !waiter.cancelled && now.since(waiter.polled_at) >= POLL_INTERVAL {
-                mark!("client.lock-requested-again");
+                coverage_point!("client.lock-requested-again");
                 waiter.polled_at = now;
                 let poll = MetaOp::Waiting { ino: waiter.ino, family: waiter.family, session, number };
                 self.calls.call(CallPurpose::PollLock(number), poll);
@@ -155,7 +155,7 @@ impl LockHandler<'_> {
         let now = self.env.now();
         if self.env.rules().lost_locks_stop_work {
             for ticket in self.calls.take_unsent_locks() {
-                mark!("client.lock-never-requested");
+                coverage_point!("client.lock-never-requested");
                 self.locks.waiters.remove(&ticket);
                 self.ops.complete(ticket, Err(ClientError::SessionLost), now);
             }
@@ -163,7 +163,7 @@ impl LockHandler<'_> {
         for (ticket, waiter) in std::mem::take(&mut self.locks.waiters) {
             // Requests that have no reply yet fail with their metadata call.
             if waiter.queued {
-                mark!("client.lock-wait-lost");
+                coverage_point!("client.lock-wait-lost");
                 self.ops.complete(ticket, Err(ClientError::SessionLost), now);
             }
         }

@@ -10,7 +10,7 @@
 use crate::calls::{CallPurpose, Calls};
 use crate::env::Env;
 use crate::event::Event;
-use marks::mark;
+use marks::coverage_point;
 use types::Nanos;
 use wire::meta::CONTACT_TIMEOUT;
 use wire::names::MetaOp;
@@ -73,7 +73,7 @@ impl Contact {
             }
         }
         if !self.lost && !self.is_valid(now, env) {
-            mark!("client.out-of-contact");
+            coverage_point!("client.out-of-contact");
             self.lost = true;
             env.notify(Event::OutOfContact);
         }

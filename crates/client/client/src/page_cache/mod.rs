@@ -8,7 +8,7 @@ pub(crate) use contact::Contact;
 use crate::env::Env;
 use crate::event::{Event, REVOKE_MAX};
 use crate::lease::FileLease;
-use marks::mark;
+use marks::coverage_point;
 use types::{InodeId, LeaseEpoch, Nanos};
 use wire::LeaseKind;
 
@@ -77,7 +77,7 @@ impl CachedPages {
     pub fn revoke_after_fence(&mut self, lease: &FileLease, epoch: LeaseEpoch, env: &mut Env) -> bool {
         let now = env.now();
         if lease.epoch().is_some_and(|held| held <= epoch) && self.cached && env.rules().pages_dropped_first {
-            mark!("client.pages-revoked");
+            coverage_point!("client.pages-revoked");
             self.clear();
             self.revoked = Some(RevokedLease { epoch, since: now });
             env.notify(Event::Revoke { ino: lease.ino(), epoch });

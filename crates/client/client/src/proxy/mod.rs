@@ -12,7 +12,7 @@ use crate::op::{ClientAnswer, ClientError};
 use crate::operations::OpResult;
 use bytes::Bytes;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use replica::rules::Rules;
 use slots::SlotHistory;
 use std::collections::BTreeMap;
@@ -106,7 +106,7 @@ impl WriteProxy {
         }
         let can_execute = file.is_none_or(|(lease, current)| self.can_execute(&request, lease, current, env.rules()));
         if let Some(refusal) = self.history.admit(message, can_execute) {
-            mark!("proxy.not-its-share");
+            coverage_point!("proxy.not-its-share");
             request.reply(refusal, Bytes::new(), fx);
             return None;
         }
@@ -146,7 +146,7 @@ impl WriteProxy {
     }
     /// Drops a duplicate request whose slot the shared writer has since reused.
     pub fn drop_superseded(&mut self, ticket: u64) {
-        mark!("proxy.outdated");
+        coverage_point!("proxy.outdated");
         self.remove(ticket);
     }
     /// Removes a request and frees its slot, unless a later operation is using that.
@@ -180,7 +180,7 @@ impl WriteProxy {
         let last_requests = self.active.get(&lease.ino()).into_iter().flat_map(BTreeMap::values);
         let writers = last_requests.filter(|last| now.since(**last) < ACTIVE_WINDOW).count();
         if writers < 2 && now.since(held.since) >= ACTIVE_WINDOW {
-            mark!("proxy.alone");
+            coverage_point!("proxy.alone");
             lease.give_up(env);
         }
     }

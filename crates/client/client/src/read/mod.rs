@@ -11,7 +11,7 @@ use crate::op::{ClientAnswer, ClientError};
 use crate::operations::{OpKind, Operations};
 use crate::size::FileSize;
 use bytes::Bytes;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeSet, VecDeque};
 use types::{BLOCK, INLINE_MAX, LeaseEpoch, Nanos};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
@@ -176,7 +176,7 @@ impl Reader<'_> {
                 if self.ops.add_data(ticket, at, data).is_some_and(|epoch| epoch != held)
                     && self.env.config().keeps_pages
                 {
-                    mark!("client.read-over-leases");
+                    coverage_point!("client.read-over-leases");
                     // The size and the other parts were read under an earlier lease and would be stale in the front
                     // end's cache.
                     return self.restart(ticket);
@@ -197,7 +197,7 @@ impl Reader<'_> {
     pub fn on_inline_data(&mut self, ticket: u64, outcome: Outcome) -> bool {
         let Some(&OpKind::Read { offset, length, .. }) = self.ops.kind(ticket) else { return true };
         if self.env.config().keeps_pages && self.lease.held().is_none() {
-            mark!("client.inline-data-without-lease");
+            coverage_point!("client.inline-data-without-lease");
             // Another client may have written the file since, and the front end would get no notice to drop the data.
             self.restart(ticket);
             return true;

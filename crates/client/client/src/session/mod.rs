@@ -7,7 +7,7 @@ pub use admission::Admission;
 use crate::config::ClientConfig;
 use crate::env::Env;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use replica::rules::Rules;
 use std::collections::BTreeMap;
 use types::{Incarnation, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
@@ -169,7 +169,7 @@ impl Session {
     /// Records the fence that a read lease carried. The next renewal settles it.
     pub fn note_fence(&mut self, fence: LeaseEpoch, now: Nanos) {
         if !self.is_settled(fence) {
-            mark!("client.read-lease-unsettled");
+            coverage_point!("client.read-lease-unsettled");
             self.fence_seen = self.fence_seen.max(fence);
             self.hurry_renewal(now);
         }
@@ -192,7 +192,7 @@ impl Session {
     /// Leaves a server that does not answer, and returns the message that is due.
     pub fn tick(&mut self, now: Nanos) -> Option<Due> {
         if self.attached && self.awaiting.is_some_and(|since| now.since(since) >= LEADER_TIMEOUT) {
-            mark!("client.leader-silent");
+            coverage_point!("client.leader-silent");
             self.try_next_server();
         }
         if self.attached {

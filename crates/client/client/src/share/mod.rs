@@ -18,7 +18,7 @@ use crate::session::Session;
 use crate::write::{Change, FileWrites, PriorAttempt, QueuedChange};
 use bytes::Bytes;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{Incarnation, Layout, LeaseEpoch, Nanos, NodeId, OpId};
 use wire::LeaseKind;
 use wire::share::{FirstAttempt, ShareOp};
@@ -125,7 +125,7 @@ impl ShareHandler<'_> {
             fx.address.push((NodeId::Client(proxy), address));
         }
         self.leave();
-        mark!("client.shares");
+        coverage_point!("client.shares");
         let not_before = self.env.now() + if self.share.refused == epoch { REFUSED_RETRY_DELAY } else { Nanos::ZERO };
         let (chunk_log2, last_reply) = (layout.chunk_log2, not_before);
         self.share.current = Some(Share { epoch, proxy, begun, chunk_log2, last_reply, not_before, is_over: false });
@@ -169,14 +169,14 @@ impl ShareHandler<'_> {
         let is_overdue = |since: Nanos| self.env.now().since(since) >= PROXY_TIMEOUT;
         let is_waiting = self.share.requests.iter().any(|r| r.sent != Nanos::ZERO && is_overdue(r.since));
         if is_waiting && self.share.current.is_some_and(|share| is_overdue(share.last_reply)) {
-            mark!("client.proxy-silent");
+            coverage_point!("client.proxy-silent");
             self.leave_for_own_lease();
         }
     }
     /// Handles a broken connection to another client. If it is the file's proxy, the requests are retried elsewhere.
     pub fn on_reset(&mut self, client: Incarnation) {
         if self.share.current.is_some_and(|share| share.proxy == client) {
-            mark!("client.proxy-lost");
+            coverage_point!("client.proxy-lost");
             // The proxy may be dead without the leader knowing. Requesting an exclusive lease makes the leader find
             // out.
             self.leave_for_own_lease();

@@ -4,7 +4,7 @@ use super::{ProxyRequest, ShareHandler};
 use crate::durability::FlushNotice;
 use crate::op::{ClientAnswer, ClientError};
 use bytes::Bytes;
-use marks::mark;
+use marks::coverage_point;
 use types::{Incarnation, Nanos};
 use wire::names::MetaError;
 use wire::share::{ShareError, ShareMsg, ShareOp, ShareReply};
@@ -25,7 +25,7 @@ impl ShareHandler<'_> {
             }
             ShareReply::NeedsLease => self.leave_for_own_lease(),
             ShareReply::Refused => {
-                mark!("client.share-refused");
+                coverage_point!("client.share-refused");
                 share.is_over = true;
                 self.share.refused = message.share;
                 let request = self.share.requests.remove(position);
@@ -55,7 +55,7 @@ impl ShareHandler<'_> {
                 if reply == ShareReply::Flushed {
                     self.unflushed.on_proxy_flushed(&records);
                 } else if let ShareReply::Failed(_) = reply {
-                    mark!("client.loss-reported-by-proxy");
+                    coverage_point!("client.loss-reported-by-proxy");
                     self.schedule.notify(ino, FlushNotice::ProxyLostWrites);
                     self.unflushed.on_proxy_lost(&records);
                 }

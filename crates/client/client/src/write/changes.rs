@@ -9,7 +9,7 @@ use crate::operations::OpResult;
 use crate::quota::Verdict;
 use bytes::Bytes;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{InodeId, Nanos, OpId};
 use wire::names::MetaError;
 
@@ -45,7 +45,7 @@ impl Writer<'_> {
         while self.lease.is_write() && self.file.stage.is_none() {
             let next = self.file.changes.front()?;
             if self.lease.is_for_next_lease(next.since) && !self.file.changes.iter().any(|queued| queued.page) {
-                mark!("client.left-for-the-next-lease");
+                coverage_point!("client.left-for-the-next-lease");
                 break;
             }
             let (ticket, is_part) = (next.ticket, next.has_started || next.attempt.is_some_and(|prior| prior.part));
@@ -196,7 +196,7 @@ impl Writer<'_> {
             if !self.ensure_size_confirmed(since, fx) {
                 return Start::Wait;
             }
-            mark!("client.compared-past-the-end");
+            coverage_point!("client.compared-past-the-end");
             return Start::Finished(Ok(ClientAnswer::Differs(size.saturating_sub(offset))));
         }
         if self.file.buffer.extents().overlaps(offset, end) {

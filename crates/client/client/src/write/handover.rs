@@ -8,7 +8,7 @@ use crate::chunks::{InDoubtWrite, Ready};
 use crate::op::ClientError;
 use crate::operations::{OpKind, Task};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::BTreeSet;
 use types::{LeaseEpoch, Seq};
 use wire::meta::Grant;
@@ -156,28 +156,28 @@ impl Writer<'_> {
         let ready: Vec<InDoubtWrite> =
             in_doubt.extract_if(.., |write| self.chunks.sequencer(write.index).is_some()).collect();
         for write in truncated {
-            mark!("client.in-doubt-cut-off");
+            coverage_point!("client.in-doubt-cut-off");
             self.fail_record(write.token, ClientError::LeaseLost);
         }
         for write in ready.into_iter().rev() {
             let InDoubtWrite { index, chunk, epoch, seq: record, token, full, .. } = write;
             if record <= self.chunks.sequencer(index).map_or(Seq(0), |sequencer| sequencer.done()) {
-                mark!("client.in-doubt-happened");
+                coverage_point!("client.in-doubt-happened");
                 self.file.in_flight += 1; // `on_acknowledged` decrements it again.
                 self.unflushed.add(RecordLocation { chunk, index, epoch, record });
                 self.on_acknowledged(token);
             } else if full && (self.file.was_recalled || !self.wait_for_space()) {
-                mark!("client.in-doubt-full");
+                coverage_point!("client.in-doubt-full");
                 self.fail_record(token, ClientError::Meta(MetaError::NoSpace));
             } else {
-                mark!("client.in-doubt-again");
+                coverage_point!("client.in-doubt-again");
                 self.reissue(write);
             }
         }
     }
     fn fail_in_doubt(&mut self) {
         for write in std::mem::take(&mut self.file.in_doubt) {
-            mark!("client.in-doubt-lost");
+            coverage_point!("client.in-doubt-lost");
             self.fail_record(write.token, ClientError::LeaseLost);
         }
     }

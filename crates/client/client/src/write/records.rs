@@ -9,7 +9,7 @@ use crate::op::ClientError;
 use crate::window::Request;
 use bytes::Bytes;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{Durability, InodeId, Nanos, OpId, Seq};
 use wire::names::MetaError;
 use wire::share::RecordLocation;
@@ -93,7 +93,7 @@ impl Writer<'_> {
         let retries = self.env.config().waits_for_room;
         let waits = (retries || self.file.parks_when_full) && !self.lease.is_recalled();
         if waits {
-            mark!("client.waits-for-space");
+            coverage_point!("client.waits-for-space");
             self.file.full_until = if retries { self.env.now() + NO_SPACE_RETRY_INTERVAL } else { Nanos::NEVER };
         }
         waits

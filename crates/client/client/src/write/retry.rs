@@ -5,7 +5,7 @@ use super::{PriorAttempt, QueuedChange, Writer};
 use crate::chunks::Ready;
 use crate::op::ClientError;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use replica::ops::OpStatus;
 use types::Nanos;
 use wire::share::RecordLocation;
@@ -43,7 +43,7 @@ impl Writer<'_> {
                 Start::Started
             }
             Lookup::Applied { at, location } => {
-                mark!("client.operation-had-happened");
+                coverage_point!("client.operation-had-happened");
                 self.ops.place_append(ticket, at);
                 self.note_written(ticket, location);
                 if !prior.part {
@@ -93,6 +93,6 @@ impl Writer<'_> {
 
 /// The file was truncated after the operation was submitted, which may have removed the evidence of it.
 fn unknown_after_truncation() -> Lookup {
-    mark!("client.tried-before-a-cut");
+    coverage_point!("client.tried-before-a-cut");
     Lookup::Unknown
 }

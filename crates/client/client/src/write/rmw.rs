@@ -8,7 +8,7 @@ use crate::fetch::{Fetched, Found, Purpose, RmwKind};
 use crate::op::{ClientAnswer, ClientError};
 use bytes::{Bytes, BytesMut};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::BLOCK;
 
 /// A read-modify-write that is still reading.
@@ -116,7 +116,7 @@ impl Writer<'_> {
     /// Continues a compare-and-write after all its blocks have been read.
     fn compare_and_issue(&mut self, token: u64, rmw: &Rmw, found: &[u8], fx: &mut Effects) {
         if let Some(mismatch) = rmw.kind.first_mismatch(found).filter(|_| self.env.rules().compared_first) {
-            mark!("client.compared-and-differs");
+            coverage_point!("client.compared-and-differs");
             let Some(in_flight) = self.take_in_flight(token) else { return };
             return self.complete(in_flight.ticket, Ok(ClientAnswer::Differs(mismatch as u64)));
         }

@@ -4,7 +4,7 @@ use super::connection::Connection;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::coordination::local::ToAgent;
 use wire::coordination::locks::LockId;
-use wire::coordination::{Lane, Notice, Op};
+use wire::coordination::{Channel, Notice, Op};
 
 /// The most lock requests that are sent and unanswered. The agent stops reading at 256, which would also hold up group
 /// requests and the lease.
@@ -26,9 +26,9 @@ impl Requests {
     /// Returns the request's number.
     pub fn submit(&mut self, op: Op, connection: &mut Connection) -> u64 {
         self.last_number += 1;
-        match op.lane() {
-            Lane::Groups => connection.send(&ToAgent::Request { number: self.last_number, op }),
-            Lane::Locks => self.held_back.push_back((self.last_number, op)),
+        match op.channel() {
+            Channel::Groups => connection.send(&ToAgent::Request { number: self.last_number, op }),
+            Channel::Locks => self.held_back.push_back((self.last_number, op)),
         }
         self.fill_window(connection);
         self.last_number

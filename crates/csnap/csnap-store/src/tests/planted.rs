@@ -42,12 +42,12 @@ fn clear_bitmap(disk: &mut MemoryDisk) {
     disk.write(block * PAGE, Page::Bitmap(vec![1]).encode(ID, block)).unwrap();
 }
 
-fn damage_leaf(disk: &mut MemoryDisk) {
+fn corrupt_leaf(disk: &mut MemoryDisk) {
     let block = first_leaf(disk).0;
     flip_bit(disk, block * PAGE * 8 + 999);
 }
 
-fn damage_data(disk: &mut MemoryDisk) {
+fn corrupt_data(disk: &mut MemoryDisk) {
     let block = first_leaf(disk).1.entries[0].1.word;
     flip_bit(disk, block * PAGE * 8 + 999);
 }
@@ -61,7 +61,7 @@ fn the_checker_finds_every_kind_of_inconsistency() {
         (|d| change_catalog(d, |c| c.snapshots.reverse()), |p| matches!(p, Catalog(_))),
         (|d| change_catalog(d, |c| c.last_id = 0), |p| matches!(p, Catalog(_))),
         (|d| change_catalog(d, |c| _ = c.snapshots.pop()), |p| *p == Owner(2)),
-        (damage_leaf, |p| matches!(p, Page(_))),
+        (corrupt_leaf, |p| matches!(p, Page(_))),
         (|d| change_leaf(d, |n| n.level = 7), |p| matches!(p, Page(_))),
         (|d| flip_bit(d, SUPERBLOCK.first_block() * PAGE * 8 + 300), |p| matches!(p, Page(_))),
         (|d| change_leaf(d, |n| n.entries.reverse()), |p| matches!(p, Order(_))),
@@ -73,7 +73,7 @@ fn the_checker_finds_every_kind_of_inconsistency() {
         (|d| change_header(d, |h| h.used += 1), |p| *p == Counter("used blocks")),
         (|d| change_header(d, |h| h.nodes += 1), |p| *p == Counter("nodes")),
         (|d| change_header(d, |h| h.owned[0].1 += 1), |p| *p == Counter("blocks of a snapshot")),
-        (damage_data, |p| *p == Data { snapshot: "s1".into(), chunk: 0 }),
+        (corrupt_data, |p| *p == Data { snapshot: "s1".into(), chunk: 0 }),
     ];
     for (index, (plant, is_expected)) in cases.into_iter().enumerate() {
         let mut disk = good.clone();
@@ -84,7 +84,7 @@ fn the_checker_finds_every_kind_of_inconsistency() {
 }
 
 #[test]
-fn damage_to_the_fixed_pages_is_refused_unless_it_is_one_anchor() {
+fn corruption_of_the_fixed_pages_is_refused_unless_it_is_one_anchor() {
     let good = Fixture::filled();
     for (pages, survives) in
         [(&[0][..], false), (&[1], true), (&[2], true), (&[1, 2], false), (&[3], false), (&[4], false)]
@@ -99,10 +99,10 @@ fn damage_to_the_fixed_pages_is_refused_unless_it_is_one_anchor() {
 }
 
 #[test]
-fn a_damaged_node_fails_only_the_operations_that_need_it() {
+fn a_corrupt_node_fails_only_the_operations_that_need_it() {
     let mut fixture = Fixture::filled();
-    damage_leaf(&mut fixture.disk);
+    corrupt_leaf(&mut fixture.disk);
     fixture.store = Store::open(&mut fixture.disk, TUNING).unwrap();
-    assert!(matches!(fixture.retry(|store| store.scan(1..3, 0..4, 9)), Err(Stall::Damaged(_))));
+    assert!(matches!(fixture.retry(|store| store.scan(1..3, 0..4, 9)), Err(Stall::Corrupt(_))));
     assert_eq!(fixture.retry(|store| store.scan(2..3, 0..4, 9)).unwrap().exceptions.len(), 4);
 }

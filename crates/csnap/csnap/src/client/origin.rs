@@ -5,8 +5,8 @@
 
 use super::Marks;
 use super::chunk_map::{ChunkMap, REGION_CHUNKS, words_of};
-use super::errands::Errands;
 use super::layer::{Context, Layer, closed, is_zero, not_the_origin, read_of, unexpected};
+use super::relayed_queries::RelayedQueries;
 use crate::protocol::{self, DATA_MAX, Directive, Order, Refusal, bytes_of, chunks_of, overlap};
 use block::{Error, Extent, Handle, Info, Reply, Request, Tag};
 use bytes::Bytes;
@@ -71,7 +71,7 @@ pub(super) struct OriginLayer {
     writers: BTreeSet<Handle>,
     is_flushed: bool,
     closed: BTreeSet<Handle>,
-    errands: Errands,
+    relayed_queries: RelayedQueries,
 }
 
 impl OriginLayer {
@@ -90,7 +90,7 @@ impl OriginLayer {
             writers: BTreeSet::new(),
             is_flushed: true,
             closed: BTreeSet::new(),
-            errands: Errands::new(store, device),
+            relayed_queries: RelayedQueries::new(store, device),
         }
     }
 
@@ -173,7 +173,7 @@ impl OriginLayer {
         self.writers.insert(handle);
         // A shared disk has no lease.
         if directive.origin.is_some() {
-            self.errands.on_write(cx);
+            self.relayed_queries.on_write(cx);
         }
         self.steps.insert(cx.below(handle, request), Step::Modify(id, operation));
         None
@@ -305,11 +305,11 @@ impl Layer for OriginLayer {
     }
 
     fn on_opened(&mut self, cx: &mut Context, result: Result<(Handle, Info), Error>, _: Marks) {
-        self.errands.on_opened(cx, result.ok().map(|(handle, _)| handle));
+        self.relayed_queries.on_opened(cx, result.ok().map(|(handle, _)| handle));
     }
 
     fn on_result(&mut self, cx: &mut Context, tag: Tag, result: Result<Reply, Error>) {
-        let Some(step) = self.steps.remove(&tag) else { return self.errands.on_result(cx, tag, result) };
+        let Some(step) = self.steps.remove(&tag) else { return self.relayed_queries.on_result(cx, tag, result) };
         self.running -= usize::from(matches!(step, Step::Modify(..)));
         match (step, result) {
             (Step::PauseFlush(handle), result) => {
@@ -338,14 +338,14 @@ impl Layer for OriginLayer {
 
     fn on_answer(&mut self, cx: &mut Context, id: u64, result: Result<protocol::Reply, Refusal>) {
         use protocol::Reply::{Directive, Done, Map};
-        let Some(step) = self.steps.remove(&id) else { return self.errands.on_answer(cx, id, result) };
+        let Some(step) = self.steps.remove(&id) else { return self.relayed_queries.on_answer(cx, id, result) };
         // The directive that announces the new generation is on its way.
         let is_early = result == Err(Refusal::Stale) && !self.is_running();
         match (step, result) {
             (Step::Poll, Ok(Directive(new))) if (1..=DATA_MAX).contains(&new.chunk_size.into()) => {
                 self.is_polling = false;
                 self.on_directive(cx, Some(new));
-                self.errands.on_heartbeat(cx);
+                self.relayed_queries.on_heartbeat(cx);
             }
             (Step::Poll, other) => {
                 self.is_polling = false;
@@ -379,12 +379,12 @@ impl Layer for OriginLayer {
     fn on_close(&mut self, cx: &mut Context, handle: Handle) {
         self.closed.insert(handle);
         self.writers.remove(&handle);
-        self.errands.stop(cx);
+        self.relayed_queries.stop(cx);
         self.fail(cx, &closed(), |operation| operation.handle == handle);
     }
 
     fn finish(&mut self, cx: &mut Context) -> Vec<(Tag, Handle, Request)> {
-        self.errands.stop(cx);
+        self.relayed_queries.stop(cx);
         if self.has_polled {
             cx.leave(self.store, self.party);
         }

@@ -40,7 +40,7 @@ pub(super) struct SnapshotLayer {
     store: Option<StoreId>,
     source: Option<Source>,
     party: Option<u64>,
-    /// The server has last said that no writer runs errands.
+    /// The server has last said that no writer runs relayed queries.
     reads_directly: bool,
     reads: Gather,
     steps: BTreeMap<u64, Step>,

@@ -17,8 +17,8 @@ pub(super) struct Space {
     /// The limit under which growth last failed, and when.
     growth_failure: Option<(u64, Nanos)>,
     reclaim_stall: Option<Stall>,
-    /// What was last found damaged. It is forgotten once a deletion has completed, which may have removed it.
-    damage: Option<String>,
+    /// What was last found corrupt. It is forgotten once a deletion has completed, which may have removed it.
+    corruption: Option<String>,
     /// A full device needs time to get the space of a dropped snapshot back.
     next_drop: Nanos,
     failure: Option<(String, Nanos)>,
@@ -40,14 +40,14 @@ impl Space {
             result = shared.store.reclaim();
             done += usize::from(result == Ok(true));
         }
-        self.damage.take_if(|_| shared.store.catalog().snapshots.len() < snapshots);
+        self.corruption.take_if(|_| shared.store.catalog().snapshots.len() < snapshots);
         match result {
-            // A damaged page is read again and again.
-            Err(Stall::Busy) if done == 0 && matches!(self.reclaim_stall, Some(Stall::Damaged(_))) => {}
+            // A corrupt page is read again and again.
+            Err(Stall::Busy) if done == 0 && matches!(self.reclaim_stall, Some(Stall::Corrupt(_))) => {}
             Ok(_) | Err(Stall::Busy) => self.reclaim_stall = None,
             Err(stall) => {
-                if let Stall::Damaged(why) = &stall {
-                    self.on_damage(shared, why);
+                if let Stall::Corrupt(why) = &stall {
+                    self.on_corruption(shared, why);
                 }
                 self.reclaim_stall = Some(stall);
             }
@@ -55,9 +55,9 @@ impl Space {
         done > 0
     }
 
-    pub fn on_damage(&mut self, shared: &mut Shared, why: &str) {
-        if self.damage.replace(why.into()).is_none() {
-            shared.outputs.push(Output::Incident(Incident::Damaged(why.into())));
+    pub fn on_corruption(&mut self, shared: &mut Shared, why: &str) {
+        if self.corruption.replace(why.into()).is_none() {
+            shared.outputs.push(Output::Incident(Incident::Corrupt(why.into())));
         }
     }
 
@@ -120,9 +120,9 @@ impl Space {
         if self.is_reclaiming(&shared.store) {
             return Stop::Wait;
         }
-        // Snapshots are reclaimed in order, so behind a damaged one no other would free anything.
+        // Snapshots are reclaimed in order, so behind a corrupt one no other would free anything.
         let may_drop =
-            catalog.when_full == FullPolicy::DropSnapshot && !matches!(self.reclaim_stall, Some(Stall::Damaged(_)));
+            catalog.when_full == FullPolicy::DropSnapshot && !matches!(self.reclaim_stall, Some(Stall::Corrupt(_)));
         let Some(parties) = parties.filter(|_| may_drop) else { return refusal.into() };
         if !parties.are_readers_known(now) {
             return Stop::Wait;
@@ -148,7 +148,7 @@ impl Space {
             Err(Stop::Refuse(refusal @ (Refusal::NoSpace | Refusal::DeviceFull | Refusal::Failed(_)))) => {
                 refusal.to_string()
             }
-            Err(Stop::Damaged(_)) => "they need a damaged part of the store".into(),
+            Err(Stop::Corrupt(_)) => "they need a damaged part of the store".into(),
             _ => return,
         };
         if self.recent_failure(shared.now).is_none() {
@@ -177,12 +177,12 @@ impl Space {
         }
         let failure = self.recent_failure(now).map(String::from);
         let failure = failure.or_else(|| self.is_exhausted(store).then(|| self.cause(store).to_string()));
-        let damage =
-            self.damage.as_ref().map(|why| format!("data is damaged: {why}; run `pstorage csnap check --data`"));
-        match (failure, damage) {
-            (Some(why), Some(damage)) => Some(format!("writes fail: {why}; its {damage}")),
+        let corruption =
+            self.corruption.as_ref().map(|why| format!("data is damaged: {why}; run `pstorage csnap check --data`"));
+        match (failure, corruption) {
+            (Some(why), Some(corruption)) => Some(format!("writes fail: {why}; its {corruption}")),
             (Some(why), None) => Some(format!("writes fail: {why}")),
-            (None, damage) => damage,
+            (None, corruption) => corruption,
         }
     }
 }

@@ -198,7 +198,7 @@ impl Fetch {
                         Ok(Piece { data: Some(read.slice(index(part.start)..index(part.end))), bytes: part })
                     }
                     Some(Err(error)) => Err(failed(format!("cannot read from the snapshot store: {error}"))),
-                    _ => Err(Stop::Damaged(format!("chunk {chunk} fails its checksum"))),
+                    _ => Err(Stop::Corrupt(format!("chunk {chunk} fails its checksum"))),
                 });
             }
         }

@@ -93,7 +93,7 @@ fn a_discard_beyond_the_end_changes_nothing() {
 
 /// The loss is reported to one flush, which may be that of a copy or the user's.
 #[test]
-fn lost_writes_damage_no_inherited_data_and_are_reported_to_the_user() {
+fn lost_writes_corrupt_no_inherited_data_and_are_reported_to_the_user() {
     for seed in 0..60 {
         let mut world = world_with_clone(Rules::ALL);
         world.random = Random(seed);

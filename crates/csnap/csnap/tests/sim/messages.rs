@@ -53,8 +53,8 @@ fn samples() -> Vec<Message> {
         Request::Mark { party: 1, clone: 2, chunks: 3..4, announcement: Some(announcement) },
         Request::Announce { clone: 1, chunks: 2..3 },
         Request::Relay(OriginQuery::Read(1..2)),
-        Request::Offer,
-        Request::Deliver(ErrandId(1, 2), Some(OriginData::Bytes("x".into()))),
+        Request::PollQueries,
+        Request::Deliver(QueryId(1, 2), Some(OriginData::Bytes("x".into()))),
     ];
     let (catalog, snapshot_bytes, in_use) = (Catalog::default(), vec![5], vec![6]);
     let status = Status {
@@ -80,7 +80,7 @@ fn samples() -> Vec<Message> {
         Reply::Stamp(Stamp { epoch: 1, count: 2 }),
         Reply::Announced(announcement),
         Reply::Relayed(Some(OriginData::Extents(vec![(1, true)]))),
-        Reply::Errands(vec![(ErrandId(1, 2), OriginQuery::Extents(3..4))]),
+        Reply::Errands(vec![(QueryId(1, 2), OriginQuery::Extents(3..4))]),
     ];
     let directives = [Order::Wait, Order::Pause(pause), Order::Yield].map(|order| Reply::Directive(directive(order)));
     use Refusal::*;

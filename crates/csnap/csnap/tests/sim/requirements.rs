@@ -1,5 +1,4 @@
-//! One scenario for each requirement of the protocol (`cs_`), and for each defect that earlier designs had (`defect_`).
-//! `docs/internals/protocols/snapshots.md` lists them.
+//! One scenario for each guarantee of the protocol in `docs/internals/protocols/snapshots.md`.
 
 use crate::world::{Device, World};
 use crate::{CELL, CELLS};
@@ -31,7 +30,7 @@ fn fail_over(world: &mut World) {
 
 /// Leaves the reader with the server's word that chunk 0 is in the origin, and its read of the origin not yet done.
 fn stall_reader(world: &mut World, snapshot: Device) {
-    // An idle writer runs no errands.
+    // An idle writer runs no relayed queries.
     world.run_for(Nanos::from_secs(10));
     world.open(READER, snapshot);
     world.hosts[READER].is_disk_stalled = true;
@@ -54,18 +53,18 @@ fn overwrite_during_failover(rules: Rules) {
 }
 
 #[test]
-fn defect_6_a_read_in_flight_survives_a_failover_and_an_overwrite() {
+fn a_read_in_flight_survives_a_failover_and_an_overwrite() {
     overwrite_during_failover(Rules::ALL);
 }
 
 #[test]
 #[should_panic(expected = "of snapshot")]
-fn defect_6_appears_if_reads_are_not_confirmed() {
+fn a_read_in_flight_goes_wrong_if_reads_are_not_confirmed() {
     overwrite_during_failover(Rules { origin_reads_are_confirmed: false, ..Rules::ALL });
 }
 
 #[test]
-fn cs_2_a_reader_of_the_old_server_completes_nothing_until_it_has_asked_the_new_one() {
+fn a_reader_of_the_old_server_completes_nothing_until_it_has_asked_the_new_one() {
     let (mut world, snapshot) = world();
     stall_reader(&mut world, snapshot);
     world.crash_server(0, false);
@@ -80,7 +79,7 @@ fn cs_2_a_reader_of_the_old_server_completes_nothing_until_it_has_asked_the_new_
 }
 
 #[test]
-fn cs_3_a_chunk_that_the_old_server_copied_without_answering_is_safe_to_write() {
+fn a_chunk_that_the_old_server_copied_without_answering_is_safe_to_write() {
     let (mut world, snapshot) = world();
     world.write(WRITER, 0, 10..12);
     stall_reader(&mut world, snapshot);
@@ -98,7 +97,7 @@ fn cs_3_a_chunk_that_the_old_server_copied_without_answering_is_safe_to_write() 
 }
 
 #[test]
-fn cs_4_the_writers_are_still_known_after_two_failovers_in_a_row() {
+fn the_writers_are_still_known_after_two_failovers_in_a_row() {
     let (mut world, _) = world();
     world.write(WRITER, 0, 0..2);
     world.hosts[WRITER].is_frozen = true;
@@ -110,7 +109,7 @@ fn cs_4_the_writers_are_still_known_after_two_failovers_in_a_row() {
 }
 
 #[test]
-fn cs_5_every_call_can_be_repeated() {
+fn every_call_can_be_repeated() {
     let (mut world, snapshot) = world();
     world.background = |world| {
         let calls: Vec<_> = world.network.iter().filter(|(.., m)| matches!(m, Message::Call(_))).cloned().collect();
@@ -132,7 +131,7 @@ fn cs_5_every_call_can_be_repeated() {
 }
 
 #[test]
-fn cs_6_a_snapshot_ends_cached_permissions_and_waits_for_a_silent_writer_or_its_fence() {
+fn a_snapshot_ends_cached_permissions_and_waits_for_a_silent_writer_or_its_fence() {
     let (mut world, _) = world();
     world.write(WRITER, 0, 0..2);
     let second = Device::Snapshot(0, world.snapshot(0));
@@ -157,7 +156,7 @@ fn a_pause_ends_with_the_connection_of_its_command() {
 }
 
 #[test]
-fn cs_8_an_orderly_shutdown_leaves_nothing_to_recover_or_to_wait_for() {
+fn an_orderly_shutdown_leaves_nothing_to_recover_or_to_wait_for() {
     let (mut world, snapshot) = world();
     world.write(WRITER, 0, 0..8);
     assert!(world.verify(READER, snapshot));
@@ -170,7 +169,7 @@ fn cs_8_an_orderly_shutdown_leaves_nothing_to_recover_or_to_wait_for() {
 }
 
 #[test]
-fn cs_9_the_memory_of_a_server_does_not_grow_with_its_store() {
+fn the_memory_of_a_server_does_not_grow_with_its_store() {
     let (mut world, _) = world();
     for _ in 0..30 {
         world.write(WRITER, 0, 0..CELLS);
@@ -184,7 +183,7 @@ fn cs_9_the_memory_of_a_server_does_not_grow_with_its_store() {
 }
 
 #[test]
-fn cs_9_a_server_drops_calls_beyond_its_memory_limit() {
+fn a_server_drops_calls_beyond_its_memory_limit() {
     let (mut world, _) = world();
     let (now, server) = (world.now, world.sites[0].server.as_mut().unwrap());
     let chunks = vec![Some(bytes::Bytes::from(vec![1; 1 << 20]))];
@@ -197,7 +196,7 @@ fn cs_9_a_server_drops_calls_beyond_its_memory_limit() {
 }
 
 #[test]
-fn cs_10_a_standby_reads_only_the_superblock_and_the_anchors() {
+fn a_standby_reads_only_the_superblock_and_the_anchors() {
     struct Watched(csnap_store::memory::MemoryDisk);
     impl Disk for Watched {
         fn size(&self) -> u64 {
@@ -216,7 +215,7 @@ fn cs_10_a_standby_reads_only_the_superblock_and_the_anchors() {
 }
 
 #[test]
-fn defect_4_a_failed_copy_fails_the_write_and_keeps_the_snapshot() {
+fn a_failed_copy_fails_the_write_and_keeps_the_snapshot() {
     for error in [Error::Io("injected".into()), Error::NoSpace] {
         let (mut world, snapshot) = world();
         let before = world.volumes[0].disk.bytes(0..CELLS * CELL);
@@ -231,7 +230,7 @@ fn defect_4_a_failed_copy_fails_the_write_and_keeps_the_snapshot() {
 }
 
 #[test]
-fn defect_5_requests_without_their_counterpart_change_nothing() {
+fn requests_without_their_counterpart_change_nothing() {
     use protocol::Request::*;
     let (mut world, snapshot) = world();
     world.write(WRITER, 0, 0..4);
@@ -257,7 +256,7 @@ fn defect_5_requests_without_their_counterpart_change_nothing() {
 }
 
 #[test]
-fn defect_9_writes_go_on_while_a_snapshot_is_being_deleted() {
+fn writes_go_on_while_a_snapshot_is_being_deleted() {
     let mut world = World::new(7, Rules::ALL, 4000, FullPolicy::FailWrites);
     world.write(WRITER, 0, 0..CELLS);
     let mut old = Vec::new();
@@ -282,7 +281,7 @@ fn defect_9_writes_go_on_while_a_snapshot_is_being_deleted() {
 }
 
 #[test]
-fn defect_10_one_request_may_span_any_number_of_chunks() {
+fn one_request_may_span_any_number_of_chunks() {
     const LENGTH: u64 = 3 << 20;
     let mut world = World::new(7, Rules::ALL, 4000, FullPolicy::FailWrites);
     let old: Vec<u8> = (0..LENGTH).map(|at| (at / 1021) as u8 | 1).collect();
@@ -303,7 +302,7 @@ fn defect_10_one_request_may_span_any_number_of_chunks() {
 }
 
 #[test]
-fn defect_11_concurrent_first_writes_share_commits() {
+fn concurrent_first_writes_share_commits() {
     let (mut world, _) = world();
     world.write(WRITER, 0, 0..1);
     let durable = |world: &World| world.sites[0].server.as_ref().unwrap().store().durable();

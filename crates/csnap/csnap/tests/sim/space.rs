@@ -1,4 +1,4 @@
-//! Stores that are full, damaged, or about to be removed.
+//! Stores that are full, corrupt, or about to be removed.
 
 use crate::requirements::{READER, WRITER, world, world_with};
 use crate::seeds::make_clone;
@@ -77,7 +77,7 @@ fn a_full_store_is_reported_until_it_has_space() {
 }
 
 #[test]
-fn damage_that_stops_a_deletion_is_reported_and_costs_no_other_snapshot() {
+fn corruption_that_stops_a_deletion_is_reported_and_costs_no_other_snapshot() {
     let (mut world, Device::Snapshot(_, oldest)) = world_with(Rules::ALL, 150, FullPolicy::DropSnapshot) else {
         panic!()
     };
@@ -99,20 +99,20 @@ fn damage_that_stops_a_deletion_is_reported_and_costs_no_other_snapshot() {
     assert!(problem(&world).starts_with("writes fail") && problem(&world).contains("damaged"));
     world.run_for(Nanos::from_secs(60));
     assert!(!has_dropped(&world) && problem(&world).contains("damaged"));
-    assert!(matches!(world.sites[0].incidents[..], [Incident::Damaged(_), Incident::Failing(_)]));
+    assert!(matches!(world.sites[0].incidents[..], [Incident::Corrupt(_), Incident::Failing(_)]));
 }
 
 #[test]
-fn a_damaged_chunk_fails_its_reads_and_is_reported() {
+fn a_corrupt_chunk_fails_its_reads_and_is_reported() {
     let (mut world, snapshot) = world();
     let old = world.volumes[0].disk.bytes(0..CHUNK);
     world.write(WRITER, 0, 0..CELLS);
     let disk = &mut world.sites[0].disk;
     let copy = (0..disk.size / CHUNK).rev().map(|n| n * CHUNK).find(|at| disk.bytes(*at..at + CHUNK) == old).unwrap();
     disk.write(copy + 9, vec![0xee].into()).unwrap();
-    world.expects_damage = true;
+    world.expects_corruption = true;
     assert!(!world.verify(READER, snapshot) && problem(&world).contains("fails its checksum"));
-    assert!(matches!(world.sites[0].incidents[..], [Incident::Damaged(_)]));
+    assert!(matches!(world.sites[0].incidents[..], [Incident::Corrupt(_)]));
 }
 
 #[test]

@@ -69,7 +69,7 @@ pub struct World {
     /// Each message with its store and its client.
     pub network: Vec<(usize, u64, Message)>,
     pub is_lossy: bool,
-    pub expects_damage: bool,
+    pub expects_corruption: bool,
     /// Runs before each step.
     pub background: fn(&mut World),
     pub last_number: u64,
@@ -113,7 +113,7 @@ impl World {
             model: Model::new(),
             network: Vec::new(),
             is_lossy: false,
-            expects_damage: false,
+            expects_corruption: false,
             background: |_| {},
             last_number: ADMIN,
             last_reply: None,
@@ -298,7 +298,7 @@ impl World {
                     let is_expected = match (&error, operation) {
                         (Error::Invalid("the handle is closed") | Error::NoSpace, _)
                         | (Error::OutOfRange, Operation::Other) => true,
-                        (Error::Io(why), _) if why.contains("fails its checksum") => self.expects_damage,
+                        (Error::Io(why), _) if why.contains("fails its checksum") => self.expects_corruption,
                         (_, Operation::Open(device) | Operation::Read(device, ..) | Operation::Extents(device, ..)) => {
                             matches!(device, Device::Snapshot(..)) && matches!(&error, Error::NotFound)
                                 || error == Refusal::NoSnapshot.into()

@@ -45,7 +45,7 @@ fn the_format_is_stable() {
 }
 
 #[test]
-fn damage_and_other_versions_are_refused() {
+fn corruption_and_other_versions_are_refused() {
     let (_, mut stored) = record(1);
     for at in 0..stored.len() {
         assert!(Record::decode(&stored[..at]).is_err());

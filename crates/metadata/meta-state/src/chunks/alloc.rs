@@ -69,7 +69,7 @@ impl Chunks {
             let chunk = ChunkId(next);
             next += 1;
             let members: Vec<Member> =
-                place.iter().zip(1..).map(|(cs, copy)| Member { cs: *cs, copy: ReplicaId(copy) }).collect();
+                place.iter().zip(1..).map(|(cs, replica)| Member::new(*cs, ReplicaId(replica))).collect();
             let initial = members.len() as u32;
             let view = View { ver: ViewVer(1), members, joiner: None };
             let record = ChunkRecord {

@@ -67,7 +67,7 @@ impl ReplicaIndex {
     pub(super) fn insert(&mut self, chunk: ChunkId, record: &ChunkRecord) {
         let redundancy = Redundancy::of(record);
         for m in record.replicas() {
-            let replica = Replica { id: m.copy, is_member: record.view.joiner != Some(m), redundancy };
+            let replica = Replica { id: m.replica(), is_member: record.view.joiner != Some(m), redundancy };
             self.replicas += u64::from(self.servers.entry(m.cs).or_default().insert(chunk, replica).is_none());
         }
         *self.redundancies.entry(redundancy).or_default() += 1;
@@ -170,7 +170,7 @@ mod tests {
     use types::{InodeId, Member, View, ViewVer};
 
     fn record(servers: &[u32], joiner: Option<u32>) -> ChunkRecord {
-        let member = |cs: u32| Member { cs: CsId(cs), copy: ReplicaId(cs) };
+        let member = |cs: u32| Member::new(CsId(cs), ReplicaId(cs));
         let view = View {
             ver: ViewVer(1),
             members: servers.iter().copied().map(member).collect(),

@@ -33,20 +33,20 @@ impl Chunks {
             if v.members.len() < usize::from(c.min.max(1)) || c.min > c.norm || v.ver.0 == 0 {
                 return Err(format!("chunk {chunk}: view {v:?} is below min {} (norm {})", c.min, c.norm));
             }
-            let copies: BTreeSet<ReplicaId> = c.replicas().map(|m| m.copy).collect();
+            let replicas: BTreeSet<ReplicaId> = c.replicas().map(|m| m.replica()).collect();
             let servers: BTreeSet<CsId> = c.replicas().map(|m| m.cs).collect();
             let all = c.replicas().count();
-            if copies.len() != all || servers.len() != all {
+            if replicas.len() != all || servers.len() != all {
                 return Err(format!("chunk {chunk}: a replica id or a server appears twice in {v:?}"));
             }
-            if copies.contains(&ReplicaId::NONE) || copies.last().is_some_and(|x| x.0 >= c.next_replica_id) {
+            if replicas.contains(&ReplicaId::NONE) || replicas.last().is_some_and(|x| x.0 >= c.next_replica_id) {
                 return Err(format!(
                     "chunk {chunk}: a replica id in {v:?} was never allocated (next id {})",
                     c.next_replica_id
                 ));
             }
             let unused = &c.minted;
-            if unused.iter().any(|x| copies.contains(x) || x.0 <= c.initial || x.0 >= c.next_replica_id)
+            if unused.iter().any(|x| replicas.contains(x) || x.0 <= c.initial || x.0 >= c.next_replica_id)
                 || !unused.is_sorted()
             {
                 return Err(format!("chunk {chunk}: minted ids {unused:?} are inconsistent with {v:?}"));
@@ -66,14 +66,14 @@ impl Chunks {
         for (k, _) in table::scan::<Tombstone, K>(kv, &[TOMBSTONE]) {
             let mut r = KeyReader::new(&k);
             let cs = CsId(r.u32().unwrap_or_default());
-            let (chunk, copy) = (ChunkId(r.u64().unwrap_or_default()), ReplicaId(r.u32().unwrap_or_default()));
+            let (chunk, replica) = (ChunkId(r.u64().unwrap_or_default()), ReplicaId(r.u32().unwrap_or_default()));
             if let Some(c) = get(kv, chunk) {
                 let newer = c.view.on(cs).is_some();
                 // Metadata that was restored twice may have issued an id twice.
-                let is_reused = c.replicas().any(|m| m.copy == copy) && !c.is_from_earlier_era(copy);
-                if copy.0 >= c.next_replica_id || newer || is_reused {
+                let is_reused = c.replicas().any(|m| m.replica() == replica) && !c.is_from_earlier_era(replica);
+                if replica.0 >= c.next_replica_id || newer || is_reused {
                     return Err(format!(
-                        "tombstone for replica {copy} of chunk {chunk} on {cs} conflicts with {:?}",
+                        "tombstone for replica {replica} of chunk {chunk} on {cs} conflicts with {:?}",
                         c.view
                     ));
                 }

@@ -106,7 +106,7 @@ impl Chunks {
 
     /// Records that a replica became obsolete at log index `index` and must be deleted.
     pub(super) fn add_tombstone<K: Kv>(&self, kv: &mut K, chunk: ChunkId, m: Member, index: u64) {
-        table::put(kv, &tombstone_prefix(m.cs, chunk).u32(m.copy.0), &Tombstone { index });
+        table::put(kv, &tombstone_prefix(m.cs, chunk).u32(m.replica().0), &Tombstone { index });
     }
 
     /// Removes a file's chunks from chunk index `first` on, and adds tombstones for their replicas at log index

@@ -31,8 +31,8 @@ impl Row for ChunkRecord {}
 impl ChunkRecord {
     /// Returns true if the replica was created with the chunk, and so may be absent from its server until the first
     /// write.
-    pub fn is_initial(&self, copy: ReplicaId) -> bool {
-        copy.is_some() && copy.0 <= self.initial
+    pub fn is_initial(&self, replica: ReplicaId) -> bool {
+        replica.is_some() && replica.0 <= self.initial
     }
     /// Returns true if the chunk has fewer than `norm` members.
     pub fn is_degraded(&self) -> bool {
@@ -107,9 +107,9 @@ pub fn get<K: Kv>(kv: &K, chunk: ChunkId) -> Option<ChunkRecord> {
 }
 
 /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
-pub fn may_have_allocated<K: Kv>(kv: &K, chunk: ChunkId, copy: ReplicaId) -> bool {
+pub fn may_have_allocated<K: Kv>(kv: &K, chunk: ChunkId, replica: ReplicaId) -> bool {
     chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1)
-        && get(kv, chunk).map_or_else(|| !super::gaps::is_skipped(kv, chunk), |c| copy.0 < c.next_replica_id)
+        && get(kv, chunk).map_or_else(|| !super::gaps::is_skipped(kv, chunk), |c| replica.0 < c.next_replica_id)
 }
 
 /// Returns all chunks with an id above `after`, in id order.
@@ -159,7 +159,7 @@ const RESYNC_BASE_TRIES: usize = 4;
 /// return and need only a small resync.
 pub fn tombstones<K: Kv>(kv: &K, cs: CsId) -> impl Iterator<Item = (ChunkId, ReplicaId, u64)> {
     tombstones_from(kv, cs, (ChunkId::NONE, ReplicaId::NONE))
-        .filter_map(|(chunk, copy, index)| Some((chunk, copy, index?)))
+        .filter_map(|(chunk, replica, index)| Some((chunk, replica, index?)))
 }
 
 /// Like [`tombstones`], but starts at `from` and includes the replicas that are kept, without a log index.
@@ -172,10 +172,10 @@ pub fn tombstones_from<K: Kv>(
     kv.range(&tombstone_prefix(cs, from.0).u32(from.1.0), end.as_deref()).filter_map(move |(k, v)| {
         let mut r = KeyReader::new(&k);
         r.u32()?;
-        let (chunk, copy) = (ChunkId(r.u64()?), ReplicaId(r.u32()?));
+        let (chunk, replica) = (ChunkId(r.u64()?), ReplicaId(r.u32()?));
         let index = table::decode::<Tombstone>(&k, &v).ok()?.index;
         let newer = get(kv, chunk).is_some_and(|c| c.replicas().any(|m| m.cs == cs));
-        Some((chunk, copy, (!newer && !has_resync_base(kv, cs, chunk)).then_some(index)))
+        Some((chunk, replica, (!newer && !has_resync_base(kv, cs, chunk)).then_some(index)))
     })
 }
 
@@ -192,8 +192,8 @@ pub fn remove_all_tombstones<K: Kv>(kv: &mut K, cs: CsId) {
 }
 
 /// Removes a tombstone. Returns false if it did not exist.
-pub fn remove_tombstone<K: Kv>(kv: &mut K, cs: CsId, chunk: ChunkId, copy: ReplicaId) -> bool {
-    kv.delete(&tombstone_prefix(cs, chunk).u32(copy.0))
+pub fn remove_tombstone<K: Kv>(kv: &mut K, cs: CsId, chunk: ChunkId, replica: ReplicaId) -> bool {
+    kv.delete(&tombstone_prefix(cs, chunk).u32(replica.0))
 }
 
 /// Records a loss. Returns false if the chunk does not exist.

@@ -30,8 +30,8 @@ fn next_era(n: u32) -> u32 {
 impl ChunkRecord {
     /// Returns true if the replica id dates from before a restore. The lost metadata may have given it to a replica
     /// that is newer than the members.
-    pub fn is_from_earlier_era(&self, copy: ReplicaId) -> bool {
-        copy.0 / ERA < self.next_replica_id / ERA
+    pub fn is_from_earlier_era(&self, replica: ReplicaId) -> bool {
+        replica.0 / ERA < self.next_replica_id / ERA
     }
 }
 
@@ -88,8 +88,8 @@ impl Chunks {
     pub fn rebuild_view<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, new: &RebuiltView, min: u8, index: u64) -> bool {
         let Some(before) = get(kv, chunk) else { return false };
         let servers: BTreeSet<_> = new.members.iter().map(|m| m.cs).filter(|cs| is_known(kv, *cs)).collect();
-        let ids: BTreeSet<_> = new.members.iter().map(|m| m.copy).filter(|copy| copy.is_some()).collect();
-        let highest = new.members.iter().chain(&new.obsolete).map(|m| m.copy.0).max().unwrap_or(0);
+        let ids: BTreeSet<_> = new.members.iter().map(|m| m.replica()).filter(|replica| replica.is_some()).collect();
+        let highest = new.members.iter().chain(&new.obsolete).map(|m| m.replica().0).max().unwrap_or(0);
         let ver = before.view.ver.max(new.highest_ver).0.checked_add(1);
         let (Some(ver), Some(next_id)) = (ver, highest.checked_add(1)) else { return false };
         if ids.is_empty() || servers.len() != new.members.len() || ids.len() != new.members.len() {
@@ -107,7 +107,7 @@ impl Chunks {
         };
         after.min = after.effective_min(min);
         self.write(kv, chunk, Some(&before), &after);
-        let is_outside = |m: &Member| !servers.contains(&m.cs) && !ids.contains(&m.copy);
+        let is_outside = |m: &Member| !servers.contains(&m.cs) && !ids.contains(&m.replica());
         for m in before.replicas().chain(new.obsolete.iter().copied()).filter(is_outside) {
             self.add_tombstone(kv, chunk, m, index);
         }

@@ -31,8 +31,8 @@ fn registration(inc: u64, boot: u64, lost_memory: bool) -> Registration<'static>
     }
 }
 
-fn m(cs: CsId, copy: u32) -> Member {
-    Member { cs, copy: ReplicaId(copy) }
+fn m(cs: CsId, replica: u32) -> Member {
+    Member::new(cs, ReplicaId(replica))
 }
 
 impl Fixture {
@@ -308,7 +308,7 @@ fn check_detects_corruption() {
     };
     assert!(broken(&|d, c| edit(d, c, &|r| r.view.members.truncate(1))).contains("below min"));
     assert!(broken(&|d, c| edit(d, c, &|r| r.next_replica_id = 2)).contains("never allocated"));
-    assert!(broken(&|d, c| edit(d, c, &|r| r.view.members[0].copy = ReplicaId(2))).contains("twice"));
+    assert!(broken(&|d, c| edit(d, c, &|r| r.view.members[0] = m(r.view.members[0].cs, 2))).contains("twice"));
     assert!(broken(&|d, c| edit(d, c, &|r| r.index = 2)).contains("not mapped"));
     assert!(broken(&|d, c| d.x.add_tombstone(&mut d.kv, c, m(d.cs[0], 1), 1)).contains("tombstone"));
     assert!(broken(&|d, c| assert!(d.kv.delete(&record::chunk_key(c)))).contains("no matching chunk record"));

@@ -96,8 +96,8 @@ fn apply_change<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Resu
             if c.view.on(*cs).is_some() {
                 return why(ViewRefusal::ServerTaken(*cs));
             }
-            let Some(copy) = mint(c) else { return why(ViewRefusal::Exhausted) };
-            c.view.joiner = Some(Member { cs: *cs, copy });
+            let Some(replica) = mint(c) else { return why(ViewRefusal::Exhausted) };
+            c.view.joiner = Some(Member::new(*cs, replica));
         }
         ViewChange::JoinCommit(m) => {
             if c.view.joiner != Some(*m) {
@@ -164,9 +164,9 @@ fn swap<K: Kv>(
             return why(ViewRefusal::ServerTaken(m.cs));
         }
         // A server never returns to a lower replica id.
-        let had = old.on(m.cs).into_iter().chain(old.joiner.filter(|j| j.cs == m.cs)).map(|x| x.copy).max();
-        match c.minted.iter().position(|x| *x == m.copy) {
-            Some(at) if had.is_none_or(|x| x < m.copy) => c.minted.remove(at),
+        let had = old.on(m.cs).into_iter().chain(old.joiner.filter(|j| j.cs == m.cs)).map(|x| x.replica()).max();
+        match c.minted.iter().position(|x| *x == m.replica()) {
+            Some(at) if had.is_none_or(|x| x < m.replica()) => c.minted.remove(at),
             _ => return why(ViewRefusal::NotMinted(*m)),
         };
         c.view.members.push(*m);

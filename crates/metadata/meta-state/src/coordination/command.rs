@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::Incarnation;
 use wire::coordination::locks::SpaceId;
-use wire::coordination::{Batch, Epoch, HostId, Lane, NodeIdentity, Predecessor, Timing};
+use wire::coordination::{Batch, Channel, Epoch, HostId, NodeIdentity, Predecessor, Timing};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CoordinationCommand {
@@ -17,7 +17,7 @@ pub enum CoordinationCommand {
     Trim {
         host: HostId,
         epoch: Epoch,
-        lane: Lane,
+        channel: Channel,
         received: u64,
     },
     /// Starts an epoch, if the node is at `version`. Version 0 creates it.

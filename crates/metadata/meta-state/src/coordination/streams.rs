@@ -1,4 +1,4 @@
-//! The two lanes of each node: which batches were applied, and the deliveries that its agent has yet to receive. Any
+//! The two channels of each node: which batches were applied, and the deliveries that its agent has yet to receive. Any
 //! leader can therefore continue a stream without a gap or a repetition.
 
 use crate::kv::Kv;
@@ -6,7 +6,7 @@ use crate::table::{self, DELIVERY, KeyBuf, Row, RowError, STREAM};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::coordination::locks::Grant;
-use wire::coordination::{Delivery, HostId, Lane, Notice, Owner, Reply};
+use wire::coordination::{Channel, Delivery, HostId, Notice, Owner, Reply};
 
 /// A delivery is closed once its notices have about this many bytes.
 const DELIVERY_BYTES: usize = 64 << 10;
@@ -23,73 +23,78 @@ pub struct Stream {
 impl Row for Stream {}
 impl Row for Delivery {}
 
-fn stream_key(host: HostId, lane: Lane) -> KeyBuf {
-    KeyBuf::table(STREAM).u32(host.0).u8(lane as u8)
+fn stream_key(host: HostId, channel: Channel) -> KeyBuf {
+    KeyBuf::table(STREAM).u32(host.0).u8(channel as u8)
 }
 
-fn delivery_key(host: HostId, lane: Lane, number: u64) -> KeyBuf {
-    KeyBuf::table(DELIVERY).u32(host.0).u8(lane as u8).u64(number)
+fn delivery_key(host: HostId, channel: Channel, number: u64) -> KeyBuf {
+    KeyBuf::table(DELIVERY).u32(host.0).u8(channel as u8).u64(number)
 }
 
-pub fn stream<K: Kv>(kv: &K, host: HostId, lane: Lane) -> Stream {
-    table::get(kv, &stream_key(host, lane)).unwrap_or_default()
+pub fn stream<K: Kv>(kv: &K, host: HostId, channel: Channel) -> Stream {
+    table::get(kv, &stream_key(host, channel)).unwrap_or_default()
 }
 
 /// Returns the stored deliveries from number `first` on, each with its size in bytes.
-pub fn deliveries<K: Kv>(kv: &K, host: HostId, lane: Lane, first: u64) -> impl Iterator<Item = (Delivery, usize)> {
-    kv.range(&delivery_key(host, lane, first), Some(&delivery_key(host, lane, u64::MAX)))
+pub fn deliveries<K: Kv>(
+    kv: &K,
+    host: HostId,
+    channel: Channel,
+    first: u64,
+) -> impl Iterator<Item = (Delivery, usize)> {
+    kv.range(&delivery_key(host, channel, first), Some(&delivery_key(host, channel, u64::MAX)))
         .map_while(|(key, value)| Some((table::decode(&key, &value).ok()?, value.len())))
 }
 
 /// Counts a batch if it is the next one.
-pub(super) fn admit<K: Kv>(kv: &mut K, host: HostId, lane: Lane, seq: u64) -> bool {
-    let stream = stream(kv, host, lane);
+pub(super) fn admit<K: Kv>(kv: &mut K, host: HostId, channel: Channel, seq: u64) -> bool {
+    let stream = stream(kv, host, channel);
     let is_next = seq.checked_sub(1) == Some(stream.applied);
     if is_next {
-        table::put(kv, &stream_key(host, lane), &Stream { applied: seq, ..stream });
+        table::put(kv, &stream_key(host, channel), &Stream { applied: seq, ..stream });
     }
     is_next
 }
 
-pub(super) fn trim<K: Kv>(kv: &mut K, host: HostId, lane: Lane, received: u64) {
-    let mut stream = stream(kv, host, lane);
+pub(super) fn trim<K: Kv>(kv: &mut K, host: HostId, channel: Channel, received: u64) {
+    let mut stream = stream(kv, host, channel);
     let before = stream.trimmed;
-    while stream.trimmed < received.min(stream.produced) && kv.delete(&delivery_key(host, lane, stream.trimmed)) {
+    while stream.trimmed < received.min(stream.produced) && kv.delete(&delivery_key(host, channel, stream.trimmed)) {
         stream.trimmed += 1;
     }
     if stream.trimmed > before {
-        table::put(kv, &stream_key(host, lane), &stream);
+        table::put(kv, &stream_key(host, channel), &stream);
     }
 }
 
 /// Stores the notices of one command, and adds the nodes that get some to `hosts`.
 pub(super) fn append<K: Kv>(
     kv: &mut K,
-    notices: impl Iterator<Item = (Owner, Lane, Notice)>,
+    notices: impl Iterator<Item = (Owner, Channel, Notice)>,
     hosts: &mut BTreeSet<HostId>,
 ) {
-    let mut open: BTreeMap<(HostId, Lane), (Delivery, usize)> = BTreeMap::new();
-    for (owner, lane, notice) in notices {
-        let (delivery, bytes) = open.entry((owner.host, lane)).or_default();
+    let mut open: BTreeMap<(HostId, Channel), (Delivery, usize)> = BTreeMap::new();
+    for (owner, channel, notice) in notices {
+        let (delivery, bytes) = open.entry((owner.host, channel)).or_default();
         *bytes += approximate_size(&notice);
         delivery.0.push((owner.program, notice));
         if *bytes >= DELIVERY_BYTES {
-            push(kv, owner.host, lane, &std::mem::take(delivery));
+            push(kv, owner.host, channel, &std::mem::take(delivery));
             *bytes = 0;
         }
     }
-    for ((host, lane), (delivery, _)) in open {
+    for ((host, channel), (delivery, _)) in open {
         hosts.insert(host);
         if !delivery.0.is_empty() {
-            push(kv, host, lane, &delivery);
+            push(kv, host, channel, &delivery);
         }
     }
 }
 
-fn push<K: Kv>(kv: &mut K, host: HostId, lane: Lane, delivery: &Delivery) {
-    let stream = stream(kv, host, lane);
-    table::put(kv, &delivery_key(host, lane, stream.produced), delivery);
-    table::put(kv, &stream_key(host, lane), &Stream { produced: stream.produced.saturating_add(1), ..stream });
+fn push<K: Kv>(kv: &mut K, host: HostId, channel: Channel, delivery: &Delivery) {
+    let stream = stream(kv, host, channel);
+    table::put(kv, &delivery_key(host, channel, stream.produced), delivery);
+    table::put(kv, &stream_key(host, channel), &Stream { produced: stream.produced.saturating_add(1), ..stream });
 }
 
 fn approximate_size(notice: &Notice) -> usize {

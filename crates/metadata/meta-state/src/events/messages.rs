@@ -101,7 +101,7 @@ messages! {
     states_diverged(index): MdsDiffer,
         "CRITICAL: metadata server states differ at log index {index} and no majority agrees; stop the cluster and compare \
          the servers' directories";
-    log_corrupt(mds, count, file, offset, cause): LogDamaged,
+    log_corrupt(mds, count, file, offset, cause): LogCorrupt,
         "metadata server {mds}: {count} log files are corrupt, starting with `{file}` at byte {offset} ({cause}); replacing \
          them with a new snapshot";
     log_repaired(mds): LogRepaired, "metadata server {mds}: log repaired";

@@ -1,6 +1,6 @@
 //! Byte-range locks on one file.
 
-use marks::mark;
+use marks::coverage_point;
 use wire::locks::{Lock, LockOwner};
 
 /// All locks of one family on one file. Locks of the same owner never overlap, and adjacent ones of the same kind are
@@ -40,7 +40,7 @@ impl Ranges {
             let touches =
                 h.owner == whole.owner && h.kind == whole.kind && h.start <= whole.end && whole.start <= h.end;
             if touches {
-                mark!("locks.merged");
+                coverage_point!("locks.merged");
                 (whole.start, whole.end) = (whole.start.min(h.start), whole.end.max(h.end));
             }
             !touches
@@ -55,7 +55,7 @@ impl Ranges {
             let cut = h.owner == owner && h.start < end && start < h.end;
             if cut {
                 if h.start < start && end < h.end {
-                    mark!("locks.split");
+                    coverage_point!("locks.split");
                 }
                 let parts = [(h.start, start.min(h.end)), (end.max(h.start), h.end)];
                 rest.extend(parts.into_iter().filter(|(a, b)| a < b).map(|(a, b)| Lock { start: a, end: b, ..*h }));

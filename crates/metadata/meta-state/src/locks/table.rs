@@ -2,7 +2,7 @@
 
 use super::ranges::Ranges;
 use super::rules::LockRules;
-use marks::mark;
+use marks::coverage_point;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, SessionId};
@@ -92,13 +92,13 @@ impl Table {
             return LockResult::Held;
         };
         if family == LockFamily::Whole && rules.conversions_release && f.ranges.clear(lock.owner, 0, TO_END) {
-            mark!("locks.change-released");
+            coverage_point!("locks.change-released");
             self.grant_waiters(ino, family, granted);
         }
         let answer = match wait {
             None => LockResult::Busy(busy),
             Some(_) if family == LockFamily::Bytes && rules.deadlocks_refused && self.would_deadlock(ino, lock) => {
-                mark!("locks.deadlock");
+                coverage_point!("locks.deadlock");
                 LockResult::Circle
             }
             Some(number) => {
@@ -160,11 +160,11 @@ impl Table {
                 let before = f.waits.len();
                 f.waits.retain(|w| !is(&w.lock.owner));
                 if f.waits.len() != before {
-                    mark!("locks.wait-ended-with-session");
+                    coverage_point!("locks.wait-ended-with-session");
                 }
             }
             if rules.locks_end_with_session && f.ranges.remove_owners(is) {
-                mark!("locks.ended-with-session");
+                coverage_point!("locks.ended-with-session");
                 self.grant_waiters(at.0, at.1, granted);
             }
             self.reindex(at.0, at.1);
@@ -237,7 +237,7 @@ impl Table {
                 i += 1;
                 continue;
             }
-            mark!("locks.waiter-served");
+            coverage_point!("locks.waiter-served");
             f.waits.remove(i);
             f.ranges.set(&w.lock);
             granted.push(w.ticket());

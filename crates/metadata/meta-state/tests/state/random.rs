@@ -445,14 +445,13 @@ fn command(r: &mut Rng, w: &World) -> Command {
             let members = known.as_ref().map_or(Vec::new(), |c| c.replicas().collect());
             let joiner = known.as_ref().and_then(|c| c.view.joiner);
             let member = |r: &mut Rng| match members.len() {
-                0 => Member { cs: server(r), copy: ReplicaId(r.below(9) as u32) },
-                _ if r.one_in(5) => Member { cs: server(r), copy: ReplicaId(r.below(9) as u32) },
+                0 => Member::new(server(r), ReplicaId(r.below(9) as u32)),
+                _ if r.one_in(5) => Member::new(server(r), ReplicaId(r.below(9) as u32)),
                 _ => *r.pick(&members),
             };
             let minted = known.as_ref().map_or(Vec::new(), |c| c.minted.clone());
-            let fresh = |r: &mut Rng| Member {
-                cs: server(r),
-                copy: if minted.is_empty() { ReplicaId(r.below(9) as u32) } else { *r.pick(&minted) },
+            let fresh = |r: &mut Rng| {
+                Member::new(server(r), if minted.is_empty() { ReplicaId(r.below(9) as u32) } else { *r.pick(&minted) })
             };
             let change = match r.below(8) {
                 0 => ViewChange::Drop(member(r)),
@@ -497,8 +496,8 @@ fn command(r: &mut Rng, w: &World) -> Command {
                     time,
                 };
             }
-            let (cs, chunk, copy) = *r.pick(&all);
-            Command::Deleted { cs, chunk, copy }
+            let (cs, chunk, replica) = *r.pick(&all);
+            Command::Deleted { cs, chunk, replica }
         }
         29 => Command::Loss {
             chunk,

@@ -94,7 +94,7 @@ fn removing_the_last_link_frees_the_chunks() {
     assert_eq!(w.cs.iter().map(|cs| w.state.tombstones(*cs).count()).collect::<Vec<_>>(), [1, 2, 2, 0, 0]);
     let t: Vec<_> = w.state.tombstones(w.cs[0]).collect();
     assert_eq!(t, [(list[0].1, types::ReplicaId(1), w.index)]);
-    w.apply(Command::Deleted { cs: w.cs[0], chunk: t[0].0, copy: t[0].1 });
+    w.apply(Command::Deleted { cs: w.cs[0], chunk: t[0].0, replica: t[0].1 });
     assert_eq!(w.state.tombstones(w.cs[0]).count(), 0);
     let view = Command::ChangeView { chunk: t[0].0, ver: ViewVer(1), change: ViewChange::JoinBegin(w.cs[3]) };
     assert_eq!(w.apply(view), Outcome::View(ViewResult::Gone));
@@ -302,13 +302,13 @@ fn inline_data_is_set_truncated_and_moved_to_chunks() {
     let mut w = World::new();
     let f = w.file("f", Some(b""));
     let body = |b: &[u8]| MetaOp::SetBody { ino: f, body: b.to_vec(), mtime: None, epoch: LeaseEpoch(1) };
-    let unbody = MetaOp::Unbody { ino: f, epoch: LeaseEpoch(1) };
+    let remove_inline = MetaOp::Unbody { ino: f, epoch: LeaseEpoch(1) };
     let read = |w: &World| w.state.query(&MetaOp::ReadBody { ino: f });
     assert!(w.op(body(b"0123456789")).is_ok());
     assert!(w.op(truncate_op(f, 4, 10, false)).is_ok());
     assert_eq!(read(&w), Ok(MetaOutcome::Body(b"0123".to_vec())));
     assert_eq!(w.op(body(&[0; 2049])), Err(MetaError::TooLarge));
-    assert_eq!(w.op(unbody.clone()), Err(MetaError::Invalid), "no chunk holds the data yet");
+    assert_eq!(w.op(remove_inline.clone()), Err(MetaError::Invalid), "no chunk holds the data yet");
     let c = alloc(&w, f, &[(0, &[0, 1])]);
     w.apply(c);
     assert_eq!(w.op(body(b"x")), Err(MetaError::Invalid));
@@ -323,10 +323,10 @@ fn inline_data_is_set_truncated_and_moved_to_chunks() {
         4,
         "a former holder's report is ignored too"
     );
-    assert!(w.op(unbody.clone()).is_ok());
+    assert!(w.op(remove_inline.clone()).is_ok());
     let i = w.state.inode(f).unwrap();
     assert_eq!((i.inline, i.attr.size), (false, 4));
-    assert!(w.op(unbody).is_ok(), "repeating the operation does nothing");
+    assert!(w.op(remove_inline).is_ok(), "repeating the operation does nothing");
     assert_eq!(report_end(&mut w, end(f, 9000, generation, false), EndSource::Fence), 9000);
 }
 

@@ -21,7 +21,7 @@ use crate::servers::{ChunkServers, Sent};
 use crate::sessions::Sessions;
 use crate::takeovers::Takeovers;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, EndSource, Session};
 use std::collections::BTreeSet;
 use types::{Incarnation, LeaseEpoch, NodeId, SessionId};
@@ -66,7 +66,7 @@ impl ClientHandler<'_> {
             self.attach(client, session, who, fx);
             self.propose_late_ends(session, ends);
         } else {
-            mark!("session.attach-after-block");
+            coverage_point!("session.attach-after-block");
             fx.send
                 .push((NodeId::Client(client), Msg::FromMds(FromMds::SessionGone { session, term: self.cx.term() })));
         }
@@ -125,7 +125,7 @@ impl ClientHandler<'_> {
     fn propose_late_ends(&mut self, session: SessionId, mut ends: Vec<FileEnd>) {
         ends.retain(|end| !self.leases.is_writer(end.ino, session, end.epoch));
         if !ends.is_empty() {
-            mark!("session.late-ends");
+            coverage_point!("session.late-ends");
             self.leases.propose_ends(self.cx, self.log, ends, Some(session));
         }
     }
@@ -160,7 +160,7 @@ impl ClientHandler<'_> {
         self.leases.forget_waits_of(session);
         // A clean detach holds no leases. If any remain, treat the client as dead.
         if self.leases.lease_count(session) > 0 {
-            mark!("session.detach-while-holding");
+            coverage_point!("session.detach-while-holding");
             self.block(session, fx);
         } else {
             self.sessions.close(self.cx, self.log, session);
@@ -212,16 +212,16 @@ impl ClientHandler<'_> {
         let blocking = if locks.waits().next().is_some() { locks.blocking_sessions() } else { BTreeSet::new() };
         let blocking = || blocking.iter().map(|(session, _)| *session);
         let dead = blocking().filter(|session| has_left(*session, LOCK_RECONNECT_TIMEOUT) && cx.rules.left_lose_locks);
-        due.extend(dead.inspect(|_| mark!("session.left-with-locks")));
+        due.extend(dead.inspect(|_| coverage_point!("session.left-with-locks")));
         // The same applies to a disconnected session whose unacknowledged revocation keeps a chunk from regaining its
         // replicas.
         let holding = self.takeovers.files_waiting_for_holders().flat_map(|ino| self.leases.revoked_sessions(ino));
         let holding = holding.filter(|session| has_left(*session, RECALL_TIMEOUT));
-        due.extend(holding.inspect(|_| mark!("session.kept-a-chunk-short")));
+        due.extend(holding.inspect(|_| coverage_point!("session.kept-a-chunk-short")));
         let is_awaited = blocking().any(|session| !self.sessions.is_attached(session)) || self.leases.has_any_waiters();
         let timeout = if is_awaited && cx.rules.silent_sessions_fenced { ATTACH_TIMEOUT } else { SESSION_TIMEOUT };
         if cx.time_as_leader() >= timeout {
-            mark!("session.unattached-blocked");
+            coverage_point!("session.unattached-blocked");
             due.extend(self.fences.absent_sessions(cx, self.sessions));
         }
         due

@@ -8,7 +8,7 @@ use crate::grants::GrantHandler;
 use crate::log::OnApply;
 use crate::requests::BatchRequest;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{BatchOutcome, Command, Holder, messages};
 use types::{CsId, Incarnation, InodeId, Layout, NodeId, Seq, SessionId};
 use wire::details::Details;
@@ -98,7 +98,7 @@ impl DirectoryHandler<'_> {
                     leases.set_last_record(ino, chunk, Seq(0));
                 }
             }
-            BatchOutcome::Repeated => mark!("directories.batch-repeated"),
+            BatchOutcome::Repeated => coverage_point!("directories.batch-repeated"),
             BatchOutcome::OutOfOrder => {
                 self.directories.busy.remove(&session);
                 return;

@@ -16,7 +16,7 @@ use crate::requests::{BatchRequest, OpRequest, OpResult};
 use crate::sessions::Sessions;
 use host::node::Effects;
 use losses::LossReports;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, messages};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Nanos, NodeId, SessionId};
@@ -203,7 +203,7 @@ impl Directories {
             if log.propose(cx, &Command::RevokeDirectories { session }, OnApply::DirectoriesRevoked { session }) {
                 self.cut_off.insert(session, true);
                 if held > 0 {
-                    mark!("directories.revoked");
+                    coverage_point!("directories.revoked");
                     log.record_event(cx, messages::writeback_lost(session, sessions.description(session), held));
                 }
             }

@@ -15,7 +15,7 @@ use crate::requests::{InFlightOp, OpRequest};
 use crate::servers;
 use consensus::Apply;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::Outcome;
 use types::Term;
 use wire::FromMds;
@@ -181,7 +181,7 @@ impl MetaServer {
     fn on_op_applied(&mut self, done: &InFlightOp, outcome: Outcome, fx: &mut Effects) {
         let mut deferred = self.leader.namespace.take_deferred();
         if outcome == Outcome::Leased {
-            mark!("directories.change-overtaken");
+            coverage_point!("directories.change-overtaken");
             deferred.push(done.to_request());
         }
         self.recovery.on_op_applied(&done.op);

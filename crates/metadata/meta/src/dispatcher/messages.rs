@@ -9,7 +9,7 @@ use crate::servers;
 use crate::servers::{Heartbeat, Registration};
 use crate::volumes;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{CsId, Incarnation, NodeId, SessionId};
 use wire::admin::{AdminMsg, Reply, Request};
 use wire::coordination::CoordinationMsg;
@@ -186,7 +186,7 @@ impl MetaServer {
         } else {
             // The client must first attach in this term and declare its leases. If its session has ended, it finds
             // out then.
-            mark!("session.not-attached");
+            coverage_point!("session.not-attached");
             let reply = FromMds::NotLeader { leader: Some(self.cx.id), mds: self.members.addresses(&self.cx) };
             fx.send.push((NodeId::Client(client), Msg::FromMds(reply)));
         }

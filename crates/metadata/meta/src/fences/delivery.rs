@@ -10,7 +10,7 @@ use crate::limits::RETRY_INTERVAL;
 use crate::log::{OnApply, RaftLog};
 use crate::servers::ChunkServers;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{AdminState, ChunkRecord, Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, SessionId};
@@ -83,7 +83,7 @@ impl Fences {
                     && report.session != session
                     && leases.last_record(ino, report.chunk) == Some(report.last)
                 {
-                    mark!("session.old-tail");
+                    coverage_point!("session.old-tail");
                     plain = !report.unclean && !report.joining;
                 }
                 listed.extend((member && !plain).then_some(report.chunk));
@@ -102,7 +102,7 @@ impl Fences {
             leases.mark_suspect(cx, chunk);
         }
         if !ends.is_empty() {
-            mark!("session.ends-found");
+            coverage_point!("session.ends-found");
             leases.propose_ends(cx, log, ends, None);
         }
     }
@@ -167,7 +167,7 @@ impl Fences {
         });
         unknown.into_iter().for_each(|chunk| leases.mark_suspect(cx, chunk));
         for session in settle {
-            mark!("session.settled");
+            coverage_point!("session.settled");
             if !log.propose(cx, &Command::SettleSession { session }, OnApply::Settled { session })
                 && let Some(fence) = self.fences.get_mut(&session)
             {

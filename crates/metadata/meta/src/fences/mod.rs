@@ -17,7 +17,7 @@ use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
 use finality::FinalFences;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, Session, State};
 use pacing::FencePacing;
 use retirement::Retirement;
@@ -192,7 +192,7 @@ impl Fences {
         let Some(record) = cx.state.chunk(chunk) else { return false };
         let may = self.allow_growth(&record.view, record.min, cx.now);
         if !may {
-            mark!("views.fences-first");
+            coverage_point!("views.fences-first");
         }
         may
     }

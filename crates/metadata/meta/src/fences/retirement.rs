@@ -5,7 +5,7 @@ use super::Fences;
 use crate::context::Context;
 use crate::log::{OnApply, RaftLog};
 use crate::servers::ended_sessions;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, SESSION_RETIREMENT_LEVEL, State};
 use std::collections::BTreeSet;
 use types::{CsId, Nanos, SessionId};
@@ -55,7 +55,7 @@ impl Fences {
             (retirement.ended, retirement.informed) = (ended, BTreeSet::new());
         }
         for command in retire_commands(&cx.state, cx.wall_time().saturating_sub_unsigned(retention.0)) {
-            mark!("session.retired");
+            coverage_point!("session.retired");
             log.propose(cx, &command, OnApply::Nothing);
         }
     }

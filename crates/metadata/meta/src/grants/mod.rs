@@ -21,7 +21,7 @@ use crate::sessions::Sessions;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
 use wire::meta::Grant;
@@ -85,7 +85,7 @@ impl GrantHandler<'_> {
         if let Some((kind, epoch)) = self.leases.enqueue(ino, session, want) {
             // The grant was lost, so resend it: a client cannot return a lease that it does not know of. Clients ignore
             // duplicates.
-            mark!("lease.granted-again");
+            coverage_point!("lease.granted-again");
             return self.leases.describe_grant(self.cx, self.sessions, ino, session, kind, epoch);
         }
         let mut own = None;
@@ -171,7 +171,7 @@ impl GrantHandler<'_> {
             Conflicts::None => {}
         }
         if !self.declarations.check(cx, sessions, self.fences) && cx.rules.sessions_notified_before_grants {
-            mark!("lease.waits-for-sessions");
+            coverage_point!("lease.waits-for-sessions");
             return false; // L6. The sweep fences the sessions that do not attach in time.
         }
         if self.fences.has_uncommitted() || self.hold.is_active(cx) || self.prepare_grant(ino, Some(want)) {
@@ -199,7 +199,7 @@ impl GrantHandler<'_> {
         // meanwhile.
         let may_have_readers = self.fences.values().any(|fence| !fence.committed || fence.may_still_read(cx.now));
         if may_have_readers && cx.rules.layouts_wait_for_readers {
-            mark!("layout.reader-left");
+            coverage_point!("layout.reader-left");
             return self.leases.postpone_layout_change(ino);
         }
         let is_ready = self.leases.vacate_for_layout_change(cx, sessions, ino, fx)

@@ -10,7 +10,7 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Outcome, ViewChange, ViewResult};
 use replica::sequencer::{SeqOut, Sequencer};
 use types::{ChunkId, CsId, NodeId, SessionId, View};
@@ -43,7 +43,7 @@ impl JoinHandler<'_> {
                 return;
             }
             ViewResult::Stale(_) | ViewResult::BelowMin(_) | ViewResult::Refused(..) => {
-                mark!("views.change-refused");
+                coverage_point!("views.change-refused");
                 // The join continues if the view has not changed.
                 let current = self.cx.state.chunk(chunk).map(|r| (r.view.ver, r.view.joiner));
                 match self.joins.driven.get_mut(&chunk) {
@@ -113,7 +113,7 @@ impl JoinHandler<'_> {
         for request in out.view_changes {
             match request {
                 ViewRequest::Add(member) if member == join.member => {
-                    mark!("views.group-join-done");
+                    coverage_point!("views.group-join-done");
                     let ino = join.ino;
                     // The sequencer repeats the request if it has to wait.
                     if !self.fences.may_grow(self.cx, chunk) {
@@ -127,7 +127,7 @@ impl JoinHandler<'_> {
                             return;
                         }
                         if self.leases.has_holders(ino) {
-                            mark!("views.readers-leave-first");
+                            coverage_point!("views.readers-leave-first");
                             join.ready = true;
                             return self.leases.recall_all(self.cx, ino);
                         }
@@ -185,7 +185,7 @@ impl JoinHandler<'_> {
             if !written || lost || now.since(began) >= JOIN_TIMEOUT {
                 cancel.push((chunk, record.view.ver, joiner));
             } else if now.since(began) >= JOIN_IDLE_TIMEOUT {
-                mark!("views.join-of-idle-holder");
+                coverage_point!("views.join-of-idle-holder");
                 recall.push(record.ino); // The holder is not using this chunk, so the leader will drive the next join.
             } else if now.since(began).as_millis() % 1000 < 60 && now != began {
                 resend.push(chunk);

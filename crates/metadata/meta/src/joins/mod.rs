@@ -9,7 +9,7 @@ use crate::fences::Fences;
 use crate::log::{OnApply, RaftLog};
 use crate::servers::Server;
 use crate::views::Views;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{ChunkRecord, ViewChange};
 use replica::sequencer::Sequencer;
 use std::collections::BTreeMap;
@@ -102,7 +102,7 @@ impl Joins {
 
     fn cancel(&mut self, cx: &Context, log: &mut RaftLog, views: &mut Views, chunk: ChunkId) {
         let Some(ChunkRecord { view, .. }) = cx.state.chunk(chunk) else {
-            mark!("views.cut-while-joining");
+            coverage_point!("views.cut-while-joining");
             // The file was removed or truncated in the meantime.
             return self.abandon(chunk);
         };

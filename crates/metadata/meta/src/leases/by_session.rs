@@ -6,7 +6,7 @@ use super::share::Ended;
 use crate::context::Context;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::LeaseKind;
@@ -43,13 +43,13 @@ impl Leases {
             if let Some(higher) = rivals.iter().map(|(_, epoch)| *epoch).max()
                 && higher > epoch
             {
-                mark!("session.redeclared-too-late");
+                coverage_point!("session.redeclared-too-late");
                 // Track the revocation until the client acknowledges it, because a later leader might accept the lease.
                 self.record_revocation(ino, session, epoch, higher, (now, now));
                 revoked.push(*lease);
                 continue;
             }
-            mark!("session.redeclared-over-others");
+            coverage_point!("session.redeclared-over-others");
             for (rival, lower) in rivals {
                 self.files.remove_holder(ino, rival);
                 self.record_revocation(ino, rival, lower, epoch, (now, Nanos::ZERO));
@@ -79,7 +79,7 @@ impl Leases {
         let unheld = self.files.leases_of(session).filter(|(epoch, ino)| !known.contains(&(*ino, *epoch)));
         let unheld: Vec<InodeId> = unheld.map(|(_, ino)| ino).collect();
         for ino in unheld {
-            mark!("session.lease-unheld");
+            coverage_point!("session.lease-unheld");
             self.revoke(cx, sessions, ino, session, fx);
         }
     }

@@ -13,7 +13,7 @@ use crate::log::RaftLog;
 use crate::requests::OpRequest;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
 use wire::names::MetaOp;
@@ -70,7 +70,7 @@ impl Leases {
         let Some(file) = self.files.get_mut(&ino) else { return };
         file.queue.pop_front();
         if let Some(request) = file.layouts.pop_front() {
-            mark!("layout.changed");
+            coverage_point!("layout.changed");
             if log.propose_op(cx, request, None, vec![], Some(ino), vec![]) {
                 self.begin_update(ino);
             }

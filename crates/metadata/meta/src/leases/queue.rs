@@ -11,7 +11,7 @@ use crate::limits::GRANT_CHUNKS;
 use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{ChunkRecord, Command};
 use types::{ChunkId, InodeId, LeaseEpoch, SessionId};
 use wire::LeaseKind;
@@ -80,7 +80,7 @@ impl Leases {
         // Skip waiters that have disconnected or whose session has ended. They would never return the lease, and
         // the next waiter would have to wait for a timeout. A client that reconnects repeats its request.
         if !sessions.is_connected(waiter.session) {
-            mark!("lease.waiter-left");
+            coverage_point!("lease.waiter-left");
             file.queue.pop_front();
             return Conflicts::WaiterLeft;
         }
@@ -113,7 +113,7 @@ impl Leases {
         }
         let is_cached_elsewhere = file.cached_until.iter().any(|(s, until)| *s != waiter.session && cx.now < *until);
         if waiter.want == LeaseKind::Write && is_cached_elsewhere && cx.rules.pages_waited_for {
-            mark!("lease.waits-for-pages");
+            coverage_point!("lease.waits-for-pages");
             return Conflicts::Pending;
         }
         Conflicts::None
@@ -214,7 +214,7 @@ impl Leases {
         let reclaims = revoked.filter(|_| !file.queue.is_empty()).map(|writer| writer.reclaims.incremented(cx.now));
         let reclaims = reclaims.unwrap_or_default();
         if before.is_some() {
-            mark!("lease.upgraded");
+            coverage_point!("lease.upgraded");
         }
         file.track_proxy_lease(session, epoch, share);
         self.files.insert_holder(

@@ -12,7 +12,7 @@ use crate::log::{OnApply, RaftLog};
 use crate::requests::ReturnedLease;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, EndSource};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::meta::FileEnd;
@@ -93,7 +93,7 @@ impl Leases {
             if held.is_some_and(|held| held.kind == LeaseKind::Write && held.epoch == epoch) {
                 // A lease from an earlier term may have ended long ago without the holder noticing. Its last record
                 // numbers cannot be trusted and are fetched from the servers instead.
-                mark!("lease.writer-returned");
+                coverage_point!("lease.writer-returned");
                 let trusted = epoch.term() == cx.term();
                 for (chunk, last) in lasts {
                     if trusted { self.set_last_record(ino, chunk, last) } else { self.forget_last_record(ino, chunk) }
@@ -181,7 +181,7 @@ impl Leases {
         } else if let Some(end) = end.filter(|end| end.ino == ino)
             && !self.propose_ends(cx, log, vec![end], Some(session))
         {
-            mark!("lease.end-not-proposed");
+            coverage_point!("lease.end-not-proposed");
             return; // The client will retry.
         }
         // The holder issues no more writes, but earlier ones may still be on their way to the servers.
@@ -212,7 +212,7 @@ impl Leases {
         if !cx.rules.min_lease_epochs {
             return self.on_min_lease_epoch_applied(cx, ino, session, epoch);
         }
-        mark!("lease.min-epoch-raised");
+        coverage_point!("lease.min-epoch-raised");
         let min_epoch = LeaseEpoch(epoch.0 + 1);
         let then = OnApply::MinLeaseEpoch { ino, session, epoch };
         let proposed = log.propose(cx, &Command::MinLeaseEpoch { ino, epoch: min_epoch }, then);
@@ -259,7 +259,7 @@ impl Leases {
                     _ => RECALL_TIMEOUT,
                 };
                 if recall.is_overdue(now, timeout) {
-                    mark!("lease.recall-ignored");
+                    coverage_point!("lease.recall-ignored");
                     log.note(format!("session {session} did not return its lease on inode {ino} in time; revoking it"));
                     revoke.push(ino);
                 } else if now.since(recall.sent) >= RETRY_INTERVAL {

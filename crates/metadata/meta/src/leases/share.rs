@@ -15,7 +15,7 @@ use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, EndSource};
 use std::collections::BTreeSet;
 use types::{Incarnation, InodeId, LeaseEpoch, Nanos, SessionId};
@@ -154,7 +154,7 @@ impl Leases {
     ) -> Route {
         let proxy = self.share(ino).and_then(|share| sessions.of_client(share.proxy));
         if proxy.is_some_and(|proxy| proxy.reset.is_some() || proxy.dead) {
-            mark!("share.proxy-left");
+            coverage_point!("share.proxy-left");
             self.end_share(cx, sessions, ino, fx);
         }
         let shared = self.share(ino).is_some();
@@ -164,7 +164,7 @@ impl Leases {
                 Route::Lease(plain)
             }
             (Sharing::WriteProxy, _) => {
-                mark!("share.none-for-proxy");
+                coverage_point!("share.none-for-proxy");
                 send_not_shared(cx, sessions, ino, session, fx);
                 Route::Redirected
             }
@@ -178,7 +178,7 @@ impl Leases {
             }
             _ => {
                 if shared {
-                    mark!("share.ended-for-another");
+                    coverage_point!("share.ended-for-another");
                     self.end_share(cx, sessions, ino, fx);
                 }
                 Route::Lease(plain)
@@ -203,7 +203,7 @@ impl Leases {
         let Some((proxy, addr)) = members.iter().map(|member| member.cs).chain(servers.ids()).find_map(proxy_of) else {
             return false;
         };
-        mark!("share.begun");
+        coverage_point!("share.begun");
         let epoch = self.mint();
         let file = self.file(ino);
         file.share = Some(Share { epoch, proxy, addr, writers: BTreeSet::new() });
@@ -223,7 +223,7 @@ impl Leases {
         let file = self.file(ino);
         let Some(share) = &mut file.share else { return Route::Lease(plain) };
         if share.writers.len() >= SHARED_WRITERS_MAX && !share.writers.contains(&session) {
-            mark!("share.too-many");
+            coverage_point!("share.too-many");
             self.end_share(cx, sessions, ino, fx);
             return Route::Lease(plain);
         }
@@ -290,7 +290,7 @@ impl Leases {
         else {
             return;
         };
-        mark!("share.end-reported");
+        coverage_point!("share.end-reported");
         let (reads, time) = (query.reads, cx.wall_time());
         let cmd = Command::SetEnds { ends: vec![end], source: EndSource::Holder, time };
         log.propose(cx, &cmd, OnApply::ProxyEnd(reads));
@@ -338,7 +338,7 @@ impl Leases {
         let shares = |file: &FileLease| file.share.as_ref().is_some_and(|s| s.writers.contains(&session));
         let ended: Vec<InodeId> = self.files.active().filter(|(_, file)| shares(file)).map(|(ino, _)| ino).collect();
         for ino in ended {
-            mark!("share.ended-for-the-dead");
+            coverage_point!("share.ended-for-the-dead");
             self.end_share(cx, sessions, ino, fx);
         }
         self.files.active().flat_map(|(_, file)| &file.proxy_leases).any(|s| s.writers.contains(&session))

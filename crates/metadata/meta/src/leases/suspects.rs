@@ -4,7 +4,7 @@ use super::Leases;
 use super::file::FenceScan;
 use crate::context::Context;
 use crate::servers::ChunkServers;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{ChunkRecord, State};
 use std::collections::BTreeSet;
 use types::{ChunkId, CsId, InodeId};
@@ -79,7 +79,7 @@ impl Leases {
         let Some(record) = cx.state.chunk(chunk) else { return };
         let is_back = |cs: CsId| !servers.is_dead(cx, cs);
         if record.view.members.iter().any(|m| servers.is_unusable(m.cs, chunk) && is_back(m.cs)) {
-            mark!("suspects.back-too-late");
+            coverage_point!("suspects.back-too-late");
             self.mark_suspect(cx, chunk);
         }
     }

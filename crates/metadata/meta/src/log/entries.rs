@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::requests::{Attaching, BatchRequest, InFlightOp, MapRequest, OpRequest, ReturnedLease};
 use consensus::Apply;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, CommandError, Outcome, SalvageStep, State};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, SessionId};
 use wire::hello::FEATURE_LEVEL;
@@ -171,7 +171,7 @@ impl RaftLog {
     fn install_snapshot(&mut self, cx: &mut Context, index: u64, fx: &mut Effects) {
         match self.snapshots.finish_loading() {
             Ok(mut state) => {
-                mark!("snapshots.installed");
+                coverage_point!("snapshots.installed");
                 state.set_lock_rules(cx.state.lock_rules());
                 state.set_coordination_rules(cx.state.coordination().rules);
                 cx.state = state;

@@ -3,7 +3,7 @@
 use super::RaftLog;
 use super::entries::OnApply;
 use crate::context::Context;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, messages};
 use types::ChunkId;
 use wire::admin::MetadataStatus;
@@ -16,7 +16,7 @@ impl RaftLog {
         if !is_possible || level <= status.level.max(self.proposed_level) {
             return;
         }
-        mark!("upgrade.finalized");
+        coverage_point!("upgrade.finalized");
         let before = std::mem::replace(&mut self.proposed_level, level);
         let event = Command::RecordEvent { time: cx.wall_time(), record: messages::level_raised(level) };
         let raise = Command::Batch(vec![Command::FeatureLevel { level: level.into() }, event, skip_chunk_ids(cx)]);

@@ -12,7 +12,7 @@ use crate::log::{OnApply, RaftLog};
 use addresses::Addresses;
 use consensus::{MemberChange, Membership};
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, messages};
 use planner::{MembershipPlanner, Step};
 use std::collections::BTreeMap;
@@ -113,13 +113,13 @@ impl Members {
     ) {
         if cx.state.has_member_left(from) && !log.raft().membership().contains(from) {
             // The removed server would otherwise keep requesting votes.
-            mark!("members.notified-of-removal");
+            coverage_point!("members.notified-of-removal");
             return fx.send.push((NodeId::Mds(from), Msg::Integrity(IntegrityMsg::Removed)));
         }
         self.last_seen.insert(from, cx.now);
         let has_just_started = cx.now < self.started + STARTUP_VOTE_DELAY;
         if consensus::is_vote_request(&message) && has_just_started && cx.rules.restarted_do_not_vote {
-            mark!("group.mute");
+            coverage_point!("group.mute");
             return;
         }
         log.receive(from, message, fx);
@@ -174,13 +174,13 @@ impl Members {
         match self.with_planner(cx, log, |planner| planner.step()) {
             Step::Idle => {}
             Step::Change(changes) => {
-                mark!("members.change");
+                coverage_point!("members.change");
                 if log.change_membership(&changes) && !changes.is_empty() {
                     log.note(format!("changing metadata cluster membership: {}", describe(&changes)));
                 }
             }
             Step::HandOver(to) => {
-                mark!("members.hand-over");
+                coverage_point!("members.hand-over");
                 log.transfer_leadership(to);
             }
             Step::Remove(mds) => {

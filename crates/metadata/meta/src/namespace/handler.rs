@@ -19,7 +19,7 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::volumes;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::Outcome;
 use types::{ChunkId, CsId, InodeId, NodeId, SessionId, Term};
 use wire::FromMds;
@@ -203,7 +203,7 @@ impl NamespaceHandler<'_> {
         for HeldBack { request, touches, .. } in due {
             // The lease may have been revoked in the meantime, and other sessions may have written since.
             if self.lacks_lease(&request) {
-                mark!("names.lease-revoked-meanwhile");
+                coverage_point!("names.lease-revoked-meanwhile");
                 self.namespace.end_op(self.attr_caches, &request.op, &touches);
                 details::send_reply(self.cx, request.client, request.id(), Err(MetaError::NotHeld), fx);
             } else {

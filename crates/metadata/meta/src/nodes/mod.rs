@@ -25,8 +25,8 @@ use streams::{Admission, Streams};
 use types::{Incarnation, Nanos, NodeId};
 use wire::coordination::query::NodeState;
 use wire::coordination::{
-    Batch, COORDINATION_LEVEL, CoordinationMsg, Epoch, HostId, JoinRefusal, Lane, NODE_RECOVERY_LEVEL, NODES_MAX,
-    NodeIdentity, PerLane, Predecessor, Timing,
+    Batch, COORDINATION_LEVEL, Channel, CoordinationMsg, Epoch, HostId, JoinRefusal, NODE_RECOVERY_LEVEL, NODES_MAX,
+    NodeIdentity, PerChannel, Predecessor, Timing,
 };
 use wire::hello::Features;
 use wire::settings::{FAILOVER_BUDGET, GROUP_FIRST_PORT, GROUP_LAST_PORT};
@@ -166,11 +166,12 @@ impl NodeHandler<'_> {
         let can_succeed = self.cx.state.feature_level() >= NODE_RECOVERY_LEVEL
             && (exited.is_some() || self.cx.client_supports(agent, Features::NODE_RECOVERY));
         let known = state.nodes.by_name(&identity.name);
-        let offer = known.filter(|(host, _)| can_succeed && state.has_holdings(*host) && !liveness.is_condemned(*host));
+        let previous =
+            known.filter(|(host, _)| can_succeed && state.has_holdings(*host) && !liveness.is_condemned(*host));
         // Any other holder may have passed its connection on to processes that the agent does not know.
         let is_gateway = |space: &str| space.starts_with(scsi::LOCKSPACE_PREFIX);
-        let offer = offer.filter(|(host, _)| state.programs_stand_by(self.cx.state.kv(), *host, is_gateway));
-        let offer = offer.and_then(|_| state.predecessor(self.cx.state.kv(), &identity));
+        let previous = previous.filter(|(host, _)| state.programs_stand_by(self.cx.state.kv(), *host, is_gateway));
+        let expected = previous.and_then(|_| state.predecessor(self.cx.state.kv(), &identity));
         let decision = match known {
             _ if self.cx.state.feature_level() < COORDINATION_LEVEL => Err(JoinRefusal::Level),
             _ if !identity.is_valid() => Err(JoinRefusal::Invalid),
@@ -183,7 +184,7 @@ impl NodeHandler<'_> {
             Some((_, node)) if node.is_fenced_by_operator => Err(JoinRefusal::Fenced),
             Some((_, node)) if node.state == NodeState::Fencing => Err(JoinRefusal::Fencing),
             // The agent's proof counts for more than a last heartbeat that was handled late.
-            Some((_, node)) if let Some(predecessor) = exited.clone().filter(|_| exited == offer) => {
+            Some((_, node)) if let Some(predecessor) = exited.clone().filter(|_| exited == expected) => {
                 let command = CoordinationCommand::Succeed { identity, agent, version: node.version, predecessor };
                 self.propose(command, OnApply::Nothing);
                 return;
@@ -201,37 +202,39 @@ impl NodeHandler<'_> {
                 self.propose(command, OnApply::Nothing);
             }
             Err(refusal) => {
-                if offer.is_none() || refusal != JoinRefusal::PreviousLease {
+                if expected.is_none() || refusal != JoinRefusal::PreviousLease {
                     send(agent, CoordinationMsg::JoinRefused(refusal), fx);
                 }
-                offer.into_iter().for_each(|offer| send(agent, CoordinationMsg::Predecessor(offer), fx));
+                if let Some(predecessor) = expected {
+                    send(agent, CoordinationMsg::Predecessor(predecessor), fx);
+                }
             }
         }
     }
 
-    fn receive_positions(&mut self, host: HostId, epoch: Epoch, received: PerLane<u64>, fx: &mut Effects) {
-        for lane in Lane::ALL {
-            self.coordinator.streams.cursor(host, epoch, lane).on_heartbeat(received[lane]);
-            self.coordinator.streams.push(&self.cx.state, host, lane, fx);
-            let received = received[lane];
-            if received > coordination::stream(self.cx.state.kv(), host, lane).trimmed {
-                self.propose(CoordinationCommand::Trim { host, epoch, lane, received }, OnApply::Nothing);
+    fn receive_positions(&mut self, host: HostId, epoch: Epoch, received: PerChannel<u64>, fx: &mut Effects) {
+        for channel in Channel::ALL {
+            self.coordinator.streams.cursor(host, epoch, channel).on_heartbeat(received[channel]);
+            self.coordinator.streams.push(&self.cx.state, host, channel, fx);
+            let received = received[channel];
+            if received > coordination::stream(self.cx.state.kv(), host, channel).trimmed {
+                self.propose(CoordinationCommand::Trim { host, epoch, channel, received }, OnApply::Nothing);
             }
         }
     }
 
     fn receive_batch(&mut self, client: Incarnation, batch: Batch, fx: &mut Effects) {
-        let Batch { host, epoch, lane, seq, received, .. } = batch;
+        let Batch { host, epoch, channel, seq, received, .. } = batch;
         if self.current_node(client, host, epoch, fx).is_none() {
             return;
         }
-        let applied = coordination::stream(self.cx.state.kv(), host, lane).applied;
-        let is_new = self.coordinator.streams.cursor(host, epoch, lane).on_batch(seq, applied, received);
-        self.coordinator.streams.push(&self.cx.state, host, lane, fx);
-        match lane {
+        let applied = coordination::stream(self.cx.state.kv(), host, channel).applied;
+        let is_new = self.coordinator.streams.cursor(host, epoch, channel).on_batch(seq, applied, received);
+        self.coordinator.streams.push(&self.cx.state, host, channel, fx);
+        match channel {
             _ if !is_new && self.cx.state.coordination().rules.batches_apply_once => {}
-            Lane::Groups => self.propose_batch(batch, OnApply::Nothing),
-            Lane::Locks => {
+            Channel::Groups => self.propose_batch(batch, OnApply::Nothing),
+            Channel::Locks => {
                 self.coordinator.admission.enqueue(batch);
                 self.propose_lock_batches();
             }
@@ -239,13 +242,13 @@ impl NodeHandler<'_> {
     }
 
     fn propose_batch(&mut self, batch: Batch, then: OnApply) {
-        let (host, epoch, lane) = (batch.host, batch.epoch, batch.lane);
+        let (host, epoch, channel) = (batch.host, batch.epoch, batch.channel);
         let ports = (self.cx.setting(&GROUP_FIRST_PORT) as u16, self.cx.setting(&GROUP_LAST_PORT) as u16);
         let command = CoordinationCommand::Requests { batch, ports, is_memory_full: capacity::is_memory_full(self.cx) };
         if !self.propose(command, then) {
             // A transfer of the leadership is under way. If it fails, the agent's next attempt has to count as new.
-            self.coordinator.streams.cursor(host, epoch, lane).forget_proposal();
-            if lane == Lane::Locks {
+            self.coordinator.streams.cursor(host, epoch, channel).forget_proposal();
+            if channel == Channel::Locks {
                 self.coordinator.admission.finish();
             }
         }
@@ -271,7 +274,9 @@ impl NodeHandler<'_> {
         for host in changes.hosts.iter().copied() {
             let Some(node) = self.cx.state.coordination().nodes.get(host) else { continue };
             if node.is_online() {
-                Lane::ALL.into_iter().for_each(|lane| self.coordinator.streams.push(&self.cx.state, host, lane, fx));
+                Channel::ALL
+                    .into_iter()
+                    .for_each(|channel| self.coordinator.streams.push(&self.cx.state, host, channel, fx));
             } else {
                 send(node.agent, CoordinationMsg::Ended(node.epoch), fx);
                 self.advance_fence(host, fx);

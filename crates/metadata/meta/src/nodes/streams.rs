@@ -4,7 +4,7 @@ use host::node::Effects;
 use meta_state::State;
 use meta_state::coordination::{deliveries, stream};
 use std::collections::{BTreeMap, VecDeque};
-use wire::coordination::{Batch, CoordinationMsg, Epoch, HostId, Lane, PerLane};
+use wire::coordination::{Batch, Channel, CoordinationMsg, Epoch, HostId, PerChannel};
 
 /// The most deliveries that are sent beyond those that the agent has confirmed.
 const WINDOW: u64 = 64;
@@ -55,26 +55,28 @@ impl Cursor {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Streams(BTreeMap<(HostId, Epoch), PerLane<Cursor>>);
+pub(super) struct Streams(BTreeMap<(HostId, Epoch), PerChannel<Cursor>>);
 
 impl Streams {
-    pub fn cursor(&mut self, host: HostId, epoch: Epoch, lane: Lane) -> &mut Cursor {
-        &mut self.0.entry((host, epoch)).or_default()[lane]
+    pub fn cursor(&mut self, host: HostId, epoch: Epoch, channel: Channel) -> &mut Cursor {
+        &mut self.0.entry((host, epoch)).or_default()[channel]
     }
 
     pub fn forget_positions(&mut self, host: HostId) {
-        let lanes = self.0.range_mut((host, Epoch(0))..=(host, Epoch(u64::MAX)));
-        lanes.flat_map(|(_, lanes)| &mut lanes.0).for_each(|cursor| (cursor.sent, cursor.reported) = (None, None));
+        let channels = self.0.range_mut((host, Epoch(0))..=(host, Epoch(u64::MAX)));
+        channels
+            .flat_map(|(_, channels)| &mut channels.0)
+            .for_each(|cursor| (cursor.sent, cursor.reported) = (None, None));
     }
 
     pub fn retain(&mut self, is_current: impl Fn(HostId, Epoch) -> bool) {
         self.0.retain(|(host, epoch), _| is_current(*host, *epoch));
     }
 
-    /// Sends a node's agent what it lacks of one lane.
-    pub fn push(&mut self, state: &State, host: HostId, lane: Lane, fx: &mut Effects) {
+    /// Sends a node's agent what it lacks of one channel.
+    pub fn push(&mut self, state: &State, host: HostId, channel: Channel, fx: &mut Effects) {
         let Some(node) = state.coordination().nodes.get(host) else { return };
-        let (cursor, stream) = (self.cursor(host, node.epoch, lane), stream(state.kv(), host, lane));
+        let (cursor, stream) = (self.cursor(host, node.epoch, channel), stream(state.kv(), host, channel));
         cursor.received = cursor.received.max(stream.trimmed);
         while let Some(skipped) = cursor.sent.map(|sent| sent.max(cursor.received)) {
             let count = stream.produced.min(cursor.received.saturating_add(WINDOW)).saturating_sub(skipped);
@@ -82,7 +84,7 @@ impl Streams {
                 return;
             }
             let (mut list, mut bytes) = (Vec::new(), 0);
-            for (delivery, size) in deliveries(state.kv(), host, lane, skipped).take(count as usize) {
+            for (delivery, size) in deliveries(state.kv(), host, channel, skipped).take(count as usize) {
                 list.push(delivery);
                 bytes += size;
                 if bytes >= MESSAGE_BYTES {
@@ -94,7 +96,7 @@ impl Streams {
             let (epoch, applied) = (node.epoch, stream.applied);
             super::send(
                 node.agent,
-                CoordinationMsg::Deliveries { epoch, lane, applied, skipped, deliveries: list },
+                CoordinationMsg::Deliveries { epoch, channel, applied, skipped, deliveries: list },
                 fx,
             );
             if is_last {

@@ -1,4 +1,4 @@
-//! Tracks takeovers and replica copy operations that are retried without success. Retries are routine, so a chunk is
+//! Tracks takeovers and resyncs that are retried without success. Retries are routine, so a chunk is
 //! reported only after several failures over some time. This affects reporting only.
 
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ const FAILURE_THRESHOLD: u32 = 3;
 const GRACE: Nanos = Nanos::from_secs(15);
 /// A takeover that runs for this long is reported even if it has never failed.
 const TAKEOVER_OVERDUE: Nanos = Nanos::from_secs(120);
-/// A copy operation that is not retried within this time is considered abandoned.
-const COPY_ABANDONED: Nanos = Nanos::from_secs(15);
+/// A resync that is not retried within this time is considered abandoned.
+const RESYNC_ABANDONED: Nanos = Nanos::from_secs(15);
 
 /// Consecutive attempts on one chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,9 +31,9 @@ impl Streak {
     }
 }
 
-struct Copying {
+struct Resync {
     streak: Streak,
-    /// A successful copy changes the members, so an attempt that finds the same members follows a failure.
+    /// A successful resync changes the members, so an attempt that finds the same members follows a failure.
     members: Vec<Member>,
     last_active: Nanos,
 }
@@ -42,7 +42,7 @@ struct Copying {
 #[derive(Default)]
 pub(super) struct Failures {
     takeovers: BTreeMap<ChunkId, Streak>,
-    copies: BTreeMap<ChunkId, Copying>,
+    resyncs: BTreeMap<ChunkId, Resync>,
 }
 
 impl Failures {
@@ -53,10 +53,10 @@ impl Failures {
     }
 
     /// A new replica of `chunk` is about to be copied.
-    pub fn copy_started(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>) {
-        let previous = self.copies.get(&chunk).filter(|c| c.members == members);
+    pub fn resync_started(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>) {
+        let previous = self.resyncs.get(&chunk).filter(|c| c.members == members);
         let streak = previous.map_or(Streak::new(now), |c| Streak { failures: c.streak.failures + 1, ..c.streak });
-        self.copies.insert(chunk, Copying { streak, members, last_active: now });
+        self.resyncs.insert(chunk, Resync { streak, members, last_active: now });
     }
 
     /// Keeps the streaks of the `unfinished` takeovers and drops the others.
@@ -64,15 +64,15 @@ impl Failures {
         self.takeovers = unfinished.map(|c| (c, self.takeovers.get(&c).copied().unwrap_or(Streak::new(now)))).collect();
     }
 
-    /// Drops the copy operations that succeeded or were abandoned. `inspect` returns the members of a chunk and whether
+    /// Drops the resyncs that succeeded or were abandoned. `inspect` returns the members of a chunk and whether
     /// it has a joining replica.
-    pub fn retain_copies(&mut self, now: Nanos, inspect: impl Fn(ChunkId) -> Option<(Vec<Member>, bool)>) {
-        self.copies.retain(|chunk, copy| {
+    pub fn retain_resyncs(&mut self, now: Nanos, inspect: impl Fn(ChunkId) -> Option<(Vec<Member>, bool)>) {
+        self.resyncs.retain(|chunk, resync| {
             let Some((members, active)) = inspect(*chunk) else { return false };
             if active {
-                copy.last_active = now;
+                resync.last_active = now;
             }
-            members == copy.members && now.since(copy.last_active) < COPY_ABANDONED
+            members == resync.members && now.since(resync.last_active) < RESYNC_ABANDONED
         });
     }
 
@@ -81,8 +81,8 @@ impl Failures {
         all.filter(move |(_, s)| s.keeps_failing(now) || now.since(s.since) >= TAKEOVER_OVERDUE)
     }
 
-    pub fn failing_copies(&self, now: Nanos) -> impl Iterator<Item = (ChunkId, Streak)> {
-        self.copies.iter().map(|(chunk, copy)| (*chunk, copy.streak)).filter(move |(_, s)| s.keeps_failing(now))
+    pub fn failing_resyncs(&self, now: Nanos) -> impl Iterator<Item = (ChunkId, Streak)> {
+        self.resyncs.iter().map(|(chunk, resync)| (*chunk, resync.streak)).filter(move |(_, s)| s.keeps_failing(now))
     }
 }
 
@@ -104,17 +104,16 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_reported_until_it_succeeds_or_is_abandoned() {
+    fn a_resync_is_reported_until_it_succeeds_or_is_abandoned() {
         let at = Nanos::from_secs;
-        let members =
-            |n: u32| (0..n).map(|i| Member { cs: CsId(1025 + i), copy: ReplicaId(i + 1) }).collect::<Vec<_>>();
+        let members = |n: u32| (0..n).map(|i| Member::new(CsId(1025 + i), ReplicaId(i + 1))).collect::<Vec<_>>();
         for (second, now_has, active, reported) in
             [(40, 2, true, 1), (40, 2, false, 1), (60, 2, false, 0), (31, 3, false, 0)]
         {
             let mut f = Failures::default();
-            (0..4).for_each(|n| f.copy_started(at(10 * n), CHUNK, members(2)));
-            f.retain_copies(at(second), |_| Some((members(now_has), active)));
-            assert_eq!(f.failing_copies(at(second)).count(), reported, "at {second} s with {now_has} members");
+            (0..4).for_each(|n| f.resync_started(at(10 * n), CHUNK, members(2)));
+            f.retain_resyncs(at(second), |_| Some((members(now_has), active)));
+            assert_eq!(f.failing_resyncs(at(second)).count(), reported, "at {second} s with {now_has} members");
         }
     }
 }

@@ -113,8 +113,8 @@ impl Observations {
     }
 
     /// Records that a new replica of a chunk with these members is about to be copied.
-    pub fn record_copy(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>) {
-        self.failures.copy_started(now, chunk, members);
+    pub fn record_resync(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>) {
+        self.failures.resync_started(now, chunk, members);
     }
 
     /// Drops the failures of tasks that have ended. `takeovers` are the chunks whose takeover has started and not
@@ -122,15 +122,15 @@ impl Observations {
     pub fn prune_failures(&mut self, cx: &Context, takeovers: impl Iterator<Item = ChunkId>) {
         self.failures.retain_takeovers(cx.now, takeovers);
         let inspect = |chunk| cx.state.chunk(chunk).map(|record| (record.view.members, record.view.joiner.is_some()));
-        self.failures.retain_copies(cx.now, inspect);
+        self.failures.retain_resyncs(cx.now, inspect);
     }
 
     pub fn failing_takeovers(&self, now: Nanos) -> impl Iterator<Item = (ChunkId, Streak)> {
         self.failures.failing_takeovers(now)
     }
 
-    pub fn failing_copies(&self, now: Nanos) -> impl Iterator<Item = (ChunkId, Streak)> {
-        self.failures.failing_copies(now)
+    pub fn failing_resyncs(&self, now: Nanos) -> impl Iterator<Item = (ChunkId, Streak)> {
+        self.failures.failing_resyncs(now)
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn hide_secrets(cx: &Context, sessions: &Sessions, query: &OpRequest,
     if let (MetaOp::Getxattr { name, .. }, Ok(MetaOutcome::Body(stored))) = (&query.op, &*result)
         && name == TARGET_XATTR.as_bytes()
     {
-        // The agent of an earlier release would take the target for damaged, and stop its gateway.
+        // The agent of an earlier release would take the target for corrupt, and stop its gateway.
         let is_gateway = sessions.description(query.session).split(' ').nth(1) == Some(ISCSI_GATEWAY_PURPOSE)
             || !cx.client_supports(query.client, Features::CLIENT_ONLY_ERROR);
         *result = match serde_json::from_slice(stored) {

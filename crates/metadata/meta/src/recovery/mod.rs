@@ -109,7 +109,7 @@ impl RecoveryHandler<'_> {
         }
         for (chunk, ver, to) in plan.joins {
             if let Some(record) = cx.state.chunk(chunk) {
-                self.observations.record_copy(cx.now, chunk, record.view.members);
+                self.observations.record_resync(cx.now, chunk, record.view.members);
                 // The server's inventory described an earlier replica, which this join replaces.
                 if cx.rules.suspicions_end {
                     self.servers.clear_unusable(to, chunk);

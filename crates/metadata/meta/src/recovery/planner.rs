@@ -12,7 +12,7 @@ use crate::log::RaftLog;
 use crate::servers::ChunkServers;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::ChunkRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, Member, Nanos, ViewVer};
@@ -135,7 +135,7 @@ impl Planner<'_> {
                 // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole
                 // chunk.
                 if members.len() > 1 && returning.iter().any(|cs| self.cx.state.has_resync_base(*cs, chunk)) {
-                    mark!("recovery.awaited");
+                    coverage_point!("recovery.awaited");
                     return None;
                 }
                 self.servers.place_joiner(self.cx, chunk, &members, self.log.seed(chunk))
@@ -269,7 +269,7 @@ impl Planner<'_> {
         if go.is_empty() {
             return None;
         }
-        mark!("recovery.elsewhere");
+        coverage_point!("recovery.elsewhere");
         let (rule, seed) = (self.cx.rule_of(chunk), self.log.seed(chunk));
         self.servers.placing(self.cx).choose_excluding(&go, 1, rule, &stay, seed).first().copied()
     }
@@ -279,11 +279,11 @@ impl Planner<'_> {
         let members = self.servers.stable_servers(self.cx, record).filter(|_| !record.is_degraded())?;
         let (rule, placing) = (self.cx.rule_of(chunk), self.servers.placing(self.cx));
         if let Some((_, to)) = placing.relocate(rule, &members, self.log.seed(chunk)) {
-            mark!("recovery.apart");
+            coverage_point!("recovery.apart");
             return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));
         }
         let to = placing.rebalance(rule, &members, self.log.seed(chunk)).filter(|_| self.may_balance())?;
-        mark!("recovery.rebalance");
+        coverage_point!("recovery.rebalance");
         Some(to)
     }
 

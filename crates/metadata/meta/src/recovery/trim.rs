@@ -7,7 +7,7 @@ use super::RecoveryHandler;
 use super::planner::Planner;
 use crate::limits::VERIFY_RETRY_INTERVAL;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{ChunkRecord, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, Member, Nanos, NodeId, ReplicaId, ViewVer};
@@ -63,7 +63,7 @@ impl Planner<'_> {
         let written = self.leases.writer(record.ino).is_some();
         let alike = written || self.leases.is_last_known(record.ino, chunk);
         if !alike || others.iter().any(|m| self.servers.is_unusable(m.cs, chunk)) {
-            mark!("recovery.who-is-clean");
+            coverage_point!("recovery.who-is-clean");
             return Some(Surplus::NeedsTakeover);
         }
         Some(Surplus::Drop(record.view.ver, victim))
@@ -107,7 +107,7 @@ impl RecoveryHandler<'_> {
             let others: Vec<Member> =
                 record.view.members.iter().copied().filter(|m| *m != victim && runs(m.cs)).collect();
             for m in &others {
-                requests.entry(m.cs).or_default().push((chunk, m.copy));
+                requests.entry(m.cs).or_default().push((chunk, m.replica()));
             }
             let pending = others.iter().map(|m| m.cs).collect();
             self.recovery.trims.insert(chunk, Trim { ver, victim, requested_at: now, number, pending });
@@ -137,7 +137,7 @@ impl RecoveryHandler<'_> {
         for (chunk, replica) in replicas {
             let on = self.cx.state.chunk(*chunk).and_then(|r| r.view.on(cs));
             let Some(trim) = self.recovery.trims.get_mut(chunk).filter(|trim| trim.number == number) else { continue };
-            if on.is_some_and(|m| m.copy == *replica) {
+            if on.is_some_and(|m| m.replica() == *replica) {
                 trim.pending.remove(&cs);
             }
             if !trim.pending.is_empty() {
@@ -146,7 +146,7 @@ impl RecoveryHandler<'_> {
             let Some(Trim { ver, victim, .. }) = self.recovery.trims.remove(chunk) else { continue };
             let still = |s: Surplus| matches!(s, Surplus::Drop(v, m) if (v, m) == (ver, victim));
             if self.planner().plan_trim(*chunk).is_some_and(still) {
-                mark!("recovery.one-too-many");
+                coverage_point!("recovery.one-too-many");
                 self.views.propose_change(self.cx, self.log, *chunk, ver, ViewChange::Drop(victim));
                 self.servers.invalidate_placement();
             }

@@ -42,9 +42,9 @@ impl Reporter<'_> {
 
     pub(super) fn failing(&self, observations: &Observations) -> Vec<Failing> {
         let takeovers = observations.failing_takeovers(self.cx.now).map(|case| (Task::Takeover, case));
-        let copies = observations.failing_copies(self.cx.now).map(|case| (Task::Job(self.job_of(case.0)), case));
+        let resyncs = observations.failing_resyncs(self.cx.now).map(|case| (Task::Job(self.job_of(case.0)), case));
         let mut cases: BTreeMap<Task, Vec<(ChunkId, Streak)>> = BTreeMap::new();
-        takeovers.chain(copies).for_each(|(task, case)| cases.entry(task).or_default().push(case));
+        takeovers.chain(resyncs).for_each(|(task, case)| cases.entry(task).or_default().push(case));
         let mut details: BTreeMap<Task, String> =
             cases.iter().filter_map(|(task, cases)| Some((*task, self.describe(*task, cases)?))).collect();
         // Jobs wait for servers that are down, and those servers have their own warnings.

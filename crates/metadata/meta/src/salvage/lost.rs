@@ -3,7 +3,7 @@
 use super::SalvageHandler;
 use crate::limits::LEAVING_SCAN_BATCH;
 use crate::log::OnApply;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{AdminState, Command, messages};
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Member, Nanos};
@@ -81,7 +81,7 @@ impl SalvageHandler<'_> {
     /// Drops what the leader knew about chunks whose mark or view has changed, and makes their files' holders learn of it.
     pub fn on_chunks_changed(&mut self, chunks: &[ChunkId]) {
         for chunk in chunks {
-            mark!("salvage.chunk-changed");
+            coverage_point!("salvage.chunk-changed");
             self.salvage.lost.has_news |= self.cx.state.lost_chunks().contains(chunk);
             self.takeovers.cancel(self.views, *chunk);
             if let Some(ino) = self.cx.state.chunk(*chunk).map(|r| r.ino) {

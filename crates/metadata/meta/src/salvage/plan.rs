@@ -60,8 +60,8 @@ pub(super) fn usable_view(record: &ChunkRecord, found: &[Found]) -> Option<Rebui
 
 /// Returns true if all chosen replicas had already been dropped in the restored metadata.
 fn is_outdated(record: &ChunkRecord, view: &RebuiltView) -> bool {
-    let newest_member = record.view.members.iter().map(|m| m.copy).max();
-    view.members.iter().all(|m| !record.view.has(*m) && Some(m.copy) < newest_member)
+    let newest_member = record.view.members.iter().map(|m| m.replica()).max();
+    view.members.iter().all(|m| !record.view.has(*m) && Some(m.replica()) < newest_member)
 }
 
 /// Returns true if the replica's newest record was written after the restored metadata was saved.

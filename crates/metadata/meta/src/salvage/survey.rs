@@ -96,9 +96,9 @@ pub(super) fn choose_view(found: &[Found]) -> Option<RebuiltView> {
     for (cs, r) in ranked {
         let is_current =
             r.corrupt == best.corrupt && (r.ver >= best.ver || (r.written, r.last) == (best.written, best.last));
-        let fits = view.members.len() < NORM_MAX.into() && view.members.iter().all(|m| m.copy != r.replica);
+        let fits = view.members.len() < NORM_MAX.into() && view.members.iter().all(|m| m.replica() != r.replica);
         let list = if is_current && fits { &mut view.members } else { &mut view.obsolete };
-        list.push(Member { cs: *cs, copy: r.replica });
+        list.push(Member::new(*cs, r.replica));
     }
     Some(view)
 }

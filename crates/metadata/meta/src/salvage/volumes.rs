@@ -64,7 +64,8 @@ impl Comparison<'_> {
         let (found, min) = (self.survey.replicas_of(chunk), usize::from(record.min));
         let has_deleted = |cs| self.survey.has_listed(cs) && found.iter().all(|(holder, _)| *holder != cs);
         let deleted = record.view.members.iter().filter(|member| has_deleted(member.cs)).count();
-        let has_moved = found.iter().any(|(cs, r)| record.view.on(*cs).is_none_or(|member| member.copy != r.replica));
+        let has_moved =
+            found.iter().any(|(cs, r)| record.view.on(*cs).is_none_or(|member| member.replica() != r.replica));
         !found.is_empty() && deleted >= min && !has_moved
     }
 }

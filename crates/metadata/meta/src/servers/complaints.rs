@@ -10,7 +10,7 @@ use crate::limits::{
     PROBE_TIMEOUT,
 };
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use std::collections::BTreeMap;
 use types::{CsId, Nanos, NodeId, SessionId, View};
 use wire::{MdsToCs, Msg};
@@ -108,7 +108,7 @@ impl Suspicion {
             self.spent = (0, cx.now);
         }
         if self.spent.0 >= DROP_BUDGET.max(cx.state.replicas_on(cs) / 100) && cx.rules.drops_have_a_budget {
-            mark!("views.budget-spent");
+            coverage_point!("views.budget-spent");
             return false;
         }
         self.spent.0 += 1;
@@ -136,7 +136,7 @@ impl ChunkServers {
         // If other members are unresponsive too, the leader itself may be partitioned, or this may be the last good
         // replica.
         if silent == [cs] && waited >= PROBE_TIMEOUT && view.members.len() > 1 && rules.suspects_are_probed {
-            mark!("views.probe-failed");
+            coverage_point!("views.probe-failed");
             return Verdict::Confirmed;
         }
         let opinions = rules.complaints_need_second_opinions.then(|| self.ask_peers(cx, view, cs, fx)).flatten();
@@ -151,7 +151,7 @@ impl ChunkServers {
             return Verdict::Confirmed;
         }
         if let Some(began) = suspicion.stalling_since(now) {
-            mark!("views.disk-waited-for");
+            coverage_point!("views.disk-waited-for");
             let limit = if rules.short_stalls_are_tolerated { DISK_STALL_TIMEOUT } else { Nanos::ZERO };
             let is_overdue = suspicion.stalled.max(now.since(began.max(by.since))) >= limit;
             return if is_lasting && is_overdue { Verdict::Confirmed } else { Verdict::Wait };

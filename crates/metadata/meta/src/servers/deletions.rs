@@ -28,7 +28,7 @@ pub(super) struct Deletions {
 
 impl ChunkServers {
     pub fn record_deletion(&mut self, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
-        self.term.deletions.confirmed.push(Command::Deleted { cs, chunk, copy: replica });
+        self.term.deletions.confirmed.push(Command::Deleted { cs, chunk, replica });
     }
 
     pub fn sweep_deletions(&mut self, cx: &Context, log: &mut RaftLog, hold: &Hold, fx: &mut Effects) {

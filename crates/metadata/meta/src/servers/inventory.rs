@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::hold::Hold;
 use crate::log::RaftLog;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use types::{ChunkId, CsId, Member, ReplicaId};
 
 impl ChunkServers {
@@ -75,7 +75,7 @@ impl ChunkServers {
             }
             budget.charge(2);
             if !cx.state.may_have_allocated(*chunk, *replica) {
-                mark!("delete.unknown-here");
+                coverage_point!("delete.unknown-here");
                 hold.check_replica(cx, log, cs, *chunk, *replica);
                 continue;
             }
@@ -85,11 +85,11 @@ impl ChunkServers {
             }
             let wanted = cx.state.chunk(*chunk).is_some_and(|record| {
                 let view = &record.view;
-                let counted = view.members.iter().chain(&view.joiner).any(|m| m.cs == cs && m.copy == *replica);
+                let counted = view.members.iter().chain(&view.joiner).any(|m| m.cs == cs && m.replica() == *replica);
                 // An uncommitted replacement that overwrote a member may hold the only remaining data. A former member
                 // is a useful resync base while the chunk is degraded.
-                let is_useful =
-                    view.on(cs).is_some_and(|m| *replica > m.copy) || record.is_degraded() && view.on(cs).is_none();
+                let is_useful = view.on(cs).is_some_and(|m| *replica > m.replica())
+                    || record.is_degraded() && view.on(cs).is_none();
                 counted || is_useful || record.is_from_earlier_era(*replica)
             });
             if !wanted && !is_busy(*chunk) {
@@ -102,7 +102,7 @@ impl ChunkServers {
     /// Removes a chunk's mark as lost if a server has returned with a clean member.
     fn check_returned(&self, cx: &Context, log: &mut RaftLog, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
         let is_clean = !self.is_unusable(cs, chunk);
-        if is_clean && cx.state.chunk(chunk).is_some_and(|r| r.view.has(Member { cs, copy: replica })) {
+        if is_clean && cx.state.chunk(chunk).is_some_and(|r| r.view.has(Member::new(cs, replica))) {
             log.propose_lost_mark(cx, chunk, false);
         }
     }

@@ -3,7 +3,7 @@
 use super::{ChunkServers, Server};
 use crate::context::Context;
 use crate::log::{OnApply, RaftLog};
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{AdminState, ChunkRecord, Command, ROOT};
 use std::collections::BTreeSet;
 use types::{CsId, Nanos};
@@ -109,7 +109,7 @@ impl ChunkServers {
         let time = cx.wall_time();
         for cs in done {
             if log.propose(cx, &Command::DropCs { cs, time }, OnApply::Nothing) {
-                mark!("recovery.dropped");
+                coverage_point!("recovery.dropped");
                 self.term.dropping.insert(cs);
             }
         }

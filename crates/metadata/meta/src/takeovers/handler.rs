@@ -13,7 +13,7 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{AdminState, ChunkRecord, Command, EndSource, Outcome, ViewChange, ViewResult, messages};
 use placement::Rule;
 use replica::late_records::SessionFences;
@@ -71,8 +71,8 @@ impl TakeoverHandler<'_> {
             // The takeover finished without this server. A server may have no trace of a lost replica and so cannot list it
             // in its inventory.
             let member = self.cx.state.chunk(chunk).and_then(|c| c.view.on(cs));
-            if report.unclean && member.is_some_and(|x| x.copy == report.replica) {
-                mark!("takeover.answered-too-late");
+            if report.unclean && member.is_some_and(|x| x.replica() == report.replica) {
+                coverage_point!("takeover.answered-too-late");
                 self.servers.mark_unusable(cs, chunk);
                 if !self.takeovers.contains(chunk) {
                     self.leases.mark_suspect(self.cx, chunk);
@@ -156,7 +156,7 @@ impl TakeoverHandler<'_> {
         let Some(running) = self.takeovers.running.get_mut(&chunk) else { return };
         let ino = running.ino;
         let Some(record) = cx.state.chunk(chunk) else {
-            mark!("views.cut-while-taken-over");
+            coverage_point!("views.cut-while-taken-over");
             // The chunk was removed or truncated in the meantime.
             self.takeovers.running.remove(&chunk);
             self.takeovers.seals.remove(&chunk);
@@ -234,7 +234,7 @@ impl TakeoverHandler<'_> {
 
     /// Logs, once per file, that a takeover keeps records which the session may have sent after its fence.
     fn report_late_records(&mut self, session: SessionId, ino: InodeId) {
-        mark!("takeover.keeps-late-records");
+        coverage_point!("takeover.keeps-late-records");
         if !self.takeovers.reported.insert((session, ino)) {
             return;
         }

@@ -12,7 +12,7 @@ use crate::joins::Joins;
 use crate::leases::Leases;
 use crate::limits::{DELAYED_TAKEOVERS_MAX, TAKEOVERS_MAX, TICK};
 use crate::views::Views;
-use marks::mark;
+use marks::coverage_point;
 use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,7 +185,7 @@ impl Takeovers {
         let rules = cx.rules;
         let Some(record) = cx.state.chunk(chunk) else { return views.forget_unwanted(chunk) };
         if views.is_changing(chunk) {
-            mark!("takeover.waits-for-a-change");
+            coverage_point!("takeover.waits-for-a-change");
             // The takeover must start from the view that results from the pending change.
             self.delayed.insert(chunk, DelayedTakeover { ino: record.ino, at: now + TICK, restarts, retry });
             return;

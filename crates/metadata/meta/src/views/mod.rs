@@ -9,7 +9,7 @@ use crate::chunk_set::ChunkSet;
 use crate::context::Context;
 use crate::limits::COMPLAINT_TTL;
 use crate::log::{OnApply, RaftLog};
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{Command, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, InodeId, Member, Nanos, ViewVer};
@@ -86,7 +86,7 @@ impl Views {
         let before = self.complaints.len();
         self.complaints.retain(|_, complaint| now.since(complaint.newest) <= COMPLAINT_TTL);
         if self.complaints.len() < before {
-            mark!("views.old-complaint");
+            coverage_point!("views.old-complaint");
         }
     }
 

@@ -10,7 +10,7 @@ use crate::observations::Observations;
 use crate::servers::{ChunkServers, Reporter, Verdict};
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::mark;
+use marks::coverage_point;
 use meta_state::{ViewChange, messages};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, NodeId, SessionId, ViewVer};
 use wire::hello::Features;
@@ -91,7 +91,7 @@ impl ViewHandler<'_> {
 
     /// Tells a holder which servers can relay its requests to `target`.
     fn send_detour(&mut self, to: SessionId, target: CsId, via: Vec<CsId>, fx: &mut Effects) {
-        mark!("views.complaint-refuted");
+        coverage_point!("views.complaint-refuted");
         if let Some(client) = self.sessions.get(to).filter(|_| self.cx.rules.broken_paths_are_avoided) {
             fx.send.push((NodeId::Client(client.incarnation), ReachMsg::Detour { target, via }.into()));
         }
@@ -145,7 +145,7 @@ impl ViewHandler<'_> {
             // If all members are unresponsive, this one may hold the last good replica. Wait until the state of the
             // others is known before dropping it or revoking the lease. The holder keeps its in-flight writes
             // meanwhile.
-            mark!("views.all-silent");
+            coverage_point!("views.all-silent");
             return;
         }
         self.views.complaints.remove(&(chunk, member));
@@ -158,7 +158,7 @@ impl ViewHandler<'_> {
         } else {
             // The member cannot simply be dropped. Revoke the lease, so that a takeover repairs the chunk by merging or
             // replacing.
-            mark!("views.at-its-smallest");
+            coverage_point!("views.at-its-smallest");
             self.views.unwanted.insert((chunk, member));
             self.leases.mark_unsettled(ino, chunk);
             self.leases.revoke_all(self.cx, self.sessions, ino, fx);
@@ -175,7 +175,7 @@ impl ViewHandler<'_> {
         let slow = self.servers.get(member.cs).is_some_and(|s| s.is_slow(now));
         let enough = record.view.members.len() > usize::from(record.min) && !others().all(dead);
         if slow && enough && !others().any(|other| self.servers.is_unverified(chunk, other)) {
-            mark!("views.spared");
+            coverage_point!("views.spared");
             self.drop_member(by, chunk, record.view.ver, member, DropReason::Late);
         }
     }

@@ -156,9 +156,9 @@ fn a_clean_log_with_a_missing_tail_is_corrupt() {
     let (_, rec) = try_open(&disk.fork()).unwrap();
     assert!(rec.clean && rec.entries.len() == 8);
     let (name, at) = last_block(&disk);
-    for damage_it in [true, false] {
+    for corrupt_it in [true, false] {
         let image = disk.fork();
-        if damage_it {
+        if corrupt_it {
             image.flip_bits(&name, at + 100, 1);
         } else {
             let mut d = image.clone();

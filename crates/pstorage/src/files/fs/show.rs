@@ -71,7 +71,7 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
             .iter()
             .map(|(i, c, v)| {
                 let replicas: Vec<_> =
-                    v.members.iter().map(|m| json!({"cs": m.cs.0, "replica_id": m.copy.0, "address": addr(m.cs)})).collect();
+                    v.members.iter().map(|m| json!({"cs": m.cs.0, "replica_id": m.replica().0, "address": addr(m.cs)})).collect();
                 json!({"index": i, "chunk": c.0, "version": v.ver.0, "replicas": replicas, "joining": v.joiner.map(|j| j.cs.0)})
             })
             .collect();

@@ -114,7 +114,7 @@ impl Worker {
                 Ok(Task::Incident(Incident::Failing(why))) => {
                     self.log(SnapshotEvent::Problem(format!("writes fail: {why}")))
                 }
-                Ok(Task::Incident(Incident::Damaged(why))) => {
+                Ok(Task::Incident(Incident::Corrupt(why))) => {
                     self.log(SnapshotEvent::Problem(format!("the store is damaged: {why}")))
                 }
                 Err(RecvTimeoutError::Timeout) => Ok(()),

@@ -12,8 +12,8 @@ pub(super) fn run(fixture: &mut Fixture, _: &Arguments) -> Result<String> {
     for count in [2, HOSTS] {
         let dir = fixture.hosts.dir().with_file_name(format!("manual-{count}"));
         let mut hosts = Hosts::new(&dir, count, &HostOptions::default())?;
-        let copies = format!("{count}:{}", count - 1);
-        let cluster = Cluster::create(&mut hosts, &fixture.product, "testcl", &copies)?;
+        let replicas = format!("{count}:{}", count - 1);
+        let cluster = Cluster::create(&mut hosts, &fixture.product, "testcl", &replicas)?;
         (1..=count).try_for_each(|n| cluster.mount(&mut hosts, n, "").map(drop))?;
         let mut shells = (1..=count).map(|n| hosts.host(n).shell()).collect::<Result<Vec<Shell>>>()?;
         let test = cluster.point().join("test").display().to_string();

@@ -47,14 +47,14 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     check_no_stale_reads(hosts, &file)?;
     cluster.unmount(hosts, READER)?;
     let log = std::fs::read_to_string(hosts.host(READER).logs().join("mount.log"))?;
-    let damaged =
+    let corrupt =
         log.split_once(" found corrupt").and_then(|(before, _)| before.rsplit(' ').next()?.parse::<u64>().ok());
-    let damaged = damaged
+    let corrupt = corrupt
         .filter(|n| *n >= CORRUPTIONS / 2)
         .with_context(|| format!("too few reads hit the corruption: {log}"))?;
     let line = format!(
         "64K random reads of {mib} MiB over {} Mbit/s: {without:.0} MiB/s, with the cache {first:.0} in the \
-         first pass and {second:.0} in the second ({:.1} x); {damaged} reads detected corruption and none \
+         first pass and {second:.0} in the second ({:.1} x); {corrupt} reads detected corruption and none \
          returned wrong data; no stale reads after {} writes by another host",
         LINK.bytes_per_s * 8 / 1_000_000,
         second / without,

@@ -8,7 +8,7 @@ use crate::rng::Rng;
 use crate::world::MS;
 use std::collections::{BTreeMap, VecDeque};
 use wire::coordination::local::{FromAgent, ToAgent};
-use wire::coordination::{Notice, Op, PerLane, Refusal, Reply};
+use wire::coordination::{Notice, Op, PerChannel, Refusal, Reply};
 
 /// The checkers that all programs report to.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Checkers {
 #[derive(Default)]
 pub struct Connection {
     last_number: u64,
-    unanswered: PerLane<VecDeque<(u64, Op)>>,
+    unanswered: PerChannel<VecDeque<(u64, Op)>>,
     pub calls: Vec<Call>,
 }
 
@@ -68,7 +68,7 @@ impl Context<'_> {
     pub fn request(&mut self, op: Op) -> u64 {
         self.connection.last_number += 1;
         let number = self.connection.last_number;
-        self.connection.unanswered[op.lane()].push_back((number, op.clone()));
+        self.connection.unanswered[op.channel()].push_back((number, op.clone()));
         self.connection.calls.push(Call::Send(ToAgent::Request { number, op }));
         number
     }
@@ -157,8 +157,8 @@ impl Program {
                     cx.connection.calls.push(Call::Send(ToAgent::WatchLease));
                 }
                 FromAgent::Notice(Notice::Reply { number, result }) => {
-                    let mut lanes = cx.connection.unanswered.0.iter_mut();
-                    let next = lanes.find_map(|lane| lane.pop_front_if(|(next, _)| *next == number));
+                    let mut channels = cx.connection.unanswered.0.iter_mut();
+                    let next = channels.find_map(|channel| channel.pop_front_if(|(next, _)| *next == number));
                     let (_, op) = next.ok_or(format!("the reply to request {number} is repeated or out of order"))?;
                     self.behavior.on_reply(&mut cx, number, op, result)?;
                 }

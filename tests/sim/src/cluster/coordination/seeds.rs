@@ -37,7 +37,7 @@ pub(super) fn run_system(
         stats.counts.extend(hosts.checkers.counts.iter().map(|(what, count)| (what.to_string(), *count)));
         (stats.net, stats.time, hash) = (hosts.world.network.stats, hosts.world.now(), hosts.world.trace.value());
         stats.coverage = hosts.world.coverage;
-        stats.coverage.collect_marks();
+        stats.coverage.collect_points();
         result
     });
     let detail = format!("seed {seed}; replay with: sim run --system {system} --seed {seed} --trace");

@@ -56,7 +56,7 @@ fn expect_no_drop(c: &mut Fixture) -> Result<(), String> {
     c.driver.run_for(3 * S);
     c.first_chunk()?;
     let mut views = c.driver.system.survey.chunks().iter().map(|chunk| &chunk.members);
-    let changed = views.find(|members| members.len() != 3 || members.iter().any(|m| m.copy.0 > 3));
+    let changed = views.find(|members| members.len() != 3 || members.iter().any(|m| m.replica().0 > 3));
     ensure(changed.is_none(), format!("a healthy replica was dropped, which left {changed:?}"))
 }
 /// Counts the replicas of file 0 on `server`.

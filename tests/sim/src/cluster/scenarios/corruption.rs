@@ -139,14 +139,15 @@ fn outvoted_and_rebuilt(mutant: Option<&str>) -> Result<(), String> {
     let (value, [odd, ..]) = c.merged_write()?;
     let chunk = c.first_chunk()?.id;
     let server = c.driver.world.node::<ChunkActor>(odd);
-    let before = server.and_then(|s| s.0.replica(chunk)).map(|x| x.copy).ok_or("the replica to corrupt is missing")?;
+    let before =
+        server.and_then(|s| s.0.replica(chunk)).map(|x| x.replica).ok_or("the replica to corrupt is missing")?;
     c.driver.world.stop(odd);
     c.driver.run_until("a clean shutdown", 10 * S, |s| !s.world.is_up(odd))?;
     forge(&c.driver.world.slot(odd).disk.memory, chunk)?;
     c.start(&[odd]);
     c.driver.run_until("the divergent replica to be dropped", 90 * S, |s| {
         let server = s.world.node::<ChunkActor>(odd);
-        server.is_some_and(|s| s.0.is_ready() && s.0.replica(chunk).is_none_or(|x| x.copy != before))
+        server.is_some_and(|s| s.0.is_ready() && s.0.replica(chunk).is_none_or(|x| x.replica != before))
     })?;
     c.until_three_members("the chunk to be re-replicated", 90 * S)?;
     let seen = c.driver.read(c.clients[1], 0, 0)?;

@@ -25,7 +25,7 @@ pub struct Record {
 
 /// The history of one client process, which runs one operation at a time.
 #[derive(Default, Debug)]
-pub struct Lane {
+pub struct ProcessHistory {
     pub records: Vec<Record>,
     /// When it learned of each loss. `u64::MAX` stands for its death.
     pub losses: Vec<u64>,
@@ -48,59 +48,63 @@ struct State {
 }
 
 /// Returns the number of changes that were rolled back in the order that was found.
-pub fn check(lanes: &[Lane]) -> Result<u64, String> {
-    let first = State { model: Model::new(), positions: vec![Position::default(); lanes.len()], rolled_back: 0 };
+pub fn check(processes: &[ProcessHistory]) -> Result<u64, String> {
+    let first = State { model: Model::new(), positions: vec![Position::default(); processes.len()], rolled_back: 0 };
     let (mut stack, mut seen, mut furthest) = (vec![first], BTreeSet::new(), (0, 0));
     while let Some(state) = stack.pop().filter(|_| seen.len() < STEPS_MAX) {
-        let heads = || lanes.iter().zip(&state.positions).map(|(lane, at)| lane.records.get(at.records));
-        let Some((end, lane)) = heads().enumerate().filter_map(|(lane, head)| Some((head?.end, lane))).min() else {
+        let heads = || processes.iter().zip(&state.positions).map(|(process, at)| process.records.get(at.records));
+        let Some((end, process)) = heads().enumerate().filter_map(|(process, head)| Some((head?.end, process))).min()
+        else {
             return Ok(state.rolled_back);
         };
         let summary: Vec<_> =
             state.positions.iter().map(|p| (p.records, p.losses, p.volatile.len(), p.owes_error)).collect();
         if seen.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one((&state.model, summary))) {
-            furthest = furthest.max((end, lane));
-            push_successors(lanes, &state, end, &mut stack);
+            furthest = furthest.max((end, process));
+            push_successors(processes, &state, end, &mut stack);
         }
     }
-    let (end, lane) = furthest;
-    let record = lanes[lane].records.iter().find(|record| record.end == end);
+    let (end, process) = furthest;
+    let record = processes[process].records.iter().find(|record| record.end == end);
     let cause = if seen.len() < STEPS_MAX { "no order explains" } else { "the search gave up at" };
-    Err(format!("{cause} this operation of process {lane}: {record:?}"))
+    Err(format!("{cause} this operation of process {process}: {record:?}"))
 }
 
 /// Pushes the possible next states, the most likely last. `first_end` is the earliest end of a remaining operation.
-fn push_successors(lanes: &[Lane], state: &State, first_end: u64, stack: &mut Vec<State>) {
-    let next_loss = |lane: usize| lanes[lane].losses.get(state.positions[lane].losses).copied();
-    let limit = (0..lanes.len()).filter_map(next_loss).fold(first_end, u64::min);
-    let head = |lane: usize| lanes[lane].records.get(state.positions[lane].records).map(|record| (lane, record));
-    let mut ready: Vec<(usize, &Record)> = (0..lanes.len()).filter_map(head).filter(|(_, r)| r.begin < limit).collect();
+fn push_successors(processes: &[ProcessHistory], state: &State, first_end: u64, stack: &mut Vec<State>) {
+    let next_loss = |process: usize| processes[process].losses.get(state.positions[process].losses).copied();
+    let limit = (0..processes.len()).filter_map(next_loss).fold(first_end, u64::min);
+    let head = |process: usize| {
+        processes[process].records.get(state.positions[process].records).map(|record| (process, record))
+    };
+    let mut ready: Vec<(usize, &Record)> =
+        (0..processes.len()).filter_map(head).filter(|(_, r)| r.begin < limit).collect();
     ready.sort_by_key(|(_, record)| std::cmp::Reverse(record.end));
-    for (lane, learned) in (0..lanes.len()).filter_map(|lane| Some((lane, next_loss(lane)?))) {
+    for (process, learned) in (0..processes.len()).filter_map(|process| Some((process, next_loss(process)?))) {
         // A rollback can be put off until another client would notice it.
-        let volatile = &state.positions[lane].volatile;
+        let volatile = &state.positions[process].volatile;
         let notices = |(other, record): &(usize, &Record)| {
-            *other != lane
+            *other != process
                 && state.model.operands(record.op).iter().any(|tag| volatile.iter().any(|u| u.concerns(*tag)))
         };
         if (learned == limit && learned < u64::MAX) || ready.iter().any(notices) {
-            stack.extend((0..=volatile.len()).map(|kept| roll_back(state, lane, kept)));
+            stack.extend((0..=volatile.len()).map(|kept| roll_back(state, process, kept)));
         }
     }
-    for (lane, record) in ready {
+    for (process, record) in ready {
         if record.answer == Answer::Unknown {
             let mut skipped = state.clone();
-            skipped.positions[lane].records += 1;
-            skipped.positions[lane].owes_error &= record.op != Op::Sync;
+            skipped.positions[process].records += 1;
+            skipped.positions[process].owes_error &= record.op != Op::Sync;
             stack.push(skipped);
         }
-        stack.extend(apply(state, lane, record));
+        stack.extend(apply(state, process, record));
     }
 }
 
-fn roll_back(state: &State, lane: usize, kept: usize) -> State {
+fn roll_back(state: &State, process: usize, kept: usize) -> State {
     let mut next = state.clone();
-    let position = &mut next.positions[lane];
+    let position = &mut next.positions[process];
     let lost = std::mem::take(&mut position.volatile).split_off(kept);
     lost.iter().rev().for_each(|undo| next.model.revert(undo));
     position.losses += 1;
@@ -109,7 +113,7 @@ fn roll_back(state: &State, lane: usize, kept: usize) -> State {
     next
 }
 
-fn apply(state: &State, lane: usize, record: &Record) -> Option<State> {
+fn apply(state: &State, process: usize, record: &Record) -> Option<State> {
     let mut next = state.clone();
     let (answer, undo) = match record.op {
         // Only a session for which the orphan is retained can link it.
@@ -122,15 +126,15 @@ fn apply(state: &State, lane: usize, record: &Record) -> Option<State> {
     match record.answer {
         Answer::Unknown if undo.is_empty() => return None,
         Answer::Unknown => {}
-        _ if answer != record.answer || (is_sync && state.positions[lane].owes_error) => return None,
+        _ if answer != record.answer || (is_sync && state.positions[process].owes_error) => return None,
         _ => {}
     }
     let operands = if record.is_cached { Vec::new() } else { state.model.operands(record.op) };
-    for (_, other) in next.positions.iter_mut().enumerate().filter(|(other, _)| *other != lane) {
+    for (_, other) in next.positions.iter_mut().enumerate().filter(|(other, _)| *other != process) {
         let seen = other.volatile.iter().rposition(|undo| operands.iter().any(|tag| undo.concerns(*tag)));
         other.volatile.drain(..seen.map_or(0, |index| index + 1));
     }
-    let position = &mut next.positions[lane];
+    let position = &mut next.positions[process];
     position.records += 1;
     if is_sync {
         position.volatile.clear();
@@ -151,7 +155,10 @@ mod tests {
         let mut records = vec![record(0, create(1), Answer::Done), record(4, create(2), Answer::Done)];
         records.splice(1..1, syncs.then(|| record(2, Op::Sync, Answer::Done)));
         let listing = record(6, Op::List { tag: 0 }, Answer::Names(listed.into()));
-        check(&[Lane { records, losses: vec![u64::MAX] }, Lane { records: vec![listing], losses: vec![] }])
+        check(&[
+            ProcessHistory { records, losses: vec![u64::MAX] },
+            ProcessHistory { records: vec![listing], losses: vec![] },
+        ])
     }
 
     #[test]

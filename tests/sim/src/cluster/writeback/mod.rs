@@ -69,10 +69,10 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     let result = finish(&mut world, &shared).and_then(|()| check(&shared));
     stats.counts.insert("changes rolled back".into(), *result.as_ref().unwrap_or(&0));
     let history = shared.borrow();
-    stats.acknowledged = history.lanes.iter().map(|lane| lane.records.len() as u64).sum();
+    stats.acknowledged = history.processes.iter().map(|process| process.records.len() as u64).sum();
     stats.counts.extend(history.counts.iter().map(|(what, count)| (what.to_string(), *count)));
     (stats.net, stats.time, stats.coverage) = (world.network.stats, world.now(), world.coverage.clone());
-    stats.coverage.collect_marks();
+    stats.coverage.collect_points();
     let detail = format!("seed {seed}; replay with: sim run --system writeback --seed {seed} --trace");
     Outcome { seed, failure: result.err().map(|reason| Failure { reason, detail }), stats, hash: world.trace.value() }
 }
@@ -80,7 +80,7 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
 /// Checks the history, and returns the number of changes that were rolled back.
 fn check(shared: &Shared) -> Result<u64, String> {
     shared.borrow().check_content()?;
-    checker::check(&shared.borrow().lanes)
+    checker::check(&shared.borrow().processes)
 }
 
 fn inject_faults(world: &mut World, rng: &mut Rng, stats: &mut Stats) {

@@ -1,6 +1,6 @@
 //! A client process with one application, which draws its own operations and caches attributes as a kernel does.
 
-use super::checker::{Lane, Record};
+use super::checker::{ProcessHistory, Record};
 use super::model::{Answer, Name, Op, Tag};
 use crate::actor::{Actor, StartContext};
 use crate::rng::Rng;
@@ -43,7 +43,7 @@ pub struct Known {
 /// What all processes record.
 #[derive(Default)]
 pub struct History {
-    pub lanes: Vec<Lane>,
+    pub processes: Vec<ProcessHistory>,
     pub phase: Phase,
     pub counts: BTreeMap<&'static str, u64>,
     clock: u64,
@@ -92,7 +92,7 @@ pub enum Step {
 pub struct User {
     pub client: Client,
     history: Shared,
-    lane: usize,
+    process: usize,
     rng: Rng,
     is_writeback: bool,
     /// The inodes that it has created or looked up, newest last.
@@ -129,12 +129,12 @@ impl User {
         if is_writeback {
             client.enable_metadata_writeback();
         }
-        let lane = history.borrow().lanes.len();
-        history.borrow_mut().lanes.push(Lane::default());
+        let process = history.borrow().processes.len();
+        history.borrow_mut().processes.push(ProcessHistory::default());
         Box::new(User {
             client,
             history,
-            lane,
+            process,
             curiosity: if is_writeback { rng.below(8) as u32 } else { 70 },
             rng,
             is_writeback,
@@ -294,9 +294,9 @@ impl User {
                     let end = self.history.borrow_mut().tick();
                     record = Record { answer: Answer::Inode { tag, group }, end, is_cached: true, ..record };
                 }
-                fx.log.push(format!("process {} begins {record:?}", self.lane));
+                fx.log.push(format!("process {} begins {record:?}", self.process));
                 let is_cached = record.is_cached;
-                self.history.borrow_mut().lanes[self.lane].records.push(record);
+                self.history.borrow_mut().processes[self.process].records.push(record);
                 if is_cached {
                     return;
                 }
@@ -346,7 +346,7 @@ impl User {
             (_, Err(ClientError::Meta(error))) if error != MetaError::SessionGone => Answer::Refused,
             (_, Err(_)) => Answer::Unknown,
         };
-        if let Some(record) = history.lanes[self.lane].records.last_mut() {
+        if let Some(record) = history.processes[self.process].records.last_mut() {
             (record.answer, record.end) = (answer, end);
         }
     }
@@ -388,9 +388,9 @@ impl User {
         let mut history = self.history.borrow_mut();
         *history.counts.entry("changes acknowledged from memory").or_default() += stats.changes - self.changes;
         self.changes = stats.changes;
-        while (history.lanes[self.lane].losses.len() as u64) < stats.losses {
+        while (history.processes[self.process].losses.len() as u64) < stats.losses {
             let learned = history.tick();
-            history.lanes[self.lane].losses.push(learned);
+            history.processes[self.process].losses.push(learned);
             *history.counts.entry("losses that a client survived").or_default() += 1;
             self.cache.clear();
         }
@@ -415,7 +415,7 @@ impl User {
 impl Drop for User {
     fn drop(&mut self) {
         if self.is_writeback {
-            self.history.borrow_mut().lanes[self.lane].losses.push(u64::MAX);
+            self.history.borrow_mut().processes[self.process].losses.push(u64::MAX);
         }
     }
 }

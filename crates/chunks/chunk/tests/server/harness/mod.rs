@@ -371,11 +371,11 @@ impl World {
     }
 }
 
-/// Builds a holder's request for the member replica `copy` of [`CHUNK`].
-pub fn req(copy: u32, epoch: u64, stable: u64) -> ReplicaRequest {
+/// Builds a holder's request for the member `replica` of [`CHUNK`].
+pub fn req(replica: u32, epoch: u64, stable: u64) -> ReplicaRequest {
     ReplicaRequest {
         chunk: CHUNK,
-        replica: ReplicaId(copy),
+        replica: ReplicaId(replica),
         member: true,
         session: S1,
         epoch: ep(epoch),

@@ -40,7 +40,7 @@ fn build() -> Cluster {
     c.wait(B, Mode::Ex, Flags::BLOCKS_PROGRAM);
     c.apply(CoordinationCommand::SetTimingBound(Timing(4000)));
     c.apply(CoordinationCommand::PurgeOrphans { space: SPACE, resources: vec!["other".into()] });
-    c.apply(CoordinationCommand::Trim { host: A.host, epoch: Epoch(1), lane: Lane::Groups, received: 1 });
+    c.apply(CoordinationCommand::Trim { host: A.host, epoch: Epoch(1), channel: Channel::Groups, received: 1 });
     c.change(B.host, NodeChange::Fail);
     c
 }

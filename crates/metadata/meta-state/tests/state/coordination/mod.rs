@@ -13,7 +13,7 @@ use meta_state::coordination::{CoordinationCommand, NodeChange, deliveries, stre
 use types::Incarnation;
 use wire::coordination::locks::{Flags, Grant, LockId, LockOp, Mode, SpaceId, Value, ValueUpdate};
 use wire::coordination::{
-    Batch, BootId, Epoch, HostId, Lane, NodeIdentity, Notice, Op, Owner, ProgramId, Refusal, Reply, Request, Timing,
+    Batch, BootId, Channel, Epoch, HostId, NodeIdentity, Notice, Op, Owner, ProgramId, Refusal, Reply, Request, Timing,
 };
 
 const fn owner(host: u32, program: u32) -> Owner {
@@ -49,12 +49,13 @@ impl Cluster {
 
     /// Applies a command, and collects what it has delivered.
     fn apply(&mut self, command: CoordinationCommand) {
-        let lanes = || [1, 2].into_iter().flat_map(|host| Lane::ALL.map(|lane| (HostId(host), lane)));
-        let before: Vec<u64> = lanes().map(|(host, lane)| stream(self.world.state.kv(), host, lane).produced).collect();
+        let channels = || [1, 2].into_iter().flat_map(|host| Channel::ALL.map(|channel| (HostId(host), channel)));
+        let before: Vec<u64> =
+            channels().map(|(host, channel)| stream(self.world.state.kv(), host, channel).produced).collect();
         self.commands.push(Command::Coordination { command, time: 1 });
         self.world.apply(self.commands.last().unwrap().clone());
-        for ((host, lane), first) in lanes().zip(before) {
-            let new = deliveries(self.world.state.kv(), host, lane, first).flat_map(|(delivery, _)| delivery.0);
+        for ((host, channel), first) in channels().zip(before) {
+            let new = deliveries(self.world.state.kv(), host, channel, first).flat_map(|(delivery, _)| delivery.0);
             self.notices.extend(new.map(|(program, notice)| (Owner { host, program }, notice)));
         }
     }
@@ -74,10 +75,10 @@ impl Cluster {
 
     fn call(&mut self, Owner { host, program }: Owner, op: Op) -> Result<Reply, Refusal> {
         self.number += 1;
-        let (lane, epoch) = (op.lane(), self.world.state.coordination().nodes.get(host).unwrap().epoch);
-        let position = stream(self.world.state.kv(), host, lane);
+        let (channel, epoch) = (op.channel(), self.world.state.coordination().nodes.get(host).unwrap().epoch);
+        let position = stream(self.world.state.kv(), host, channel);
         let requests = vec![Request { program, pid: 100 + program.0, number: self.number, op }];
-        let batch = Batch { host, epoch, lane, seq: position.applied + 1, received: position.produced, requests };
+        let batch = Batch { host, epoch, channel, seq: position.applied + 1, received: position.produced, requests };
         self.apply(CoordinationCommand::Requests { batch, ports: (7000, 7001), is_memory_full: false });
         let mut replies = self.notices.extract_if(.., |(_, notice)| matches!(notice, Notice::Reply { .. }));
         let Some((_, Notice::Reply { result, .. })) = replies.next() else { panic!("no reply") };
@@ -113,7 +114,7 @@ impl Cluster {
     }
 
     fn exit(&mut self, owner: Owner) {
-        Lane::ALL.into_iter().for_each(|lane| assert_eq!(self.call(owner, Op::Exit(lane)), Ok(Reply::Done)));
+        Channel::ALL.into_iter().for_each(|channel| assert_eq!(self.call(owner, Op::Exit(channel)), Ok(Reply::Done)));
     }
 
     /// Reads the value block of `r`.

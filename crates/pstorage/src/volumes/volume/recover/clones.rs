@@ -14,7 +14,7 @@ use connect::snapshots::registry::{self, Report};
 use connect::snapshots::{manage, restore};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume};
-use csnap::protocol::{Admin, DAMAGED, MAP_CHANGE_MAX, Refusal, Reply, Status, chunks_of};
+use csnap::protocol::{Admin, CORRUPT, MAP_CHANGE_MAX, Refusal, Reply, Status, chunks_of};
 use csnap_store::{CloneState, Snapshot, StoreId};
 use net::SignalFlag;
 use std::ops::Range;
@@ -128,7 +128,7 @@ impl Recovery<'_> {
                 bar.set_position(first * u64::from(status.chunk_size));
                 let chunks = first..all.end.min(first + MAP_CHANGE_MAX);
                 match admin.try_call(Some(link), Admin::ChangeMap { clone, chunks, is_own })? {
-                    Err(Refusal::Failed(why)) if why.starts_with(DAMAGED) => is_complete = false,
+                    Err(Refusal::Failed(why)) if why.starts_with(CORRUPT) => is_complete = false,
                     result => drop(result?),
                 }
             }

@@ -4,12 +4,12 @@
 
 use super::OriginName;
 use super::layer::{Context, Effect};
-use crate::protocol::{self, ErrandId, OriginData, OriginQuery, Refusal};
+use crate::protocol::{self, OriginData, OriginQuery, QueryId, Refusal};
 use block::{Error, Handle, Reply, Tag};
 use csnap_store::StoreId;
 use std::collections::BTreeMap;
 
-/// A writer runs errands for about this many seconds after its last write.
+/// A writer runs relayed queries for about this many seconds after its last write.
 const HEARTBEATS: u32 = 5;
 /// Keeps a delivery below the size of a message.
 const EXTENTS_MAX: usize = 1 << 15;
@@ -21,32 +21,32 @@ enum Origin {
     Open(Handle),
 }
 
-pub(super) struct Errands {
+pub(super) struct RelayedQueries {
     store: StoreId,
     device: [u8; 16],
     origin: Origin,
     heartbeats_left: u32,
-    /// The id of the open offer.
-    offer: Option<u64>,
+    /// The id of the open poll.
+    poll: Option<u64>,
     /// Until the origin is open.
-    waiting: Vec<(ErrandId, OriginQuery)>,
-    running: BTreeMap<Tag, ErrandId>,
+    waiting: Vec<(QueryId, OriginQuery)>,
+    running: BTreeMap<Tag, QueryId>,
 }
 
-impl Errands {
-    pub fn new(store: StoreId, device: [u8; 16]) -> Errands {
+impl RelayedQueries {
+    pub fn new(store: StoreId, device: [u8; 16]) -> RelayedQueries {
         let (waiting, running) = Default::default();
-        Errands { store, device, origin: Origin::Closed, heartbeats_left: 0, offer: None, waiting, running }
+        RelayedQueries { store, device, origin: Origin::Closed, heartbeats_left: 0, poll: None, waiting, running }
     }
 
     pub fn on_write(&mut self, cx: &mut Context) {
         self.heartbeats_left = HEARTBEATS;
-        self.offer.get_or_insert_with(|| cx.call(self.store, protocol::Request::Offer));
+        self.poll.get_or_insert_with(|| cx.call(self.store, protocol::Request::PollQueries));
     }
 
     pub fn on_heartbeat(&mut self, cx: &mut Context) {
         self.heartbeats_left = self.heartbeats_left.saturating_sub(1);
-        if self.heartbeats_left == 0 && self.offer.is_none() {
+        if self.heartbeats_left == 0 && self.poll.is_none() {
             self.stop(cx);
         }
     }
@@ -61,11 +61,10 @@ impl Errands {
     }
 
     pub fn on_answer(&mut self, cx: &mut Context, id: u64, result: Result<protocol::Reply, Refusal>) {
-        let (Some(_), Ok(protocol::Reply::Errands(errands))) = (self.offer.take_if(|offer| *offer == id), result)
-        else {
+        let (Some(_), Ok(protocol::Reply::Errands(queries))) = (self.poll.take_if(|poll| *poll == id), result) else {
             return;
         };
-        self.waiting.extend(errands.into_iter().filter(|(_, query)| query.is_valid()));
+        self.waiting.extend(queries.into_iter().filter(|(_, query)| query.is_valid()));
         match self.origin {
             Origin::Open(handle) => self.start(cx, Some(handle)),
             _ if self.heartbeats_left == 0 => self.start(cx, None),
@@ -75,7 +74,7 @@ impl Errands {
             }
             Origin::Closed | Origin::Opening => {}
         }
-        self.offer = (self.heartbeats_left > 0).then(|| cx.call(self.store, protocol::Request::Offer));
+        self.poll = (self.heartbeats_left > 0).then(|| cx.call(self.store, protocol::Request::PollQueries));
     }
 
     pub fn on_opened(&mut self, cx: &mut Context, handle: Option<Handle>) {
@@ -86,18 +85,18 @@ impl Errands {
         self.start(cx, handle.filter(|_| self.heartbeats_left > 0));
     }
 
-    /// Runs the waiting errands, or without a handle declines them.
+    /// Runs the waiting relayed queries, or without a handle declines them.
     fn start(&mut self, cx: &mut Context, handle: Option<Handle>) {
-        for (errand, query) in std::mem::take(&mut self.waiting) {
+        for (id, query) in std::mem::take(&mut self.waiting) {
             match handle {
-                Some(handle) => _ = self.running.insert(cx.through(handle, query.request()), errand),
-                None => _ = cx.call(self.store, protocol::Request::Deliver(errand, None)),
+                Some(handle) => _ = self.running.insert(cx.through(handle, query.request()), id),
+                None => _ = cx.call(self.store, protocol::Request::Deliver(id, None)),
             }
         }
     }
 
     pub fn on_result(&mut self, cx: &mut Context, tag: Tag, result: Result<Reply, Error>) {
-        let Some(errand) = self.running.remove(&tag) else { return };
+        let Some(id) = self.running.remove(&tag) else { return };
         let data = match result {
             Ok(Reply::Data(data)) => Some(OriginData::Bytes(data)),
             Ok(Reply::Extents(extents)) => {
@@ -105,6 +104,6 @@ impl Errands {
             }
             _ => None,
         };
-        cx.call(self.store, protocol::Request::Deliver(errand, data));
+        cx.call(self.store, protocol::Request::Deliver(id, data));
     }
 }
