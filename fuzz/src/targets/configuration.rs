@@ -1,6 +1,7 @@
 //! The HA configuration: CIB XML, and the planner on whatever the reader accepts.
 
 use super::Target;
+use data_encoding::HEXLOWER;
 use ha_policy::model::{Cluster, PlacementRules, Timestamp};
 use ha_policy::scenario::Simulation;
 
@@ -17,9 +18,7 @@ pub fn all() -> Vec<Target> {
 
 fn document_seeds() -> Vec<Vec<u8>> {
     let pinned = include_str!("../../../crates/ha/ha/tests/managers/documents-v1.tsv").lines();
-    let bytes =
-        |hex: &str| (0..hex.len() / 2).filter_map(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).ok()).collect();
-    pinned.filter_map(|line| line.split('\t').nth(1)).map(bytes).collect()
+    pinned.filter_map(|line| line.split('\t').nth(1)).filter_map(|hex| HEXLOWER.decode(hex.as_bytes()).ok()).collect()
 }
 
 fn run_document(input: &[u8]) -> Result<(), String> {

@@ -3,8 +3,9 @@
 mod mutate;
 
 use fuzz::targets::{self, Target};
-use mutate::{Rng, mutate};
+use mutate::mutate;
 use std::path::{Path, PathBuf};
+use types::rng::Rng;
 
 /// Returns the files in a target's regression corpus, sorted by name.
 fn corpus_files(target: &Target) -> Vec<PathBuf> {
@@ -40,14 +41,14 @@ fn every_target_passes_its_seeds_and_their_mutations() {
         seeds.iter().for_each(|seed| assert_passes(seed));
         // These targets open a whole chunk store for each input.
         let runs = if matches!(target.name, "store" | "leaves" | "superblock") { 200 } else { 3_000 };
-        let mut rng = Rng(5);
+        let mut rng = Rng::new(5);
         for _ in seeds.len()..runs {
             // Favour the end of the list, which holds the regression corpus.
-            let window = if rng.below(2) == 0 { seeds.len() } else { seeds.len().min(16) };
-            let mut input = seeds[seeds.len() - 1 - rng.below(window)].clone();
-            let other = &seeds[rng.below(seeds.len())];
+            let window = if rng.index(2) == 0 { seeds.len() } else { seeds.len().min(16) };
+            let mut input = seeds[seeds.len() - 1 - rng.index(window)].clone();
+            let other = &seeds[rng.index(seeds.len())];
             mutate(&mut rng, &mut input, other);
-            if let Some(fix_up) = target.fix_up.filter(|_| rng.below(4) > 0) {
+            if let Some(fix_up) = target.fix_up.filter(|_| rng.index(4) > 0) {
                 fix_up(&mut input);
             }
             assert_passes(&input);

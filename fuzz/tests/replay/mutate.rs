@@ -1,21 +1,6 @@
 //! Deterministic input mutations for the smoke test, which runs without libFuzzer.
 
-/// A SplitMix64 generator.
-#[derive(Clone, Debug)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn bits(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ z >> 31
-    }
-    /// Returns a number below `n`, or 0 if `n` is 0.
-    pub fn below(&mut self, n: usize) -> usize {
-        if n == 0 { 0 } else { (self.bits() % n as u64) as usize }
-    }
-}
+use types::rng::Rng;
 
 /// Boundary values for lengths and counters.
 const BOUNDARY_VALUES: [u64; 14] =
@@ -25,7 +10,7 @@ const MAX_LEN: usize = 1 << 16;
 
 /// Applies one to four mutations to `input`, some of which splice in bytes from `other`.
 pub fn mutate(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
-    for _ in 0..1 + rng.below(4) {
+    for _ in 0..1 + rng.index(4) {
         mutate_once(rng, input, other);
     }
 }
@@ -33,19 +18,19 @@ pub fn mutate(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
 fn mutate_once(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
     let n = input.len();
     if n == 0 {
-        return input.extend(std::iter::repeat_with(|| rng.bits() as u8).take(1 + (n ^ 15)).collect::<Vec<_>>());
+        return input.extend(std::iter::repeat_with(|| rng.next() as u8).take(1 + (n ^ 15)).collect::<Vec<_>>());
     }
-    let at = rng.below(n);
-    let len = 1 + rng.below((n - at).min(64));
-    match rng.below(10) {
-        0 | 1 => input[at] ^= 1 << rng.below(8),
-        2 => input[at] = rng.bits() as u8,
+    let at = rng.index(n);
+    let len = 1 + rng.index((n - at).min(64));
+    match rng.index(10) {
+        0 | 1 => input[at] ^= 1 << rng.index(8),
+        2 => input[at] = rng.next() as u8,
         3 | 4 => {
-            let size = [1, 2, 4, 8][rng.below(4)].min(n - at);
-            let number = match rng.below(3) {
-                0 => rng.bits(),
-                1 => BOUNDARY_VALUES[rng.below(BOUNDARY_VALUES.len())].wrapping_add(rng.bits() % 3).wrapping_sub(1),
-                _ => rng.bits() % 20,
+            let size = [1, 2, 4, 8][rng.index(4)].min(n - at);
+            let number = match rng.index(3) {
+                0 => rng.next(),
+                1 => BOUNDARY_VALUES[rng.index(BOUNDARY_VALUES.len())].wrapping_add(rng.next() % 3).wrapping_sub(1),
+                _ => rng.next() % 20,
             };
             input[at..at + size].copy_from_slice(&number.to_le_bytes()[..size]);
         }
@@ -53,17 +38,17 @@ fn mutate_once(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
         6 => input.truncate(at),
         7 if n + len <= MAX_LEN => {
             let piece = input[at..at + len].to_vec();
-            let to = rng.below(n);
+            let to = rng.index(n);
             input.splice(to..to, piece);
         }
         8 if !other.is_empty() => {
-            let from = rng.below(other.len());
-            let piece = &other[from..from + 1 + rng.below((other.len() - from).min(256))];
-            let end = if rng.below(2) == 0 && n < MAX_LEN { at } else { (at + piece.len()).min(n) };
+            let from = rng.index(other.len());
+            let piece = &other[from..from + 1 + rng.index((other.len() - from).min(256))];
+            let end = if rng.index(2) == 0 && n < MAX_LEN { at } else { (at + piece.len()).min(n) };
             input.splice(at..end, piece.iter().copied());
         }
         _ => {
-            let to = rng.below(n);
+            let to = rng.index(n);
             let len = len.min(n - to);
             input.copy_within(at..at + len.min(n - at), to.min(n - len.min(n - at)));
         }
@@ -77,7 +62,7 @@ mod tests {
     #[test]
     fn mutations_are_deterministic_and_bounded() {
         let run = |seed| {
-            let (mut rng, mut input) = (Rng(seed), b"some input that is changed".to_vec());
+            let (mut rng, mut input) = (Rng::new(seed), b"some input that is changed".to_vec());
             for _ in 0..20_000 {
                 mutate(&mut rng, &mut input, b"another one");
                 assert!(input.len() <= MAX_LEN + 256);

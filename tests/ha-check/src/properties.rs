@@ -24,7 +24,7 @@ fn play(control: Control, rules: PlacementRules, check: impl Fn(&Simulation, &Ru
         if control == Control::Full {
             simulation.set_quorum(true);
         }
-        let mut rng = Rng(!seed);
+        let mut rng = Rng::new(!seed);
         for event in 0..=EVENTS {
             let before = simulation.cluster.clone();
             let run = simulation.settle();

@@ -13,15 +13,16 @@ use ha_policy::model::{
 pub const NOW: Timestamp = Timestamp(1_900_000_000);
 const MONITOR_INTERVAL: Millis = Millis::from_secs(10);
 
-/// SplitMix64 (Steele, Lea and Flood, 2014).
-pub struct Rng(pub u64);
+/// The choices that the generators of clusters make.
+pub struct Rng(types::rng::Rng);
 
 impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(types::rng::Rng::new(seed))
+    }
+
     pub fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
+        self.0.index(bound)
     }
 
     pub fn percent(&mut self, chance: usize) -> bool {
@@ -49,7 +50,7 @@ pub enum Control {
 }
 
 pub fn cluster(seed: u64, control: Control) -> Cluster {
-    let mut generator = Generator { rng: Rng(seed), control, all: Configuration::default() };
+    let mut generator = Generator { rng: Rng::new(seed), control, all: Configuration::default() };
     generator.options();
     generator.nodes();
     generator.resources();

@@ -1,14 +1,13 @@
-//! A seeded random number generator (splitmix64). It is the only source of randomness, so a seed determines the whole
-//! run.
+//! The simulator's random distributions. They are the only source of randomness, so a seed determines the whole run.
 
 /// A stream of pseudo-random numbers. Equal seeds give equal streams on every machine.
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
+pub struct Rng(types::rng::Rng);
 
 impl Rng {
     /// Creates the stream for `seed`.
     pub fn new(seed: u64) -> Rng {
-        Rng(seed ^ 0x5851_f42d_4c95_7f2d)
+        Rng(types::rng::Rng::new(seed ^ 0x5851_f42d_4c95_7f2d))
     }
     /// Derives an independent stream. `salt` distinguishes the uses of one seed.
     pub fn fork(&mut self, salt: u64) -> Rng {
@@ -17,14 +16,11 @@ impl Rng {
     /// 64 random bits.
     #[expect(clippy::should_implement_trait, reason = "an endless stream is no iterator")]
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ z >> 31
+        self.0.next()
     }
     /// A number in 0..n; 0 when `n` is 0.
     pub fn below(&mut self, n: u64) -> u64 {
-        ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
+        self.0.scaled_below(n)
     }
     /// A number in `low..high`; `low` when the range is empty.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {

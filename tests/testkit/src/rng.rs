@@ -1,10 +1,9 @@
 //! A seeded random number generator for reproducible tests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use types::rng::{INCREMENT, mix};
 
-const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-
-/// A SplitMix64 generator that threads can share without a lock.
+/// The stream of [`types::rng::Rng`], for threads that share it without a lock.
 #[derive(Debug)]
 pub struct Rng(AtomicU64);
 
@@ -15,11 +14,11 @@ impl Rng {
     }
     /// Creates an independent generator whose seed is a hash of `parts`.
     pub fn from_parts(parts: &[u64]) -> Rng {
-        Rng::seeded(parts.iter().fold(STEP, |h, p| mix(h ^ mix(p.wrapping_add(STEP)))))
+        Rng::seeded(parts.iter().fold(INCREMENT, |h, p| mix(h ^ mix(p.wrapping_add(INCREMENT)))))
     }
     /// Returns 64 random bits.
     pub fn next(&self) -> u64 {
-        mix(self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP))
+        mix(self.0.fetch_add(INCREMENT, Ordering::Relaxed).wrapping_add(INCREMENT))
     }
     /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub fn below(&self, n: u64) -> u64 {
@@ -30,12 +29,6 @@ impl Rng {
     pub fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }
-}
-
-fn mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! API tokens. Only their hashes are stored; see `docs/internals/formats/dashboard.md`.
 
 use anyhow::{Context, Result, bail, ensure};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -92,5 +93,5 @@ pub(crate) fn new_secret() -> Result<String> {
 
 /// Secrets are random, so a fast hash is enough, and the timing of a comparison of hashes reveals nothing useful.
 pub(crate) fn hash(secret: &str) -> String {
-    trust::digest(secret.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&trust::digest(secret.as_bytes()))
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::InodeId;
+use types::rng::Rng;
 use wire::LeaseKind;
 use wire::names::{MetaOp, MetaOutcome, NewInode};
 
@@ -85,22 +86,13 @@ impl Measurement {
     }
 }
 
-/// An xorshift generator for offsets and data, random enough to be neither sequential nor compressible.
-struct Random(u64);
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
+/// Returns data that cannot be compressed.
+fn random_data(rng: &mut Rng, n: usize) -> Bytes {
+    let mut b = AlignedBuf::zeroed(n);
+    for w in b.chunks_exact_mut(8) {
+        w.copy_from_slice(&rng.next().to_le_bytes());
     }
-    fn data(&mut self, n: usize) -> Bytes {
-        let mut b = AlignedBuf::zeroed(n);
-        for w in b.chunks_exact_mut(8) {
-            w.copy_from_slice(&self.next().to_le_bytes());
-        }
-        b.freeze()
-    }
+    b.freeze()
 }
 
 /// The system under test. It accepts numbered operations and reports which of them have completed.
@@ -110,8 +102,8 @@ trait Target {
 }
 
 fn run_case(t: &mut dyn Target, c: &Case, size: u64, limit: Duration, cpu: &dyn Fn() -> f64) -> Result<Measurement> {
-    let mut rng = Random(0x9e37_79b9_7f4a_7c15 ^ c.depth as u64);
-    let data: Vec<Bytes> = (0..8).map(|_| rng.data(c.bytes as usize)).collect();
+    let mut rng = Rng::new(c.depth as u64);
+    let data: Vec<Bytes> = (0..8).map(|_| random_data(&mut rng, c.bytes as usize)).collect();
     let blocks = size / u64::from(c.bytes);
     let mut f = Measurement::default();
     let mut in_flight: BTreeMap<u64, Instant> = BTreeMap::new();
@@ -123,7 +115,7 @@ fn run_case(t: &mut dyn Target, c: &Case, size: u64, limit: Duration, cpu: &dyn 
             let block = if matches!(c.workload, Workload::SeqRead | Workload::SeqWrite) {
                 next % blocks
             } else {
-                rng.next() % blocks
+                rng.below(blocks)
             };
             in_flight.insert(next, Instant::now());
             t.submit(next, c.workload, block * u64::from(c.bytes), &data[(next % 8) as usize])?;
@@ -265,10 +257,10 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &BenchOptions, observer:
     let mut c = Cluster { link, ino, ids: BTreeMap::new() };
     // Fill the whole file first, so that no case reads or overwrites a hole.
     let mut at = 0;
-    let mut rng = Random(42);
+    let mut rng = Rng::new(42);
     while at < size || !c.ids.is_empty() {
         while at < size && c.ids.len() < fill.depth {
-            let data = rng.data(fill.bytes as usize);
+            let data = random_data(&mut rng, fill.bytes as usize);
             c.submit(at, fill.workload, at, &data)?;
             at += u64::from(fill.bytes);
         }

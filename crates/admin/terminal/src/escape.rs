@@ -1,6 +1,7 @@
 //! Escaping of untrusted text: file, host and mount names may hold any character, and must not control a terminal, forge a log
 //! line or reorder what is displayed around them.
 
+use data_encoding::HEXLOWER;
 use std::borrow::Cow;
 use std::fmt::Write;
 
@@ -62,7 +63,7 @@ pub fn markup(raw: &str) -> String {
 pub fn set_json_name(object: &mut serde_json::Value, key: &str, name: &[u8]) {
     object[key] = String::from_utf8_lossy(name).into();
     if std::str::from_utf8(name).is_err() {
-        object[format!("{key}_hex")] = name.iter().map(|b| format!("{b:02x}")).collect::<String>().into();
+        object[format!("{key}_hex")] = HEXLOWER.encode(name).into();
     }
 }
 

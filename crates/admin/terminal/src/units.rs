@@ -1,6 +1,10 @@
 //! Formats sizes and times, and parses points in time. Sizes use IEC units: 1 KiB = 1024 bytes.
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, datetime};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 
 /// Formats a size, such as `1.5 GiB`.
 pub fn bytes(n: u64) -> String {
@@ -26,19 +30,8 @@ pub fn duration(d: std::time::Duration) -> String {
 
 /// Formats nanoseconds since the Unix epoch as `2026-11-21 15:04:05`, in UTC.
 pub fn time(ns: i64) -> String {
-    let secs = ns.div_euclid(1_000_000_000);
-    let (days, s) = (secs.div_euclid(86_400), secs.rem_euclid(86_400));
-    // Howard Hinnant's algorithm from days to the civil calendar.
-    let z = days + 719_468;
-    let era = z.div_euclid(146_097);
-    let doe = z.rem_euclid(146_097);
-    let yoe = (doe - doe / 1460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let day = doy - (153 * mp + 2) / 5 + 1;
-    let month = if mp < 10 { mp + 3 } else { mp - 9 };
-    let year = yoe + era * 400 + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60)
+    let time = EPOCH.saturating_add(SignedDuration::from_secs(ns.div_euclid(1_000_000_000)));
+    format!("{} {}", time.date(), time.time())
 }
 
 /// Formats seconds since the Unix epoch for a file name, such as `20260131T235959Z`.
@@ -79,13 +72,9 @@ fn parse_date(text: &str) -> Option<i64> {
     let (date, time) = text.split_once([' ', 'T']).map_or((text, 0), |(d, t)| (d, parse_time_of_day(t).unwrap_or(-1)));
     let parts: Vec<i64> = date.split('-').map(|p| p.parse::<u16>().ok().map(i64::from)).collect::<Option<_>>()?;
     let [year, month @ 1..=12, day @ 1..=31] = parts[..] else { return None };
-    // The inverse of the calendar algorithm in the function `time`.
-    let y = year - i64::from(month <= 2);
-    let era = y.div_euclid(400);
-    let yoe = y - era * 400;
-    let doy = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let days = era * 146_097 + yoe * 365 + yoe / 4 - yoe / 100 + doy - 719_468;
-    (time >= 0).then_some(days * DAY + time)
+    // A day that the month lacks carries over into the next month.
+    let first = Date::new(year.try_into().ok()?, month as i8, 1).ok()?;
+    (time >= 0).then_some(first.duration_since(EPOCH.date()).as_secs() + (day - 1) * DAY + time)
 }
 
 #[cfg(test)]

@@ -250,11 +250,9 @@ mod tests {
 
     #[test]
     fn buffers_are_unaffected_by_their_neighbors() {
-        let (mut slabs, mut held, mut rng) = (Slabs::new(), Vec::new(), 1u64);
+        let (mut slabs, mut held, mut rng) = (Slabs::new(), Vec::new(), types::rng::Rng::new(1));
         for step in 0..4000usize {
-            // Knuth's generator (volume 2, 3.3.4).
-            rng = rng.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            let draw = (rng >> 33) as usize;
+            let draw = rng.next() as usize;
             if draw % 200 >= held.len() {
                 let len = MIN_LEN << (draw / 200 % SIZE_CLASSES);
                 let address = slabs.allocate(len);

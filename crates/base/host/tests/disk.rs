@@ -8,6 +8,7 @@ use host::real::{DISK_ENV, Options, RealDisk, Use};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use types::rng::Rng;
 
 const BLOCK: usize = 4096;
 
@@ -29,16 +30,6 @@ fn backends() -> Vec<(&'static str, Options)> {
         ("pool-direct", Options { uring: Use::Never, ..auto }),
         ("pool-buffered", Options { direct: Use::Never, uring: Use::Never, ..auto }),
     ]
-}
-
-struct Rng(u64);
-impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % n
-    }
 }
 
 /// Waits for all operations in flight.
@@ -92,7 +83,7 @@ fn random_operations_agree_with_a_model() {
     for (name, options) in backends() {
         let path = test_dir(name);
         let mut disk = RealDisk::open(&path, options).unwrap();
-        let mut rng = Rng(0x1234_5678_9abc_def1);
+        let mut rng = Rng::new(0x1234_5678_9abc_def1);
         const BLOCKS: usize = 256;
         let mut model: BTreeMap<String, Vec<u8>> = BTreeMap::new();
         let mut ids: BTreeMap<String, FileId> = BTreeMap::new();

@@ -1,34 +1,27 @@
 //! Rate limiting of log lines about connections, so that a peer that reconnects constantly cannot fill the disk.
 
 use types::Nanos;
+use types::rate_limit::FixedWindow;
 
-const WINDOW: Nanos = Nanos::from_secs(10);
+const WINDOW_SECONDS: u64 = 10;
 const MAX_LINES: u32 = 50;
 
-/// A log that writes at most [`MAX_LINES`] connection messages per [`WINDOW`].
+/// A log that writes at most [`MAX_LINES`] connection messages per [`WINDOW_SECONDS`].
 pub(crate) struct RateLimitedLog {
     log: Box<dyn FnMut(&str) + Send>,
-    start: Nanos,
-    written: u32,
-    suppressed: u32,
+    window: FixedWindow<MAX_LINES, WINDOW_SECONDS>,
 }
 impl RateLimitedLog {
     pub(crate) fn new(log: Box<dyn FnMut(&str) + Send>) -> RateLimitedLog {
-        RateLimitedLog { log, start: Nanos::ZERO, written: 0, suppressed: 0 }
+        RateLimitedLog { log, window: FixedWindow::default() }
     }
     /// Writes a line about a connection, subject to the rate limit.
     pub(crate) fn write_limited(&mut self, now: Nanos, text: &str) {
-        if now.since(self.start) >= WINDOW {
-            if self.suppressed > 0 {
-                (self.log)(&format!("suppressed {} further log lines about connections", self.suppressed));
-            }
-            (self.start, self.written, self.suppressed) = (now, 0, 0);
+        if let Some(count) = self.window.refused_in_ended_window(now) {
+            (self.log)(&format!("suppressed {count} further log lines about connections"));
         }
-        if self.written < MAX_LINES {
-            self.written += 1;
+        if self.window.admit(now) {
             (self.log)(text);
-        } else {
-            self.suppressed += 1;
         }
     }
     /// Writes a line without rate limiting. Used for the node's own messages.

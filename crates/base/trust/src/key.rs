@@ -3,9 +3,10 @@
 
 use crate::admission::Refusal;
 use crate::identity::{Identity, Role};
+use data_encoding::HEXLOWER;
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -115,9 +116,7 @@ impl Key {
         {
             text.push_str(name);
             text.push(' ');
-            for b in bytes {
-                let _ = write!(text, "{b:02x}");
-            }
+            HEXLOWER.encode_append(bytes, &mut text);
             text.push('\n');
         }
         text
@@ -187,9 +186,7 @@ pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |c: u8| char::from(c).to_digit(16).filter(|_| !c.is_ascii_uppercase());
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    pairs.iter().map(|[a, b]| Some((digit(*a)? * 16 + digit(*b)?) as u8)).collect()
+    HEXLOWER.decode(text.as_bytes()).ok()
 }
 
 impl From<KeyError> for Refusal {

@@ -254,7 +254,7 @@ mod tests {
     /// Checks the test vectors in `docs/internals/formats/sealed-frames.md`.
     #[test]
     fn vectors() {
-        let hex = |b: &[u8]| b.iter().map(|b| format!("{b:02x}")).collect::<String>();
+        let hex = |b: &[u8]| data_encoding::HEXLOWER.encode(b);
         let secret: [u8; 32] = std::array::from_fn(|i| i as u8);
         let page = include_str!("../../../../docs/internals/formats/sealed-frames.md");
         let mut s = Sealer::with_rekey_limit(secret, 1);

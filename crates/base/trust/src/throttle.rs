@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use types::Nanos;
+use types::rate_limit::TokenBucket;
 
 /// The number of attempts that an address may make before it has to wait.
 const FREE_ATTEMPTS: u32 = 5;
@@ -12,8 +13,11 @@ const WAIT_MAX: Nanos = Nanos::from_secs(60);
 const RESET_AFTER: Nanos = Nanos::from_secs(3600);
 /// The maximum number of addresses tracked. When it is reached, the address whose delay ends first is evicted.
 const MAX_ADDRESSES: usize = 1024;
-/// The burst size of the global limit, which then allows one attempt per second.
+/// The number of attempts that the global limit allows at once. It then allows one per [`ATTEMPT_COST`].
 const GLOBAL_BURST: u64 = 200;
+const ATTEMPT_COST: Nanos = Nanos::from_secs(1);
+/// The last attempt of a burst starts from an empty bucket.
+const GLOBAL_BURST_MS: u64 = (GLOBAL_BURST - 1) * ATTEMPT_COST.as_millis();
 
 #[derive(Clone, Copy, Default)]
 struct AddressState {
@@ -26,9 +30,7 @@ struct AddressState {
 #[derive(Default)]
 pub struct Throttle {
     addresses: BTreeMap<IpAddr, AddressState>,
-    /// Attempts that still counted against the global limit at `refilled_at`.
-    global_attempts: u64,
-    refilled_at: Nanos,
+    global: TokenBucket<GLOBAL_BURST_MS>,
 }
 
 /// Returns the key under which an address is limited: the IPv4 address, or the /64 prefix of an IPv6 address (RFC
@@ -51,13 +53,12 @@ impl Throttle {
         if now < s.until {
             return Err(s.until.since(now));
         }
-        let passed = now.since(self.refilled_at).0 / 1_000_000_000;
-        self.global_attempts = self.global_attempts.saturating_sub(passed);
-        self.refilled_at = self.refilled_at + Nanos::from_secs(passed);
-        if self.global_attempts >= GLOBAL_BURST {
-            return Err(Nanos::from_secs(1));
+        // The global limit refills in whole seconds.
+        let second = Nanos::from_secs(now.as_millis() / 1000);
+        if self.global.blocked_until(second).is_some() {
+            return Err(ATTEMPT_COST);
         }
-        self.global_attempts += 1;
+        self.global.spend(second, ATTEMPT_COST);
         s.attempts += 1;
         s.last = now;
         let over = s.attempts.saturating_sub(FREE_ATTEMPTS);
@@ -76,7 +77,7 @@ impl Throttle {
     /// Clears the address's attempts after a successful login.
     pub fn record_success(&mut self, from: IpAddr) {
         self.addresses.remove(&address_key(from));
-        self.global_attempts = self.global_attempts.saturating_sub(1);
+        self.global.refund(ATTEMPT_COST);
     }
 }
 

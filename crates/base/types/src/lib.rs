@@ -1,7 +1,6 @@
-//! Ids, epochs, sizes and layouts shared by all other crates.
+//! Ids, epochs, sizes, layouts, rate limiters and the random number generator shared by all other crates.
 //!
-//! This crate has no I/O, no clock and no logic beyond arithmetic. Its modules are independent, except for `ids` and
-//! `geometry`, which the others use.
+//! This crate has no I/O, no clock and no logic beyond arithmetic.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
@@ -9,6 +8,8 @@ extern crate alloc;
 mod geometry;
 mod ids;
 mod layout;
+pub mod rate_limit;
+pub mod rng;
 mod time;
 mod view;
 

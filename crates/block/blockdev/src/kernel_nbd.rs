@@ -2,7 +2,6 @@
 //! is dead, and repeats unanswered requests on the next one.
 
 mod connection;
-mod netlink;
 
 pub(crate) use connection::Connection;
 

@@ -28,8 +28,8 @@ fn succeeds(directory: &Path, script: &str) -> bool {
 
 /// Returns bytes without zeros that compress a little.
 fn noise(length: usize) -> Vec<u8> {
-    let step = |state: &u64| Some(state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407));
-    std::iter::successors(Some(1), step).map(|state| (state >> 57) as u8 | 0x80).take(length).collect()
+    let mut rng = types::rng::Rng::new(1);
+    (0..length).map(|_| rng.next() as u8 | 0x80).collect()
 }
 
 fn with(mut data: Vec<u8>, fields: &[(usize, &[u8])]) -> Vec<u8> {

@@ -1,15 +1,18 @@
 //! Logs what happens to connections, at a rate that a client that reconnects constantly cannot raise.
 
 use std::fmt::Arguments;
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use types::Nanos;
+use types::rate_limit::FixedWindow;
 
-const WINDOW: Duration = Duration::from_secs(10);
+const WINDOW_SECONDS: u64 = 10;
 const MAX_LINES: u32 = 50;
 
 #[derive(Debug, Default)]
 pub struct ConnectionLog {
-    window_start: Option<Instant>,
-    lines: u32,
+    /// The time of the first line, from which the window's clock counts.
+    origin: Option<Instant>,
+    window: FixedWindow<MAX_LINES, WINDOW_SECONDS>,
 }
 
 impl ConnectionLog {
@@ -26,13 +29,10 @@ impl ConnectionLog {
     }
 
     fn admit(&mut self) -> bool {
-        if self.window_start.is_none_or(|start| start.elapsed() >= WINDOW) {
-            if self.lines > MAX_LINES {
-                tracing::warn!("suppressed {} further log lines about connections", self.lines - MAX_LINES);
-            }
-            *self = ConnectionLog { window_start: Some(Instant::now()), lines: 0 };
+        let now = Nanos(self.origin.get_or_insert_with(Instant::now).elapsed().as_nanos() as u64);
+        if let Some(count) = self.window.refused_in_ended_window(now) {
+            tracing::warn!("suppressed {count} further log lines about connections");
         }
-        self.lines = self.lines.saturating_add(1);
-        self.lines <= MAX_LINES
+        self.window.admit(now)
     }
 }

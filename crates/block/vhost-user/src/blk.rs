@@ -3,6 +3,7 @@
 use crate::QUEUES_MAX;
 use crate::chain::{Buffers, Chain, Malformed};
 use block::{Access, Info, Request, TRANSFER_MAX};
+use data_encoding::HEXLOWER;
 use std::mem::offset_of;
 use std::ops::ControlFlow;
 use virtio_bindings::virtio_blk::*;
@@ -102,7 +103,7 @@ pub(crate) fn config_space(info: &Info, is_writeback: bool) -> [u8; CONFIG_SIZE]
 fn serial_number(info: &Info) -> Vec<u8> {
     let (start, end) = info.id.split_at(10);
     let folded = start.iter().zip(end.iter().chain(&[0; 4])).map(|(a, b)| a ^ b);
-    folded.flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+    HEXLOWER.encode(&folded.collect::<Vec<u8>>()).into_bytes()
 }
 
 /// Why a request failed.

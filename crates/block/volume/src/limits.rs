@@ -2,9 +2,10 @@
 
 use std::num::NonZeroU64;
 use types::Nanos;
+use types::rate_limit::TokenBucket;
 
-/// An idle volume saves up this much time's worth of requests.
-const BURST: Nanos = Nanos::from_millis(100);
+/// An idle volume saves up this many milliseconds' worth of requests.
+const BURST_MS: u64 = 100;
 
 /// The most that one gateway may read and write per second, in total.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -28,29 +29,28 @@ impl Limits {
     }
 }
 
-/// A token bucket, kept as the time up to which the admitted requests have used the allowance.
+/// Charges each request by the stricter of the two limits.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     limits: Limits,
-    used_until: Nanos,
+    bucket: TokenBucket<BURST_MS>,
 }
 
 impl Throttle {
     /// Changes the limits. Debt from the old ones is forgiven.
     pub fn set_limits(&mut self, limits: Limits) {
         if limits != self.limits {
-            *self = Throttle { limits, used_until: Nanos::ZERO };
+            *self = Throttle { limits, bucket: TokenBucket::default() };
         }
     }
 
     /// Admits a request that transfers `bytes`, or returns when to try again.
     pub fn admit(&mut self, now: Nanos, bytes: u64) -> Result<(), Nanos> {
-        if self.used_until > now + BURST {
-            return Err(self.used_until.since(BURST));
+        if let Some(later) = self.bucket.blocked_until(now) {
+            return Err(later);
         }
         let cost = |amount: u64, limit: Option<NonZeroU64>| limit.map_or(0, |limit| amount * 1_000_000_000 / limit);
-        self.used_until =
-            self.used_until.max(now) + Nanos(cost(1, self.limits.iops).max(cost(bytes, self.limits.bandwidth)));
+        self.bucket.spend(now, Nanos(cost(1, self.limits.iops).max(cost(bytes, self.limits.bandwidth))));
         Ok(())
     }
 }

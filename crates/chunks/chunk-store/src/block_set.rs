@@ -142,7 +142,7 @@ impl BlockSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use types::rng::Rng;
 
     #[test]
     fn the_set_agrees_with_an_array_and_survives_encoding() {

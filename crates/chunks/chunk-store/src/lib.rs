@@ -61,7 +61,6 @@ mod reads;
 mod recovery;
 mod replicas;
 mod request;
-mod rng;
 mod rules;
 mod scrub;
 mod space;

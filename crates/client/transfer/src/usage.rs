@@ -179,10 +179,8 @@ mod tests {
 
     #[test]
     fn each_replica_counts_and_holes_do_not() {
-        let view = |n: u32| View {
-            members: (1..=n).map(|i| Member { cs: CsId(i), copy: ReplicaId(i) }).collect(),
-            ..View::default()
-        };
+        let view =
+            |n: u32| View { members: (1..=n).map(|i| Member::new(CsId(i), ReplicaId(i))).collect(), ..View::default() };
         let chunks = [(0, ChunkId(7), view(3)), (2, ChunkId(9), view(2))];
         let run = |offset, length, data| Extent { offset, length, data };
         let chunk = 1 << 20;

@@ -5,30 +5,13 @@ use block::{Error, Extent, Reply, Request};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
+use types::rng::Rng;
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
 
 /// `None` is a hole.
 type Content = Option<Rc<[u8; PAGE]>>;
-
-/// A small, seeded generator of pseudo-random numbers (SplitMix64).
-#[derive(Clone, Debug)]
-pub struct Random(pub u64);
-
-impl Random {
-    /// Returns a number below `bound`, which must not be zero.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ mixed >> 31) % bound
-    }
-
-    pub fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-}
 
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
@@ -57,7 +40,7 @@ impl MemoryDisk {
     }
 
     /// Returns the device as a power failure might leave it: each unflushed page has any of its versions, or a mix of them.
-    pub fn crash_image(&self, random: &mut Random) -> MemoryDisk {
+    pub fn crash_image(&self, random: &mut Rng) -> MemoryDisk {
         let mut image = MemoryDisk { size: self.size, pages: self.pages.clone(), unflushed: BTreeMap::new() };
         // Losing little is as interesting as losing much.
         let odds = [1, 2, 8, 32][random.below(4) as usize];

@@ -3,12 +3,13 @@
 mod crashes;
 mod planted;
 
-use crate::memory::{MemoryDisk, Random};
+use crate::memory::MemoryDisk;
 use crate::page::PAGE;
 use crate::*;
 use block::Tag;
 use std::collections::BTreeMap;
 use types::Nanos;
+use types::rng::Rng;
 
 const CHUNK: u32 = 4096;
 const CHUNKS: u64 = 48;

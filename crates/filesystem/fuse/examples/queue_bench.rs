@@ -91,12 +91,9 @@ fn client(path: &Path, threads: usize, seconds: f64, write: bool) {
 fn work(file: &File, seed: u64, stop: &AtomicBool, write: bool) -> u64 {
     let len = if write { 64 << 10 } else { 4096u64 };
     let mut buf = host::buffer::AlignedBuf::zeroed(len as usize);
-    let (mut n, mut x) = (0, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+    let (mut n, mut rng) = (0, types::rng::Rng::new(seed));
     while !stop.load(Ordering::Relaxed) {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        let at = x % (SIZE / len) * len;
+        let at = rng.below(SIZE / len) * len;
         if write {
             file.write_all_at(&buf, at).unwrap();
         } else {

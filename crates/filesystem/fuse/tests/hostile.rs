@@ -5,29 +5,18 @@ use fuse::abi::{IN_HEADER, InHeader, opcode};
 use fuse::request::{Fault, Op, ParseOptions, Request};
 use std::collections::BTreeSet;
 use std::mem::discriminant;
+use types::rng::Rng;
 use zerocopy::IntoBytes;
 
-/// A small deterministic random number generator.
-struct Rng(u64);
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-    fn below(&mut self, n: usize) -> usize {
-        (self.next() % n as u64) as usize
-    }
-    fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len)
-            .map(|_| match self.below(3) {
-                0 => 0,
-                1 => self.below(12) as u8,
-                _ => self.next() as u8,
-            })
-            .collect()
-    }
+/// Returns bytes of which many are zero or small.
+fn random_bytes(rng: &mut Rng, len: usize) -> Vec<u8> {
+    (0..len)
+        .map(|_| match rng.index(3) {
+            0 => 0,
+            1 => rng.index(12) as u8,
+            _ => rng.next() as u8,
+        })
+        .collect()
 }
 
 fn request(code: u32, ext: u16, body: &[u8]) -> Vec<u8> {
@@ -65,19 +54,19 @@ fn check(bytes: &[u8], r: &Request<'_>) {
 
 #[test]
 fn random_bodies_of_every_operation() {
-    let mut rng = Rng(7);
+    let mut rng = Rng::new(7);
     let mut understood = BTreeSet::new();
     let mut faults = Vec::new();
     for round in 0..400_000u32 {
         let code = round % 60;
-        let len = rng.below(140);
-        let body = rng.bytes(len);
-        let ext = if rng.below(4) == 0 { rng.below(6) as u16 } else { 0 };
+        let len = rng.index(140);
+        let body = random_bytes(&mut rng, len);
+        let ext = if rng.index(4) == 0 { rng.index(6) as u16 } else { 0 };
         let mut bytes = request(code, ext, &body);
-        if rng.below(50) == 0 {
-            bytes.truncate(rng.below(bytes.len()));
+        if rng.index(50) == 0 {
+            bytes.truncate(rng.index(bytes.len()));
         }
-        let options = ParseOptions { setxattr_ext: rng.below(2) == 0 };
+        let options = ParseOptions { setxattr_ext: rng.index(2) == 0 };
         match Request::parse(&bytes, options) {
             Ok(r) => {
                 check(&bytes, &r);
@@ -132,21 +121,21 @@ fn mutated_valid_requests() {
         let r = Request::parse(good, ParseOptions::default()).unwrap();
         check(good, &r);
     }
-    let mut rng = Rng(11);
+    let mut rng = Rng::new(11);
     let (mut good, mut bad) = (0, 0);
     for _ in 0..300_000 {
-        let mut bytes = corpus[rng.below(corpus.len())].clone();
-        for _ in 0..1 + rng.below(3) {
-            let at = rng.below(bytes.len());
-            bytes[at] = if rng.below(2) == 0 { rng.next() as u8 } else { bytes[at] ^ (1 << rng.below(8)) };
+        let mut bytes = corpus[rng.index(corpus.len())].clone();
+        for _ in 0..1 + rng.index(3) {
+            let at = rng.index(bytes.len());
+            bytes[at] = if rng.index(2) == 0 { rng.next() as u8 } else { bytes[at] ^ (1 << rng.index(8)) };
         }
-        if rng.below(3) == 0 {
+        if rng.index(3) == 0 {
             // Fix up the length field, so that the body is parsed too.
-            bytes.truncate(IN_HEADER + rng.below(bytes.len() - IN_HEADER + 1));
+            bytes.truncate(IN_HEADER + rng.index(bytes.len() - IN_HEADER + 1));
             let len = (bytes.len() as u32).to_ne_bytes();
             bytes[..4].copy_from_slice(&len);
         }
-        match Request::parse(&bytes, ParseOptions { setxattr_ext: rng.below(2) == 0 }) {
+        match Request::parse(&bytes, ParseOptions { setxattr_ext: rng.index(2) == 0 }) {
             Ok(r) => {
                 good += 1;
                 check(&bytes, &r);

@@ -21,6 +21,7 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use raft_log::{Append, Done, ENTRY_MAX, HardState, Log, LogStats, Ticket};
 use std::collections::VecDeque;
 use types::MdsId;
+use types::rng::{self, Rng};
 use wire::raft::{RaftConf, RaftMessage};
 
 /// Maximum size of the entries in one append message, unless a single entry is larger.
@@ -134,12 +135,9 @@ impl Consensus {
     /// Replaces the library's election timeout, which comes from the thread's RNG, with a deterministic one. Must
     /// follow every call that may have drawn a new timeout.
     pub(crate) fn pin_election_timeout(&mut self) {
-        let mut z = self.seed ^ convert::id(self.me).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.seed ^ convert::id(self.me).wrapping_mul(rng::INCREMENT);
         for x in [self.node.raft.term, 0x5851_f42d_4c95_7f2d] {
-            z = (z ^ x).wrapping_add(0x9e37_79b9_7f4a_7c15);
-            z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            z ^= z >> 31;
+            z = Rng::new(z ^ x).next();
         }
         let t = u64::from(self.election) + z % u64::from(self.election);
         self.node.raft.set_randomized_election_timeout(t as usize);

@@ -294,25 +294,21 @@ mod tests {
         let rows =
             |kv: &MemoryKv| kv.range(&[], None).map(|(k, v)| (k.into_owned(), v.into_owned())).collect::<Vec<_>>();
         for seed in 0..200u64 {
-            let mut state = seed;
-            let mut random = |below: u64| {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                (state >> 33) % below
-            };
+            let mut rng = types::rng::Rng::new(seed);
             let mut kv = MemoryKv::default();
-            (0..random(40)).for_each(|_| kv.put(&[random(50) as u8], &[random(256) as u8]));
+            (0..rng.below(40)).for_each(|_| kv.put(&[rng.below(50) as u8], &[rng.below(256) as u8]));
             let (expected, mut seen) = (rows(&kv), Vec::new());
             kv.freeze();
             loop {
-                for _ in 0..random(8) {
-                    match (random(50) as u8, random(4) as usize) {
+                for _ in 0..rng.below(8) {
+                    match (rng.below(50) as u8, rng.below(4) as usize) {
                         (key, 0) => drop(kv.delete(&[key])),
-                        (key, len) => kv.put(&[key], &vec![random(256) as u8; len]),
+                        (key, len) => kv.put(&[key], &vec![rng.below(256) as u8; len]),
                     }
                 }
                 let collect = |key: &[u8], value: &[u8]| {
                     seen.push((key.to_vec(), value.to_vec()));
-                    random(3) > 0
+                    rng.below(3) > 0
                 };
                 if kv.read_frozen(collect) {
                     break;

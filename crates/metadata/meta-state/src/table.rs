@@ -4,6 +4,7 @@
 #![allow(rustdoc::broken_intra_doc_links)]
 
 use crate::kv::Kv;
+use data_encoding::HEXLOWER;
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
@@ -238,7 +239,7 @@ impl<'a> KeyReader<'a> {
 
 /// An error from decoding a row.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("row {}: {why}", .key.iter().map(|b| format!("{b:02x}")).collect::<String>())]
+#[error("row {}: {why}", HEXLOWER.encode(.key))]
 pub struct RowError {
     /// The row's key.
     pub key: Vec<u8>,

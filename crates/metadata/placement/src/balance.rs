@@ -1,8 +1,8 @@
 //! The ideal balanced distribution of data, and the moves that approach it.
 
-use crate::rng::Rng;
 use crate::{Domain, Table};
 use types::CsId;
+use types::rng::Rng;
 
 /// A server's deficit is ignored unless it exceeds 1/33 of its capacity.
 const DEFICIT_DIVISOR: u64 = 33;
@@ -107,7 +107,7 @@ impl Table {
             if all == 0 {
                 return None;
             }
-            let x = rng.below(all);
+            let x = rng.scaled_below(all);
             let i = balance.deficit_sums.partition_point(|b| *b <= x) - 1;
             if !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(self.server(i).cs) {
                 return Some((self.server(from).cs, self.server(i).cs));

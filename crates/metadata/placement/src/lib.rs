@@ -9,17 +9,16 @@
 //! Sampling alone would choose it too rarely, and the other domains would fill up before it.
 
 mod balance;
-mod rng;
 mod table;
 #[cfg(test)]
 mod tests;
 mod tiers;
 
 pub use balance::Balance;
-use rng::Rng;
 pub use table::{Server, Site, Table};
 pub use tiers::{Rule, Tiers};
 use types::CsId;
+use types::rng::Rng;
 
 /// A kind of failure domain, from the narrowest to the widest. A domain should hold at most one replica of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -89,7 +88,7 @@ impl Table {
         let mut chosen: Vec<CsId> = taken[known..].iter().map(|i| self.server(*i).cs).collect();
         // The first replica has more work than the others. Rotate randomly, because the order of selection depends on
         // domain sizes and names.
-        let first = rng.below(chosen.len().max(1) as u64) as usize;
+        let first = rng.scaled_below(chosen.len().max(1) as u64) as usize;
         chosen.rotate_left(first);
         chosen
     }

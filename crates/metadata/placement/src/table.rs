@@ -1,10 +1,10 @@
 //! The server table. It is sorted by location, so that every failure domain is a contiguous range.
 
-use crate::rng::Rng;
 use crate::{DOMAINS, Domain};
 use std::cmp::Reverse;
 use std::ops::Range;
 use types::CsId;
+use types::rng::Rng;
 
 /// Unit of capacity for sampling weights. It keeps the sum over all servers far below 2^64.
 const UNIT: u64 = 1 << 20;
@@ -148,7 +148,7 @@ impl Table {
         }
         let mut one = None;
         for _ in 0..SAMPLES_MAX {
-            let at = self.weight_sums[range.start] + rng.below(all);
+            let at = self.weight_sums[range.start] + rng.scaled_below(all);
             let i = self.weight_sums.partition_point(|b| *b <= at) - 1;
             if !eligible(i) {
                 continue;
@@ -165,7 +165,7 @@ impl Table {
         let those: Vec<usize> = range.filter(|i| self.server(*i).weight() > 0 && eligible(*i)).collect();
         let all: u64 = those.iter().map(|i| self.server(*i).weight()).sum();
         let mut pick = || {
-            let mut at = rng.below(all);
+            let mut at = rng.scaled_below(all);
             those.iter().copied().find(|i| {
                 let w = self.server(*i).weight();
                 let here = at < w;

@@ -1,10 +1,10 @@
 //! Tests on random topologies: replicas are in separate domains, servers fill evenly, and little data moves when a
 //! server is added or removed.
 
-use crate::rng::Rng;
 use crate::*;
 use std::time::Instant; // Tests may read the clock.
 use types::CsId;
+use types::rng::Rng;
 
 const CHUNK: u64 = 64 << 20;
 
@@ -16,15 +16,15 @@ struct Place {
 /// Generates a random hierarchy of rooms, rows, racks, hosts and disks of varying sizes.
 fn topology(rng: &mut Rng) -> Vec<Place> {
     let mut all = vec![];
-    let (rooms, rows, racks) = (1 + rng.below(2), 1 + rng.below(2), 1 + rng.below(3));
-    let hosts = 1 + rng.below(4);
+    let (rooms, rows, racks) = (1 + rng.scaled_below(2), 1 + rng.scaled_below(2), 1 + rng.scaled_below(3));
+    let hosts = 1 + rng.scaled_below(4);
     for room in 0..rooms {
         for row in 0..rows {
             for rack in 0..racks {
-                for host in 0..1 + rng.below(hosts) {
-                    for _ in 0..1 + rng.below(3) {
+                for host in 0..1 + rng.scaled_below(hosts) {
+                    for _ in 0..1 + rng.scaled_below(3) {
                         let site = [room, row, rack, host].map(|n| n.to_string());
-                        let capacity = CHUNK * (150 + rng.below(450));
+                        let capacity = CHUNK * (150 + rng.scaled_below(450));
                         let cs = CsId(1025 + all.len() as u32);
                         all.push(Place { site, server: Server { cs, capacity, used: 0 } });
                     }
@@ -75,7 +75,7 @@ fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, replicas: usize, d: Doma
             let s = all.iter().find(|p| p.server.cs == cs).unwrap().server;
             s.used + CHUNK > s.capacity
         };
-        let to = t.choose(replicas, d, &[], |cs| !full(all, cs), rng.below(u64::MAX));
+        let to = t.choose(replicas, d, &[], |cs| !full(all, cs), rng.scaled_below(u64::MAX));
         assert_eq!(to.len(), replicas.min(all.len()));
         let own = (0..to.len()).filter(|i| t.is_spread(d, &[&to[..*i], &to[*i..=*i]].concat())).count();
         assert!(own >= possible, "{own} of {possible} domains are used");
@@ -97,7 +97,7 @@ fn replicas_are_spread_and_servers_fill_evenly() {
     for seed in 0..1500 {
         let mut rng = Rng::new(seed);
         let mut all = topology(&mut rng);
-        let (d, replicas) = (DOMAINS[rng.below(5) as usize], 1 + rng.below(3) as usize);
+        let (d, replicas) = (DOMAINS[rng.scaled_below(5) as usize], 1 + rng.scaled_below(3) as usize);
         // With fewer domains than replicas, some domains must hold two, and no balance is guaranteed.
         if domains(&all, d) < replicas {
             continue;
@@ -122,7 +122,9 @@ fn rebalance(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Do
         for members in chunks.iter_mut() {
             let t = table(all);
             let level = Balance::new(&t, d, replicas);
-            let Some((from, to)) = t.rebalance(&level, d, members, |_| true, rng.below(u64::MAX)) else { continue };
+            let Some((from, to)) = t.rebalance(&level, d, members, |_| true, rng.scaled_below(u64::MAX)) else {
+                continue;
+            };
             let kept = members.iter().filter(|cs| **cs != from).copied();
             let new: Vec<CsId> = kept.chain([to]).collect();
             assert!(t.is_spread(d, &new) || !t.is_spread(d, members), "a move put two replicas in one domain");
@@ -145,7 +147,8 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
     for seed in 0..if cfg!(debug_assertions) { 60 } else { 1500 } {
         let mut rng = Rng::new(seed);
         let mut all = topology(&mut rng);
-        let (d, replicas) = ([Domain::Disk, Domain::Host][rng.below(2) as usize], 1 + rng.below(3) as usize);
+        let (d, replicas) =
+            ([Domain::Disk, Domain::Host][rng.scaled_below(2) as usize], 1 + rng.scaled_below(3) as usize);
         if domains(&all, d) < replicas + 2 {
             continue;
         }
@@ -164,11 +167,11 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
         let moved = rebalance(&mut all, &mut chunks, replicas, d, &mut rng);
         let came = [moved as f64 / least as f64, imbalance(&all, d, replicas)];
         // Remove a server. Its replicas must move, but hardly any others.
-        let gone = all.remove(rng.below(all.len() as u64) as usize).server;
+        let gone = all.remove(rng.scaled_below(all.len() as u64) as usize).server;
         let mut made = 0;
         for members in chunks.iter_mut().filter(|m| m.contains(&gone.cs)) {
             members.retain(|cs| *cs != gone.cs);
-            let to = table(&all).choose(1, d, members, |_| true, rng.below(u64::MAX));
+            let to = table(&all).choose(1, d, members, |_| true, rng.scaled_below(u64::MAX));
             to.iter().for_each(|cs| server(&mut all, *cs).used += CHUNK);
             members.extend(to);
             made += CHUNK;

@@ -11,6 +11,7 @@ use crate::{LogConfig, SEGMENT_MIN};
 use bytes::Bytes;
 use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
+use types::rng::Rng;
 use types::{ClusterId, MdsId};
 
 /// Statistics and failures of an exploration.
@@ -38,23 +39,6 @@ pub struct Report {
     pub continued: u64,
     /// One description per failure, including the seed of its history. [`explore`] collects at most 20.
     pub failures: Vec<String>,
-}
-
-/// A small random number generator that gives the same sequence for a seed on every platform.
-struct Rng(u64);
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-    fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-    fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
 }
 
 const ID: Identity = Identity { cluster: ClusterId(0x5eed), owner: MdsId(1) };
@@ -118,7 +102,7 @@ fn is_same_state(a: &Recovered, b: &Recovered) -> bool {
 
 impl History {
     fn new(seed: u64, rules: LogRules) -> Result<History, String> {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let disk = MemoryDisk::new();
         let config = LogConfig { id: ID, segment_bytes: SEGMENT_MIN + 4096 * rng.below(6) };
         let snapshot = Snapshot { index: 1, term: 1, meta: blob(&mut rng, 100), data: blob(&mut rng, 5000) };
@@ -288,7 +272,7 @@ impl History {
         if power {
             let odds = [1, 2, 3, 10][self.rng.below(4) as usize];
             let most = self.rng.one_in(2);
-            let mut rng = Rng(self.rng.next());
+            let mut rng = Rng::new(self.rng.next());
             disk.power_cut(|| rng.one_in(odds) != most);
         }
         disk
@@ -433,7 +417,7 @@ pub fn explore_with(rules: LogRules, failures: usize, seed: u64, images: u64) ->
     let mut report = Report::default();
     let mut n = 0;
     while report.images < images && report.failures.len() < failures {
-        let seed = Rng(seed ^ Rng(n).next()).next();
+        let seed = Rng::new(seed ^ Rng::new(n).next()).next();
         let want = (images - report.images).min(100);
         if let Err(e) = run_history(rules, seed, want, &mut report) {
             report.failures.push(format!("history {seed:#x}: {e}"));

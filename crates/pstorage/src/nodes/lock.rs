@@ -9,6 +9,7 @@ use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
 use connect::leader::{self, Leader};
+use data_encoding::HEXLOWER;
 use iscsi_cluster::lockspace;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -117,10 +118,6 @@ fn for_each_resource(leader: &mut Leader, space: &str, mut each: impl FnMut(&Res
     Ok(())
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn to_json(space: &str, resource: &ResourceInfo) -> Value {
     let lock = |lock: &LockInfo| {
         json!({
@@ -129,7 +126,7 @@ fn to_json(space: &str, resource: &ResourceInfo) -> Value {
         })
     };
     let mut json = json!({
-        "name": resource.name, "value_hex": hex(&resource.value.bytes), "value_valid": !resource.value.is_invalid,
+        "name": resource.name, "value_hex": HEXLOWER.encode(&resource.value.bytes), "value_valid": !resource.value.is_invalid,
         "value_sequence": resource.value.sequence, "locks": resource.locks.iter().map(lock).collect::<Value>(),
     });
     if let Some(record) = lockspace::decode(space, resource) {
@@ -148,7 +145,7 @@ fn print_resource(space: &str, resource: &ResourceInfo) {
     record.iter().flat_map(lockspace::describe).for_each(|line| println!("    {line}"));
     for line in value.bytes.chunks(BYTES_PER_LINE).filter(|_| !matches!(record, Some(Ok(_)))) {
         let text: String = line.iter().map(|b| if (b' '..=b'~').contains(b) { char::from(*b) } else { '.' }).collect();
-        println!("    {:<width$}  {text}", hex(line), width = 2 * BYTES_PER_LINE);
+        println!("    {:<width$}  {text}", HEXLOWER.encode(line), width = 2 * BYTES_PER_LINE);
     }
     for lock in locks {
         let (state, modes) = match (lock.granted, lock.requested) {

@@ -8,6 +8,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use types::rng::mix;
 
 /// Blocks are multiples of the sector size, so that a write torn by a power cut cannot affect its neighbours.
 const SECTOR: u32 = 4096;
@@ -45,11 +46,6 @@ impl Run {
     }
     fn content(&self, thread: u16, number: u64) -> Vec<u8> {
         // SplitMix64 yields data that the disk can neither compress nor deduplicate.
-        let mix = |x: u64| {
-            let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            x ^ (x >> 31)
-        };
         let seed = mix(mix(self.id ^ u64::from(thread)) ^ number);
         (0..u64::from(self.block_size / 8)).flat_map(|i| mix(seed.wrapping_add(i)).to_le_bytes()).collect()
     }

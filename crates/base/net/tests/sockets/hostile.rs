@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use types::NodeId;
+use types::rng::Rng;
 use wire::Msg;
 
 fn echo(n: u32) -> Echo {
@@ -46,39 +47,33 @@ fn garbage_and_partial_frames_do_not_affect_other_peers() {
         until(it, "answer", |it| it.node().messages() as u64 == asked);
     };
     ask(&mut it);
-    let mut seed = 0x9e37_79b9_7f4a_7c15u64;
-    let mut next = move || {
-        seed ^= seed << 13;
-        seed ^= seed >> 7;
-        seed ^= seed << 17;
-        seed
-    };
+    let mut rng = Rng::new(1);
     let mut halves = Vec::new();
     for round in 0..300u64 {
         let mut s = connect(server.addr);
         let mut frame = bytes_of(&big(round, 2));
         let mut hi = greeting(client(1000 + round));
-        let junk: Vec<u8> = (0..next() % 500).map(|_| next() as u8).collect();
+        let junk: Vec<u8> = (0..rng.below(500)).map(|_| rng.next() as u8).collect();
         let sent = match round % 6 {
             // Noise from the first byte.
             0 => s.write_all(&junk),
             // A corrupt Hello.
             1 => {
-                let i = (next() % hi.len() as u64) as usize;
-                hi[i] ^= 1 << (next() % 8);
+                let i = rng.index(hi.len());
+                hi[i] ^= 1 << rng.below(8);
                 s.write_all(&hi)
             }
             // A good Hello, then noise.
             2 => s.write_all(&[hi, junk].concat()),
             // A valid Hello, then a frame with one flipped bit in its header or body.
             3 => {
-                let i = (next() % (frame.len() as u64 - 8192)) as usize;
-                frame[i] ^= 1 << (next() % 8);
+                let i = rng.index(frame.len() - 8192);
+                frame[i] ^= 1 << rng.below(8);
                 s.write_all(&[hi, frame].concat())
             }
             // A good Hello, then half a frame.
             4 => {
-                frame.truncate((next() % frame.len() as u64) as usize);
+                frame.truncate(rng.index(frame.len()));
                 s.write_all(&[hi, frame].concat())
             }
             // No Hello at all.

@@ -6,6 +6,7 @@
 
 mod sample;
 
+use data_encoding::HEXLOWER;
 use sample::Sampler;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -17,16 +18,10 @@ use wire::{Msg, RelayMsg, WriteHeader, WriteKind, WriteMsg};
 /// Enough for the deepest nesting of enums.
 const SAMPLES: usize = 5000;
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
-}
 fn line(opcode: u16, variants: &str, msg: &Msg) -> String {
     let head = msg.encode().head;
     assert_eq!(FrameHeader::decode(&head).unwrap().opcode, opcode);
-    format!("{variants}\t{}\t{}\t{msg:?}\n", hex(&head[FRAME_HEADER_LEN..]), msg.required_features().0)
+    format!("{variants}\t{}\t{}\t{msg:?}\n", HEXLOWER.encode(&head[FRAME_HEADER_LEN..]), msg.required_features().0)
 }
 
 /// Checks the pinned samples of `opcode`, and that they cover every variant that occurs in `samples`.
@@ -36,7 +31,7 @@ fn check(opcode: u16, decode: impl Fn(&[u8]) -> Msg, samples: impl Iterator<Item
     let (mut text, mut covered) = (String::new(), BTreeSet::new());
     for old in pinned.lines() {
         let columns: Vec<&str> = old.split('\t').collect();
-        let new = line(opcode, columns[0], &decode(&unhex(columns[1])));
+        let new = line(opcode, columns[0], &decode(&HEXLOWER.decode(columns[1].as_bytes()).unwrap()));
         assert_eq!(new.split('\t').take(3).collect::<Vec<_>>(), columns[..3], "a released message has changed");
         covered.extend(columns[0].split(',').map(String::from));
         text += &new;

@@ -6,6 +6,7 @@ use crate::{TIMEOUT, wait_until};
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
+use types::rng::Rng;
 use vhost::VhostBackend;
 use vhost::vhost_user::message::FrontendReq::{self, *};
 use virtio_bindings::virtio_blk::*;
@@ -208,27 +209,15 @@ fn a_slow_front_end_does_not_block_the_server() {
     wait_until(|| server.control().counts.rejected == 1);
 }
 
-/// A xorshift generator.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    /// Returns a value that is often near a limit.
-    fn word(&mut self) -> u64 {
-        let values = [0, 0, 1, 2, 16, 256, 512, 4096, HEAP, MEMORY_SIZE - 1, 64 << 32, 1 << 32, u64::MAX, self.next()];
-        values[self.next() as usize % values.len()]
-    }
+/// Returns a value that is often near a limit.
+fn word(rng: &mut Rng) -> u64 {
+    let values = [0, 0, 1, 2, 16, 256, 512, 4096, HEAP, MEMORY_SIZE - 1, 64 << 32, 1 << 32, u64::MAX, rng.next()];
+    *rng.pick(&values)
 }
 
 #[test]
 fn random_corruption_of_queues_and_inflight_records_is_survived() {
-    let (server, mut random) = (Server::new(), Random(1));
+    let (server, mut random) = (Server::new(), Rng::new(1));
     for _ in 0..150 {
         let mut driver = Driver::new(&server);
         let bases = driver.stop();
@@ -240,9 +229,9 @@ fn random_corruption_of_queues_and_inflight_records_is_survived() {
             let table = driver.queues[0].table;
             let address =
                 [table, table + 256, table + AVAILABLE, HEAP][random.next() as usize % 4] + random.next() % 32 * 8;
-            driver.memory.write_obj(random.word(), GuestAddress(address)).unwrap();
+            driver.memory.write_obj(word(&mut random), GuestAddress(address)).unwrap();
             let (_, inflight) = driver.inflight.as_ref().unwrap();
-            std::os::unix::fs::FileExt::write_at(inflight, &random.word().to_ne_bytes(), random.next() % 16 * 8)
+            std::os::unix::fs::FileExt::write_at(inflight, &word(&mut random).to_ne_bytes(), random.next() % 16 * 8)
                 .unwrap();
         }
         driver.start(Some(&bases)).unwrap();
@@ -253,7 +242,7 @@ fn random_corruption_of_queues_and_inflight_records_is_survived() {
 
 #[test]
 fn random_messages_are_survived() {
-    let (server, mut random) = (Server::new(), Random(2));
+    let (server, mut random) = (Server::new(), Rng::new(2));
     let memory = std::fs::File::from(rustix::fs::memfd_create("guest", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
     memory.set_len(MEMORY_SIZE).unwrap();
     let event = EventFd::new(0).unwrap();
@@ -268,7 +257,7 @@ fn random_messages_are_survived() {
         start.iter().for_each(|(bytes, fd)| _ = stream.send_with_fd(&bytes[..], *fd).unwrap());
         for _ in 0..6 {
             let request = FrontendReq::try_from(random.next() as u32 % 38 + 1).unwrap();
-            let words: Vec<_> = (0..random.next() % 7).map(|_| random.word()).collect();
+            let words: Vec<_> = (0..random.next() % 7).map(|_| word(&mut random)).collect();
             let fd = if random.next() % 2 == 0 { memory.as_raw_fd() } else { event.as_raw_fd() };
             let _ = stream.send_with_fd(&message(request, &words)[..], fd);
         }

@@ -11,8 +11,6 @@ mod model;
 mod sim;
 pub mod workloads;
 
-pub use crate::rng::Rng;
-
 use crate::rules::StoreRules;
 use host::disk::{Directory, DiskError, DiskErrorKind, FileId};
 use host::memory::MemoryDisk;

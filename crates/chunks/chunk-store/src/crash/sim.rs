@@ -2,7 +2,7 @@
 
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
-use super::{CrashingDirectory, Report, Rng};
+use super::{CrashingDirectory, Report};
 use crate::config::{OpenOptions, StoreConfig};
 use crate::disk::format;
 use crate::error::StoreError;
@@ -18,6 +18,7 @@ use host::memory::{MemoryDisk, MemoryRing};
 use replica::state::ReplicaState;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use types::rng::Rng;
 use types::{BLOCK, BLOCKS_PER_UNIT, BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
 use wire::{WriteHeader, WriteKind, flags};
 

@@ -2,10 +2,10 @@
 
 use crate::sparse_disk::{SparseDisk, ZEROS_SIZE, zeros};
 use bytes::Bytes;
-use chunk_store::crash::Rng;
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::disk::Directory;
 use replica::state::ReplicaState;
+use types::rng::Rng;
 use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CsId, ReplicaId};
 
 const MIB: u64 = 1 << 20;

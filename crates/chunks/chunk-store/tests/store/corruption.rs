@@ -480,7 +480,7 @@ fn any_bit_flip_is_detected_or_harmless() {
         _ => 0,
     };
     let (mut noticed, mut harmless) = (0, 0);
-    let mut rng = chunk_store::crash::Rng::new(11);
+    let mut rng = types::rng::Rng::new(11);
     for (name, size) in d.clone().list().unwrap() {
         let id = d.clone().open(&name).unwrap();
         let all = d.clone().read(id, 0, size as usize).unwrap();

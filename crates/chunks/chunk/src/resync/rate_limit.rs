@@ -1,18 +1,19 @@
 //! Limits the bandwidth of joins to the rate that the leader allows while clients are active.
 
 use types::Nanos;
+use types::rate_limit::TokenBucket;
 
 /// Largest piece in bytes while a limit is set. It is small because a client request may have to wait behind one.
 const LIMITED_PIECE_MAX: u32 = 128 << 10;
-/// Unused budget accumulates for this long, to make up for the event loop's timer inaccuracy.
-const BURST_WINDOW: Nanos = Nanos::from_millis(2);
+/// Unused budget accumulates for this many milliseconds, to make up for the event loop's timer inaccuracy.
+const BURST_MS: u64 = 2;
 
-/// A token bucket, represented by the time at which it is no longer empty. The default is unlimited.
+/// A limit on the bytes requested. The default is unlimited.
 #[derive(Default, Debug)]
 pub(super) struct RateLimit {
     /// Bytes per second.
     rate: Option<u64>,
-    next: Nanos,
+    bucket: TokenBucket<BURST_MS>,
 }
 
 impl RateLimit {
@@ -21,7 +22,7 @@ impl RateLimit {
     }
     /// Returns the time until which nothing may be requested, or `None` if a request may be sent now.
     pub fn blocked_until(&self, now: Nanos) -> Option<Nanos> {
-        (self.rate.is_some() && now < self.next).then_some(self.next)
+        self.rate.and(self.bucket.blocked_until(now))
     }
     /// Caps `bytes` to the size of one request.
     pub fn cap_request_size(&self, bytes: u32) -> u32 {
@@ -29,7 +30,7 @@ impl RateLimit {
     }
     pub fn spend(&mut self, now: Nanos, bytes: u64) {
         if let Some(rate) = self.rate {
-            self.next = self.next.max(now.since(BURST_WINDOW)) + Nanos(bytes * 1_000_000_000 / rate.max(1));
+            self.bucket.spend(now, Nanos(bytes * 1_000_000_000 / rate.max(1)));
         }
     }
 }

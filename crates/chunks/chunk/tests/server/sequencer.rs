@@ -70,18 +70,14 @@ fn a_join_under_load_ends_with_equal_replicas() {
     for seed in 1..=6u64 {
         let mut w = World::new(&[1025, 1026, 1027]);
         let mut h = Holder::new(&[(1025, 1), (1026, 1)], w.now);
-        let mut rng = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut next = |n: u64| {
-            rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (rng >> 33) % n
-        };
+        let mut rng = types::rng::Rng::new(seed);
         let joiner = Member::new(CsId(1027), ReplicaId(4));
         let (mut began, mut joined, mut killed) = (false, false, false);
         for step in 0..900u64 {
-            for _ in 0..next(4) {
-                h.write(&mut w, next(600) as u32, 1 + next(250) as u8, next(3) == 0);
+            for _ in 0..rng.below(4) {
+                h.write(&mut w, rng.below(600) as u32, 1 + rng.below(250) as u8, rng.below(3) == 0);
             }
-            w.run(ms(1 + next(4)));
+            w.run(ms(1 + rng.below(4)));
             for change in h.turn(&mut w) {
                 if change == ViewRequest::Add(joiner) && !joined {
                     joined = true;

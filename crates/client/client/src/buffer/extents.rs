@@ -201,22 +201,18 @@ mod tests {
     /// Compares random writes and removals with a plain byte array.
     #[test]
     fn buffer_matches_an_array_model() {
-        let mut x = 12345u64;
-        let mut rnd = move |n: u64| {
-            x = x.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            (x >> 33) % n
-        };
+        let mut rng = types::rng::Rng::new(12345);
         let mut b = DirtyExtents::new(512);
         let mut model: Vec<Option<u8>> = vec![None; 4096];
         for step in 0..20_000u32 {
-            let at = rnd(4000);
-            let n = 1 + rnd(if step % 3 == 0 { 900 } else { 40 }).min(4095 - at);
+            let at = rng.below(4000);
+            let n = 1 + rng.below(if step % 3 == 0 { 900 } else { 40 }).min(4095 - at);
             let v = (step % 251) as u8;
             b.write(at, &vec![v; n as usize]);
             model[at as usize..(at + n) as usize].fill(Some(v));
             let count = model.iter().filter(|m| m.is_some()).count() as u64;
             assert_eq!(b.bytes(), count);
-            let (from, len) = (rnd(4000), 1 + rnd(90));
+            let (from, len) = (rng.below(4000), 1 + rng.below(90));
             let mut out = vec![0xEE; len as usize];
             b.overlay(from, &mut out);
             for (i, o) in out.iter().enumerate() {
@@ -225,8 +221,8 @@ mod tests {
             let dirty = (from..from + len).any(|i| model.get(i as usize).copied().flatten().is_some());
             assert_eq!(b.overlaps(from, from + len), dirty);
             assert_eq!(b.ranges(from, from + len).next().is_some(), dirty);
-            if rnd(300) == 0 {
-                let taken = if rnd(2) == 0 { b.take() } else { b.take_full() };
+            if rng.below(300) == 0 {
+                let taken = if rng.below(2) == 0 { b.take() } else { b.take_full() };
                 for r in taken {
                     assert_eq!(r.offset / 512, (r.offset + r.data.len() as u64 - 1) / 512);
                     for (i, v) in r.data.iter().enumerate() {

@@ -4,7 +4,7 @@ use super::*;
 
 /// Returns how many images had a transaction in doubt that was kept, and how many had one that was lost.
 fn run(seed: u64, images: usize) -> [usize; 2] {
-    let (mut random, mut fixture, mut counts) = (Random(seed), Fixture::new(60), [0, 0]);
+    let (mut random, mut fixture, mut counts) = (Rng::new(seed), Fixture::new(60), [0, 0]);
     // The model after each transaction.
     let mut history = BTreeMap::from([(fixture.store.durable(), Model::new())]);
     let mut taken = 0;

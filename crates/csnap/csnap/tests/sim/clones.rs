@@ -8,8 +8,8 @@ use block::{Error, Reply, Request};
 use csnap::Rules;
 use csnap::protocol::{self, Call, Message};
 use csnap_store::FullPolicy;
-use csnap_store::memory::Random;
 use types::Nanos;
+use types::rng::Rng;
 
 const CLONE: Device = Device::Volume(1);
 const LENGTH: u64 = 4 * CHUNK;
@@ -96,7 +96,7 @@ fn a_discard_beyond_the_end_changes_nothing() {
 fn lost_writes_corrupt_no_inherited_data_and_are_reported_to_the_user() {
     for seed in 0..60 {
         let mut world = world_with_clone(Rules::ALL);
-        world.random = Random(seed);
+        world.random = Rng::new(seed);
         world.write(WRITER, 1, 40..41);
         (0..8).for_each(|chunk| world.start_write(WRITER, 1, chunk * 4..chunk * 4 + 1, false));
         (0..20 + seed).for_each(|_| world.step());

@@ -4,8 +4,9 @@ use crate::NAMES;
 use block::{Access, Backend, Error, Event, Handle, Info, RangeOrder, Request, Tag};
 use csnap::{Files, Marks, OriginName, Remarked};
 use csnap_store::Disk;
-use csnap_store::memory::{MemoryDisk, Random};
+use csnap_store::memory::MemoryDisk;
 use std::collections::BTreeMap;
+use types::rng::Rng;
 
 pub struct Volume {
     pub disk: MemoryDisk,
@@ -45,7 +46,7 @@ impl SimFiles {
     }
 
     /// Executes one request, or delivers one result.
-    pub fn step(&mut self, volumes: &mut [Volume; 2], random: &mut Random) {
+    pub fn step(&mut self, volumes: &mut [Volume; 2], random: &mut Rng) {
         self.current = [volumes[0].marks, volumes[1].marks];
         if let Some((tag, file, access)) = self.openings.pop() {
             if self.files[file].pending.is_empty() && self.handles.values().all(|other| *other != file) {
@@ -64,7 +65,7 @@ impl SimFiles {
         self.run_one(volumes, random);
     }
 
-    fn run_one(&mut self, volumes: &mut [Volume; 2], random: &mut Random) {
+    fn run_one(&mut self, volumes: &mut [Volume; 2], random: &mut Rng) {
         let may_run = |(index, file): (usize, &File)| {
             let ids = file.pending.iter().filter(|(_, (.., may_start))| *may_start && !file.is_outdated);
             ids.map(|(id, _)| (index, *id)).collect::<Vec<_>>()

@@ -2,6 +2,7 @@
 
 use csnap::protocol::*;
 use csnap_store::{Catalog, CloneState, FullPolicy, Role, Schedule, Snapshot, Stamp, StoreId};
+use data_encoding::HEXLOWER;
 
 fn samples() -> Vec<Message> {
     let (pause, name) = (PauseId { epoch: 1, count: 2 }, || String::from("a"));
@@ -111,7 +112,7 @@ fn samples() -> Vec<Message> {
 
 #[test]
 fn messages_are_unchanged() {
-    let line = |message: &Message| message.encode().iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
+    let line = |message: &Message| HEXLOWER.encode(&message.encode()) + "\n";
     let (text, path) = (
         samples().iter().map(line).collect::<String>(),
         concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim/messages.txt"),

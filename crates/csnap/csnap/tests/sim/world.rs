@@ -6,11 +6,12 @@ use crate::{CELL, CELLS, CHUNK, NAMES};
 use block::{Access, Backend, Error, Event, Handle, Reply, Request, Tag};
 use csnap::protocol::{self, Admin, Answer, Call, Message, Refusal};
 use csnap::{Client, Incident, Marks, Output, Rules, Server};
-use csnap_store::memory::{MemoryDisk, Random};
+use csnap_store::memory::MemoryDisk;
 use csnap_store::{Catalog, Disk, FullPolicy, Snapshot, Store, StoreId, Superblock, Tuning};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use types::Nanos;
+use types::rng::Rng;
 
 pub const ADMIN: u64 = 1;
 const STEP: Nanos = Nanos(200_000);
@@ -60,7 +61,7 @@ pub struct Host {
 
 pub struct World {
     pub now: Nanos,
-    pub random: Random,
+    pub random: Rng,
     pub rules: Rules,
     pub volumes: [Volume; 2],
     pub sites: [Site; 2],
@@ -105,7 +106,7 @@ impl World {
         };
         let mut world = World {
             now: Nanos::from_secs(1),
-            random: Random(seed),
+            random: Rng::new(seed),
             rules,
             volumes: [(); 2].map(|()| Volume { disk: MemoryDisk::new(CELLS * CELL), marks: Marks::default() }),
             sites: [site(0), site(1)],

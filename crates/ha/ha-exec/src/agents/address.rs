@@ -1,6 +1,6 @@
 //! The built-in agent for a virtual IP address. The kernel removes the address unless the node's lease keeps renewing it.
 
-use super::netlink::{self, Assignment, Link};
+use super::rtnetlink::{self, Assignment, Link};
 use super::{OnChange, Outcome, announce, duplicates, lock, misconfigured, required};
 use crate::command::{deadline, time_until};
 use ha::work::{Call, CallResult};
@@ -59,7 +59,7 @@ fn failed(e: io::Error) -> CallResult {
 }
 
 fn is_in_subnet(ip: IpAddr, subnet: &Assignment) -> bool {
-    let bits = |ip| netlink::octets(ip).into_iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
+    let bits = |ip| rtnetlink::octets(ip).into_iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
     ip.is_ipv4() == subnet.ip.is_ipv4()
         && bits(ip).take(subnet.prefix.into()).eq(bits(subnet.ip).take(subnet.prefix.into()))
 }
@@ -123,14 +123,14 @@ impl Addresses {
                     && !state.active.values().any(|active| active.assignment.ip == ip)
                     && state.lease == Lease::default() =>
             {
-                let all = netlink::addresses().map_err(failed)?;
+                let all = rtnetlink::addresses().map_err(failed)?;
                 let mut own = all.iter().filter(|(assignment, is_permanent)| assignment.ip == ip && !is_permanent);
                 own.try_for_each(|(assignment, _)| assignment.remove()).map_err(failed)?;
             }
             (Task::Stop, None) => {}
             (_, None) => return Ok(CallResult::NOT_RUNNING),
             (_, Some(assignment)) => {
-                let link = netlink::links().map_err(failed)?.into_iter().find(|link| link.index == assignment.link);
+                let link = rtnetlink::links().map_err(failed)?.into_iter().find(|link| link.index == assignment.link);
                 check(&link.ok_or_else(|| CallResult::error("its interface has disappeared"))?)?;
                 lifetime(state.lease).map_or(Ok(()), |seconds| assignment.assign(seconds)).map_err(failed)?;
             }
@@ -140,7 +140,7 @@ impl Addresses {
 
     fn watch(&self) {
         let (state, on_change) = (self.state.clone(), self.on_change.clone());
-        let watch = move || netlink::watch_links(|| lock(&state).active.keys().for_each(|name| on_change(name)));
+        let watch = move || rtnetlink::watch_links(|| lock(&state).active.keys().for_each(|name| on_change(name)));
         // The monitor finds a failure without it, only later.
         let _ = std::thread::Builder::new().name("links".into()).spawn(watch);
     }
@@ -175,7 +175,7 @@ fn check(link: &Link) -> Result<(), CallResult> {
 
 /// Without the parameter `nic`, the interface is that of the smallest subnet which contains the address.
 fn choose(call: &Call, ip: IpAddr) -> Result<(Assignment, Link), CallResult> {
-    let (links, all) = (netlink::links().map_err(failed)?, netlink::addresses().map_err(failed)?);
+    let (links, all) = (rtnetlink::links().map_err(failed)?, rtnetlink::addresses().map_err(failed)?);
     let unusable = |reason: String| CallResult::failure(ReturnCode::INVALID_PARAMETER, reason);
     if all.iter().any(|(other, _)| other.ip == ip) {
         return Err(unusable(format!("this host already has the address {ip}; remove it, or choose an unused one")));

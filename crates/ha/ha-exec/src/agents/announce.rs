@@ -1,7 +1,7 @@
 //! Tells the neighbours that an address has moved: a gratuitous ARP request (RFC 5227), or an unsolicited neighbour
 //! advertisement (RFC 4861).
 
-use super::netlink::Assignment;
+use super::rtnetlink::Assignment;
 use rustix::net::{self, AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};

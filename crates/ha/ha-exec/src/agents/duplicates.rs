@@ -1,7 +1,7 @@
 //! Asks whether another host on a link has an address: with ARP probes (RFC 5227), or neighbour solicitations (RFC 4861).
 
 use super::announce::{broadcast_arp, icmpv6_socket};
-use super::netlink::Assignment;
+use super::rtnetlink::Assignment;
 use crate::command::{deadline, time_until, wait_readable};
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, eth};
 use std::io;

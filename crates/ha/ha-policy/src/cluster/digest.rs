@@ -4,10 +4,10 @@
 //! XML element with sorted attributes.
 
 use super::Cluster;
-use super::md5::md5;
 use super::rules::Values;
 use crate::ids::{NodeId, ResourceId};
 use crate::model::{Digest, Millis, OperationRecord, PartialDigest, Task};
+use md5::{Digest as _, Md5};
 use std::collections::BTreeMap;
 
 /// The only setting of a recurring operation that counts as a parameter.
@@ -113,7 +113,7 @@ impl<'a> Parameters<'a> {
             text.push(b'"');
         }
         text.extend(b"/>\n");
-        Digest(md5(text))
+        Digest(u128::from_be_bytes(Md5::digest(text).into()))
     }
 }
 

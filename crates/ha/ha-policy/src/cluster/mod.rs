@@ -3,7 +3,6 @@
 pub mod digest;
 mod failures;
 mod history;
-mod md5;
 pub mod nodes;
 pub mod operations;
 pub mod options;

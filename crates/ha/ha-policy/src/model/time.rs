@@ -1,9 +1,16 @@
 //! Durations, points in time and the ISO 8601 calendar. Times without a zone are UTC.
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, date};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 const DAY: i64 = 86_400;
+const EPOCH: Date = date(1970, 1, 1);
+/// The calendar repeats after 400 years, weekdays included. `jiff` covers only the years up to 9999, whereas a rule's duration
+/// may lead anywhere, so dates are computed within the first cycle after [`EPOCH`].
+const CYCLE_YEARS: i64 = 400;
+const CYCLE_DAYS: i64 = 146_097;
 
 /// A duration in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -127,21 +134,18 @@ impl Timestamp {
 
     pub fn civil(self) -> Civil {
         let (days, second) = (self.0.div_euclid(DAY), self.0.rem_euclid(DAY));
-        let year = year_of(days);
-        let month = (1..=12).rev().find(|month| first_day(year, *month) <= days).unwrap_or(1);
-        // A week belongs to the year that contains its Thursday.
-        let thursday = days - weekday(days) + 4;
-        let weekyear = year_of(thursday);
+        let (date, years) = date_in_cycle(days);
+        let week = date.iso_week_date();
         Civil {
-            year,
-            month,
-            monthday: days - first_day(year, month) + 1,
+            year: years + i64::from(date.year()),
+            month: date.month().into(),
+            monthday: date.day().into(),
             hour: second / 3600,
             minute: second / 60 % 60,
             second: second % 60,
-            yearday: days - first_day(year, 1) + 1,
-            weekyear,
-            week: (thursday - first_day(weekyear, 1)) / 7 + 1,
+            yearday: date.day_of_year().into(),
+            weekyear: years + i64::from(week.year()),
+            week: week.week().into(),
             weekday: weekday(days),
         }
     }
@@ -166,19 +170,19 @@ impl fmt::Display for Timestamp {
 
 /// The day number of the first day of a month. Months outside 1 to 12 carry over into the year.
 fn first_day(year: i64, month: i64) -> i64 {
-    // Counting from March puts the leap day last. 1970-01-01 is day 719,468 after 0000-03-01.
-    let (year, month) = (year + (month - 3).div_euclid(12), (month - 3).rem_euclid(12));
-    365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + (153 * month + 2) / 5 - 719_468
+    let (years, month) = (year - i64::from(EPOCH.year()) + (month - 1).div_euclid(12), (month - 1).rem_euclid(12) + 1);
+    let first = date(EPOCH.year() + years.rem_euclid(CYCLE_YEARS) as i16, month as i8, 1);
+    years.div_euclid(CYCLE_YEARS) * CYCLE_DAYS + first.duration_since(EPOCH).as_secs() / DAY
 }
 
-fn year_of(days: i64) -> i64 {
-    // 400 years have 146,097 days, so the estimate is off by at most one.
-    let estimate = 1970 + (days * 400).div_euclid(146_097);
-    [estimate + 1, estimate].into_iter().find(|year| first_day(*year, 1) <= days).unwrap_or(estimate - 1)
+/// Returns the date that corresponds to a day number in the first cycle, and the years to add to it.
+fn date_in_cycle(days: i64) -> (Date, i64) {
+    let date = EPOCH.saturating_add(SignedDuration::from_secs(days.rem_euclid(CYCLE_DAYS) * DAY));
+    (date, days.div_euclid(CYCLE_DAYS) * CYCLE_YEARS)
 }
 
 fn weekday(days: i64) -> i64 {
-    (days + 3).rem_euclid(7) + 1
+    date_in_cycle(days).0.weekday().to_monday_one_offset().into()
 }
 
 fn field(text: &str, low: i64, high: i64) -> Option<i64> {
@@ -257,6 +261,14 @@ mod tests {
             let Civil { weekyear, week, weekday, .. } = time.civil();
             assert_eq!(Timestamp::parse(&format!("{weekyear}-W{week:02}-{weekday} 01:02:03")), Some(time));
         }
+    }
+
+    #[test]
+    fn times_beyond_the_year_9999_keep_their_calendar() {
+        let start = Timestamp::parse("2024-02-29 10:00").unwrap();
+        let later = start.plus(&CalendarDuration { years: 40_000, ..CalendarDuration::default() });
+        assert_eq!(later.civil(), Civil { year: 42_024, weekyear: 42_024, ..start.civil() });
+        assert_eq!(Timestamp(i64::MAX).to_string(), "292277026596-12-04 15:30:07Z");
     }
 
     #[test]

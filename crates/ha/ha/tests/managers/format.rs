@@ -1,6 +1,7 @@
 //! The documents outlive an upgrade, and pass between managers of different releases.
 
 use crate::simulation;
+use data_encoding::HEXLOWER;
 use ha::documents::{AttributeChange, Orders, Report, Request, Requests, decode, encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +21,7 @@ fn line(kind: &str, bytes: &[u8]) -> String {
         "report" => check::<Report>(bytes),
         _ => check::<Requests>(bytes),
     };
-    format!("{kind}\t{}\t{meaning}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    format!("{kind}\t{}\t{meaning}\n", HEXLOWER.encode(bytes))
 }
 
 #[test]
@@ -41,8 +42,7 @@ fn stored_documents_keep_their_meaning() {
     }
     for pinned in std::fs::read_to_string(FILE).unwrap().lines() {
         let [kind, hex, _] = pinned.split('\t').collect::<Vec<_>>()[..] else { panic!("malformed line") };
-        let bytes: Vec<u8> =
-            (0..hex.len()).step_by(2).map(|i| u8::from_str_radix(&hex[i..i + 2], 16).unwrap()).collect();
+        let bytes: Vec<u8> = HEXLOWER.decode(hex.as_bytes()).unwrap();
         assert_eq!(line(kind, &bytes).trim_end(), pinned);
     }
 }

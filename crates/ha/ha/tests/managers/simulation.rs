@@ -13,6 +13,7 @@ use host::node::{Effects, Input, Node as _};
 use meta_state::coordination::{CoordinationCommand, HaCommand, NodeChange};
 use meta_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
+use types::rng::Rng;
 use types::{ClusterId, Incarnation, Layout, MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::coordination::{BootId, Epoch, HostId, NODE_RECOVERY_LEVEL, NodeIdentity, Timing};
@@ -58,7 +59,7 @@ struct Host {
 }
 
 struct Simulation {
-    rng: u64,
+    rng: Rng,
     /// Divides the rate of faults and delays.
     calm: u64,
     rules: HaRules,
@@ -102,7 +103,7 @@ pub fn documents(seed: u64) -> Vec<(&'static str, Vec<u8>)> {
 impl Simulation {
     fn new(seed: u64, rules: HaRules) -> Simulation {
         Simulation {
-            rng: seed,
+            rng: Rng::new(seed),
             calm: [2, 5, 12][(seed % 3) as usize],
             rules,
             level: if seed % 5 == 3 { wire::ha::HA_LEVEL } else { NODE_RECOVERY_LEVEL },
@@ -121,16 +122,8 @@ impl Simulation {
         }
     }
 
-    /// SplitMix64.
-    fn below(&mut self, limit: u64) -> u64 {
-        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let x = (self.rng ^ (self.rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (x ^ (x >> 31)) % limit
-    }
-
     fn is_faulty(&mut self, one_in: u64) -> bool {
-        self.now < FAULTS_END && self.below(one_in) == 0
+        self.now < FAULTS_END && self.rng.below(one_in) == 0
     }
 
     fn note(&mut self, what: &'static str, detail: impl std::fmt::Debug) {
@@ -142,7 +135,7 @@ impl Simulation {
 
     fn schedule(&mut self, event: Event) {
         let longest = if self.is_faulty(8 * self.calm) { 2000 } else { 60 };
-        let key = (self.now + self.below(longest), self.below(u64::MAX));
+        let key = (self.now + self.rng.below(longest), self.rng.below(u64::MAX));
         self.events.insert(key, event);
     }
 
@@ -250,13 +243,13 @@ impl Simulation {
     }
 
     fn inject_fault(&mut self) {
-        let controller = self.view.controller().map(|node| index(&node.row.name)).filter(|_| self.below(2) == 0);
-        let host = controller.unwrap_or(self.below(NODES as u64) as usize);
-        let (until, (service, members)) = (self.now + self.below(6000), SERVICES[self.below(3) as usize]);
+        let controller = self.view.controller().map(|node| index(&node.row.name)).filter(|_| self.rng.below(2) == 0);
+        let host = controller.unwrap_or(self.rng.below(NODES as u64) as usize);
+        let (until, (service, members)) = (self.now + self.rng.below(6000), SERVICES[self.rng.below(3) as usize]);
         let is_busy = !self.view.orders.open.is_empty();
-        let fault = match self.below(14 + self.calm) {
+        let fault = match self.rng.below(14 + self.calm) {
             0 => {
-                self.leader = (MdsId(self.leader.0.0 % 3 + 1), self.now + self.below(2500));
+                self.leader = (MdsId(self.leader.0.0 % 3 + 1), self.now + self.rng.below(2500));
                 self.watchers.clear();
                 if is_busy { "leader lost in a transition" } else { "leader lost" }
             }
@@ -288,7 +281,7 @@ impl Simulation {
             8..=11 | 18.. => return self.edit(Some(Request::Move { resource: service.into(), node: name(host) })),
             12 => return self.edit(Some(Request::Cleanup { primitives: vec![members[0].into()], node: None })),
             _ => {
-                let kind = ["stop", "remove", "change", "standby"][self.below(4) as usize];
+                let kind = ["stop", "remove", "change", "standby"][self.rng.below(4) as usize];
                 self.words.retain(|word| word == "power" || word.starts_with("change") && kind != "change");
                 self.words.insert(format!("{kind}:{}", if kind == "standby" { name(host) } else { service.into() }));
                 return self.edit(None);
@@ -298,7 +291,7 @@ impl Simulation {
     }
 
     fn power_off(&mut self, host: usize) {
-        let off_until = self.now + 500 + self.below(5000);
+        let off_until = self.now + 500 + self.rng.below(5000);
         self.hosts[host] = Host { off_until, renewed: self.hosts[host].renewed, ..Host::default() };
     }
 
@@ -306,7 +299,7 @@ impl Simulation {
         if let Some((id, _)) = self.hosts[host].manager.take() {
             self.note("managers ended", host);
             self.watchers.remove(&id);
-            self.hosts[host].teardown = Some(self.now + self.below(STOP_TIME - 2 * STEP));
+            self.hosts[host].teardown = Some(self.now + self.rng.below(STOP_TIME - 2 * STEP));
         }
     }
 
@@ -322,7 +315,7 @@ impl Simulation {
             }
             Event::ToLeader(server, manager, HaMsg::Change(change)) => {
                 // Some proposals outlive their leader.
-                let needs_leader = (self.below(2) == 0).then_some(server);
+                let needs_leader = (self.rng.below(2) == 0).then_some(server);
                 self.schedule(Event::Commit(needs_leader, HaCommand::Change { manager, change }));
             }
             Event::ToLeader(_, _, other) => panic!("unexpected message {other:?}"),
@@ -462,7 +455,7 @@ impl Simulation {
             }
         }
         if own.manager.is_none() && own.teardown.is_none() && now < stop_at && self.node(host).2 {
-            let (incarnation, mds) = (Incarnation(self.below(u64::MAX)), [1, 2, 3].map(MdsId).into());
+            let (incarnation, mds) = (Incarnation(self.rng.below(u64::MAX)), [1, 2, 3].map(MdsId).into());
             let (node, rules) = (name(host), self.rules);
             let manager =
                 Manager::new(ManagerConfig { incarnation, host: self.node(host).0, node, mds, parse, rules }, 0);

@@ -3,6 +3,7 @@
 use crate::fixture::action::{PREEMPT_AND_ABORT, REGISTER, RESERVE};
 use crate::fixture::{command, info, keys, reserve_out_cdb};
 use block::Handle;
+use data_encoding::HEXLOWER;
 use scsi::{Buffer, Gateway, Lun, Notice, Port, Record, RecordError, Status, Target, TaskId};
 
 /// What [`record`] stores in format version 1.
@@ -40,7 +41,7 @@ fn record(flags: u8) -> (Record, Vec<u8>) {
 #[test]
 fn the_format_is_stable() {
     let (record, stored) = record(1);
-    assert_eq!(stored.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), VERSION_1);
+    assert_eq!(HEXLOWER.encode(&stored), VERSION_1);
     assert_eq!(Record::decode(&stored), Ok(record));
 }
 

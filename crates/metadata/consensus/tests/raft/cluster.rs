@@ -7,24 +7,13 @@ use consensus::{
 use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
 use std::collections::BTreeMap;
+use types::rng::Rng;
 use types::{ClusterId, MdsId, NodeId};
 use wire::Msg;
 use wire::snapshot::SnapshotMsg;
 
 const CLUSTER: ClusterId = ClusterId(77);
 
-struct Rng(u64);
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-    fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-}
 fn mix(a: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(a ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
@@ -119,7 +108,7 @@ impl Cluster {
             });
         }
         let mut w = Cluster {
-            rng: Rng(seed),
+            rng: Rng::new(seed),
             nodes,
             net: Vec::new(),
             now: 0,
@@ -177,7 +166,7 @@ impl Cluster {
                 self.nodes[i].disk.run(op);
             }
         }
-        let mut rng = Rng(self.rng.next());
+        let mut rng = Rng::new(self.rng.next());
         self.nodes[i].disk.power_cut(|| rng.below(2) == 0);
     }
     fn poll(&mut self, i: usize, faults: Faults) {

@@ -4,6 +4,7 @@ use consensus::{
     Apply, Config, Consensus, ConsensusError, OpenOptions, Out, Refused, Retain, SnapshotError, format, open,
 };
 use host::memory::MemoryDisk;
+use types::rng::Rng;
 use types::{ClusterId, MdsId};
 use wire::raft::{RaftConf, RaftConfChange, RaftEntry, RaftMessage, RaftSnapshot};
 
@@ -44,13 +45,12 @@ fn leader() -> (MemoryDisk, Consensus) {
     assert!(core.role().ready);
     (disk, core)
 }
-struct Rng(u64);
-impl Rng {
+
+/// Generates arbitrary messages.
+struct Generator(Rng);
+impl Generator {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next()
     }
     fn number(&mut self) -> u64 {
         match self.next() % 12 {
@@ -64,7 +64,7 @@ impl Rng {
         let index = self.number();
         let term = self.number();
         let entries = if self.next().is_multiple_of(3) {
-            let e = |r: &mut Rng, k: u64| RaftEntry {
+            let e = |r: &mut Generator, k: u64| RaftEntry {
                 kind: (r.next() % 8 / 6) as u8,
                 term: if r.next().is_multiple_of(4) { r.number() } else { term },
                 index: index.wrapping_add(k),
@@ -80,7 +80,7 @@ impl Rng {
             Vec::new()
         };
         let kind = (self.next() % 22) as u8;
-        let ids = |r: &mut Rng| (0..r.next() % 4).map(|_| r.number()).collect::<Vec<_>>();
+        let ids = |r: &mut Generator| (0..r.next() % 4).map(|_| r.number()).collect::<Vec<_>>();
         let snapshot = (kind == 7).then(|| RaftSnapshot {
             index: self.number(),
             term: self.number(),
@@ -118,7 +118,7 @@ impl Rng {
 fn random_messages_never_panic() {
     let (mut taken, mut refused, mut fatal) = (0, 0, 0);
     for seed in 0..400 {
-        let mut rng = Rng(seed);
+        let mut rng = Generator(Rng::new(seed));
         let (disk, mut core) = member(&[1, 2, 3]);
         for _ in 0..150 {
             let m = rng.message();

@@ -1,7 +1,8 @@
 //! Tests of what feature level 5 adds: access control lists, whiteouts, flags, quotas, and the allocation of files.
 
-use crate::world::{Rng, World, new};
+use crate::world::{World, new};
 use meta_state::{Command, Outcome, ROOT, Refused};
+use types::rng::Rng;
 use types::{InodeId, LeaseEpoch};
 use wire::details::{AclKind, DETAILS_LEVEL, InodeFlags, Usage};
 use wire::names::MetaError::{CrossQuota, Invalid, NoAttr, NotPermitted, QuotaExceeded};
@@ -182,7 +183,7 @@ fn temporary_files_and_whiteouts_enter_a_quota_unless_it_is_exceeded() {
 /// The world compares the usage with a recount after every command.
 #[test]
 fn the_root_counts_every_inode_after_random_changes() {
-    let (mut w, mut rng, mut inodes) = (world(), Rng(5), vec![ROOT]);
+    let (mut w, mut rng, mut inodes) = (world(), Rng::new(5), vec![ROOT]);
     for _ in 0..1500 {
         inodes.retain(|ino| w.state.inode(*ino).is_some());
         let [a, b] = [(); 2].map(|()| (*rng.pick(&inodes), *rng.pick(&["x", "y"])));

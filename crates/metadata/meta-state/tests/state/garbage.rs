@@ -1,13 +1,14 @@
 //! Random and corrupted input must yield either an error or a command that applies with a typed outcome.
 
-use crate::world::{Rng, World, create};
+use crate::world::{World, create};
 use meta_state::{Command, LoadError, SNAPSHOT_HEADER_LEN, State};
+use types::rng::Rng;
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaOp, RenameMode};
 
 #[test]
 fn random_commands_are_refused_or_applied() {
-    let mut r = Rng(1);
+    let mut r = Rng::new(1);
     let mut w = World::new();
     let mut applied = 0;
     for _ in 0..200_000 {
@@ -31,7 +32,7 @@ fn random_commands_are_refused_or_applied() {
 
 #[test]
 fn mutated_commands_are_refused_or_applied() {
-    let mut r = Rng(2);
+    let mut r = Rng::new(2);
     let mut w = World::new();
     let mut applied = 0;
     let (f, name, epoch) = (types::InodeId(2), b"f".to_vec(), types::LeaseEpoch(1));
@@ -106,7 +107,7 @@ fn corrupt_snapshots_are_refused() {
 /// Content is validated even if the checksums are correct.
 #[test]
 fn forged_snapshots_never_panic() {
-    let mut r = Rng(3);
+    let mut r = Rng::new(3);
     let mut w = World::new();
     let f = w.file("f", Some(b"hello"));
     w.apply(Command::AllocChunks { ino: f, chunks: vec![(0, w.cs[..3].to_vec())] });

@@ -1,6 +1,7 @@
 //! Golden snapshots of format version 1, which every later version must read, and the commands that produce them.
 
 use crate::world::{World, create, new, unlink};
+use data_encoding::HEXLOWER;
 use meta_state::{AdminState, Command, Outcome, State, ViewChange};
 use std::path::Path;
 use types::{ChunkId, LeaseEpoch, Seq, Term, ViewVer};
@@ -188,7 +189,7 @@ fn the_golden_snapshot_covers_every_table() {
 /// Commands remain in logs across upgrades, so their encoding must not change.
 #[test]
 fn command_encoding_is_stable() {
-    let hex = |c: Command| c.encode().iter().map(|b| format!("{b:02x}")).collect::<String>();
+    let hex = |c: Command| HEXLOWER.encode(&c.encode());
     assert_eq!(hex(Command::Event { time: -1, text: "ab".into() }), "010f01026162");
     assert_eq!(hex(Command::RetireSessions { sessions: vec![types::SessionId(5)] }), "011d0105");
     assert_eq!(

@@ -2,6 +2,7 @@
 
 use meta_state::{LockTable, Ticket};
 use std::collections::BTreeMap;
+use types::rng::Rng;
 use types::{InodeId, SessionId};
 use wire::locks::{Lock, LockFamily, LockKind, LockOwner, LockResult, TO_END};
 
@@ -14,15 +15,6 @@ fn owner(n: u64) -> LockOwner {
 }
 fn lock(n: u64, kind: LockKind, start: u64, end: u64) -> Lock {
     Lock { owner: owner(n), kind, start, end, pid: n as u32 }
-}
-
-/// A deterministic pseudo-random number generator.
-struct Rng(u64);
-impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % n
-    }
 }
 
 /// The lock kind that each owner holds on each byte.
@@ -57,7 +49,7 @@ impl Model {
 #[test]
 fn lock_table_matches_per_byte_model() {
     for seed in 1..200 {
-        let (mut t, mut m, mut d) = (LockTable::default(), Model::default(), Rng(seed));
+        let (mut t, mut m, mut d) = (LockTable::default(), Model::default(), Rng::new(seed));
         for ticket in 0..400 {
             let start = d.below(BYTES - 1);
             let end = if d.below(5) == 0 { TO_END } else { start + 1 + d.below(BYTES - 1 - start) };

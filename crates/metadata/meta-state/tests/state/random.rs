@@ -1,9 +1,10 @@
 //! Applies random commands and compares the result with a naive tree. Checks all invariants after each command, and
 //! that the same commands produce the same bytes.
 
-use crate::world::{Rng, World, new, register};
+use crate::world::{World, new, register};
 use meta_state::{Command, EndSource, Outcome, State, ViewChange};
 use std::collections::BTreeMap;
+use types::rng::Rng;
 use types::{ChunkId, InodeId, LeaseEpoch, Member, OpId, ReplicaId, Seq, SessionId, Term, ViewVer};
 use wire::locks::{Lock, LockFamily, LockKind, LockOwner, TO_END};
 use wire::meta::FileEnd;
@@ -330,7 +331,7 @@ fn agree(o: &Result<MetaOutcome, MetaError>, want: &Answer, op: &MetaOp) {
 #[test]
 fn namespace_matches_a_naive_tree() {
     for seed in 0..20 {
-        let mut r = Rng(seed);
+        let mut r = Rng::new(seed);
         let mut w = World::new();
         let mut m = Model { nodes: BTreeMap::from([(1, Node::Dir(BTreeMap::new()))]), next: 2 };
         let mut done = 0;
@@ -515,7 +516,7 @@ fn every_invariant_holds_after_every_command() {
     let (mut views, mut orphans, mut tombstones) = (BTreeMap::new(), 0, 0);
     let (mut held, mut waits, mut granted) = (0, 0, 0);
     for seed in 100..120 {
-        let mut r = Rng(seed);
+        let mut r = Rng::new(seed);
         let mut w = World::new();
         let mut other = State::load(&w.state.snapshot()).unwrap();
         assert_eq!(other.hash(), w.state.hash());

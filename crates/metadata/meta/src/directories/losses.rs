@@ -32,7 +32,7 @@ impl LossReports {
         if self.logged.get(&session).is_some_and(|last| number <= *last) {
             return true;
         }
-        if !self.budget.take(cx.now) {
+        if !self.budget.admit(cx.now) {
             return false;
         }
         self.logged.retain(|session, _| cx.is_session_live(*session));

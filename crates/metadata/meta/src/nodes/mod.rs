@@ -283,7 +283,7 @@ impl NodeHandler<'_> {
             }
         }
         for incident in &changes.incidents {
-            if self.coordinator.incidents.take(self.cx.now) {
+            if self.coordinator.incidents.admit(self.cx.now) {
                 self.log.record_event(self.cx, incident.clone());
             }
         }

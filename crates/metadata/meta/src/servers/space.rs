@@ -70,12 +70,9 @@ mod tests {
         assert_eq!(placeable(vec![10, 20, 0], 3, 2), 10, "two servers are enough to write");
         assert_eq!(placeable(vec![10, 0, 0], 3, 2), 0);
         assert_eq!(placeable(vec![], 3, 2), 0);
-        let mut x = 7u64;
+        let mut rng = types::rng::Rng::new(7);
         for _ in 0..500 {
-            let mut next = || {
-                x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                (x >> 40) % 40 + 1
-            };
+            let mut next = || rng.below(40) + 1;
             let replicas = (next() % 3 + 1) as usize;
             let space: Vec<u64> = (0..3 + next() % 4).map(|_| next()).collect();
             assert_eq!(placeable(space.clone(), replicas, 1), greedy(space, replicas));

@@ -10,6 +10,7 @@ use crate::sessions::{Attached, Sessions};
 use host::node::Effects;
 use meta_state::{EventRecord, ROOT, State, messages};
 use std::collections::BTreeSet;
+use types::rate_limit::FixedWindow;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
@@ -24,25 +25,11 @@ const CHUNKS_PER_PAGE: usize = 4096;
 const SILENCE: Nanos = Nanos::from_secs(10);
 /// Longer text from a client is cut to this many characters.
 const TEXT_MAX: usize = 255;
-const EVENT_WINDOW: Nanos = Nanos::from_secs(60);
+const EVENT_WINDOW_SECONDS: u64 = 60;
 const EVENTS_PER_WINDOW: u32 = 100;
 
 /// Limits the events from clients, which would otherwise push the warnings out of the event log.
-#[derive(Debug, Default)]
-pub(crate) struct EventBudget {
-    window_end: Nanos,
-    used: u32,
-}
-
-impl EventBudget {
-    pub fn take(&mut self, now: Nanos) -> bool {
-        if now >= self.window_end {
-            *self = EventBudget { window_end: now + EVENT_WINDOW, used: 0 };
-        }
-        self.used = self.used.saturating_add(1);
-        self.used <= EVENTS_PER_WINDOW
-    }
-}
+pub(crate) type EventBudget = FixedWindow<EVENTS_PER_WINDOW, EVENT_WINDOW_SECONDS>;
 
 /// Handles a request about volumes or stores. `events` limits the events that clients report.
 pub(crate) fn handle(
@@ -72,7 +59,7 @@ pub(crate) fn handle(
         },
         VolumeMsg::Report(event) => {
             if let Some(sender) = sessions.of_client(client)
-                && events.take(cx.now)
+                && events.admit(cx.now)
             {
                 log.record_event(cx, record_of(&event, &sender.description));
             }

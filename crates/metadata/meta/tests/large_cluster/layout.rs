@@ -2,6 +2,7 @@
 
 use meta_state::{Command, ROOT, State};
 use std::ops::Range;
+use types::rng::Rng;
 use types::{BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId, Layout, MdsId, OpId, SessionId};
 use wire::names::{MetaOp, NewInode};
 
@@ -58,11 +59,10 @@ impl Size {
     }
 
     /// Chooses three servers on different hosts at random.
-    fn place(&self, random: &mut u64) -> Vec<CsId> {
+    fn place(&self, random: &mut Rng) -> Vec<CsId> {
         let mut chosen: Vec<usize> = Vec::with_capacity(3);
         while chosen.len() < 3 {
-            *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let n = (*random >> 33) as usize % self.servers;
+            let n = random.index(self.servers);
             chosen.extend(chosen.iter().all(|other| other / SERVERS_PER_HOST != n / SERVERS_PER_HOST).then_some(n));
         }
         chosen.into_iter().map(server_id).collect()
@@ -102,7 +102,7 @@ impl Size {
                 time,
             });
         }
-        let (count, mut files, mut random) = (self.clients * self.leases_per_client, Vec::<File>::new(), 1);
+        let (count, mut files, mut random) = (self.clients * self.leases_per_client, Vec::<File>::new(), Rng::new(1));
         let per_volume = (self.chunks - self.volume_chunks - count as u64).div_ceil(self.clients as u64 - 1) + 1;
         for n in 0..count {
             let chunks = match n % self.leases_per_client {

@@ -4,6 +4,7 @@
 use super::capture::{Capture, Streams};
 use super::fixture::{Fixture, PASSWORD};
 use anyhow::{Context, Result, ensure};
+use data_encoding::HEXLOWER;
 use testkit::arguments::Arguments;
 use trust::Key;
 
@@ -77,7 +78,7 @@ pub(super) fn run(fx: &mut Fixture, _: &Arguments) -> Result<String> {
 }
 
 fn is_readable(capture: &Streams, bytes: &[u8]) -> bool {
-    let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+    let hex = HEXLOWER.encode(bytes);
     capture.contains(bytes) || capture.contains(hex.as_bytes())
 }
 
@@ -98,8 +99,7 @@ fn generate_traffic(fx: &mut Fixture) -> Result<()> {
 pub(super) fn private_key(key: &Key) -> Result<Vec<u8>> {
     let text = key.to_text("x");
     let hex = text.lines().find_map(|l| l.strip_prefix("private ")).context("the key file has no private key")?;
-    let pairs = hex.as_bytes().as_chunks::<2>().0;
-    pairs.iter().map(|p| Ok(u8::from_str_radix(std::str::from_utf8(p)?, 16)?)).collect()
+    Ok(HEXLOWER.decode(hex.as_bytes())?)
 }
 /// Extracts the 32-byte Ed25519 seed from data that contains a PKCS #8 key (RFC 8410, section 7).
 fn seed(bytes: &[u8]) -> Result<Vec<u8>> {

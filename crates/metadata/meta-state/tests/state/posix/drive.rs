@@ -1,9 +1,10 @@
 //! Applies random operations from several sessions to both the state and the model, and reports the first difference.
 
 use super::model::{Answer, CHUNK, Errno, INLINE_MAX, Model};
-use crate::world::{Rng, World};
+use crate::world::World;
 use meta_state::{Command, EndSource, Outcome, State};
 use std::collections::BTreeMap;
+use types::rng::Rng;
 use types::{InodeId, LeaseEpoch, OpId, SessionId};
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime, XattrMode};
@@ -37,7 +38,7 @@ impl Driver {
         let mut d = Driver {
             w,
             m: Model::new(1),
-            r: Rng(seed),
+            r: Rng::new(seed),
             sessions: vec![],
             last_incarnation: 100,
             seq: 0,

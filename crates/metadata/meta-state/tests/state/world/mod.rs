@@ -1,29 +1,8 @@
-//! Shared test fixture: an initialized cluster with chunk servers and a session, and a random number generator.
+//! Shared test fixture: an initialized cluster with chunk servers and a session.
 
 use meta_state::{Command, Outcome, RegisterResult, State};
 use types::{BootVerifier, ClusterId, CsId, Incarnation, InodeId, Layout, MdsId, OpId, SessionId};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
-
-/// A seeded random number generator (SplitMix64).
-pub struct Rng(pub u64);
-impl Rng {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-    pub fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-    pub fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
-        &list[self.below(list.len() as u64) as usize]
-    }
-}
 
 pub const LAYOUT_2: Layout = Layout {
     kind: types::LayoutKind::Replicated,
