@@ -98,7 +98,7 @@ impl Client {
                 }
             }
             ShareCtl::Reply(reply) => {
-                self.files_handler().with_file(message.ino, |file| file.share().on_reply(from, message, reply));
+                self.files_handler().with_file(message.ino, |file| file.on_proxy_reply(from, message, reply));
             }
         }
     }

@@ -10,13 +10,14 @@ use crate::op::ClientError;
 use crate::operations::Operations;
 use crate::read::Reader;
 use crate::session::Session;
-use crate::share::ShareHandler;
+use crate::share::{ShareHandler, ShareResults};
 use crate::write::{QueuedChange, Writer};
 use host::node::Effects;
 use marks::coverage_point;
-use types::{CsId, InodeId, LeaseEpoch};
+use types::{CsId, Incarnation, InodeId, LeaseEpoch};
 use wire::meta::ChunkGrant;
 use wire::names::MetaError;
+use wire::share::{ShareMsg, ShareReply};
 use wire::{ReplicaReply, ReplicaReport};
 
 /// Handles one input for one file.
@@ -81,9 +82,16 @@ impl FileHandler<'_> {
         }
     }
     pub fn share(&mut self) -> ShareHandler<'_> {
-        let FileHandler { file, data: DataPath { slots, schedule, .. }, session, ops, env, .. } = self;
+        let FileHandler { file, data: DataPath { slots, .. }, session, ops, env, .. } = self;
         let File { share, lease, writes, reads, unflushed, .. } = file;
-        ShareHandler { share, slots, lease, writes, reads, unflushed, schedule, session, ops, env }
+        ShareHandler { share, slots, lease, writes, reads, unflushed, session: session.id(), ops, env }
+    }
+    /// Handles the reply of the file's write proxy.
+    pub fn on_proxy_reply(&mut self, from: Incarnation, message: ShareMsg, reply: ShareReply) {
+        let Some(executed) = self.share().on_reply(from, message, reply) else { return };
+        let FileHandler { file: File { share, lease, unflushed, .. }, data, ops, env, .. } = self;
+        ShareResults { ino: lease.ino(), now: env.now(), share, unflushed, schedule: &mut data.schedule, ops }
+            .finish(executed);
     }
     pub(super) fn ino(&self) -> InodeId {
         self.file.lease.ino()

@@ -51,7 +51,7 @@ impl ShareHandler<'_> {
         self.slots.free_count(self.ops)
     }
     fn allocate_slot(&mut self, ticket: u64) -> OpId {
-        self.slots.allocate(ticket, self.session.id(), self.ops)
+        self.slots.allocate(ticket, self.session, self.ops)
     }
 
     fn forward_next_change(&mut self, share: &Share) -> bool {

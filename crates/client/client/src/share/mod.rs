@@ -6,20 +6,20 @@ mod forward;
 mod reply;
 mod slots;
 
+pub(crate) use reply::ShareResults;
 pub(crate) use slots::ShareSlots;
 
-use crate::durability::{FlushSchedule, Unflushed};
+use crate::durability::Unflushed;
 use crate::env::Env;
 use crate::lease::FileLease;
 use crate::op::ClientError;
 use crate::operations::Operations;
 use crate::read::ReadQueue;
-use crate::session::Session;
 use crate::write::{Change, FileWrites, PriorAttempt, QueuedChange};
 use bytes::Bytes;
 use host::node::Effects;
 use marks::coverage_point;
-use types::{Incarnation, Layout, LeaseEpoch, Nanos, NodeId, OpId};
+use types::{Incarnation, Layout, LeaseEpoch, Nanos, NodeId, OpId, SessionId};
 use wire::LeaseKind;
 use wire::share::{FirstAttempt, ShareOp};
 
@@ -102,8 +102,7 @@ pub(crate) struct ShareHandler<'a> {
     pub writes: &'a mut FileWrites,
     pub reads: &'a mut ReadQueue,
     pub unflushed: &'a mut Unflushed,
-    pub schedule: &'a mut FlushSchedule,
-    pub session: &'a Session,
+    pub session: SessionId,
     pub ops: &'a mut Operations,
     pub env: &'a mut Env,
 }

@@ -1,21 +1,21 @@
 //! Handles the replies of a write proxy.
 
-use super::{ProxyRequest, ShareHandler};
-use crate::durability::FlushNotice;
+use super::{FileShare, ProxyRequest, ShareHandler};
+use crate::durability::{FlushNotice, FlushSchedule, Unflushed};
 use crate::op::{ClientAnswer, ClientError};
+use crate::operations::Operations;
 use bytes::Bytes;
 use marks::coverage_point;
-use types::{Incarnation, Nanos};
+use types::{Incarnation, InodeId, Nanos};
 use wire::names::MetaError;
 use wire::share::{ShareError, ShareMsg, ShareOp, ShareReply};
 
 impl ShareHandler<'_> {
-    pub fn on_reply(&mut self, from: Incarnation, message: ShareMsg, reply: ShareReply) {
+    /// Returns the request if the proxy has executed it.
+    pub fn on_reply(&mut self, from: Incarnation, message: ShareMsg, reply: ShareReply) -> Option<Executed> {
         let is_answered = |request: &ProxyRequest| (request.op, request.attempt) == (message.op, message.attempt);
-        let Some(share) = self.share.current.as_mut().filter(|s| (s.epoch, s.proxy) == (message.share, from)) else {
-            return;
-        };
-        let Some(position) = self.share.requests.iter().position(is_answered) else { return };
+        let share = self.share.current.as_mut().filter(|s| (s.epoch, s.proxy) == (message.share, from))?;
+        let position = self.share.requests.iter().position(is_answered)?;
         share.last_reply = self.env.now();
         self.env.resume(message.ino);
         match reply {
@@ -35,14 +35,41 @@ impl ShareHandler<'_> {
             _ => {
                 let request = self.share.requests.remove(position);
                 self.slots.free(request.op);
-                self.finish(request, reply, message.payload);
+                return Some(Executed {
+                    ticket: request.ticket,
+                    action: request.action,
+                    reply,
+                    payload: message.payload,
+                });
             }
         }
+        None
     }
+}
+
+/// A request that the proxy has executed, and its reply.
+pub(crate) struct Executed {
+    ticket: u64,
+    action: ShareOp,
+    reply: ShareReply,
+    payload: Bytes,
+}
+
+/// Passes the results of executed requests to their operations, and records what has yet to be flushed.
+pub(crate) struct ShareResults<'a> {
+    pub ino: InodeId,
+    pub now: Nanos,
+    pub share: &'a mut FileShare,
+    pub unflushed: &'a mut Unflushed,
+    pub schedule: &'a mut FlushSchedule,
+    pub ops: &'a mut Operations,
+}
+
+impl ShareResults<'_> {
     /// Ends a request that the proxy has executed. A reply that does not match the request fails the operation instead
     /// of letting it hang.
-    fn finish(&mut self, ProxyRequest { ticket, action, .. }: ProxyRequest, reply: ShareReply, payload: Bytes) {
-        let (ino, now) = (self.lease.ino(), self.env.now());
+    pub fn finish(&mut self, Executed { ticket, action, reply, payload }: Executed) {
+        let (ino, now) = (self.ino, self.now);
         match (action, reply) {
             (ShareOp::Read { length, .. }, ShareReply::Read) if payload.len() <= length as usize => {
                 self.ops.complete_proxied_read(ticket, payload, now);

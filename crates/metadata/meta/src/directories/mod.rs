@@ -4,8 +4,10 @@
 
 mod batches;
 mod losses;
+mod replies;
 
 pub(crate) use batches::DirectoryHandler;
+pub(crate) use replies::BatchReplies;
 
 use crate::attr_caches::Wait;
 use crate::context::Context;

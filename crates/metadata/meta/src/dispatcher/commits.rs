@@ -108,7 +108,7 @@ impl MetaServer {
         // A holder learns of its own removals before their file leases are revoked, which then needs no invalidation.
         let then = match (then, &outcome) {
             (Some(OnApply::Batch(request)), Outcome::Directories { outcome, .. }) => {
-                self.directories().on_applied(request, *outcome, fx);
+                self.batch_replies().on_applied(request, *outcome, fx);
                 self.resume_directory_waiters(fx);
                 None
             }
@@ -190,7 +190,7 @@ impl MetaServer {
         }
         self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
         if let Some(result) = self.namespace().on_applied(done, outcome, fx) {
-            self.grants().reply(done.client, done.id, &done.op, done.want, result, fx);
+            self.reply_to_op(done.client, done.id, &done.op, done.want, result, fx);
         }
         deferred.into_iter().for_each(|request| self.route_op(request, fx));
     }
@@ -201,16 +201,16 @@ impl MetaServer {
             maps.into_iter().for_each(|request| self.maps().serve(request, fx));
             for query in queries {
                 // While another session is writing the file, the query is queued until the size is known.
-                if !self.grants().queue_for_size(&query) {
-                    self.reply_to_query(&query, fx);
+                match self.sizes().awaited_by(&query) {
+                    Some(ino) => self.leader.leases.queue_size_query(ino, &query),
+                    None => self.reply_to_query(&query, fx),
                 }
             }
         }
     }
 
     fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
-        let grants = self.grants();
-        let mut result = namespace::evaluate(grants.cx, grants.servers, grants.sessions, &grants.sizes(), query);
+        let mut result = namespace::evaluate(&self.cx, &self.servers, &self.leader.sessions, &self.sizes(), query);
         if query.is_client_only {
             permissions::hide_secrets(&self.cx, &self.leader.sessions, query, &mut result);
         }
@@ -218,7 +218,7 @@ impl MetaServer {
         if !directories.hold_query(&self.cx, sessions, query, &result, fx)
             && !namespace.defer_if_unlinking(&self.log, leases, query, &result)
         {
-            self.grants().reply(query.client, query.id(), &query.op, query.want, result, fx);
+            self.reply_to_op(query.client, query.id(), &query.op, query.want, result, fx);
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Lends each handler the components that it works on.
 
 use super::{Leader, MetaServer};
-use crate::clients::ClientHandler;
-use crate::directories::DirectoryHandler;
-use crate::grants::GrantHandler;
+use crate::clients::{ClientHandler, SessionEndings};
+use crate::directories::{BatchReplies, DirectoryHandler};
+use crate::grants::{ChunkChecks, FileSizes, GrantHandler, ReplyHandler, WaiterChecks};
 use crate::joins::JoinHandler;
 use crate::maps::MapHandler;
-use crate::namespace::NamespaceHandler;
+use crate::namespace::{Admission, NamespaceHandler};
 use crate::nodes::NodeHandler;
 use crate::recovery::RecoveryHandler;
-use crate::reporting::Reporter;
+use crate::reporting::{MetadataReporter, Reporter};
 use crate::salvage::SalvageHandler;
 use crate::suspects::SuspectHandler;
 use crate::takeovers::TakeoverHandler;
@@ -47,81 +47,6 @@ impl MetaServer {
         MapHandler { cx, log, observations, hold, servers, sessions, leases }
     }
 
-    pub(super) fn grants(&mut self) -> GrantHandler<'_> {
-        self.directories().grants
-    }
-
-    pub(super) fn directories(&mut self) -> DirectoryHandler<'_> {
-        let MetaServer { cx, log, servers, leader, budgets, .. } = self;
-        let Leader {
-            hold,
-            sessions,
-            attr_caches,
-            leases,
-            fences,
-            views,
-            joins,
-            takeovers,
-            declarations,
-            directories,
-            ..
-        } = leader;
-        let budget = &mut budgets.files;
-        let grants = GrantHandler {
-            cx,
-            log,
-            hold,
-            servers,
-            sessions,
-            attr_caches,
-            leases,
-            fences,
-            views,
-            joins,
-            takeovers,
-            declarations,
-            budget,
-        };
-        DirectoryHandler { grants, directories }
-    }
-
-    pub(super) fn namespace(&mut self) -> NamespaceHandler<'_> {
-        let MetaServer { cx, log, members, servers, leader, .. } = self;
-        let Leader { hold, sessions, attr_caches, leases, fences, directories, namespace, .. } = leader;
-        NamespaceHandler {
-            cx,
-            log,
-            members,
-            hold,
-            servers,
-            sessions,
-            attr_caches,
-            leases,
-            fences,
-            directories,
-            namespace,
-        }
-    }
-
-    pub(super) fn clients(&mut self) -> ClientHandler<'_> {
-        let MetaServer { cx, log, members, servers, origins, leader, .. } = self;
-        let Leader { pressure, sessions, attr_caches, leases, fences, takeovers, backlog, .. } = leader;
-        ClientHandler {
-            cx,
-            log,
-            members,
-            pressure,
-            servers,
-            sessions,
-            attr_caches,
-            leases,
-            fences,
-            takeovers,
-            backlog,
-            origins,
-        }
-    }
-
     pub(super) fn recovery(&mut self) -> RecoveryHandler<'_> {
         let MetaServer { cx, log, observations, servers, recovery, leader, .. } = self;
         let Leader { leases, views, takeovers, .. } = leader;
@@ -140,9 +65,81 @@ impl MetaServer {
         NodeHandler { cx, log, members, sessions, leases, fences, watchers, coordinator }
     }
 
+    pub(super) fn waiter_checks(&mut self) -> WaiterChecks<'_> {
+        let MetaServer { cx, leader, .. } = self;
+        let Leader { hold, sessions, leases, fences, takeovers, declarations, .. } = leader;
+        WaiterChecks { cx, hold, sessions, leases, fences, takeovers, declarations }
+    }
+
+    pub(super) fn chunk_checks(&mut self) -> ChunkChecks<'_> {
+        let MetaServer { cx, log, leader, budgets, .. } = self;
+        let Leader { hold, leases, fences, views, joins, takeovers, .. } = leader;
+        ChunkChecks { cx, log, hold, leases, fences, views, joins, takeovers, budget: &mut budgets.files }
+    }
+
+    pub(super) fn grants(&mut self) -> GrantHandler<'_> {
+        let MetaServer { cx, log, leader, .. } = self;
+        let Leader { sessions, attr_caches, leases, .. } = leader;
+        GrantHandler { cx, log, sessions, attr_caches, leases }
+    }
+
+    pub(super) fn sizes(&self) -> FileSizes<'_> {
+        let MetaServer { cx, leader, .. } = self;
+        let Leader { leases, fences, takeovers, declarations, .. } = leader;
+        FileSizes { cx, leases, fences, takeovers, declarations }
+    }
+
+    pub(super) fn replies(&mut self) -> ReplyHandler<'_> {
+        let MetaServer { cx, leader, .. } = self;
+        let Leader { sessions, attr_caches, leases, fences, takeovers, declarations, .. } = leader;
+        ReplyHandler { cx, sessions, attr_caches, sizes: FileSizes { cx, leases, fences, takeovers, declarations } }
+    }
+
+    pub(super) fn directories(&mut self) -> DirectoryHandler<'_> {
+        let MetaServer { cx, log, servers, leader, .. } = self;
+        let Leader { hold, sessions, fences, declarations, directories, .. } = leader;
+        DirectoryHandler { cx, log, hold, servers, sessions, fences, declarations, directories }
+    }
+
+    pub(super) fn batch_replies(&mut self) -> BatchReplies<'_> {
+        let MetaServer { cx, log, servers, leader, .. } = self;
+        let Leader { sessions, attr_caches, leases, fences, takeovers, declarations, directories, .. } = leader;
+        BatchReplies { cx, log, servers, sessions, attr_caches, leases, fences, takeovers, declarations, directories }
+    }
+
+    pub(super) fn admission(&mut self) -> Admission<'_> {
+        let MetaServer { cx, log, members, servers, leader, .. } = self;
+        let Leader { hold, sessions, leases, directories, .. } = leader;
+        Admission { cx, log, members, hold, servers, sessions, leases, directories }
+    }
+
+    pub(super) fn namespace(&mut self) -> NamespaceHandler<'_> {
+        let MetaServer { cx, log, servers, leader, .. } = self;
+        let Leader { sessions, attr_caches, leases, fences, namespace, .. } = leader;
+        NamespaceHandler { cx, log, servers, sessions, attr_caches, leases, fences, namespace }
+    }
+
+    pub(super) fn clients(&mut self) -> ClientHandler<'_> {
+        let MetaServer { cx, log, members, servers, origins, leader, .. } = self;
+        let Leader { pressure, sessions, leases, .. } = leader;
+        ClientHandler { cx, log, members, pressure, servers, sessions, leases, origins }
+    }
+
+    pub(super) fn session_endings(&mut self) -> SessionEndings<'_> {
+        let MetaServer { cx, log, leader, .. } = self;
+        let Leader { sessions, attr_caches, leases, fences, takeovers, backlog, .. } = leader;
+        SessionEndings { cx, log, sessions, attr_caches, leases, fences, takeovers, backlog }
+    }
+
     pub(super) fn reporter(&self) -> Reporter<'_> {
         let MetaServer { cx, log, members, servers, recovery, leader, .. } = self;
-        let Leader { hold, sessions, leases, fences, salvage, .. } = leader;
-        Reporter { cx, log, members, hold, servers, sessions, leases, fences, recovery, salvage }
+        let Leader { sessions, leases, fences, .. } = leader;
+        Reporter { cx, log, members, servers, sessions, leases, fences, recovery }
+    }
+
+    pub(super) fn metadata_reporter(&self) -> MetadataReporter<'_> {
+        let MetaServer { cx, log, members, servers, leader, .. } = self;
+        let Leader { hold, sessions, salvage, .. } = leader;
+        MetadataReporter { cx, log, members, hold, servers, sessions, salvage }
     }
 }

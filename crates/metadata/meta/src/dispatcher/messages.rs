@@ -198,7 +198,7 @@ impl MetaServer {
         let MetaServer { cx, log, leader: Leader { sessions, leases, .. }, .. } = self;
         match message {
             ToMds::Renew { ends, load, stamp, .. } => self.clients().renew(session, ends, load, stamp, fx),
-            ToMds::Detach { .. } => self.clients().detach(session, fx),
+            ToMds::Detach { .. } => self.session_endings().detach(session, fx),
             ToMds::Meta { slot, seq, op, want, .. } => {
                 self.route_op(
                     OpRequest { client, session, slot, seq, op, want, remover: None, is_client_only: false },
@@ -211,7 +211,7 @@ impl MetaServer {
             }
             ToMds::InvalidateAck { term, number, .. } => {
                 self.namespace().handle_invalidate_ack(session, term, number, fx);
-                self.directories().serve_held_replies(fx);
+                self.batch_replies().serve_held_replies(fx);
             }
             ToMds::Map { ino, epoch, first, count, allocate, id, .. } => {
                 self.maps().handle(MapRequest { session, ino, epoch, id, first, count }, allocate, fx);
@@ -246,7 +246,11 @@ impl MetaServer {
         let MetaServer { cx, log, leader: Leader { sessions, leases, fences, .. }, .. } = self;
         match request.op {
             MetaOp::EndSession { session } => fences.end_session(cx, log, sessions, leases, session, request, fx),
-            _ => self.namespace().handle(request, fx),
+            _ => {
+                if let Some(change) = self.admission().admit(request, fx) {
+                    self.namespace().handle(change, fx);
+                }
+            }
         }
     }
 
@@ -346,9 +350,9 @@ impl MetaServer {
             Request::BeginBackup { index, .. } => self.log.begin_backup(cx, index),
             Request::ReadBackup { piece, .. } => self.log.read_backup(client, piece)?,
             _ if !cx.is_leader() => Reply::NotLeader,
-            Request::Status => Reply::Status(Box::new(self.reporter().metadata_status())),
+            Request::Status => Reply::Status(Box::new(self.metadata_reporter().metadata_status())),
             Request::Finalize { level } => {
-                let status = self.reporter().metadata_status();
+                let status = self.metadata_reporter().metadata_status();
                 self.log.finalize_upgrade(cx, level, &status);
                 Reply::Status(Box::new(status))
             }
@@ -367,7 +371,7 @@ impl MetaServer {
                 }
             }
             NodeId::Mds(peer) => self.log.peer_died(&self.cx, peer),
-            NodeId::Client(client) => self.clients().handle_death(client, fx),
+            NodeId::Client(client) => self.session_endings().handle_death(client, fx),
         }
     }
 

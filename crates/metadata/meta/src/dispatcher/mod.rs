@@ -4,6 +4,7 @@ mod client_only;
 mod commits;
 mod handlers;
 mod messages;
+mod waiters;
 
 use crate::attr_caches::AttrCaches;
 use crate::backlog::Backlog;
@@ -234,9 +235,9 @@ impl MetaServer {
         }
         self.cx.now = self.cx.now.max(now);
         let MetaServer { cx, log, members, observations, servers, recovery, monitor, leader, budgets, .. } = self;
-        let Leader { hold, sessions, leases, fences, takeovers, salvage, counting, .. } = leader;
+        let Leader { sessions, leases, fences, takeovers, counting, .. } = leader;
         observations.prune_failures(cx, takeovers.started());
-        let cluster = Reporter { cx, log, members, hold, servers, sessions, leases, fences, recovery, salvage };
+        let cluster = Reporter { cx, log, members, servers, sessions, leases, fences, recovery };
         let events = monitor.check(cluster, observations, || counting.current(cx, servers, &mut budgets.census));
         let has_events = !events.is_empty();
         events.into_iter().for_each(|event| log.record_event(cx, event));
@@ -305,7 +306,7 @@ impl MetaServer {
             ));
             self.log.transfer_leadership(via);
         }
-        self.clients().sweep(fx);
+        self.session_endings().sweep(fx);
 
         let MetaServer { cx, log, servers, leader, .. } = self;
         let Leader { backlog, hold, sessions, leases, fences, takeovers, .. } = leader;
@@ -327,7 +328,7 @@ impl MetaServer {
         self.recovery.sweep_throttle(&self.cx, &self.leader.sessions);
         self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
         self.namespace().sweep(fx);
-        self.directories().serve_held_replies(fx);
+        self.batch_replies().serve_held_replies(fx);
         self.leader.directories.sweep(&self.cx, &mut self.log, &self.leader.sessions, &self.leader.hold, fx);
         self.digests.sweep(&self.cx, &mut self.log);
         self.leader.namespace.reap(&self.cx, &mut self.log);
@@ -390,7 +391,7 @@ impl Node for MetaServer {
         self.log.step_snapshot(&mut self.cx, fx);
         // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
-            self.grants().serve_woken_files(fx);
+            self.serve_woken_files(fx);
             self.takeovers().step_new(fx);
             self.drive_consensus(fx);
             if !self.nodes().serve_confirmed(fx) && !self.leader.leases.has_woken_files() {

@@ -1,17 +1,40 @@
 //! What has to be settled about a file's chunks before the leader grants a lease on it.
 
-use super::GrantHandler;
+use super::is_busy;
+use crate::budget::Budget;
+use crate::context::Context;
+use crate::fences::Fences;
+use crate::hold::Hold;
+use crate::joins::Joins;
 use crate::leases::FenceScan;
-use types::{ChunkId, CsId, InodeId};
+use crate::leases::Leases;
+use crate::log::RaftLog;
+use crate::takeovers::Takeovers;
+use crate::views::Views;
+use types::InodeId;
+use types::{ChunkId, CsId};
 use wire::LeaseKind;
 
 /// While a file has more takeovers than this running, its chunks are not scanned again.
 const TAKEOVERS_WITHOUT_SCAN: usize = 8;
 
-impl GrantHandler<'_> {
+/// Starts and awaits the takeovers and joins that affect a grant.
+pub(crate) struct ChunkChecks<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub hold: &'a Hold,
+    pub leases: &'a mut Leases,
+    pub fences: &'a Fences,
+    pub views: &'a mut Views,
+    pub joins: &'a mut Joins,
+    pub takeovers: &'a mut Takeovers,
+    pub budget: &'a mut Budget,
+}
+
+impl ChunkChecks<'_> {
     /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to write.
     /// Returns true if the grant has to wait.
-    pub(super) fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
+    pub fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
         let cx = self.cx;
         if !self.leases.has_suspects(ino) && self.takeovers.running_in(ino).count() > TAKEOVERS_WITHOUT_SCAN {
             if want.is_some() {
@@ -39,7 +62,7 @@ impl GrantHandler<'_> {
         let is_joining =
             |chunk| cx.rules.joins_end_before_grants && cx.state.chunk(chunk).is_some_and(|r| r.view.joiner.is_some());
         is_queued
-            || self.is_busy(ino)
+            || is_busy(self.leases, self.takeovers, ino)
             || self.joins.blocks_grant(cx, ino, is_for_reader)
             || self.views.changing_in(ino).any(|chunk| self.takeovers.has_running() || is_joining(chunk))
     }

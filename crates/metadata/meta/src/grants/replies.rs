@@ -1,48 +1,42 @@
 //! The replies to namespace operations and queries, which can include a lease and the right to cache attributes.
 
-use super::GrantHandler;
+use super::FileSizes;
+use crate::attr_caches::AttrCaches;
+use crate::context::Context;
 use crate::details;
-use crate::requests::{OpRequest, OpResult};
+use crate::requests::OpResult;
+use crate::sessions::Sessions;
 use crate::volumes;
 use host::node::Effects;
-use types::{Incarnation, NodeId, OpId, SessionId};
+use types::{Incarnation, NodeId, OpId};
+use types::{InodeId, SessionId};
+use wire::LeaseKind;
+use wire::Msg;
 use wire::meta::AttrCacheGrant;
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, cacheable_inodes};
+use wire::meta::Grant;
+use wire::names::{MetaOp, cacheable_inodes};
 use wire::share::Sharing;
-use wire::{LeaseKind, Msg};
 
-impl GrantHandler<'_> {
-    /// Replies to a namespace operation, and includes the requested lease if it is available at once.
-    pub fn reply(
+/// Sends a reply, with the right to cache its attributes where possible.
+pub(crate) struct ReplyHandler<'a> {
+    pub cx: &'a Context,
+    pub sessions: &'a Sessions,
+    pub attr_caches: &'a mut AttrCaches,
+    pub sizes: FileSizes<'a>,
+}
+
+impl ReplyHandler<'_> {
+    pub fn send(
         &mut self,
         client: Incarnation,
         id: OpId,
         op: &MetaOp,
-        want: LeaseKind,
-        mut outcome: OpResult,
+        outcome: OpResult,
+        grant: Option<Grant>,
         fx: &mut Effects,
     ) {
-        let (cx, mut grant) = (self.cx, None);
-        // The stored reply to a repeated change can name an inode whose directory has been leased since.
-        let is_leased = !cx.state.directory_leases().is_empty()
-            && op.is_write()
-            && cacheable_inodes(op, &outcome).into_iter().any(|ino| cx.state.foreign_lease(ino, id.session).is_some());
-        if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
-            && !is_leased
-            && want != LeaseKind::None
-        {
-            let ino = attr.ino;
-            // A write proxy acts only for sessions that have passed this check.
-            let is_proxy = self.sessions.sharing(id.session) == Sharing::WriteProxy;
-            let is_hidden = !details::is_aware(cx, client) && details::is_hidden_from_unaware(&cx.state, ino, want);
-            if is_proxy || !(is_hidden || volumes::bypasses_snapshots(&cx.state, ino, id.session, want)) {
-                grant = self.request_lease(ino, id.session, want, fx);
-            } else if !matches!(op, MetaOp::Lookup { .. }) {
-                outcome = Err(MetaError::Unsupported);
-            }
-        }
-        let cacheable = if is_leased { None } else { self.grant_attr_cache(id.session, op, &outcome) };
-        let message = details::reply_message(cx, client, id, outcome, grant, cacheable);
+        let cacheable = self.grant_attr_cache(id.session, op, &outcome);
+        let message = details::reply_message(self.cx, client, id, outcome, grant, cacheable);
         fx.send.push((NodeId::Client(client), Msg::FromMds(message)));
     }
 
@@ -53,38 +47,34 @@ impl GrantHandler<'_> {
             return None;
         }
         let inos = cacheable_inodes(op, outcome);
-        if !inos.iter().all(|ino| self.sizes().has_no_other_writer(*ino, session))
-            || !self.sessions.is_attached(session)
+        if !inos.iter().all(|ino| self.sizes.has_no_other_writer(*ino, session)) || !self.sessions.is_attached(session)
         {
             return None;
         }
         let invalidations = self.attr_caches.grant(session, &inos, self.cx.now)?;
         Some(AttrCacheGrant { term: self.cx.term(), invalidations })
     }
+}
 
-    /// Queues an attribute query for a file that another session is writing, until the writer has returned its lease.
-    /// Returns true if the query was queued.
-    pub fn queue_for_size(&mut self, query: &OpRequest) -> bool {
-        let is_stat = matches!(query.op, MetaOp::Getattr { .. } | MetaOp::Lookup { .. } | MetaOp::Info { .. });
-        if !is_stat {
-            return false;
-        }
-        // Only regular files have leases, so directory lookups never wait.
-        let ino = match self.cx.state.query(&query.op) {
-            Ok(MetaOutcome::Attr { attr, .. } | MetaOutcome::Info { attr, .. }) if attr.kind == FileKind::File => {
-                attr.ino
-            }
-            _ => return false,
-        };
-        let known = self.sizes().is_known(ino);
-        // Also wait while the size left by a former writer is still being recovered.
-        let writer = self.leases.writer(ino);
-        // Looking at a volume must not interrupt its guest, although the modification time may then be a few seconds old.
-        let waits =
-            writer.map_or(!known, |(s, _)| s != query.session && !volumes::is_gateway_of(&self.cx.state, ino, s));
-        if waits {
-            self.leases.queue_size_query(ino, query);
-        }
-        waits
-    }
+/// Whether the stored reply to a repeated change names an inode whose directory another session has leased since. Such a
+/// reply grants nothing.
+pub(crate) fn is_in_foreign_directory(cx: &Context, session: SessionId, op: &MetaOp, outcome: &OpResult) -> bool {
+    !cx.state.directory_leases().is_empty()
+        && op.is_write()
+        && cacheable_inodes(op, outcome).into_iter().any(|ino| cx.state.foreign_lease(ino, session).is_some())
+}
+
+/// Whether the client understands everything that applies to the file under this kind of lease.
+pub(crate) fn may_lease(
+    cx: &Context,
+    sessions: &Sessions,
+    client: Incarnation,
+    session: SessionId,
+    ino: InodeId,
+    want: LeaseKind,
+) -> bool {
+    // A write proxy acts only for sessions that have passed this check.
+    let is_proxy = sessions.sharing(session) == Sharing::WriteProxy;
+    let is_hidden = !details::is_aware(cx, client) && details::is_hidden_from_unaware(&cx.state, ino, want);
+    is_proxy || !(is_hidden || volumes::bypasses_snapshots(&cx.state, ino, session, want))
 }

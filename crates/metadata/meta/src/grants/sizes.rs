@@ -5,19 +5,21 @@ use crate::context::Context;
 use crate::fences::{Fences, SessionFence};
 use crate::leases::Leases;
 use crate::limits::FEW_CHUNKS;
+use crate::requests::OpRequest;
 use crate::takeovers::Takeovers;
+use crate::volumes;
 use meta_state::ChunkRecord;
 use types::{ChunkId, InodeId, SessionId};
 use wire::LeaseKind;
-use wire::names::FileKind;
+use wire::names::{FileKind, MetaOp, MetaOutcome};
 
 /// Everything that can hide a write from the replicated state.
 pub(crate) struct FileSizes<'a> {
-    pub(super) cx: &'a Context,
-    pub(super) leases: &'a Leases,
-    pub(super) fences: &'a Fences,
-    pub(super) takeovers: &'a Takeovers,
-    pub(super) declarations: &'a Declarations,
+    pub cx: &'a Context,
+    pub leases: &'a Leases,
+    pub fences: &'a Fences,
+    pub takeovers: &'a Takeovers,
+    pub declarations: &'a Declarations,
 }
 
 impl FileSizes<'_> {
@@ -64,6 +66,28 @@ impl FileSizes<'_> {
         let incomplete: Vec<&SessionFence> = self.fences.values().filter(may_be_unheard).collect();
         // Waiting for the remaining acknowledgements is cheaper than reading all chunks.
         incomplete.is_empty() || (!incomplete.iter().any(|fence| fence.is_recent()) && !chunks.any(is_unheard))
+    }
+
+    /// Returns the file whose size an attribute query has to wait for, because another session is writing it.
+    pub fn awaited_by(&self, query: &OpRequest) -> Option<InodeId> {
+        let is_stat = matches!(query.op, MetaOp::Getattr { .. } | MetaOp::Lookup { .. } | MetaOp::Info { .. });
+        if !is_stat {
+            return None;
+        }
+        // Only regular files have leases, so directory lookups never wait.
+        let ino = match self.cx.state.query(&query.op) {
+            Ok(MetaOutcome::Attr { attr, .. } | MetaOutcome::Info { attr, .. }) if attr.kind == FileKind::File => {
+                attr.ino
+            }
+            _ => return None,
+        };
+        let known = self.is_known(ino);
+        // Also wait while the size left by a former writer is still being recovered.
+        let writer = self.leases.writer(ino);
+        // Looking at a volume must not interrupt its guest, although the modification time may then be a few seconds old.
+        let waits =
+            writer.map_or(!known, |(s, _)| s != query.session && !volumes::is_gateway_of(&self.cx.state, ino, s));
+        waits.then_some(ino)
     }
 
     /// Returns true if no other session is writing the inode or waiting to write it, so that its attributes are current

@@ -1,83 +1,42 @@
-//! Takes an operation from its arrival to its proposal, and follows up on its commit.
+//! Takes an admitted operation to its proposal, and follows up on its commit.
 
-use super::effects::{affected_inodes, is_protected_by_sticky_bit, layout_target, required_lease};
+use super::admission::lacks_lease;
+use super::effects::{affected_inodes, is_protected_by_sticky_bit, required_lease};
 use super::{HeldBack, Namespace};
 use crate::attr_caches;
 use crate::attr_caches::AttrCaches;
-use crate::capacity;
 use crate::context::Context;
 use crate::details;
-use crate::directories::Directories;
 use crate::fences::Fences;
-use crate::hold::Hold;
 use crate::leases::Leases;
 use crate::limits::SESSION_TIMEOUT;
 use crate::log::RaftLog;
-use crate::members::Members;
 use crate::requests::{InFlightOp, OpRequest, OpResult, unlink_target};
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
-use crate::volumes;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::Outcome;
-use types::{ChunkId, CsId, InodeId, NodeId, SessionId, Term};
+use types::{ChunkId, CsId, InodeId, SessionId, Term};
 use wire::FromMds;
-use wire::details::REPORTED_SIZES_MAX;
-use wire::locks::LockResult;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
-/// Checks and proposes namespace operations.
+/// Orders and proposes namespace operations.
 pub(crate) struct NamespaceHandler<'a> {
     pub cx: &'a Context,
     pub log: &'a mut RaftLog,
-    pub members: &'a Members,
-    pub hold: &'a Hold,
     pub servers: &'a ChunkServers,
     pub sessions: &'a Sessions,
     pub attr_caches: &'a mut AttrCaches,
     pub leases: &'a mut Leases,
     pub fences: &'a Fences,
-    pub directories: &'a mut Directories,
     pub namespace: &'a mut Namespace,
 }
 
 impl NamespaceHandler<'_> {
-    /// Handles a namespace operation from a session.
-    pub fn handle(&mut self, mut request: OpRequest, fx: &mut Effects) {
+    /// Proposes an admitted change, once earlier operations and cached attributes allow it.
+    pub fn handle(&mut self, request: OpRequest, fx: &mut Effects) {
         let (cx, client, id) = (self.cx, request.client, request.id());
-        if !request.op.is_write() {
-            return self.log.queue_query(request);
-        }
-        if self.hold.is_active(cx) && !request.op.is_for_operators() {
-            return; // The client repeats the request.
-        }
-        if request.op.needs_details() {
-            match details::for_level(&cx.state, &request.op) {
-                Some(op) => request.op = op,
-                None => return details::send_reply(cx, client, id, Err(MetaError::LevelTooLow), fx),
-            }
-        }
-        if self.directories.hold_change(cx, self.sessions, &request, fx) {
-            return;
-        }
-        if let MetaOp::ReportSizes { ends, .. } = &mut request.op {
-            ends.truncate(REPORTED_SIZES_MAX);
-            ends.retain(|end| self.leases.is_writer(end.ino, id.session, end.epoch));
-        }
-        // A retry of an applied operation is served from the reply cache, even if it would be refused by now.
-        if let Some(error) = self.check(&request).filter(|_| !cx.state.has_cached_reply(id)) {
-            return details::send_reply(cx, client, id, Err(error), fx);
-        }
-        if let MetaOp::Lock { ino, family, lock, .. } = &request.op
-            && !cx.rules.locks_committed
-            && cx.state.locks().test(*ino, *family, lock).is_none()
-        {
-            details::send_reply(cx, client, id, Ok(MetaOutcome::Lock(LockResult::Held)), fx);
-        }
-        if let Some(ino) = layout_target(cx, &request) {
-            return self.leases.queue_layout_change(cx, self.sessions, ino, request, fx);
-        }
         // Ignore client retries while the operation is waiting.
         if self
             .namespace
@@ -106,25 +65,6 @@ impl NamespaceHandler<'_> {
         }
         let waits = attr_caches::send(cx, self.sessions, invalidations, fx);
         self.namespace.held_back.push(HeldBack { request, touches, waits });
-    }
-
-    /// Returns the error for an operation that the leader refuses on grounds that the replicated state does not know.
-    fn check(&self, request: &OpRequest) -> Option<MetaError> {
-        let (cx, op) = (self.cx, &request.op);
-        let is_unaware = !details::is_aware(cx, request.client);
-        self.members
-            .check_removal(cx, self.log, op)
-            .or_else(|| self.servers.check_release(cx, op))
-            .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
-            .or_else(|| capacity::check(cx, op))
-            .or_else(|| volumes::check_removal(&cx.state, op))
-            .or_else(|| is_unaware.then(|| details::check_unaware(&cx.state, op, request.want))?)
-            .or_else(|| self.lacks_lease(request).then_some(MetaError::NotHeld))
-    }
-
-    /// Returns true if the operation requires a write lease that its session does not hold.
-    fn lacks_lease(&self, request: &OpRequest) -> bool {
-        required_lease(&request.op).is_some_and(|(ino, epoch)| !self.leases.is_writer(ino, request.session, epoch))
     }
 
     /// Proposes an operation once no other session caches the attributes that it changes.
@@ -202,7 +142,7 @@ impl NamespaceHandler<'_> {
         self.leases.wake_invalidating();
         for HeldBack { request, touches, .. } in due {
             // The lease may have been revoked in the meantime, and other sessions may have written since.
-            if self.lacks_lease(&request) {
+            if lacks_lease(self.leases, &request) {
                 coverage_point!("names.lease-revoked-meanwhile");
                 self.namespace.end_op(self.attr_caches, &request.op, &touches);
                 details::send_reply(self.cx, request.client, request.id(), Err(MetaError::NotHeld), fx);
@@ -250,10 +190,4 @@ impl NamespaceHandler<'_> {
             _ => {}
         }
     }
-}
-
-/// Rejects the addition of a metadata server by a release that could not read the log.
-fn check_new_member(cx: &Context, client: NodeId, op: &MetaOp) -> Option<MetaError> {
-    let is_too_old = cx.features_of(client).is_some_and(|f| u16::from(f.level()) < cx.state.feature_level());
-    (matches!(op, MetaOp::NewMds { .. }) && is_too_old).then_some(MetaError::Unsupported)
 }

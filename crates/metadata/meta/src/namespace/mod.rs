@@ -1,10 +1,12 @@
 //! Namespace operations on the leader: the checks and additions made before they enter the log, and the queries that
 //! only the leader can answer.
 
+mod admission;
 mod effects;
 mod handler;
 mod queries;
 
+pub(crate) use admission::Admission;
 pub(crate) use handler::NamespaceHandler;
 pub(crate) use queries::evaluate;
 

@@ -1,8 +1,15 @@
 //! Builds the status of the metadata itself: its servers, feature level, size and restore.
 
-use super::{Reporter, files};
+use super::files;
 use crate::capacity;
+use crate::context::Context;
+use crate::hold::Hold;
 use crate::limits::MDS_TIMEOUT;
+use crate::log::RaftLog;
+use crate::members::Members;
+use crate::salvage::Salvage;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
 use meta_state::AdminState;
 use types::{MdsId, NodeId};
 use wire::admin::{MemberStatus, MetadataStatus, ProcessVersion, Support};
@@ -13,7 +20,18 @@ use wire::status::MAX_REPORTED_CLIENTS;
 /// The number of files that a status names.
 const STATUS_FILES: usize = 5;
 
-impl Reporter<'_> {
+/// The components that the status of the metadata cluster describes.
+pub(crate) struct MetadataReporter<'a> {
+    pub cx: &'a Context,
+    pub log: &'a RaftLog,
+    pub members: &'a Members,
+    pub hold: &'a Hold,
+    pub servers: &'a ChunkServers,
+    pub sessions: &'a Sessions,
+    pub salvage: &'a Salvage,
+}
+
+impl MetadataReporter<'_> {
     pub fn metadata_status(&self) -> MetadataStatus {
         let commit = self.log.raft().commit_index();
         let member = |(id, _): (MdsId, _)| {

@@ -9,17 +9,16 @@ mod monitor;
 mod status;
 
 pub(crate) use files::{reported_files, unreadable_files};
+pub(crate) use metadata::MetadataReporter;
 pub(crate) use monitor::Monitor;
 pub(crate) use status::send_events;
 
 use crate::context::Context;
 use crate::fences::Fences;
-use crate::hold::Hold;
 use crate::leases::Leases;
 use crate::log::RaftLog;
 use crate::members::Members;
 use crate::recovery::Recovery;
-use crate::salvage::Salvage;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 
@@ -29,11 +28,9 @@ pub(crate) struct Reporter<'a> {
     pub cx: &'a Context,
     pub log: &'a RaftLog,
     pub members: &'a Members,
-    pub hold: &'a Hold,
     pub servers: &'a ChunkServers,
     pub sessions: &'a Sessions,
     pub leases: &'a Leases,
     pub fences: &'a Fences,
     pub recovery: &'a Recovery,
-    pub salvage: &'a Salvage,
 }

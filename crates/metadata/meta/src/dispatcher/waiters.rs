@@ -1,0 +1,146 @@
+//! Takes the waiters of a file through the checks and the grant, and adds leases to the replies to namespace operations.
+
+use super::{Leader, MetaServer};
+use crate::details;
+use crate::grants::{Readiness, is_in_foreign_directory, may_lease};
+use crate::leases::{Route, Waiter};
+use crate::requests::OpResult;
+use host::node::Effects;
+use marks::coverage_point;
+use types::{Incarnation, OpId};
+use types::{InodeId, SessionId};
+use wire::LeaseKind;
+use wire::meta::Grant;
+use wire::names::FileKind;
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+
+impl MetaServer {
+    /// Replies to a namespace operation, and includes the requested lease if it is available at once.
+    pub(super) fn reply_to_op(
+        &mut self,
+        client: Incarnation,
+        id: OpId,
+        op: &MetaOp,
+        want: LeaseKind,
+        mut outcome: OpResult,
+        fx: &mut Effects,
+    ) {
+        if is_in_foreign_directory(&self.cx, id.session, op, &outcome) {
+            return details::send_reply(&self.cx, client, id, outcome, fx);
+        }
+        let mut grant = None;
+        if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
+            && want != LeaseKind::None
+        {
+            if may_lease(&self.cx, &self.leader.sessions, client, id.session, attr.ino, want) {
+                grant = self.request_lease(attr.ino, id.session, want, fx);
+            } else if !matches!(op, MetaOp::Lookup { .. }) {
+                outcome = Err(MetaError::Unsupported);
+            }
+        }
+        self.replies().send(client, id, op, outcome, grant, fx);
+    }
+
+    /// Handles a lease request. Returns the grant if it is available at once; otherwise the grant is sent later.
+    fn request_lease(&mut self, ino: InodeId, session: SessionId, want: LeaseKind, fx: &mut Effects) -> Option<Grant> {
+        let MetaServer { cx, servers, leader: Leader { sessions, leases, .. }, .. } = self;
+        cx.state.inode(ino).filter(|inode| inode.attr.kind == FileKind::File)?;
+        let Route::Lease(want) = leases.route_request(cx, servers, sessions, ino, session, want, fx) else {
+            return None;
+        };
+        if let Some((kind, epoch)) = leases.enqueue(ino, session, want) {
+            // The grant was lost, so resend it: a client cannot return a lease that it does not know of. Clients ignore
+            // duplicates.
+            coverage_point!("lease.granted-again");
+            return leases.describe_grant(cx, sessions, ino, session, kind, epoch);
+        }
+        let mut own = None;
+        for grant in self.serve_file(ino, fx) {
+            match grant.session == session {
+                true => own = Some(grant),
+                false => self.send_grant(grant, fx),
+            }
+        }
+        own
+    }
+
+    fn send_grant(&self, grant: Grant, fx: &mut Effects) {
+        self.leader.sessions.send(grant.session, details::grant_message(&self.cx, grant), fx);
+    }
+
+    /// Serves the waiters of every file whose state has changed.
+    pub(super) fn serve_woken_files(&mut self, fx: &mut Effects) {
+        for ino in self.leader.leases.woken_files(self.budgets.files.left() + 1) {
+            if self.budgets.files.is_spent() {
+                return self.leader.leases.resume_at(ino);
+            }
+            self.leader.leases.begin_serving(ino);
+            let grants = self.serve_file(ino, fx);
+            self.budgets.files.charge(1 + grants.iter().map(|grant| grant.chunks.len()).sum::<usize>());
+            grants.into_iter().for_each(|grant| self.send_grant(grant, fx));
+            self.leader.leases.remove_if_idle(ino);
+        }
+    }
+
+    /// Serves a file's queue as far as possible, with recalls, takeovers and grants. Returns the new grants.
+    fn serve_file(&mut self, ino: InodeId, fx: &mut Effects) -> Vec<Grant> {
+        let mut grants = vec![];
+        if self.serve_size_queries(ino, fx) {
+            return grants; // The queries run first. Otherwise writers that take turns would starve them.
+        }
+        let Leader { leases, fences, views, joins, .. } = &mut self.leader;
+        if leases.is_unheld(ino) {
+            joins.commit_ready(&self.cx, &mut self.log, fences, views, ino);
+        }
+        while let Some(waiter) = self.leader.leases.first_waiter(ino) {
+            let has_advanced = match waiter.session == SessionId::GROUP {
+                true => self.serve_layout_change(ino, fx),
+                false => self.serve_waiter(ino, waiter, &mut grants, fx),
+            };
+            if !has_advanced {
+                break;
+            }
+        }
+        if self.leader.leases.has_due_suspects(ino) {
+            self.chunk_checks().prepare_grant(ino, None);
+        }
+        grants
+    }
+
+    /// Serves the queries that are waiting for a file's size, by asking the writer or by running them once the size is
+    /// known. Returns true in the second case.
+    fn serve_size_queries(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
+        if !self.leader.leases.has_size_queries(ino) {
+            return false;
+        }
+        let Some(is_known) = self.waiter_checks().check_size(ino, fx) else { return false };
+        let has_released = is_known && self.leader.leases.release_size_queries(&mut self.log, ino);
+        if !has_released {
+            self.leader.takeovers.prioritize(ino);
+        }
+        has_released
+    }
+
+    /// Serves the session at the head of the queue. Returns true if the next waiter may be served.
+    fn serve_waiter(&mut self, ino: InodeId, waiter: Waiter, grants: &mut Vec<Grant>, fx: &mut Effects) -> bool {
+        match self.waiter_checks().check_lease(ino, waiter, !grants.is_empty(), fx) {
+            Readiness::Ready => {
+                !self.chunk_checks().prepare_grant(ino, Some(waiter.want))
+                    && self.grants().grant(ino, waiter, grants, fx)
+            }
+            Readiness::Blocked => false,
+            Readiness::Skipped => true,
+        }
+    }
+
+    /// Serves the layout change at the head of the queue. Returns true if the next waiter may be served.
+    fn serve_layout_change(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
+        match self.waiter_checks().check_layout_change(ino, fx) {
+            Readiness::Ready => {
+                !self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Write)) && self.grants().change_layout(ino, fx)
+            }
+            Readiness::Blocked => false,
+            Readiness::Skipped => true,
+        }
+    }
+}

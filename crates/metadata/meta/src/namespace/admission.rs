@@ -1,0 +1,103 @@
+//! Decides whether a namespace operation may be proposed now.
+
+use super::effects::{layout_target, required_lease};
+use crate::capacity;
+use crate::context::Context;
+use crate::details;
+use crate::directories::Directories;
+use crate::hold::Hold;
+use crate::leases::Leases;
+use crate::log::RaftLog;
+use crate::members::Members;
+use crate::requests::OpRequest;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use crate::volumes;
+use host::node::Effects;
+use types::NodeId;
+use wire::details::REPORTED_SIZES_MAX;
+use wire::locks::LockResult;
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+
+/// Refuses an operation, or queues it elsewhere, before it is proposed.
+pub(crate) struct Admission<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub members: &'a Members,
+    pub hold: &'a Hold,
+    pub servers: &'a ChunkServers,
+    pub sessions: &'a Sessions,
+    pub leases: &'a mut Leases,
+    pub directories: &'a mut Directories,
+}
+
+impl Admission<'_> {
+    /// Handles a namespace operation from a session. Returns it if it is a change that is to be proposed.
+    pub fn admit(&mut self, mut request: OpRequest, fx: &mut Effects) -> Option<OpRequest> {
+        let (cx, client, id) = (self.cx, request.client, request.id());
+        if !request.op.is_write() {
+            self.log.queue_query(request);
+            return None;
+        }
+        if self.hold.is_active(cx) && !request.op.is_for_operators() {
+            return None; // The client repeats the request.
+        }
+        if request.op.needs_details() {
+            match details::for_level(&cx.state, &request.op) {
+                Some(op) => request.op = op,
+                None => {
+                    details::send_reply(cx, client, id, Err(MetaError::LevelTooLow), fx);
+                    return None;
+                }
+            }
+        }
+        if self.directories.hold_change(cx, self.sessions, &request, fx) {
+            return None;
+        }
+        if let MetaOp::ReportSizes { ends, .. } = &mut request.op {
+            ends.truncate(REPORTED_SIZES_MAX);
+            ends.retain(|end| self.leases.is_writer(end.ino, id.session, end.epoch));
+        }
+        // A retry of an applied operation is served from the reply cache, even if it would be refused by now.
+        if let Some(error) = self.check(&request).filter(|_| !cx.state.has_cached_reply(id)) {
+            details::send_reply(cx, client, id, Err(error), fx);
+            return None;
+        }
+        if let MetaOp::Lock { ino, family, lock, .. } = &request.op
+            && !cx.rules.locks_committed
+            && cx.state.locks().test(*ino, *family, lock).is_none()
+        {
+            details::send_reply(cx, client, id, Ok(MetaOutcome::Lock(LockResult::Held)), fx);
+        }
+        if let Some(ino) = layout_target(cx, &request) {
+            self.leases.queue_layout_change(cx, self.sessions, ino, request, fx);
+            return None;
+        }
+        Some(request)
+    }
+
+    /// Returns the error for an operation that the leader refuses on grounds that the replicated state does not know.
+    fn check(&self, request: &OpRequest) -> Option<MetaError> {
+        let (cx, op) = (self.cx, &request.op);
+        let is_unaware = !details::is_aware(cx, request.client);
+        self.members
+            .check_removal(cx, self.log, op)
+            .or_else(|| self.servers.check_release(cx, op))
+            .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
+            .or_else(|| capacity::check(cx, op))
+            .or_else(|| volumes::check_removal(&cx.state, op))
+            .or_else(|| is_unaware.then(|| details::check_unaware(&cx.state, op, request.want))?)
+            .or_else(|| lacks_lease(self.leases, request).then_some(MetaError::NotHeld))
+    }
+}
+
+/// Returns true if the operation requires a write lease that its session does not hold.
+pub(super) fn lacks_lease(leases: &Leases, request: &OpRequest) -> bool {
+    required_lease(&request.op).is_some_and(|(ino, epoch)| !leases.is_writer(ino, request.session, epoch))
+}
+
+/// Rejects the addition of a metadata server by a release that could not read the log.
+fn check_new_member(cx: &Context, client: NodeId, op: &MetaOp) -> Option<MetaError> {
+    let is_too_old = cx.features_of(client).is_some_and(|f| u16::from(f.level()) < cx.state.feature_level());
+    (matches!(op, MetaOp::NewMds { .. }) && is_too_old).then_some(MetaError::Unsupported)
+}
