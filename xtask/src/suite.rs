@@ -23,7 +23,7 @@ const SIM_STEPS: [(&str, &str); 8] = [
 /// Without all features, the simulator only tests itself.
 const CARGO_TEST: &str = "test --workspace --all-features";
 /// The test programs that take minutes, most of which they spend waiting.
-const LONGEST: [&str; 3] = ["volumes", "nodes", "servers"];
+const LONGEST: [&str; 5] = ["volumes", "nodes", "servers", "mounts", "metadata"];
 /// The number of programs that run at a time. Many tests mostly wait for other processes.
 const JOBS: usize = 3;
 /// Keeps freed memory in the process. The simulator otherwise spends a third of its time in page faults.

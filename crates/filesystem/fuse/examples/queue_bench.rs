@@ -4,7 +4,7 @@
 //! Arguments: seconds per measurement (default 2), rounds (default 1), and `write` to measure aligned 64 KiB writes
 //! instead.
 
-#[path = "../tests/memfs/mod.rs"]
+#[path = "../tests/kernel/memfs/mod.rs"]
 mod memfs;
 
 use fuse::device::QueueConfig;

@@ -440,34 +440,3 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("gateways_are_fenced", "preempt-frozen-gateway"),
     ("gateways_need_leases", "preempt-isolated-node"),
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::super::Switches;
-    use super::{MUTANT_SCENARIOS, all};
-
-    /// A scenario that passes with its rule disabled may no longer exercise the case it describes.
-    #[test]
-    fn each_rule_has_a_scenario_that_fails_without_it() {
-        let all = all();
-        let passes = |(mutant, name): &&(&str, &str)| {
-            let script = all.iter().find(|s| s.0 == *name).unwrap_or_else(|| panic!("unknown scenario {name}")).2;
-            script(Some(mutant)).is_ok()
-        };
-        let undetected: Vec<_> = MUTANT_SCENARIOS.iter().filter(passes).collect();
-        assert!(undetected.is_empty(), "these scenarios pass without their rules: {undetected:?}");
-        for rule in Switches::names().into_iter().filter(|rule| !super::super::writeback::RULES.contains(rule)) {
-            assert!(MUTANT_SCENARIOS.iter().any(|f| f.0 == rule), "no scenario is listed for the rule {rule}");
-        }
-    }
-
-    #[test]
-    fn each_of_the_nineteen_cases_has_a_scenario() {
-        for case in 1..=19 {
-            let name = format!("case-{case:02}-");
-            assert!(all().iter().any(|s| s.0.starts_with(&name)), "no scenario name starts with {name}");
-        }
-        let names: std::collections::BTreeSet<&str> = all().iter().map(|s| s.0).collect();
-        assert_eq!(names.len(), all().len(), "duplicate scenario name");
-    }
-}

@@ -86,14 +86,3 @@ pub(super) fn inject_faults(
     }
     Ok(())
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_same_seed_is_the_same_run() {
-        let [first, second] = [2, 2].map(|seed| run(seed, Switches::ALL, None));
-        assert_eq!((first.hash, first.stats), (second.hash, second.stats));
-    }
-}

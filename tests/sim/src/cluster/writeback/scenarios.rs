@@ -179,20 +179,3 @@ fn slow_handover(mutant: Option<&str>) -> Result<(), String> {
     s.wait(s.other)?;
     s.end_with_rollback_of(0)
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_scenario_fails_without_each_rule() {
-        for rule in super::super::RULES {
-            assert!(super::all().iter().any(|(_, _, script)| script(Some(rule)).is_err()), "no scenario needs {rule}");
-        }
-    }
-
-    #[test]
-    fn scenarios_pass_with_all_rules() {
-        for (name, what, script) in super::all() {
-            assert_eq!(script(None), Ok(()), "{name}: {what}");
-        }
-    }
-}

@@ -1,8 +1,8 @@
 //! Tests the lifecycle of a mount: interrupts, unmounting with pending requests, killed servers, buffer exhaustion and
 //! notifications.
 
-mod memfs;
-
+use crate::memfs::server::{Server, config, has_fuse, temp_dir, transports};
+use crate::memfs::{HANG, MemFs};
 use bytes::Bytes;
 use fuse::Errno;
 use fuse::device::{DeviceQueue, QueueConfig};
@@ -14,8 +14,6 @@ use fuse::options::Options;
 use fuse::queue::{Queue, QueueError};
 use fuse::reply::Reply;
 use fuse::request::Op;
-use memfs::server::{Server, config, has_fuse, temp_dir, transports};
-use memfs::{HANG, MemFs};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
@@ -135,7 +133,7 @@ fn users_mount_through_fusermount() {
     if !has_fuse() {
         return;
     }
-    if !memfs::prerequisite::has("fusermount3", Command::new("fusermount3").arg("-V").output().is_ok()) {
+    if !crate::memfs::prerequisite::has("fusermount3", Command::new("fusermount3").arg("-V").output().is_ok()) {
         return;
     }
     let point = temp_dir();
@@ -175,7 +173,7 @@ fn a_killed_process_leaves_a_dead_mount() {
 fn a_killed_process_leaves_a_dead_mount_over(transport: &InitOptions) {
     let point = temp_dir();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "mount_and_wait", "--ignored", "--nocapture"]).env("FUSE_TEST_POINT", &point);
+    command.args(["--exact", "lifecycle::mount_and_wait", "--ignored", "--nocapture"]).env("FUSE_TEST_POINT", &point);
     if transport.over_io_uring {
         command.env("FUSE_TEST_RING", "");
     }

@@ -1,10 +1,6 @@
 //! Tests changes to existing files: replica counts through the command line, and the attributes that a mount shows.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-mod mounted;
-
-use fixture::{Fixture, TIMEOUT};
+use crate::fixture::{Fixture, TIMEOUT};
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::UtimensatFlags::FollowSymlink;
 use nix::sys::stat::utimensat;

@@ -2,7 +2,7 @@
 #![allow(dead_code)]
 
 #[allow(dead_code, reason = "other tests use the rest")]
-#[path = "../../../../../tests/testkit/src/prerequisite.rs"]
+#[path = "../../../../../../tests/testkit/src/prerequisite.rs"]
 pub mod prerequisite;
 pub mod server;
 

@@ -315,7 +315,7 @@ fn dropping_the_disk_with_work_in_flight_is_safe() {
 fn the_environment_can_forbid_io_uring() {
     let run = |value: &str| {
         let exe = std::env::current_exe().unwrap();
-        let args = ["--exact", "prints_how", "--ignored", "--nocapture"];
+        let args = ["--exact", "disk::prints_how", "--ignored", "--nocapture"];
         let out = std::process::Command::new(exe).args(args).env(DISK_ENV, value).output().unwrap();
         String::from_utf8_lossy(&out.stdout).into_owned()
     };

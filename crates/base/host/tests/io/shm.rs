@@ -58,7 +58,7 @@ fn survives_reopening_but_not_a_reboot() {
 fn writes_survive_sigkill() {
     let directory = root("killed");
     let exe = std::env::current_exe().unwrap();
-    let args = ["--exact", "writes_and_dies", "--ignored"];
+    let args = ["--exact", "shm::writes_and_dies", "--ignored"];
     let status = std::process::Command::new(exe).args(args).env("RING_DIR", &directory).output().unwrap().status;
     assert_eq!(status.signal(), Some(9), "{status:?}");
     let ring = ShmRing::open(&directory, CLUSTER, CsId(1), &boot(&directory, "b"), 8192).unwrap();

@@ -1,14 +1,12 @@
 //! Runs real system calls against a mounted in-memory file system, so that every kind of reply passes through the
 //! kernel.
 
-mod memfs;
-
+use crate::memfs::MemFs;
+use crate::memfs::server::{Server, config, has_fuse, transports};
 use fuse::flags::open;
 use fuse::init::InitOptions;
 use fuse::mount::Unmounted;
 use fuse::options::Options;
-use memfs::MemFs;
-use memfs::server::{Server, config, has_fuse, transports};
 use rustix::fs as sys;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, StatxFlags, XattrFlags};
 use rustix::io::Errno;

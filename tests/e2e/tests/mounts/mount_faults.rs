@@ -1,10 +1,7 @@
 //! Tests the guarantees of a mount through the real kernel: no silent data loss, signals, locks, permissions and
 //! submounts.
 
-#[allow(dead_code, reason = "other tests use the rest of the fixture")]
-mod fixture;
-
-use fixture::{Fixture, TIMEOUT, UNPRIVILEGED_UID};
+use crate::fixture::{Fixture, TIMEOUT, UNPRIVILEGED_UID};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;

@@ -1,8 +1,6 @@
 //! Runs the passthrough example as a process and compares the mount with its source directory.
 
-mod memfs;
-
-use memfs::server::{has_fuse, temp_dir};
+use crate::memfs::server::{has_fuse, temp_dir};
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::Path;

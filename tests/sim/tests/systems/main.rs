@@ -1,0 +1,6 @@
+//! Tests that run whole simulated systems. As unit tests they would compile the simulator and its nodes a second time.
+
+mod cluster;
+mod idle;
+mod quorum;
+mod rules;
