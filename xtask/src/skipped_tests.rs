@@ -1,5 +1,6 @@
-//! Finds tests that would pass without running: those that skip themselves, and the unit tests of a library that sets
-//! `test = false` in its manifest. A library without tests does that, because cargo would otherwise compile it again.
+//! Finds tests that would pass without running: those that skip themselves, and the tests of a library that sets
+//! `test = false` or `doctest = false` in its manifest. A library without such tests does that, because cargo would
+//! otherwise compile it again.
 
 use std::path::Path;
 
@@ -11,6 +12,9 @@ pub fn check(root: &Path, path: &Path, text: &str) -> Option<String> {
     }
     let package = path.ancestors().find(|dir| dir.ends_with("src"))?.parent()?;
     let manifest = std::fs::read_to_string(root.join(package).join("Cargo.toml")).ok()?;
+    if has_skipped_examples(&manifest, text) {
+        return Some(format!("{}: its examples never run; remove `doctest = false` from Cargo.toml", path.display()));
+    }
     has_skipped_tests(&manifest, text)
         .then(|| format!("{}: its tests never run; remove `test = false` from Cargo.toml", path.display()))
 }
@@ -25,10 +29,19 @@ fn find_own_skip(path: &Path, text: &str) -> Option<usize> {
     Some(index + 1)
 }
 
-fn has_skipped_tests(manifest: &str, text: &str) -> bool {
+fn has_library_setting(manifest: &str, setting: &str) -> bool {
     let library = manifest.lines().skip_while(|line| *line != "[lib]").skip(1);
-    library.take_while(|line| !line.starts_with('[')).any(|line| line == "test = false")
-        && text.lines().any(|line| line.trim() == "#[test]")
+    library.take_while(|line| !line.starts_with('[')).any(|line| line == setting)
+}
+
+fn has_skipped_tests(manifest: &str, text: &str) -> bool {
+    has_library_setting(manifest, "test = false") && text.lines().any(|line| line.trim() == "#[test]")
+}
+
+fn has_skipped_examples(manifest: &str, text: &str) -> bool {
+    let comments = text.lines().filter_map(|line| line.trim().strip_prefix("///").or(line.trim().strip_prefix("//!")));
+    let mut languages = comments.filter_map(|comment| comment.trim().strip_prefix("```")).step_by(2);
+    has_library_setting(manifest, "doctest = false") && languages.any(|name| !["text", "sh", "toml"].contains(&name))
 }
 
 #[cfg(test)]
@@ -40,6 +53,14 @@ mod tests {
         let text = concat!("fn t() {\n    return eprintln!(\"", "Skipped: no root\");\n}");
         assert_eq!(find_own_skip(Path::new("crates/block/x/tests/a.rs"), text), Some(2));
         assert_eq!(find_own_skip(Path::new("crates/block/x/src/a.rs"), text), None);
+    }
+
+    #[test]
+    fn examples_that_the_manifest_turns_off_are_found() {
+        let (off, example) = ("[lib]\ndoctest = false\n", "/// ```no_run\n/// f();\n/// ```\n");
+        assert!(has_skipped_examples(off, example));
+        assert!(!has_skipped_examples("", example));
+        assert!(!has_skipped_examples(off, "//! ```text\n//! a table\n//! ```\n"));
     }
 
     #[test]
