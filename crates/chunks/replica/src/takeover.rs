@@ -347,9 +347,8 @@ impl Takeover {
             return vec![];
         }
         let Phase::Replacing { targets, survivor, committed } = self.phase.clone() else { return vec![] };
-        let Some((_, m)) = targets.iter().find(|(t, m)| t.cs == cs && m.replica() == report.replica) else {
-            return vec![];
-        };
+        let is_reported = |(t, m): &&(Target, Member)| t.cs == cs && m.replica() == report.replica;
+        let Some((_, m)) = targets.iter().find(is_reported) else { return vec![] };
         if !ok || report.unclean {
             coverage_point!("takeover.replacement-failed");
             return self.restart("failed to create a replacement replica");
@@ -608,9 +607,8 @@ impl Takeover {
         let stands = |r: &ReplicaReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
         let equal = |r: &ReplicaReport| r.unclean && !r.absent && !r.joining && !r.corrupt && stands(r);
         let of = |m: &Member| {
-            let r =
-                self.unclean.get(&m.cs).filter(|r| r.replica == m.replica() && (equal(r) || self.may_yet_undo(m)))?;
-            Some((*m, r.written, r.last))
+            let r = self.unclean.get(&m.cs).filter(|r| r.replica == m.replica())?;
+            (equal(r) || self.may_yet_undo(m)).then_some((*m, r.written, r.last))
         };
         let equals: Vec<(Member, LeaseEpoch, Seq)> = self.view.members.iter().filter_map(of).collect();
         let (since, sent) = self.clearing.unwrap_or((now, Nanos::ZERO));
@@ -622,8 +620,7 @@ impl Takeover {
         }
         self.clearing = Some((since, now));
         let (chunk, epoch, against) = (self.chunk, self.epoch, self.against);
-        let clear = |(m, written, last): &(Member, LeaseEpoch, Seq)| {
-            let (written, last) = (*written, *last);
+        let clear = |&(m, written, last): &(Member, LeaseEpoch, Seq)| {
             Action::Send(m.cs, MdsToCs::MarkClean { chunk, epoch, replica: m.replica(), against, written, last })
         };
         Some(equals.iter().map(clear).collect())
@@ -773,7 +770,7 @@ impl Takeover {
             return vec![];
         }
         self.sent = now;
-        let mut out = vec![];
+        let (chunk, mut out) = (self.chunk, vec![]);
         for (t, m) in targets {
             if self.clean.get(&m.cs).is_some_and(|r| r.replica == m.replica()) {
                 continue;
@@ -785,8 +782,8 @@ impl Takeover {
                 }
                 Some(_) => continue,
                 None => {
-                    let replica = self.winner().replica;
-                    let Some(w) = self.view.members.iter().find(|m| m.replica() == replica) else { continue };
+                    let winner = self.winner().replica;
+                    let Some(w) = self.view.members.iter().find(|m| m.replica() == winner) else { continue };
                     *w
                 }
             };
@@ -795,8 +792,7 @@ impl Takeover {
                 _ if source.cs == t.cs => source.replica(),
                 known => known,
             };
-            let msg =
-                MdsToCs::Replace { chunk: self.chunk, epoch: self.epoch, replica: m.replica(), supersedes, source };
+            let msg = MdsToCs::Replace { chunk, epoch: self.epoch, replica: m.replica(), supersedes, source };
             out.push(Action::Send(t.cs, msg));
         }
         out
