@@ -2,11 +2,11 @@
 
 use crate::files::fs::progress;
 use anyhow::{Context, Result};
-use connect::observer::Observer;
 use indicatif::ProgressBar;
+use manage::{Cluster, ClusterSpec, Observer};
 use net::SignalFlag;
 use std::io::IsTerminal;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Default)]
 pub struct Terminal {
@@ -26,6 +26,15 @@ impl Terminal {
     pub fn assuming_yes(self, assumes_yes: bool) -> Terminal {
         Terminal { assumes_yes, ..self }
     }
+
+    pub fn manage(self, at: &ClusterSpec) -> Cluster {
+        Cluster::new(at.clone()).with_observer(Arc::new(self))
+    }
+}
+
+/// Returns the management API for a command that has neither `--quiet` nor `--yes`.
+pub fn cluster(at: &ClusterSpec) -> Cluster {
+    Terminal::default().manage(at)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

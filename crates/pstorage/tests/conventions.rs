@@ -201,7 +201,16 @@ fn sources(dir: &Path) -> String {
 #[test]
 fn every_warning_code_is_in_the_troubleshooting_guide() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let dirs = ["pstorage/src", "admin", "client/connect/src", "ha/ha-cli/src", "ha/ha-control/src", "ha/ha/src"];
+    let dirs = [
+        "pstorage/src",
+        "admin",
+        "client/connect/src",
+        "csnap/csnap-admin/src",
+        "csnap/csnapd/src",
+        "ha/ha-cli/src",
+        "ha/ha-control/src",
+        "ha/ha/src",
+    ];
     let text = dirs.map(|dir| sources(&crates.join(dir))).concat();
     // A warning is written as "[code] message", or in the HA crates as ("ha-code", message).
     let bracketed = text.split("\"[").skip(1).filter_map(|rest| Some(rest.split_once("] ")?.0));

@@ -58,7 +58,7 @@ pub enum Readers {
 }
 
 pub struct Access {
-    cluster: Arc<dyn Cluster>,
+    cluster: Arc<Cluster>,
     tokens: TokenFile,
     readers: Readers,
     sessions: Mutex<VecDeque<Session>>,
@@ -68,7 +68,7 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn new(cluster: Arc<dyn Cluster>, tokens: TokenFile, readers: Readers) -> Access {
+    pub fn new(cluster: Arc<Cluster>, tokens: TokenFile, readers: Readers) -> Access {
         let (sessions, throttle, password_check) = Default::default();
         Access { cluster, tokens, readers, sessions, throttle, password_check }
     }

@@ -1,20 +1,13 @@
-//! The routes of the API that are commands. `docs/reference/web-api.md` describes them.
+//! Turns a request into a query or an action. `docs/reference/web-api.md` describes the routes.
 
-use crate::commands::CommandLine;
+use crate::actions::Action;
 use crate::history::RANGES;
 use crate::http::{Failure, Request};
+use crate::queries::{EventParameter, Query};
 use serde::Deserialize;
 use serde_json::Value;
 use std::time::Duration;
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Query {
-    Object(CommandLine),
-    /// It needs a login, except on this host.
-    Sensitive(CommandLine),
-    /// It prints one object per line, and works without a leader.
-    Events(CommandLine),
-}
+use terminal::escape;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -52,13 +45,13 @@ fn as_typed(value: Value) -> String {
 }
 
 /// Other dashboards count in GiB, so `10` is unlikely to mean ten bytes.
-fn volume_size(value: Value) -> Result<Option<String>, Failure> {
+fn volume_size(value: Value) -> Result<String, Failure> {
     let text = as_typed(value);
     match text.trim().parse::<f64>() {
         Ok(bytes) if bytes < f64::from(1 << 20) => {
             Err(Failure::new(400, format!("a size without a unit is in bytes; for GiB, write `{}G`", text.trim())))
         }
-        _ => Ok(Some(text)),
+        _ => Ok(text),
     }
 }
 
@@ -76,52 +69,60 @@ fn not_found(request: &Request) -> Failure {
     Failure::new(404, format!("the API has no route {} {}; see pstorage-web(1)", request.method, request.path))
 }
 
+pub fn check_text(text: &str) -> Result<&str, Failure> {
+    if text.contains('\0') { Err(Failure::new(400, "a value contains a NUL character")) } else { Ok(text) }
+}
+
+/// Refuses a value in the words of the command that takes it as `option`. `why` is a cause, or a list of values in brackets.
+pub fn invalid_value(value: &str, option: &str, why: &str) -> Failure {
+    let separator = if why.starts_with('[') { "" } else { ":" };
+    Failure::new(400, escape::text(&format!("invalid value '{value}' for '{option}'{separator} {why}")))
+}
+
 pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
-    let command = CommandLine::new;
-    Ok(match path {
-        ["volumes"] => Query::Object(command("volume list --json")),
-        ["volumes", name] => Query::Object(command("volume info --json").operand(name)),
-        ["volumes", name, "snapshots"] => Query::Object(command("volume snapshots --json").operand(name)),
-        ["iscsi", "targets"] => Query::Sensitive(command("iscsi list --json")),
-        ["ha"] => Query::Object(command("ha status --json")),
-        ["ha", "resources", name, "placement"] => Query::Object(command("ha explain --json").operand(name)),
-        ["jobs"] => Query::Object(command("jobs --json")),
-        ["events"] => {
-            Query::Events(request.parameters().try_fold(command("get-event --json"), |line, (name, value)| {
-                let known = ["severity", "kind", "since", "until", "lines"];
-                let unknown = || Failure::new(400, format!("unknown parameter `{name}`; use {}", known.join(", ")));
-                Ok(line.option(known.into_iter().find(|option| *option == name).ok_or_else(unknown)?, Some(value)))
-            })?)
-        }
+    let event_parameter = |(name, value): (String, String)| {
+        let known = || EventParameter::ALL.map(|(name, _)| name).join(", ");
+        let found = EventParameter::ALL.into_iter().find(|(known, _)| *known == name);
+        found
+            .map(|(_, parameter)| (parameter, value))
+            .ok_or_else(|| Failure::new(400, format!("unknown parameter `{name}`; use {}", known())))
+    };
+    Ok(match *path {
+        ["volumes"] => Query::Volumes,
+        ["volumes", name] => Query::Volume(name.into()),
+        ["volumes", name, "snapshots"] => Query::Snapshots(name.into()),
+        ["iscsi", "targets"] => Query::Targets,
+        ["ha"] => Query::Ha,
+        ["ha", "resources", name, "placement"] => Query::Placement(name.into()),
+        ["jobs"] => Query::Jobs,
+        ["events"] => Query::Events(request.parameters().map(event_parameter).collect::<Result<_, _>>()?),
         _ => return Err(not_found(request)),
     })
 }
 
-pub fn action(path: &[&str], request: &Request) -> Result<CommandLine, Failure> {
-    let command = CommandLine::new;
-    let without_body = |words, operand: &str| request.json().map(|Empty {}| command(words).operand(operand));
+pub fn action(path: &[&str], request: &Request) -> Result<Action, Failure> {
+    let (is_on, without_body) = (request.method == "POST", |action| request.json().map(|Empty {}| action));
     match (request.method.as_str(), path) {
-        ("POST", ["maintenance", target]) => without_body("maintenance", target),
-        ("DELETE", ["maintenance", target]) => without_body("maintenance --end", target),
-        ("POST", ["chunk-servers", id, "drain"]) => without_body("rm-cs", id),
-        ("DELETE", ["chunk-servers", id, "drain"]) => without_body("rm-cs --undo", id),
-        ("POST", ["volumes"]) => request.json().and_then(|NewVolume { name, size, replicas }| {
-            let line = command("volume create").option("size", volume_size(size)?);
-            Ok(line.option("replicas", replicas.map(as_typed)).operand(name))
-        }),
-        ("POST", ["volumes", name, "resize"]) => request
-            .json()
-            .and_then(|NewSize { size }| Ok(command("volume resize").option("size", volume_size(size)?).operand(name))),
-        ("POST", ["volumes", volume, "snapshots"]) => {
-            request.json().map(|NewSnapshot { name }| command("volume snapshot").operand(format!("{volume}@{name}")))
+        ("POST" | "DELETE", &["maintenance", target]) => {
+            without_body(Action::Maintenance { target: target.into(), is_on })
         }
-        ("POST", ["ha", "resources", name, "move"]) => request.json().map(|Move { node }| {
-            node.into_iter().fold(command("ha move --timeout=90s").operand(name), CommandLine::operand)
+        ("POST" | "DELETE", &["chunk-servers", id, "drain"]) => without_body(Action::Drain { id: id.into(), is_on }),
+        ("POST" | "DELETE", &["ha", "nodes", node, "standby"]) => {
+            without_body(Action::Standby { node: node.into(), is_on })
+        }
+        ("POST" | "DELETE", &["jobs", job, "pause"]) => without_body(Action::Pause { job: job.into(), is_on }),
+        ("POST", ["volumes"]) => request.json().and_then(|NewVolume { name, size, replicas }| {
+            Ok(Action::CreateVolume { name, size: volume_size(size)?, replicas: replicas.map(as_typed) })
         }),
-        ("POST", ["ha", "nodes", name, "standby"]) => without_body("ha node standby --no-wait", name),
-        ("DELETE", ["ha", "nodes", name, "standby"]) => without_body("ha node online --no-wait", name),
-        ("POST", ["jobs", job, "pause"]) => without_body("jobs pause", job),
-        ("DELETE", ["jobs", job, "pause"]) => without_body("jobs resume", job),
+        ("POST", &["volumes", name, "resize"]) => request
+            .json()
+            .and_then(|NewSize { size }| Ok(Action::ResizeVolume { name: name.into(), size: volume_size(size)? })),
+        ("POST", ["volumes", volume, "snapshots"]) => {
+            request.json().map(|NewSnapshot { name }| Action::TakeSnapshot(format!("{volume}@{name}")))
+        }
+        ("POST", &["ha", "resources", name, "move"]) => {
+            request.json().map(|Move { node }| Action::Move { resource: name.into(), node })
+        }
         _ => Err(not_found(request)),
     }
 }
@@ -134,8 +135,12 @@ mod tests {
     #[test]
     fn values_never_become_options() {
         let post = |body| request(LOCAL, "POST /", &[], body);
-        let line = action(&["volumes"], &post(r#"{"name": "--help", "size": "1G --tier 3", "replicas": 2}"#)).unwrap();
-        assert_eq!(line.words(), ["volume", "create", "--size=1G --tier 3", "--replicas=2", "--", "--help"]);
+        let create =
+            action(&["volumes"], &post(r#"{"name": "--help", "size": "1G --tier 3", "replicas": 2}"#)).unwrap();
+        assert!(
+            matches!(&create, Action::CreateVolume { name, size, .. } if name == "--help" && size == "1G --tier 3")
+        );
+        assert_eq!(create.to_string(), "volume create --size=1G --tier 3 --replicas=2 -- --help");
         let shrink = action(&["volumes", "a", "resize"], &post(r#"{"size": 1, "shrink": true}"#));
         assert!(shrink.unwrap_err().message.contains("unknown field `shrink`"));
         assert!(action(&["volumes", "a", "resize"], &post(r#"{"size": "+5"}"#)).unwrap_err().message.contains("`+5G`"));

@@ -13,15 +13,15 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 const HISTORY_FILE: &str = "web-history.json";
 
 pub struct Observer {
-    cluster: Arc<dyn Cluster>,
+    cluster: Arc<Cluster>,
     /// Locked during a poll, whose result all waiting requests then share.
-    latest: Mutex<Option<(Instant, Arc<dyn Observation>)>>,
+    latest: Mutex<Option<(Instant, Arc<Observation>)>>,
     history: Mutex<History>,
     history_file: Option<PathBuf>,
 }
 
 impl Observer {
-    pub fn new(cluster: Arc<dyn Cluster>, state_dir: Option<PathBuf>) -> Result<Observer> {
+    pub fn new(cluster: Arc<Cluster>, state_dir: Option<PathBuf>) -> Result<Observer> {
         if let Some(dir) = &state_dir {
             std::fs::create_dir_all(dir).with_context(|| format!("failed to create directory `{}`", dir.display()))?;
         }
@@ -41,7 +41,7 @@ impl Observer {
         })
     }
 
-    pub fn current(&self) -> Arc<dyn Observation> {
+    pub fn current(&self) -> Arc<Observation> {
         let mut latest = lock(&self.latest);
         latest.take_if(|(at, _)| at.elapsed() >= MAX_AGE);
         let poll = || {

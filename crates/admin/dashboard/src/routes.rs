@@ -1,11 +1,12 @@
-//! Maps a request to a file, to the cluster's state or to a command.
+//! Maps a request to a file, to the cluster's state or to a management operation.
 
 use crate::Cluster;
 use crate::access::{self, Access, SESSION_LIFETIME};
-use crate::api::{self, Query};
-use crate::commands::Commands;
+use crate::api;
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
 use crate::observer::Observer;
+use crate::queries::Query;
+use crate::runner::Runner;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -33,10 +34,10 @@ const ASSETS: [(&str, &str, &str); 11] = [
 ];
 
 pub struct Site {
-    pub cluster: Arc<dyn Cluster>,
+    pub cluster: Arc<Cluster>,
     pub observer: Observer,
     pub access: Access,
-    pub commands: Commands,
+    pub runner: Runner,
 }
 
 impl Site {
@@ -104,37 +105,35 @@ impl Site {
 
     fn read(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
         self.access.allow_reading(request)?;
-        let parse =
-            |text: &str| serde_json::from_str(text).map_err(|e| Failure::new(500, format!("invalid output: {e}")));
-        let object = |line| self.require_leader().and_then(|()| parse(&self.commands.query(&line)?));
         match path {
             ["status"] => Ok(self.observer.current().status()),
             ["history"] => Ok(self.observer.history(api::history_range(request)?.as_secs())),
             _ => match api::query(path, request)? {
-                Query::Object(line) => object(line),
-                Query::Sensitive(line) => self.access.allow_reading_sensitive(request).and_then(|()| object(line)),
-                Query::Events(line) => {
-                    let output = self.commands.query(&line).map_err(|e| match e.status {
-                        422 => self.require_leader().err().unwrap_or(e),
-                        _ => e,
-                    })?;
-                    let events = output.lines().map(parse).collect::<Result<Vec<Value>, _>>()?;
-                    Ok(json!({ "events": events }))
+                // The event log can be read without a leader.
+                query @ Query::Events(_) => self.runner.query(&query).map_err(|e| match e.status {
+                    422 => self.require_leader().err().unwrap_or(e),
+                    _ => e,
+                }),
+                query => {
+                    if query == Query::Targets {
+                        self.access.allow_reading_sensitive(request)?;
+                    }
+                    self.require_leader().and_then(|()| self.runner.query(&query))
                 }
             },
         }
     }
 
     fn act(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
-        let (user, line) = (self.access.require_user(request)?, api::action(path, request)?);
-        let result = self.require_leader().and_then(|()| self.commands.act(&line));
+        let (user, action) = (self.access.require_user(request)?, api::action(path, request)?);
+        let result = self.require_leader().and_then(|()| self.runner.act(&action));
         self.observer.invalidate();
         let outcome = result.as_ref().map_or_else(|failure| format!("failed: {}", failure.message), |_| "done".into());
-        tracing::info!("{} ({user}): `{}`: {outcome}", request.peer.ip, line.words().join(" "));
+        tracing::info!("{} ({user}): `{action}`: {outcome}", request.peer.ip);
         result
     }
 
-    /// A command would take many seconds to find this out.
+    /// An operation would take many seconds to find this out.
     fn require_leader(&self) -> Result<(), Failure> {
         self.observer.current().outage().map_or(Ok(()), |why| Err(Failure::new(503, why)))
     }

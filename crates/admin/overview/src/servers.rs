@@ -7,6 +7,8 @@ use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState};
 
+pub use manage::servers::format_ids;
+
 /// Space usage, in percent, at which `status` starts to warn.
 const USAGE_WARNING_PERCENT: u64 = 80;
 
@@ -34,11 +36,6 @@ pub fn reports_no_space(server: &CsReport) -> bool {
 /// [`Health::out_of_space`] until it has gained space.
 pub fn full_servers<'a>(r: &'a ClusterReport, health: &'a Health) -> impl Iterator<Item = &'a CsReport> {
     r.cs.iter().filter(|c| reports_no_space(c) || health.out_of_space.contains(&c.id))
-}
-
-/// Formats ids as a comma-separated list.
-pub fn format_ids(ids: &[CsId]) -> String {
-    ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {

@@ -3,10 +3,13 @@
 use crate::Verdict;
 use connect::monitor::Snapshot;
 use connect::snapshots::rewrite;
+use manage::layout::FailureDomain;
+use manage::volumes::{VolumeDetails, VolumeInfo};
+use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
 use wire::status::{ClientReport, ClusterReport};
-use wire::volume::{IncompleteVolume, RestoreFault, VolumeSummary, VolumeUser};
+use wire::volume::{DIRECTORY, IncompleteVolume, RestoreFault, VolumeSummary, VolumeUser};
 
 /// The most incomplete volumes that get a warning of their own.
 const WARNINGS_MAX: usize = 5;
@@ -110,4 +113,36 @@ impl Totals {
         (count + gateways > 0)
             .then(|| format!("{count} ({attached} attached), {provisioned} provisioned; gateways: {gateways}{stalled}"))
     }
+}
+
+fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> Value {
+    let layout = volume.layout;
+    let users = volume.users.iter().map(|user| json!({ "client": user.description, "responding": user.is_responding }));
+    json!({
+        "name": name_of(volume),
+        "path": format!("/{DIRECTORY}/{}", name_of(volume)),
+        "size": volume.size,
+        "used": usage.bytes,
+        "used_is_exact": usage.is_exact,
+        "attached": !volume.users.is_empty(),
+        "open_by": users.collect::<Vec<_>>(),
+        "replicas": layout.norm,
+        "min_replicas": layout.min,
+        "tier": layout.tier,
+        "failure_domain": FailureDomain::of(&layout).map(FailureDomain::name),
+        "durability": format!("{:?}", layout.durability).to_lowercase(),
+        "iops_limit": limits.iops,
+        "bandwidth_limit": limits.bandwidth,
+        "created": units::time(volume.created),
+    })
+}
+
+pub fn list_json(volumes: &[VolumeInfo]) -> Value {
+    json!({ "volumes": volumes.iter().map(info_json).collect::<Value>() })
+}
+
+pub fn details_json(details: &VolumeDetails) -> Value {
+    let mut json = info_json(&details.info);
+    (json["clone_of"], json["incomplete"]) = (json!(details.clone_of), json!(details.incomplete));
+    json
 }

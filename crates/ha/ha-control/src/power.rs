@@ -37,7 +37,7 @@ pub fn stop_all(at: &ClusterSpec, timeout: Duration) -> Result<usize> {
 }
 
 /// Lets the resources run again. Returns the name and the state of each.
-pub fn start_all(at: &ClusterSpec, timeout: Duration) -> Result<Vec<(String, &'static str)>> {
+pub fn start_all(at: &ClusterSpec, timeout: Duration) -> Result<Vec<(String, State)>> {
     let (mut store, started) = (Store::open(at)?, Instant::now());
     if !store.view.is_configured() {
         return Ok(Vec::new());
@@ -51,5 +51,5 @@ pub fn start_all(at: &ClusterSpec, timeout: Duration) -> Result<Vec<(String, &'s
         Ok(())
     })?;
     let status = store.settle(timeout, |_| true)?;
-    Ok(status.services.into_iter().map(|service| (service.name, service.state.name())).collect())
+    Ok(status.services.into_iter().map(|service| (service.name, service.state)).collect())
 }

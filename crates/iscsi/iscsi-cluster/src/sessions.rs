@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The lists of all ports must leave space for the configuration among the attributes of the target's file.
 const LIST_BYTES_MAX: usize = 8 << 10;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sessions {
     pub count: usize,
     /// As many as fit.

@@ -180,19 +180,19 @@ pub fn get_for_change(link: &mut Link, name: &str) -> Result<StoredTarget> {
     read(link, &name, ino)
 }
 
-/// Changes a target while other commands wait, and returns the result. `command` is recorded in the event.
-pub fn update(
+/// Changes a target while other commands wait, and returns it with the result of `change`. `command` is recorded in the event.
+pub fn update<T>(
     link: &mut Link,
     name: &str,
     command: &str,
-    change: impl FnOnce(&mut Link, &mut StoredTarget) -> Result<()>,
-) -> Result<StoredTarget> {
+    change: impl FnOnce(&mut Link, &mut StoredTarget) -> Result<T>,
+) -> Result<(StoredTarget, T)> {
     let mut target = get_for_change(link, name)?;
     let before = target.config.clone();
-    change(link, &mut target)?;
+    let result = change(link, &mut target)?;
     replace(link, target.ino, &before, &target.config)?;
     link.report(VolumeEvent::TargetChanged { target: target.config.name().into(), command: command.into() });
-    Ok(target)
+    Ok((target, result))
 }
 
 /// Lets other commands change a target, although this session goes on.

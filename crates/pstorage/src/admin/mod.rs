@@ -8,6 +8,5 @@ pub mod power;
 pub mod release;
 pub mod revoke;
 pub mod scrub;
-pub mod scrub_path;
 pub mod trash;
 pub mod upgrade;

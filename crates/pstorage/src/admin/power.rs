@@ -1,19 +1,12 @@
 //! `shutdown` and `startup`: prepare the whole cluster for a power cut, and bring it back.
 
-use anyhow::{Context, Result, ensure};
+use crate::observer::{Terminal, cluster};
+use anyhow::{Result, ensure};
 use connect::cluster::ClusterSpec;
-use connect::leader::require_server_key;
-use connect::link::Link;
-use overview::servers::format_ids;
+use manage::servers::{ShutDown, StartedUp, format_ids};
 use serde_json::json;
-use std::time::{Duration, Instant};
-use terminal::confirm::confirm;
+use std::time::Duration;
 use types::CsId;
-use wire::names::MetaOp;
-use wire::status::{CsReport, CsState};
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Stop all HA resources, and prepare the storage for all hosts to be switched off.
 #[derive(clap::Args)]
@@ -52,30 +45,14 @@ pub struct Startup {
     json: bool,
 }
 
-fn servers(link: &mut Link, is_meant: impl Fn(&CsReport) -> bool) -> Result<Vec<CsId>> {
-    Ok(link.status()?.cs.iter().filter(|server| is_meant(server)).map(|server| server.id).collect())
-}
-
-fn change_all(mut link: Link, servers: &[CsId], op: impl Fn(CsId) -> MetaOp) -> Result<()> {
-    for cs in servers {
-        link.meta(op(*cs))?.with_context(|| format!("failed to change chunk server {cs}; repeat the command"))?;
-    }
-    link.close()
-}
-
 fn numbers(servers: &[CsId]) -> Vec<u32> {
     servers.iter().map(|cs| cs.0).collect()
 }
 
 pub fn shutdown(at: &ClusterSpec, a: &Shutdown) -> Result<()> {
     let name = at.name()?;
-    require_server_key(name)?;
-    confirm(&format!("Stop all HA resources of cluster `{name}`?"), a.yes)?;
-    eprintln!("Stopping the HA resources...");
-    let stopped = ha_control::power::stop_all(at, a.timeout)?;
-    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
-    let running = servers(&mut link, |server| server.alive && server.state != CsState::Releasing)?;
-    change_all(link, &running, |cs| MetaOp::MaintainCs { cs })?;
+    let ShutDown { stopped_resources: stopped, in_maintenance: running } =
+        Terminal::default().assuming_yes(a.yes).manage(at).servers().shut_down(a.timeout)?;
     if a.json {
         println!("{}", json!({ "stopped_resources": stopped, "maintenance": numbers(&running) }));
     } else {
@@ -86,38 +63,9 @@ pub fn shutdown(at: &ClusterSpec, a: &Shutdown) -> Result<()> {
     Ok(())
 }
 
-/// Returns a link once the cluster has a quorum, and the chunk servers in maintenance run.
-fn wait_for_storage(at: &ClusterSpec, a: &Startup) -> Result<Link> {
-    let attempt = || {
-        let mut link = Link::open(at, CONNECT_TIMEOUT.min(a.timeout))?;
-        let down = servers(&mut link, |server| server.state == CsState::Maintenance && !server.alive)?;
-        if down.is_empty() || a.force {
-            return Ok(link);
-        }
-        link.close()?;
-        anyhow::bail!("these chunk servers are down: {}; start them, or add --force", format_ids(&down))
-    };
-    let (started, mut shown) = (Instant::now(), String::new());
-    loop {
-        match attempt() {
-            Err(e) if started.elapsed() < a.timeout => {
-                if std::mem::replace(&mut shown, format!("{e:#}")) != shown {
-                    eprintln!("Waiting: {shown}");
-                }
-            }
-            result => return result,
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
 pub fn startup(at: &ClusterSpec, a: &Startup) -> Result<()> {
-    require_server_key(at.name()?)?;
-    let mut link = wait_for_storage(at, a)?;
-    let back = servers(&mut link, |server| server.state == CsState::Maintenance && server.alive)?;
-    change_all(link, &back, |cs| MetaOp::KeepCs { cs })?;
-    eprintln!("Starting the HA resources...");
-    let resources = ha_control::power::start_all(at, a.timeout)?;
+    let StartedUp { maintenance_ended: back, resources } = cluster(at).servers().start_up(a.timeout, a.force)?;
+    let resources = Vec::from_iter(resources.iter().map(|(name, state)| (name, state.name())));
     if a.json {
         let resources: Vec<_> = resources.iter().map(|(name, state)| json!({ "name": name, "state": state })).collect();
         println!("{}", json!({ "maintenance_ended": numbers(&back), "resources": resources }));

@@ -1,15 +1,12 @@
 //! `rm-cs`: drains chunk servers and removes them from the cluster, or cancels their removal.
 
-use anyhow::{Result, bail};
+use crate::admin::jobs;
+use crate::observer::cluster;
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use connect::link::Link;
+use overview::changes::{describe_cancelled, describe_draining};
 use overview::servers::format_ids;
-use std::time::Duration;
-use terminal::units;
 use types::CsId;
-use wire::jobs::Job;
-use wire::names::{MetaError, MetaOp};
-use wire::status::{ClusterReport, CsReport, CsState};
 
 /// Remove chunk servers from the cluster permanently, after moving their replicas to other servers.
 #[derive(clap::Args)]
@@ -37,102 +34,17 @@ pub struct RmCs {
 }
 
 pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
-    let name = at.name()?;
-    let mut link = Link::open(at, Duration::from_secs(10))?;
-    let ids: Vec<CsId> = a.ids.iter().map(|id| CsId(*id)).collect();
+    let (cluster, ids) = (cluster(at), Vec::from_iter(a.ids.iter().map(|id| CsId(*id))));
     if a.undo {
-        return cancel(name, &mut link, &ids).and_then(|()| link.close());
-    }
-    for (i, cs) in ids.iter().enumerate() {
-        if let Err(e) = link.meta(MetaOp::ReleaseCs { cs: *cs, force: a.force })? {
-            let error = explain_refusal(name, *cs, false, e, &*link.status()?);
-            return match &ids[..i] {
-                [] => Err(error),
-                before => Err(error.context(format!(
-                    "only chunk servers {} are being drained (cancel with `pstorage -c {name} rm-cs -U {}`)",
-                    format_ids(before),
-                    before.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(" ")
-                ))),
-            };
-        }
-    }
-    if a.wait {
-        crate::admin::jobs::follow(name, &mut link, &[Job::Release, Job::Trim], |r| are_removed(r, &ids))?;
-        link.close()?;
-        println!("Removed chunk servers: {}. Their repositories can be deleted.", format_ids(&ids));
+        describe_cancelled(&cluster.servers().cancel_drain(&ids)?).iter().for_each(|line| println!("{line}"));
         return Ok(());
     }
-    link.close()?;
-    println!("Draining chunk servers: {}.", format_ids(&ids));
-    println!("Run `pstorage -c {name} jobs` to see the progress, or use --wait to wait for completion.");
-    Ok(())
-}
-
-/// Returns the servers to service. The cluster accepts that in any state, so only the report tells what has changed.
-fn cancel(name: &str, link: &mut Link, ids: &[CsId]) -> Result<()> {
-    let report = link.status()?;
-    let was = |cs: &CsId, state: CsState| report.cs.iter().any(|c| c.id == *cs && c.state == state);
-    let (mut cancelled, mut others) = (Vec::new(), Vec::new());
-    for cs in ids {
-        if let Err(e) = link.meta(MetaOp::KeepCs { cs: *cs })? {
-            let error = explain_refusal(name, *cs, true, e, &report);
-            return Err(match cancelled[..] {
-                [] => error,
-                _ => error.context(format!("removal was cancelled only for chunk servers {}", format_ids(&cancelled))),
-            });
-        }
-        if was(cs, CsState::Releasing) { cancelled.push(*cs) } else { others.push(*cs) }
-    }
-    if !cancelled.is_empty() {
-        println!("Removal cancelled for chunk servers: {}. They accept replicas again.", format_ids(&cancelled));
-    }
-    if !others.is_empty() {
-        println!("No removal was in progress for chunk servers: {}.", format_ids(&others));
-    }
-    others.retain(|cs| was(cs, CsState::Maintenance));
-    if !others.is_empty() {
-        println!("Maintenance ended for chunk servers: {}.", format_ids(&others));
+    cluster.servers().drain(&ids, a.force)?;
+    if a.wait {
+        jobs::show_progress(|show| cluster.servers().wait_until_removed(&ids, show))?;
+        println!("Removed chunk servers: {}. Their repositories can be deleted.", format_ids(&ids));
+    } else {
+        describe_draining(at.name()?, &ids).iter().for_each(|line| println!("{line}"));
     }
     Ok(())
-}
-
-fn explain_refusal(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) -> anyhow::Error {
-    let stays = |c: &&CsReport| c.id != cs && c.state == CsState::Active;
-    let run = r.cs.iter().filter(stays).count();
-    match e {
-        MetaError::NoCs => anyhow::anyhow!(
-            "cluster `{name}` has no chunk server {}; `pstorage -c {name} status` lists its servers",
-            cs.0
-        ),
-        MetaError::TooFewCs => anyhow::anyhow!(
-            "cannot remove chunk server {}: files need {} replicas on separate hosts, but only {run} other \
-             chunk servers are running. Add one first with `pstorage -c {name} make-cs -r DIR`, or use -f to \
-             leave the replicas that cannot be moved on it until they can",
-            cs.0,
-            r.norm
-        ),
-        MetaError::CsFull => {
-            let holds = r.cs.iter().find(|c| c.id == cs).map_or(0, |c| c.allocated);
-            let free: u64 = r.cs.iter().filter(stays).map(|c| c.capacity.saturating_sub(c.allocated)).sum();
-            anyhow::anyhow!(
-                "cannot remove chunk server {}: it holds {}, but the other servers have only {} free, and 5 \
-                 % of each disk is reserved. Add a server first with `pstorage -c {name} make-cs -r DIR`, or \
-                 delete files",
-                cs.0,
-                units::bytes(holds),
-                units::bytes(free)
-            )
-        }
-        e if undo => anyhow::anyhow!("cannot cancel the removal of chunk server {}: {e}", cs.0),
-        e => anyhow::anyhow!("cannot remove chunk server {}: {e}", cs.0),
-    }
-}
-
-/// Whether all of these servers have been removed. Fails if the removal of one was cancelled.
-fn are_removed(r: &ClusterReport, ids: &[CsId]) -> Result<bool> {
-    let mut there = r.cs.iter().filter(|c| ids.contains(&c.id));
-    if let Some(c) = there.clone().find(|c| c.state != CsState::Releasing) {
-        bail!("the removal of chunk server {} was cancelled by another command", c.id);
-    }
-    Ok(there.next().is_none())
 }

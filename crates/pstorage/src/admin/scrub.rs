@@ -1,17 +1,19 @@
 //! `scrub`: starts a manual scrub of all stored data and reports scrub results.
 
-use anyhow::{Result, bail};
-use client::{ClientAnswer, ClientOp};
+use crate::files::fs::progress;
+use crate::observer::cluster;
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use connect::link::Link;
+use manage::Cluster;
+use manage::scrub::{PathProgress, ScrubStatus, Total};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use terminal::compat;
 use terminal::exit::UNHEALTHY;
+use types::CsId;
 use wire::integrity::ScrubStats;
-use wire::status::ClusterReport;
 
 /// Verify stored data against its checksums now, in addition to the continuous background scrub.
 #[derive(clap::Args)]
@@ -39,110 +41,97 @@ pub struct Scrub {
     paths: Vec<String>,
 }
 
-/// Interval between progress polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
-
-/// Whether every live chunk server has completed the scrub numbered `run`.
-fn is_complete(r: &ClusterReport, run: u64) -> bool {
-    r.current && r.cs.iter().filter(|c| c.alive).all(|c| c.integrity.run >= run)
-}
-/// Returns the average progress of the live chunk servers, in thousandths.
-fn progress_permille(r: &ClusterReport, run: u64) -> u64 {
-    let parts = r.cs.iter().filter(|c| c.alive).map(|c| match (c.integrity.run >= run, c.integrity.asked == run) {
-        (true, _) => 1000,
-        (false, true) => u64::from(c.integrity.done),
-        (false, false) => 0,
-    });
-    let (n, sum) = parts.fold((0, 0), |(n, s), p| (n + 1, s + p));
-    u64::checked_div(sum, n).unwrap_or(0)
-}
-/// Sums the integrity counters of all chunk servers.
-fn sum(r: &ClusterReport) -> ScrubStats {
-    let mut all = ScrubStats::default();
-    for i in r.cs.iter().map(|c| &c.integrity) {
-        all.checked += i.checked;
-        all.found += i.found;
-        all.mended += i.mended;
-        all.overtaken += i.overtaken;
-        all.lost += i.lost;
-        all.pending += i.pending;
-        all.rewritten += i.rewritten;
-        all.transient += i.transient;
-        all.given_up += i.given_up;
-        all.compared += i.compared;
-        all.differing += i.differing;
-    }
-    all
-}
+/// Interval between progress lines when standard error is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub fn scrub(at: &ClusterSpec, a: &Scrub) -> Result<ExitCode> {
     if a.now {
         connect::leader::require_server_key(at.name()?)?;
     }
-    let mut link = Link::open(at, Duration::from_secs(5))?;
-    if !a.paths.is_empty() {
-        let done = scrub_paths(&mut link, a);
-        let closed = link.close();
-        return done.and_then(|code| closed.map(|()| code));
-    }
-    let mut report = link.status()?;
-    let mut run = report.scrub;
-    if a.now {
-        let ClientAnswer::Scrubbing(n) = link.run(ClientOp::Scrub)?? else {
-            bail!("unexpected reply from the cluster: expected a scrub number")
-        };
-        run = n;
-        if a.wait {
-            report = follow(&mut link, run, std::io::stderr().is_terminal() && !a.json)?;
+    let cluster = cluster(at);
+    let is_healthy = match a.paths.is_empty() {
+        true => scrub_all(&cluster, a)?,
+        false => a.paths.iter().try_fold(true, |all, path| scrub_path(&cluster, path, a.json).map(|own| all && own))?,
+    };
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
+}
+
+fn scrub_all(cluster: &Cluster, a: &Scrub) -> Result<bool> {
+    let shows_progress = a.wait && std::io::stderr().is_terminal() && !a.json;
+    let mut show = |share: u64| {
+        if shows_progress {
+            eprint!("\rscrubbing: {:>3}.{} %", share / 10, share % 10);
         }
+    };
+    let status = if a.now { cluster.scrub().start(a.wait.then_some(&mut show))? } else { cluster.scrub().status()? };
+    if shows_progress {
+        eprintln!();
     }
-    let metadata = connect::monitor::Monitor::of(at, &link.group).poll()?.metadata;
-    link.close()?;
-    let (all, unreadable) = (sum(&report), metadata.map(|status| status.unreadable).unwrap_or_default());
-    let healthy = all.lost == 0 && all.pending == 0 && unreadable.is_empty();
-    let finished = is_complete(&report, run);
+    let (ScrubStatus { run, is_complete, totals, servers, unreadable }, healthy) = (&status, status.is_healthy());
     if a.json {
-        let cs: Vec<_> = report.cs.iter().map(|c| json!({ "id": c.id.0, "integrity": c.integrity })).collect();
+        let cs: Vec<_> = servers.iter().map(|(id, integrity)| json!({ "id": id.0, "integrity": integrity })).collect();
         let unreadable: Vec<_> = unreadable.iter().map(overview::metadata::file_json).collect();
-        let v = json!({ "run": run, "complete": finished, "healthy": healthy, "totals": all, "cs": cs, "unreadable": unreadable });
+        let v = json!({ "run": run, "complete": is_complete, "healthy": healthy, "totals": totals, "cs": cs, "unreadable": unreadable });
         println!("{}", compat::json("scrub", v));
     } else {
-        print(run, finished, &all);
+        print(*run, *is_complete, totals);
         if !unreadable.is_empty() {
             println!("Files with a chunk that has no usable replica (`pstorage metadata lost` lists all):");
             unreadable.iter().for_each(|file| println!("  {}", overview::metadata::describe(file)));
         }
     }
-    Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
+    Ok(healthy)
 }
-fn scrub_paths(link: &mut Link, a: &Scrub) -> Result<ExitCode> {
-    let mut code = ExitCode::SUCCESS;
-    for p in &a.paths {
-        let one = crate::admin::scrub_path::inspect(link, p, a.json)?;
-        if one != ExitCode::SUCCESS {
-            code = one;
+
+/// Returns whether the scrub is complete and has left no corruption.
+fn scrub_path(cluster: &Cluster, path: &str, as_json: bool) -> Result<bool> {
+    let bar = progress::bar(as_json, 0, "scrubbing");
+    let mut next_line = (!as_json && bar.is_hidden()).then(|| Instant::now() + PROGRESS_INTERVAL);
+    let report = cluster.scrub().path(path, |&PathProgress { totals, bytes_done, bytes_found }| {
+        bar.set_length(bytes_found);
+        bar.set_position(bytes_done);
+        if let Some(next) = next_line.as_mut().filter(|next| Instant::now() >= **next) {
+            *next = Instant::now() + PROGRESS_INTERVAL;
+            let bytes = terminal::units::bytes(bytes_done);
+            eprintln!("scrubbing: {} replicas ({bytes}) checked, {} files found so far", totals.replicas, totals.files);
+        }
+    })?;
+    bar.finish_and_clear();
+    let (complete, healthy) = (report.is_complete(), report.is_healthy());
+    let missing = report.missing.iter().map(|cs| (cs.id, cs.address.as_deref().unwrap_or("?"), cs.chunks));
+    if as_json {
+        let missing: Vec<_> = missing.map(|(cs, address, chunks)| missing_json(cs, address, chunks)).collect();
+        let v = json!({ "path": path, "complete": complete, "healthy": healthy, "totals": report.totals, "missing": missing });
+        println!("{}", compat::json("scrub", v));
+    } else {
+        print_path(path, &report.totals);
+        for (cs, address, n) in missing {
+            println!(
+                "  NOT SCRUBBED               {n} chunks on chunk server {cs} at {address}: it did not respond, or its replicas kept changing"
+            );
         }
     }
-    Ok(code)
+    Ok(complete && healthy)
 }
-/// Waits for the scrub numbered `run` to complete, showing its progress if `bar` is set.
-fn follow(link: &mut Link, run: u64, bar: bool) -> Result<Box<ClusterReport>> {
-    loop {
-        let report = link.status()?;
-        let finished = is_complete(&report, run);
-        if bar {
-            let share = if finished { 1000 } else { progress_permille(&report, run) };
-            eprint!("\rscrubbing: {:>3}.{} %", share / 10, share % 10);
-            if finished {
-                eprintln!();
-            }
-        }
-        if finished {
-            return Ok(report);
-        }
-        link.sleep(POLL_INTERVAL)?;
+
+/// Describes a chunk server whose replicas could not be scrubbed.
+fn missing_json(cs: CsId, address: &str, chunks: u64) -> serde_json::Value {
+    json!({ "cs": cs.0, "address": address, "chunks": chunks })
+}
+
+fn print_path(path: &str, t: &Total) {
+    println!("{path}: scrubbed {} files, {} chunks, {} replicas", t.files, t.chunks, t.replicas);
+    print_blocks([t.checked, t.corrupt, t.repaired, t.superseded, t.pending, t.lost]);
+    println!("  chunks compared            {} ({} differed)", t.compared, t.differing);
+    if t.not_compared > 0 {
+        println!(
+            "  chunks NOT COMPARED        {}: written during the scrub, or a replica did not respond",
+            t.not_compared
+        );
     }
+    println!("  replicas unusable          {}", t.discarded_replicas);
 }
+
 fn print(run: u64, finished: bool, i: &ScrubStats) {
     match (run, finished) {
         (0, _) => println!("No manual scrub has been requested. Background scrubbing is running."),
@@ -156,7 +145,7 @@ fn print(run: u64, finished: bool, i: &ScrubStats) {
     println!("  replicas marked unclean    {}", i.given_up);
 }
 /// Prints the block counters of a scrub.
-pub fn print_blocks([checked, found, repaired, overtaken, pending, lost]: [u64; 6]) {
+fn print_blocks([checked, found, repaired, overtaken, pending, lost]: [u64; 6]) {
     println!("  blocks verified            {checked}");
     println!("  corrupt blocks found       {found}");
     println!("    repaired                 {repaired}");
@@ -168,25 +157,9 @@ pub fn print_blocks([checked, found, repaired, overtaken, pending, lost]: [u64; 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::CsId;
-    use wire::status::CsReport;
-
-    fn cs(alive: bool, integrity: ScrubStats) -> CsReport {
-        let state = if alive { wire::status::CsState::Active } else { wire::status::CsState::Inactive };
-        CsReport { id: CsId(1025), alive, state, integrity, ..CsReport::default() }
-    }
 
     #[test]
-    fn scrub_is_complete_when_all_live_servers_have_finished() {
-        let at = |run, asked, done| ScrubStats { run, asked, done, found: 1, ..ScrubStats::default() };
-        let mut r = ClusterReport { current: true, ..ClusterReport::default() };
-        r.cs = vec![cs(true, at(3, 0, 0)), cs(true, at(2, 3, 500)), cs(false, at(0, 0, 0))];
-        assert!(!is_complete(&r, 3) && is_complete(&r, 2));
-        assert_eq!(progress_permille(&r, 3), 750);
-        r.cs[1].integrity = at(3, 0, 0);
-        assert!(is_complete(&r, 3));
-        r.current = false;
-        assert!(!is_complete(&r, 3), "a stale report does not prove completion");
-        assert_eq!(sum(&r).found, 3);
+    fn missing_servers_keep_their_released_json_keys() {
+        assert_eq!(missing_json(CsId(1025), "a", 2), json!({ "cs": 1025, "address": "a", "chunks": 2 }));
     }
 }

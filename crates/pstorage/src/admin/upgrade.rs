@@ -1,18 +1,10 @@
 //! `upgrade`: shows the versions in a cluster, and raises its feature level.
 
-use anyhow::{Result, bail};
+use crate::observer::{Terminal, cluster};
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use connect::leader::{self, Leader};
+use manage::upgrade::{FEATURE_LEVEL, MetadataStatus, ProcessVersion, blockers, label, role};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
-use types::NodeId;
-use wire::admin::{MetadataStatus, ProcessVersion, Request};
-use wire::hello::FEATURE_LEVEL;
-
-/// How long a server may take to become known to the leader, for example after its restart.
-const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// How long the new level may take to be committed.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Show the versions in the cluster, or finish an upgrade.
 #[derive(clap::Args)]
@@ -49,12 +41,12 @@ enum Command {
 }
 
 pub fn upgrade(at: &ClusterSpec, a: &Upgrade) -> Result<()> {
-    let (name, mut leader) = (at.name()?, Leader::open(at)?);
+    let name = at.name()?;
     match a.command {
-        Command::Status { json: true } => println!("{}", to_json(&leader.status(&Request::Status)?)),
-        Command::Status { json: false } => print_status(name, &leader.status(&Request::Status)?),
+        Command::Status { json: true } => println!("{}", to_json(&cluster(at).upgrade().status()?)),
+        Command::Status { json: false } => print_status(name, &cluster(at).upgrade().status()?),
         Command::Finalize { yes, json } => {
-            let (before, status) = finalize(name, &mut leader, yes)?;
+            let (before, status) = Terminal::default().assuming_yes(yes).manage(at).upgrade().finalize()?;
             match (json, before < status.level) {
                 (true, _) => println!("{}", to_json(&status)),
                 (false, true) => println!("Cluster `{name}` is now at feature level {}.", status.level),
@@ -63,56 +55,6 @@ pub fn upgrade(at: &ClusterSpec, a: &Upgrade) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Returns the level before the step, and the status after it.
-fn finalize(name: &str, leader: &mut Leader, yes: bool) -> Result<(u8, MetadataStatus)> {
-    leader::require_server_key(name)?;
-    let (mut started, mut request) = (Instant::now(), Request::Status);
-    let mut status = leader.status(&request)?;
-    let before = status.level;
-    while status.level < FEATURE_LEVEL {
-        let blockers = blockers(&status);
-        if !blockers.is_empty() && started.elapsed() > SETTLE_TIME {
-            bail!("cannot raise the feature level to {FEATURE_LEVEL}: {}", blockers.join("; "));
-        } else if started.elapsed() > COMMIT_TIMEOUT {
-            bail!("timed out waiting for the new feature level; check `pstorage -c {name} status` and try again");
-        } else if blockers.is_empty() && request == Request::Status {
-            let question = format!(
-                "Raise cluster `{name}` to feature level {FEATURE_LEVEL}? It cannot be rolled back afterwards."
-            );
-            terminal::confirm::confirm(&question, yes)?;
-            (started, request) = (Instant::now(), Request::Finalize { level: FEATURE_LEVEL });
-        } else {
-            std::thread::sleep(leader::POLL_INTERVAL);
-        }
-        status = leader.status(&request)?;
-    }
-    Ok((before, status))
-}
-
-fn role(node: NodeId) -> (&'static str, Option<u32>) {
-    match node {
-        NodeId::Mds(id) => ("metadata server", Some(id.0)),
-        NodeId::Cs(id) => ("chunk server", Some(id.0)),
-        NodeId::Client(_) => ("client", None),
-    }
-}
-
-fn label(process: &ProcessVersion) -> String {
-    match role(process.node) {
-        (role, Some(id)) => format!("{role} {id}"),
-        (role, None) => role.into(),
-    }
-}
-
-/// Describes each server that keeps the cluster from this release's level, with the remedy.
-fn blockers(status: &MetadataStatus) -> Vec<String> {
-    let describe = |p: &ProcessVersion| match p.support {
-        Some(s) => format!("{} ({}) runs release {}: upgrade and restart it", label(p), p.location, s.release),
-        None => format!("{} ({}) is not responding: start it, or remove it", label(p), p.location),
-    };
-    status.blockers(FEATURE_LEVEL).filter(|_| status.level < FEATURE_LEVEL).map(describe).collect()
 }
 
 fn to_json(status: &MetadataStatus) -> Value {

@@ -2,8 +2,6 @@
 
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use connect::link::Link;
-use std::time::Duration;
 use terminal::compat;
 use wire::locks::{LockFamily, LockKind, TO_END};
 use wire::status::LockReport;
@@ -23,22 +21,20 @@ pub struct Locks {
 }
 
 pub fn locks(at: &ClusterSpec, a: &Locks) -> Result<()> {
-    let mut link = Link::open(at, Duration::from_secs(5))?;
-    let r = link.status()?;
-    link.close()?;
+    let r = crate::observer::cluster(at).files().locks()?;
     if a.json {
-        let out = serde_json::json!({"held": r.locks_held, "waiting": r.locks_waited, "locks": r.locks});
+        let out = serde_json::json!({"held": r.held, "waiting": r.waiting, "locks": r.listed});
         println!("{}", compat::json("locks", out));
         return Ok(());
     }
-    println!("{} locks held, {} waiting", r.locks_held, r.locks_waited);
-    if !r.locks.is_empty() {
+    println!("{} locks held, {} waiting", r.held, r.waiting);
+    if !r.listed.is_empty() {
         println!("\n  inode      type    mode   range                      session   pid");
     }
-    for l in &r.locks {
+    for l in &r.listed {
         println!("  {}", row(l));
     }
-    let left = (r.locks_held + r.locks_waited).saturating_sub(r.locks.len() as u64);
+    let left = (r.held + r.waiting).saturating_sub(r.listed.len() as u64);
     if left > 0 {
         println!("  and {left} more");
     }

@@ -4,6 +4,7 @@ use anyhow::Result;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
+use manage::events::{Filter, long_name, parse_kind, parse_severity};
 use std::time::Duration;
 use terminal::compat::{self, EVENT_KINDS};
 use terminal::units;
@@ -45,34 +46,27 @@ pub struct GetEvent {
 }
 
 fn severities() -> impl TypedValueParser<Value = Severity> {
-    let long_name = |severity| match severity {
-        Severity::Info => "information",
-        Severity::Warn => "warning",
-        Severity::Err => "error",
-    };
     let all = Severity::ALL.map(|severity| PossibleValue::new(severity.name()).alias(long_name(severity)));
-    PossibleValuesParser::new(all).map(|text| {
-        let is_named = |severity: &Severity| text.to_ascii_lowercase().starts_with(severity.name());
-        Severity::ALL.into_iter().find(is_named).unwrap_or(Severity::Info)
-    })
+    PossibleValuesParser::new(all).map(|text| parse_severity(&text).unwrap_or(Severity::Info))
 }
 fn kinds() -> impl TypedValueParser<Value = Kind> {
     let all = Kind::ALL
         .iter()
         .map(|k| PossibleValue::new(EVENT_KINDS.standard(k.name())).alias(k.name()).help(k.description()));
-    PossibleValuesParser::new(all)
-        .map(|n| Kind::from_name(EVENT_KINDS.old(&n.to_ascii_lowercase())).unwrap_or(Kind::Other))
+    PossibleValuesParser::new(all).map(|n| parse_kind(&n).unwrap_or(Kind::Other))
 }
 
 impl GetEvent {
-    fn matches(&self, e: &EventReport) -> bool {
-        let severity = || Severity::ALL.into_iter().find(|s| s.name() == e.severity);
-        self.severity.is_none_or(|least| severity().is_none_or(|s| s >= least))
-            && (self.kind.is_empty() || self.kind.iter().any(|k| k.name() == e.kind))
-            && self.since.is_none_or(|t| e.time >= t)
-            && self.until.is_none_or(|t| e.time < t)
+    fn filter(&self) -> Filter {
+        Filter {
+            severity: self.severity,
+            kinds: self.kind.clone(),
+            since: self.since,
+            until: self.until,
+            last: self.lines,
+        }
     }
-    fn print(&self, events: &[&EventReport]) {
+    fn print(&self, events: &[EventReport]) {
         for e in events {
             match self.json {
                 true => println!("{}", compat::json("events", e)),
@@ -98,19 +92,17 @@ pub fn get_event(at: &ClusterSpec, a: &GetEvent) -> Result<()> {
 }
 
 fn print_events(link: &mut Link, a: &GetEvent) -> Result<()> {
-    let all = link.events(0)?;
-    let wanted: Vec<&EventReport> = all.iter().filter(|e| a.matches(e)).collect();
+    let (filter, all) = (a.filter(), link.events(0)?);
+    let mut newest = all.last().map_or(0, |e| e.seq);
     if !a.json {
         println!("{}", row("TIME", "SYS", "SEV", "MESSAGE"));
     }
-    let first = a.lines.map_or(0, |n| wanted.len().saturating_sub(n));
-    a.print(&wanted[first..]);
-    let mut newest = all.last().map_or(0, |e| e.seq);
+    a.print(&filter.select(all));
     while a.follow && !terminal::output::is_closed() {
         link.sleep(POLL_INTERVAL)?;
         let news = link.events(newest)?;
         newest = news.last().map_or(newest, |e| e.seq);
-        a.print(&news.iter().filter(|e| a.matches(e)).collect::<Vec<_>>());
+        a.print(&news.into_iter().filter(|e| filter.matches(e)).collect::<Vec<_>>());
     }
     Ok(())
 }
@@ -135,7 +127,7 @@ mod tests {
             EventReport::new(3, at(2 * 86_400), &format_line(Kind::Lost, 1026, "x")),
             EventReport::new(4, at(3 * 86_400), "legacy event without a kind"),
         ];
-        all.iter().filter(|e| a.matches(e)).map(|e| e.seq).collect()
+        all.iter().filter(|e| a.filter().matches(e)).map(|e| e.seq).collect()
     }
 
     #[test]

@@ -134,7 +134,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     print_verdict(v);
     snapshot.risks.iter().for_each(|all| println!("  failures:  {}", risks::summary(r, all)));
     println!("  chunks:    {}", chunk_states(r));
-    r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::admin::jobs::line(j)));
+    r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", overview::jobs::line(j)));
     status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
     if let Some(totals) = Totals::of(snapshot) {
         totals.line().iter().for_each(|line| println!("  volumes:   {line}"));

@@ -5,10 +5,9 @@ use anyhow::{Context, Result, ensure};
 use connect::cluster::{ClusterSpec, config_dirs};
 use daemon::{logging, notify};
 use dashboard::tokens::{Token, TokenFile};
-use dashboard::{Config, Dashboard, Tls};
+use dashboard::{Cluster, Config, Dashboard, Tls};
 use host_setup::auth;
 use input::address::Address;
-use overview::Source;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -134,7 +133,7 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
     let (tokens, state_dir) = (token_file(name)?, a.state_dir.clone());
     let config = Config { listen, tls: tls.clone(), requires_login: a.require_login, tokens, state_dir };
-    let dashboard = Dashboard::start(Arc::new(Source::open(at, auth::is_password)?), config)?;
+    let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     if is_exposed && !a.require_login {
         eprintln!(
             "pstorage: warning: any host that can reach {listen} can read the cluster's status without a login; to prevent \
@@ -168,7 +167,7 @@ pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result
     tokens.revoke(DEV_TOKEN)?;
     let secret = tokens.create(DEV_TOKEN)?;
     let config = Config { listen, tls: None, requires_login: false, tokens, state_dir: Some(dir.into()) };
-    let dashboard = Dashboard::start(Arc::new(Source::open(at, auth::is_password)?), config)?;
+    let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     let url = format!("{}/#token={secret}", dashboard.url(None));
     Ok((dashboard, url))
 }

@@ -1,10 +1,11 @@
 //! `node`: lists, fences, unfences and removes nodes.
 
+use crate::observer::cluster;
 use crate::volumes::volume::Outcome;
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::leader::{self, Leader};
-use connect::snapshots::presence;
+use manage::nodes::FenceOptions;
 use overview::nodes;
 use serde_json::json;
 use std::time::Duration;
@@ -79,41 +80,18 @@ fn list(o: &Overview, as_json: bool) {
 }
 
 pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
-    let mut leader = Leader::open(at)?;
-    let (name, action, state, query, timeout) = match &a.command {
-        Command::List => return leader.overview().map(|overview| list(&overview, a.json)),
-        Command::Fence { name, powered_off, timeout } => {
-            (name, "fence", "fenced", Query::Fence { node: name.clone(), is_powered_off: *powered_off }, *timeout)
-        }
-        Command::Unfence { name } => (name, "unfence", "unfenced", Query::Unfence { node: name.clone() }, None),
-        Command::Remove { name } => (name, "remove", "removed", Query::Remove { node: name.clone() }, None),
+    let cluster = cluster(at);
+    let (name, state, result) = match &a.command {
+        Command::List => return Ok(cluster.nodes().list().map(|overview| list(&overview, a.json))?),
+        Command::Fence { name, powered_off, timeout } => (
+            name,
+            "fenced",
+            cluster.nodes().fence(name, FenceOptions { is_powered_off: *powered_off, timeout: *timeout }),
+        ),
+        Command::Unfence { name } => (name, "unfenced", cluster.nodes().unfence(name)),
+        Command::Remove { name } => (name, "removed", cluster.nodes().remove(name)),
     };
-    leader::require_server_key(at.name()?)?;
-    let nodes = leader.overview()?.nodes;
-    if !nodes.iter().any(|node| node.name == *name) {
-        bail!("there is no node `{name}`; `pstorage node list` shows the hosts that have run an agent");
-    }
-    let failed = || format!("cannot {action} node `{name}`");
-    if matches!(query, Query::Remove { .. }) && leader.has_ha_configuration()? {
-        ha_control::operations::check_removal(at, name).with_context(failed)?;
-    }
-    if matches!(query, Query::Remove { .. })
-        && let Some((store, process)) = presence::release_node(at, &mut leader, name).with_context(failed)?.first()
-    {
-        bail!(
-            "{}: its process {} may still write a shared disk of snapshot store {store}; if the host is off, run `pstorage \
-             node fence {name} --powered-off` and `node unfence` first",
-            failed(),
-            process.pid
-        );
-    }
-    complete(&mut leader, &query, timeout).with_context(failed)?;
-    // The proof lasts only as long as the fence.
-    if matches!(query, Query::Fence { is_powered_off: true, .. })
-        && let Err(e) = presence::release_node(at, &mut leader, name)
-    {
-        tracing::warn!("cannot release the node's snapshot stores: {e:#}");
-    }
+    result?;
     Outcome { text: format!("Node `{name}` is {state}."), json: json!({ "name": name, "state": state }) }.print(a.json);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `make-mds`, `make-cs` and `rm-mds`: create server repositories and remove metadata servers.
 
 use crate::setup::{auth, service};
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 use connect::cluster::{ClusterSpec, parse_address};
 use connect::link::Link;
 use daemon::registry::Kind;
@@ -12,6 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use terminal::units;
 use types::{Durability, Layout, MdsId};
+
+pub use manage::layout::{parse_durability, parse_replicas, parse_tier};
 
 /// Create a metadata server repository.
 #[derive(clap::Args)]
@@ -99,39 +101,9 @@ pub struct MakeCs {
     map_cache: Option<u64>,
 }
 
-/// Parses `NORM[:MIN]`. MIN defaults to NORM - 1, but is at least 1.
-pub fn parse_replicas(text: &str) -> Result<(u8, u8)> {
-    let (n, m) = text.split_once(':').map_or((text, None), |(n, m)| (n, Some(m)));
-    let parsed = n.parse::<u8>().ok().and_then(|n| {
-        let m = m.map_or(Some(n.saturating_sub(1).max(1)), |m| m.parse().ok())?;
-        (1..=15).contains(&n).then_some(())?;
-        (1..=n).contains(&m).then_some((n, m))
-    });
-    parsed.with_context(|| {
-        format!(
-            "invalid replicas `{text}`: expected NORM[:MIN] with NORM from 1 to 15 and MIN from 1 to NORM, for \
-         example 3:2"
-        )
-    })
-}
-
-pub fn parse_tier(text: &str) -> Result<u8> {
-    text.parse()
-        .ok()
-        .filter(|t| *t < types::TIERS)
-        .with_context(|| format!("invalid tier `{text}`: expected a number from 0 to 3"))
-}
-
 /// Returns the root layout of a new cluster.
 pub fn layout(replicas: (u8, u8), durability: Durability) -> Layout {
     Layout { norm: replicas.0, min: replicas.1, durability, ..Layout::default() }
-}
-pub fn parse_durability(text: &str) -> Result<Durability> {
-    match text.to_ascii_lowercase().as_str() {
-        "flush" => Ok(Durability::Flush),
-        "sync" => Ok(Durability::Sync),
-        _ => bail!("invalid durability `{text}`: expected `flush` or `sync`"),
-    }
 }
 
 pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {

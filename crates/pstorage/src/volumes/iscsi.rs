@@ -1,26 +1,19 @@
 //! `iscsi`: manages iSCSI targets.
 
 mod gateway;
-mod lun_settings;
-mod portals;
 mod restart;
 mod serve;
-mod show;
 
-use crate::observer::Terminal;
+use crate::observer::cluster;
 use crate::setup::auth;
-use crate::volumes::volume::settings::Settings;
-use crate::volumes::volume::{self, NewSize, Outcome, parse_new_size, parse_size, with_link};
-use anyhow::{Context, Result, bail, ensure};
-use connect::cluster::ClusterSpec;
-use connect::link::Link;
-use connect::volumes;
-use iscsi::config::{Secret, Target};
-use iscsi_cluster::lockspace;
-use iscsi_cluster::store::{self, StoredTarget, find_lun};
-use serde_json::{Value, json};
+use crate::volumes::volume::Outcome;
+use anyhow::{Context, Result, ensure};
+use manage::ClusterSpec;
+use manage::targets::{AddedPortal, LunIdentity, LunSetting, NewLun, RemovedPortals, Secret, Stopped, Targets};
+use manage::volumes::{NewSize, parse_new_size, parse_size};
+use overview::changes::describe_resized;
+use serde_json::json;
 use std::io::IsTerminal;
-use terminal::units;
 
 /// Export volumes over iSCSI.
 #[derive(clap::Args)]
@@ -117,8 +110,8 @@ to initiators, and can be changed only while cluster mode is off. An empty one r
         #[arg(short, long)]
         lun: u32,
         /// cluster_mode=0, cluster_mode=1 or t10_dev_id=ID.
-        #[arg(required = true, value_name = "NAME=VALUE", value_parser = lun_settings::parse)]
-        settings: Vec<lun_settings::Setting>,
+        #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_lun_setting)]
+        settings: Vec<LunSetting>,
     },
     /// Remove a LUN and its reservations from a target. Its volume is kept.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi lun-delete -t store -l 1")]
@@ -232,140 +225,122 @@ When the last gateway of a LUN stops, only the registrations that were made with
     Serve(serve::Serve),
 }
 
-pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
-    match &a.command {
-        Command::Serve(serve) => serve::serve(at, serve),
-        Command::List { target, json } => show::list(at, target.as_deref(), *json),
-        Command::Create { name, iqn, json } => {
-            let config = Target::new(name, iqn.as_deref())?;
-            with_link(at, |link| store::create(link, &config))?;
-            let text = format!("Created iSCSI target `{name}` with the IQN {}.", config.iqn());
-            Outcome { text, json: json!(config.view()) }.print(*json);
-            Ok(())
+fn parse_lun_setting(text: &str) -> Result<LunSetting, String> {
+    match text.split_once('=').map(|(name, value)| (name.trim().replace('-', "_"), value.trim())) {
+        Some((name, value)) if name == "cluster_mode" => match value {
+            "0" | "off" => Ok(LunSetting::ClusterMode(false)),
+            "1" | "on" => Ok(LunSetting::ClusterMode(true)),
+            _ => Err("cluster_mode must be 0 or 1".into()),
+        },
+        Some((name, value)) if name == "t10_dev_id" => {
+            Ok(LunSetting::T10DevId(Some(value.into()).filter(|_| !value.is_empty())))
         }
-        Command::Delete(of) => {
-            let name = with_link(at, |link| {
-                let (name, config) = store::delete(link, &of.target)?;
-                config
-                    .iter()
-                    .flat_map(Target::luns)
-                    .try_for_each(|lun| lockspace::purge(link, lun, &Terminal::default()))?;
-                Ok(name)
-            })?;
-            let text = format!("Deleted iSCSI target `{name}`. Its volumes are kept.");
-            Outcome { text, json: json!({ "name": name }) }.print(of.json);
-            Ok(())
-        }
-        Command::LunAdd { of, lun, volume, size, read_only, t10_dev_id } => {
-            update(at, of, &format!("lun-add -l {lun}"), |link, target| {
-                let name = volume.clone().unwrap_or_else(|| format!("{}-lun{lun}", target.name()));
-                let snapshot = csnap::split_name(&name);
-                target.add_lun(*lun, &name, *read_only || snapshot.is_some())?;
-                target.set_cluster_mode(*lun, false)?;
-                target.set_t10_dev_id(*lun, t10_dev_id.as_deref())?;
-                target.set_cluster_mode(*lun, true)?;
-                lun_settings::check_id_is_unique(link, target, *lun)?;
-                if let Some(size) = size {
-                    volume::create(link, &name, *size, &Settings::default())?;
-                }
-                // The lock keeps the volume from being deleted or renamed before the target refers to it.
-                volumes::get_for_change(link, snapshot.map_or(&name, |(volume, _)| volume))?;
-                connect::snapshots::manage::get_device(link, &name)?;
-                if let Some((other, number)) = find_lun(link, &name)? {
-                    bail!("volume `{name}` is already LUN {number} of iSCSI target `{other}`; remove it there first");
-                }
-                Ok(format!("Added volume `{name}` as LUN {lun}."))
-            })
-        }
-        Command::LunSet { of, lun, settings } => update(at, of, &format!("lun-set -l {lun}"), |link, target| {
-            lun_settings::apply(at, link, target, *lun, settings)
-        }),
-        Command::LunDelete { of, lun } => run(at, of, |link| {
-            let mut removed = Vec::new();
-            let target = store::update(link, &of.target, &format!("lun-delete -l {lun}"), |_, target| {
-                removed.push(target.config.remove_lun(*lun)?);
-                Ok(())
-            })?;
-            lockspace::wait_until_left(at, link, &removed[0])?;
-            lockspace::purge(link, &removed[0], &Terminal::default())?;
-            Ok((target, format!("Removed LUN {lun}. Its volume `{}` is kept.", removed[0].volume)))
-        }),
-        Command::PortalAdd { of, address } => {
-            update_stored(at, of, &format!("portal-add -a {address}"), |link, target| {
-                portals::add(at, link, target, address)
-            })
-        }
-        Command::PortalDelete { of, address } => {
-            ensure!(address.is_some() || at.node.is_some(), "name the portal with -a, or its node with --node");
-            update(at, of, "portal-delete", |_, target| portals::delete(at, target, address.as_deref()))
-        }
-        Command::Start { of, insecure } => run(at, of, |link| portals::start(at, link, &of.target, *insecure)),
-        Command::Stop(of) => run(at, of, |link| portals::stop(link, &of.target)),
-        Command::LunGrow { of, lun, size } => update(at, of, &format!("lun-grow -l {lun}"), |link, target| {
-            let mut file = volumes::get_for_change(link, &target.lun(*lun)?.volume)?;
-            let old = units::bytes(file.size);
-            ensure!(size.starting_from(file.size) >= file.size, "LUN {lun} already has {old}; give a larger size");
-            Ok(volume::resize(link, &mut file, *size, false)? + " Initiators see that after a rescan.")
-        }),
-        Command::AccountAdd { of, user, mutual } => {
-            let secret = at.name().and_then(|_| read_secret())?;
-            update(at, of, "account-add", |_, target| {
-                if *mutual {
-                    target.set_target_account(user, secret)?
-                } else {
-                    target.add_account(user, secret)?
-                }
-                Ok(format!("Added CHAP account `{user}`."))
-            })
-        }
-        Command::AccountDelete { of, user, mutual } => update(at, of, "account-delete", |_, target| {
-            match user.as_ref().filter(|_| !mutual) {
-                Some(user) => target.remove_account(user)?,
-                None => target.clear_target_account()?,
-            }
-            Ok("Removed the CHAP account.".into())
-        }),
-        Command::AclAdd { of, initiator } => update(at, of, "acl-add", |_, target| {
-            target.allow_initiator(initiator)?;
-            Ok(format!("Added {initiator} to the ACL."))
-        }),
-        Command::AclDelete { of, initiator } => update(at, of, "acl-delete", |_, target| {
-            target.remove_initiator(initiator)?;
-            Ok(format!("Removed {initiator} from the ACL."))
-        }),
+        _ => Err("expected cluster_mode=0, cluster_mode=1 or t10_dev_id=ID".into()),
     }
 }
 
-/// Changes a target and prints the outcome, whose text `change` returns.
-fn update(
-    at: &ClusterSpec,
-    of: &Of,
-    command: &str,
-    change: impl FnOnce(&mut Link, &mut Target) -> Result<String>,
-) -> Result<()> {
-    update_stored(at, of, command, |link, target| change(link, &mut target.config))
+pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
+    let cluster = cluster(at);
+    let (targets, node) = (cluster.targets(), at.node.as_deref());
+    let (of, text) = match &a.command {
+        Command::Serve(serve) => return serve::serve(at, serve),
+        Command::List { target, json } => return list(&targets, target.as_deref(), *json),
+        Command::Create { name, iqn, json } => {
+            let config = targets.create(name, iqn.as_deref())?;
+            let text = format!("Created iSCSI target `{name}` with the IQN {}.", config.iqn);
+            Outcome { text, json: json!(config) }.print(*json);
+            return Ok(());
+        }
+        Command::Delete(of) => {
+            let name = targets.delete(&of.target)?;
+            let text = format!("Deleted iSCSI target `{name}`. Its volumes are kept.");
+            Outcome { text, json: json!({ "name": name }) }.print(of.json);
+            return Ok(());
+        }
+        Command::LunAdd { of, lun, volume, size, read_only, t10_dev_id } => {
+            let (volume, t10_dev_id) = (volume.clone(), t10_dev_id.clone());
+            let new = NewLun { number: *lun, volume, size: *size, read_only: *read_only, t10_dev_id };
+            (of, format!("Added volume `{}` as LUN {lun}.", targets.add_lun(&of.target, &new)?))
+        }
+        Command::LunSet { of, lun, settings } => {
+            let LunIdentity { cluster_mode, t10_dev_id } = targets.set_lun(&of.target, *lun, settings)?;
+            let (mode, id) = (u8::from(cluster_mode), t10_dev_id.unwrap_or("unknown".into()));
+            (of, format!("LUN {lun} has cluster_mode={mode} and t10_dev_id={id}."))
+        }
+        Command::LunDelete { of, lun } => {
+            (of, format!("Removed LUN {lun}. Its volume `{}` is kept.", targets.remove_lun(&of.target, *lun)?.volume))
+        }
+        Command::LunGrow { of, lun, size } => {
+            (of, describe_resized(&targets.grow_lun(&of.target, *lun, *size)?) + " Initiators see that after a rescan.")
+        }
+        Command::PortalAdd { of, address } => {
+            let AddedPortal { portal, node, port, target } = targets.add_portal(&of.target, node, address)?;
+            let next = match target.started {
+                true => "Its agent now starts the gateway; `pstorage iscsi list` shows whether that works.".into(),
+                false => format!("`pstorage iscsi start -t {}` starts the gateways.", target.name),
+            };
+            (of, format!("Added portal {portal} on node {node} to target port {port}. {next}"))
+        }
+        Command::PortalDelete { of, address } => {
+            let RemovedPortals { portal, node } = targets.remove_portals(&of.target, node, address.as_deref())?;
+            let what = portal.map_or("all portals".into(), |portal| format!("portal {portal}"));
+            (of, format!("Removed {what} on node {node}."))
+        }
+        Command::Start { of, insecure } => {
+            let target = targets.start(&of.target, *insecure)?;
+            let portals =
+                Vec::from_iter(target.ports.into_iter().filter(|port| port.managed).flat_map(|port| port.portals));
+            (of, format!("Serving iSCSI target {} on {}.", target.iqn, iscsi_cluster::portals::list(&portals)))
+        }
+        Command::Stop(of) => {
+            let Stopped { name, has_other_gateways } = targets.stop(&of.target)?;
+            let others = if has_other_gateways {
+                " Gateways that were started with `iscsi serve` are still running."
+            } else {
+                ""
+            };
+            (of, format!("Stopped iSCSI target `{name}`.{others}"))
+        }
+        Command::AccountAdd { of, user, mutual } => {
+            let secret = at.name().and_then(|_| read_secret())?;
+            match mutual {
+                true => targets.set_mutual_account(&of.target, user, secret)?,
+                false => targets.add_account(&of.target, user, secret)?,
+            }
+            (of, format!("Added CHAP account `{user}`."))
+        }
+        Command::AccountDelete { of, user, mutual } => {
+            match user.as_ref().filter(|_| !mutual) {
+                Some(user) => targets.remove_account(&of.target, user)?,
+                None => targets.remove_mutual_account(&of.target)?,
+            }
+            (of, "Removed the CHAP account.".into())
+        }
+        Command::AclAdd { of, initiator } => {
+            targets.allow_initiator(&of.target, initiator)?;
+            (of, format!("Added {initiator} to the ACL."))
+        }
+        Command::AclDelete { of, initiator } => {
+            targets.remove_initiator(&of.target, initiator)?;
+            (of, format!("Removed {initiator} from the ACL."))
+        }
+    };
+    match of.json {
+        true => println!("{}", overview::targets::to_json(&targets.info(&of.target)?)),
+        false => println!("{text}"),
+    }
+    Ok(())
 }
 
-fn update_stored(
-    at: &ClusterSpec,
-    of: &Of,
-    command: &str,
-    change: impl FnOnce(&mut Link, &mut StoredTarget) -> Result<String>,
-) -> Result<()> {
-    run(at, of, |link| {
-        let mut text = String::new();
-        let target = store::update(link, &of.target, command, |link, target| change(link, target).map(|t| text = t))?;
-        Ok((target, text))
-    })
-}
-
-/// Prints the text that `work` returns, or with --json the target.
-fn run(at: &ClusterSpec, of: &Of, work: impl FnOnce(&mut Link) -> Result<(StoredTarget, String)>) -> Result<()> {
-    let outcome = with_link(at, |link| {
-        let (target, text) = work(link)?;
-        if of.json { show::describe(at, link, &target) } else { Ok(Outcome { text, json: Value::Null }) }
-    })?;
-    outcome.print(of.json);
+fn list(targets: &Targets, only: Option<&str>, as_json: bool) -> Result<()> {
+    let all = only.map_or_else(|| targets.list(), |name| Ok(vec![targets.info(name)?]))?;
+    if as_json {
+        println!("{}", overview::targets::list_json(&all));
+    } else if all.is_empty() {
+        println!("No iSCSI targets. Create one with `pstorage iscsi create -n NAME`.");
+    } else {
+        all.iter().flat_map(overview::targets::lines).for_each(|line| println!("{line}"));
+    }
     Ok(())
 }
 

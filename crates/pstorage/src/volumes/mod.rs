@@ -3,7 +3,6 @@
 pub mod csnap;
 pub mod iscsi;
 pub mod map;
-mod mapped;
 pub mod nbd;
 pub mod serve;
 pub mod vhost_user;

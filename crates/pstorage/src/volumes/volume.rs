@@ -1,35 +1,18 @@
 //! `volume`: creates, changes and deletes volumes.
 
-mod export;
-mod image;
-mod import;
-mod pipeline;
-mod receive;
 mod recover;
-mod rollback;
-mod send;
-pub mod settings;
+mod settings;
 mod show;
-pub mod snapshot;
+mod snapshot;
+mod transfer;
 
-use anyhow::{Result, ensure};
+use crate::observer::{Terminal, cluster};
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use connect::link::Link;
-use connect::snapshots::{manage, rewrite};
-use connect::volumes::{self, VolumeFile};
-use iscsi_cluster::store::refuse_if_lun;
+use manage::volumes::{NewSize, VolumeFile, parse_new_size, parse_size};
+use overview::changes::{describe_created, describe_resized};
 use serde_json::{Value, json};
 use settings::Settings;
-use std::time::Duration;
-use terminal::units;
-use wire::details::Space;
-use wire::names::{MetaOp, MetaOutcome};
-use wire::volume::VolumeEvent;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-const SECTOR: u64 = 512;
-/// With less free space than this, the cluster counts as full for a new volume that is larger.
-const LOW_SPACE: u64 = 64 << 20;
 
 /// Manage volumes: thin-provisioned, replicated disks for virtual machines and hosts.
 #[derive(clap::Args)]
@@ -125,8 +108,8 @@ the background; see `pstorage jobs`.")]
     Delete {
         name: String,
     },
-    Import(import::Import),
-    Export(export::Export),
+    Import(transfer::Import),
+    Export(transfer::Export),
     Snapshot(snapshot::Take),
     /// List the snapshots of a volume, with their clones and schedules.
     #[command(after_help = "Example:
@@ -149,40 +132,10 @@ The clone may be in use. An interrupted command can be run again.")]
         #[arg(short, long)]
         quiet: bool,
     },
-    Rollback(rollback::Rollback),
-    Send(send::Send),
-    Receive(receive::Receive),
+    Rollback(snapshot::Rollback),
+    Send(transfer::Send),
+    Receive(transfer::Receive),
     Recover(recover::Recover),
-}
-
-#[derive(Clone, Copy)]
-pub enum NewSize {
-    Absolute(u64),
-    Increase(u64),
-}
-
-impl NewSize {
-    pub fn starting_from(self, old: u64) -> u64 {
-        match self {
-            NewSize::Absolute(size) => size,
-            NewSize::Increase(increase) => old.saturating_add(increase).min(1 << 62).next_multiple_of(SECTOR),
-        }
-    }
-}
-
-/// Parses the size of a volume, rounded up to whole sectors.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    match input::size::bytes(text)? {
-        size @ 1..=volumes::SIZE_MAX => Ok(size.next_multiple_of(SECTOR)),
-        _ => Err("a volume must have between 1 byte and 1 PiB".into()),
-    }
-}
-
-pub fn parse_new_size(text: &str) -> Result<NewSize, String> {
-    match text.strip_prefix('+') {
-        Some(increase) => input::size::bytes(increase).map(NewSize::Increase),
-        None => parse_size(text).map(NewSize::Absolute),
-    }
 }
 
 /// The result of a command, for people and for programs.
@@ -201,109 +154,46 @@ impl Outcome {
     }
 }
 
-/// Runs `work` in a session of its own, whose end releases the locks that it has taken.
-pub fn with_link<T>(at: &ClusterSpec, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {
-    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
-    let result = work(&mut link)?;
-    link.close().map(|()| result)
-}
-
 pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
+    let cluster = cluster(at);
+    let volumes = cluster.volumes();
     let outcome = match &a.command {
-        Command::List => return show::list(at, a.json),
-        Command::Info { name } => return show::info(at, name, a.json),
-        Command::Export(export) => return export::export(at, export, a.json),
-        Command::Snapshots { name } => return snapshot::list(at, name, a.json),
-        Command::Send(send) => return send::send(at, send),
-        Command::Receive(receive) => return receive::receive(at, receive, a.json),
+        Command::List => return Ok(volumes.list().map(|all| show::list(&all, a.json))?),
+        Command::Info { name } => return Ok(volumes.info(name).map(|details| show::info(details, a.json))?),
+        Command::Import(import) => transfer::import(at, import)?,
+        Command::Export(export) => return transfer::export(at, export, a.json),
+        Command::Send(send) => return transfer::send(at, send),
+        Command::Receive(receive) => return transfer::receive(at, receive, a.json),
         Command::Recover(recover) => return recover::recover(at, recover, a.json),
-        Command::Rollback(rollback) => rollback::rollback(at, rollback)?,
-        Command::Flatten { name, quiet } => snapshot::flatten(at, name, *quiet)?,
-        Command::Snapshot(take) => with_link(at, |link| snapshot::take(link, take))?,
-        Command::Schedule(schedule) => with_link(at, |link| snapshot::schedule(link, schedule))?,
-        Command::Clone(clone) => with_link(at, |link| snapshot::clone(link, clone))?,
-        Command::Delete { name } if csnap::split_name(name).is_some() => with_link(at, |link| {
-            refuse_if_lun(link, name, "delete")?;
-            snapshot::delete(link, name)
-        })?,
-        Command::Import(import) => import::import(at, import)?,
-        Command::Create { name, size, settings } => with_link(at, |link| {
-            let file = create(link, name, *size, settings)?;
-            Ok(Outcome::of(&file, format!("Created volume `{name}` of {}.", units::bytes(file.size))))
-        })?,
-        Command::Resize { name, size, shrink } => with_link(at, |link| {
-            let mut file = volumes::get_for_change(link, name)?;
-            let text = resize(link, &mut file, *size, *shrink)?;
-            Ok(Outcome::of(&file, text))
-        })?,
-        Command::Set { name, settings } => with_link(at, |link| {
-            ensure!(*settings != Settings::default(), "nothing to change; see `pstorage volume set --help`");
-            let file = volumes::get_for_change(link, name)?;
-            settings.apply(link, &file)?;
-            Ok(Outcome::of(&file, format!("Changed volume `{name}`.")))
-        })?,
-        Command::Rename { name, new_name } => with_link(at, |link| {
-            let file = volumes::get_for_change(link, name)?;
-            refuse_if_lun(link, name, "rename")?;
-            volumes::rename(link, &file, new_name)?;
-            let text = format!("Renamed volume `{name}` to `{new_name}`.");
-            Ok(Outcome::of(&VolumeFile { name: new_name.clone(), ..file }, text))
-        })?,
-        Command::Delete { name } => with_link(at, |link| {
-            let file = volumes::get_for_change(link, name)?;
-            refuse_if_lun(link, name, "delete")?;
-            volumes::delete(link, &file)?;
-            Ok(Outcome::of(&file, format!("Deleted volume `{name}`.")))
-        })?,
+        Command::Snapshot(take) => snapshot::take(&cluster, take)?,
+        Command::Snapshots { name } => return snapshot::list(&cluster, name, a.json),
+        Command::Schedule(schedule) => snapshot::schedule(&cluster, schedule)?,
+        Command::Clone(clone) => snapshot::clone(&cluster, clone)?,
+        Command::Rollback(rollback) => snapshot::rollback(at, rollback)?,
+        Command::Flatten { name, quiet } => {
+            let file = Terminal::default().quiet(*quiet).manage(at).snapshots().flatten(name)?;
+            Outcome::of(&file, format!("Volume `{name}` no longer depends on a snapshot."))
+        }
+        Command::Create { name, size, settings } => {
+            let file = volumes.create(name, *size, &settings.parse()?)?;
+            Outcome::of(&file, describe_created(&file))
+        }
+        Command::Resize { name, size, shrink } => {
+            let resized = volumes.resize(name, *size, *shrink)?;
+            Outcome::of(&resized.volume, describe_resized(&resized))
+        }
+        Command::Set { name, settings } => {
+            Outcome::of(&volumes.set(name, &settings.parse()?)?, format!("Changed volume `{name}`."))
+        }
+        Command::Rename { name, new_name } => {
+            Outcome::of(&volumes.rename(name, new_name)?, format!("Renamed volume `{name}` to `{new_name}`."))
+        }
+        Command::Delete { name } if csnap::split_name(name).is_some() => {
+            let size = cluster.snapshots().delete(name)?.size;
+            Outcome { text: format!("Deleted snapshot `{name}`."), json: json!({ "name": name, "size": size }) }
+        }
+        Command::Delete { name } => Outcome::of(&volumes.delete(name)?, format!("Deleted volume `{name}`.")),
     };
     outcome.print(a.json);
     Ok(())
-}
-
-pub fn create(link: &mut Link, name: &str, size: u64, settings: &Settings) -> Result<VolumeFile> {
-    let file = volumes::prepare(link, name, size)?;
-    settings.apply(link, &file)?;
-    volumes::publish(link, &file)?;
-    warn_if_full(link, &file);
-    Ok(file)
-}
-
-/// A new volume takes no space, so a full cluster accepts it. The volume exists by now, so a failed query is not an error.
-fn warn_if_full(link: &mut Link, file: &VolumeFile) {
-    let free = match link.meta(MetaOp::Space { ino: file.ino }) {
-        Ok(Ok(MetaOutcome::Space(Space { free, .. }) | MetaOutcome::Statfs { free, .. })) => free,
-        _ => return,
-    };
-    if free < file.size.min(LOW_SPACE) {
-        eprintln!(
-            "pstorage: warning: the cluster has only {} free for volume `{}`, so writes to it will fail or wait; delete \
-             data, or start or add chunk servers. `pstorage status` shows the cause",
-            units::bytes(free),
-            file.name
-        );
-    }
-}
-
-/// Resizes a volume from [`volumes::get_for_change`], and describes the change.
-pub fn resize(link: &mut Link, file: &mut VolumeFile, size: NewSize, may_shrink: bool) -> Result<String> {
-    let size = size.starting_from(file.size);
-    let (name, old, new) = (file.name.clone(), units::bytes(file.size), units::bytes(size));
-    if size == file.size {
-        return Ok(format!("Volume `{name}` already has {old}."));
-    }
-    if size < file.size {
-        manage::check_plain(link, file, "shrink")?;
-        rewrite::check_complete(link, file)?;
-        volumes::lock_detached(link, file, "shrink")?;
-        ensure!(
-            may_shrink,
-            "volume `{name}` has {old}, which is more than {new}; to add space, write the size with +. To destroy the rest, \
-             shrink its partitions and file systems first, then add --shrink"
-        );
-        volumes::fence_gateways(link, file)?;
-    }
-    let text = format!("Resized volume `{name}` from {old} ({} bytes) to {new}.", file.size);
-    volumes::set_size(link, file, size)?;
-    link.report(VolumeEvent::Resized { volume: name, size });
-    Ok(text)
 }

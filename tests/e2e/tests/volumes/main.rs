@@ -6,6 +6,7 @@ mod commands;
 mod fixture;
 mod images;
 mod iscsi;
+mod management;
 mod multipath;
 mod nbd;
 mod restore;

@@ -33,7 +33,7 @@ struct Source {
 
 const SOURCES: &[Source] = &[
     Source { directory: iscsi_cluster::store::DIRECTORY, read: iscsi_cluster::portals::services },
-    Source { directory: connect::snapshots::registry::SERVICES_DIRECTORY, read: crate::volumes::csnap::services },
+    Source { directory: connect::snapshots::registry::SERVICES_DIRECTORY, read: csnapd::services },
 ];
 
 /// The services that are wanted now, or `None` once the agent is stopping.

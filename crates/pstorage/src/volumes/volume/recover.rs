@@ -1,21 +1,11 @@
-//! `volume recover`: makes volumes usable again that a restore of the metadata has left in doubt.
+//! `volume recover`.
 
-mod clones;
-mod holes;
-mod snapshots;
-mod stale;
-
-use super::{CONNECT_TIMEOUT, Outcome, with_link};
-use anyhow::{Context, Result, bail, ensure};
-use clones::Relinked;
-use connect::cluster::ClusterSpec;
-use connect::inventory::Inventory;
-use connect::link::Link;
-use connect::snapshots::{manage, registry};
-use connect::volumes;
+use super::Outcome;
+use crate::observer::Terminal;
+use anyhow::{Result, bail};
+use manage::ClusterSpec;
+use manage::volumes::{RecoverOptions, Recovered};
 use serde_json::{Value, json};
-use terminal::confirm::confirm;
-use wire::volume::SnapshotEvent;
 
 /// Make volumes usable again after a restore of the metadata.
 #[derive(clap::Args)]
@@ -51,93 +41,22 @@ pub struct Recover {
     quiet: bool,
 }
 
-/// The recovery of one or more volumes.
-struct Recovery<'a> {
-    at: &'a ClusterSpec,
-    options: &'a Recover,
-    /// Each with its volume.
-    actions: Vec<(String, String)>,
-}
-
-impl Recovery<'_> {
-    fn note(&mut self, link: &mut Link, volume: &str, action: String) {
-        manage::report(link, volume, SnapshotEvent::Problem(format!("after the restore of the metadata, {action}")));
-        self.actions.push((volume.into(), action));
-    }
-
-    fn require_consent(&self, volume: &str, problem: &str, loss: &str) -> Result<()> {
-        ensure!(self.options.accept_loss, "{problem}; `pstorage volume recover {volume} --accept-loss` {loss}");
-        Ok(())
-    }
-
-    /// Removes the volume's own fault. Its snapshots are dealt with afterwards, because they read from it.
-    fn clear_fault(&mut self, name: &str, base: Option<&str>) -> Result<()> {
-        let mut link = Link::open(self.at, CONNECT_TIMEOUT)?;
-        let file = volumes::get_for_change(&mut link, name)?;
-        let marks = registry::marks(&mut link, file.ino)?;
-        let Some(fault) = marks.restore_fault() else { return link.close() };
-        let relinked =
-            marks.clone.filter(|_| fault.clone_has_gaps).map(|clone| self.relink(&mut link, &file, clone, base));
-        let (clone, damaged_chunk_size) = match relinked.transpose()? {
-            None => (marks.clone, None),
-            Some(Relinked::Clone(clone)) => (Some(clone), None),
-            Some(Relinked::Damaged { chunk_size }) => (marks.clone, Some(chunk_size)),
-            Some(Relinked::Detached) => (None, None),
-        };
-        if fault.rewrite_is_outdated {
-            let action =
-                "it keeps what its unfinished rollback, stream or import had written; check it, or roll it back";
-            self.note(&mut link, name, action.into());
-        }
-        if fault.has_reservations {
-            let action = "its LUN has the reservations of the backup, which `pstorage iscsi list` shows";
-            self.note(&mut link, name, action.into());
-        }
-        registry::change_marks(&mut link, file.ino, |marks| (marks.clone, marks.incomplete) = (clone, None))?;
-        link.close()?;
-        clone.zip(damaged_chunk_size).map_or(Ok(()), |(clone, chunk_size)| self.salvage(name, clone, chunk_size))
-    }
-
-    fn recover(&mut self, name: &str) -> Result<()> {
-        let result = self.accept_stale_stores(name).and_then(|()| self.clear_fault(name, self.options.base.as_deref()));
-        let result = result.and_then(|()| self.check_snapshots(name));
-        result.with_context(|| format!("cannot recover volume `{name}`"))
-    }
-}
-
-/// Returns the volumes that may need a recovery. A clone is newer than its base's volume, and comes after it.
-fn candidates(at: &ClusterSpec) -> Result<Vec<String>> {
-    let mut all = Inventory::open(at)?.volumes()?;
-    all.sort_by_key(|volume| volume.ino);
-    with_link(at, |link| {
-        let mut names = Vec::new();
-        for volume in all {
-            let marks = registry::marks(link, volume.ino)?;
-            if marks.restore_fault().is_some() || marks.origin.is_some() || marks.clone.is_some() {
-                names.extend(String::from_utf8(volume.name).ok());
-            }
-        }
-        Ok(names)
-    })
-}
-
 pub fn recover(at: &ClusterSpec, a: &Recover, as_json: bool) -> Result<()> {
-    let names = a.name.clone().map_or_else(|| candidates(at), |name| Ok(vec![name]))?;
-    confirm("Give up the snapshots and the parts of clones that cannot be read?", a.yes || !a.accept_loss)?;
-    let mut recovery = Recovery { at, options: a, actions: Vec::new() };
-    let mut failures: Vec<_> = names.iter().filter_map(|name| Some((name, recovery.recover(name).err()?))).collect();
+    let options = RecoverOptions { base: a.base.clone(), flattened: a.flattened, accept_loss: a.accept_loss };
+    let cluster = Terminal::default().quiet(a.quiet).assuming_yes(a.yes).manage(at);
+    let Recovered { actions, mut failures } = cluster.volumes().recover(a.name.as_deref(), &options)?;
     let json = json!({
-        "actions": recovery.actions.iter().map(|(name, text)| json!({ "volume": name, "action": text })).collect::<Value>(),
+        "actions": actions.iter().map(|(name, text)| json!({ "volume": name, "action": text })).collect::<Value>(),
         "failed": failures.iter().map(|(name, e)| json!({ "volume": name, "error": format!("{e:#}") })).collect::<Value>(),
     });
-    if as_json || recovery.actions.is_empty() && failures.is_empty() {
+    if as_json || actions.is_empty() && failures.is_empty() {
         Outcome { text: "Nothing needs to be recovered.".into(), json }.print(as_json);
     } else {
-        recovery.actions.iter().for_each(|(volume, action)| println!("Volume `{volume}`: {action}."));
+        actions.iter().for_each(|(volume, action)| println!("Volume `{volume}`: {action}."));
     }
     if failures.len() > 1 {
         failures.iter().for_each(|(_, error)| eprintln!("pstorage: {error:#}"));
         bail!("{} volumes have not been recovered", failures.len());
     }
-    failures.pop().map_or(Ok(()), |(_, error)| Err(error))
+    failures.pop().map_or(Ok(()), |(_, error)| Err(error.into()))
 }

@@ -1,13 +1,8 @@
 //! The options that set a volume's storage attributes and rate limits.
 
-use crate::files::attributes;
-use anyhow::{Result, bail};
-use connect::link::Link;
-use connect::volumes::{self, VolumeFile};
-use std::num::NonZeroU64;
-use wire::names::MetaError;
+use manage::layout::Change;
 
-#[derive(clap::Args, Default, PartialEq, Eq)]
+#[derive(clap::Args)]
 pub struct Settings {
     /// Target number of replicas, and the minimum needed to acknowledge a write.
     #[arg(long, value_name = "NORM[:MIN]")]
@@ -37,32 +32,12 @@ fn parse_bandwidth(text: &str) -> Result<u64, String> {
 }
 
 impl Settings {
-    pub fn apply(&self, link: &mut Link, file: &VolumeFile) -> Result<()> {
+    pub fn parse(&self) -> manage::Result<manage::volumes::Settings> {
         let Settings { replicas, tier, failure_domain, durability, iops, bandwidth } = self;
         let named =
             [("replicas", replicas), ("tier", tier), ("failure-domain", failure_domain), ("durability", durability)];
         let given: Vec<String> =
             named.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?))).collect();
-        let change = attributes::parse(&given)?;
-        for op in change.ops(file.ino) {
-            match link.meta(op)? {
-                Ok(_) => {}
-                Err(MetaError::NotFound) => return Err(volumes::not_found(&file.name)),
-                Err(e) => bail!("cannot set {} on volume `{}`: {e}", given.join(" "), file.name),
-            }
-        }
-        if !given.is_empty() {
-            let (layout, report) = (attributes::get_layout(link, file.ino)?.1, link.status()?);
-            attributes::layout_warnings(change, &layout, &report.cs)
-                .iter()
-                .for_each(|line| eprintln!("pstorage: {line}"));
-        }
-        if iops.or(*bandwidth).is_some() {
-            let mut limits = volumes::limits(link, file)?;
-            limits.iops = iops.map_or(limits.iops, NonZeroU64::new);
-            limits.bandwidth = bandwidth.map_or(limits.bandwidth, NonZeroU64::new);
-            volumes::set_limits(link, file, limits)?;
-        }
-        Ok(())
+        Ok(manage::volumes::Settings { layout: Change::parse(&given)?, iops: *iops, bandwidth: *bandwidth })
     }
 }

@@ -1,31 +1,16 @@
-//! `volume snapshot`, `snapshots`, `schedule`, `clone` and `flatten`, and the deletion of a snapshot.
+//! `volume snapshot`, `snapshots`, `schedule`, `clone` and `rollback`.
 
-use super::pipeline::Pipeline;
+use super::Outcome;
 use super::settings::Settings;
-use super::{CONNECT_TIMEOUT, Outcome, with_link};
-use crate::files::fs::progress;
-use crate::volumes::csnap::schedule::{interval_text, parse_interval};
-use crate::volumes::csnap::show;
-use anyhow::{Context, Result, bail, ensure};
-use block::Access;
-use connect::cluster::ClusterSpec;
-use connect::link::Link;
-use connect::snapshots::admin::{StoreAdmin, unexpected};
-use connect::snapshots::manage::{self, Found, Member};
-use connect::snapshots::rewrite::{self, Rewrite};
-use connect::snapshots::{registry, restore};
-use connect::volumes::{self, VolumeFile};
-use connect::{ClusterStorage, Volume};
-use csnap::protocol::{Admin, Reply};
-use csnap_store::{CloneState, Schedule, StoreId};
-use net::SignalFlag;
+use crate::observer::Terminal;
+use anyhow::Result;
+use manage::snapshots::{interval_text, parse_interval};
+use manage::{Cluster, ClusterSpec};
+use overview::changes::describe_taken;
+use overview::snapshots::{listing_lines, snapshot_json, volume_json};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::time::Duration;
 use terminal::units;
-use wire::volume::SnapshotEvent;
-
-/// All volumes of a command are paused together, and a pause is limited.
-const GROUP_MAX: usize = 64;
 
 /// Take snapshots of one or more volumes, all at the same instant.
 #[derive(clap::Args)]
@@ -78,128 +63,67 @@ pub struct MakeClone {
     settings: Settings,
 }
 
-pub fn take(link: &mut Link, a: &Take) -> Result<Outcome> {
-    // The order of the names is also that of the locks, so that two commands cannot wait for each other.
-    let names = a.names.iter().map(|text| manage::parse_name(text)).collect::<Result<BTreeMap<_, _>>>()?;
-    ensure!(names.len() == a.names.len(), "a volume is named twice; take one snapshot of each");
-    ensure!(names.len() <= GROUP_MAX, "at most {GROUP_MAX} volumes can be named at once");
-    let files = names.keys().map(|volume| volumes::get_for_change(link, volume)).collect::<Result<Vec<_>>>()?;
-    files.iter().try_for_each(|file| rewrite::check_complete(link, file))?;
-    let mut admins = files.iter().map(|file| manage::ensure_store(link, file)).collect::<Result<Vec<_>>>()?;
-    let mut members = Vec::new();
-    for ((admin, file), name) in admins.iter_mut().zip(&files).zip(names.values()) {
-        members.push(Member::of_volume(admin, file, manage::new_snapshot(name, file.size)?));
-    }
-    let list = a.names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
-    manage::take(link, &mut members).with_context(|| format!("cannot take snapshot {list}"))?;
-    let describe = |(member, file): (&Member<'_>, &VolumeFile)| {
-        manage::report(link, &file.name, SnapshotEvent::Taken(member.snapshot.name.clone()));
-        let mut json = show::snapshot_json(&member.snapshot);
-        json["volume"] = json!(file.name);
-        json
-    };
-    let json = json!({ "snapshots": members.iter().zip(&files).map(describe).collect::<Value>() });
-    Ok(Outcome { text: format!("Took snapshot {list}."), json })
+/// Return a volume to the content of one of its snapshots.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl volume rollback vm1@before-upgrade
+
+The volume must not be attached. All its snapshots stay, including newer ones, but what was written since the last one is lost. A
+volume that has grown keeps its size. If the command is interrupted, the volume cannot be attached until it is run again.")]
+pub struct Rollback {
+    #[arg(value_name = "VOLUME@NAME")]
+    snapshot: String,
+    /// Do not ask. Without a terminal, the command never does.
+    #[arg(short, long)]
+    yes: bool,
 }
 
-pub fn list(at: &ClusterSpec, name: &str, as_json: bool) -> Result<()> {
-    let (marks, admin) = with_link(at, |link| {
-        let file = volumes::get(link, name)?;
-        Ok((registry::marks(link, file.ino)?, manage::store_of(link, &file)?))
-    })?;
-    let rewrite = marks.incomplete.as_deref().map(Rewrite::parse);
-    let resume = if let Some(Rewrite::Receive(progress)) = &rewrite { Some(progress.offset) } else { None };
-    let json = json!({ "volume": name, "is_clone": marks.clone.is_some(), "incomplete": marks.incomplete.is_some(), "resume": resume });
-    show::snapshots(admin, json, as_json)?;
-    marks.incomplete.iter().filter(|_| !as_json).for_each(|mark| {
-        println!("The volume cannot be attached. Unless a command is still at work, {}.", rewrite::explain(name, mark))
+pub fn take(cluster: &Cluster, a: &Take) -> Result<Outcome> {
+    let names = Vec::from_iter(a.names.iter().map(String::as_str));
+    let taken = cluster.snapshots().take(&names)?.into_iter().map(|(volume, snapshot)| {
+        let mut json = snapshot_json(&snapshot);
+        json["volume"] = volume.into();
+        json
     });
+    Ok(Outcome { text: describe_taken(&names), json: json!({ "snapshots": taken.collect::<Value>() }) })
+}
+
+pub fn list(cluster: &Cluster, name: &str, as_json: bool) -> Result<()> {
+    let all = cluster.snapshots().list(name)?;
+    if as_json {
+        println!("{}", volume_json(name, &all));
+    } else {
+        listing_lines(&all.listing).iter().for_each(|line| println!("{line}"));
+        all.incomplete
+            .inspect(|why| println!("The volume cannot be attached. Unless a command is still at work, {why}."));
+    }
     Ok(())
 }
 
-/// Returns a snapshot, and its volume with the change lock.
-pub fn get_for_change(link: &mut Link, text: &str) -> Result<(VolumeFile, Found)> {
-    let (volume, name) = manage::parse_name(text)?;
-    let file = volumes::get_for_change(link, volume)?;
-    manage::find(link, &file, name).map(|found| (file, found))
+pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
+    let (volume, interval, every) = (&a.volume, Duration::from_secs(a.every), interval_text(a.every));
+    let text = match a.keep.filter(|_| !a.remove) {
+        Some(keep) => {
+            cluster.snapshots().set_schedule(volume, interval, keep)?;
+            format!("Volume `{volume}` gets a snapshot every {every}, and keeps {keep}.")
+        }
+        None => {
+            cluster.snapshots().remove_schedule(volume, interval)?;
+            format!("Volume `{volume}` no longer gets a snapshot every {every}.")
+        }
+    };
+    Ok(Outcome { text, json: json!({ "volume": volume, "every": every, "keep": a.keep }) })
 }
 
-pub fn delete(link: &mut Link, text: &str) -> Result<Outcome> {
-    let (file, mut found) = get_for_change(link, text)?;
-    manage::delete(link, &mut found, true).with_context(|| format!("cannot delete snapshot `{text}`"))?;
-    manage::report(link, &file.name, SnapshotEvent::Deleted(found.snapshot.name));
-    manage::tidy_store(link, &file, &mut found.admin)?;
-    Ok(Outcome {
-        text: format!("Deleted snapshot `{text}`."),
-        json: json!({ "name": text, "size": found.snapshot.size }),
-    })
-}
-
-pub fn schedule(link: &mut Link, a: &SetSchedule) -> Result<Outcome> {
-    let (file, every) = (volumes::get_for_change(link, &a.volume)?, interval_text(a.every));
-    let missing =
-        || format!("volume `{}` has no schedule with that interval; see `pstorage volume snapshots`", a.volume);
-    let mut admin = if a.remove {
-        manage::store_of(link, &file)?.with_context(missing)?
-    } else {
-        manage::ensure_store(link, &file)?
-    };
-    let exists = admin.status(Some(link))?.catalog.schedules.iter().any(|schedule| schedule.interval == a.every);
-    ensure!(exists || !a.remove, missing());
-    admin.call(Some(link), Admin::SetSchedule(Schedule { interval: a.every, keep: a.keep.unwrap_or(0) }))?;
-    manage::tidy_store(link, &file, &mut admin)?;
-    let text = match a.keep {
-        Some(keep) => format!("Volume `{}` gets a snapshot every {every}, and keeps {keep}.", a.volume),
-        None => format!("Volume `{}` no longer gets a snapshot every {every}.", a.volume),
-    };
-    Ok(Outcome { text, json: json!({ "volume": a.volume, "every": every, "keep": a.keep }) })
-}
-
-pub fn clone(link: &mut Link, a: &MakeClone) -> Result<Outcome> {
-    let (origin, Found { mut admin, snapshot, .. }) = get_for_change(link, &a.snapshot)?;
-    let file = volumes::prepare(link, &a.new_name, snapshot.size)?;
-    a.settings.apply(link, &file)?;
-    let device = volume::device_id(link.cluster, file.ino);
-    let id = match admin.call(Some(link), Admin::AddClone { base: snapshot.uuid, device })? {
-        Reply::Clone(id) => id,
-        other => return Err(unexpected(&other)),
-    };
-    restore::record_base(link, file.ino, snapshot.uuid)?;
-    registry::change_marks(link, file.ino, |marks| marks.clone = Some((admin.store.0, id)))?;
-    volumes::publish(link, &file)?;
-    super::warn_if_full(link, &file);
-    manage::report(link, &origin.name, SnapshotEvent::Cloned { name: snapshot.name, clone: file.name.clone() });
+pub fn clone(cluster: &Cluster, a: &MakeClone) -> Result<Outcome> {
+    let file = cluster.snapshots().create_clone(&a.snapshot, &a.new_name, &a.settings.parse()?)?;
     Ok(Outcome::of(
         &file,
         format!("Created volume `{}` of {} from `{}`.", file.name, units::bytes(file.size), a.snapshot),
     ))
 }
 
-pub fn flatten(at: &ClusterSpec, name: &str, quiet: bool) -> Result<Outcome> {
-    let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("flatten {name}"))?;
-    let file = volumes::get(&mut link, name)?;
-    let Some((store, id)) = registry::marks(&mut link, file.ino)?.clone else {
-        bail!("volume `{name}` is not a clone")
-    };
-    let (device, mut storage) = (connect::replacement::identity(&mut link, file.ino)?, ClusterStorage::new(link));
-    storage.copy_on_read();
-    let (volume, stop) = (Volume::open_in(storage, name, Access::ReadWrite)?, SignalFlag::install()?);
-    ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");
-    let bar = progress::bar(quiet, file.size, "flattening");
-    Pipeline::new(&volume, &stop)
-        .read_allocated(0..file.size, |offset, _| {
-            bar.set_position(offset);
-            Ok(())
-        })
-        .with_context(|| format!("cannot flatten volume `{name}`, which is intact and still a clone"))?;
-    bar.finish_and_clear();
-    let mut link = volume.close()?;
-    // The base's holes need no copy, because the clone's file reads as zeros there.
-    let mut admin = StoreAdmin::open(at, StoreId(store))?;
-    admin.call(Some(&mut link), Admin::EndClone(id, CloneState::Flattened))?;
-    ensure!(volumes::get_for_change(&mut link, name)?.ino == file.ino, "volume `{name}` was replaced in the meantime");
-    registry::change_marks(&mut link, file.ino, |marks| marks.clone = None)?;
-    admin.call(Some(&mut link), Admin::EndClone(id, CloneState::Deleted))?;
-    manage::report(&mut link, name, SnapshotEvent::Flattened);
-    link.close().map(|()| Outcome::of(&file, format!("Volume `{name}` no longer depends on a snapshot.")))
+pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {
+    let file = Terminal::default().assuming_yes(a.yes).manage(at).snapshots().rollback(&a.snapshot)?;
+    Ok(Outcome::of(&file, format!("Rolled volume `{}` back to `{}`.", file.name, a.snapshot)))
 }

@@ -1,0 +1,134 @@
+//! The actions of the API. Each has the effect and the message of a command.
+
+use crate::api::{check_text, invalid_value};
+use crate::http::Failure;
+use manage::ha::NodeMode;
+use manage::jobs::parse_job;
+use manage::layout::Change;
+use manage::servers::CsId;
+use manage::volumes::{Settings, parse_new_size, parse_size};
+use manage::{Cluster, Observer};
+use overview::changes::{
+    describe_cancelled, describe_created, describe_draining, describe_maintenance, describe_maintenance_ended,
+    describe_resized, describe_taken,
+};
+use std::fmt;
+use std::time::Duration;
+
+const MOVE_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The values are as they were sent, so that the log also shows the requests that are invalid.
+#[derive(Clone, Debug)]
+pub enum Action {
+    Maintenance {
+        target: String,
+        is_on: bool,
+    },
+    Drain {
+        id: String,
+        is_on: bool,
+    },
+    CreateVolume {
+        name: String,
+        size: String,
+        replicas: Option<String>,
+    },
+    ResizeVolume {
+        name: String,
+        size: String,
+    },
+    /// With `VOLUME@NAME`.
+    TakeSnapshot(String),
+    Move {
+        resource: String,
+        node: Option<String>,
+    },
+    Standby {
+        node: String,
+        is_on: bool,
+    },
+    Pause {
+        job: String,
+        is_on: bool,
+    },
+}
+
+/// The command that has the same effect, for the log.
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let optional =
+            |prefix, value: &Option<String>| value.as_ref().map_or(String::new(), |value| format!("{prefix}{value}"));
+        match self {
+            Action::Maintenance { target, is_on: true } => write!(f, "maintenance -- {target}"),
+            Action::Maintenance { target, is_on: false } => write!(f, "maintenance --end -- {target}"),
+            Action::Drain { id, is_on: true } => write!(f, "rm-cs -- {id}"),
+            Action::Drain { id, is_on: false } => write!(f, "rm-cs --undo -- {id}"),
+            Action::CreateVolume { name, size, replicas } => {
+                write!(f, "volume create --size={size}{} -- {name}", optional(" --replicas=", replicas))
+            }
+            Action::ResizeVolume { name, size } => write!(f, "volume resize --size={size} -- {name}"),
+            Action::TakeSnapshot(name) => write!(f, "volume snapshot -- {name}"),
+            Action::Move { resource, node } => {
+                write!(f, "ha move --timeout={}s -- {resource}{}", MOVE_TIMEOUT.as_secs(), optional(" ", node))
+            }
+            Action::Standby { node, is_on: true } => write!(f, "ha node standby --no-wait -- {node}"),
+            Action::Standby { node, is_on: false } => write!(f, "ha node online --no-wait -- {node}"),
+            Action::Pause { job, is_on: true } => write!(f, "jobs pause -- {job}"),
+            Action::Pause { job, is_on: false } => write!(f, "jobs resume -- {job}"),
+        }
+    }
+}
+
+impl Action {
+    /// Returns the lines of the message. `observer` is that of `cluster`.
+    pub fn run(&self, cluster: &Cluster, observer: &dyn Observer) -> Result<Vec<String>, Failure> {
+        check_text(&self.to_string())?;
+        Ok(match self {
+            Action::Maintenance { target, is_on: true } => {
+                let started = cluster.servers().start_maintenance(&[target])?;
+                let (lines, warning) =
+                    describe_maintenance(cluster.name()?, &[target], &started).map_err(manage::Error::from)?;
+                warning.inspect(|warning| observer.note(warning));
+                lines
+            }
+            Action::Maintenance { target, is_on: false } => {
+                vec![describe_maintenance_ended(&cluster.servers().end_maintenance(&[target])?)]
+            }
+            Action::Drain { id, is_on } => {
+                let ids = [CsId(id.parse::<u32>().map_err(|e| invalid_value(id, "<ID>...", &e.to_string()))?)];
+                if *is_on {
+                    cluster.servers().drain(&ids, false)?;
+                    describe_draining(cluster.name()?, &ids)
+                } else {
+                    describe_cancelled(&cluster.servers().cancel_drain(&ids)?)
+                }
+            }
+            Action::CreateVolume { name, size, replicas } => {
+                let size = parse_size(size).map_err(|why| invalid_value(size, "--size <SIZE>", &why))?;
+                let layout = Change::parse(replicas.as_ref().map(|value| format!("replicas={value}")).as_slice())?;
+                vec![describe_created(&cluster.volumes().create(
+                    name,
+                    size,
+                    &Settings { layout, ..Settings::default() },
+                )?)]
+            }
+            Action::ResizeVolume { name, size } => {
+                let size = parse_new_size(size).map_err(|why| invalid_value(size, "--size <SIZE>", &why))?;
+                vec![describe_resized(&cluster.volumes().resize(name, size, false)?)]
+            }
+            Action::TakeSnapshot(name) => cluster.snapshots().take(&[name]).map(|_| vec![describe_taken(&[name])])?,
+            Action::Move { resource, node } => {
+                let outcome = cluster.ha().move_to(resource, node.as_deref(), Some(MOVE_TIMEOUT))?;
+                vec![ha_cli::describe_outcome(resource, &outcome)]
+            }
+            Action::Standby { node, is_on } => {
+                let mode = if *is_on { NodeMode::Standby } else { NodeMode::Online };
+                ha_cli::status_lines(&cluster.ha().set_node_mode(node, mode, None)?)
+            }
+            Action::Pause { job, is_on } => {
+                let job = parse_job(job).map_err(|why| invalid_value(job, "[JOB]...", &why))?;
+                overview::jobs::lines(&cluster.jobs().set_paused(&[job], *is_on)?)
+            }
+        })
+    }
+}

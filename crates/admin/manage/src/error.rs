@@ -1,0 +1,59 @@
+//! The error of every operation.
+
+use connect::error::ErrorKind;
+use iscsi::config::Error as TargetError;
+use std::fmt;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// A failed operation. `{:#}` formats it with all its causes, which usually end with a remedy.
+pub struct Error(anyhow::Error);
+
+impl Error {
+    pub fn kind(&self) -> ErrorKind {
+        use csnap_stream::Error::{Io, Version};
+        match (self.0.downcast_ref(), self.0.downcast_ref()) {
+            (Some(refusal), _) => kind_of_target_error(refusal),
+            (_, Some(Io(_)) | None) => ErrorKind::of(&self.0),
+            (_, Some(Version(_))) => ErrorKind::Unsupported,
+            (_, Some(_)) => ErrorKind::InvalidInput,
+        }
+    }
+}
+
+fn kind_of_target_error(error: &TargetError) -> ErrorKind {
+    use TargetError::*;
+    match error {
+        NoSuchLun(_) | NoSuchPortal(_) | NoSuchAccount(_) | NoTargetAccount | NoSuchInitiator(_) => ErrorKind::NotFound,
+        LunExists { .. } | PortalExists { .. } | AccountExists(_) | InitiatorExists(_) => ErrorKind::Exists,
+        VolumeInUse { .. } | IdInClusterMode(_) => ErrorKind::InUse,
+        SecretsWithheld(_) => ErrorKind::PermissionDenied,
+        UnknownVersion(_) => ErrorKind::Unsupported,
+        InvalidPorts => ErrorKind::Other,
+        _ => ErrorKind::InvalidInput,
+    }
+}
+
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Error {
+        Error(error)
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {self:#}", self.kind())
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.0.source()
+    }
+}

@@ -1,0 +1,74 @@
+//! The cluster's event log, of which the metadata servers retain the last 1024 events.
+
+use crate::{Cluster, Result};
+use connect::link::Link;
+use std::time::Duration;
+use terminal::compat::EVENT_KINDS;
+
+pub use wire::events::{Kind, Severity};
+pub use wire::status::EventReport;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The default selects all events. Times are in nanoseconds since 1970.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    /// The lowest severity.
+    pub severity: Option<Severity>,
+    pub kinds: Vec<Kind>,
+    pub since: Option<i64>,
+    /// Exclusive.
+    pub until: Option<i64>,
+    /// Only so many of the latest events that the log has now.
+    pub last: Option<usize>,
+}
+
+impl Filter {
+    pub fn matches(&self, event: &EventReport) -> bool {
+        let severity = || Severity::ALL.into_iter().find(|severity| severity.name() == event.severity);
+        self.severity.is_none_or(|least| severity().is_none_or(|severity| severity >= least))
+            && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind.name() == event.kind))
+            && self.since.is_none_or(|time| event.time >= time)
+            && self.until.is_none_or(|time| event.time < time)
+    }
+
+    /// Returns the selected events among those that the log has now.
+    pub fn select(&self, mut events: Vec<EventReport>) -> Vec<EventReport> {
+        events.retain(|event| self.matches(event));
+        events.split_off(self.last.map_or(0, |count| events.len().saturating_sub(count)))
+    }
+}
+
+/// See [`Cluster::events`].
+pub struct Events<'a>(pub(crate) &'a Cluster);
+
+impl Events<'_> {
+    /// Returns events, oldest first. It works without a leader.
+    pub fn list(&self, filter: &Filter) -> Result<Vec<EventReport>> {
+        let deadline = self.0.deadline();
+        let mut link = Link::open_for_queries(&self.0.at, CONNECT_TIMEOUT)?;
+        link.set_deadline(deadline);
+        Ok(filter.select(link.events(0)?))
+    }
+}
+
+/// Parses the name of a severity in any case. The long names are accepted too.
+pub fn parse_severity(text: &str) -> Option<Severity> {
+    let is_named = |severity: &Severity| {
+        [severity.name(), long_name(*severity)].iter().any(|name| name.eq_ignore_ascii_case(text))
+    };
+    Severity::ALL.into_iter().find(is_named)
+}
+
+pub fn long_name(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Info => "information",
+        Severity::Warn => "warning",
+        Severity::Err => "error",
+    }
+}
+
+/// Parses the standard or the stored name of a kind, in any case.
+pub fn parse_kind(text: &str) -> Option<Kind> {
+    Kind::from_name(EVENT_KINDS.old(&text.to_ascii_lowercase()))
+}

@@ -1,0 +1,161 @@
+//! The storage attributes and quotas of files and directories, and their leases and locks.
+
+mod quota;
+mod revoke;
+
+use crate::layout::{self, Change, Layout};
+use crate::{Cluster, ErrorKind, Observer, Result};
+use client::ClientOp;
+use connect::error_as;
+use connect::link::Link;
+use connect::observer::Progress;
+use std::time::Duration;
+use transfer::path::{self, DirReader};
+use types::InodeId;
+use wire::LeaseKind;
+use wire::names::{FileKind, MetaError, MetaOutcome};
+use wire::status::LockReport;
+
+pub use quota::{QuotaChange, QuotaReport};
+pub use revoke::RevokeOptions;
+
+/// Maximum number of changes in flight.
+const MAX_IN_FLIGHT: usize = 64;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Names a file or directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Location<'a> {
+    /// The path in the cluster. With an `inode`, it appears only in messages.
+    pub path: &'a str,
+    /// The inode number, which a mount shows too.
+    pub inode: Option<InodeId>,
+}
+
+impl Location<'_> {
+    fn resolve(&self, link: &mut Link) -> anyhow::Result<InodeId> {
+        self.inode.map_or_else(|| Ok(path::attributes(link, self.path)?.ino), Ok)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Attributes {
+    pub is_directory: bool,
+    pub layout: Layout,
+    /// `None` for a file, and if the leader's release has no quotas.
+    pub quota: Option<QuotaReport>,
+}
+
+/// The file locks of applications.
+#[derive(Clone, Debug)]
+pub struct Locks {
+    pub held: u64,
+    pub waiting: u64,
+    /// As many as the leader reports, contended ones first.
+    pub listed: Vec<LockReport>,
+}
+
+/// See [`Cluster::files`].
+pub struct Files<'a>(pub(crate) &'a Cluster);
+
+impl Files<'_> {
+    pub fn attributes(&self, file: Location) -> Result<Attributes> {
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            let ino = file.resolve(link)?;
+            let (kind, layout) = layout::get(link, ino)?;
+            let is_directory = kind == FileKind::Dir;
+            Ok(Attributes {
+                is_directory,
+                layout,
+                quota: if is_directory { QuotaReport::fetch(link, ino)? } else { None },
+            })
+        })
+    }
+
+    /// Returns the number of files and directories whose layout has changed. Their replicas follow in the background.
+    pub fn set_attributes(
+        &self,
+        file: Location,
+        change: Change,
+        quota: QuotaChange,
+        is_recursive: bool,
+    ) -> Result<u64> {
+        let (observer, path) = (self.0.observer(), file.path);
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            let ino = file.resolve(link)?;
+            if !quota.is_empty() {
+                quota.apply(link, ino, path, observer)?;
+            }
+            if change.is_empty() {
+                return Ok(0);
+            }
+            let mut set = Ok(MetaOutcome::Done);
+            for op in change.ops(ino) {
+                set = set.and(link.meta(op)?);
+            }
+            let changed = match set {
+                Ok(_) if is_recursive && layout::get(link, ino)?.0 == FileKind::Dir => {
+                    set_recursively(link, ino, change, observer)?
+                }
+                Ok(_) => 1,
+                Err(MetaError::Invalid)
+                    if change.chunk_log2.is_some() && layout::get(link, ino)?.0 == FileKind::File =>
+                {
+                    return Err(error_as!(
+                        InvalidInput,
+                        "cannot change the chunk size of `{path}` because it already has data; set chunk-size on a \
+                         directory and copy the file into it"
+                    ));
+                }
+                Err(e) => return Err(ErrorKind::from(&e).error(format!("`{path}`: {e}"))),
+            };
+            if let (Ok((_, wanted)), Ok(report)) = (layout::get(link, ino), link.status()) {
+                layout::warnings(change, &wanted, &report.cs).iter().for_each(|warning| observer.note(warning));
+            }
+            Ok(changed)
+        })
+    }
+
+    /// Revokes the leases on files, so that another host can use them at once, and returns the number of files. It fails
+    /// if clients hold locks on them. With [`RevokeOptions::force`], each of those is described to `on_session_ended`.
+    pub fn revoke(&self, file: Location, options: RevokeOptions, on_session_ended: impl FnMut(&str)) -> Result<usize> {
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| revoke::revoke(link, file, options, on_session_ended))
+    }
+
+    pub fn locks(&self) -> Result<Locks> {
+        let report = self.0.with_link_within(QUERY_TIMEOUT, Link::status)?;
+        Ok(Locks { held: report.locks_held, waiting: report.locks_waited, listed: report.locks })
+    }
+}
+
+/// Applies `change` to everything below `root`. Returns the number of inodes changed, including `root`.
+fn set_recursively(link: &mut Link, root: InodeId, change: Change, observer: &dyn Observer) -> anyhow::Result<u64> {
+    let bar = Progress::start(observer, "changed", 0);
+    // Existing files keep their chunk size.
+    let for_files = Change { chunk_log2: None, ..change };
+    let (mut done, mut todo) = (1, vec![root]);
+    while let Some(dir) = todo.pop() {
+        let mut pages = DirReader::of(dir);
+        while let Some(entries) = pages.next(link)? {
+            for e in entries {
+                let change = match e.attr.kind {
+                    FileKind::Dir => change,
+                    FileKind::File => for_files,
+                    _ => continue,
+                };
+                if e.attr.kind == FileKind::Dir {
+                    todo.push(e.attr.ino);
+                }
+                done += u64::from(change.ops(e.attr.ino).next().is_some());
+                for op in change.ops(e.attr.ino) {
+                    link.submit(ClientOp::Meta { op, want: LeaseKind::None });
+                }
+                link.drain(MAX_IN_FLIGHT)?;
+                bar.set_position(done);
+            }
+        }
+    }
+    link.drain(0)?;
+    Ok(done)
+}

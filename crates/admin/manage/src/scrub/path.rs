@@ -1,0 +1,287 @@
+//! Scrubs every replica of a file or directory tree.
+
+use anyhow::{Context, Result, bail};
+use client::{ClientAnswer, ClientError, ClientOp};
+use connect::link::Link;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use transfer::path::{DirReader, attributes};
+use types::{ChunkId, CsId, InodeId, Member, View};
+use wire::LeaseKind;
+use wire::integrity::{ChunkScrub, ReplicaComparison};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+
+/// Maximum number of replicas scrubbed concurrently.
+const MAX_IN_FLIGHT: usize = 64;
+/// Number of files whose chunks are tracked at a time.
+const FILES_PER_BATCH: usize = 256;
+/// Maximum number of times that views are fetched again to pick up new members.
+const MAX_ROUNDS: usize = 5;
+
+/// The results of this scrub only, as opposed to the servers' cumulative counters.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Total {
+    pub files: u64,
+    /// Files that were removed during the scrub.
+    pub removed_files: u64,
+    pub chunks: u64,
+    pub replicas: u64,
+    pub checked: u64,
+    pub corrupt: u64,
+    pub repaired: u64,
+    pub superseded: u64,
+    pub pending: u64,
+    pub lost: u64,
+    pub discarded_replicas: u64,
+    pub compared: u64,
+    pub differing: u64,
+    /// Chunks whose replicas could not all be compared.
+    pub not_compared: u64,
+}
+impl Total {
+    fn add(&mut self, l: &ChunkScrub) {
+        self.replicas += 1;
+        self.checked += l.checked;
+        self.corrupt += l.found;
+        self.repaired += l.mended;
+        self.superseded += l.overtaken;
+        self.pending += l.pending;
+        self.lost += l.lost;
+        self.discarded_replicas += u64::from(l.given_up);
+        self.compared += u64::from(matches!(l.compared, ReplicaComparison::Same | ReplicaComparison::Differ));
+        self.differing += u64::from(l.compared == ReplicaComparison::Differ);
+        self.not_compared += u64::from(l.compared == ReplicaComparison::NotNow);
+    }
+}
+
+pub struct PathProgress<'a> {
+    pub totals: &'a Total,
+    pub bytes_done: u64,
+    /// It grows while directories are read.
+    pub bytes_found: u64,
+}
+
+/// A chunk server that did not respond, or whose replicas kept changing.
+#[derive(Clone, Debug)]
+pub struct MissingServer {
+    pub id: CsId,
+    pub address: Option<String>,
+    /// The number of its replicas that were not scrubbed.
+    pub chunks: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct PathReport {
+    pub totals: Total,
+    pub missing: Vec<MissingServer>,
+}
+
+impl PathReport {
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty() && self.totals.not_compared == 0 && self.totals.pending == 0
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.totals.lost == 0 && self.totals.pending == 0
+    }
+}
+
+/// The scrub progress of one chunk.
+#[derive(Default)]
+struct Chunk {
+    bytes: u64,
+    members: Vec<Member>,
+    /// Replicas that have been scrubbed. `unresponsive` holds the servers that did not reply.
+    done: BTreeSet<Member>,
+    unresponsive: BTreeSet<CsId>,
+}
+impl Chunk {
+    /// Returns the members that have yet to be scrubbed.
+    fn remaining(&self) -> Vec<Member> {
+        let left = |m: &&Member| !self.done.contains(m) && !self.unresponsive.contains(&m.cs);
+        self.members.iter().filter(left).copied().collect()
+    }
+    /// Returns the servers whose replicas could not be scrubbed.
+    fn missing(&self) -> impl Iterator<Item = CsId> {
+        self.members.iter().filter(|m| !self.done.contains(m)).map(|m| m.cs)
+    }
+}
+
+struct Inspection<'a> {
+    link: &'a mut Link,
+    on_progress: &'a mut dyn FnMut(&PathProgress),
+    bytes_done: u64,
+    bytes_found: u64,
+    total: Total,
+    /// Per server, the number of replicas that were not scrubbed because it did not reply or the view kept changing.
+    missing: BTreeMap<CsId, u64>,
+    seen: BTreeSet<InodeId>,
+}
+
+/// Scrubs everything at and below `path`.
+pub(super) fn inspect(link: &mut Link, path: &str, on_progress: &mut dyn FnMut(&PathProgress)) -> Result<PathReport> {
+    let top = attributes(link, path)?;
+    let mut i = Inspection {
+        link,
+        on_progress,
+        bytes_done: 0,
+        bytes_found: 0,
+        total: Total::default(),
+        missing: BTreeMap::new(),
+        seen: BTreeSet::new(),
+    };
+    if top.kind == FileKind::Dir {
+        i.scrub_tree(top.ino)?;
+    } else {
+        i.scrub_files(vec![top.ino])?;
+    }
+    i.report()
+}
+
+impl Inspection<'_> {
+    fn scrub_tree(&mut self, top: InodeId) -> Result<()> {
+        let mut todo = vec![top];
+        let mut files = vec![];
+        while let Some(dir) = todo.pop() {
+            let mut pages = DirReader::of(dir);
+            while let Some(entries) = pages.next(self.link)? {
+                for a in entries.into_iter().map(|e| e.attr) {
+                    match a.kind {
+                        FileKind::Dir => todo.push(a.ino),
+                        FileKind::File if a.nlink < 2 || self.seen.insert(a.ino) => files.push(a.ino),
+                        _ => {}
+                    }
+                    if files.len() >= FILES_PER_BATCH {
+                        self.scrub_files(std::mem::take(&mut files))?;
+                    }
+                }
+            }
+        }
+        self.scrub_files(files)
+    }
+
+    /// Scrubs all chunks of these files, including members that join during the scrub.
+    fn scrub_files(&mut self, files: Vec<InodeId>) -> Result<()> {
+        self.total.files += files.len() as u64;
+        let mut known: BTreeMap<ChunkId, Chunk> = BTreeMap::new();
+        let mut open = files;
+        for round in 0..MAX_ROUNDS {
+            let gone = self.locate(&mut open, &mut known)?;
+            if round == 0 {
+                self.total.removed_files += gone;
+                self.total.chunks += known.len() as u64;
+            }
+            let left: Vec<(ChunkId, Member)> =
+                known.iter().flat_map(|(c, k)| k.remaining().into_iter().map(|m| (*c, m))).collect();
+            if left.is_empty() {
+                break;
+            }
+            self.scrub_replicas(left, &mut known)?;
+        }
+        for cs in known.values().flat_map(Chunk::missing) {
+            *self.missing.entry(cs).or_default() += 1;
+        }
+        Ok(())
+    }
+    /// Fetches the chunks and views of `files`, and drops files that were removed or have no chunks. Returns the number
+    /// of removed files.
+    fn locate(&mut self, files: &mut Vec<InodeId>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<u64> {
+        let ask =
+            |link: &mut Link, ino| link.submit(ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None });
+        let requests: Vec<(InodeId, u64)> = files.drain(..).map(|ino| (ino, ask(self.link, ino))).collect();
+        let (mut gone, mut found) = (0, BTreeSet::new());
+        for (ino, t) in requests {
+            match self.link.wait(t)? {
+                Ok(ClientAnswer::Meta(MetaOutcome::Info { attr, layout, chunks, .. })) => {
+                    if !chunks.is_empty() {
+                        files.push(ino);
+                    }
+                    for (index, chunk, view) in chunks {
+                        let size = layout.chunk_bytes();
+                        let bytes = attr.size.saturating_sub(u64::from(index) * size).min(size);
+                        self.update_view(known.entry(chunk).or_default(), view, bytes);
+                        found.insert(chunk);
+                    }
+                }
+                Err(ClientError::Meta(MetaError::NotFound)) => gone += 1,
+                Ok(o) => bail!("unexpected reply from the cluster for inode {ino}: {o:?}"),
+                Err(e) => return Err(e).with_context(|| format!("failed to query inode {ino}")),
+            }
+        }
+        // Chunks that have since been truncated or removed have no members left to scrub.
+        known.iter_mut().filter(|k| !found.contains(k.0)).for_each(|k| k.1.members.clear());
+        Ok(gone)
+    }
+    fn update_view(&mut self, chunk: &mut Chunk, view: View, bytes: u64) {
+        (chunk.members, chunk.bytes) = (view.members, bytes);
+        self.bytes_found += chunk.remaining().len() as u64 * bytes;
+    }
+
+    /// Scrubs these replicas with bounded concurrency.
+    fn scrub_replicas(&mut self, mut left: Vec<(ChunkId, Member)>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<()> {
+        let mut requests = BTreeMap::new();
+        while !left.is_empty() || !requests.is_empty() {
+            while let (true, Some((chunk, m))) = (requests.len() < MAX_IN_FLIGHT, left.last().copied()) {
+                left.pop();
+                let t = self.link.submit(ClientOp::Inspect { cs: m.cs, chunk });
+                requests.insert(t, (chunk, m));
+            }
+            self.link.poll(Duration::from_millis(50))?;
+            (self.on_progress)(&PathProgress {
+                totals: &self.total,
+                bytes_done: self.bytes_done,
+                bytes_found: self.bytes_found,
+            });
+            for (t, a) in self.link.take_completed() {
+                let Some((id, m)) = requests.remove(&t) else { continue };
+                let ClientAnswer::Inspected { look, silent } = a? else { bail!("unexpected reply to a scrub request") };
+                let Some(chunk) = known.get_mut(&id) else { continue };
+                self.bytes_done += chunk.bytes;
+                if silent {
+                    chunk.unresponsive.insert(m.cs);
+                }
+                if look.copy == m.replica() || look.found > 0 {
+                    self.total.add(&look);
+                }
+                // If the server has a different replica or none, the next round's view shows whether this one still
+                // matters.
+                if !silent && look.copy == m.replica() {
+                    chunk.done.insert(m);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn report(self) -> Result<PathReport> {
+        let servers = if self.missing.is_empty() { vec![] } else { self.link.status()?.cs };
+        let describe = |(id, chunks)| MissingServer {
+            id,
+            address: servers.iter().find(|server| server.id == id).map(|server| server.addr.clone()),
+            chunks,
+        };
+        Ok(PathReport { totals: self.total, missing: self.missing.into_iter().map(describe).collect() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::ReplicaId;
+
+    #[test]
+    fn new_replicas_are_scrubbed_and_removed_ones_are_not_reported_missing() {
+        let m = |cs, replica| Member::new(CsId(cs), ReplicaId(replica));
+        let mut c = Chunk { members: vec![m(1, 1), m(2, 2), m(3, 3)], ..Chunk::default() };
+        c.done.extend([m(1, 1), m(2, 2)]);
+        c.unresponsive.insert(CsId(3));
+        assert!(c.remaining().is_empty());
+        assert_eq!(c.missing().collect::<Vec<_>>(), [CsId(3)]);
+        // The unresponsive member is replaced, and the first server gets a new replica.
+        c.members = vec![m(1, 5), m(2, 2), m(4, 4)];
+        assert_eq!(c.remaining(), [m(1, 5), m(4, 4)]);
+        c.done.extend([m(1, 5), m(4, 4)]);
+        assert_eq!((c.remaining().len(), c.missing().count()), (0, 0));
+    }
+}

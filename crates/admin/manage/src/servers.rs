@@ -1,0 +1,179 @@
+//! Chunk servers: their removal, their maintenance, and the shutdown of all hosts.
+
+mod power;
+
+use crate::jobs::{self, Job, JobReport};
+use crate::{Cluster, ErrorKind, Result};
+use anyhow::bail;
+use connect::ensure_as;
+use connect::link::Link;
+use std::time::Duration;
+use terminal::units;
+use wire::names::{MetaError, MetaOp};
+use wire::status::{ClusterReport, CsReport, CsState};
+
+pub use power::{ShutDown, StartedUp};
+pub use types::CsId;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What [`Servers::cancel_drain`] has changed.
+#[derive(Clone, Debug, Default)]
+pub struct Cancelled {
+    pub cancelled: Vec<CsId>,
+    pub were_not_draining: Vec<CsId>,
+    /// Those that were in maintenance instead.
+    pub maintenance_ended: Vec<CsId>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Maintenance {
+    pub servers: Vec<CsId>,
+    /// Some chunks were already degraded or had only one replica, so stopping a server is a risk.
+    pub is_degraded: bool,
+}
+
+/// See [`Cluster::servers`].
+pub struct Servers<'a>(pub(crate) &'a Cluster);
+
+impl Servers<'_> {
+    /// Starts to move all replicas off the servers, which are removed once they are empty. With `force`, it starts even if
+    /// the other servers lack the space or are too few.
+    pub fn drain(&self, ids: &[CsId], force: bool) -> Result<()> {
+        let name = self.0.name()?;
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            for (i, cs) in ids.iter().enumerate() {
+                if let Err(e) = link.meta(MetaOp::ReleaseCs { cs: *cs, force })? {
+                    let error = explain_refusal(name, *cs, false, e, &*link.status()?);
+                    return match &ids[..i] {
+                        [] => Err(error),
+                        before => Err(error.context(format!(
+                            "only chunk servers {} are being drained (cancel with `pstorage -c {name} rm-cs -U {}`)",
+                            format_ids(before),
+                            before.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(" ")
+                        ))),
+                    };
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Waits until draining servers have been removed. Fails if the removal of one is cancelled.
+    pub fn wait_until_removed(&self, ids: &[CsId], on_progress: impl FnMut(&JobReport)) -> Result<()> {
+        let follow =
+            |link: &mut Link| jobs::follow(link, &[Job::Release, Job::Trim], |r| are_removed(r, ids), on_progress);
+        self.0.with_link_within(CONNECT_TIMEOUT, follow)
+    }
+
+    /// Returns servers to service. Replicas that have moved are not moved back.
+    pub fn cancel_drain(&self, ids: &[CsId]) -> Result<Cancelled> {
+        let name = self.0.name()?;
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            // The cluster accepts the request in any state, so only the report tells what has changed.
+            let report = link.status()?;
+            let was = |cs: &CsId, state: CsState| report.cs.iter().any(|c| c.id == *cs && c.state == state);
+            let (mut cancelled, mut others) = (Vec::new(), Vec::new());
+            for cs in ids {
+                if let Err(e) = link.meta(MetaOp::KeepCs { cs: *cs })? {
+                    let error = explain_refusal(name, *cs, true, e, &report);
+                    return Err(match cancelled[..] {
+                        [] => error,
+                        _ => error.context(format!(
+                            "removal was cancelled only for chunk servers {}",
+                            format_ids(&cancelled)
+                        )),
+                    });
+                }
+                if was(cs, CsState::Releasing) { cancelled.push(*cs) } else { others.push(*cs) }
+            }
+            let maintenance_ended = others.iter().copied().filter(|cs| was(cs, CsState::Maintenance)).collect();
+            Ok(Cancelled { cancelled, were_not_draining: others, maintenance_ended })
+        })
+    }
+
+    /// Keeps the data of servers from being re-replicated, however long they are offline. Each of `which` is the id of a
+    /// server or the name of a host.
+    pub fn start_maintenance(&self, which: &[&str]) -> Result<Maintenance> {
+        self.change_maintenance(which, |cs| MetaOp::MaintainCs { cs })
+    }
+
+    pub fn end_maintenance(&self, which: &[&str]) -> Result<Vec<CsId>> {
+        Ok(self.change_maintenance(which, |cs| MetaOp::KeepCs { cs })?.servers)
+    }
+
+    fn change_maintenance(&self, which: &[&str], op: fn(CsId) -> MetaOp) -> Result<Maintenance> {
+        let name = self.0.name()?;
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+    let report = link.status()?;
+    let mut ids: Vec<CsId> = vec![];
+    for word in which {
+        let named: Vec<_> = report.cs.iter().filter(|c| c.host == *word || c.id.0.to_string() == *word).collect();
+        ensure_as!(NotFound,
+            !named.is_empty(),
+            "cluster `{name}` has no chunk server or host `{word}`; see `pstorage -c {name} stat`"
+        );
+        let before = ids.len();
+        ids.extend(named.iter().filter(|c| c.state != CsState::Releasing).map(|c| c.id));
+        ensure_as!(InUse,
+            ids.len() > before,
+            "`{word}` is being removed; cancel that first with `pstorage -c {name} rm-cs -U {}`",
+            named[0].id
+        );
+    }
+            for cs in ids.iter().copied() {
+                if let Err(e) = link.meta(op(cs))? {
+                    return Err(ErrorKind::from(&e).error(format!(
+                        "failed to change chunk server {cs}: {e}; run `pstorage -c {name} status` to see the state of all servers"
+                    )));
+                }
+            }
+            Ok(Maintenance { servers: ids, is_degraded: report.single + report.degraded + report.standby + report.blocked > 0 })
+        })
+    }
+}
+
+/// Joins ids as they appear in messages.
+pub fn format_ids(ids: &[CsId]) -> String {
+    ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn explain_refusal(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) -> anyhow::Error {
+    let stays = |c: &&CsReport| c.id != cs && c.state == CsState::Active;
+    let run = r.cs.iter().filter(stays).count();
+    let kind = ErrorKind::from(&e);
+    kind.error(match e {
+        MetaError::NoCs => {
+            format!("cluster `{name}` has no chunk server {}; `pstorage -c {name} status` lists its servers", cs.0)
+        }
+        MetaError::TooFewCs => format!(
+            "cannot remove chunk server {}: files need {} replicas on separate hosts, but only {run} other \
+             chunk servers are running. Add one first with `pstorage -c {name} make-cs -r DIR`, or use -f to \
+             leave the replicas that cannot be moved on it until they can",
+            cs.0, r.norm
+        ),
+        MetaError::CsFull => {
+            let holds = r.cs.iter().find(|c| c.id == cs).map_or(0, |c| c.allocated);
+            let free: u64 = r.cs.iter().filter(stays).map(|c| c.capacity.saturating_sub(c.allocated)).sum();
+            format!(
+                "cannot remove chunk server {}: it holds {}, but the other servers have only {} free, and 5 \
+                 % of each disk is reserved. Add a server first with `pstorage -c {name} make-cs -r DIR`, or \
+                 delete files",
+                cs.0,
+                units::bytes(holds),
+                units::bytes(free)
+            )
+        }
+        e if undo => format!("cannot cancel the removal of chunk server {}: {e}", cs.0),
+        e => format!("cannot remove chunk server {}: {e}", cs.0),
+    })
+}
+
+/// Whether all of these servers have been removed. Fails if the removal of one was cancelled.
+fn are_removed(r: &ClusterReport, ids: &[CsId]) -> anyhow::Result<bool> {
+    let mut there = r.cs.iter().filter(|c| ids.contains(&c.id));
+    if let Some(c) = there.clone().find(|c| c.state != CsState::Releasing) {
+        bail!("the removal of chunk server {} was cancelled by another command", c.id);
+    }
+    Ok(there.next().is_none())
+}

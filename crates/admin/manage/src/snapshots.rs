@@ -1,0 +1,91 @@
+//! Snapshots of volumes, their clones, and their streams. A snapshot is named `VOLUME@NAME`.
+//!
+//! The first snapshot of a volume creates its store, which needs a running agent.
+
+use crate::volumes::{Settings, VolumeFile, warn_if_full};
+use crate::{Cluster, Result};
+use csnap_admin::{receive, rollback, send, snapshots};
+use iscsi_cluster::store::refuse_if_lun;
+use std::io::{BufRead, Write};
+use std::time::Duration;
+
+pub use csnap_admin::catalog::{Listing, SnapshotInfo};
+pub use csnap_admin::interval::{interval_text, parse_interval};
+pub use csnap_admin::receive::Received;
+pub use csnap_admin::send::Selection;
+pub use csnap_admin::snapshots::VolumeSnapshots;
+pub use csnap_store::{Schedule, Snapshot};
+
+/// See [`Cluster::snapshots`].
+pub struct Snapshots<'a>(pub(crate) &'a Cluster);
+
+impl Snapshots<'_> {
+    /// Takes snapshots of up to 64 volumes at one instant, also while they are in use. Returns each with its volume's name.
+    pub fn take(&self, names: &[&str]) -> Result<Vec<(String, Snapshot)>> {
+        self.0.with_link(|link| snapshots::take(link, names))
+    }
+
+    pub fn list(&self, volume: &str) -> Result<VolumeSnapshots> {
+        self.0.with_link(|link| snapshots::list(link, volume))
+    }
+
+    /// Fails with [`ErrorKind::InUse`](crate::ErrorKind::InUse) if the snapshot is open, is a LUN or has clones.
+    pub fn delete(&self, name: &str) -> Result<Snapshot> {
+        self.0.with_link(|link| refuse_if_lun(link, name, "delete").and_then(|()| snapshots::delete(link, name)))
+    }
+
+    /// Creates a writable volume that reads from the snapshot whatever it has not written itself.
+    pub fn create_clone(&self, snapshot: &str, new_volume: &str, settings: &Settings) -> Result<VolumeFile> {
+        let observer = self.0.observer();
+        self.0.with_link(|link| {
+            let file =
+                snapshots::clone(link, snapshot, new_volume, &|link, file| settings.apply(link, file, observer))?;
+            warn_if_full(link, &file, observer);
+            Ok(file)
+        })
+    }
+
+    /// Copies into a clone what it still reads from its snapshot. The clone may be in use.
+    pub fn flatten(&self, volume: &str) -> Result<VolumeFile> {
+        Ok(snapshots::flatten(&self.0.at, volume, self.0.observer())?)
+    }
+
+    /// Returns a detached volume to the content of a snapshot. All its snapshots stay.
+    pub fn rollback(&self, snapshot: &str) -> Result<VolumeFile> {
+        Ok(rollback::rollback(&self.0.at, snapshot, self.0.observer())?)
+    }
+
+    /// Takes a snapshot once in each `interval` of whole seconds, and keeps the last `keep`, from 1 to 254.
+    pub fn set_schedule(&self, volume: &str, interval: Duration, keep: u32) -> Result<()> {
+        self.0.with_link(|link| snapshots::schedule(link, volume, interval.as_secs(), Some(keep)))
+    }
+
+    /// The schedule's snapshots stay.
+    pub fn remove_schedule(&self, volume: &str, interval: Duration) -> Result<()> {
+        self.0.with_link(|link| snapshots::schedule(link, volume, interval.as_secs(), None))
+    }
+
+    /// Writes a snapshot, or its differences from an older one, as a stream for [`Self::receive`].
+    pub fn send(&self, selection: &Selection, output: impl Write) -> Result<()> {
+        Ok(send::send(&self.0.at, selection, output, self.0.observer())?)
+    }
+
+    /// Applies each of the streams in `input` to a volume, which a full stream creates, and takes the stream's snapshot.
+    pub fn receive(
+        &self,
+        volume: &str,
+        input: impl BufRead,
+        settings: &Settings,
+        on_received: impl FnMut(Received),
+    ) -> Result<()> {
+        let observer = self.0.observer();
+        Ok(receive::receive(
+            &self.0.at,
+            volume,
+            input,
+            &|link, file| settings.apply(link, file, observer),
+            observer,
+            on_received,
+        )?)
+    }
+}

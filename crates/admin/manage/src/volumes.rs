@@ -1,0 +1,261 @@
+//! Volumes: thin-provisioned, replicated disks.
+
+mod size;
+
+use crate::layout::{self, Change};
+use crate::{Cluster, ErrorKind, Observer, Result};
+use connect::ensure_as;
+use connect::inventory::Inventory;
+use connect::link::Link;
+use connect::snapshots::{manage, registry, rewrite};
+use connect::volumes;
+use iscsi_cluster::store::refuse_if_lun;
+use std::num::NonZeroU64;
+use std::path::Path;
+use terminal::units;
+use wire::details::Space;
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::volume::VolumeEvent;
+
+pub use connect::inventory::Usage;
+pub use connect::volumes::VolumeFile;
+pub use csnap_admin::recover::RecoverOptions;
+pub use disk_image::Format;
+pub use size::{NewSize, parse_new_size, parse_size};
+pub use volume::Limits;
+pub use volume_copy::{ExportOptions, ImportOptions, Imported};
+pub use wire::volume::VolumeSummary;
+
+/// With less free space than this, the cluster counts as full for a new volume that is larger.
+const LOW_SPACE: u64 = 64 << 20;
+
+/// What is `None` stays as it is. A new volume inherits the layout of `/.volumes`, and has no limits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Settings {
+    pub layout: Change,
+    /// The most requests per second through each gateway, or 0 for no limit.
+    pub iops: Option<u64>,
+    /// The most bytes per second through each gateway, or 0 for no limit.
+    pub bandwidth: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct VolumeInfo {
+    pub name: String,
+    /// Its size, its layout and the clients that have it open.
+    pub summary: VolumeSummary,
+    pub usage: Usage,
+    pub limits: Limits,
+}
+
+#[derive(Clone, Debug)]
+pub struct VolumeDetails {
+    pub info: VolumeInfo,
+    /// The `VOLUME@NAME` from which a clone reads, or `unknown` if that store does not answer.
+    pub clone_of: Option<String>,
+    /// Why the volume cannot be attached, and how to go on.
+    pub incomplete: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Resized {
+    pub volume: VolumeFile,
+    pub old_size: u64,
+}
+
+/// Each entry starts with the name of its volume.
+#[derive(Debug)]
+pub struct Recovered {
+    pub actions: Vec<(String, String)>,
+    pub failures: Vec<(String, crate::Error)>,
+}
+
+/// See [`Cluster::volumes`].
+pub struct Volumes<'a>(pub(crate) &'a Cluster);
+
+impl Volumes<'_> {
+    /// Creates an empty volume, which takes no space yet. The size is rounded up to a multiple of 512 bytes.
+    pub fn create(&self, name: &str, size: u64, settings: &Settings) -> Result<VolumeFile> {
+        self.0.with_link(|link| create(link, name, size, settings, self.0.observer()))
+    }
+
+    /// Grows a volume, also while it is attached. With `may_shrink`, a smaller size destroys everything beyond it.
+    pub fn resize(&self, name: &str, size: NewSize, may_shrink: bool) -> Result<Resized> {
+        self.0
+            .with_link(|link| volumes::get_for_change(link, name).and_then(|file| resize(link, file, size, may_shrink)))
+    }
+
+    pub fn set(&self, name: &str, settings: &Settings) -> Result<VolumeFile> {
+        self.0.with_link(|link| {
+            ensure_as!(
+                InvalidInput,
+                *settings != Settings::default(),
+                "nothing to change; see `pstorage volume set --help`"
+            );
+            let file = volumes::get_for_change(link, name)?;
+            settings.apply(link, &file, self.0.observer()).map(|()| file)
+        })
+    }
+
+    /// Fails with [`ErrorKind::InUse`] if the volume is attached or is a LUN.
+    pub fn rename(&self, name: &str, new_name: &str) -> Result<VolumeFile> {
+        self.0.with_link(|link| {
+            let file = volumes::get_for_change(link, name)?;
+            refuse_if_lun(link, name, "rename")?;
+            volumes::rename(link, &file, new_name)?;
+            Ok(VolumeFile { name: new_name.into(), ..file })
+        })
+    }
+
+    /// Fails with [`ErrorKind::InUse`] if the volume is attached, is a LUN or has snapshots.
+    pub fn delete(&self, name: &str) -> Result<VolumeFile> {
+        self.0.with_link(|link| {
+            let file = volumes::get_for_change(link, name)?;
+            refuse_if_lun(link, name, "delete")?;
+            volumes::delete(link, &file).map(|()| file)
+        })
+    }
+
+    /// It asks the chunk servers for the used space, and disturbs no guest.
+    pub fn list(&self) -> Result<Vec<VolumeInfo>> {
+        let mut inventory = Inventory::open(&self.0.at)?;
+        inventory.volumes()?.into_iter().map(|summary| measure(&mut inventory, summary)).collect()
+    }
+
+    pub fn info(&self, name: &str) -> Result<VolumeDetails> {
+        let mut inventory = Inventory::open(&self.0.at)?;
+        let found = inventory.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes());
+        let info = measure(&mut inventory, found.ok_or_else(|| volumes::not_found(name))?)?;
+        let state = self.0.with_link(|link| {
+            let marks = registry::marks(link, info.summary.ino)?;
+            let base = marks.clone.map(|clone| manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into()));
+            Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text))))
+        });
+        // A fenced node gets no session, but may still look at volumes.
+        let (clone_of, incomplete) = state.unwrap_or_else(|e| {
+            self.0.observer.warn(&format!("cannot tell whether the volume is a clone or incomplete: {e:#}"));
+            (None, None)
+        });
+        Ok(VolumeDetails { info, clone_of, incomplete })
+    }
+
+    /// Copies the disk image at `path`, or for `-` standard input, into a volume. A new volume appears, and an existing one
+    /// changes, only once the copy is complete. Each file from an archive stays open until then.
+    pub fn import(&self, name: &str, path: &Path, options: &ImportOptions, settings: &Settings) -> Result<Imported> {
+        let observer = self.0.observer();
+        Ok(volume_copy::import(
+            &self.0.at,
+            name,
+            path,
+            options,
+            &|link, file| settings.apply(link, file, observer),
+            observer,
+        )?)
+    }
+
+    /// Copies a volume or `VOLUME@NAME` into a disk image. Formats other than raw need `qemu-img`.
+    pub fn export(&self, name: &str, path: &Path, options: &ExportOptions) -> Result<VolumeFile> {
+        Ok(volume_copy::export(&self.0.at, name, path, options, self.0.observer())?)
+    }
+
+    /// Makes one volume, or all that need it, usable again after a restore of the metadata.
+    pub fn recover(&self, name: Option<&str>, options: &RecoverOptions) -> Result<Recovered> {
+        let all = csnap_admin::recover::recover(&self.0.at, name, options, self.0.observer())?;
+        Ok(Recovered {
+            actions: all.actions,
+            failures: all.failures.into_iter().map(|(name, e)| (name, e.into())).collect(),
+        })
+    }
+}
+
+fn measure(inventory: &mut Inventory, summary: VolumeSummary) -> Result<VolumeInfo> {
+    let (name, limits) = (String::from_utf8_lossy(&summary.name).into(), Limits::decode(&summary.limits));
+    Ok(VolumeInfo { name, usage: inventory.usage(&summary)?, limits, summary })
+}
+
+impl Settings {
+    pub(crate) fn apply(&self, link: &mut Link, file: &VolumeFile, observer: &dyn Observer) -> anyhow::Result<()> {
+        let Settings { layout: change, iops, bandwidth } = *self;
+        for op in change.ops(file.ino) {
+            match link.meta(op)? {
+                Ok(_) => {}
+                Err(MetaError::NotFound) => return Err(volumes::not_found(&file.name)),
+                Err(e) => {
+                    return Err(
+                        ErrorKind::from(&e).error(format!("cannot set {change} on volume `{}`: {e}", file.name))
+                    );
+                }
+            }
+        }
+        if !change.is_empty() {
+            let (layout, report) = (layout::get(link, file.ino)?.1, link.status()?);
+            layout::warnings(change, &layout, &report.cs).iter().for_each(|warning| observer.note(warning));
+        }
+        if iops.or(bandwidth).is_some() {
+            let mut limits = volumes::limits(link, file)?;
+            limits.iops = iops.map_or(limits.iops, NonZeroU64::new);
+            limits.bandwidth = bandwidth.map_or(limits.bandwidth, NonZeroU64::new);
+            volumes::set_limits(link, file, limits)?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn create(
+    link: &mut Link,
+    name: &str,
+    size: u64,
+    settings: &Settings,
+    observer: &dyn Observer,
+) -> anyhow::Result<VolumeFile> {
+    let file = volumes::prepare(link, name, size::round_up(size))?;
+    settings.apply(link, &file, observer)?;
+    volumes::publish(link, &file)?;
+    warn_if_full(link, &file, observer);
+    Ok(file)
+}
+
+/// A new volume takes no space, so a full cluster accepts it. The volume exists by now, so a failed query is not an error.
+pub(crate) fn warn_if_full(link: &mut Link, file: &VolumeFile, observer: &dyn Observer) {
+    let free = match link.meta(MetaOp::Space { ino: file.ino }) {
+        Ok(Ok(MetaOutcome::Space(Space { free, .. }) | MetaOutcome::Statfs { free, .. })) => free,
+        _ => return,
+    };
+    if free < file.size.min(LOW_SPACE) {
+        observer.warn(&format!(
+            "the cluster has only {} free for volume `{}`, so writes to it will fail or wait; delete \
+             data, or start or add chunk servers. `pstorage status` shows the cause",
+            units::bytes(free),
+            file.name
+        ));
+    }
+}
+
+/// Resizes a volume from [`volumes::get_for_change`].
+pub(crate) fn resize(
+    link: &mut Link,
+    mut file: VolumeFile,
+    size: NewSize,
+    may_shrink: bool,
+) -> anyhow::Result<Resized> {
+    let (size, old_size) = (size.starting_from(file.size), file.size);
+    let (name, old, new) = (file.name.clone(), units::bytes(file.size), units::bytes(size));
+    if size == file.size {
+        return Ok(Resized { volume: file, old_size });
+    }
+    if size < file.size {
+        manage::check_plain(link, &file, "shrink")?;
+        rewrite::check_complete(link, &file)?;
+        volumes::lock_detached(link, &file, "shrink")?;
+        ensure_as!(
+            InvalidInput,
+            may_shrink,
+            "volume `{name}` has {old}, which is more than {new}; to add space, write the size with +. To destroy the rest, \
+             shrink its partitions and file systems first, then add --shrink"
+        );
+        volumes::fence_gateways(link, &file)?;
+    }
+    volumes::set_size(link, &mut file, size)?;
+    link.report(VolumeEvent::Resized { volume: name, size });
+    Ok(Resized { volume: file, old_size })
+}

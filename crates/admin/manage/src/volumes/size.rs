@@ -1,0 +1,40 @@
+//! The sizes of volumes.
+
+use connect::volumes;
+use volume_copy::SECTOR;
+
+/// In bytes. The result is rounded up to whole sectors.
+#[derive(Clone, Copy, Debug)]
+pub enum NewSize {
+    Absolute(u64),
+    Increase(u64),
+}
+
+impl NewSize {
+    pub fn starting_from(self, old: u64) -> u64 {
+        match self {
+            NewSize::Absolute(size) => round_up(size),
+            NewSize::Increase(increase) => round_up(old.saturating_add(increase)),
+        }
+    }
+}
+
+pub(super) fn round_up(size: u64) -> u64 {
+    size.min(1 << 62).next_multiple_of(SECTOR)
+}
+
+/// Parses the size of a volume, rounded up to whole sectors.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    match input::size::bytes(text)? {
+        size @ 1..=volumes::SIZE_MAX => Ok(size.next_multiple_of(SECTOR)),
+        _ => Err("a volume must have between 1 byte and 1 PiB".into()),
+    }
+}
+
+/// Parses a size, or with `+` an amount to add.
+pub fn parse_new_size(text: &str) -> Result<NewSize, String> {
+    match text.strip_prefix('+') {
+        Some(increase) => input::size::bytes(increase).map(NewSize::Increase),
+        None => parse_size(text).map(NewSize::Absolute),
+    }
+}

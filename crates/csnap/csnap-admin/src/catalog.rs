@@ -1,0 +1,140 @@
+//! Lists and changes the catalog of one store, whether its origin is a volume or a shared disk.
+
+use crate::lookup::{open_origin, resolve};
+use anyhow::{Context, Result};
+use connect::bail_as;
+use connect::error::{ErrorKind, OrError};
+use connect::leader::Leader;
+use connect::link::Link;
+use connect::monitor::Connection;
+use connect::snapshots::admin::StoreAdmin;
+use connect::snapshots::manage::{self, Found, Member};
+use connect::snapshots::{registry, rewrite};
+use connect::volumes::{self, VolumeFile};
+use csnap::protocol::{Admin, Status};
+use csnap_store::{FullPolicy, Schedule, Snapshot, StoreId};
+use std::path::Path;
+use wire::volume::{SnapshotEvent, VolumeSummary};
+
+#[derive(Clone, Debug)]
+pub struct SnapshotInfo {
+    pub snapshot: Snapshot,
+    /// The bytes that were overwritten while this snapshot was the newest. Older snapshots may need them too.
+    pub used: u64,
+    pub is_open: bool,
+    /// The volumes that read from it.
+    pub clones: Vec<String>,
+}
+
+/// The snapshots of a store, oldest first, and its schedules.
+#[derive(Clone, Debug, Default)]
+pub struct Listing {
+    pub snapshots: Vec<SnapshotInfo>,
+    pub schedules: Vec<Schedule>,
+}
+
+/// A store with its origin, which is locked against other commands if it is a volume.
+struct Opened {
+    admin: StoreAdmin,
+    origin: Option<VolumeFile>,
+}
+
+impl Opened {
+    fn new(link: &mut Link, text: &str) -> Result<Opened> {
+        let store = resolve(link, text)?;
+        let mut admin = StoreAdmin::open(&link.at, store)?;
+        let Some(device) = admin.status(Some(link))?.origin else { return Ok(Opened { admin, origin: None }) };
+        let name = registry::volume_name(&mut admin.leader, volume::inode_of(link.cluster, device))?;
+        let file = volumes::get_for_change(link, &name.context("the store's volume no longer exists")?)?;
+        anyhow::ensure!(
+            registry::marks(link, file.ino)?.origin == Some(store.0),
+            "volume `{}` no longer uses the store",
+            file.name
+        );
+        Ok(Opened { admin, origin: Some(file) })
+    }
+
+    /// The name of the origin in events.
+    fn label(&self) -> String {
+        self.origin.as_ref().map_or_else(|| self.admin.store.to_string(), |file| file.name.clone())
+    }
+
+    fn find(mut self, link: &mut Link, name: &str) -> Result<Found> {
+        let status = self.admin.status(Some(link))?;
+        let snapshot = status.catalog.live().find(|snapshot| snapshot.name == name).cloned();
+        let snapshot = snapshot.or_error(ErrorKind::NotFound, || {
+            format!("the store has no snapshot `{name}`; see `pstorage csnap list`")
+        })?;
+        Ok(Found { admin: self.admin, status, snapshot })
+    }
+}
+
+pub(crate) fn all_volumes(leader: &mut Leader) -> Result<Vec<VolumeSummary>> {
+    leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))
+}
+
+pub fn list(link: &mut Link, mut admin: StoreAdmin) -> Result<Listing> {
+    let (status, volumes) = (admin.status(Some(link))?, all_volumes(&mut admin.leader)?);
+    let describe = |(snapshot, used): (&Snapshot, &u64)| {
+        let is_clone = |v: &&VolumeSummary| {
+            status.catalog.clones_of(snapshot.id).any(|c| c.device == volume::device_id(link.cluster, v.ino))
+        };
+        let clones =
+            volumes.iter().filter(is_clone).map(|volume| String::from_utf8_lossy(&volume.name).into()).collect();
+        SnapshotInfo { snapshot: snapshot.clone(), used: *used, is_open: status.in_use.contains(&snapshot.id), clones }
+    };
+    let live = status.catalog.snapshots.iter().zip(&status.snapshot_bytes).filter(|(s, _)| !s.is_deleted);
+    Ok(Listing { snapshots: live.map(describe).collect(), schedules: status.catalog.schedules })
+}
+
+/// `origin` is this host's path of an origin that is a shared disk.
+pub fn take(link: &mut Link, store: &str, name: &str, origin: Option<&Path>) -> Result<Snapshot> {
+    manage::check_name(name)?;
+    let mut opened = Opened::new(link, store)?;
+    let label = opened.label();
+    let member = match (&opened.origin, origin) {
+        (Some(file), None) => {
+            rewrite::check_complete(link, file)?;
+            Member::of_volume(&mut opened.admin, file, manage::new_snapshot(name, file.size)?)
+        }
+        (Some(file), Some(_)) => {
+            bail_as!(InvalidInput, "the store's origin is volume `{}`; leave out --origin", file.name)
+        }
+        (None, None) => {
+            bail_as!(InvalidInput, "the store's origin is a shared disk; give this host's path of it with --origin")
+        }
+        (None, Some(path)) => {
+            let (device, size) = open_origin(path, opened.admin.status(Some(link))?.catalog.origin_size)?;
+            let flush = Box::new(move |_: &mut Link| device.sync_data().context("cannot flush the origin"));
+            Member { admin: &mut opened.admin, snapshot: manage::new_snapshot(name, size)?, flush }
+        }
+    };
+    let mut members = [member];
+    manage::take(link, &mut members).with_context(|| format!("cannot take snapshot `{name}`"))?;
+    manage::report(link, &label, SnapshotEvent::Taken(name.into()));
+    Ok(members[0].snapshot.clone())
+}
+
+pub fn delete(link: &mut Link, store: &str, name: &str) -> Result<()> {
+    let opened = Opened::new(link, store)?;
+    let (label, mut found) = (opened.label(), opened.find(link, name)?);
+    manage::delete(link, &mut found, true).with_context(|| format!("cannot delete snapshot `{name}`"))?;
+    manage::report(link, &label, SnapshotEvent::Deleted(name.into()));
+    Ok(())
+}
+
+pub fn set_priority(link: &mut Link, store: &str, name: &str, priority: i8) -> Result<()> {
+    let mut found = Opened::new(link, store)?.find(link, name)?;
+    found.admin.call(Some(link), Admin::SetPriority(found.snapshot.uuid, priority)).map(drop)
+}
+
+pub fn configure(
+    link: &mut Link,
+    store: &str,
+    size_limit: Option<u64>,
+    when_full: Option<FullPolicy>,
+) -> Result<(StoreId, Status)> {
+    let mut admin = Opened::new(link, store)?.admin;
+    admin.call(Some(link), Admin::Configure { size_limit, when_full })?;
+    Ok((admin.store, admin.status(Some(link))?))
+}

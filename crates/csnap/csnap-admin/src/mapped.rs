@@ -1,0 +1,79 @@
+//! Finds out for which parts of a volume the metadata has chunks. Unlike its extents, that includes discarded parts.
+
+use anyhow::Result;
+use connect::leader::Leader;
+use connect::monitor::Connection;
+use connect::volumes::VolumeFile;
+use std::ops::Range;
+use types::ChunkId;
+use wire::volume::VolumeMsg;
+
+/// The chunks from some index on, and the index at which the listing continues.
+type Page = (Vec<ChunkId>, Option<u32>);
+
+/// Returns the ranges in bytes and in order. The file must not change meanwhile.
+pub fn mapped_ranges(leader: &mut Leader, file: &VolumeFile) -> Result<Vec<Range<u64>>> {
+    let runs = runs(&mut |first| {
+        leader.call(Connection::serves_volumes, |leader| {
+            Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: file.ino, first })? {
+                VolumeMsg::Chunks { chunks, next } => Some((chunks.into_iter().map(|(id, _)| id).collect(), next)),
+                _ => None,
+            })
+        })
+    })?;
+    let bytes = |index: u32| u64::from(index) * file.layout.chunk_bytes();
+    Ok(runs.into_iter().map(|run| bytes(run.start)..bytes(run.end)).collect())
+}
+
+/// A page does not say which index each chunk has, so its range is halved until each part is empty or full.
+fn runs(list: &mut dyn FnMut(u32) -> Result<Page>) -> Result<Vec<Range<u32>>> {
+    let (mut runs, mut position) = (Vec::<Range<u32>>::new(), Some(0));
+    while let Some(first) = position {
+        let (ids, next) = list(first)?;
+        let mut pending = vec![(first..next.unwrap_or(u32::MAX), &ids[..])];
+        while let Some((range, ids)) = pending.pop() {
+            if ids.len() >= range.len() {
+                match runs.last_mut() {
+                    Some(last) if last.end == range.start => last.end = range.end,
+                    _ => runs.push(range),
+                }
+            } else if !ids.is_empty() {
+                let middle = range.start.midpoint(range.end);
+                let head = list(middle)?.0.first().copied();
+                let (before, after) = ids.split_at(ids.iter().position(|id| Some(*id) == head).unwrap_or(ids.len()));
+                pending.extend([(middle..range.end, after), (range.start..middle, before)]);
+            }
+        }
+        position = next;
+    }
+    Ok(runs)
+}
+
+/// Returns the ranges below `end` that are not in the sorted `ranges`.
+pub fn complement(ranges: &[Range<u64>], end: u64) -> Vec<Range<u64>> {
+    let starts = std::iter::once(0).chain(ranges.iter().map(|range| range.end));
+    let ends = ranges.iter().map(|range| range.start.min(end)).chain([end]);
+    starts.zip(ends).map(|(start, end)| start..end).filter(|gap| !gap.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_are_found_across_pages() {
+        for expected in [vec![], vec![0..1, 2..3], vec![3..14, 15..16, 70_000..70_004, 16_777_215..16_777_216]] {
+            let mut list = |first: u32| {
+                let mut indexes = expected.iter().cloned().flatten().filter(|index| *index >= first);
+                Ok((indexes.by_ref().take(4).map(|index| ChunkId(u64::from(!index))).collect(), indexes.next()))
+            };
+            assert_eq!(runs(&mut list).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn the_complement_ends_with_the_base() {
+        assert_eq!(complement(&[2..4, 6..7, 12..20], 10), [0..2, 4..6, 7..10]);
+        assert_eq!(complement(&[0..4, 8..9], 10), [4..8, 9..10]);
+    }
+}

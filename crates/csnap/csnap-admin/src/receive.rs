@@ -1,0 +1,250 @@
+//! Applies a stream to a volume, and takes the snapshot that it describes.
+
+use crate::rollback::{each_change, open_for_rewrite, open_snapshot};
+use anyhow::{Context, Result, ensure};
+use block::Request;
+use connect::ClusterStorage;
+use connect::cluster::ClusterSpec;
+use connect::error::{ErrorKind, OrError};
+use connect::link::{CONNECT_TIMEOUT, Link};
+use connect::observer::Observer;
+use connect::snapshots::manage::{self, Found, Member};
+use connect::snapshots::rewrite::{self, Progress, Rewrite, Untouched};
+use connect::volumes::{self, VolumeFile};
+use connect::{bail_as, ensure_as};
+use csnap_store::Snapshot;
+use csnap_stream::{Decoder, Header, Record};
+use std::io::{BufRead, Read};
+use volume_copy::Configure;
+use volume_copy::pipeline::{PIECE, Pipeline};
+use wire::names::{MetaOp, SetAttr};
+use wire::volume::SnapshotEvent;
+
+/// The progress is recorded after this many bytes of data.
+const CHECKPOINT_BYTES: u64 = 256 << 20;
+
+#[derive(Clone, Debug)]
+pub struct Received {
+    pub volume: VolumeFile,
+    pub snapshot: String,
+}
+
+struct Destination<'a> {
+    name: &'a str,
+    configure: Configure<'a>,
+}
+
+/// Applies each of the streams in `input`, and passes its result to `on_received`.
+pub fn receive(
+    at: &ClusterSpec,
+    name: &str,
+    mut input: impl BufRead,
+    configure: Configure,
+    observer: &dyn Observer,
+    mut on_received: impl FnMut(Received),
+) -> Result<()> {
+    volume::check_name(name)?;
+    let (to, first) = (Destination { name, configure }, Decoder::new(&mut input)?);
+    observer.enable_cancellation()?;
+    on_received(receive_one(at, &to, first, observer)?);
+    while !input.fill_buf().context("cannot read standard input")?.is_empty() {
+        let next = Decoder::new(&mut input).context("cannot receive what follows the end of the stream")?;
+        on_received(receive_one(at, &to, next, observer)?);
+    }
+    Ok(())
+}
+
+fn receive_one(
+    at: &ClusterSpec,
+    to: &Destination,
+    (mut decoder, header): (Decoder<impl Read>, Header),
+    observer: &dyn Observer,
+) -> Result<Received> {
+    manage::check_name(&header.name)?;
+    let link = Link::open(at, CONNECT_TIMEOUT)?;
+    let (mut link, file, mut progress) =
+        prepare(link, to, &header, observer).with_context(|| format!("cannot receive into volume `{}`", to.name))?;
+    let resumable = |offset| {
+        format!("volume `{}` is incomplete; to continue, send the stream again with --resume {offset}", to.name)
+    };
+    loop {
+        let (recorded, result);
+        (link, result) =
+            apply(link, &file, &mut decoder, progress.offset, observer).with_context(|| resumable(progress.offset))?;
+        (recorded, progress.offset) =
+            (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
+        Rewrite::Receive(progress.clone()).record(&mut link, file.ino).with_context(|| resumable(recorded))?;
+        if result.end.with_context(|| resumable(progress.offset))? {
+            break;
+        }
+    }
+    finish(&mut link, &file, &header).with_context(|| resumable(header.size))?;
+    link.close().map(|()| Received { volume: file, snapshot: header.name })
+}
+
+/// Returns the volume, marked as incomplete. Nothing is changed unless the stream applies to it.
+fn prepare(
+    mut link: Link,
+    to: &Destination,
+    header: &Header,
+    observer: &dyn Observer,
+) -> Result<(Link, VolumeFile, Progress)> {
+    let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
+    let start = Progress { uuid: header.uuid, name: header.name.clone(), base, offset: 0 };
+    let not_started = "the stream is a resumed one, but its start has not been received; send it without --resume";
+    manage::check_servers_can_run(&link.at)?;
+    if volumes::find(&mut link, to.name)?.is_none() {
+        if let Some((_, base)) = &header.base {
+            bail_as!(
+                NotFound,
+                "it does not exist, and the stream has only the changes since `{base}`; send that snapshot first"
+            );
+        }
+        ensure_as!(InvalidInput, header.start == 0, "{not_started}");
+        let file = volumes::prepare(&mut link, to.name, header.size)?;
+        (to.configure)(&mut link, &file)?;
+        Rewrite::Receive(start.clone()).record(&mut link, file.ino)?;
+        volumes::publish(&mut link, &file)?;
+        return volumes::get_for_change(&mut link, to.name).map(|file| (link, file, start));
+    }
+    let mut file = volumes::get_for_change(&mut link, to.name)?;
+    let mut progress = start;
+    if let Some(rewrite) = Rewrite::of(&mut link, file.ino)? {
+        progress = match &rewrite {
+            Rewrite::Receive(old) if (old.uuid, old.base) == (progress.uuid, progress.base) => old.clone(),
+            _ => {
+                return rewrite::check_complete(&mut link, &file)
+                    .and(Err(anyhow::anyhow!("it has changed; try again")));
+            }
+        };
+        ensure_as!(
+            InvalidInput,
+            header.start <= progress.offset,
+            "the stream starts too late; send it with --resume {}",
+            progress.offset
+        );
+        rewrite.begin(&mut link, &file, "change")?;
+    } else {
+        let Some((base, base_name)) = &header.base else {
+            bail_as!(Exists, "it already exists; send only the changes with --from, or choose another name")
+        };
+        ensure_as!(InvalidInput, header.start == 0, "{not_started}");
+        let no_base = || {
+            format!(
+                "it does not have the stream's base, the sender's snapshot `{base_name}`; send that first, or choose another with --from"
+            )
+        };
+        let mut admin = manage::store_of(&mut link, &file)?.or_error(ErrorKind::NotFound, no_base)?;
+        let status = admin.status(Some(&mut link))?;
+        if let Some(other) = status.catalog.live().find(|other| other.uuid == header.uuid || other.name == header.name)
+        {
+            bail_as!(Exists, "it already has the snapshot `{}`", other.name);
+        }
+        let snapshot = status
+            .catalog
+            .live()
+            .find(|snapshot| snapshot.uuid == *base)
+            .or_error(ErrorKind::NotFound, no_base)?
+            .clone();
+        let mut base = Found { admin, status, snapshot };
+        let is_unchanged;
+        let untouched = Untouched::watch(&mut link, &file, "change")?;
+        (link, is_unchanged) = equals_snapshot(link, &file, &mut base, observer)?;
+        ensure!(
+            is_unchanged?,
+            "it has changed since the stream's base; run `pstorage volume rollback {}@{}` first",
+            to.name,
+            base.snapshot.name
+        );
+        untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
+    }
+    (to.configure)(&mut link, &file)?;
+    // A larger volume keeps its size, as after a rollback. The rest of it has only zeros.
+    if file.size < header.size {
+        link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(header.size), ..SetAttr::default() } })??;
+        file.size = header.size;
+    }
+    Ok((link, file, progress))
+}
+
+/// Compares the chunks that were written since a snapshot, because a rollback writes them too.
+fn equals_snapshot(
+    link: Link,
+    file: &VolumeFile,
+    base: &mut Found,
+    observer: &dyn Observer,
+) -> Result<(Link, Result<bool>)> {
+    let (at, mut is_equal) = (link.at.clone(), true);
+    let volume = open_for_rewrite(ClusterStorage::new(link), &file.name)?;
+    let mut compare = || {
+        let snapshot = open_snapshot(&at, &file.name, &base.snapshot, &base.admin)?;
+        each_change(base, None, 0, |bytes, _| {
+            for offset in bytes.clone().step_by(PIECE as usize) {
+                let length = PIECE.min(bytes.end - offset) as u32;
+                is_equal = is_equal && volume.read_at(offset, length)? == snapshot.read_at(offset, length)?;
+            }
+            Ok(())
+        })?;
+        let added = base.snapshot.size..file.size;
+        Pipeline::new(&volume, observer).read_allocated(added, |_, data| {
+            is_equal &= data.iter().all(|byte| *byte == 0);
+            Ok(())
+        })?;
+        snapshot.close()?.close().map(|()| is_equal)
+    };
+    let result = compare();
+    Ok((volume.close()?, result))
+}
+
+struct Applied {
+    /// Everything before this offset is durable.
+    offset: u64,
+    /// Whether the stream is complete, or why it cannot be read further.
+    end: Result<bool>,
+}
+
+/// Writes records up to the next checkpoint.
+fn apply(
+    link: Link,
+    file: &VolumeFile,
+    decoder: &mut Decoder<impl Read>,
+    mut offset: u64,
+    observer: &dyn Observer,
+) -> Result<(Link, Applied)> {
+    let volume = open_for_rewrite(ClusterStorage::new(link), &file.name)?;
+    let (mut writes, mut written) = (Pipeline::new(&volume, observer), 0);
+    let end = loop {
+        let record = match decoder.next_record() {
+            Ok(Some(record)) if record.range().end <= offset => continue,
+            Ok(Some(record)) => record,
+            other => break other.map(|_| true).map_err(anyhow::Error::from),
+        };
+        offset = record.range().end;
+        writes.push(match record {
+            Record::Data { offset, data } => {
+                written += data.len() as u64;
+                Request::Write { offset, data: data.into(), fua: false }
+            }
+            Record::Zeros(bytes) => {
+                Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false }
+            }
+        })?;
+        if written >= CHECKPOINT_BYTES {
+            break Ok(false);
+        }
+    };
+    while writes.pop()?.is_some() {}
+    Ok((volume.close()?, Applied { offset, end }))
+}
+
+fn finish(link: &mut Link, file: &VolumeFile, header: &Header) -> Result<()> {
+    let mut admin = manage::ensure_store(link, file)?;
+    // An earlier attempt may have got this far.
+    if !admin.status(Some(link))?.catalog.live().any(|snapshot| snapshot.uuid == header.uuid) {
+        let snapshot =
+            Snapshot { uuid: header.uuid, created: header.created, ..manage::new_snapshot(&header.name, file.size)? };
+        manage::take(link, &mut [Member::of_volume(&mut admin, file, snapshot)])?;
+        manage::report(link, &file.name, SnapshotEvent::Taken(header.name.clone()));
+    }
+    rewrite::finish(link, file.ino)
+}

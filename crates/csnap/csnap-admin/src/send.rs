@@ -1,0 +1,103 @@
+//! Writes a snapshot, or its differences from an older one, as a stream.
+
+use crate::rollback::{each_change, open_snapshot};
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use connect::cluster::ClusterSpec;
+use connect::ensure_as;
+use connect::link::with_link;
+use connect::observer::{Observer, Progress};
+use connect::snapshots::manage;
+use connect::volumes;
+use csnap_stream::{Encoder, Header};
+use std::io::{BufWriter, Write};
+use volume_copy::pipeline::{Pipeline, nonzero_runs};
+
+/// Adds some bytes of the snapshot. With `clears`, the receiver may have other data where they are zeros.
+fn encode(encoder: &mut Encoder<impl Write>, offset: u64, data: &Bytes, clears: bool) -> Result<()> {
+    let mut position = offset;
+    for run in nonzero_runs(data).into_iter().chain(std::iter::once(data.len()..data.len())) {
+        if clears {
+            encoder.zeros(position..offset + run.start as u64)?;
+        }
+        position = offset + run.end as u64;
+        encoder.data(offset + run.start as u64, &data[run])?;
+    }
+    Ok(())
+}
+
+/// What a stream contains.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection<'a> {
+    pub volume: &'a str,
+    pub snapshot: &'a str,
+    /// An older snapshot of the volume, which the receiver has. Only the chunks that were written since are sent.
+    pub from: Option<&'a str>,
+    /// The receiver has everything before this offset.
+    pub resume: u64,
+}
+
+impl<'a> Selection<'a> {
+    /// Parses `VOLUME@NAME`, and `VOLUME@OLD` or `@OLD`.
+    pub fn parse(snapshot: &'a str, from: Option<&'a str>, resume: u64) -> Result<Selection<'a>> {
+        let (volume, snapshot) = manage::parse_name(snapshot)?;
+        let parse_old = |text: &'a str| match text.strip_prefix('@') {
+            Some(name) => manage::check_name(name).map(|()| (volume, name)),
+            None => manage::parse_name(text),
+        };
+        let from = from.map(parse_old).transpose()?;
+        ensure_as!(
+            InvalidInput,
+            from.is_none_or(|(other, _)| other == volume),
+            "--from must name a snapshot of the same volume"
+        );
+        Ok(Selection { volume, snapshot, from: from.map(|(_, name)| name), resume })
+    }
+}
+
+pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observer: &dyn Observer) -> Result<()> {
+    let Selection { volume, snapshot: name, from, resume } = *selection;
+    let (found, mut base) = with_link(at, |link| {
+        let file = volumes::get(link, volume)?;
+        Ok((manage::find(link, &file, name)?, from.map(|old| manage::find(link, &file, old)).transpose()?))
+    })?;
+    let new = &found.snapshot;
+    ensure_as!(
+        InvalidInput,
+        base.as_ref().is_none_or(|base| base.snapshot.id < new.id),
+        "--from must name an older snapshot"
+    );
+    ensure_as!(InvalidInput, resume <= new.size, "--resume is beyond the end of the snapshot");
+    let source = open_snapshot(at, volume, new, &found.admin)?;
+    observer.enable_cancellation()?;
+    let header = Header {
+        uuid: new.uuid,
+        name: new.name.clone(),
+        size: new.size,
+        created: new.created,
+        base: base.as_ref().map(|base| (base.snapshot.uuid, base.snapshot.name.clone())),
+        start: resume,
+    };
+    let (mut reads, bar) = (Pipeline::new(&source, observer), Progress::start(observer, "sending", new.size));
+    let transfer = || {
+        let mut encoder = Encoder::new(BufWriter::new(output), &header)?;
+        let mut add = |offset, data: Bytes, clears| {
+            bar.set_position(offset);
+            encode(&mut encoder, offset, &data, clears)
+        };
+        let mut known = 0;
+        if let Some(base) = &mut base {
+            each_change(base, Some(new.uuid), resume, |bytes, _| {
+                reads.read(bytes, &mut |at, data| add(at, data, true))
+            })?;
+            reads.finish_reads(&mut |offset, data| add(offset, data, true))?;
+            known = base.snapshot.size;
+        }
+        reads.read_allocated(known.max(resume)..new.size, |offset, data| add(offset, data, false))?;
+        encoder.finish()?;
+        anyhow::Ok(())
+    };
+    transfer().with_context(|| format!("cannot send `{volume}@{name}`"))?;
+    drop(bar);
+    source.close()?.close()
+}

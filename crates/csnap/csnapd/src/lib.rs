@@ -1,0 +1,30 @@
+//! Runs the server of a snapshot store as a process. The `csnap` crate decides; this one adds the group membership, the
+//! takeover, the device and the schedules. It also has the supervisor and the gateway that a store on a shared disk needs.
+#![forbid(unsafe_code)]
+
+mod background;
+mod membership;
+mod opening;
+mod schedule;
+mod server;
+mod shared;
+
+pub use server::{ServerOptions, serve};
+pub use shared::{GatewayOptions, serve_origin, supervise};
+
+use agentd::Services;
+use anyhow::Result;
+use connect::link::Link;
+use connect::snapshots::registry;
+use csnap_store::StoreId;
+
+/// Returns the servers that every agent runs. A host with a client-only key cannot accept their connections.
+pub fn services(link: &mut Link, _node: &str) -> Result<Services> {
+    if connect::keys::find(link.at.name()?)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
+        return Ok(Services::new());
+    }
+    let server = |store: StoreId| {
+        (format!("the snapshot server of {store}"), ["csnap", "server", &store.to_string()].map(Into::into).to_vec())
+    };
+    Ok(registry::managed_stores(link)?.into_iter().map(server).collect())
+}
