@@ -89,6 +89,13 @@ pub fn this_program() -> Command {
     command.arg0("pstorage");
     command
 }
+/// Returns a command with which this process can replace itself: [`this_program`] with the same name and arguments.
+pub fn replacement() -> Command {
+    let (mut command, mut arguments) = (this_program(), std::env::args_os());
+    arguments.next().into_iter().for_each(|name| _ = command.arg0(name));
+    command.args(arguments);
+    command
+}
 /// Returns a command that re-runs this process with the same program name and arguments.
 pub fn same_command() -> Result<Command> {
     let mut c = Command::new(std::env::current_exe().context("failed to get the path of this executable")?);

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod files;
+mod local_clients;
 mod log_limit;
 mod poller;
 mod send_queue;
@@ -12,6 +13,7 @@ mod socket;
 mod space_retry;
 
 pub use files::LocalFiles;
+pub use local_clients::{Cutoff, PROCESS_START_UNIT, process_start};
 pub use log_limit::ConnectionLog;
 pub use poller::{Interest, Poller, Ready};
 pub use send_queue::SendQueue;

@@ -1,5 +1,6 @@
 //! Nonblocking TCP and Unix stream sockets.
 
+use crate::Cutoff;
 use rustix::io::Errno;
 use rustix::net::{self, SendAncillaryBuffer, SendFlags, SocketFlags, sockopt};
 use std::fs;
@@ -9,6 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A peer whose host has gone is noticed after `KEEP_IDLE + KEEP_COUNT * KEEP_INTERVAL`.
@@ -16,11 +18,12 @@ const KEEP_IDLE: Duration = Duration::from_secs(30);
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_COUNT: u32 = 6;
 
-/// A listening socket. Dropping it removes a Unix socket's file.
+/// A listening socket. Dropping it and all its clones removes a Unix socket's file.
 #[derive(Debug)]
 pub struct Listener {
     fd: OwnedFd,
-    place: Place,
+    place: Arc<Place>,
+    cutoff: Option<Arc<Cutoff>>,
 }
 
 #[derive(Debug)]
@@ -33,7 +36,7 @@ impl Listener {
     pub fn tcp(address: SocketAddr) -> io::Result<Listener> {
         let listener = TcpListener::bind(address).map_err(|e| explain(e, &address.to_string()))?;
         listener.set_nonblocking(true)?;
-        Ok(Listener { place: Place::Tcp(listener.local_addr()?), fd: listener.into() })
+        Ok(Listener { place: Place::Tcp(listener.local_addr()?).into(), fd: listener.into(), cutoff: None })
     }
 
     /// Listens at `path`. A socket that a dead process has left there is replaced, and any other file is kept.
@@ -48,15 +51,28 @@ impl Listener {
             }
             _ => {}
         }
-        let listener = UnixListener::bind(path).map_err(failed)?;
+        Listener::from_unix(UnixListener::bind(path).map_err(failed)?, path)
+    }
+
+    /// Adopts a socket that is listening at `path`.
+    pub fn from_unix(listener: UnixListener, path: &Path) -> io::Result<Listener> {
         listener.set_nonblocking(true)?;
         let place = Place::Unix { path: path.to_owned(), inode: fs::symlink_metadata(path)?.ino() };
-        Ok(Listener { fd: listener.into(), place })
+        Ok(Listener { fd: listener.into(), place: place.into(), cutoff: None })
+    }
+
+    /// Closes the connections of the clients that `cutoff` refuses, instead of returning them.
+    pub fn with_cutoff(self, cutoff: Option<Arc<Cutoff>>) -> Listener {
+        Listener { cutoff, ..self }
+    }
+
+    pub fn try_clone(&self) -> io::Result<Listener> {
+        Ok(Listener { fd: self.fd.try_clone()?, place: self.place.clone(), cutoff: self.cutoff.clone() })
     }
 
     /// The address of a TCP listener, with the actual port.
     pub fn address(&self) -> Option<SocketAddr> {
-        match self.place {
+        match *self.place {
             Place::Tcp(address) => Some(address),
             Place::Unix { .. } => None,
         }
@@ -78,7 +94,7 @@ impl Listener {
             sockopt::set_tcp_keepintvl(&fd, KEEP_INTERVAL)?;
             sockopt::set_tcp_keepcnt(&fd, KEEP_COUNT)?;
         }
-        Ok(Some(Stream { fd, peer }))
+        Ok(Some(Stream { fd, peer }).filter(|stream| self.cutoff.as_ref().is_none_or(|cutoff| cutoff.admits(stream))))
     }
 }
 
@@ -99,10 +115,10 @@ impl AsFd for Listener {
     }
 }
 
-impl Drop for Listener {
+impl Drop for Place {
     fn drop(&mut self) {
         // A successor may already have put its own socket there.
-        if let Place::Unix { path, inode } = &self.place
+        if let Place::Unix { path, inode } = &*self
             && fs::symlink_metadata(path).is_ok_and(|file| file.ino() == *inode)
         {
             let _ = fs::remove_file(path);

@@ -132,3 +132,15 @@ pub fn running_descendants(excluded: &[Pid]) -> Vec<Pid> {
     }
     found.into_iter().filter(|(_, is_running)| *is_running).filter_map(|(pid, _)| Pid::from_raw(pid)).collect()
 }
+
+/// Returns another process of this host that has the environment variable `name` with a value that `is_wanted`. Processes
+/// that this one may not inspect are skipped.
+pub fn find_by_variable(name: &str, is_wanted: impl Fn(&str) -> bool) -> Option<u32> {
+    let prefix = format!("{name}=");
+    std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let pid = process.file_name().to_str()?.parse().ok().filter(|pid| *pid != std::process::id())?;
+        let environment = std::fs::read(process.path().join("environ")).ok()?;
+        let value = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(prefix.as_bytes()))?;
+        is_wanted(str::from_utf8(value).ok()?).then_some(pid)
+    })
+}

@@ -19,6 +19,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use types::NodeId;
 use wire::admin::BackupToken;
+use wire::coordination::query::{NodeInfo, NodeState};
 use wire::ha::{Edit, HaMsg};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,6 +27,8 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 const EDIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the agents may take to start their managers after the first configuration.
 const MANAGER_TIMEOUT: Duration = Duration::from_secs(15);
+/// A manager normally enrols within this time after its node has joined.
+const ENROLMENT_TIME_NS: i64 = 5_000_000_000;
 /// More would not fit into a node's report.
 const INSTANCES_MAX: usize = 1000;
 
@@ -98,15 +101,26 @@ impl Store {
 
     /// What the HA store does not show about the nodes. Returns codes and messages.
     pub fn node_warnings(&mut self) -> Vec<(&'static str, String)> {
-        let nodes = self.leader.overview().into_iter().flat_map(|overview| overview.nodes);
-        let fenced = nodes.filter(|node| node.fenced_by_operator && self.view.nodes.contains_key(&node.name));
-        let describe = |name: String| {
-            format!(
-                "{name} was fenced by an operator or after a failed stop (see `pstorage ha history`); once it is in order, run \
-                 `pstorage node unfence {name}`"
-            )
+        let nodes = self.leader.overview().map(|overview| overview.nodes).unwrap_or_default().into_iter();
+        let offline =
+            Vec::from_iter(self.status().nodes.into_iter().filter(|node| !node.is_online).map(|node| node.name));
+        let enrolled_by = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0) - ENROLMENT_TIME_NS;
+        let warning = |NodeInfo { name, state, fenced_by_operator, since, .. }| {
+            if fenced_by_operator {
+                let text = format!(
+                    "{name} was fenced by an operator or after a failed stop (see `pstorage ha history`); once it is in order, \
+                     run `pstorage node unfence {name}`"
+                );
+                return Some(("ha-fenced-node", text));
+            }
+            let text = format!(
+                "{name} gets no resources although its agent is online: its HA manager is stopped, or waits for a dead mount or \
+                 a gateway to return after a fence; see the manager's log on that node"
+            );
+            (state == NodeState::Online && since < enrolled_by && offline.contains(&name))
+                .then_some(("ha-not-enrolled", text))
         };
-        fenced.map(|node| ("ha-fenced-node", describe(node.name))).collect()
+        nodes.filter(|node| self.view.nodes.contains_key(&node.name)).filter_map(warning).collect()
     }
 
     /// The configuration as it was written, with the observed state.

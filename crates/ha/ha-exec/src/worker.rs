@@ -5,6 +5,7 @@ use crate::command::wait_readable;
 use crate::ledger::Ledger;
 use crate::membership::{Allowance, Membership};
 use crate::{Site, attributes, resignation, teardown};
+use agentd::rejoin;
 use agentd::signals::{self, Caught};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use connect::agent::{Lease, Session};
@@ -114,6 +115,8 @@ fn connect(site: &Site, incarnation: Incarnation, is_cancelled: impl Fn() -> boo
             // Discovery may take longer than a lease lasts, so the session that counts is opened after it.
             Session::open_at(&site.at, TURN_LIMIT)?;
             require_live_mounts(site, &is_cancelled)?;
+            let is_waiting = rejoin::has_waiting_gateway(&site.cluster, &site.node);
+            ensure!(!is_waiting, "a gateway has not returned from the fence yet; see its log");
             let found = find::find(&site.at, ProbeIdentity::with_key(incarnation), Duration::ZERO)?;
             anyhow::Ok((found, Session::open_at(&site.at, TURN_LIMIT)?))
         };

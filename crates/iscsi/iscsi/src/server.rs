@@ -2,11 +2,12 @@
 
 use crate::{Config, ConnectionId, Endpoints, Engine, SessionInfo, config};
 use block::{Backend, Event};
-use gateway::{ConnectionCounts, ConnectionLog, Interest, Listener, Poller, Ready, Stream};
+use gateway::{ConnectionCounts, ConnectionLog, Cutoff, Interest, Listener, Poller, Ready, Stream};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The token of a listener is this plus its index. That of a connection is its id.
@@ -36,6 +37,12 @@ impl Portals {
         let listeners = portals.iter().map(|portal| Listener::tcp(*portal)).collect::<io::Result<Vec<_>>>()?;
         let addresses = listeners.iter().zip(portals).map(|(listener, at)| listener.address().unwrap_or(*at)).collect();
         Ok(Portals { addresses, listeners })
+    }
+
+    /// See [`Listener::with_cutoff`].
+    pub fn with_cutoff(self, cutoff: Option<Arc<Cutoff>>) -> Portals {
+        let listeners = self.listeners.into_iter().map(|listener| listener.with_cutoff(cutoff.clone()));
+        Portals { listeners: listeners.collect(), ..self }
     }
 
     /// With the actual ports.

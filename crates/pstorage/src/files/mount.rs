@@ -294,11 +294,7 @@ const SERVER: &str = "server";
 
 /// Whether any process on this host is still serving a mount or writing back its buffered data.
 pub fn is_any_server_running() -> bool {
-    let sign = format!("{BACKGROUND}={SERVER}");
-    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    // Processes that this user cannot inspect are skipped.
-    let environments = all.filter_map(|e| std::fs::read(e.path().join("environ")).ok());
-    environments.into_iter().any(|e| e.split(|b| *b == 0).any(|v| v == sign.as_bytes()))
+    agentd::children::find_by_variable(BACKGROUND, |role| role == SERVER).is_some()
 }
 
 /// Re-runs this command in the background in the role `part` and waits until it reports that the mount is ready.

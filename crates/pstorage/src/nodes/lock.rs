@@ -2,8 +2,6 @@
 
 mod run;
 
-pub use run::STARTED_VARIABLE;
-
 use crate::nodes::node::{complete, unexpected};
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result};
@@ -13,14 +11,12 @@ use data_encoding::HEXLOWER;
 use iscsi_cluster::lockspace;
 use serde_json::{Value, json};
 use std::process::ExitCode;
-use std::time::Duration;
 use terminal::table::{Cell, Table};
 use terminal::{escape, output};
 use wire::coordination::BATCH_REQUESTS_MAX;
 use wire::coordination::query::{Answer, LockInfo, Query, ResourceInfo, SpaceInfo};
 
 /// How long a command waits for its node to be a member.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The bytes of a value block that are shown on one line.
 const BYTES_PER_LINE: usize = 32;
 

@@ -118,14 +118,16 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
     if let Err(e) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT) {
         tracing::warn!("failed to lock memory: {e}; the device may stall under memory pressure");
     }
-    let mut link = a.gateway.connect(at, &format!("map {}", a.name))?;
+    let options = a.gateway.options();
+    let mut link = options.connect(at, &format!("map {}", a.name))?;
     manage::get_device(&mut link, &a.name)?;
     let mut is_announced = false;
-    a.gateway.serve_with_shutdown_limit(at, mapper, link, SHUTDOWN_TIMEOUT, |gateway| {
+    options.serve(at, mapper, link, SHUTDOWN_TIMEOUT, |gateway| {
         gateway.server.take_error().map_or(Ok(()), Err)?;
         let Some(mapping) = (!is_announced).then(|| gateway.server.mapping()).flatten() else { return Ok(None) };
         is_announced = true;
-        Ok(Some(describe(&mapping)))
+        let Outcome { text, json } = describe(&mapping);
+        Ok(Some(gatewayd::Ready { text, json }))
     })
 }
 

@@ -1,13 +1,14 @@
 //! `nbd`: serves volumes over the Network Block Device protocol.
 
 use crate::volumes::serve::GatewayArgs;
-use crate::volumes::volume::Outcome;
 use anyhow::{Result, ensure};
 use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
 use gateway::Listener;
+use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
 use nbd::{ClientCertificates, Config, NbdServer, Tls};
 use serde_json::json;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// Serve volumes over NBD, each under its name.
@@ -61,19 +62,25 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     );
     let config =
         Config { exports: a.export.iter().cloned().collect(), read_only: a.read_only, tls, ..Config::default() };
-    let (name, mut listeners) = (at.name()?, Vec::new());
-    for text in &a.listen {
-        let address = input::address::listen(text, nbd::DEFAULT_PORT).map_err(anyhow::Error::msg)?;
-        config.check_listen_address(address, a.insecure)?;
-        listeners.push(Listener::tcp(address)?);
-    }
-    let addresses: Vec<String> = listeners.iter().filter_map(Listener::address).map(|a| a.to_string()).collect();
+    let parse = |text: &String| input::address::listen(text, nbd::DEFAULT_PORT).map_err(anyhow::Error::msg);
+    let (name, addresses) = (at.name()?, a.listen.iter().map(parse).collect::<Result<Vec<_>>>()?);
+    addresses.iter().try_for_each(|address| config.check_listen_address(*address, a.insecure))?;
     let socket = a.socket.as_deref().map(std::path::absolute).transpose()?.map(|path| path.display().to_string());
-    let places = addresses.iter().chain(&socket).cloned().collect::<Vec<_>>().join(", ");
-    let mut link = a.gateway.connect(at, &format!("nbd {places}"))?;
-    a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;
-    listeners.extend(a.socket.as_deref().map(Listener::unix).transpose()?);
-    let text = format!("Serving the volumes of cluster `{name}` over NBD on {places}");
-    let mut ready = Some(Outcome { text, json: json!({ "listen": addresses, "socket": socket }) });
-    a.gateway.serve(at, NbdServer::new(config, listeners)?, link, |_| Ok(ready.take()))
+    let describe = |addresses: &[SocketAddr]| {
+        addresses.iter().map(SocketAddr::to_string).chain(socket.clone()).collect::<Vec<_>>().join(", ")
+    };
+    let serve = |own: &mut Return| {
+        let mut listeners = addresses.iter().map(|address| own.listen_tcp(*address)).collect::<Result<Vec<_>>>()?;
+        let (options, actual) = (a.gateway.options(), Vec::from_iter(listeners.iter().filter_map(Listener::address)));
+        let mut link = own.connect(&options, &format!("nbd {}", describe(&actual)))?;
+        a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;
+        listeners.extend(a.socket.as_deref().map(|path| own.listen_unix(path)).transpose()?);
+        let text = format!("Serving the volumes of cluster `{name}` over NBD on {}", describe(&actual));
+        let mut ready = Some(Ready { text, json: json!({ "listen": actual, "socket": socket }) });
+        options.serve(at, NbdServer::new(config, listeners)?, link, SHUTDOWN_TIMEOUT, |_| {
+            own.tick();
+            Ok(ready.take())
+        })
+    };
+    Return::new(at, format!("nbd {}", describe(&addresses)))?.run(serve, |_| ())
 }

@@ -1,11 +1,11 @@
 //! `vhost-user`: serves one volume to a virtual machine through shared memory.
 
 use crate::volumes::serve::GatewayArgs;
-use crate::volumes::volume::Outcome;
 use anyhow::{Result, ensure};
 use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
-use gateway::{Listener, Server};
+use gateway::Server;
+use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
 use serde_json::json;
 use std::path::PathBuf;
 use vhost_user::{Config, VhostUserServer};
@@ -33,14 +33,20 @@ pub struct VhostUser {
 }
 
 pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
-    let mut link = a.gateway.connect(at, &format!("vhost-user {}", a.name))?;
+    Return::new(at, format!("vhost-user {}", a.name))?.run(|own| serve(at, a, own), |_| ())
+}
+
+fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
+    let options = a.gateway.options();
+    let mut link = own.connect(&options, &format!("vhost-user {}", a.name))?;
     manage::get_device(&mut link, &a.name)?;
     let config = Config { name: a.name.clone(), read_only: a.read_only || csnap::split_name(&a.name).is_some() };
-    let server = VhostUserServer::new(config, Listener::unix(&a.socket)?)?;
+    let server = VhostUserServer::new(config, own.listen_unix(&a.socket)?)?;
     let socket = a.socket.display().to_string();
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
-    let mut ready = Some(Outcome { text, json: json!({ "volume": a.name, "socket": socket }) });
-    a.gateway.serve(at, server, link, |gateway| {
+    let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
+    options.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
+        own.tick();
         // While the fenced guest is connected, a restarted gateway would let it write again.
         ensure!(
             gateway.storage.volumes().fenced().is_none() || gateway.server.connections().open > 0,

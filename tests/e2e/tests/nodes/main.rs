@@ -5,6 +5,7 @@ mod fencing;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
+mod gateways;
 mod groups;
 mod ha;
 mod ha_agents;

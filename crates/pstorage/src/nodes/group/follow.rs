@@ -1,25 +1,20 @@
 //! `group watch` and `group join`: follow a group's events through this host's agent.
 
 use super::{label, member_json};
-use crate::nodes::lock;
 use crate::volumes::volume::Outcome;
+use agentd::group_hook;
+use agentd::locked_command::CONNECT_TIMEOUT;
 use agentd::signals::{self, Caught};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use connect::agent::{Event, GroupEvent, GroupOptions, Member, Notice, Session, View};
 use connect::cluster::ClusterSpec;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use std::ffi::OsString;
-use std::io::Write;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 use terminal::{output, units};
 
 /// The longest time between checks for a signal.
 const TURN_LIMIT: Duration = Duration::from_millis(100);
-/// How often a running hook is checked.
-const HOOK_TURN: Duration = Duration::from_millis(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Be a member of a group until interrupted, and print its events.
@@ -62,7 +57,7 @@ struct Follower<'a> {
 }
 
 pub fn watch(at: &ClusterSpec, group: &str, as_json: bool) -> Result<()> {
-    let mut session = Session::open_at(at, lock::CONNECT_TIMEOUT)?;
+    let mut session = Session::open_at(at, CONNECT_TIMEOUT)?;
     session.set_patient(true);
     session.watch(group).with_context(|| format!("cannot watch group `{group}`"))?;
     let mut follower = Follower::new(session, group, None, as_json)?;
@@ -72,7 +67,7 @@ pub fn watch(at: &ClusterSpec, group: &str, as_json: bool) -> Result<()> {
 
 pub fn join(at: &ClusterSpec, a: &Join, as_json: bool) -> Result<()> {
     let (group, options) = (&a.group, GroupOptions { one_per_node: a.one_per_node, elect: a.elect });
-    let mut session = Session::open_at(at, lock::CONNECT_TIMEOUT)?;
+    let mut session = Session::open_at(at, CONNECT_TIMEOUT)?;
     session.set_patient(true);
     let joined = session.join(group, options, !a.never_active);
     let membership = joined.with_context(|| format!("cannot join group `{group}`"))?;
@@ -156,27 +151,8 @@ impl<'a> Follower<'a> {
     /// Prints an event and runs the hook.
     fn report(&mut self, event: &str, text: String, json: Value) -> Result<()> {
         let json = self.print(event, text, json);
-        let Some((program, args)) = self.hook.split_first() else { return Ok(()) };
-        let child = Command::new(program).args(args).arg(event).stdin(Stdio::piped()).process_group(0).spawn();
-        let mut child = child.with_context(|| format!("failed to run `{}`", program.display()))?;
-        // The command need not read its input, which may not fit into the pipe.
-        let mut input = child.stdin.take();
-        std::thread::Builder::new().spawn(move || input.as_mut().map(|input| writeln!(input, "{json}")))?;
-        let (processes, needs_lease) = (Pid::from_child(&child), !matches!(event, "suspended" | "end"));
-        let status = loop {
-            if let Some(status) = child.try_wait()? {
-                break status;
-            } else if let Some(Err(e)) = needs_lease.then(|| self.session.check_lease()) {
-                _ = (kill_process_group(processes, Signal::KILL), child.wait());
-                bail!("killed `{}` during `{event}`: {e}", program.display());
-            }
-            // The first signal lets the command finish, so that the member can leave in order.
-            if self.signals.take() && std::mem::replace(&mut self.is_stopping, true) {
-                _ = kill_process_group(processes, Signal::TERM);
-            }
-            std::thread::sleep(HOOK_TURN);
-        };
-        ensure!(status.success(), "`{}` failed on `{event}` ({status}), so this member has failed", program.display());
-        Ok(())
+        // The first signal lets the command finish, so that the member can leave in order.
+        let must_terminate = || self.signals.take() && std::mem::replace(&mut self.is_stopping, true);
+        group_hook::run(&mut self.session, self.hook, event, json.to_string(), must_terminate)
     }
 }

@@ -6,6 +6,7 @@ use daemon::notify;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
+use std::process::Command;
 use terminal::exit::Fenced;
 use wire::coordination::Epoch;
 use wire::coordination::query::{NodeInfo, NodeState};
@@ -32,9 +33,11 @@ impl Predecessor {
     /// Returns only if the program cannot be executed.
     pub fn restart(&self) -> std::io::Error {
         tracing::warn!("the gateway restarts, because {}", self.reason);
-        let (mut command, mut arguments) = (notify::this_program(), std::env::args_os());
-        arguments.next().into_iter().for_each(|name| _ = command.arg0(name));
-        command.args(arguments).env(VARIABLE, serde_json::to_string(self).unwrap_or_default()).exec()
+        self.pass_to(&mut notify::replacement()).exec()
+    }
+
+    pub fn pass_to<'a>(&self, command: &'a mut Command) -> &'a mut Command {
+        command.env(VARIABLE, serde_json::to_string(self).unwrap_or_default())
     }
 
     /// A fence of the node also concerns the guests on it, which must not continue through a new gateway.

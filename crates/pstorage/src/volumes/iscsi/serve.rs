@@ -3,7 +3,6 @@
 use super::gateway::{Membership, TargetServer};
 use super::restart::Predecessor;
 use crate::volumes::serve::GatewayArgs;
-use crate::volumes::volume::Outcome;
 use anyhow::{Result, bail, ensure};
 use client::ClientError;
 use connect::ClusterStorage;
@@ -12,14 +11,18 @@ use connect::cluster::ClusterSpec;
 use connect::leader::Leader;
 use connect::link::Link;
 use connect::volumes::{self, RELEASE_TIMEOUT};
-use gateway::{Gateway, Server as _};
+use gateway::{Cutoff, Gateway, Server as _};
+use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
 use iscsi::Portals;
 use iscsi_cluster::lockspace;
 use iscsi_cluster::portals::list;
 use iscsi_cluster::sessions::Publisher;
 use iscsi_cluster::store::{self, GATEWAY_LOCK, PortState, StoredTarget};
 use serde_json::json;
+use std::cell::Cell;
 use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use terminal::exit::Fenced;
 use wire::coordination::query::{Answer, NodeInfo, Query};
@@ -106,15 +109,40 @@ struct Prepared {
 
 pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
     let predecessor = Predecessor::of_this_process();
-    let (mut link, Prepared { server, target, port }) = start(at, a, predecessor.as_ref())?;
+    let actual = Cell::new(predecessor.iter().flat_map(|failed| failed.portals.clone()).collect());
+    // An agent restarts its own gateways.
+    if a.gateway.exit_with_parent {
+        return run(at, a, predecessor, None, &actual);
+    }
+    let pass_on = |command: &mut Command| {
+        let reason = "its node was fenced".into();
+        Predecessor { reason, portals: actual.take(), epoch: None, was_ready: false }.pass_to(command);
+    };
+    let own = Return::new(at, format!("iscsi {} {}", a.target, a.portal.join(", ")))?;
+    own.run(|own| run(at, a, predecessor, Some(own), &actual), pass_on)
+}
+
+/// Sets `actual` to the portals with their actual ports.
+fn run(
+    at: &ClusterSpec,
+    a: &Serve,
+    predecessor: Option<Predecessor>,
+    mut own: Option<&mut Return>,
+    actual: &Cell<Vec<SocketAddr>>,
+) -> Result<()> {
+    own.iter_mut().filter(|_| predecessor.is_some()).for_each(|own| own.tick());
+    let cutoff = own.as_ref().and_then(|own| own.cutoff());
+    let (mut link, Prepared { server, target, port }) = start(at, a, predecessor.as_ref(), cutoff)?;
     let (iqn, portals) = (target.config.iqn(), server.iscsi.portals());
+    actual.set(portals.clone());
     let text = format!("Serving iSCSI target {iqn} on {}", list(&portals));
-    let mut ready = Some(Outcome { text, json: json!({ "iqn": iqn, "portals": portals, "port": port }) });
+    let mut ready = Some(Ready { text, json: json!({ "iqn": iqn, "portals": portals, "port": port }) });
     predecessor.iter().for_each(|failed| link.report(VolumeEvent::GatewayFailed { reason: failed.reason.clone() }));
     let (ino, name) = (target.ino, target.config.name().to_owned());
     let mut follower = Follower { target, reading: None, next_read: Instant::now(), last_error: String::new() };
     let (mut publisher, mut has_lost_agent) = (Publisher::new(ino, port), false);
-    a.gateway.serve(at, server, link, |gateway| {
+    a.gateway.options().serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
+        own.iter_mut().for_each(|own| own.tick());
         has_lost_agent = gateway.server.is_agent_stopping();
         for (lun, event) in gateway.server.take_changes() {
             gateway.storage.link().report(VolumeEvent::Lun { target: name.clone(), lun, event });
@@ -146,7 +174,12 @@ pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
 }
 
 /// A gateway that has restarted itself waits for the cluster as long as it takes.
-fn start(at: &ClusterSpec, a: &Serve, predecessor: Option<&Predecessor>) -> Result<(Link, Prepared)> {
+fn start(
+    at: &ClusterSpec,
+    a: &Serve,
+    predecessor: Option<&Predecessor>,
+    cutoff: Option<Arc<Cutoff>>,
+) -> Result<(Link, Prepared)> {
     let parse = |text: &String| input::address::listen(text, iscsi::DEFAULT_PORT).map_err(anyhow::Error::msg);
     let portals = match predecessor {
         Some(predecessor) => predecessor.portals.clone(),
@@ -155,17 +188,18 @@ fn start(at: &ClusterSpec, a: &Serve, predecessor: Option<&Predecessor>) -> Resu
     let (mut last_error, mut watchdog) = (String::new(), daemon::notify::Watchdog::from_environment());
     loop {
         let purpose = format!("{} {} {}", wire::volume::ISCSI_GATEWAY_PURPOSE, a.target, list(&portals));
-        let connected = a.gateway.connect(at, &purpose);
-        let started = connected.and_then(|mut link| match prepare(at, a, &portals, predecessor, &mut link) {
-            Ok(prepared) => Ok((link, prepared)),
-            Err(e) => {
-                // An agent's log is on its own host, and the event is where `iscsi start` finds the cause.
-                if a.gateway.exit_with_parent && std::env::var_os(agentd::RESTART_VARIABLE).is_none() {
-                    link.report(VolumeEvent::GatewayFailed { reason: format!("{e:#}") });
+        let connected = a.gateway.options().connect(at, &purpose);
+        let started =
+            connected.and_then(|mut link| match prepare(at, a, &portals, predecessor, cutoff.clone(), &mut link) {
+                Ok(prepared) => Ok((link, prepared)),
+                Err(e) => {
+                    // An agent's log is on its own host, and the event is where `iscsi start` finds the cause.
+                    if a.gateway.exit_with_parent && std::env::var_os(agentd::RESTART_VARIABLE).is_none() {
+                        link.report(VolumeEvent::GatewayFailed { reason: format!("{e:#}") });
+                    }
+                    Err(e)
                 }
-                Err(e)
-            }
-        });
+            });
         match started {
             Err(e) if predecessor.is_some() && !a.gateway.exit_with_parent && !e.is::<Fenced>() => {
                 if std::mem::replace(&mut last_error, format!("{e:#}")) != last_error {
@@ -184,6 +218,7 @@ fn prepare(
     a: &Serve,
     portals: &[SocketAddr],
     predecessor: Option<&Predecessor>,
+    cutoff: Option<Arc<Cutoff>>,
     link: &mut Link,
 ) -> Result<Prepared> {
     let node = connect::node::name(at)?;
@@ -204,7 +239,7 @@ fn prepare(
             holders.join(", ")
         );
     }
-    let portals = Portals::bind(portals)?;
+    let portals = Portals::bind(portals)?.with_cutoff(cutoff);
     let (target, port) = claim_port(link, &a.target, &node, portals.addresses())?;
     let epoch = if session.is_some() { own(nodes(at)?).map(|node| node.epoch) } else { None };
     let boot = connect::node::boot_id().map_or(0, |boot| boot.0);

@@ -1,0 +1,124 @@
+//! The session and the event loop of a gateway.
+
+use crate::after_fence;
+use anyhow::{Context, Result, ensure};
+use connect::ClusterStorage;
+use connect::cluster::ClusterSpec;
+use connect::known;
+use connect::link::Link;
+use daemon::observe::{Observer, Ports};
+use daemon::{logging, notify};
+use gateway::{Gateway, Server};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+use terminal::exit::Fenced;
+use wire::coordination::SessionDenial;
+use wire::volume::VolumeEvent;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest time between checks for a signal.
+const TURN_LIMIT: Duration = Duration::from_millis(250);
+/// The usual time limit for the last flush.
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The options of every gateway.
+#[derive(Clone)]
+pub struct Options {
+    pub log: Option<PathBuf>,
+    pub metrics: Option<Ports>,
+    pub exit_with_parent: bool,
+    /// Readiness is reported as JSON.
+    pub json: bool,
+}
+
+/// The line with which a gateway reports that it is ready, in both forms.
+pub struct Ready {
+    pub text: String,
+    pub json: serde_json::Value,
+}
+
+static STOP: OnceLock<net::SignalFlag> = OnceLock::new();
+
+pub(crate) fn is_stopping() -> bool {
+    STOP.get().is_some_and(net::SignalFlag::is_set)
+}
+
+/// Returns the flag that SIGTERM and SIGINT set from now on.
+pub(crate) fn stop_flag() -> Result<&'static net::SignalFlag> {
+    if let Some(flag) = STOP.get() {
+        return Ok(flag);
+    }
+    let flag = net::SignalFlag::install().context("failed to install signal handlers")?;
+    Ok(STOP.get_or_init(|| flag))
+}
+
+impl Options {
+    /// Opens the gateway's session. `purpose` is the command's name and what it serves.
+    pub fn connect(&self, at: &ClusterSpec, purpose: &str) -> Result<Link> {
+        daemon::stop_with_parent(self.exit_with_parent)?;
+        host::open_files::raise_limit();
+        host::allocator::spawn_trim_thread().context("failed to start a thread")?;
+        let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
+            .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })?;
+        link.learn_failed_servers();
+        Ok(link)
+    }
+
+    /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and returns what to print once the
+    /// gateway is ready. Its error ends the gateway at once. The last flush may take up to `limit`.
+    pub fn serve<S: Server>(
+        &self,
+        at: &ClusterSpec,
+        server: S,
+        mut link: Link,
+        limit: Duration,
+        mut tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
+    ) -> Result<()> {
+        let (name, cluster) = (at.name()?, link.cluster);
+        let stop = stop_flag()?;
+        // In the background, standard error is the log file already.
+        match self.log.as_ref().filter(|_| !notify::is_in_background()) {
+            Some(path) => logging::log_to_file(Some(path))?,
+            None => logging::log_as_server("gateway".into()),
+        }
+        let event_loop = link.event_loop();
+        event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
+        let mut observer = Observer::new(event_loop, name, logging::DEFAULT_LEVEL, self.metrics.as_ref());
+        let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
+        let mut gateway = Gateway::new(server, ClusterStorage::new(link))?;
+        while !stop.is_set() && !gateway.server.is_finished() {
+            if let Some(ready) = tick(&mut gateway)? {
+                gateway.storage.link().report(VolumeEvent::GatewayStarted);
+                match after_fence::is_returning() {
+                    true => tracing::info!("{}", ready.text),
+                    false if notify::is_in_background() => {}
+                    false if self.json => println!("{}", ready.json),
+                    false => println!("{}", ready.text),
+                }
+                notify::ready(&ready.text);
+            }
+            if let Err(e) = gateway.turn(TURN_LIMIT) {
+                let is_fenced = gateway.storage.link().event_loop().node().admission.denial().is_some();
+                return Err(if is_fenced { Fenced(e.into()).into() } else { e.into() });
+            }
+            observer.tick_gateway(&mut gateway);
+            watchdog.tick();
+            if let Some(mds) = known::changed_addresses(gateway.storage.link().event_loop().node_mut()) {
+                // The write could wait for a disk, which may be one that this thread serves.
+                let name = name.to_owned();
+                let _ = std::thread::Builder::new().spawn(move || known::remember(&name, cluster, &mds));
+            }
+        }
+        notify::stopping();
+        ensure!(
+            gateway.shut_down(limit)?,
+            "stopped without flushing the volumes, because the cluster is not responding; acknowledged writes are on the \
+             chunk servers. See `pstorage status`"
+        );
+        tick(&mut gateway)?;
+        let mut link = gateway.storage.into_link();
+        link.report(VolumeEvent::GatewayStopped);
+        link.close()
+    }
+}

@@ -1,0 +1,125 @@
+//! Gateways return after their node has failed and was fenced, but not for the guests that they had.
+
+use crate::{cluster, finish, hold, start_agent, wait_json};
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Stdio};
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::process::wait_until;
+
+const BUDGET_MS: u32 = 9000;
+const RETURNS: &str = "refuses this host's earlier guests";
+
+/// A guest that reconnects for ever, and repeats its requests.
+struct Guest(Child);
+
+impl Guest {
+    fn start(c: &ManualCluster, name: &str, server: &str, offset: u32) -> Result<Guest> {
+        let options = format!("driver=nbd,{server},export=v,reconnect-delay=600");
+        let mut command = c.shell(&format!("exec qemu-io --image-opts {options} >{name}.out 2>&1"));
+        let mut guest = Guest(command.stdin(Stdio::piped()).spawn()?);
+        guest.write(1, offset)?;
+        wait_until("a write", TIMEOUT, || c.sh(&format!("grep wrote {name}.out")).is_ok())?;
+        Ok(guest)
+    }
+
+    fn write(&mut self, pattern: u8, offset: u32) -> Result<()> {
+        Ok(writeln!(self.0.stdin.as_mut().context("it is piped")?, "write -f -P {pattern} {offset} 4k")?)
+    }
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+/// Fences node `b` by freezing its agent while it holds a lock.
+fn fail_node(c: &mut ManualCluster) -> Result<()> {
+    hold(c, "holder", "--node b x", "exec sleep 999")?;
+    c.process("b")?.signal(Signal::SIGSTOP)?;
+    wait_json(c, "node list", |list| list["nodes"][1]["state"] == "fenced")?;
+    finish(c, "holder").map(drop)
+}
+
+fn wait_for(c: &mut ManualCluster, gateway: &str, text: &str, times: usize) -> Result<()> {
+    let process = c.process(gateway)?;
+    let has_printed = || process.output().is_ok_and(|output| output.matches(text).count() >= times);
+    wait_until(text, TIMEOUT, has_printed).map(drop).with_context(|| process.output().unwrap_or_default())
+}
+
+#[test]
+fn an_nbd_gateway_returns_for_new_guests_only() -> Result<()> {
+    let mut c = cluster("gateway-return", 1, 1, BUDGET_MS)?;
+    c.ok("volume create v --size 1M")?;
+    let arguments = format!("nbd --node b --socket nbd.sock --listen {}:20809", c.address(2));
+    c.start_gateway("nbd", &arguments)?;
+    std::fs::set_permissions(c.path("nbd.sock"), std::fs::Permissions::from_mode(0o666))?;
+    let (unix, tcp) = (
+        "server.type=unix,server.path=nbd.sock",
+        format!("server.type=inet,server.host={},server.port=20809", c.address(2)),
+    );
+    let mut old = [Guest::start(&c, "unix", unix, 0)?, Guest::start(&c, "tcp", &tcp, 4096)?];
+    fail_node(&mut c)?;
+    wait_for(&mut c, "nbd", "the gateway returns once it has rejoined", 1)?;
+    old[0].write(2, 0)?;
+    old[1].write(2, 4096)?;
+    c.process("b")?.signal(Signal::SIGCONT)?;
+    wait_for(&mut c, "nbd", RETURNS, 1)?;
+    let expect_refusals = |c: &mut ManualCluster| {
+        old.iter().try_for_each(|guest| wait_for(c, "nbd", &format!("refused process {},", guest.0.id()), 1))?;
+        c.sh(&format!("for server in {unix} {tcp}; do qemu-io --image-opts driver=nbd,$server,export=v -c 'read -P 1 0 8k' -c 'write 8k 4k' || exit; done"))
+    };
+    expect_refusals(&mut c)?;
+    ensure!(c.path("nbd.sock").metadata()?.permissions().mode() & 0o777 == 0o666);
+
+    // It returns again, and a restart does not admit them either.
+    fail_node(&mut c)?;
+    c.process("b")?.signal(Signal::SIGCONT)?;
+    wait_for(&mut c, "nbd", RETURNS, 2)?;
+    expect_refusals(&mut c)?;
+    c.stop("nbd")?;
+    ensure!(!c.path("nbd.sock").exists());
+    c.start_gateway("nbd", &arguments)?;
+    expect_refusals(&mut c)?;
+
+    c.ok("node fence b")?;
+    ensure!(finish(&mut c, "nbd")?.0 == Some(77));
+    Ok(())
+}
+
+#[test]
+fn a_node_gets_no_resources_until_its_gateways_have_returned() -> Result<()> {
+    let mut c = cluster("gateways-return", 1, 1, BUDGET_MS)?;
+    c.sh("pstorage volume create v --size 1M; pstorage volume create w --size 1M; pstorage iscsi create -n t; pstorage iscsi lun-add -t t -l 0 --volume w")?;
+    c.start_gateway("vhost", "vhost-user v --node b --socket vhost.sock")?;
+    let portal = format!("{}:23260", c.address(2));
+    c.start_gateway("iscsi", &format!("iscsi serve -t t --node b --portal {portal}"))?;
+    c.ok("ha add svc -- sleep 999")?;
+    let is_eligible = |status: &serde_json::Value| status["nodes"][1]["state"] == "online";
+    wait_json(&c, "ha status", is_eligible)?;
+
+    // The agent dies under the iSCSI gateway's locks, and the next one rejoins at once.
+    c.process("b")?.signal(Signal::SIGSTOP)?;
+    wait_for(&mut c, "vhost", "the gateway returns once", 1)?;
+    c.process("vhost")?.signal(Signal::SIGSTOP)?;
+    c.kill("b")?;
+    start_agent(&mut c, "b")?;
+    c.process("b")?.wait_for("a gateway has not returned", 0, TIMEOUT)?;
+    let status = wait_json(&c, "ha status", |status| status["warnings"].to_string().contains("ha-not-enrolled"))?;
+    ensure!(!is_eligible(&status), "{status}");
+    c.process("vhost")?.signal(Signal::SIGCONT)?;
+    wait_json(&c, "ha status", is_eligible)?;
+
+    wait_for(&mut c, "iscsi", "Serving iSCSI target", 2)?;
+    ensure!(c.sh(&format!("iscsi-ls -s iscsi://{portal}"))?.contains("Lun:0"));
+    let _old_guest = UnixStream::connect(c.path("vhost.sock"))?;
+    wait_for(&mut c, "vhost", &format!("refused process {},", std::process::id()), 1)?;
+    c.sh(
+        "echo quit | qemu-system-x86_64 -S -nographic -monitor stdio -serial none -chardev socket,id=d,path=vhost.sock",
+    )?;
+    wait_for(&mut c, "vhost", "a front end has connected", 1)
+}
