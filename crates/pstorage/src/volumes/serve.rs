@@ -23,11 +23,6 @@ pub struct GatewayArgs {
 impl GatewayArgs {
     pub fn options(&self) -> gatewayd::Options {
         let GatewayArgs { log, metrics, exit_with_parent, json } = self;
-        gatewayd::Options {
-            log: log.clone(),
-            metrics: metrics.clone(),
-            exit_with_parent: *exit_with_parent,
-            json: *json,
-        }
+        gatewayd::Options { log: log.clone(), metrics: *metrics, exit_with_parent: *exit_with_parent, json: *json }
     }
 }

@@ -118,8 +118,6 @@ fn a_node_gets_no_resources_until_its_gateways_have_returned() -> Result<()> {
     ensure!(c.sh(&format!("iscsi-ls -s iscsi://{portal}"))?.contains("Lun:0"));
     let _old_guest = UnixStream::connect(c.path("vhost.sock"))?;
     wait_for(&mut c, "vhost", &format!("refused process {},", std::process::id()), 1)?;
-    c.sh(
-        "echo quit | qemu-system-x86_64 -S -nographic -monitor stdio -serial none -chardev socket,id=d,path=vhost.sock",
-    )?;
+    c.sh(r#"perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new("vhost.sock") or die; sleep 1'"#)?;
     wait_for(&mut c, "vhost", "a front end has connected", 1)
 }

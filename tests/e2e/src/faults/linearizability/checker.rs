@@ -22,7 +22,7 @@
 //!   page before it passes the write to the mount, and invalidates a page only after a direct write has completed.
 //! * **A buffered read on a host that is resuming from a freeze** (until
 //!   [`THAW_GRACE_NS`](super::history::THAW_GRACE_NS) afterwards) is ignored, because applications frozen together with
-//!   their mount may briefly see a stale page (docs/internals/decisions/0014-page-cache-expiry.md). This exemption applies
+//!   their mount may briefly see a stale page (docs/internals/protocols/sessions-and-leases.md). This exemption applies
 //!   neither to partitioned hosts nor to O_DIRECT.
 
 use super::history::{History, Mount};
