@@ -1,7 +1,7 @@
 //! The actions of the API. Each has the effect and the message of a command.
 
 use crate::api::{check_text, invalid_value};
-use crate::http::Failure;
+use crate::error::Error;
 use manage::ha::NodeMode;
 use manage::jobs::parse_job;
 use manage::layout::Change;
@@ -81,7 +81,7 @@ impl fmt::Display for Action {
 
 impl Action {
     /// Returns the lines of the message. `observer` is that of `cluster`.
-    pub fn run(&self, cluster: &Cluster, observer: &dyn Observer) -> Result<Vec<String>, Failure> {
+    pub fn run(&self, cluster: &Cluster, observer: &dyn Observer) -> Result<Vec<String>, Error> {
         check_text(&self.to_string())?;
         Ok(match self {
             Action::Maintenance { target, is_on: true } => {

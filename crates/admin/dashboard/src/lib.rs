@@ -8,6 +8,7 @@ mod access;
 mod actions;
 mod api;
 mod cluster;
+mod error;
 mod history;
 mod http;
 mod observer;

@@ -1,6 +1,7 @@
 //! The queries of the API. Each returns what a command prints with `--json`.
 
 use crate::api::{check_text, invalid_value};
+use crate::error::Error;
 use crate::http::Failure;
 use manage::Cluster;
 use manage::events::{Filter, Kind, Severity, parse_kind, parse_severity};
@@ -42,7 +43,7 @@ impl EventParameter {
 }
 
 impl Query {
-    pub fn run(&self, cluster: &Cluster) -> Result<Value, Failure> {
+    pub fn run(&self, cluster: &Cluster) -> Result<Value, Error> {
         Ok(match self {
             Query::Volumes => volumes::list_json(&cluster.volumes().list()?),
             Query::Volume(name) => volumes::details_json(&cluster.volumes().info(check_text(name)?)?),

@@ -22,12 +22,6 @@ const CACHE_LIFETIME: Duration = Duration::from_secs(2);
 /// An operation gives up this long after its request has timed out.
 const ABORT_DELAY: Duration = Duration::from_secs(1);
 
-impl From<manage::Error> for Failure {
-    fn from(error: manage::Error) -> Failure {
-        Failure::new(422, escape::text(&format!("{error:#}")))
-    }
-}
-
 #[derive(Default)]
 struct Slots {
     running: Mutex<usize>,
@@ -124,7 +118,7 @@ impl Runner {
         let before = cache.finished_actions;
         drop(cache);
         let (cluster, own) = (self.cluster_for(QUERY_TIMEOUT, Arc::default()), query.clone());
-        let result = slot.run(QUERY_TIMEOUT, move || own.run(&cluster))?;
+        let result = slot.run(QUERY_TIMEOUT, move || Ok(own.run(&cluster)?))?;
         let mut cache = lock(&self.cache);
         if cache.finished_actions == before {
             cache.results.insert(query.clone(), (Instant::now(), result.clone()));

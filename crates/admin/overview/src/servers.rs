@@ -2,7 +2,6 @@
 
 use crate::Verdict;
 use std::collections::BTreeSet;
-use types::CsId;
 use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState};
@@ -285,6 +284,7 @@ fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::Level;
+    use types::CsId;
     use types::{MdsId, SessionId};
     use wire::jobs::JobReport;
     use wire::status::{CleanupReport, MdsReport};

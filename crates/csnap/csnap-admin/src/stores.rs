@@ -21,7 +21,7 @@ use csnap_store::{Catalog, Disk, FullPolicy, StoreId, Superblock};
 use gateway::Storage;
 use std::path::Path;
 use std::time::Duration;
-use terminal::{exit, units};
+use terminal::units;
 use types::InodeId;
 use wire::names::MetaOp;
 use wire::volume::{DIRECTORY, Marks, STORES_DIRECTORY, StoreSummary, VolumeSummary};
