@@ -227,7 +227,7 @@ fn main() -> ExitCode {
         Command::Map(a) => map::map(&at, &a),
         Command::Unmap(a) => map::unmap(&at, &a),
         Command::Showmapped(a) => map::showmapped(&a),
-        Command::Agent(a) => agent::agent(&at, &a),
+        Command::Agent(a) => agent::agent(&at, a),
         Command::Node(a) => node::node(&at, &a),
         Command::Group(a) => group::group(&at, &a),
         Command::Lock(a) => return invocation.finish(lock::lock(&at, &a)),

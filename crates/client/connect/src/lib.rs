@@ -15,32 +15,22 @@
 //! [`agent::Session`] takes locks and joins service groups. Warnings go to `tracing`.
 #![forbid(unsafe_code)]
 
+mod addressing;
 pub mod agent;
-mod blocking;
-pub mod cluster;
 pub mod error;
-pub mod find;
-pub mod inventory;
-pub mod json_file;
-pub mod keys;
-pub mod known;
-pub mod known_paths;
-pub mod leader;
 pub mod link;
-pub mod local_servers;
-pub mod monitor;
-pub mod node;
+mod local;
+mod metadata;
 pub mod observer;
-pub mod probe;
-pub mod quorum;
-pub mod replacement;
 pub mod snapshots;
-mod storage;
-pub mod timed_read;
 pub mod volumes;
 
-pub use blocking::{Completion, Volume};
-pub use storage::ClusterStorage;
+pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
+pub use local::{json_file, keys, node, timed_read};
+pub use metadata::{leader, monitor, quorum};
+pub use volumes::blocking::{Completion, Volume};
+pub use volumes::storage::ClusterStorage;
+pub use volumes::{inventory, replacement};
 
 /// Returns this host's name.
 pub fn host_name() -> String {

@@ -2,7 +2,6 @@
 
 pub mod admin;
 pub mod channel;
-pub(crate) mod courier;
 pub(crate) mod devices;
 pub mod disk;
 pub mod manage;
@@ -10,3 +9,4 @@ pub mod presence;
 pub mod registry;
 pub mod restore;
 pub mod rewrite;
+pub(crate) mod router;

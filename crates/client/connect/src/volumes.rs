@@ -1,5 +1,10 @@
 //! Creates, changes and deletes volumes. Each step is a file operation; see `docs/internals/formats/volumes.md`.
 
+pub(crate) mod blocking;
+pub mod inventory;
+pub mod replacement;
+pub(crate) mod storage;
+
 use crate::error::ErrorKind;
 use crate::link::Link;
 use crate::{bail_as, ensure_as, error_as};

@@ -1,36 +1,21 @@
 //! `mount`: mounts the cluster as a FUSE file system.
 
-mod after_fence;
 mod cache;
 mod dropped_options;
-mod guard;
 
 use anyhow::{Context, Result, anyhow, bail};
-use client::ClientError;
 use connect::cluster::ClusterSpec;
-use connect::known;
-use connect::link::{Link, MountOptions};
-use daemon::observe::{Observer, Ports};
-use daemon::{logging, notify};
 use fuse::options::{self, Cache, MountFlags, Options};
-use mount::serve::{ServeConfig, ServeError, serve};
 use mount::{Cache as Caching, Settings};
-use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use mountd::Config;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
-use std::time::Duration;
-use types::{Incarnation, Nanos};
-use wire::names::{FileKind, MetaOp, SetAttr};
+use types::Nanos;
+use wire::names::SetAttr;
 
 /// Replaces the `-f` (fake mount) passed by mount(8), because `-f` means foreground here.
 pub const PRETEND: &str = "--pretend";
-/// Time limit for finding the cluster.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_AHEAD_DEFAULT: u32 = 4 << 20;
 const READ_AHEAD_MAX: u32 = 64 << 20;
-/// The line with which a background process tells its parent that the mount is ready.
-const READY: &str = "mounted";
 
 /// Mount the cluster as a file system.
 #[derive(clap::Args)]
@@ -112,22 +97,6 @@ pub struct MountArgs {
     kind: Option<String>,
 }
 
-/// The validated command line.
-struct MountConfig {
-    at: ClusterSpec,
-    /// The directory to mount, if it is not the root.
-    subdirectory: Option<String>,
-    point: PathBuf,
-    options: Options,
-    read_ahead_kib: u32,
-    settings: Settings,
-    metrics: Option<Ports>,
-    wait_for_space: bool,
-    over_io_uring: bool,
-    root: Option<SetAttr>,
-    read_cache: cache::CacheArgs,
-}
-
 /// Splits `pstorage://NAME/SUBDIR` into the cluster name and the directory, unless that is the root.
 pub fn split_source(source: &str) -> (&str, Option<&str>) {
     let rest = source.strip_prefix("pstorage://").unwrap_or(source).trim_end_matches('/');
@@ -177,21 +146,14 @@ pub fn mount(at: ClusterSpec, mut a: MountArgs, is_helper: bool) -> Result<()> {
     if a.options().any(|option| option == "remount") {
         return remount(a, is_helper);
     }
-    let wanted = parse_args(at, a)?;
+    let config = parse_args(at, a)?;
     if a.pretend {
         return Ok(());
     }
-    if a.foreground {
-        return run(a, wanted, |_| println!("{READY}"));
-    }
-    match std::env::var(BACKGROUND).as_deref() {
-        Ok(SERVER) => run(a, wanted, |me| detach(&format!("{READY} {}", me.0))),
-        Ok(_) => logging::log_to_file(a.log.as_deref()).and_then(|()| guard::guard(&wanted.at)),
-        Err(_) => spawn_background(GUARD, &dropped).map(drop),
-    }
+    if a.foreground { mountd::run_in_foreground(config) } else { mountd::run_in_background(config, &dropped) }
 }
 
-fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
+fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
     let (spec, point) = match a.what.as_slice() {
         [point] => (None, point),
         [spec, point] => (Some(spec), point),
@@ -255,7 +217,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
     };
     let root = (root != SetAttr::default()).then_some(root);
     let settings = Settings { cache, subdirectory: None, soft, is_writeback };
-    Ok(MountConfig {
+    Ok(Config {
         at,
         subdirectory,
         point: point.clone(),
@@ -266,7 +228,9 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
         wait_for_space,
         over_io_uring,
         root,
-        read_cache,
+        read_cache: read_cache.file(),
+        log: a.log.clone(),
+        exit_with_parent: a.exit_with_parent,
     })
 }
 fn parse_mode(text: &str) -> Result<u16> {
@@ -283,120 +247,4 @@ fn resolve_id(list: &str, what: &str, name: &str) -> Result<u32> {
     let line = lines.find(|f| f.first() == Some(&name));
     let number = line.and_then(|f| f.get(2)?.parse().ok());
     number.with_context(|| format!("{what} `{name}` not found on this host; use a numeric id"))
-}
-
-/// Environment variable that marks a background process and holds its role.
-const BACKGROUND: &str = "PSTORAGE_MOUNT_BACKGROUND";
-/// Role of the process that waits for the server process to exit.
-const GUARD: &str = "guard";
-/// Role of the process that serves the mount.
-const SERVER: &str = "server";
-
-/// Whether any process on this host is still serving a mount or writing back its buffered data.
-pub fn is_any_server_running() -> bool {
-    agentd::children::find_by_variable(BACKGROUND, |role| role == SERVER).is_some()
-}
-
-/// Re-runs this command in the background in the role `part` and waits until it reports that the mount is ready.
-/// Returns the child and the rest of its ready line. If the child fails first, this process exits with the same code.
-fn spawn_background(part: &str, more_options: &str) -> Result<(Child, String)> {
-    let mut c = notify::same_command()?;
-    if !more_options.is_empty() {
-        c.args(["-o", more_options]);
-    }
-    // The process leaves the working directory once it has mounted.
-    if let Some(directory) = connect::cluster::config_dir_override().and_then(|d| std::path::absolute(d).ok()) {
-        c.env("PSTORAGE_CONFIG", directory);
-    }
-    c.env(BACKGROUND, part).stdin(Stdio::null()).stdout(Stdio::piped());
-    std::os::unix::process::CommandExt::process_group(&mut c, 0);
-    let mut child = c.spawn().context("failed to start the background mount process")?;
-    let mut line = String::new();
-    if let Some(out) = child.stdout.take() {
-        BufReader::new(out).read_line(&mut line).context("failed to wait for the background mount process")?;
-    }
-    if let Some(more) = line.trim_end().strip_prefix(READY) {
-        return Ok((child, more.trim_start().to_owned()));
-    }
-    let status = child.wait()?;
-    // The child has already printed the error.
-    std::process::exit(status.code().unwrap_or(1));
-}
-/// Reports readiness to the waiting parent and detaches from the terminal.
-fn detach(ready_line: &str) {
-    println!("{ready_line}");
-    let _ = std::io::stdout().flush();
-    let _ = rustix::process::setsid();
-    // The caller's working directory could not be unmounted otherwise.
-    let _ = std::env::set_current_dir("/");
-    if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
-        let _ = rustix::stdio::dup2_stdin(&null);
-        let _ = rustix::stdio::dup2_stdout(&null);
-        let _ = rustix::stdio::dup2_stderr(&null);
-    }
-}
-
-fn run(a: &MountArgs, mut w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result<()> {
-    daemon::stop_with_parent(a.exit_with_parent)?;
-    logging::log_to_file(a.log.as_deref())?;
-    let read_cache = w.read_cache.open(|warning| {
-        tracing::warn!("{warning}");
-        if a.log.is_some() {
-            eprintln!("pstorage: {warning}");
-        }
-    });
-    let pages = w.settings.cache != Caching::None;
-    let link_options = MountOptions { page_cache: pages, shared_writes: !pages, wait_for_space: w.wait_for_space };
-    let remount = after_fence::Remount::new(&w.at, &w.point, w.options.flags)?;
-    let link = Link::open_mount(&w.at, CONNECT_TIMEOUT, link_options, &std::path::absolute(&w.point)?);
-    if let Some(failure) = after_fence::earlier_failure().filter(|_| link.is_err()) {
-        remount.follow(&failure, &|| false)?;
-    }
-    let mut link = link?;
-    if after_fence::earlier_failure().is_some() && !remount.is_dead() {
-        tracing::info!("not mounting again, because the dead mount has been removed in the meantime");
-        return link.close();
-    }
-    if let Some(path) = &w.subdirectory {
-        match crate::files::fs::attributes(&mut link, path) {
-            Ok(attr) if attr.kind == FileKind::Dir => w.settings.subdirectory = Some(attr.ino),
-            other => {
-                link.close()?;
-                let cause = other.map_or_else(|e| e, |_| anyhow!("`{path}` is not a directory"));
-                bail!("cannot mount `{}`: {cause:#}; name an existing directory by its full path", w.options.fsname);
-            }
-        }
-    }
-    if let Some(set) = w.root {
-        let set = MetaOp::Setattr { ino: w.settings.root(), set };
-        link.meta(set)?
-            .map_err(|e| anyhow!("failed to set the attributes of the root directory: {}", ClientError::Meta(e)))?;
-    }
-    let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
-    let stop = || stop.is_set();
-    let (name, cluster) = (w.at.name()?.to_owned(), link.cluster);
-    let (me, mut event_loop) = (link.me, link.into_loop());
-    event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
-    let mut observer = Observer::new(&mut event_loop, &name, logging::DEFAULT_LEVEL, w.metrics.as_ref());
-    let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
-        observer.tick(event_loop);
-        // Cache the new addresses, so that the next mount can find the metadata servers.
-        let Some(mds) = known::changed_addresses(event_loop.node_mut()) else { return };
-        known::remember(&name, cluster, &mds);
-    };
-    let plan = ServeConfig {
-        point: &w.point,
-        options: &w.options,
-        settings: w.settings,
-        over_io_uring: w.over_io_uring,
-        read_ahead_kib: w.read_ahead_kib,
-        read_cache,
-        stop: &stop,
-        on_turn: &mut on_iteration,
-    };
-    let result = serve(event_loop, plan, || ready(me));
-    if let Err(ServeError::Loop(net::LoopError::Node(failure))) = &result {
-        remount.follow(failure, &stop)?;
-    }
-    Ok(result?)
 }

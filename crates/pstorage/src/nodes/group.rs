@@ -2,10 +2,9 @@
 
 mod follow;
 
-use crate::nodes::node::unexpected;
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
-use connect::leader::Leader;
+use connect::leader::{Leader, unexpected};
 use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use wire::coordination::groups::Member;

@@ -2,11 +2,11 @@
 
 mod run;
 
-use crate::nodes::node::{complete, unexpected};
+use crate::nodes::node::complete;
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
-use connect::leader::{self, Leader};
+use connect::leader::{self, Leader, unexpected};
 use data_encoding::HEXLOWER;
 use iscsi_cluster::lockspace;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use manage::nodes::FenceOptions;
 use overview::nodes;
 use serde_json::json;
 use std::time::Duration;
-use wire::coordination::query::{Answer, Overview, Query};
+use wire::coordination::query::{Overview, Query};
 
 /// List, fence and unfence nodes: the hosts that run an agent.
 #[derive(clap::Args)]
@@ -95,11 +95,6 @@ pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
     Outcome { text: format!("Node `{name}` is {state}."), json: json!({ "name": name, "state": state }) }.print(a.json);
     Ok(())
 }
-
-pub fn unexpected(answer: &Answer) -> anyhow::Error {
-    anyhow::anyhow!("unexpected reply from the cluster: {answer:?}")
-}
-
 /// Repeats a request until its work is done.
 pub fn complete(leader: &mut Leader, query: &Query, timeout: Option<Duration>) -> Result<()> {
     leader.complete(query, timeout, &crate::observer::Terminal::default())

@@ -154,7 +154,7 @@ fn control_mounts(a: &Service) -> Result<ExitCode> {
         bail!("mounts support only start, stop, restart and status");
     }
     if matches!(a.action, Action::Stop | Action::Restart) {
-        mounts::stop(crate::files::mount::is_any_server_running, &Terminal::default())?;
+        mounts::stop(mountd::is_any_server_running, &Terminal::default())?;
         println!("No cluster is mounted.");
     }
     match a.action {

@@ -1,7 +1,5 @@
 //! `iscsi`: manages iSCSI targets.
 
-mod gateway;
-mod restart;
 mod serve;
 
 use crate::observer::cluster;

@@ -6,8 +6,6 @@ pub mod progress;
 mod show;
 mod usage;
 
-pub use transfer::path::{DirReader, attributes};
-
 use crate::observer::Terminal;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;

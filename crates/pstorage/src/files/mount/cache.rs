@@ -2,7 +2,6 @@
 
 use anyhow::{Result, anyhow, bail};
 use mount::Cache;
-use mount::read_cache::CacheFile;
 use std::path::PathBuf;
 
 /// Maximum cache size, in MiB.
@@ -48,11 +47,8 @@ impl CacheArgs {
             }
         }
     }
-    /// Opens the cache file, if one is configured. Failure is only a warning, because a dead cache device must not
-    /// block access to the data.
-    pub fn open(&self, mut warn: impl FnMut(&str)) -> Option<CacheFile> {
-        let (path, mib) = self.cache_file.as_ref().zip(self.cache_size)?;
-        let opened = CacheFile::open(path, mib << 20);
-        opened.inspect_err(|e| warn(&format!("mounting without the read cache `{}`: {e}", path.display()))).ok()
+    /// Returns the cache file and its size in bytes, if one is configured.
+    pub fn file(self) -> Option<(PathBuf, u64)> {
+        self.cache_file.zip(self.cache_size.map(|mib| mib << 20))
     }
 }

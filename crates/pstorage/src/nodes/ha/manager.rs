@@ -3,7 +3,6 @@
 use crate::volumes::map;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use connect::leader::{Leader, require_server_key};
 use daemon::logging;
 use ha_exec::{Site, guard, keeper, resignation, worker};
 use std::ffi::OsString;
@@ -64,9 +63,4 @@ pub fn run(at: &ClusterSpec, a: &HaManager) -> Result<ExitCode> {
         None => guard::run(&site, a.watchdog.clone().or_else(default_watchdog), a.agent),
     }?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Whether this host is to run a manager. A configuration is never deleted, so the answer stays true.
-pub fn is_wanted(at: &ClusterSpec, leader: &mut Leader) -> bool {
-    at.name().and_then(require_server_key).is_ok() && leader.has_ha_configuration().unwrap_or(false)
 }

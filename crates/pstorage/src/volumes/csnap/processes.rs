@@ -79,7 +79,7 @@ pub fn server(at: &ClusterSpec, a: &ServerArgs) -> Result<()> {
 
 pub fn agent(at: &ClusterSpec, a: &Agent) -> Result<()> {
     require_server_key(at.name()?)?;
-    csnapd::supervise(at, &a.stores, a.exit_with_parent, crate::nodes::agent::base_command)
+    csnapd::supervise(at, &a.stores, a.exit_with_parent, node_agent::base_command)
 }
 
 pub fn nbd(at: &ClusterSpec, a: &Nbd, as_json: bool) -> Result<()> {

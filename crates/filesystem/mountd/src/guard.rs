@@ -1,7 +1,7 @@
 //! The guard process, which waits for the process that serves a mount. If that process is killed, the guard reports its
 //! death to the cluster at once, so other hosts can take over its leases and locks without waiting for a timeout.
 
-use super::{SERVER, detach, spawn_background};
+use crate::background::{READY, SERVER, detach, spawn};
 use anyhow::{Context, Result};
 use client::ClientOp;
 use connect::cluster::ClusterSpec;
@@ -14,10 +14,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the server process, reports that the mount is ready, and waits for the server to exit. Fails if it cannot be
 /// started.
-pub(super) fn guard(at: &ClusterSpec) -> Result<()> {
-    let (mut server, me) = spawn_background(SERVER, "")?;
+pub(crate) fn guard(at: &ClusterSpec) -> Result<()> {
+    let (mut server, me) = spawn(SERVER, "")?;
     let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
-    detach(super::READY);
+    detach(READY);
     let status = server.wait()?;
     if !status.success() {
         tracing::warn!("the mount process exited with {status}");

@@ -1,10 +1,10 @@
 //! A running gateway: the iSCSI server with its connection to the host agent.
 
-use super::restart::Predecessor;
+use crate::restart::Predecessor;
 use block::Backend;
 use connect::agent::{Event, Op, Session};
 use connect::cluster::ClusterSpec;
-use connect::leader::Leader;
+use connect::leader::{Leader, unexpected};
 use gateway::{ConnectionCounts, Gauge, Server};
 use iscsi::Engine;
 use net::Stop;
@@ -94,7 +94,7 @@ impl Membership {
                 let obstacle = match open.and_then(|open| leader.insert(open).query(&Query::FenceClient { client })) {
                     Ok(Answer::Done) => break,
                     Ok(Answer::Pending(Some(delay))) => delay.to_string(),
-                    Ok(other) => crate::nodes::node::unexpected(&other).to_string(),
+                    Ok(other) => unexpected(&other).to_string(),
                     Err(e) => format!("{e:#}"),
                 };
                 if reported.elapsed() > FENCE_REPORT_INTERVAL {

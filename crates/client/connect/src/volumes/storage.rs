@@ -1,8 +1,8 @@
 //! Drives [`Volumes`] with a link's client, so that a protocol server can use the cluster's volumes.
 
 use crate::link::Link;
-use crate::snapshots::courier::Courier;
 use crate::snapshots::devices::Devices;
+use crate::snapshots::router::Router;
 use block::{Access, Backend, Event, Handle, Request, Tag};
 use csnap_store::StoreId;
 use gateway::{LocalFiles, Storage};
@@ -18,7 +18,7 @@ pub struct ClusterStorage {
     link: Link,
     client: csnap::Client<Devices>,
     /// Started with the first call to a snapshot server.
-    courier: Option<Courier>,
+    router: Option<Router>,
     sessions_lost: u64,
 }
 
@@ -30,7 +30,7 @@ impl ClusterStorage {
         let first_number = host::clock::now().0 / 1000;
         let client =
             csnap::Client::new(Devices::new(link.cluster, link.me), description, first_number, csnap::Rules::ALL);
-        ClusterStorage { link, client, courier: None, sessions_lost: 0 }
+        ClusterStorage { link, client, router: None, sessions_lost: 0 }
     }
 
     /// Serves local files or shared disks instead of the cluster's volumes. With `store`, they are that store's origin.
@@ -98,12 +98,12 @@ impl ClusterStorage {
 
     /// Sends the calls to snapshot servers and handles their answers. Returns how long the next wait may be.
     fn exchange_calls(&mut self) -> io::Result<Duration> {
-        if self.courier.is_none() && self.client.awaited_stores().next().is_some() {
-            let courier = Courier::start(&self.link).map_err(|e| io::Error::other(format!("{e:#}")))?;
-            self.watch(courier.as_fd())?;
-            self.courier = Some(courier);
+        if self.router.is_none() && self.client.awaited_stores().next().is_some() {
+            let router = Router::start(&self.link).map_err(|e| io::Error::other(format!("{e:#}")))?;
+            self.watch(router.as_fd())?;
+            self.router = Some(router);
         }
-        self.courier.as_mut().map_or(Ok(Duration::MAX), |courier| courier.exchange(&mut self.client))
+        self.router.as_mut().map_or(Ok(Duration::MAX), |router| router.exchange(&mut self.client))
     }
 }
 

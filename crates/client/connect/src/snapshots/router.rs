@@ -1,4 +1,4 @@
-//! Takes a gateway's calls to whichever server each store has. A thread finds the servers, because that blocks.
+//! Routes a gateway's calls to the current server of each store. A thread finds the servers, because that blocks.
 
 use super::channel::{Channel, Delivery};
 use super::devices::Devices;
@@ -39,15 +39,15 @@ struct Route {
     logged: String,
 }
 
-pub(crate) struct Courier {
+pub(crate) struct Router {
     channel: Channel,
     routes: BTreeMap<StoreId, Route>,
     lookups: Sender<StoreId>,
     locations: Receiver<(StoreId, Location)>,
 }
 
-impl Courier {
-    pub fn start(link: &Link) -> Result<Courier> {
+impl Router {
+    pub fn start(link: &Link) -> Result<Router> {
         // The link's id is the one that a server has the cluster fence.
         let channel_to_servers = Channel::open(link.at.name()?, link.cluster, link.me, Vec::new())?;
         let ((lookups, queue), (results, locations)) = (channel(), channel());
@@ -60,7 +60,7 @@ impl Courier {
                 waker.wake();
             }
         })?;
-        Ok(Courier { channel: channel_to_servers, routes: BTreeMap::new(), lookups, locations })
+        Ok(Router { channel: channel_to_servers, routes: BTreeMap::new(), lookups, locations })
     }
 
     /// Returns the longest time until the next call.
@@ -134,7 +134,7 @@ impl Courier {
     }
 }
 
-impl AsFd for Courier {
+impl AsFd for Router {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.channel.as_fd()
     }

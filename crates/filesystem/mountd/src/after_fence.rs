@@ -22,7 +22,7 @@ const RESTRICTIONS: [(&str, MountFlags); 4] = [
 ];
 
 /// What is needed to repeat the command.
-pub(super) struct Remount {
+pub(crate) struct Remount {
     at: ClusterSpec,
     point: PathBuf,
     directory: PathBuf,
@@ -30,7 +30,7 @@ pub(super) struct Remount {
 }
 
 /// Returns why the mount that this process replaces has ended.
-pub(super) fn earlier_failure() -> Option<String> {
+pub(crate) fn earlier_failure() -> Option<String> {
     std::env::var(VARIABLE).ok()
 }
 

@@ -3,12 +3,11 @@
 //! One thread follows the configuration and another supervises the processes, because both can block and the agent's
 //! heartbeats must not wait. The agent has a storage session only while it reads a configuration that has changed.
 
-use crate::nodes::{ha, node};
 use agentd::{Services, Supervisor};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use connect::cluster::ClusterSpec;
-use connect::leader::Leader;
+use connect::leader::{Leader, require_server_key, unexpected};
 use connect::link::Link;
 use daemon::notify;
 use std::ffi::OsString;
@@ -109,7 +108,7 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
             let Ok(answer) = leader.query(&Query::DirectoryVersion { name: source.directory.into() }) else {
                 return Ok(has_changed);
             };
-            let Answer::Version(version) = answer else { return Err(node::unexpected(&answer)) };
+            let Answer::Version(version) = answer else { return Err(unexpected(&answer)) };
             if version == known.0 {
                 return Ok(has_changed);
             }
@@ -121,7 +120,7 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
             *known = (version, services.filter_map(or_previous).collect());
             Ok(true)
         });
-        let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| ha::manager::is_wanted(at, leader));
+        let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| needs_ha_manager(at, leader));
         let manager = ha_manager.take_if(is_wanted);
         if result.as_ref().ok() != Some(&false) || manager.is_some() {
             known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
@@ -133,4 +132,9 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
         has_failed = result.is_err();
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Whether this host is to run a manager. A configuration is never deleted, so the answer stays true.
+fn needs_ha_manager(at: &ClusterSpec, leader: &mut Leader) -> bool {
+    at.name().and_then(require_server_key).is_ok() && leader.has_ha_configuration().unwrap_or(false)
 }

@@ -149,3 +149,8 @@ pub fn explain_delay(delay: &FenceDelay) -> String {
         _ => delay.to_string(),
     }
 }
+
+/// The error for an answer that does not fit its query.
+pub fn unexpected(answer: &Answer) -> anyhow::Error {
+    anyhow::anyhow!("unexpected reply from the cluster: {answer:?}")
+}

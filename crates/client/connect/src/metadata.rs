@@ -1,0 +1,5 @@
+//! Requests to the metadata servers that need no session.
+
+pub mod leader;
+pub mod monitor;
+pub mod quorum;

@@ -1,0 +1,133 @@
+//! The session and the event loop of a mount.
+
+use crate::background::{self, BACKGROUND, GUARD, READY, SERVER, detach};
+use crate::{after_fence, guard};
+use anyhow::{Context, Result, anyhow, bail};
+use client::ClientError;
+use connect::cluster::ClusterSpec;
+use connect::known;
+use connect::link::{Link, MountOptions};
+use daemon::logging;
+use daemon::observe::{Observer, Ports};
+use fuse::options::Options;
+use mount::read_cache::CacheFile;
+use mount::serve::{ServeConfig, ServeError, serve};
+use mount::{Cache, Settings};
+use std::path::PathBuf;
+use std::time::Duration;
+use types::Incarnation;
+use wire::names::{FileKind, MetaOp, SetAttr};
+
+/// Time limit for finding the cluster.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What to mount, where and how.
+pub struct Config {
+    pub at: ClusterSpec,
+    /// The directory to mount, if it is not the root.
+    pub subdirectory: Option<String>,
+    pub point: PathBuf,
+    pub options: Options,
+    pub read_ahead_kib: u32,
+    pub settings: Settings,
+    pub metrics: Option<Ports>,
+    pub wait_for_space: bool,
+    pub over_io_uring: bool,
+    /// Attributes to set on the mounted directory.
+    pub root: Option<SetAttr>,
+    /// The file of the read cache, and its size in bytes.
+    pub read_cache: Option<(PathBuf, u64)>,
+    pub log: Option<PathBuf>,
+    pub exit_with_parent: bool,
+}
+
+/// Serves the mount in this process until it is unmounted.
+pub fn run_in_foreground(config: Config) -> Result<()> {
+    run(config, |_| println!("{READY}"))
+}
+
+/// Returns once background processes serve the mount. They repeat this process's command line, with `more_options` as a
+/// further `-o`, and must arrive at this function again.
+pub fn run_in_background(config: Config, more_options: &str) -> Result<()> {
+    match std::env::var(BACKGROUND).as_deref() {
+        Ok(SERVER) => run(config, |me| detach(&format!("{READY} {}", me.0))),
+        Ok(_) => logging::log_to_file(config.log.as_deref()).and_then(|()| guard::guard(&config.at)),
+        Err(_) => background::spawn(GUARD, more_options).map(drop),
+    }
+}
+
+/// Failure is only a warning, because a dead cache device must not block access to the data.
+fn open_read_cache(config: &Config) -> Option<CacheFile> {
+    let (path, size) = config.read_cache.as_ref()?;
+    let warn = |e: &_| {
+        let warning = format!("mounting without the read cache `{}`: {e}", path.display());
+        tracing::warn!("{warning}");
+        if config.log.is_some() {
+            eprintln!("pstorage: {warning}");
+        }
+    };
+    CacheFile::open(path, *size).inspect_err(warn).ok()
+}
+
+fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
+    daemon::stop_with_parent(config.exit_with_parent)?;
+    logging::log_to_file(config.log.as_deref())?;
+    let read_cache = open_read_cache(&config);
+    let pages = config.settings.cache != Cache::None;
+    let link_options = MountOptions { page_cache: pages, shared_writes: !pages, wait_for_space: config.wait_for_space };
+    let remount = after_fence::Remount::new(&config.at, &config.point, config.options.flags)?;
+    let link = Link::open_mount(&config.at, CONNECT_TIMEOUT, link_options, &std::path::absolute(&config.point)?);
+    if let Some(failure) = after_fence::earlier_failure().filter(|_| link.is_err()) {
+        remount.follow(&failure, &|| false)?;
+    }
+    let mut link = link?;
+    if after_fence::earlier_failure().is_some() && !remount.is_dead() {
+        tracing::info!("not mounting again, because the dead mount has been removed in the meantime");
+        return link.close();
+    }
+    if let Some(path) = &config.subdirectory {
+        match transfer::path::attributes(&mut link, path) {
+            Ok(attr) if attr.kind == FileKind::Dir => config.settings.subdirectory = Some(attr.ino),
+            other => {
+                link.close()?;
+                let cause = other.map_or_else(|e| e, |_| anyhow!("`{path}` is not a directory"));
+                bail!(
+                    "cannot mount `{}`: {cause:#}; name an existing directory by its full path",
+                    config.options.fsname
+                );
+            }
+        }
+    }
+    if let Some(set) = config.root {
+        let set = MetaOp::Setattr { ino: config.settings.root(), set };
+        link.meta(set)?
+            .map_err(|e| anyhow!("failed to set the attributes of the root directory: {}", ClientError::Meta(e)))?;
+    }
+    let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
+    let stop = || stop.is_set();
+    let (name, cluster) = (config.at.name()?.to_owned(), link.cluster);
+    let (me, mut event_loop) = (link.me, link.into_loop());
+    event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
+    let mut observer = Observer::new(&mut event_loop, &name, logging::DEFAULT_LEVEL, config.metrics.as_ref());
+    let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
+        observer.tick(event_loop);
+        // Cache the new addresses, so that the next mount can find the metadata servers.
+        let Some(mds) = known::changed_addresses(event_loop.node_mut()) else { return };
+        known::remember(&name, cluster, &mds);
+    };
+    let plan = ServeConfig {
+        point: &config.point,
+        options: &config.options,
+        settings: config.settings,
+        over_io_uring: config.over_io_uring,
+        read_ahead_kib: config.read_ahead_kib,
+        read_cache,
+        stop: &stop,
+        on_turn: &mut on_iteration,
+    };
+    let result = serve(event_loop, plan, || ready(me));
+    if let Err(ServeError::Loop(net::LoopError::Node(failure))) = &result {
+        remount.follow(failure, &stop)?;
+    }
+    Ok(result?)
+}
