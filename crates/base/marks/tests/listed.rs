@@ -23,8 +23,8 @@ fn count_uses(directory: &Path, out: &mut BTreeMap<String, u32>) {
 fn each_point_is_used_exactly_once() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap();
     let mut places = BTreeMap::new();
-    for layer in ["core", "data", "nodes"] {
-        count_uses(&crates.join(layer), &mut places);
+    for subsystem in ["chunks", "client", "metadata"] {
+        count_uses(&crates.join(subsystem), &mut places);
     }
     let listed: BTreeMap<String, u32> = marks::NAMES.iter().map(|n| (n.to_string(), 1)).collect();
     assert_eq!(listed.len(), marks::NAMES.len(), "a name is listed twice");

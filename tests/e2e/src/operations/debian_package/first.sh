@@ -119,23 +119,24 @@ must 0 "" systemctl stop pstorage-iscsi@store
 kill_agent
 expect_adoptions 2
 must 0 "" sh -c '! pstorage get-event --kind node-fenced | grep "is fenced"'
-# The iSCSI gateway holds locks and outlives the agent, so now the node is fenced, and systemd must not restart any gateway.
+# The iSCSI gateway holds locks and outlives the agent, so now the node is fenced. Each gateway returns in its own process.
 must 0 "" systemctl start pstorage-iscsi@store
+gateway_pids() { for gateway in $gateways; do server "$gateway"; done | xargs; }
+old_gateways=$(gateway_pids)
 kill_agent
 expect_restart clock "$clock"
 must 0 "is fenced" pstorage get-event --kind node-fenced
 for gateway in $gateways; do
 	for _ in $(seq 600); do
-		systemctl --quiet is-failed "$gateway" && break
+		journalctl -u "$gateway" | sed -n '/has rejoined after a fence/,$p' | grep -q Serving && break
 		sleep 0.1
 	done
-	must 0 "77" systemctl show -p ExecMainStatus --value "$gateway"
-	must 3 "failed" systemctl is-active "$gateway"
+	must 0 "has rejoined after a fence" journalctl -u "$gateway"
 done
 # The node has run its resources again, so its mount is back.
 must 0 "" ls /mnt/testcl
-must 0 "" systemctl start $gateways
 gateways_serve
+must 0 "" test "$(gateway_pids)" = "$old_gateways"
 
 # The unit must be allowed to write to its journal directory, both now and after the next boot.
 mkdir "/srv/fast disk"
