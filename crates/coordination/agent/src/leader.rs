@@ -84,6 +84,16 @@ impl LeaderLink {
         }
     }
 
+    /// The next lease replaces these addresses with the leader's own list.
+    pub fn on_discovery(&mut self, servers: Vec<(MdsId, String)>, fx: &mut Effects) {
+        self.reported.clear();
+        self.has_changed = false;
+        for (id, address) in servers {
+            self.servers.extend((!self.servers.contains(&id)).then_some(id));
+            fx.address.push((NodeId::Mds(id), address));
+        }
+    }
+
     pub fn on_reset(&mut self, server: MdsId) {
         self.leader.take_if(|leader| *leader == server);
     }

@@ -106,6 +106,8 @@ pub struct Agent {
     /// The latest epoch that is known to have ended.
     ended: Epoch,
     leader: LeaderLink,
+    /// When a leader last replied.
+    heard: Nanos,
     programs: Programs,
     /// Set once the agent is asked to stop: the time at which it gives up leaving cleanly.
     stop_by: Option<Nanos>,
@@ -126,6 +128,7 @@ impl Agent {
             programs: Programs::default(),
             config,
             started: now,
+            heard: now,
             now,
             phase: Phase::Joining { since: now },
             ended: Epoch(0),
@@ -182,6 +185,16 @@ impl Agent {
     /// Returns the metadata servers with their addresses, once after each change.
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
         self.leader.take_changed_servers()
+    }
+
+    /// How long no leader has replied.
+    pub fn silence(&self) -> Nanos {
+        self.now.since(self.heard)
+    }
+
+    /// Also tries these metadata servers, at these addresses.
+    pub fn add_metadata_servers(&mut self, servers: Vec<(MdsId, String)>, fx: &mut Effects) {
+        self.leader.on_discovery(servers, fx);
     }
 
     /// Registers a program's connection. The caller must call [`Node::settle`] after this and the following methods.
@@ -266,6 +279,9 @@ impl Agent {
     }
 
     fn on_message(&mut self, from: MdsId, message: CoordinationMsg, fx: &mut Effects) {
+        if !matches!(message, CoordinationMsg::NotLeader { .. }) {
+            self.heard = self.now;
+        }
         match message {
             CoordinationMsg::Lease { term, host, epoch, stamp, timing, mds } if epoch > self.ended => {
                 let is_new_leader = self.leader.on_lease(from, term, stamp, mds, fx);

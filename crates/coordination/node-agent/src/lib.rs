@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod process;
+mod rediscovery;
 mod services;
 
 pub use process::{Options, run};

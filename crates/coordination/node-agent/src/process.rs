@@ -1,5 +1,6 @@
 //! The start and the event loop of the agent.
 
+use crate::rediscovery::Rediscovery;
 use crate::services::NodeServices;
 use agent::{Agent, AgentConfig, AgentRules, Clearance};
 use agentd::Server;
@@ -89,6 +90,7 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
     server.event_loop.redial_stalled_connections();
     let mut observer = Observer::new(&mut server.event_loop, cluster, logging::DEFAULT_LEVEL, a.metrics.as_ref());
     let (mut reported, mut watchdog) = (None, notify::Watchdog::from_environment());
+    let mut rediscovery = Rediscovery::new(at, found.cluster);
     loop {
         let agent = server.event_loop.node_mut();
         // A member reads no files, which could delay its heartbeats.
@@ -102,6 +104,7 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
         server.turn(TURN_LIMIT)?;
         watchdog.tick();
         observer.tick(&mut server.event_loop);
+        rediscovery.tick(&mut server.event_loop);
         let now = server.event_loop.now();
         let agent = server.event_loop.node_mut();
         if reported.replace((agent.member_as(), agent.obstacle().is_some())) != reported {
