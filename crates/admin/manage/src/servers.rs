@@ -7,7 +7,8 @@ use crate::{Cluster, ErrorKind, Result};
 use anyhow::bail;
 use connect::ensure_as;
 use connect::link::Link;
-use std::time::Duration;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
 use terminal::units;
 use wire::names::{MetaError, MetaOp};
 use wire::status::{ClusterReport, CsReport, CsState};
@@ -16,6 +17,10 @@ pub use power::{ShutDown, StartedUp};
 pub use types::CsId;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A server learns of its removal from the reply to its next registration.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What [`Servers::cancel_drain`] has changed.
 #[derive(Clone, Debug, Default)]
@@ -64,6 +69,30 @@ impl Servers<'_> {
         let follow =
             |link: &mut Link| jobs::follow(link, &[Job::Release, Job::Trim], |r| are_removed(r, ids), on_progress);
         self.0.with_link_within(CONNECT_TIMEOUT, follow)
+    }
+
+    /// Drains servers, and waits until they have been removed and those that were running have exited. One that is still
+    /// listening after 30 s gets a warning.
+    pub fn remove(&self, ids: &[CsId], force: bool, on_progress: impl FnMut(&JobReport)) -> Result<()> {
+        // An empty server leaves the report as soon as it is drained.
+        let before = self.0.with_link_within(CONNECT_TIMEOUT, |link| link.status())?;
+        self.drain(ids, force)?;
+        self.wait_until_removed(ids, on_progress)?;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        for server in before.cs.iter().filter(|server| server.alive && ids.contains(&server.id)) {
+            let Ok(address) = server.addr.parse() else { continue };
+            while TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok() {
+                if Instant::now() >= deadline {
+                    let CsReport { id, host, .. } = server;
+                    self.0.observer().warn(&format!(
+                        "chunk server {id} has not exited; stop it on host {host} before you delete its repository"
+                    ));
+                    break;
+                }
+                std::thread::sleep(PROBE_INTERVAL);
+            }
+        }
+        Ok(())
     }
 
     /// Returns servers to service. Replicas that have moved are not moved back.

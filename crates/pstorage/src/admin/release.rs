@@ -18,7 +18,7 @@ use types::CsId;
 moved, the server is removed and its daemon exits. Its repository can then be deleted, and its id is never reused. Without
 --wait, or if this command is interrupted, the removal continues in the background.")]
 pub struct RmCs {
-    /// Wait until the servers are drained and removed.
+    /// Wait until the servers are drained and removed, and have exited.
     #[arg(long, conflicts_with = "undo")]
     wait: bool,
     /// Cancel a removal that has not completed.
@@ -39,11 +39,11 @@ pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
         describe_cancelled(&cluster.servers().cancel_drain(&ids)?).iter().for_each(|line| println!("{line}"));
         return Ok(());
     }
-    cluster.servers().drain(&ids, a.force)?;
     if a.wait {
-        jobs::show_progress(|show| cluster.servers().wait_until_removed(&ids, show))?;
+        jobs::show_progress(|show| cluster.servers().remove(&ids, a.force, show))?;
         println!("Removed chunk servers: {}. Their repositories can be deleted.", format_ids(&ids));
     } else {
+        cluster.servers().drain(&ids, a.force)?;
         describe_draining(at.name()?, &ids).iter().for_each(|line| println!("{line}"));
     }
     Ok(())

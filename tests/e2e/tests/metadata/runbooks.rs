@@ -282,3 +282,16 @@ fn backups_are_automatic_restricted_and_verified() -> Result<()> {
     ensure!(!c.path("manual").exists() && !c.path("new").exists());
     Ok(())
 }
+
+#[test]
+fn a_removal_that_is_waited_for_ends_with_the_server() -> Result<()> {
+    let mut c = cluster("removal")?;
+    c.create(1, 2, "1:1")?;
+    let status = c.json("status")?;
+    let server = &status["report"]["cs"][1];
+    let output = c.run(&format!("rm-cs --wait {}", server["id"]))?;
+    ensure!(output.status.success() && !output.stderr.contains("warning"), "{}", output.stderr);
+    let refusal = std::net::TcpStream::connect(server["addr"].as_str().unwrap_or_default()).map_err(|e| e.kind());
+    assert_eq!(refusal.err(), Some(std::io::ErrorKind::ConnectionRefused));
+    Ok(())
+}
