@@ -123,9 +123,10 @@ fn help_lists_every_visible_command_exactly_once() {
     assert_eq!(listed, defined);
     let (_, help) = host.call(&["--help"]);
     assert_eq!(host.call(&["help"]), (0, help));
-    // An option from the environment would turn the help into an error about the missing command.
     let bare = host.command(Path::new(PROGRAM), &[]).env_remove("PSTORAGE_FIND_BY").output().unwrap();
     expect(&[], code_and_output(bare), 2, &["Everyday commands:"]);
+    let with_option = host.command(Path::new(PROGRAM), &[]).env("PSTORAGE_FIND_BY", "list").output().unwrap();
+    expect(&[], code_and_output(with_option), 2, &["Everyday commands:"]);
 }
 
 #[test]

@@ -72,9 +72,8 @@ fn parse_date(text: &str) -> Option<i64> {
     let (date, time) = text.split_once([' ', 'T']).map_or((text, 0), |(d, t)| (d, parse_time_of_day(t).unwrap_or(-1)));
     let parts: Vec<i64> = date.split('-').map(|p| p.parse::<u16>().ok().map(i64::from)).collect::<Option<_>>()?;
     let [year, month @ 1..=12, day @ 1..=31] = parts[..] else { return None };
-    // A day that the month lacks carries over into the next month.
-    let first = Date::new(year.try_into().ok()?, month as i8, 1).ok()?;
-    (time >= 0).then_some(first.duration_since(EPOCH.date()).as_secs() + (day - 1) * DAY + time)
+    let date = Date::new(year.try_into().ok()?, month as i8, day as i8).ok()?;
+    (time >= 0).then_some(date.duration_since(EPOCH.date()).as_secs() + time)
 }
 
 #[cfg(test)]
@@ -98,7 +97,19 @@ mod tests {
         assert_eq!(super::parse_time("1798347000"), Ok(1_798_347_000_000_000_000));
         let clock = super::parse_time("08:00").unwrap();
         assert!(super::time(clock).ends_with(" 08:00:00") && clock > super::parse_time("25h").unwrap());
-        for wrong in ["", "h", "-3h", "2026", "2026-13-01", "25:00", "2026-12-01 8", "2400-01-01", "ä"] {
+        for wrong in [
+            "",
+            "h",
+            "-3h",
+            "2026",
+            "2026-13-01",
+            "2026-02-31",
+            "2100-02-29",
+            "25:00",
+            "2026-12-01 8",
+            "2400-01-01",
+            "ä",
+        ] {
             assert!(super::parse_time(wrong).is_err(), "{wrong}");
         }
     }
