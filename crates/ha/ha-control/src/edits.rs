@@ -133,6 +133,10 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
     let target = target.filter(|target| node.as_ref().map_or(*target != current, |node| target == node));
     let wanted = node.as_deref().unwrap_or("another node");
     let target = target.with_context(|| format!("{id} cannot run on {wanted}; see `pstorage ha explain {id}`"))?;
+    if let Some(point) = view.nodes.get(&target).and_then(|node| node.report.attributes.get(ha::documents::DEAD_MOUNT))
+    {
+        bail!("the mount on `{point}` is dead on {target}; mount it again or unmount it there, or choose another node");
+    }
     moved.settle();
     moved.cluster.configuration = simulation.cluster.configuration;
     ensure!(

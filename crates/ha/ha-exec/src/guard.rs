@@ -141,6 +141,8 @@ impl Guard {
             self.is_stopping |= self.signals.take() || lease.is_none() && self.has_lost_agent();
             if self.is_stopping {
                 let _ = pidfd_send_signal(&process, Signal::TERM);
+                // A worker without a lease runs nothing, and may be blocked in a request to a cluster that is down.
+                is_running &= lease.is_some();
             }
             while let Ok(Some((other, _))) = wait(WaitOptions::NOHANG) {
                 is_running &= other != pid;
@@ -149,6 +151,9 @@ impl Guard {
         let _ = pidfd_send_signal(&process, Signal::KILL);
         wait_readable(&process, WORKER_EXIT_WAIT);
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+        if lease.is_none() {
+            read_leases(&mut pipe, &mut lease);
+        }
         Ok(lease)
     }
 }

@@ -8,6 +8,7 @@
 mod agents;
 pub mod attributes;
 mod command;
+mod dead_mounts;
 pub mod guard;
 mod handover;
 pub mod keeper;

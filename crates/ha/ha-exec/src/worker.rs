@@ -2,6 +2,7 @@
 
 use crate::agents::{Agents, mounts};
 use crate::command::wait_readable;
+use crate::dead_mounts::DeadMounts;
 use crate::ledger::Ledger;
 use crate::membership::{Allowance, Membership};
 use crate::{Site, attributes, resignation, teardown};
@@ -13,6 +14,7 @@ use connect::leader::Leader;
 use connect::probe::{ClusterInfo, ProbeIdentity};
 use connect::{find, keys, known};
 use ha::autonomy;
+use ha::documents::DEAD_MOUNT;
 use ha::work::{CallId, CallResult, Resource};
 use ha::{End, HaRules, Manager, ManagerConfig, Situation, Work};
 use ha_policy::model::Task;
@@ -25,7 +27,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -188,6 +190,7 @@ fn serve(
     let attributes = site.dir.join(connect::node::HA_ATTRIBUTES);
     let mut runner = Runner { agents, ledger, attributes, unrecorded: BTreeMap::new(), inbox, alerts: Arc::default() };
     let (mut relayed, mut attributes_due, mut is_leaving) = (None, Nanos::ZERO, false);
+    let mut dead_mounts = DeadMounts::watch(site).context("failed to start a thread")?;
     while getppid() == Some(guard) {
         let news = membership.poll(site, policies.allowance(site, event_loop.node()))?;
         is_leaving |= signals.take() || news.must_leave;
@@ -205,7 +208,10 @@ fn serve(
         let notices: Vec<Notice> = notices.try_iter().collect();
         // What an agent has set must be reported no later than its result.
         if !notices.is_empty() || now >= attributes_due {
-            manager.set_attributes(attributes::read(&runner.attributes));
+            let mut all = attributes::read(&runner.attributes);
+            let shown = |point: &Path| format!("{:.200}", point.display());
+            all.extend(dead_mounts.latest().map(|point| (DEAD_MOUNT.into(), shown(point))));
+            manager.set_attributes(all);
             attributes_due = now + Nanos::from_millis(500);
         }
         let mut fx = Effects::default();

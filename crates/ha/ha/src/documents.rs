@@ -13,6 +13,8 @@ use wire::ha::Revision;
 
 /// The first byte of each document.
 pub const DOCUMENT_VERSION: u8 = 1;
+/// The transient attribute of a node on which a mount of the cluster is dead. Its value is the mount point.
+pub const DEAD_MOUNT: &str = "pstorage-dead-mount";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("it is corrupt or was written by a newer release; upgrade pstorage on this host")]

@@ -3,8 +3,10 @@
 use crate::*;
 use anyhow::ensure;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::{Duration, Instant};
 use testkit::manual_cluster::NAME;
-use testkit::prerequisite::{has, has_device};
+use testkit::prerequisite::{has, has_device, has_root};
 
 const TOOLS: [&str; 9] = [
     "attrd_updater",
@@ -239,13 +241,13 @@ fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<
 
 #[test]
 fn a_service_with_an_address_and_a_volume_survives_its_host() -> Result<()> {
-    let can_unshare = std::process::Command::new("unshare").args(["-nmpf", "true"]).status()?.success();
+    let can_unshare = Command::new("unshare").args(["-nmpf", "true"]).status()?.success();
     if !(has_device("/dev/loop-control") && has_device("/dev/fuse") && has("root and namespaces", can_unshare)) {
         return Ok(());
     }
     // The test takes the program that is beside its own.
     fixture::program();
-    let mut test = std::process::Command::new(env!("CARGO_BIN_EXE_e2e"));
+    let mut test = Command::new(env!("CARGO_BIN_EXE_e2e"));
     let output = test.args(["ha-failover", "--rounds", "1"]).env_remove("CARGO").output()?;
     ensure!(
         output.status.success(),
@@ -254,4 +256,75 @@ fn a_service_with_an_address_and_a_volume_survives_its_host() -> Result<()> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(())
+}
+
+#[test]
+fn agents_and_managers_follow_a_restore_to_a_new_address() -> Result<()> {
+    let mut c = cluster("ha-new-address", 1, 1, 12_000)?;
+    c.ok("ha add web -- sleep 999")?;
+    c.ok("metadata backup backup")?;
+    c.kill("mds1 cs1")?;
+    std::fs::remove_dir_all(c.path("mds1"))?;
+    c.ok(&format!("metadata restore backup -r mds1 -a {}", c.address(4)))?;
+    c.start("mds1")?;
+    c.wait_status("a leader", |status| status["report"]["current"] == true)?;
+    c.start("cs1")?;
+    for node in ["a", "b"] {
+        let agent = c.process(node)?;
+        let has_rejoined = || agent.output().is_ok_and(|log| log.matches("has joined").count() == 2);
+        wait_until("the agent to rejoin", TIMEOUT, has_rejoined)?;
+    }
+    wait_json(&c, "ha status", |status| (0..2).all(|n| status["nodes"][n]["state"] == "online"))?;
+    node_of(&c, 0)?;
+    c.ok("ha restart web").map(drop)
+}
+
+#[test]
+fn a_manager_that_waits_for_the_cluster_stops_at_once() -> Result<()> {
+    let mut c = cluster("ha-waiting", 1, 1, LONG_BUDGET_MS)?;
+    start(&mut c, "manager", "ha-manager --simulated --node a", "has no HA configuration")?;
+    c.kill("mds1")?;
+    // The manager's next request then waits ten seconds for a leader.
+    std::thread::sleep(Duration::from_secs(1));
+    let started = Instant::now();
+    c.stop("manager")?;
+    ensure!(started.elapsed() < Duration::from_secs(5), "it took {:?}", started.elapsed());
+    Ok(())
+}
+
+#[test]
+fn nothing_is_moved_to_a_node_whose_mount_has_died() -> Result<()> {
+    if !(has_root() && has_device("/dev/fuse")) {
+        return Ok(());
+    }
+    let mut c = cluster("ha-dead-mount", 1, 1, LONG_BUDGET_MS)?;
+    // A simulated node ignores mounts. A real one sees those of all clusters of this name, so it gets its own mount table.
+    c.stop("a")?;
+    let script = format!(
+        "mkdir m; \"$0\" -c {NAME} mount -f --exit-with-parent m & echo $! >mount.pid; until mountpoint -q m; do sleep 0.1; done; \
+         exec \"$0\" -c {NAME} agent -a {}",
+        c.address(1)
+    );
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", &format!("umount -alt fuse.pstorage || true; {script}")]).arg(c.program());
+    command.current_dir(c.path("")).env("PSTORAGE_NO_WATCHDOG", "1");
+    command.envs(c.command("").get_envs().filter_map(|(name, value)| Some((name, value?))));
+    c.spawn_command("a", command)?.wait_for("has joined", 0, TIMEOUT)?;
+    c.ok("ha add web -- sleep 999")?;
+    wait_json(&c, "ha status", |status| (0..2).all(|n| status["nodes"][n]["state"] == "online"))?;
+    c.ok("ha move web a")?;
+    c.ok("ha move web b")?;
+
+    let wait_for_attribute = |c: &ManualCluster, is_wanted: bool| {
+        let has_changed = || crm(c, "crm_mon -1 -A").is_ok_and(|text| text.contains("dead-mount") == is_wanted);
+        wait_until("the node's attribute", TIMEOUT, has_changed)
+    };
+    c.sh("kill -9 $(cat mount.pid)")?;
+    wait_for_attribute(&c, true)?;
+    c.refused("ha move web a", "is dead on a")?;
+    c.refused("ha move web", "is dead on a")?;
+    let agent = c.process("a")?.pid();
+    c.sh(&format!("nsenter --mount -t {agent} umount -l {}", c.path("m").display()))?;
+    wait_for_attribute(&c, false)?;
+    c.ok("ha move web a").map(drop)
 }

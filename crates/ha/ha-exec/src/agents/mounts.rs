@@ -41,18 +41,22 @@ fn parse(line: &[u8]) -> Option<Mount> {
     Some(Mount { number, point, source, is_read_only })
 }
 
+/// Returns the mounts of a cluster and of its directories.
+pub fn of_cluster(cluster: &str) -> Vec<Mount> {
+    let source = PathBuf::from(format!("pstorage://{cluster}"));
+    within(Path::new("/")).into_iter().flatten().filter(|mount| mount.source.starts_with(&source)).collect()
+}
+
 /// Returns a mount point of the cluster on which every access fails, as after a fence. Blocks while a mount cannot reach the
 /// cluster, and so does not know yet whether it was fenced.
 pub fn find_dead(cluster: &str) -> Option<PathBuf> {
-    let source = PathBuf::from(format!("pstorage://{cluster}"));
-    let mut own = within(Path::new("/")).ok()?.into_iter().filter(|mount| mount.source.starts_with(&source));
     // No cache knows this name.
     let name = format!(".pstorage-probe-{}", host::clock::now().0);
     let is_dead = |mount: &Mount| {
         let error = fs::symlink_metadata(mount.point.join(&name)).err().map(|e| e.kind());
         matches!(error, Some(io::ErrorKind::NotConnected | io::ErrorKind::ConnectionAborted))
     };
-    own.find(is_dead).map(|mount| mount.point)
+    of_cluster(cluster).into_iter().find(is_dead).map(|mount| mount.point)
 }
 
 /// Returns the mounts on a directory, the uppermost last.
