@@ -46,6 +46,8 @@ const TESTS: &[(&str, Run)] = &[
     ("coordination", Sim("seeds --system coordination --count 1000")),
     ("ha-system", Sim("seeds --system ha --count 1000")),
     ("multipath-seeds", Sim("seeds --system multipath --count 1000")),
+    ("attachment-seeds", Sim("seeds --system attachment --count 1000")),
+    ("attachment-mutants", Sim("mutants --system attachment --limit 1000")),
     ("writeback-seeds", Sim("seeds --system writeback --count 2000")),
     ("writeback-mutants", Sim("mutants --system writeback --limit 2000")),
     ("quorum", Sim("seeds --system quorum --count 2000")),

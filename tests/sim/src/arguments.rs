@@ -4,7 +4,7 @@ use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
 const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
-    &["cluster", "coordination", "ha", "multipath", "writeback", "quorum"]
+    &["cluster", "attachment", "coordination", "ha", "multipath", "writeback", "quorum"]
 } else {
     &["quorum"]
 };

@@ -97,8 +97,10 @@ impl Target {
         match self.system.as_str() {
             "cluster" => {
                 let names = sim::cluster::Switches::names().into_iter();
-                return names.filter(|name| !sim::cluster::writeback::RULES.contains(name)).collect();
+                let others = [sim::cluster::attachment::RULES, sim::cluster::writeback::RULES].concat();
+                return names.filter(|name| !others.contains(name)).collect();
             }
+            "attachment" => return sim::cluster::attachment::RULES.to_vec(),
             "writeback" => return sim::cluster::writeback::RULES.to_vec(),
             "coordination" => {
                 return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
@@ -116,6 +118,7 @@ impl Target {
             let switches = sim::cluster::Switches::without(self.mutant.as_deref()).ok_or("unknown mutant")?;
             use sim::cluster::coordination;
             let run = match self.system.as_str() {
+                "attachment" => sim::cluster::attachment::run,
                 "multipath" => coordination::multipath::run,
                 "ha" => coordination::ha::run,
                 "writeback" => sim::cluster::writeback::run,
@@ -129,7 +132,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "coordination" | "ha" | "multipath" | "writeback")
+    matches!(system, "attachment" | "coordination" | "ha" | "multipath" | "writeback")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.

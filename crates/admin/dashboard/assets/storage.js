@@ -43,6 +43,8 @@ const usage = ({ used, size, used_is_exact: isExact }) => [
 
 const user = ({ client, responding }) => h("div", client || "unknown client", !responding && [" ", badge("bad", "Not responding")]);
 const users = volume => (volume.attached ? volume.open_by.map(user) : note("not attached"));
+const migration = volume => volume.migrating_to && [" ", badge("info", `Migrating to ${volume.migrating_to}`)];
+const owner = volume => (volume.owner ? [volume.owner, migration(volume)] : note(volume.access === "shared" ? "shared" : "none"));
 const volumeLink = name => h("a", { href: path`#/volumes/${name.split("@")[0]}` }, name);
 
 function volumeList(status, { volumes }) {
@@ -53,6 +55,7 @@ function volumeList(status, { volumes }) {
     ["Used", usage, ".medium"],
     ["Replicas", volume => `${volume.replicas}:${volume.min_replicas}`, ".number"],
     ["Snapshots", snapshots, ".number"],
+    ["Owner", owner],
     ["Open by", users],
     ["", volumeButtons, ".actions"],
   ];
@@ -67,6 +70,9 @@ const facts = pairs => h("dl", pairs.filter(([, value]) => value).map(([name, va
 function volumeDetails(status, { volume, snapshots }) {
   const details = facts([
     ["Used", usage(volume)],
+    ["Access", volume.access],
+    ["Owner", volume.owner && [volume.owner, ` since ${volume.owner_since} UTC`, migration(volume)]],
+    ["Writer", volume.writer && `${volume.writer.client} on ${volume.writer.host}`],
     ["Open by", users(volume)],
     ["Replicas", `${volume.replicas}, of which a write needs ${volume.min_replicas}`],
     ["Placement", `tier ${volume.tier}, one replica per ${volume.failure_domain}`],

@@ -26,6 +26,12 @@ impl Values {
     pub fn get(&self, setting: &Setting) -> u64 {
         setting.value_in(&self.set)
     }
+
+    /// Returns the value as a word if the setting has words, and otherwise as a number.
+    pub fn json(&self, setting: &Setting) -> serde_json::Value {
+        let value = self.get(setting);
+        setting.words().get(value as usize).map_or(value.into(), |word| (*word).into())
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,6 +107,11 @@ fn unit_of(setting: &Setting) -> Unit {
 /// Converts a value to the setting's own unit, and checks its range.
 fn parse_value(setting: &Setting, text: &str) -> anyhow::Result<u64> {
     let (name, (least, most)) = (setting.name, setting.range);
+    if let words @ [_, ..] = setting.words() {
+        let position = words.iter().position(|word| word.eq_ignore_ascii_case(text)).map(|at| at as u64);
+        let expected = || format!("invalid value `{text}` for `{name}`: expected {}", words.join(" or "));
+        return position.or(setting.parse(text).ok()).or_error(ErrorKind::InvalidInput, expected);
+    }
     let integer = |text: &str| text.parse().map_err(|_| format!("expected an integer from {least} to {most}"));
     let (value, unit) = match unit_of(setting) {
         Unit::Time(unit) => (duration::whole(text, unit), format!(" {}", duration::name_of(unit))),

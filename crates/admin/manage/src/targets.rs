@@ -3,6 +3,7 @@
 //! Running gateways apply a change within a second.
 
 mod luns;
+mod paths;
 mod portals;
 mod state;
 
@@ -16,6 +17,7 @@ pub use iscsi::config::{Lun, Port, Secret, TargetView};
 pub use iscsi_cluster::sessions::Sessions;
 pub use iscsi_cluster::store::PortState;
 pub use luns::{LunIdentity, LunSetting, NewLun};
+pub(crate) use paths::refuse_if_multipath;
 pub use portals::{AddedPortal, RemovedPortals, Stopped};
 pub use state::{LunInfo, PortInfo, TargetInfo};
 

@@ -1,5 +1,6 @@
 //! Volumes: thin-provisioned, replicated disks.
 
+mod owners;
 mod size;
 
 use crate::layout::{self, Change};
@@ -19,12 +20,15 @@ use wire::volume::VolumeEvent;
 
 pub use connect::inventory::Usage;
 pub use connect::volumes::VolumeFile;
+pub use connect::volumes::attachment::parse_owner;
 pub use csnap_admin::recover::RecoverOptions;
 pub use disk_image::Format;
+pub use owners::Migration;
 pub use size::{NewSize, parse_new_size, parse_size};
 pub use volume::Limits;
 pub use volume_copy::{ExportOptions, ImportOptions, Imported};
 pub use wire::volume::VolumeSummary;
+pub use wire::volume::attachment::{AccessMode, Attachment, Owner};
 
 /// With less free space than this, the cluster counts as full for a new volume that is larger.
 const LOW_SPACE: u64 = 64 << 20;
@@ -33,6 +37,8 @@ const LOW_SPACE: u64 = 64 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Settings {
     pub layout: Change,
+    /// It can change only while the volume is not in use. A new volume gets that of the setting `volume.access`.
+    pub access: Option<AccessMode>,
     /// The most requests per second through each gateway, or 0 for no limit.
     pub iops: Option<u64>,
     /// The most bytes per second through each gateway, or 0 for no limit.
@@ -143,14 +149,13 @@ impl Volumes<'_> {
     /// changes, only once the copy is complete. Each file from an archive stays open until then.
     pub fn import(&self, name: &str, path: &Path, options: &ImportOptions, settings: &Settings) -> Result<Imported> {
         let observer = self.0.observer();
-        Ok(volume_copy::import(
-            &self.0.at,
-            name,
-            path,
-            options,
-            &|link, file| settings.apply(link, file, observer),
-            observer,
-        )?)
+        let configure = |link: &mut Link, file: &VolumeFile| settings.apply(link, file, observer);
+        let imported = volume_copy::import(&self.0.at, name, path, options, &configure, observer)?;
+        // A file that replaces an exclusive volume becomes exclusive.
+        if settings.access == Some(AccessMode::Shared) {
+            self.set(name, &Settings { access: settings.access, ..Settings::default() })?;
+        }
+        Ok(imported)
     }
 
     /// Copies a volume or `VOLUME@NAME` into a disk image. Formats other than raw need `qemu-img`.
@@ -175,7 +180,13 @@ fn measure(inventory: &mut Inventory, summary: VolumeSummary) -> Result<VolumeIn
 
 impl Settings {
     pub(crate) fn apply(&self, link: &mut Link, file: &VolumeFile, observer: &dyn Observer) -> anyhow::Result<()> {
-        let Settings { layout: change, iops, bandwidth } = *self;
+        let Settings { layout: change, access, iops, bandwidth } = *self;
+        if let Some(mode) = access {
+            if mode == AccessMode::Exclusive {
+                crate::targets::refuse_if_multipath(link, &file.name)?;
+            }
+            volumes::attachment::set_mode(link, file, mode)?;
+        }
         for op in change.ops(file.ino) {
             match link.meta(op)? {
                 Ok(_) => {}

@@ -126,6 +126,9 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);
+        m.single_gauge("volumes_exclusive", "Volumes that allow one writer.", totals.exclusive as f64);
+        m.single_gauge("volumes_owned", "Exclusive volumes that have an owner.", totals.owned as f64);
+        m.single_gauge("volumes_migrating", "Exclusive volumes in a live migration.", totals.migrating.len() as f64);
         m.single_gauge("volumes_provisioned_bytes", "Sum of the sizes of all volumes.", totals.provisioned as f64);
         m.single_gauge("gateways", "Gateways that have a session.", totals.gateways.len() as f64);
     }

@@ -4,7 +4,7 @@ use crate::Verdict;
 use connect::monitor::Snapshot;
 use connect::snapshots::rewrite;
 use manage::layout::FailureDomain;
-use manage::volumes::{VolumeDetails, VolumeInfo};
+use manage::volumes::{Attachment, Owner, VolumeDetails, VolumeInfo};
 use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
@@ -37,6 +37,15 @@ pub fn users(volume: &VolumeSummary) -> String {
     }
 }
 
+fn owner(attachment: &Attachment) -> String {
+    match (&attachment.owner, &attachment.target) {
+        _ if !attachment.is_exclusive() => "(shared)".into(),
+        (None, _) => "-".into(),
+        (Some(owner), None) => owner.name.clone(),
+        (Some(owner), Some(target)) => format!("{}->{}", owner.name, target.name),
+    }
+}
+
 /// Builds the table of volumes without their used space, which would take a query to every chunk server.
 pub fn table(volumes: &[VolumeSummary]) -> Table {
     let row = |v: &VolumeSummary| {
@@ -47,10 +56,14 @@ pub fn table(volumes: &[VolumeSummary]) -> Table {
             Cell::number(size, v.size as f64),
             Cell::text(replicas),
             tier,
+            Cell::text(owner(&v.attachment)),
             Cell::text(users(v)),
         ]
     };
-    Table { columns: &["VOLUME", "SIZE", "REPLICAS", "TIER", "OPEN BY"], rows: volumes.iter().map(row).collect() }
+    Table {
+        columns: &["VOLUME", "SIZE", "REPLICAS", "TIER", "OWNER", "OPEN BY"],
+        rows: volumes.iter().map(row).collect(),
+    }
 }
 
 /// Warns of incomplete volumes. An interrupted command leaves the cluster healthy, because none of its parts has failed.
@@ -75,6 +88,11 @@ pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
 pub struct Totals {
     pub count: usize,
     pub attached: usize,
+    pub exclusive: usize,
+    /// The exclusive volumes that have an owner.
+    pub owned: usize,
+    /// The volumes whose migration has begun, and is neither finished nor aborted.
+    pub migrating: Vec<String>,
     /// The sum of their sizes, in bytes.
     pub provisioned: u64,
     /// The host, protocol and address of each gateway that has a session.
@@ -95,6 +113,9 @@ impl Totals {
         Some(Totals {
             count: volumes.len(),
             attached: volumes.iter().filter(|volume| !volume.users.is_empty()).count(),
+            exclusive: volumes.iter().filter(|volume| volume.attachment.is_exclusive()).count(),
+            owned: volumes.iter().filter(|volume| volume.attachment.owner.is_some()).count(),
+            migrating: volumes.iter().filter(|volume| volume.attachment.target.is_some()).map(name_of).collect(),
             provisioned: volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size)),
             gateways: gateways(&snapshot.report).map(|client| client.about.clone()).collect(),
             with_unresponsive_user: volumes.iter().filter(is_stalled).map(name_of).collect(),
@@ -110,15 +131,39 @@ impl Totals {
             count => format!("; the gateways of {count} are not responding, see `pstorage volume list`"),
         };
         let Totals { count, attached, .. } = self;
-        (count + gateways > 0)
-            .then(|| format!("{count} ({attached} attached), {provisioned} provisioned; gateways: {gateways}{stalled}"))
+        let migrating =
+            if self.migrating.is_empty() { String::new() } else { format!(", {} migrating", self.migrating.len()) };
+        (count + gateways > 0).then(|| {
+            format!(
+                "{count} ({attached} attached{migrating}), {provisioned} provisioned; gateways: {gateways}{stalled}"
+            )
+        })
     }
+}
+
+/// Returns the keys that describe a volume's access mode and owner.
+pub fn attachment_json(attachment: &Attachment) -> Value {
+    let Attachment { mode, owner, is_explicit, target, fencing, .. } = attachment;
+    let writer = |owner: &Option<Owner>| {
+        let writer = owner.as_ref()?.writer.as_ref()?;
+        Some(json!({ "client": writer.id.to_string(), "host": writer.host, "connected": writer.session.is_some() }))
+    };
+    json!({
+        "access": mode.name(),
+        "owner": owner.as_ref().map(|owner| &owner.name),
+        "owner_since": owner.as_ref().map(|owner| units::time(owner.since)),
+        "owner_is_explicit": is_explicit,
+        "writer": writer(owner),
+        "migrating_to": target.as_ref().map(|target| &target.name),
+        "target_writer": writer(target),
+        "fencing": !fencing.is_empty(),
+    })
 }
 
 fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> Value {
     let layout = volume.layout;
     let users = volume.users.iter().map(|user| json!({ "client": user.description, "responding": user.is_responding }));
-    json!({
+    let mut json = json!({
         "name": name_of(volume),
         "path": format!("/{DIRECTORY}/{}", name_of(volume)),
         "size": volume.size,
@@ -134,7 +179,11 @@ fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> 
         "iops_limit": limits.iops,
         "bandwidth_limit": limits.bandwidth,
         "created": units::time(volume.created),
-    })
+    });
+    if let (Some(all), Value::Object(more)) = (json.as_object_mut(), attachment_json(&volume.attachment)) {
+        all.extend(more);
+    }
+    json
 }
 
 pub fn list_json(volumes: &[VolumeInfo]) -> Value {

@@ -2,6 +2,8 @@
 
 /// The names of all coverage points.
 pub const NAMES: &[&str] = &[
+    "attachment.chunk-out-of-reach",
+    "attachment.session-blocked",
     "client.answer-behind-own-writes",
     "client.cached-late",
     "client.call-again",
@@ -88,6 +90,7 @@ pub const NAMES: &[&str] = &[
     "lease.unsettled",
     "lease.unsettled-not-held",
     "lease.upgraded",
+    "lease.waiter-displaced",
     "lease.waiter-left",
     "lease.waits-for-pages",
     "lease.waits-for-sessions",

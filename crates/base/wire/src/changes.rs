@@ -60,6 +60,8 @@ impl MetaOp {
             | MetaOp::SetTier { ino, .. }
             | MetaOp::SetQuota { ino, .. }
             | MetaOp::Info { ino }
+            | MetaOp::Attachment { ino }
+            | MetaOp::ChangeAttachment { ino, .. }
             | MetaOp::Lock { ino, .. } => vec![*ino],
             _ => self.changed_inodes(),
         }
@@ -94,6 +96,7 @@ impl MetaOp {
             MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
             MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
             MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
+            MetaOp::Attachment { .. } | MetaOp::ChangeAttachment { .. } => vec![],
             MetaOp::Lockers { .. } | MetaOp::EndSession { .. } => vec![],
             MetaOp::Lookup { .. }
             | MetaOp::Getattr { .. }

@@ -197,9 +197,11 @@ impl MetaError {
     pub fn without_details(self) -> MetaError {
         match self {
             MetaError::QuotaExceeded => MetaError::NoSpace,
-            MetaError::NotPermitted | MetaError::ClientOnlyKey | MetaError::CrossQuota | MetaError::LevelTooLow => {
-                MetaError::Unsupported
-            }
+            MetaError::NotPermitted
+            | MetaError::ClientOnlyKey
+            | MetaError::Exclusive
+            | MetaError::CrossQuota
+            | MetaError::LevelTooLow => MetaError::Unsupported,
             known => known,
         }
     }

@@ -191,6 +191,10 @@ kinds! {
     Restore = "restore", Mds, Warn;
     /// A volume was created, resized, renamed, overwritten or deleted.
     Volume = "volume", Clnt, Info;
+    /// An exclusive volume got or lost its owner, a migration began or ended, or the access mode of a volume was changed.
+    VolumeOwner = "volume-owner", Clnt, Info;
+    /// An exclusive volume was taken from its writer by force, or a second writer was refused.
+    VolumeFenced = "volume-fenced", Clnt, Warn;
     /// A snapshot was taken, cloned or deleted, or a volume was rolled back or flattened.
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
     /// A full snapshot store dropped a snapshot, a store is corrupt, a scheduled snapshot failed, or writes to a volume with snapshots fail.

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 8;
+pub const FEATURE_LEVEL: u8 = 9;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -102,6 +102,8 @@ impl Features {
     pub const RISKS: Features = Features(1 << 25);
     /// The messages of [`crate::node_relay`], those with which an agent succeeds another, and those about idle HA managers.
     pub const NODE_RECOVERY: Features = Features(1 << 21);
+    /// The operations, replies and listings of [`crate::volume::attachment`], and [`crate::names::MetaError::Exclusive`].
+    pub const ATTACHMENTS: Features = Features(1 << 26);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -126,6 +128,7 @@ impl Features {
         .union(Features::CLIENT_ONLY_ERROR)
         .union(Features::RISKS)
         .union(Features::NODE_RECOVERY)
+        .union(Features::ATTACHMENTS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

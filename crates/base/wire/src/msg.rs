@@ -264,6 +264,13 @@ impl Msg {
             Msg::Volume(m) => m.required_features(),
             Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,
             Msg::Coordination(m) => m.required_features(),
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_attachments() => {
+                Features::ATTACHMENTS
+            }
+            Msg::FromMds(FromMds::MetaOk {
+                outcome: Ok(crate::names::MetaOutcome::Attachment(_)) | Err(MetaError::Exclusive),
+                ..
+            }) => Features::ATTACHMENTS,
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_details() => {
                 Features::INODE_DETAILS
             }

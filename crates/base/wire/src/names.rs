@@ -6,6 +6,7 @@ use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
 use crate::meta::FileEnd;
 use crate::modes::STICKY;
 use crate::trust::Secret;
+use crate::volume::attachment::{AttachmentReply, Change};
 use serde::{Deserialize, Serialize};
 use types::{InodeId, Layout, LayoutChange, LeaseEpoch, NAME_MAX, Nanos, SessionId};
 
@@ -446,6 +447,10 @@ pub enum MetaOp {
     ReportSizes { ino: InodeId, ends: Vec<FileEnd> },
     /// Like `Statfs`, for the layout and quotas of an inode. Returns `Space`, or `Statfs` if the leader is too old.
     Space { ino: InodeId },
+    /// Reads who may write a volume. Returns `Attachment`.
+    Attachment { ino: InodeId },
+    /// Changes that. `volume` is the name for the event log. Returns `Attachment`.
+    ChangeAttachment { ino: InodeId, volume: String, change: Box<Change> },
 }
 
 impl MetaOp {
@@ -460,6 +465,7 @@ impl MetaOp {
                 | MetaOp::Listxattr { .. }
                 | MetaOp::Statfs
                 | MetaOp::Space { .. }
+                | MetaOp::Attachment { .. }
                 | MetaOp::Readdir { .. }
                 | MetaOp::ReadBody { .. }
                 | MetaOp::Open { .. }
@@ -470,6 +476,10 @@ impl MetaOp {
                 | MetaOp::Waiting { .. }
                 | MetaOp::Settings
         )
+    }
+    /// Whether only a leader with [`crate::hello::Features::ATTACHMENTS`] knows the operation.
+    pub fn needs_attachments(&self) -> bool {
+        matches!(self, MetaOp::Attachment { .. } | MetaOp::ChangeAttachment { .. })
     }
     /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
     pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {
@@ -609,6 +619,8 @@ pub enum MetaOutcome {
     Space(Space),
     /// The quotas of an inode and of the directories above it, nearest first.
     Quotas(Vec<Quota>),
+    /// Who may write a volume, after any change.
+    Attachment(Box<AttachmentReply>),
 }
 
 impl MetaOutcome {
@@ -733,4 +745,7 @@ pub enum MetaError {
          cluster's defaults; run the command on another host, or get a server key with `auth-node`"
     )]
     ClientOnlyKey,
+    /// The operation would bypass the owner of an exclusive volume. It is never the result of a logged operation.
+    #[error("the volume is exclusive, so only its owner's gateway can change it; see `pstorage volume info`")]
+    Exclusive,
 }

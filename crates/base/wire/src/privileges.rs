@@ -94,6 +94,8 @@ impl MetaOp {
             | Self::EndSession { .. }
             | Self::SetQuota { .. } => true,
             Self::Lookup { .. }
+            | Self::Attachment { .. }
+            | Self::ChangeAttachment { .. }
             | Self::Getattr { .. }
             | Self::Parent { .. }
             | Self::Readdir { .. }
@@ -187,7 +189,9 @@ impl VolumeMsg {
             | Self::Chunks { .. }
             | Self::NotLeader
             | Self::Usage(..)
+            | Self::Attachments(..)
             | Self::Incomplete { .. } => true,
+            Self::ListAttachments { .. } => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }
@@ -205,6 +209,7 @@ impl VolumeEvent {
             | Self::TargetChanged { .. }
             | Self::TargetDeleted { .. }
             | Self::Snapshot { .. } => true,
+            Self::WriterRefused { .. } => false,
             Self::GatewayStarted | Self::GatewayStopped | Self::GatewayFailed { .. } | Self::Lun { .. } => false,
         }
     }

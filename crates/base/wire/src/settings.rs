@@ -1,6 +1,8 @@
 //! Cluster settings: named integers that operators can change at run time. The metadata servers store the values that
 //! were set and distribute them to the nodes that use them.
 
+use crate::volume::attachment::AccessMode;
+
 /// The definition of a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Setting {
@@ -189,6 +191,14 @@ pub const GROUP_LAST_PORT: Setting = Setting {
     description: "Highest TCP port that is given to a new service group.",
 };
 
+/// The access mode of new volumes, as an index into [`AccessMode::NAMES`].
+pub const VOLUME_ACCESS: Setting = Setting {
+    name: "volume.access",
+    default: 0,
+    range: (0, 1),
+    description: "Access mode of new volumes, unless the command names one: shared allows several writers, and exclusive one.",
+};
+
 /// Not a setting, but sent to clients along with theirs while [`INLINE_BUDGET`] is used up.
 pub const INLINE_IS_FULL: &str = "client.inline.full";
 
@@ -198,7 +208,7 @@ pub const STORE_UPGRADE: &str = "cs.store.upgrade";
 pub const STORE_UPGRADE_LEVEL: u16 = 4;
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 26] = [
+pub const ALL: [Setting; 27] = [
     CLIENT_LOG,
     CS_LOG,
     PAUSED[5],
@@ -225,12 +235,21 @@ pub const ALL: [Setting; 26] = [
     MAX_OFFLINE_HOSTS,
     OFFLINE_TIMEOUT,
     RESTART_TIMEOUT,
+    VOLUME_ACCESS,
 ];
 
 impl Setting {
     /// Returns the setting with the given name, if any.
     pub fn from_name(name: &str) -> Option<&'static Setting> {
         ALL.iter().find(|s| s.name == name)
+    }
+    /// The words that stand for its values, from 0 on. Empty for a number.
+    pub fn words(&self) -> &'static [&'static str] {
+        if *self == VOLUME_ACCESS { &AccessMode::NAMES } else { &[] }
+    }
+    /// Formats a value as operators write it.
+    pub fn show(&self, value: u64) -> String {
+        self.words().get(value as usize).map_or_else(|| value.to_string(), |word| (*word).into())
     }
     /// Parses and validates a value. The error states the allowed range.
     pub fn parse(&self, text: &str) -> Result<u64, String> {

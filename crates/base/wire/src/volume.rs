@@ -2,6 +2,7 @@
 //!
 //! The messages need no session, and belong to [`Features::VOLUMES`].
 
+pub mod attachment;
 mod marks;
 mod restore;
 
@@ -10,6 +11,7 @@ pub use restore::{RestoreFault, StoreFindings};
 
 use crate::coordination::Epoch;
 use crate::hello::Features;
+use attachment::Attachment;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, CsId, Incarnation, InodeId, Layout};
 
@@ -66,6 +68,10 @@ pub enum VolumeMsg {
     ListIncomplete { after: Vec<u8> },
     /// The reply. A page may be empty although the listing continues.
     Incomplete { volumes: Vec<IncompleteVolume>, next: Option<Vec<u8>> },
+    /// Client → leader: lists the attachments of the files above this one.
+    ListAttachments { after: InodeId },
+    /// The reply. An empty one ends the listing.
+    Attachments(Vec<(InodeId, Attachment)>),
 }
 
 impl VolumeMsg {
@@ -74,6 +80,9 @@ impl VolumeMsg {
             VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Lun { .. }) => Features::SERVICES,
             VolumeMsg::Store(_) | VolumeMsg::Report(VolumeEvent::Snapshot { .. }) => Features::VOLUME_SNAPSHOTS,
             VolumeMsg::ListIncomplete { .. } | VolumeMsg::Incomplete { .. } => Features::INCOMPLETE_VOLUMES,
+            VolumeMsg::ListAttachments { .. }
+            | VolumeMsg::Attachments(_)
+            | VolumeMsg::Report(VolumeEvent::WriterRefused { .. }) => Features::ATTACHMENTS,
             _ => Features::VOLUMES,
         }
     }
@@ -90,6 +99,9 @@ pub struct VolumeSummary {
     /// The value of [`LIMITS_XATTR`], or empty.
     pub limits: Vec<u8>,
     pub users: Vec<VolumeUser>,
+    /// The receiver adds this from [`VolumeMsg::Attachments`].
+    #[serde(skip)]
+    pub attachment: Attachment,
 }
 
 /// A volume that an interrupted command has left unusable.
@@ -125,6 +137,7 @@ pub enum VolumeEvent {
     GatewayFailed { reason: String },
     Lun { target: String, lun: u8, event: LunEvent },
     Snapshot { volume: String, event: SnapshotEvent },
+    WriterRefused { volume: String, reason: String },
 }
 
 /// A change of the state that the gateways of a LUN share. Ports are relative target port ids.

@@ -33,6 +33,29 @@ pub enum Access {
     ReadWrite,
 }
 
+/// The guest or program for which a gateway opens a device. An exclusive volume admits only one that writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum User {
+    /// A process on this host, with the milliseconds from the boot to its start, or 0 if they are unknown.
+    Process {
+        pid: u32,
+        start: u64,
+    },
+    /// A local block device, with a number that no other mapping has had since the boot.
+    Device(u64),
+    Remote(std::net::IpAddr),
+    /// A client on this host whose process is not visible.
+    Unknown,
+}
+
+/// Why a handle is closed although its user has not finished. Such a user may reconnect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Interruption {
+    ConnectionLost,
+    /// The gateway stops.
+    Shutdown,
+}
+
 /// The properties of a device.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Info {
@@ -61,6 +84,9 @@ pub enum Error {
     /// The request breaks a rule of [`Request`], or the handle is closed.
     #[error("invalid request: {0}")]
     Invalid(&'static str),
+    /// The device cannot be opened for writing, because it has another writer. The text names it.
+    #[error("{0}")]
+    Owned(String),
     /// The storage failed. The text names the cause.
     #[error("{0}")]
     Io(String),
@@ -85,6 +111,14 @@ pub trait Backend {
     fn list(&mut self, tag: Tag);
     /// Opens a device. It may be opened any number of times.
     fn open(&mut self, tag: Tag, name: &str, access: Access);
+    /// Like [`Self::open`], on behalf of a client of this process.
+    fn open_for(&mut self, tag: Tag, name: &str, access: Access, _user: User) {
+        self.open(tag, name, access);
+    }
+    /// Whether the handle's user may open the device for writing a second time.
+    fn allows_more_handles(&mut self, _handle: Handle) -> bool {
+        true
+    }
     /// The access that opening a device for writing would give.
     fn access(&self, _name: &str) -> Access {
         Access::ReadWrite
@@ -94,6 +128,10 @@ pub trait Backend {
     /// Closes a handle. Its unfinished requests are still answered, but those that have not started may fail: their sender
     /// may be writing through another gateway by now. After the last handle, the device is flushed.
     fn close(&mut self, handle: Handle);
+    /// Like [`Self::close`], but the user keeps an exclusive volume for as long as it may come back.
+    fn interrupt(&mut self, handle: Handle, _cause: Interruption) {
+        self.close(handle);
+    }
     /// Moves the pending events to the end of `events`.
     fn take_events(&mut self, events: &mut Vec<Event>);
     /// Whether all calls have been answered and all devices have been closed and flushed.

@@ -13,7 +13,7 @@ use crate::transport::{self, Transport};
 use crate::usage::Io;
 use crate::worker::Worker;
 use crate::{Driver, Error, Mapping, SECTOR};
-use block::{Access, Backend, Event, Handle, Info, Request, Tag};
+use block::{Access, Backend, Event, Handle, Info, Interruption, Request, Tag, User};
 use gateway::{ConnectionCounts, Interest, Poller, Ready, Server};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -120,7 +120,7 @@ impl Mapper {
             );
         }
         let access = if self.config.read_only { Access::ReadOnly } else { Access::ReadWrite };
-        backend.open(OPEN, &self.config.volume, access);
+        backend.open_for(OPEN, &self.config.volume, access, User::Device(self.entry.record.created));
         self.phase = Phase::Opening;
     }
 
@@ -297,9 +297,17 @@ impl Mapper {
 
     fn finish(&mut self, backend: &mut dyn Backend) {
         if let Some(requests) = self.requests.take() {
-            backend.close(requests.handle);
+            self.close(backend, requests.handle);
         }
         self.phase = Phase::Finished;
+    }
+
+    /// A device that is left to the next daemon stays the volume's writer.
+    fn close(&self, backend: &mut dyn Backend, handle: Handle) {
+        match self.entry.record.device.is_some_and(|device| device.driver.survives_restart()) {
+            true => backend.interrupt(handle, Interruption::Shutdown),
+            false => backend.close(handle),
+        }
     }
 
     fn serve(&mut self, backend: &mut dyn Backend, now: Instant) {
@@ -368,7 +376,7 @@ impl Server for Mapper {
             (Phase::Opening, Some(Event::Opened { result, .. })) => {
                 result.map_err(|e| self.open_error(e)).and_then(|(handle, info)| self.on_opened(backend, handle, info))
             }
-            (_, Some(Event::Opened { result: Ok((handle, _)), .. })) => return backend.close(handle),
+            (_, Some(Event::Opened { result: Ok((handle, _)), .. })) => return self.close(backend, handle),
             // A corrupt first sector is no reason to withhold the rest.
             (Phase::Opening, Some(Event::Completed { tag: PROBE, .. })) => self.prepare(),
             (Phase::Flushing, Some(Event::Completed { tag: FLUSH, result })) => {

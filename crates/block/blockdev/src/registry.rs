@@ -29,6 +29,9 @@ pub(crate) struct Record {
     /// The number of unmap commands that have failed, and the reason for the last failure.
     pub refusals: u64,
     pub refusal: Option<Refusal>,
+    /// When the mapping was made, in nanoseconds on the boot clock. It identifies the device as the volume's writer.
+    #[serde(default)]
+    pub created: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Finds the process on this host that has made a connection, and turns away those from before a fence.
 
 use crate::{ConnectionLog, Stream};
+use block::User;
 use rustix::net::sockopt;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -58,12 +59,44 @@ impl Cutoff {
 /// The resolution of [`process_start`], which rounds down.
 pub const PROCESS_START_UNIT: Duration = Duration::from_millis(10);
 
+impl Stream {
+    /// Identifies the client.
+    pub fn user(&self) -> User {
+        match (find_client(self), self.peer()) {
+            (Client::Process(pid), _) => User::Process { pid, start: process_start(pid).map_or(0, milliseconds) },
+            (Client::Remote, Some(peer)) => User::Remote(peer.ip()),
+            _ => User::Unknown,
+        }
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    time.as_millis() as u64
+}
+
+/// Returns true if the process of a [`User::Process`] is known to have ended.
+pub fn has_exited(pid: u32, start: u64) -> bool {
+    let Some(fields) = process_fields(pid) else {
+        // The file may only be hidden.
+        let pid = rustix::process::Pid::from_raw(pid.cast_signed());
+        return pid.is_some_and(|pid| rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH));
+    };
+    let is_zombie =
+        fields.first().is_some_and(|state| state == "Z") && fields.get(17).is_some_and(|threads| threads == "1");
+    is_zombie || start != 0 && process_start(pid).is_some_and(|actual| milliseconds(actual) != start)
+}
+
+/// Returns the fields of `/proc/PID/stat` from the state on.
+fn process_fields(pid: u32) -> Option<Vec<String>> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    // The name of the program precedes them, and may contain any byte.
+    let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
+    Some(fields.split_whitespace().map(String::from).collect())
+}
+
 /// Returns when a process was started, on the boot clock. Executing another program does not change that.
 pub fn process_start(pid: u32) -> Option<Duration> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The name of the program precedes the numbers, and may contain any byte.
-    let numbers = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-    let ticks: u64 = numbers.split_whitespace().nth(19)?.parse().ok()?;
+    let ticks: u64 = process_fields(pid)?.get(19)?.parse().ok()?;
     Some(Duration::from_millis(ticks.checked_mul(1000)? / rustix::param::clock_ticks_per_second()))
 }
 

@@ -81,6 +81,11 @@ impl Return {
         Ok(Return { at: at.clone(), name, dir, predecessor, cutoff, addresses, socket: None, has_served })
     }
 
+    /// Whether this process has replaced a gateway that was fenced.
+    pub fn is_returning(&self) -> bool {
+        self.predecessor.is_some()
+    }
+
     /// For listeners that the caller creates itself.
     pub fn cutoff(&self) -> Option<Arc<Cutoff>> {
         self.cutoff.clone()

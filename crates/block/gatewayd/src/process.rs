@@ -6,6 +6,7 @@ use connect::ClusterStorage;
 use connect::cluster::ClusterSpec;
 use connect::known;
 use connect::link::Link;
+use connect::volumes::{self, attachment};
 use daemon::observe::{Observer, Ports};
 use daemon::{logging, notify};
 use gateway::{Gateway, Server};
@@ -15,6 +16,7 @@ use std::time::Duration;
 use terminal::exit::Fenced;
 use wire::coordination::SessionDenial;
 use wire::volume::VolumeEvent;
+use wire::volume::attachment::WriterId;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time between checks for a signal.
@@ -30,6 +32,10 @@ pub struct Options {
     pub exit_with_parent: bool,
     /// Readiness is reported as JSON.
     pub json: bool,
+    /// The name under which it owns exclusive volumes. The default is the node's name.
+    pub owner: Option<String>,
+    /// The iSCSI target that it serves, which counts as the writer of its volumes.
+    pub target: Option<String>,
 }
 
 /// The line with which a gateway reports that it is ready, in both forms.
@@ -65,6 +71,20 @@ impl Options {
         Ok(link)
     }
 
+    /// Fails if the volume is exclusive, and no writer of this gateway could open it.
+    pub fn check_owner(&self, link: &mut Link, volume: &str) -> Result<()> {
+        let Some((ino, _)) = volumes::peek(link, volume)? else { return Ok(()) };
+        let own = self.owner.clone().unwrap_or_else(|| attachment::identity(link).owner);
+        let found = attachment::query(link, ino)?.attachment;
+        connect::ensure_as!(
+            InUse,
+            found.owner.is_none() || found.owner.iter().chain(&found.target).any(|owner| owner.name == own),
+            "volume `{volume}` is {}; stop its writer, or take it with `pstorage volume attach {volume} --to {own} --force`",
+            attachment::describe(&found)
+        );
+        Ok(())
+    }
+
     /// Serves until a signal arrives or the server ends. `tick` runs after every iteration, and returns what to print once the
     /// gateway is ready. Its error ends the gateway at once. The last flush may take up to `limit`.
     pub fn serve<S: Server>(
@@ -86,7 +106,8 @@ impl Options {
         event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
         let mut observer = Observer::new(event_loop, name, logging::DEFAULT_LEVEL, self.metrics.as_ref());
         let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
-        let mut gateway = Gateway::new(server, ClusterStorage::new(link))?;
+        let own = self.target.clone().map(WriterId::Target);
+        let mut gateway = Gateway::new(server, ClusterStorage::new(link).with_owner(self.owner.clone(), own))?;
         while !stop.is_set() && !gateway.server.is_finished() {
             if let Some(ready) = tick(&mut gateway)? {
                 gateway.storage.link().report(VolumeEvent::GatewayStarted);

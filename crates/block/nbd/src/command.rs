@@ -110,7 +110,7 @@ impl Command {
         let errno = match error {
             Error::OutOfRange if matches!(self.kind, cmd::WRITE | cmd::WRITE_ZEROES) => errno::ENOSPC,
             Error::OutOfRange | Error::Invalid(_) => errno::EINVAL,
-            Error::ReadOnly => errno::EPERM,
+            Error::ReadOnly | Error::Owned(_) => errno::EPERM,
             Error::NoSpace => errno::ENOSPC,
             Error::NotFound | Error::Io(_) => errno::EIO,
         };

@@ -10,11 +10,16 @@ pub struct Export {
     pub structured_replies: bool,
     /// Whether the client has selected `base:allocation` for this export.
     pub block_status: bool,
+    /// Whether the client may open further connections.
+    pub multi_conn: bool,
+    /// Why the export is read-only, if that is because it has another writer.
+    pub refusal: Option<String>,
 }
 
 impl Export {
     pub fn flags(&self) -> u16 {
-        transmission_flags(&self.info) | if self.structured_replies { SEND_DF } else { 0 }
+        let flags = transmission_flags(&self.info) | if self.structured_replies { SEND_DF } else { 0 };
+        if self.multi_conn { flags } else { flags & !CAN_MULTI_CONN }
     }
 }
 

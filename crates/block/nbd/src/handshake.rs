@@ -23,6 +23,10 @@ pub struct Handshake {
     structured_replies: bool,
     /// The device for which the client has selected `base:allocation`.
     block_status_for: Option<String>,
+    /// The client, if it is not this process itself.
+    pub user: Option<block::User>,
+    /// Why the export that is being opened was not available for writing.
+    refusal: Option<String>,
 }
 
 enum State {
@@ -77,6 +81,8 @@ impl Handshake {
             encrypted: false,
             structured_replies: false,
             block_status_for: None,
+            user: None,
+            refusal: None,
         }
     }
 
@@ -221,7 +227,10 @@ impl Handshake {
         };
         // A new writer fences a gateway that is cut off from the cluster, which a mere listing must not do.
         let access = if purpose.is_query() { Access::ReadOnly } else { self.config.access() };
-        backend.open(channel.tag(0), device, access);
+        match self.user.filter(|_| access == Access::ReadWrite) {
+            Some(user) => backend.open_for(channel.tag(0), device, access, user),
+            None => backend.open(channel.tag(0), device, access),
+        }
         self.state = State::Opening { name: device.to_owned(), purpose };
         Ok(())
     }
@@ -249,15 +258,24 @@ impl Handshake {
         let State::Opening { name, purpose } = std::mem::replace(&mut self.state, State::Options) else {
             return Ok(None);
         };
+        let refusal = self.refusal.take();
         let (handle, mut info) = match result {
             Ok(opened) => opened,
+            // A client cannot say that it only wants to read. One that wants to write gives up when it sees the flag.
+            Err(Error::Owned(reason)) if !matches!(purpose, Purpose::Attach) => {
+                channel.warn(&format!("gets `{name}` read-only: {reason}"));
+                backend.open(channel.tag(0), &name, Access::ReadOnly);
+                (self.state, self.refusal) = (State::Opening { name, purpose }, Some(reason));
+                return Ok(None);
+            }
             Err(e) => return cannot_open(channel, &name, purpose, &e.to_string()).map(|()| None),
         };
         if purpose.is_query() && !self.config.read_only {
             info.access = backend.access(&name);
         }
         let block_status = self.block_status_for.as_ref() == Some(&name);
-        let export = Export { name, handle, info, structured_replies: self.structured_replies, block_status };
+        let (structured_replies, multi_conn) = (self.structured_replies, backend.allows_more_handles(handle));
+        let export = Export { name, handle, info, structured_replies, block_status, multi_conn, refusal };
         match purpose {
             Purpose::Attach => {}
             Purpose::ExportName => {
@@ -298,6 +316,9 @@ fn describe(output: &mut Output, code: u32, export: &Export, with_name: bool) {
     output.option_reply(code, rep::INFO, &[&info::EXPORT.to_be_bytes(), &size, &flags]);
     if with_name {
         output.option_reply(code, rep::INFO, &[&info::NAME.to_be_bytes(), export.name.as_bytes()]);
+    }
+    if let Some(reason) = &export.refusal {
+        output.option_reply(code, rep::INFO, &[&info::DESCRIPTION.to_be_bytes(), reason.as_bytes()]);
     }
     let sizes = [BLOCK_MIN, BLOCK_PREFERRED, TRANSFER_MAX].map(u32::to_be_bytes);
     output.option_reply(code, rep::INFO, &[&info::BLOCK_SIZE.to_be_bytes(), sizes.as_flattened()]);

@@ -137,7 +137,8 @@ impl NbdServer {
                     continue;
                 }
                 let id = self.register(&stream)?;
-                self.insert(id, stream, Session::new(id, self.config.clone()), false);
+                let user = (!self.config.read_only).then(|| stream.user());
+                self.insert(id, stream, Session::new(id, self.config.clone()).with_user(user), false);
             }
         }
         Ok(())

@@ -32,6 +32,14 @@ impl Session {
         Session { channel, phase, ending: None }
     }
 
+    /// Names the client, for which the session opens its export.
+    pub fn with_user(mut self, user: Option<block::User>) -> Session {
+        if let Phase::Handshake(handshake) = &mut self.phase {
+            handshake.user = user;
+        }
+        self
+    }
+
     /// Starts in the transmission phase on the device `name`, with simple replies.
     pub fn attached(id: ConnectionId, config: Arc<Config>, backend: &mut dyn Backend, name: &str) -> Session {
         let channel = Channel::new(id);
@@ -75,8 +83,8 @@ impl Session {
         let result = match (&mut self.phase, event) {
             (Phase::Transmission(transmission), Event::Completed { tag, result }) => {
                 transmission.on_completed(channel, split_tag(tag).1, result);
-                if transmission.in_flight() == 0 && self.ending.is_some() {
-                    transmission.close(backend);
+                if let Some(ending) = self.ending.as_ref().filter(|_| transmission.in_flight() == 0) {
+                    transmission.close(backend, ending);
                 }
                 return;
             }
@@ -91,7 +99,8 @@ impl Session {
             }
             (Phase::Handshake(handshake), Event::Opened { result, .. }) if self.ending.is_some() => {
                 if let Ok((handle, _)) = result {
-                    backend.close(handle);
+                    // The client may be a guest that is reconnecting.
+                    backend.interrupt(handle, block::Interruption::ConnectionLost);
                 }
                 return handshake.drop_answer();
             }
@@ -144,7 +153,7 @@ impl Session {
             (Phase::Transmission(transmission), _) => {
                 // Closing lets the backend drop requests, so an orderly end postpones it until they have completed.
                 if !matches!(ending, Ending::Disconnected | Ending::Shutdown) || transmission.in_flight() == 0 {
-                    transmission.close(backend);
+                    transmission.close(backend, &ending);
                 }
                 let text = format!("closed `{}`: {ending}", transmission.export.name);
                 match ending {
@@ -165,7 +174,7 @@ impl Session {
         self.channel.output.discard();
         // The client repeats its unanswered requests on the next server. Only `NBD_CMD_DISC` asks this one to finish them.
         if let (Phase::Transmission(transmission), Some(Ending::Shutdown)) = (&mut self.phase, &self.ending) {
-            transmission.close(backend);
+            transmission.close(backend, &Ending::Shutdown);
         }
     }
 

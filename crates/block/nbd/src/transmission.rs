@@ -41,9 +41,13 @@ impl Transmission {
     }
 
     /// Closes the device. Only the first call has an effect.
-    pub fn close(&mut self, backend: &mut dyn Backend) {
+    pub fn close(&mut self, backend: &mut dyn Backend, ending: &Ending) {
         if !std::mem::replace(&mut self.is_closed, true) {
-            backend.close(self.export.handle);
+            match ending {
+                Ending::Disconnected => backend.close(self.export.handle),
+                Ending::Shutdown => backend.interrupt(self.export.handle, block::Interruption::Shutdown),
+                _ => backend.interrupt(self.export.handle, block::Interruption::ConnectionLost),
+            }
         }
     }
 

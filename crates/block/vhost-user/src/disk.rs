@@ -21,7 +21,6 @@ struct Call {
     /// `None` if the result is no longer wanted.
     origin: Option<Origin>,
     bytes: u64,
-    modifies: bool,
     /// Whether its result says if earlier writes are durable.
     flushes: bool,
 }
@@ -71,7 +70,7 @@ impl Disk {
             _ => 0,
         };
         let flushes = request == Request::Flush || request.is_fua();
-        let tag = self.register(Call { origin: Some(origin), bytes, modifies: request.modifies(), flushes });
+        let tag = self.register(Call { origin: Some(origin), bytes, flushes });
         self.retry.submit(backend, tag, self.handle, request);
         tag
     }
@@ -107,18 +106,17 @@ impl Disk {
         }
     }
 
-    /// Abandons all calls. Returns whether the backend is still working on a modification.
-    pub fn abandon_all(&mut self) -> bool {
+    /// Abandons all calls.
+    pub fn abandon_all(&mut self) {
         for tag in self.calls.keys().copied().collect::<Vec<_>>() {
             self.abandon(tag);
         }
-        self.calls.values().any(|call| call.modifies)
     }
 
     /// Flushes without waiting for the result.
     pub fn flush(&mut self, backend: &mut dyn Backend) {
         if self.has_capacity() {
-            let tag = self.register(Call { origin: None, bytes: 0, modifies: false, flushes: true });
+            let tag = self.register(Call { origin: None, bytes: 0, flushes: true });
             backend.submit(tag, self.handle, Request::Flush);
         }
     }

@@ -4,8 +4,8 @@ use crate::disk::Disk;
 use crate::ring::Context;
 use crate::session::Session;
 use crate::{Config, Ending};
-use block::{Access, Backend, Event, Info};
-use gateway::{ConnectionCounts, ConnectionLog, Interest, Listener, Poller, Ready, Server};
+use block::{Access, Backend, Event, Handle, Info, Interruption};
+use gateway::{ConnectionCounts, ConnectionLog, Interest, Listener, Poller, Ready, Server, Stream};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -19,8 +19,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
 enum Device {
     Unopened,
-    /// Holds the calls of the previous handle if the device is being opened again.
-    Opening(Option<Disk>),
+    Opening,
+    /// It is being opened for the front end that has connected.
+    Admitting(Disk, Stream),
     Open(Disk),
     Failed(block::Error),
     Closed,
@@ -39,6 +40,8 @@ pub struct VhostUserServer {
     /// When the listener joins the poller.
     listen_at: Option<Instant>,
     device: Device,
+    /// Keeps the device open between front ends. Each of those has its own handle, and thus its own right to write.
+    idle_handle: Option<Handle>,
     session: Option<Session>,
     counts: ConnectionCounts,
     log: ConnectionLog,
@@ -57,6 +60,7 @@ impl VhostUserServer {
             listener: Some(listener),
             listen_at: None,
             device: Device::Unopened,
+            idle_handle: None,
             session: None,
             counts: ConnectionCounts::default(),
             log: ConnectionLog::default(),
@@ -74,7 +78,7 @@ impl VhostUserServer {
     }
 
     fn run_session(&mut self, backend: &mut dyn Backend, now: Instant) {
-        let Device::Open(disk) = &mut self.device else { return };
+        let (Device::Open(disk), Some(idle_handle)) = (&mut self.device, self.idle_handle) else { return };
         if let Some(session) = &mut self.session
             && let Err(ending) = session.poll(&mut Context { backend, disk, log: &mut self.log, now }, &self.ready)
         {
@@ -84,59 +88,79 @@ impl VhostUserServer {
             }
             self.counts.rejected += u64::from(matches!(ending, Ending::Rejected(_)));
             self.session = None;
-            if disk.abandon_all() {
-                return self.reopen(backend);
-            }
+            disk.abandon_all();
+            // The backend drops the handle's waiting writes. They could otherwise overwrite what the guest writes after a
+            // restart on another host. The protocol has no message with which a front end says that it has finished.
+            backend.interrupt(std::mem::replace(&mut disk.handle, idle_handle), Interruption::ConnectionLost);
             disk.flush(backend);
         }
         disk.poll(backend, now);
         // The front end turns to the next server once it is disconnected. No write of this one may take effect after that.
         if self.listener.is_none() && disk.is_idle() {
-            backend.close(disk.handle);
+            if self.session.is_some() {
+                backend.interrupt(disk.handle, Interruption::Shutdown);
+            }
+            backend.close(idle_handle);
             (self.session, self.device) = (None, Device::Closed);
         }
     }
 
-    /// Closes the handle, so that the backend drops its waiting writes. They could otherwise overwrite what the guest
-    /// writes after a restart on another host.
-    fn reopen(&mut self, backend: &mut dyn Backend) {
-        let Device::Open(disk) = std::mem::replace(&mut self.device, Device::Closed) else { return };
-        backend.close(disk.handle);
-        if let Some(listener) = &self.listener {
-            // The listener is not in the poller while it rests.
-            if self.listen_at.take().is_none() {
-                let _ = self.poller.remove(listener);
-            }
-            self.ready.clear();
-            self.open(backend, Some(disk));
-        }
-    }
-
-    fn open(&mut self, backend: &mut dyn Backend, previous: Option<Disk>) {
-        let access = if self.config.read_only { Access::ReadOnly } else { Access::ReadWrite };
-        backend.open(OPEN_TAG, &self.config.name, access);
-        self.device = Device::Opening(previous);
-    }
-
-    fn accept(&mut self, listener: &Listener) -> io::Result<()> {
+    fn accept(&mut self, backend: &mut dyn Backend, listener: &Listener) -> io::Result<()> {
         let Some(stream) = listener.accept()? else { return Ok(()) };
         self.counts.accepted += 1;
         if self.session.is_some() {
             self.counts.rejected += 1;
             self.log.warn(format_args!("refused a second front end: each virtual machine needs its own server"));
-        } else {
-            self.session = Some(Session::new(stream, &self.poller)?);
-            self.log.info(format_args!("a front end has connected"));
+            return Ok(());
+        }
+        self.poller.remove(listener)?;
+        if let Device::Open(disk) = std::mem::replace(&mut self.device, Device::Closed) {
+            let access = if self.config.read_only { Access::ReadOnly } else { Access::ReadWrite };
+            backend.open_for(OPEN_TAG, &self.config.name, access, stream.user());
+            self.device = Device::Admitting(disk, stream);
         }
         Ok(())
     }
 
-    fn run_listener(&mut self, listener: &Listener, now: Instant) -> io::Result<()> {
+    fn on_opened(&mut self, backend: &mut dyn Backend, result: Result<(Handle, Info), block::Error>) {
+        self.device = match (std::mem::replace(&mut self.device, Device::Closed), result) {
+            (Device::Opening, Ok((handle, info))) => {
+                self.idle_handle = Some(handle);
+                Device::Open(Disk::new(handle, info))
+            }
+            (Device::Opening, Err(e)) => return self.device = Device::Failed(e),
+            (Device::Admitting(mut disk, stream), Ok((handle, info))) => {
+                match Session::new(stream, &self.poller) {
+                    Ok(mut session) => {
+                        self.log.info(format_args!("a front end has connected"));
+                        if self.listener.is_none() {
+                            session.shut_down();
+                        }
+                        (disk.handle, disk.info, self.session) = (handle, info, Some(session));
+                    }
+                    Err(e) => {
+                        self.log.warn(format_args!("cannot accept a front end: {e}"));
+                        backend.interrupt(handle, Interruption::ConnectionLost);
+                    }
+                }
+                Device::Open(disk)
+            }
+            (Device::Admitting(disk, _), Err(e)) => {
+                self.counts.rejected += 1;
+                self.log.warn(format_args!("refused a front end: {e}"));
+                Device::Open(disk)
+            }
+            (other, _) => return self.device = other,
+        };
+        self.listen_at = self.listener.as_ref().map(|_| Instant::now());
+    }
+
+    fn run_listener(&mut self, backend: &mut dyn Backend, listener: &Listener, now: Instant) -> io::Result<()> {
         if self.listen_at.take_if(|at| *at <= now).is_some() {
             self.poller.add(listener, LISTENER_TOKEN, Interest::READ)?;
         }
         if self.ready.iter().any(|ready| ready.token == LISTENER_TOKEN)
-            && let Err(e) = self.accept(listener)
+            && let Err(e) = self.accept(backend, listener)
         {
             self.log.warn(format_args!("cannot accept a front end: {e}"));
             self.poller.remove(listener)?;
@@ -153,16 +177,10 @@ impl AsFd for VhostUserServer {
 }
 
 impl Server for VhostUserServer {
-    fn on_event(&mut self, _: &mut dyn Backend, event: Event) {
+    fn on_event(&mut self, backend: &mut dyn Backend, event: Event) {
         match (&mut self.device, event) {
-            (Device::Opening(previous), Event::Opened { result: Ok((handle, info)), .. }) => {
-                let mut disk = previous.take().unwrap_or_else(|| Disk::new(handle, info));
-                (disk.handle, disk.info) = (handle, info);
-                self.device = Device::Open(disk);
-                self.listen_at = self.listener.as_ref().map(|_| Instant::now());
-            }
-            (Device::Opening(_), Event::Opened { result: Err(e), .. }) => self.device = Device::Failed(e),
-            (Device::Opening(Some(disk)), event) => _ = disk.on_event(event),
+            (_, Event::Opened { result, .. }) => self.on_opened(backend, result),
+            (Device::Admitting(disk, _), event) => _ = disk.on_event(event),
             (Device::Open(disk), event) => match (disk.on_event(event), &mut self.session) {
                 (Some((Some(origin), result)), Some(session)) => session.complete(&mut self.log, origin, result),
                 (Some((_, Err(e))), _) => {
@@ -176,7 +194,10 @@ impl Server for VhostUserServer {
 
     fn poll(&mut self, backend: &mut dyn Backend, now: Instant) -> io::Result<()> {
         match &self.device {
-            Device::Unopened => self.open(backend, None),
+            Device::Unopened => {
+                backend.open(OPEN_TAG, &self.config.name, Access::ReadOnly);
+                self.device = Device::Opening;
+            }
             Device::Failed(e) => {
                 let error = io::Error::other(format!("cannot open `{}`: {e}", self.config.name.escape_debug()));
                 self.device = Device::Closed;
@@ -189,7 +210,7 @@ impl Server for VhostUserServer {
         // The session goes first, so that a front end can take the place of one that has just left.
         self.run_session(backend, now);
         let Some(listener) = self.listener.take() else { return Ok(()) };
-        let result = self.run_listener(&listener, now);
+        let result = self.run_listener(backend, &listener, now);
         self.listener = Some(listener);
         result
     }

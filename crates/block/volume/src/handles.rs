@@ -1,7 +1,7 @@
 //! The open handles of one volume.
 
 use block::{Access, Error, Handle};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 #[derive(Debug)]
 struct OpenHandle {
@@ -16,7 +16,7 @@ struct OpenHandle {
 pub(crate) struct Handles {
     open: BTreeMap<Handle, OpenHandle>,
     /// These stay fenced after they are closed, because they may have unfinished requests.
-    fenced: BTreeSet<Handle>,
+    fenced: BTreeMap<Handle, Error>,
     /// Writes were lost, and no open handle has been told. The next writer to open the volume is.
     pub has_unseen_loss: bool,
 }
@@ -50,24 +50,23 @@ impl Handles {
     /// Makes all further requests fail on the handles that are open for writing now, and on `others`.
     pub fn fence_writers(&mut self, others: impl Iterator<Item = Handle>) {
         let writers = self.open.iter().filter(|(_, open)| open.access == Access::ReadWrite).map(|(handle, _)| *handle);
-        self.fenced.extend(writers.chain(others.filter(|handle| !self.open.contains_key(handle))));
+        let error = Error::Io(
+            "this gateway was cut off from the cluster, and the volume was written elsewhere in the meantime; make sure that its \
+             user runs only once, then attach it again"
+                .into(),
+        );
+        let all = writers.chain(others.filter(|handle| !self.open.contains_key(handle)));
+        self.fenced.extend(all.map(|handle| (handle, error.clone())));
         // These never write again, and must not fence the other gateway in turn.
         self.open.values_mut().for_each(|open| open.announcement = Some(0));
     }
 
-    pub fn has_fenced(&self) -> bool {
-        self.fenced.iter().any(|handle| self.is_open(*handle))
+    pub fn fence(&mut self, handle: Handle, error: Error) {
+        self.fenced.insert(handle, error);
     }
 
     pub fn check(&self, handle: Handle) -> Result<(), Error> {
-        match self.fenced.contains(&handle) {
-            true => Err(Error::Io(
-                "this gateway was cut off from the cluster, and the volume was written elsewhere in the \
-                 meantime; make sure that its user runs only once, then attach it again"
-                    .into(),
-            )),
-            false => Ok(()),
-        }
+        self.fenced.get(&handle).cloned().map_or(Ok(()), Err)
     }
 
     pub fn record_loss(&mut self) {

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod attachment;
+mod claims;
 mod directory;
 mod handles;
 mod identity;
@@ -15,6 +16,7 @@ mod outbox;
 mod requests;
 mod tracking;
 
+pub use claims::Identity;
 pub use identity::{IDENTITY_XATTR, decode_identity, encode_identity};
 pub use limits::Limits;
 pub use name::{InvalidName, check_name};
@@ -22,7 +24,8 @@ pub use outbox::FIRST_TICKET;
 pub use requests::Counters;
 
 use attachment::{Attachment, State};
-use block::{Access, Backend, Error, Event, Handle, Info, Request, Tag};
+use block::{Access, Backend, Error, Event, Handle, Info, Interruption, Request, Tag, User};
+use claims::{Claims, Verdict};
 use client::{ClientAnswer, ClientError, ClientOp};
 use directory::{Goal, Query};
 use handles::Handles;
@@ -56,6 +59,8 @@ pub fn configure(client: &mut client::Client) {
 struct Opening {
     tag: Tag,
     access: Access,
+    /// `None` for this process itself.
+    user: Option<User>,
 }
 
 #[derive(Debug)]
@@ -66,6 +71,7 @@ struct OpenVolume {
     info: Info,
     attachment: Attachment,
     tracking: Tracking,
+    claims: Claims,
     /// Each with the refresh that it waits for.
     openings: Vec<(Opening, u64)>,
     handles: Handles,
@@ -82,6 +88,10 @@ pub struct Volumes {
     /// The byte whose lock marks a volume as open.
     byte: u64,
     opens_incomplete: bool,
+    /// `None` if this client claims no volumes.
+    identity: Option<Identity>,
+    /// A switch for the simulator. See `claims_wait_for_writes` among the protocol rules.
+    pub claims_wait_for_writes: bool,
     now: Nanos,
     open: BTreeMap<InodeId, OpenVolume>,
     handles: BTreeMap<Handle, InodeId>,
@@ -104,6 +114,8 @@ impl Volumes {
             me,
             byte: ATTACHED_BYTE,
             opens_incomplete: false,
+            identity: None,
+            claims_wait_for_writes: true,
             remarked: BTreeSet::new(),
             now: Nanos::ZERO,
             open: BTreeMap::new(),
@@ -133,10 +145,16 @@ impl Volumes {
         self.opens_incomplete = true;
     }
 
+    /// Makes the writers that open volumes from now on claim them. Without an identity, only a session that has locked
+    /// [`wire::volume::attachment::MAINTENANCE_BYTE`] can write an exclusive volume.
+    pub fn set_identity(&mut self, identity: Option<Identity>) {
+        self.identity = identity;
+    }
+
     /// Opens a volume for reading by its [`device_id`].
     pub fn open_device(&mut self, tag: Tag, id: [u8; 16]) {
         let ino = inode_of(self.cluster, id);
-        self.open_file(ino, None, format!("inode {ino}"), Opening { tag, access: Access::ReadOnly });
+        self.open_file(ino, None, format!("inode {ino}"), Opening { tag, access: Access::ReadOnly, user: None });
     }
 
     /// Returns the identity that the users of an open volume see, given its [`device_id`]. Any other id is returned unchanged.
@@ -196,15 +214,14 @@ impl Volumes {
         std::mem::take(&mut self.out.log)
     }
 
+    /// Returns the volumes that a second writer has tried to open, each with the explanation.
+    pub fn take_refusals(&mut self) -> Vec<(String, String)> {
+        std::mem::take(&mut self.out.refusals)
+    }
+
     /// Returns the name and counters of each open volume.
     pub fn counters(&self) -> impl Iterator<Item = (&str, Counters)> {
         self.open.values().map(|volume| (volume.requests.name.as_str(), volume.requests.counters()))
-    }
-
-    /// Returns a volume with a handle that fails all requests, because another client wrote to the volume while
-    /// this one had no session.
-    pub fn fenced(&self) -> Option<&str> {
-        self.open.values().find(|volume| volume.handles.has_fenced()).map(|volume| volume.requests.name.as_str())
     }
 
     pub fn on_client_event(&mut self, event: &client::Event) {
@@ -213,6 +230,7 @@ impl Volumes {
                 for volume in self.open.values_mut() {
                     volume.attachment.on_session_lost(&mut self.out);
                     volume.tracking.reset();
+                    volume.claims.on_session_lost();
                 }
                 self.adopted.values_mut().for_each(|file| *file = None);
                 self.changed.extend(self.open.keys());
@@ -241,6 +259,12 @@ impl Volumes {
                         volume.tracking.on_refused(&mut volume.attachment);
                         Err(ClientError::LeaseLost)
                     }
+                    Err(ClientError::Meta(MetaError::Exclusive))
+                        if self.identity.is_some() && volume.attachment.key().is_some() =>
+                    {
+                        volume.claims.on_lease_refused();
+                        Err(ClientError::LeaseLost)
+                    }
                     result => result,
                 };
                 volume.requests.on_result(id, result, &mut volume.handles, out);
@@ -254,6 +278,11 @@ impl Volumes {
             Some(Purpose::Tracking { ino, round }) => {
                 let Some(volume) = self.open.get_mut(&ino) else { return };
                 volume.tracking.on_result(round, result, &mut volume.attachment);
+                self.changed.insert(ino);
+            }
+            Some(Purpose::Claims { ino }) => {
+                let Some((volume, identity)) = self.open.get_mut(&ino).zip(self.identity.as_ref()) else { return };
+                volume.claims.on_result(self.now, identity, result, out);
                 self.changed.insert(ino);
             }
             Some(Purpose::Directory(query)) => {
@@ -285,6 +314,28 @@ impl Volumes {
         }
     }
 
+    fn open_by_name(&mut self, name: &str, opening: Opening) {
+        let name = name.to_owned();
+        match self.adopted.get(&name) {
+            Some(&Some((ino, size))) => self.open_file(ino, Some(size), name, opening),
+            Some(None) => {
+                let result = Err(Error::Io(ClientError::SessionLost.to_string()));
+                self.out.events.push(Event::Opened { tag: opening.tag, result });
+            }
+            None => Query::start(Goal::Open { name, opening }, &mut self.out),
+        }
+    }
+
+    fn close_handle(&mut self, handle: Handle, interruption: Option<Interruption>) {
+        if let Some(ino) = self.handles.remove(&handle)
+            && let Some(volume) = self.open.get_mut(&ino)
+        {
+            volume.handles.remove(handle);
+            volume.claims.close(self.now, handle, interruption);
+            self.changed.insert(ino);
+        }
+    }
+
     fn open_file(&mut self, ino: InodeId, adopted_size: Option<u64>, name: String, opening: Opening) {
         let volume = self.open.entry(ino).or_insert_with(|| {
             let attachment = match adopted_size {
@@ -296,7 +347,8 @@ impl Volumes {
             let (handles, requests, deadline) =
                 (Handles::default(), Requests::new(ino, adopted_size.is_some()), Nanos::NEVER);
             let (number, tracking) = (self.out.unique(), Tracking::new(ino, self.byte == ATTACHED_BYTE));
-            OpenVolume { number, info, attachment, tracking, openings: Vec::new(), handles, requests, deadline }
+            let claims = Claims::new(ino);
+            OpenVolume { number, info, attachment, tracking, claims, openings: Vec::new(), handles, requests, deadline }
         });
         volume.handles.has_unseen_loss |= self.unseen_losses.remove(&ino);
         volume.requests.name = name;
@@ -315,9 +367,30 @@ impl Volumes {
 
     fn advance(&mut self, ino: InodeId) {
         let (Some(volume), out) = (self.open.get_mut(&ino), &mut self.out) else { return };
-        let OpenVolume { info, attachment, tracking, openings, handles, requests, .. } = volume;
-        if attachment.take_overtaken() {
+        let OpenVolume { info, attachment, tracking, claims, openings, handles, requests, .. } = volume;
+        for verdict in claims.take_verdicts() {
+            match verdict {
+                Verdict::Admitted(tag, handle) => {
+                    handles.insert(handle, Access::ReadWrite);
+                    self.handles.insert(handle, ino);
+                    out.events.push(Event::Opened { tag, result: Ok((handle, *info)) });
+                }
+                Verdict::Refused(tag, error) => {
+                    if let Error::Owned(reason) = &error {
+                        out.refusals.push((requests.name.clone(), reason.clone()));
+                    }
+                    out.events.push(Event::Opened { tag, result: Err(error) });
+                }
+                Verdict::Fenced(handle, error) => {
+                    out.log.push(format!("volume `{}`: {error}", requests.name));
+                    handles.fence(handle, error);
+                }
+            }
+        }
+        // The claim on an exclusive volume shows whether its writer may continue.
+        if attachment.take_overtaken() && !claims.is_exclusive() {
             handles.fence_writers(requests.handles());
+            claims.on_overtaken();
         }
         if let Some(fault) = attachment.marks().restore_fault().filter(|_| *attachment.state() == State::Attached) {
             // The snapshots of a volume do not depend on its reservations, or on an unfinished rewrite.
@@ -339,7 +412,7 @@ impl Volumes {
         } else if tracking.is_outdated(attachment) {
             self.remarked.insert(ino);
         }
-        openings.retain(|&(Opening { tag, access }, refresh)| {
+        openings.retain(|&(Opening { tag, access, user }, refresh)| {
             let result = match attachment.state() {
                 State::Attached
                     if attachment.has_refreshed(refresh)
@@ -350,6 +423,11 @@ impl Volumes {
                     Err(Error::Io(format!("a rollback or `volume receive` has left the volume incomplete; {remedy}")))
                 }
                 State::Attached if attachment.has_refreshed(refresh) => {
+                    let is_writer = access == Access::ReadWrite && attachment.key().is_some();
+                    if let Some(identity) = self.identity.as_ref().filter(|_| is_writer) {
+                        claims.open(self.now, tag, user.map_or(identity.own.clone(), |user| identity.writer_id(user)));
+                        return false;
+                    }
                     let handle = Handle(out.unique());
                     handles.insert(handle, access);
                     self.handles.insert(handle, ino);
@@ -361,8 +439,12 @@ impl Volumes {
             out.events.push(Event::Opened { tag, result });
             false
         });
-        requests.advance(self.now, info, (attachment, tracking), handles, out);
-        if openings.is_empty() && handles.is_empty() && requests.is_empty() {
+        requests.advance(self.now, info, (attachment, tracking, claims), handles, out);
+        if let Some(identity) = &self.identity {
+            let is_writing = requests.is_writing() && self.claims_wait_for_writes;
+            claims.advance(self.now, identity, &requests.name, is_writing, out);
+        }
+        if openings.is_empty() && claims.is_empty() && handles.is_empty() && requests.is_empty() {
             self.timers.remove(&(volume.deadline, ino));
             self.unseen_losses.extend(handles.has_unseen_loss.then_some(ino));
             let (key, name) =
@@ -374,7 +456,7 @@ impl Volumes {
             self.open.remove(&ino);
         } else {
             attachment.tick(self.now, out);
-            let deadline = attachment.deadline().min(requests.deadline());
+            let deadline = attachment.deadline().min(requests.deadline()).min(claims.deadline(self.now));
             if deadline != volume.deadline {
                 self.timers.remove(&(std::mem::replace(&mut volume.deadline, deadline), ino));
                 self.timers.insert((deadline, ino));
@@ -399,15 +481,16 @@ impl Backend for Volumes {
     }
 
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
-        let (name, opening) = (name.to_owned(), Opening { tag, access });
-        match self.adopted.get(&name) {
-            Some(&Some((ino, size))) => self.open_file(ino, Some(size), name, opening),
-            Some(None) => {
-                let result = Err(Error::Io(ClientError::SessionLost.to_string()));
-                self.out.events.push(Event::Opened { tag, result });
-            }
-            None => Query::start(Goal::Open { name, opening }, &mut self.out),
-        }
+        self.open_by_name(name, Opening { tag, access, user: None });
+    }
+
+    fn open_for(&mut self, tag: Tag, name: &str, access: Access, user: User) {
+        self.open_by_name(name, Opening { tag, access, user: Some(user) });
+    }
+
+    fn allows_more_handles(&mut self, handle: Handle) -> bool {
+        let volume = self.handles.get(&handle).and_then(|ino| self.open.get(ino));
+        volume.is_none_or(|volume| volume.claims.allows_more_handles(handle))
     }
 
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
@@ -425,12 +508,11 @@ impl Backend for Volumes {
     }
 
     fn close(&mut self, handle: Handle) {
-        if let Some(ino) = self.handles.remove(&handle)
-            && let Some(volume) = self.open.get_mut(&ino)
-        {
-            volume.handles.remove(handle);
-            self.changed.insert(ino);
-        }
+        self.close_handle(handle, None);
+    }
+
+    fn interrupt(&mut self, handle: Handle, cause: Interruption) {
+        self.close_handle(handle, Some(cause));
     }
 
     fn take_events(&mut self, events: &mut Vec<Event>) {

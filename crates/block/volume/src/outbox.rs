@@ -29,6 +29,9 @@ pub(crate) enum Purpose {
         ino: InodeId,
         round: u64,
     },
+    Claims {
+        ino: InodeId,
+    },
     /// The flush after a volume's last handle has been closed. The lock with this key is released next.
     FinalFlush {
         ino: InodeId,
@@ -43,6 +46,8 @@ pub(crate) struct Outbox {
     pub operations: Vec<(u64, ClientOp)>,
     pub events: Vec<block::Event>,
     pub log: Vec<String>,
+    /// The volumes that a second writer has tried to open, each with the explanation.
+    pub refusals: Vec<(String, String)>,
     purposes: BTreeMap<u64, Purpose>,
     last_id: u64,
 }

@@ -2,6 +2,7 @@
 //! modifications of its bytes, and then runs as one or two client operations.
 
 use crate::attachment::{Attachment, State, is_session_end};
+use crate::claims::Claims;
 use crate::handles::Handles;
 use crate::limits::Throttle;
 use crate::outbox::{Outbox, Purpose};
@@ -68,6 +69,8 @@ pub(crate) struct Requests {
     runnable: VecDeque<u64>,
     /// The number of requests that the client is executing.
     running: usize,
+    /// How many of them modify the volume.
+    writing: usize,
     /// The file is this client's alone, so only its first flush has another client's writes to cover.
     is_exclusive: bool,
     has_taken_lease: bool,
@@ -90,6 +93,7 @@ impl Requests {
             order: RangeOrder::default(),
             runnable: VecDeque::new(),
             running: 0,
+            writing: 0,
             is_exclusive,
             has_taken_lease: false,
             in_doubt: Vec::new(),
@@ -103,6 +107,9 @@ impl Requests {
     }
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
+    }
+    pub fn is_writing(&self) -> bool {
+        self.writing > 0
     }
     pub fn deadline(&self) -> Nanos {
         self.throttled_until
@@ -142,7 +149,7 @@ impl Requests {
         &mut self,
         now: Nanos,
         info: &Info,
-        (attachment, tracking): (&mut Attachment, &Tracking),
+        (attachment, tracking, claims): (&mut Attachment, &Tracking, &Claims),
         handles: &mut Handles,
         out: &mut Outbox,
     ) {
@@ -168,18 +175,17 @@ impl Requests {
                 State::Failed(Error::NotFound) => Some(deleted()),
                 State::Failed(error) => Some(error.clone()),
                 // The caller has gone, and may already have written newer data through another gateway.
-                _ if pending.request.modifies()
-                    && pending.stage != Stage::Flushing
-                    && !handles.is_open(pending.handle) =>
-                {
+                _ if pending.is_write() && !handles.is_open(pending.handle) => {
                     Some(Error::Invalid("the handle is closed"))
                 }
                 _ => handles.check(pending.handle).err(),
             };
             match refusal {
                 Some(error) => self.complete(id, Err(error), out),
+                None if pending.is_write() && !claims.may_write() => held.push_back(id),
                 None => {
                     self.running += 1;
+                    self.writing += usize::from(pending.is_write());
                     out.call(pending.operation(self.ino), Purpose::Request { ino: self.ino, id });
                 }
             }
@@ -233,6 +239,7 @@ impl Requests {
     ) {
         let Some(pending) = self.pending.get_mut(&id) else { return };
         self.running -= 1;
+        self.writing -= usize::from(pending.is_write());
         let reply = match (result, pending.stage, &pending.request) {
             (Err(error), stage, _) if is_transient(error) => {
                 pending.stage = if stage == Stage::First { Stage::Repeated } else { stage };
@@ -299,6 +306,10 @@ impl Requests {
 }
 
 impl Pending {
+    fn is_write(&self) -> bool {
+        self.request.modifies() && self.stage != Stage::Flushing
+    }
+
     fn operation(&self, ino: InodeId) -> ClientOp {
         let zero = |offset, length, discard| ClientOp::Zero { ino, offset, length, discard, keep_size: true };
         match (self.stage, self.request.clone()) {

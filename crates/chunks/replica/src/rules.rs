@@ -253,6 +253,18 @@ marks::switches! {
     flushes_commit_changes,
     /// The next flush fails after local changes were lost.
     lost_changes_reported,
+    /// Only the sessions of an exclusive volume's writers get its write lease.
+    owners_alone_write,
+    /// A request for that lease is checked again before it is granted.
+    waiters_follow_owners,
+    /// A forced attach waits until the former writer's session has returned its lease.
+    displaced_leases_awaited,
+    /// If it does not, that session is fenced.
+    displaced_sessions_blocked,
+    /// A forced attach then waits until each of the volume's chunks has a member that rejects the session.
+    displaced_fences_reach_chunks,
+    /// A gateway sends a claim only while it has no write in flight.
+    claims_wait_for_writes,
     }
 }
 

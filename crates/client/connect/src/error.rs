@@ -79,7 +79,7 @@ impl From<&MetaError> for ErrorKind {
         match error {
             NotFound | NoMds | NoCs => ErrorKind::NotFound,
             Exists => ErrorKind::Exists,
-            NotEmpty => ErrorKind::InUse,
+            NotEmpty | Exclusive => ErrorKind::InUse,
             Changing | Changed => ErrorKind::Busy,
             NoSpace | QuotaExceeded | AttrsFull | TooFewCs | CsFull => ErrorKind::NoSpace,
             BadName | Invalid | NotDir | IsDir | TooLarge | TooLong | Range => ErrorKind::InvalidInput,
@@ -109,6 +109,7 @@ impl From<&block::Error> for ErrorKind {
             block::Error::NotFound => ErrorKind::NotFound,
             block::Error::NoSpace => ErrorKind::NoSpace,
             block::Error::OutOfRange | block::Error::ReadOnly | block::Error::Invalid(_) => ErrorKind::InvalidInput,
+            block::Error::Owned(_) => ErrorKind::InUse,
             block::Error::Io(_) => ErrorKind::Other,
         }
     }

@@ -1,5 +1,6 @@
 //! Creates, changes and deletes volumes. Each step is a file operation; see `docs/internals/formats/volumes.md`.
 
+pub mod attachment;
 pub(crate) mod blocking;
 pub mod inventory;
 pub mod replacement;
@@ -222,6 +223,8 @@ pub fn prepare(link: &mut Link, name: &str, size: u64) -> Result<VolumeFile> {
     }
     let file = create_unnamed(link, parent, name)?;
     link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(size), ..SetAttr::default() } })??;
+    let mode = attachment::default_mode(link)?;
+    attachment::set_mode(link, &file, mode)?;
     Ok(VolumeFile { size, ..file })
 }
 
@@ -249,7 +252,7 @@ pub fn get_for_change(link: &mut Link, name: &str) -> Result<VolumeFile> {
         }
         let file = get(link, name)?;
         if file.ino == ino {
-            return Ok(file);
+            return attachment::allow_maintenance(link, ino).map(|()| file);
         }
     }
 }
@@ -264,6 +267,14 @@ pub fn lock_detached(link: &mut Link, file: &VolumeFile, action: &str) -> Result
 
 /// Like [`lock_detached`], for the users whose locks are in a range.
 pub(crate) fn lock_against_users(link: &mut Link, file: &VolumeFile, range: Range<u64>, action: &str) -> Result<()> {
+    // A gateway gives up its claim before its lock, so the owner is checked last. It makes the better message.
+    let locked = lock_out_users(link, file, range, action);
+    attachment::check_unowned(link, file.ino, &file.name, action)?;
+    // A lock on the whole file has replaced the others.
+    locked.and_then(|()| attachment::allow_maintenance(link, file.ino))
+}
+
+fn lock_out_users(link: &mut Link, file: &VolumeFile, range: Range<u64>, action: &str) -> Result<()> {
     let (deadline, this_host) = (Instant::now() + RELEASE_TIMEOUT, format!("{} ", crate::host_name()));
     let holders = loop {
         let attempt = link.run(lock_operation(file.ino, range.clone(), false))??;

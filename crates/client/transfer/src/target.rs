@@ -39,6 +39,15 @@ pub fn resolve_source(link: &mut Link, source: &str) -> Result<SourceEntry> {
 /// Resolves the destination of a source named `own`. With `exact`, the target is the new name even if it is an existing
 /// directory. With `many`, the target must be a directory.
 pub fn resolve_destination(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Destination> {
+    let to = find_destination(link, target, own, exact, many)?;
+    // The leader would refuse as well, but only after the transfer, and without naming the owner.
+    if let Some(old) = to.old.as_ref().filter(|_| to.display_path.contains(wire::volume::DIRECTORY)) {
+        connect::volumes::attachment::check_unowned(link, old.ino, &String::from_utf8_lossy(&to.name), "overwrite")?;
+    }
+    Ok(to)
+}
+
+fn find_destination(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Destination> {
     let found = path::find(link, target)?;
     let dir = found.as_ref().filter(|f| f.0.kind == FileKind::Dir).map(|f| f.0.ino);
     if let (Some(parent), false) = (dir, exact) {

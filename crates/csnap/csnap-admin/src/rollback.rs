@@ -32,7 +32,7 @@ pub(crate) fn open_snapshot(at: &ClusterSpec, volume: &str, snapshot: &Snapshot,
 /// Opens a volume that may be incomplete, over the link that holds its change lock.
 pub(crate) fn open_for_rewrite(mut storage: ClusterStorage, name: &str) -> Result<Volume> {
     storage.volumes().open_incomplete();
-    Volume::open_in(storage, name, Access::ReadWrite)
+    Volume::open_in(storage.for_maintenance(), name, Access::ReadWrite)
 }
 
 /// Visits the ranges of `found`'s snapshot that were written before `to` was taken, or without it until now. The flag says

@@ -127,7 +127,9 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     let Some((store, id)) = registry::marks(&mut link, file.ino)?.clone else {
         bail_as!(InvalidInput, "volume `{name}` is not a clone")
     };
-    let (device, mut storage) = (connect::replacement::identity(&mut link, file.ino)?, ClusterStorage::new(link));
+    volumes::attachment::allow_maintenance(&mut link, file.ino)?;
+    let device = connect::replacement::identity(&mut link, file.ino)?;
+    let mut storage = ClusterStorage::new(link).for_maintenance();
     storage.copy_on_read();
     let volume = Volume::open_in(storage, name, Access::ReadWrite)?;
     observer.enable_cancellation()?;

@@ -204,6 +204,11 @@ fn format_volume(
     disk.close()?;
     let mut link = storage.into_link();
     volumes::fence_gateways(&mut link, &file)?;
+    // The store's servers write it in turn.
+    if volumes::attachment::query(&mut link, file.ino)?.attachment.is_exclusive() {
+        let change = wire::volume::attachment::Change::SetMode(Default::default());
+        volumes::attachment::change(&mut link, file.ino, &file.name, change)?;
+    }
     let mut link = manage::format_file(link, &file, superblock, &catalog(file.size))?;
     let parent = volumes::create_directory(&mut link, DIRECTORY)?;
     link.meta(MetaOp::Unlink { parent, name: file.name.into(), keep: false })??;

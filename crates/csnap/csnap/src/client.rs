@@ -353,6 +353,16 @@ impl<F: Files> Backend for Client<F> {
         }
     }
 
+    fn open_for(&mut self, tag: Tag, name: &str, access: Access, user: block::User) {
+        match crate::split_name(name) {
+            Some(_) => self.open(tag, name, access),
+            None => {
+                let tag = self.user_tag(tag);
+                self.files.open_for(tag, name, access, user);
+            }
+        }
+    }
+
     fn access(&self, name: &str) -> Access {
         if crate::split_name(name).is_some() { Access::ReadOnly } else { self.files.access(name) }
     }

@@ -18,6 +18,7 @@ pub(crate) fn of_meta(e: MetaError) -> Errno {
         MetaError::Unsupported | MetaError::LevelTooLow => Errno::OPNOTSUPP,
         MetaError::NotPermitted => Errno::PERM,
         MetaError::ClientOnlyKey => Errno::ACCESS,
+        MetaError::Exclusive => Errno::BUSY,
         MetaError::QuotaExceeded => Errno::DQUOT,
         MetaError::CrossQuota => Errno::XDEV,
         MetaError::TooLarge => Errno::FBIG,

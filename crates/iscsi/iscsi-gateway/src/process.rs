@@ -128,7 +128,8 @@ fn run(
     let (ino, name) = (target.ino, target.config.name().to_owned());
     let mut follower = Follower { target, reading: None, next_read: Instant::now(), last_error: String::new() };
     let (mut publisher, mut has_lost_agent) = (Publisher::new(ino, port), false);
-    a.gateway.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
+    let options = gatewayd::Options { target: Some(name.clone()), ..a.gateway.clone() };
+    options.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
         own.iter_mut().for_each(|own| own.tick());
         has_lost_agent = gateway.server.is_agent_stopping();
         for (lun, event) in gateway.server.take_changes() {

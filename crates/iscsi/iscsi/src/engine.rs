@@ -247,6 +247,7 @@ impl Engine {
     pub fn shut_down(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.shared.is_draining, true) {
             self.shutdown_began = Some(now);
+            self.luns.is_interrupted = !self.by_nexus.is_empty();
             for (id, connection) in self.connections.iter_mut().filter(|(_, c)| c.tasks().is_some()) {
                 connection.request_logout(LOGOUT_TIMEOUT);
                 self.changed.insert(*id);

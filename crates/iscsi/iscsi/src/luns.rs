@@ -38,6 +38,8 @@ pub(crate) struct Luns {
     /// The handles of removed LUNs.
     unused: Vec<Handle>,
     has_work: bool,
+    /// The gateway is stopping under initiators, which will reconnect.
+    pub is_interrupted: bool,
 }
 
 impl Luns {
@@ -115,7 +117,13 @@ impl Luns {
 
     pub fn open_and_close(&mut self, backend: &mut dyn Backend) {
         self.has_work = false;
-        self.unused.drain(..).for_each(|handle| backend.close(handle));
+        for handle in self.unused.drain(..) {
+            if self.is_interrupted {
+                backend.interrupt(handle, block::Interruption::Shutdown)
+            } else {
+                backend.close(handle)
+            }
+        }
         for slot in self.slots.values_mut() {
             if matches!(slot.state, State::Closed) {
                 let tag = FIRST_TAG + self.opens;

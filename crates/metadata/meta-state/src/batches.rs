@@ -65,7 +65,10 @@ impl<K: Kv> State<K> {
         let inode = namespace::live(&self.kv, directory).filter(|inode| inode.kind == FileKind::Dir)?;
         let is_plain = !self.namespace.flags.get(directory).is_set()
             && [AclKind::Access, AclKind::Default].into_iter().all(|kind| !self.has_acl(directory, kind))
-            && self.quotas(directory).is_empty();
+            && self.quotas(directory).is_empty()
+            // A holder could remove a volume that has an owner.
+            && (self.attachments.is_empty()
+                || namespace::subdirectory(&self.kv, namespace::ROOT, wire::volume::DIRECTORY.as_bytes()) != Some(directory));
         (is_plain && self.directory_leases.holder_of(directory).is_none()).then_some(inode.size)
     }
 

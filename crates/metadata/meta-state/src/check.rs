@@ -33,6 +33,9 @@ impl<K: Kv> State<K> {
         {
             return Err(format!("session {session} has an origin, but does not exist"));
         }
+        if let Some((ino, _)) = self.attachments.after(InodeId(0)).find(|(ino, _)| self.inode(*ino).is_none()) {
+            return Err(format!("inode {ino} has an attachment, but does not exist"));
+        }
         members::check(&self.kv)?;
         trust::check(&self.kv)?;
         let owners = self.locks().held().map(|(i, _, h)| (i, h.owner));

@@ -421,6 +421,13 @@ pub enum Command {
         /// The holder.
         session: SessionId,
     },
+    /// Records that no write of a session can change a volume that it has lost. Feature level 9.
+    EndFencing {
+        /// The volume.
+        ino: InodeId,
+        /// The session.
+        session: SessionId,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -470,6 +477,9 @@ impl Command {
             Command::Ha { .. } => wire::ha::HA_LEVEL,
             Command::DirectoryBatch { .. } | Command::RevokeDirectories { .. } => {
                 wire::directories::DIRECTORY_LEASE_LEVEL
+            }
+            Command::EndFencing { .. } | Command::Op { op: MetaOp::ChangeAttachment { .. }, .. } => {
+                wire::volume::attachment::ATTACHMENT_LEVEL
             }
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,

@@ -8,6 +8,7 @@
 //! random numbers or perform I/O; commands carry their own timestamps.
 #![forbid(unsafe_code)]
 
+mod attachments;
 mod batches;
 mod check;
 mod chunks;
@@ -32,6 +33,7 @@ mod snapshot;
 mod table;
 mod trust;
 
+pub use attachments::{AttachmentRules, Attachments};
 pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Overlap, Redundancy, ReplicaIndex, Server};
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use directory_leases::{DirectoryLeases, Holder};

@@ -109,6 +109,10 @@ impl<K: Kv> State<K> {
     pub fn coordination(&self) -> &crate::coordination::Coordination {
         &self.coordination
     }
+    /// Returns the access modes and owners of volumes.
+    pub fn attachments(&self) -> &crate::Attachments {
+        &self.attachments
+    }
     /// Returns the table of file locks.
     pub fn locks(&self) -> &LockTable {
         self.locks.table()

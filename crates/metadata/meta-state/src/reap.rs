@@ -27,6 +27,7 @@ impl<K: Kv> State<K> {
     pub(crate) fn discard(&mut self, ino: InodeId, index: u64, gone: &mut Vec<InodeId>) {
         gone.push(ino);
         self.locks.remove_file(&mut self.kv, ino);
+        self.attachments.remove_file(&mut self.kv, ino);
         restores::forget(&mut self.kv, ino);
         if self.chunks.free_some(&mut self.kv, ino, 0, REMOVE_CHUNKS_MAX, index) < REMOVE_CHUNKS_MAX {
             self.namespace.remove(&mut self.kv, ino);

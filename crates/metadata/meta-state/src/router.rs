@@ -1,5 +1,6 @@
 //! The top-level state. It dispatches commands to the modules and propagates effects between them.
 
+use crate::attachments::{self, AttachmentRules, Attachments};
 use crate::chunks::{self, AdminState, Chunks, Loss, MINT_MAX, Registration};
 use crate::command::{Command, EndSource};
 use crate::coordination::{Coordination, CoordinationRules};
@@ -19,7 +20,7 @@ use marks::coverage_point;
 use serde::{Deserialize, Serialize};
 use types::{CsId, InodeId, OpId, SessionId};
 use wire::meta::FileEnd;
-use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// The state's position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -42,6 +43,7 @@ pub struct State<K: Kv = MemoryKv> {
     pub(crate) locks: Locks,
     pub(crate) coordination: Coordination,
     pub(crate) directory_leases: DirectoryLeases,
+    pub(crate) attachments: Attachments,
 }
 
 impl State<MemoryKv> {
@@ -55,6 +57,7 @@ impl State<MemoryKv> {
             locks: Locks::default(),
             coordination: Coordination::default(),
             directory_leases: DirectoryLeases::default(),
+            attachments: Attachments::default(),
         }
     }
 }
@@ -81,7 +84,8 @@ impl<K: Kv> State<K> {
         let locks = Locks::open(&kv)?;
         let coordination = Coordination::open(&kv)?;
         let directory_leases = DirectoryLeases::open(&kv)?;
-        Ok(State { kv, namespace, chunks, sessions, locks, coordination, directory_leases })
+        let attachments = Attachments::open(&kv)?;
+        Ok(State { kv, namespace, chunks, sessions, locks, coordination, directory_leases, attachments })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
@@ -101,6 +105,11 @@ impl<K: Kv> State<K> {
     /// Replaces the switches for nodes, groups and the lock manager. For tests only.
     pub fn set_coordination_rules(&mut self, rules: CoordinationRules) {
         self.coordination.rules = rules;
+    }
+
+    /// Replaces the switches for the writers of volumes. For tests only.
+    pub fn set_attachment_rules(&mut self, rules: AttachmentRules) {
+        self.attachments.rules = rules;
     }
 
     /// Returns the state's position in the log.
@@ -325,6 +334,10 @@ impl<K: Kv> State<K> {
                 self.revoke_directories(*session);
                 Outcome::Done
             }
+            Command::EndFencing { ino, session } => {
+                self.attachments.end_fencing(kv, *ino, *session);
+                Outcome::Done
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
@@ -424,6 +437,16 @@ impl<K: Kv> State<K> {
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::SetQuota { ino, bytes, files } => return self.set_quota(*ino, *bytes, *files, r.time),
+            MetaOp::ChangeAttachment { ino, volume, change } => {
+                let (_, is_file) = namespace::view(&self.kv, *ino).ok_or(MetaError::NotFound)?;
+                if !is_file || !attachments::is_valid(volume, change) {
+                    return Err(MetaError::Invalid);
+                }
+                let origin = attachments::Origin { session: r.id.session, time: r.time, volume };
+                let (reply, event) = self.attachments.apply(&mut self.kv, *ino, change, origin);
+                event.into_iter().for_each(|event| events::record(&mut self.kv, r.time, event));
+                return Ok(MetaOutcome::Attachment(Box::new(reply)));
+            }
             MetaOp::ReportSizes { ino, ends } => {
                 for end in ends {
                     // A file that has been deleted no longer counts.
@@ -464,6 +487,14 @@ impl<K: Kv> State<K> {
         }
         if let Some((ino, first)) = done.truncated {
             self.chunks.truncate(&mut self.kv, ino, first, r.index);
+        }
+        if let (Some(old), MetaOp::Rename { to_parent, to_name, .. }) = (done.unlinked, r.op)
+            && self.attachments.get(old).is_some()
+            && let Ok(MetaOutcome::Attr { attr, .. }) =
+                self.query(&MetaOp::Lookup { parent: *to_parent, name: to_name.clone() })
+            && attr.kind == FileKind::File
+        {
+            self.attachments.inherit(&mut self.kv, old, attr.ino);
         }
         if let Some(ino) = done.unlinked {
             self.add_orphan_refs(ino, r);

@@ -89,6 +89,8 @@ pub const REMOVED_DIRECTORY: u8 = 36;
 pub const DIRECTORY_LEASE: u8 = 37;
 /// Position of a session in its sequence of batches: [session]. Feature level 6.
 pub const DIRECTORY_HOLDER: u8 = 38;
+/// Access mode, owner and fenced writers of a volume: [ino]. Feature level 9.
+pub const ATTACHMENT: u8 = 39;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -120,6 +120,10 @@ pub(crate) fn reply_message(
     grant: Option<Grant>,
     cacheable: Option<AttrCacheGrant>,
 ) -> FromMds {
+    let outcome = match outcome {
+        Err(MetaError::Exclusive) if !cx.client_supports(client, Features::ATTACHMENTS) => Err(MetaError::NotPermitted),
+        other => other,
+    };
     if !is_aware(cx, client) {
         let outcome = outcome.map_err(MetaError::without_details);
         return FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable };

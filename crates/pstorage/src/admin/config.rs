@@ -45,17 +45,17 @@ pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
     let values = cluster(at).config().get()?;
     let version = values.version;
     if let Some(s) = only {
-        println!("{}", values.get(s));
+        println!("{}", s.show(values.get(s)));
         return Ok(());
     }
     if a.json {
-        let all = ALL.iter().map(|s| (s.name.to_owned(), json!(values.get(s))));
+        let all = ALL.iter().map(|s| (s.name.to_owned(), values.json(s)));
         println!("{}", json!({"version": version, "settings": all.collect::<serde_json::Map<_, _>>()}));
         return Ok(());
     }
     println!("Settings of cluster {}, version {version}", at.name()?);
     for s in &ALL {
-        let (now, default) = (values.get(s), s.default);
+        let (now, default) = (s.show(values.get(s)), s.show(s.default));
         let changed = if now == default { String::new() } else { format!(" (default {default})") };
         println!("\n  {} = {now}{changed}\n      {}", s.name, s.description);
     }
@@ -65,7 +65,9 @@ pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
 pub fn set_config(at: &ClusterSpec, a: &SetConfig) -> Result<()> {
     let changes = parse_changes(&a.changes)?;
     let values = cluster(at).config().set(&changes, a.version)?;
-    changes.iter().for_each(|change| println!("{} = {}", change.setting.name, values.get(change.setting)));
+    changes
+        .iter()
+        .for_each(|change| println!("{} = {}", change.setting.name, change.setting.show(values.get(change.setting))));
     println!("Settings are now at version {}.", values.version);
     Ok(())
 }

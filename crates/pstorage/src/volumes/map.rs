@@ -28,7 +28,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 A background process serves the device, and logs to /var/log/pstorage. If it dies, I/O to a ublk or NBD device pauses until this
 command is run again. A loop device fails instead. For a volume that is already mapped, the command prints the existing device.
 
-Do not mount one file system on two hosts at once.")]
+Do not mount one file system on two hosts at once. An exclusive volume cannot be mapped for writing on a second host.")]
 pub struct Map {
     /// The volume.
     name: String,

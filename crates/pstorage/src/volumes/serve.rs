@@ -1,11 +1,15 @@
 //! The options of every gateway.
 
 use daemon::observe::Ports;
+use manage::volumes::parse_owner;
 use std::path::PathBuf;
 
 /// The options of every gateway.
 #[derive(clap::Args)]
 pub struct GatewayArgs {
+    /// Own exclusive volumes under this name. The default is the node's name.
+    #[arg(long, value_name = "OWNER", value_parser = parse_owner)]
+    owner: Option<String>,
     /// Append log messages to FILE.
     #[arg(long, value_name = "FILE")]
     pub log: Option<PathBuf>,
@@ -22,7 +26,14 @@ pub struct GatewayArgs {
 
 impl GatewayArgs {
     pub fn options(&self) -> gatewayd::Options {
-        let GatewayArgs { log, metrics, exit_with_parent, json } = self;
-        gatewayd::Options { log: log.clone(), metrics: *metrics, exit_with_parent: *exit_with_parent, json: *json }
+        let GatewayArgs { owner, log, metrics, exit_with_parent, json } = self;
+        gatewayd::Options {
+            log: log.clone(),
+            metrics: *metrics,
+            exit_with_parent: *exit_with_parent,
+            json: *json,
+            owner: owner.clone(),
+            target: None,
+        }
     }
 }

@@ -1,10 +1,9 @@
 //! `vhost-user`: serves one volume to a virtual machine through shared memory.
 
 use crate::volumes::serve::GatewayArgs;
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
-use gateway::Server;
 use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
 use serde_json::json;
 use std::path::PathBuf;
@@ -41,18 +40,16 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
     let mut link = own.connect(&options, &format!("vhost-user {}", a.name))?;
     manage::get_device(&mut link, &a.name)?;
     let config = Config { name: a.name.clone(), read_only: a.read_only || csnap::split_name(&a.name).is_some() };
+    // A gateway that returns after a fence waits until it owns the volume again.
+    if !config.read_only && !own.is_returning() {
+        options.check_owner(&mut link, &a.name)?;
+    }
     let server = VhostUserServer::new(config, own.listen_unix(&a.socket)?)?;
     let socket = a.socket.display().to_string();
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
     let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
     options.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
         own.tick();
-        // While the fenced guest is connected, a restarted gateway would let it write again.
-        ensure!(
-            gateway.storage.volumes().fenced().is_none() || gateway.server.connections().open > 0,
-            "this gateway was cut off from the cluster, and the volume was written elsewhere in the meantime; start the \
-             gateway again"
-        );
         Ok(ready.take_if(|_| gateway.server.info().is_some()))
     })
 }

@@ -1,5 +1,6 @@
 //! `volume`: creates, changes and deletes volumes.
 
+mod owners;
 mod recover;
 mod settings;
 mod show;
@@ -36,7 +37,7 @@ pub struct Volume {
 enum Command {
     /// Create an empty volume.
     #[command(after_help = "Examples:
-  pstorage -c mycl volume create vm1 --size 10G
+  pstorage -c mycl volume create vm1 --size 10G --access exclusive
   pstorage -c mycl volume create db --size 1.5T --replicas 3:2 --tier 1 --iops 5000
 
 A volume takes space only for the blocks that are written, so it may be larger than the cluster. K, M, G, T and P are powers of
@@ -49,7 +50,7 @@ A volume takes space only for the blocks that are written, so it may be larger t
         #[command(flatten)]
         settings: Settings,
     },
-    /// List the volumes with their sizes, used space and users.
+    /// List the volumes with their sizes, used space, owners and users.
     #[command(
         visible_alias = "ls",
         after_help = "Examples:
@@ -81,14 +82,14 @@ attached.")]
         #[arg(long)]
         shrink: bool,
     },
-    /// Change the limits or the storage attributes of a volume.
+    /// Change the access mode, the limits or the storage attributes of a volume.
     #[command(after_help = "Examples:
   pstorage -c mycl volume set vm1 --iops 2000 --bandwidth 200M
   pstorage -c mycl volume set vm1 --iops 0                         remove the limit
   pstorage -c mycl volume set vm1 --replicas 4:2
 
 Changes apply to an attached volume within a second. Each gateway enforces the limits by itself. Replicas are added and moved in
-the background; see `pstorage jobs`.")]
+the background; see `pstorage jobs`. The access mode can change only while the volume is not in use.")]
     Set {
         name: String,
         #[command(flatten)]
@@ -108,6 +109,9 @@ the background; see `pstorage jobs`.")]
     Delete {
         name: String,
     },
+    Attach(owners::Attach),
+    Detach(owners::Detach),
+    Migrate(owners::Migrate),
     Import(transfer::Import),
     Export(transfer::Export),
     Snapshot(snapshot::Take),
@@ -160,6 +164,9 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
     let outcome = match &a.command {
         Command::List => return Ok(volumes.list().map(|all| show::list(&all, a.json))?),
         Command::Info { name } => return Ok(volumes.info(name).map(|details| show::info(details, a.json))?),
+        Command::Attach(attach) => owners::attach(&volumes, attach)?,
+        Command::Detach(detach) => owners::detach(&volumes, detach)?,
+        Command::Migrate(migrate) => owners::migrate(&volumes, migrate)?,
         Command::Import(import) => transfer::import(at, import)?,
         Command::Export(export) => return transfer::export(at, export, a.json),
         Command::Send(send) => return transfer::send(at, send),

@@ -2,6 +2,7 @@
 //! client on its own host.
 
 mod application;
+pub mod attachment;
 pub mod coordination;
 mod corruption;
 mod gateway;

@@ -109,6 +109,7 @@ pub fn start_metadata_server(
         Some(snapshot) => meta::load_state(&mut disk, Some(snapshot)).map_err(|e| e.to_string())?,
         None => State::load(initial).map_err(|e| e.to_string())?,
     };
+    state.set_attachment_rules(switches.attachments);
     state.set_lock_rules(switches.locks);
     state.set_coordination_rules(switches.coordination);
     let cfg = MetaConfig {

@@ -2,8 +2,8 @@
 //! state, and the rules of nodes, groups and the lock manager.
 
 use agent::AgentRules;
-use meta_state::LockRules;
 use meta_state::coordination::CoordinationRules;
+use meta_state::{AttachmentRules, LockRules};
 use multipath::MultipathRules;
 use replica::rules::Rules;
 
@@ -16,6 +16,8 @@ pub struct Switches {
     pub locks: LockRules,
     /// Rules of nodes, groups and the lock manager on the metadata servers.
     pub coordination: CoordinationRules,
+    /// Rules of the owners of volumes on the metadata servers.
+    pub attachments: AttachmentRules,
     /// Rules of the host agent.
     pub agent: AgentRules,
     /// Rules of the gateways of a SCSI logical unit.
@@ -28,6 +30,7 @@ impl Switches {
         rules: Rules::ALL,
         locks: LockRules::ALL,
         coordination: CoordinationRules::ALL,
+        attachments: AttachmentRules::ALL,
         agent: AgentRules::ALL,
         multipath: MultipathRules::ALL,
     };
@@ -39,12 +42,21 @@ impl Switches {
         rules
             .or_else(|| LockRules::without(name).map(|locks| Switches { locks, ..Switches::ALL }))
             .or_else(|| CoordinationRules::without(name).map(|coordination| Switches { coordination, ..Switches::ALL }))
+            .or_else(|| AttachmentRules::without(name).map(|attachments| Switches { attachments, ..Switches::ALL }))
             .or_else(|| AgentRules::without(name).map(|agent| Switches { agent, ..Switches::ALL }))
             .or_else(|| MultipathRules::without(name).map(|multipath| Switches { multipath, ..Switches::ALL }))
     }
     /// Returns the names of all rules.
     pub fn names() -> Vec<&'static str> {
-        [Rules::NAMES, LockRules::NAMES, CoordinationRules::NAMES, AgentRules::NAMES, MultipathRules::NAMES].concat()
+        [
+            Rules::NAMES,
+            LockRules::NAMES,
+            CoordinationRules::NAMES,
+            AttachmentRules::NAMES,
+            AgentRules::NAMES,
+            MultipathRules::NAMES,
+        ]
+        .concat()
     }
 }
 

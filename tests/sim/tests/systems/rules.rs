@@ -2,7 +2,7 @@
 #![cfg(feature = "cluster")]
 
 use sim::cluster::scenarios::{MUTANT_SCENARIOS, all};
-use sim::cluster::{Switches, writeback};
+use sim::cluster::{Switches, attachment, writeback};
 
 /// A scenario that passes with its rule disabled may no longer exercise the case it describes.
 #[test]
@@ -14,7 +14,8 @@ fn each_rule_has_a_scenario_that_fails_without_it() {
     };
     let undetected: Vec<_> = MUTANT_SCENARIOS.iter().filter(passes).collect();
     assert!(undetected.is_empty(), "these scenarios pass without their rules: {undetected:?}");
-    for rule in Switches::names().into_iter().filter(|rule| !writeback::RULES.contains(rule)) {
+    let others = [attachment::RULES, writeback::RULES].concat();
+    for rule in Switches::names().into_iter().filter(|rule| !others.contains(rule)) {
         assert!(MUTANT_SCENARIOS.iter().any(|f| f.0 == rule), "no scenario is listed for the rule {rule}");
     }
 }

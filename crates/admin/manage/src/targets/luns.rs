@@ -2,7 +2,7 @@
 
 use super::Targets;
 use crate::Observer;
-use crate::volumes::{NewSize, Resized, Settings};
+use crate::volumes::{AccessMode, NewSize, Resized, Settings};
 use anyhow::Result;
 use connect::leader::Leader;
 use connect::link::Link;
@@ -54,7 +54,13 @@ impl Targets<'_> {
             target.set_cluster_mode(number, true)?;
             check_id_is_unique(link, target, number)?;
             if let Some(size) = lun.size {
-                crate::volumes::create(link, &name, size, &Settings::default(), self.0.observer())?;
+                crate::volumes::create(
+                    link,
+                    &name,
+                    size,
+                    &Settings { access: Some(AccessMode::Shared), ..Settings::default() },
+                    self.0.observer(),
+                )?;
             }
             // The lock keeps the volume from being deleted or renamed before the target refers to it.
             volumes::get_for_change(link, snapshot.map_or(&name, |(volume, _)| volume))?;
@@ -65,7 +71,7 @@ impl Targets<'_> {
                     "volume `{name}` is already LUN {number} of iSCSI target `{other}`; remove it there first"
                 );
             }
-            Ok(name)
+            super::paths::check_volumes_are_shared(link, target).map(|()| name)
         })
     }
 

@@ -46,7 +46,8 @@ impl Targets<'_> {
     /// Adds the portal `ADDR[:PORT]` on a node, by default on the one for which this process acts.
     pub fn add_portal(&self, target: &str, node: Option<&str>, address: &str) -> crate::Result<AddedPortal> {
         self.update(target, &format!("portal-add -a {address}"), |link, target| {
-            add(&self.on(node), link, target, address)
+            let added = add(&self.on(node), link, target, address)?;
+            super::paths::check_volumes_are_shared(link, &target.config).map(|()| added)
         })
     }
 

@@ -43,7 +43,9 @@ pub fn map(config: Config) -> Result<Mapped, Error> {
     let directory = Directory::lock(&config.runtime_dir)?;
     let is_wanted = |entry: &Entry| entry.record.cluster == config.cluster && entry.record.volume == config.volume;
     let (cluster, volume, pid) = (config.cluster.clone(), config.volume.clone(), std::process::id());
-    let fresh = Record { cluster, volume, read_only: config.read_only, pid, ..Record::default() };
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let created = now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64;
+    let fresh = Record { cluster, volume, read_only: config.read_only, pid, created, ..Record::default() };
     let existing = directory.entries()?.into_iter().find(is_wanted);
     let entry = match existing {
         None => directory.add(fresh)?,

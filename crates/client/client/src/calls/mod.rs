@@ -228,8 +228,8 @@ impl Slot {
         self.last_sent = now;
         let (session, incarnation) = link.identity();
         let (op, want, seq) = (call.op.clone().asked_by(session), call.want, self.seq);
-        let Some(op) = (if link.leader_supports(Features::INODE_DETAILS) { Some(op) } else { op.without_details() })
-        else {
+        let op = if link.leader_supports(Features::INODE_DETAILS) { Some(op) } else { op.without_details() };
+        let Some(op) = op.filter(|op| !op.needs_attachments() || link.leader_supports(Features::ATTACHMENTS)) else {
             return Some(plain_reply(session, slot, seq, Err(MetaError::LevelTooLow), None, None));
         };
         let message = match call.remover.clone().filter(|_| link.leader_supports(Features::STICKY_CHECK)) {

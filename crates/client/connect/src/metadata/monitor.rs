@@ -7,9 +7,11 @@ use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
 use crate::{find, keys, known};
 use anyhow::{Result, bail, ensure};
 use net::{AddressBook, BlockingConnection};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
+use types::InodeId;
 use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::coordination::CoordinationMsg;
@@ -20,6 +22,7 @@ use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
 use wire::status::ClusterReport;
+use wire::volume::attachment::Attachment;
 use wire::volume::{IncompleteVolume, StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
 use wire::{FromMds, Msg, ToMds};
 
@@ -154,6 +157,21 @@ impl Connection {
             };
             all.extend(volumes);
             position = next;
+        }
+        let mut attachments = self.attachments()?;
+        all.iter_mut().for_each(|volume| volume.attachment = attachments.remove(&volume.ino).unwrap_or_default());
+        Ok(all)
+    }
+
+    fn attachments(&mut self) -> Result<BTreeMap<InodeId, Attachment>> {
+        let mut all = BTreeMap::new();
+        while self.features.contains(Features::ATTACHMENTS) {
+            let after = all.keys().next_back().copied().unwrap_or(InodeId(0));
+            match self.query_volumes(VolumeMsg::ListAttachments { after })? {
+                VolumeMsg::Attachments(page) if page.is_empty() => break,
+                VolumeMsg::Attachments(page) => all.extend(page),
+                _ => bail!("the metadata leader has changed; try again"),
+            }
         }
         Ok(all)
     }

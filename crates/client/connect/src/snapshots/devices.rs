@@ -82,6 +82,9 @@ impl Backend for Devices {
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
         self.named().open(tag, name, access);
     }
+    fn open_for(&mut self, tag: Tag, name: &str, access: Access, user: block::User) {
+        self.named().open_for(tag, name, access, user);
+    }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
         self.owner(handle).submit(tag, handle, request);
     }

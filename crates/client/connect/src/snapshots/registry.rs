@@ -145,7 +145,7 @@ pub fn change_marks(link: &mut Link, ino: InodeId, change: impl FnOnce(&mut Mark
 }
 
 /// Takes a shared lock on one byte, or releases any lock on it.
-pub(super) fn set_byte_lock(link: &mut Link, ino: InodeId, byte: u64, is_held: bool) -> Result<()> {
+pub(crate) fn set_byte_lock(link: &mut Link, ino: InodeId, byte: u64, is_held: bool) -> Result<()> {
     let wish = if is_held { LockAction::Set { kind: LockKind::Read, wait: false } } else { LockAction::Clear };
     let (family, pid) = (LockFamily::Bytes, std::process::id());
     let answer =

@@ -117,7 +117,7 @@ pub fn explain(volume: &str, mark: &str) -> String {
 }
 
 /// Runs `work` while no gateway can open a volume.
-fn while_detached(
+pub(crate) fn while_detached(
     link: &mut Link,
     file: &VolumeFile,
     action: &str,

@@ -2,7 +2,7 @@
 
 use crate::link::Link;
 use crate::snapshots::{manage, registry};
-use crate::volumes::{self, VolumeFile, creation_error, new_inode};
+use crate::volumes::{self, VolumeFile, attachment, creation_error, new_inode};
 use anyhow::{Result, bail};
 use types::InodeId;
 use volume::IDENTITY_XATTR;
@@ -51,7 +51,11 @@ pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
     for (name, value) in attributes {
         link.meta(MetaOp::Setxattr { ino: attr.ino, name, value, mode: XattrMode::Either })?.map_err(creation_error)?;
     }
-    Ok(VolumeFile { name: old.name.clone(), ino: attr.ino, size: 0, layout })
+    let (new, mode) = (
+        VolumeFile { ino: attr.ino, size: 0, layout, ..old.clone() },
+        attachment::query(link, old.ino)?.attachment.mode,
+    );
+    attachment::set_mode(link, &new, mode).map(|()| new)
 }
 
 /// Makes a file from [`prepare`], whose content must be durable, the volume.

@@ -1,9 +1,10 @@
 //! Drives [`Volumes`] with a link's client, so that a protocol server can use the cluster's volumes.
 
+use super::attachment;
 use crate::link::Link;
 use crate::snapshots::devices::Devices;
 use crate::snapshots::router::Router;
-use block::{Access, Backend, Event, Handle, Request, Tag};
+use block::{Access, Backend, Event, Handle, Interruption, Request, Tag, User};
 use csnap_store::StoreId;
 use gateway::{LocalFiles, Storage};
 use host::node::Effects;
@@ -11,7 +12,9 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 use types::Nanos;
-use volume::Volumes;
+use volume::{Identity, Volumes};
+use wire::volume::VolumeEvent;
+use wire::volume::attachment::WriterId;
 
 /// The cluster's volumes, their clones, and under the names `VOLUME@NAME` their snapshots.
 pub struct ClusterStorage {
@@ -28,8 +31,9 @@ impl ClusterStorage {
         let description = format!("process {} on {}", std::process::id(), crate::host_name());
         // A link can be used for several of these in turn, and each takes less than a number per microsecond.
         let first_number = host::clock::now().0 / 1000;
-        let client =
-            csnap::Client::new(Devices::new(link.cluster, link.me), description, first_number, csnap::Rules::ALL);
+        let mut devices = Devices::new(link.cluster, link.me);
+        devices.volumes.set_identity(Some(attachment::identity(&link)));
+        let client = csnap::Client::new(devices, description, first_number, csnap::Rules::ALL);
         ClusterStorage { link, client, router: None, sessions_lost: 0 }
     }
 
@@ -39,6 +43,20 @@ impl ClusterStorage {
         storage.watch(files.as_fd())?;
         storage.client.files().local = Some((files, store));
         Ok(storage)
+    }
+
+    /// Replaces the node's name as the owner of exclusive volumes, and this process as the writer behind [`Backend::open`].
+    pub fn with_owner(mut self, owner: Option<String>, own: Option<WriterId>) -> ClusterStorage {
+        let default = attachment::identity(&self.link);
+        let (owner, own) = (owner.unwrap_or(default.owner.clone()), own.unwrap_or(default.own.clone()));
+        self.volumes().set_identity(Some(Identity { owner, own, ..default }));
+        self
+    }
+
+    /// Makes no claims. The link must have passed [`attachment::allow_maintenance`] for the volumes that it writes.
+    pub fn for_maintenance(mut self) -> ClusterStorage {
+        self.volumes().set_identity(None);
+        self
     }
 
     /// Gives access to the link for other operations.
@@ -92,6 +110,9 @@ impl ClusterStorage {
         for (ticket, result) in self.link.volume_results.drain(..) {
             self.client.files().on_finished(ticket, result);
         }
+        for (volume, reason) in self.volumes().take_refusals() {
+            self.link.report(VolumeEvent::WriterRefused { volume, reason });
+        }
         self.client.files().collect_local_results();
         self.client.advance();
     }
@@ -113,6 +134,17 @@ impl Backend for ClusterStorage {
     }
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
         self.client.open(tag, name, access);
+    }
+    fn open_for(&mut self, tag: Tag, name: &str, access: Access, user: User) {
+        self.client.open_for(tag, name, access, user);
+    }
+    fn allows_more_handles(&mut self, handle: Handle) -> bool {
+        self.volumes().allows_more_handles(handle)
+    }
+    fn interrupt(&mut self, handle: Handle, cause: Interruption) {
+        // The snapshot client then closes the handle again, which has no effect.
+        self.volumes().interrupt(handle, cause);
+        self.client.close(handle);
     }
     fn access(&self, name: &str) -> Access {
         self.client.access(name)

@@ -137,8 +137,10 @@ impl Recovery<'_> {
 
     /// Copies into a clone what can still be read of its damaged base, and makes it an ordinary volume.
     pub(super) fn salvage(&mut self, name: &str, (store, id): CloneMark, chunk_size: u32) -> Result<()> {
-        let mut storage =
-            ClusterStorage::new(Link::open_gateway(self.at, CONNECT_TIMEOUT, &format!("recover {name}"))?);
+        let mut link = Link::open_gateway(self.at, CONNECT_TIMEOUT, &format!("recover {name}"))?;
+        let ino = volumes::get(&mut link, name)?.ino;
+        volumes::attachment::allow_maintenance(&mut link, ino)?;
+        let mut storage = ClusterStorage::new(link).for_maintenance();
         storage.copy_on_read();
         let (volume, observer) = (Volume::open_in(storage, name, Access::ReadWrite)?, self.observer);
         observer.enable_cancellation()?;

@@ -211,6 +211,17 @@ messages! {
     target_created(target, client): Target, "iSCSI target {target} was created from {client}";
     target_changed(target, command, client): Target, "iSCSI target {target} was changed with `{command}` from {client}";
     target_deleted(target, client): Target, "iSCSI target {target} was deleted from {client}";
+    volume_access_set(volume, access): VolumeOwner, "volume {volume} is now {access}";
+    volume_attached(volume, owner): VolumeOwner, "volume {volume} was attached to {owner}";
+    volume_detached(volume, owner): VolumeOwner, "volume {volume} was detached from {owner}";
+    volume_claimed(volume, owner, writer): VolumeOwner, "volume {volume} was opened for writing by its owner {owner}: {writer}";
+    volume_released(volume, client): VolumeOwner, "volume {volume} was closed through {client}, and has no owner";
+    migration_begun(volume, owner, target): VolumeOwner, "volume {volume} is migrating from {owner} to {target}";
+    migration_finished(volume, owner): VolumeOwner, "volume {volume} has migrated to {owner}";
+    migration_aborted(volume, target): VolumeOwner, "the migration of volume {volume} to {target} was aborted";
+    volume_taken_over(volume, former, owner): VolumeFenced, "volume {volume} was taken from {former} by force, and attached to {owner}";
+    volume_detached_by_force(volume, owner): VolumeFenced, "volume {volume} was detached from {owner} by force";
+    writer_refused(client, volume, reason): VolumeFenced, "{client} refused write access to volume {volume}: {reason}";
     snapshot_taken(volume, name, client): VolumeSnapshot, "snapshot {volume}@{name} was taken from {client}";
     snapshot_deleted(volume, name, client): VolumeSnapshot, "snapshot {volume}@{name} was deleted from {client}";
     snapshot_cloned(volume, name, clone, client): VolumeSnapshot, "snapshot {volume}@{name} was cloned as volume {clone} from {client}";

@@ -191,6 +191,8 @@ impl Namespace {
             | MetaOp::Statfs
             | MetaOp::Space { .. }
             | MetaOp::SetQuota { .. }
+            | MetaOp::Attachment { .. }
+            | MetaOp::ChangeAttachment { .. }
             | MetaOp::ReportSizes { .. }
             | MetaOp::Open { .. }
             | MetaOp::Info { .. }

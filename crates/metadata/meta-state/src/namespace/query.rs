@@ -42,6 +42,8 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         // Disk usage of the chunk servers is not part of the replicated state.
         MetaOp::Statfs | MetaOp::Space { .. } => Err(MetaError::Unsupported),
         MetaOp::Create { .. }
+        | MetaOp::Attachment { .. }
+        | MetaOp::ChangeAttachment { .. }
         | MetaOp::Mknod { .. }
         | MetaOp::Tmpfile { .. }
         | MetaOp::MakeNode { .. }

@@ -13,6 +13,7 @@ use crate::namespace;
 use crate::permissions;
 use crate::requests::{InFlightOp, OpRequest};
 use crate::servers;
+use crate::volumes;
 use consensus::Apply;
 use host::node::Effects;
 use marks::coverage_point;
@@ -143,6 +144,7 @@ impl MetaServer {
             }
             OnApply::Blocked { session } => fences.on_blocked(cx, log, sessions, leases, session, fx),
             OnApply::Settled { session } => fences.on_settled(session),
+            OnApply::FencingEnded { ino, session } => self.leader.displaced.on_ended(ino, session),
             OnApply::Return(lease) => leases.complete_return(cx, sessions, lease, fx),
             OnApply::Ends { ends, notify } => leases.on_ends_applied(sessions, &ends, notify, fx),
             OnApply::MinLeaseEpoch { ino, session, epoch } => {
@@ -189,7 +191,12 @@ impl MetaServer {
             self.salvage().on_removal(*cs, *force);
         }
         self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
+        if let MetaOp::ChangeAttachment { ino, .. } = done.op {
+            self.writer_fencing().on_changed(ino, fx);
+        }
         if let Some(result) = self.namespace().on_applied(done, outcome, fx) {
+            let MetaServer { cx, log, leader, volume_events, .. } = self;
+            volumes::attachments::log_writer(cx, log, &leader.sessions, volume_events, done, &result);
             self.reply_to_op(done.client, done.id, &done.op, done.want, result, fx);
         }
         deferred.into_iter().for_each(|request| self.route_op(request, fx));

@@ -14,12 +14,18 @@ use crate::salvage::SalvageHandler;
 use crate::suspects::SuspectHandler;
 use crate::takeovers::TakeoverHandler;
 use crate::views::ViewHandler;
+use crate::volumes::WriterFencing;
 
 impl MetaServer {
     pub(super) fn views(&mut self) -> ViewHandler<'_> {
         let MetaServer { cx, log, observations, servers, leader, .. } = self;
         let Leader { sessions, leases, fences, views, .. } = leader;
         ViewHandler { cx, log, observations, servers, sessions, leases, fences, views }
+    }
+
+    pub(super) fn writer_fencing(&mut self) -> WriterFencing<'_> {
+        let MetaServer { cx, log, leader: Leader { sessions, leases, fences, displaced, .. }, .. } = self;
+        WriterFencing { cx, log, sessions, leases, fences, displaced }
     }
 
     pub(super) fn joins(&mut self) -> JoinHandler<'_> {

@@ -39,7 +39,7 @@ use crate::sessions::Sessions;
 use crate::suspects::Marking;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
-use crate::volumes::EventBudget;
+use crate::volumes::{Displaced, EventBudget};
 use consensus::{Consensus, Membership};
 use host::node::{Effects, Input, Node};
 use meta_state::{Command, State};
@@ -91,6 +91,7 @@ struct Leader {
     attr_caches: AttrCaches,
     leases: Leases,
     fences: Fences,
+    displaced: Displaced,
     views: Views,
     joins: Joins,
     takeovers: Takeovers,
@@ -307,6 +308,7 @@ impl MetaServer {
             self.log.transfer_leadership(via);
         }
         self.session_endings().sweep(fx);
+        self.writer_fencing().sweep(fx);
 
         let MetaServer { cx, log, servers, leader, .. } = self;
         let Leader { backlog, hold, sessions, leases, fences, takeovers, .. } = leader;

@@ -2,7 +2,7 @@
 
 use super::{Leader, MetaServer};
 use crate::details;
-use crate::grants::{Readiness, is_in_foreign_directory, may_lease};
+use crate::grants::{Readiness, check_lease, is_in_foreign_directory};
 use crate::leases::{Route, Waiter};
 use crate::requests::OpResult;
 use host::node::Effects;
@@ -12,7 +12,7 @@ use types::{InodeId, SessionId};
 use wire::LeaseKind;
 use wire::meta::Grant;
 use wire::names::FileKind;
-use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::names::{MetaOp, MetaOutcome};
 
 impl MetaServer {
     /// Replies to a namespace operation, and includes the requested lease if it is available at once.
@@ -32,10 +32,10 @@ impl MetaServer {
         if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
             && want != LeaseKind::None
         {
-            if may_lease(&self.cx, &self.leader.sessions, client, id.session, attr.ino, want) {
-                grant = self.request_lease(attr.ino, id.session, want, fx);
-            } else if !matches!(op, MetaOp::Lookup { .. }) {
-                outcome = Err(MetaError::Unsupported);
+            match check_lease(&self.cx, &self.leader.sessions, client, id.session, attr.ino, want) {
+                Ok(()) => grant = self.request_lease(attr.ino, id.session, want, fx),
+                Err(_) if matches!(op, MetaOp::Lookup { .. }) => {}
+                Err(error) => outcome = Err(error),
             }
         }
         self.replies().send(client, id, op, outcome, grant, fx);

@@ -8,7 +8,7 @@ mod sizes;
 mod waiters;
 
 pub(crate) use chunk_checks::ChunkChecks;
-pub(crate) use replies::{ReplyHandler, is_in_foreign_directory, may_lease};
+pub(crate) use replies::{ReplyHandler, check_lease, is_in_foreign_directory};
 pub(crate) use sizes::FileSizes;
 pub(crate) use waiters::{Readiness, WaiterChecks};
 

@@ -14,7 +14,7 @@ use wire::LeaseKind;
 use wire::Msg;
 use wire::meta::AttrCacheGrant;
 use wire::meta::Grant;
-use wire::names::{MetaOp, cacheable_inodes};
+use wire::names::{MetaError, MetaOp, cacheable_inodes};
 use wire::share::Sharing;
 
 /// Sends a reply, with the right to cache its attributes where possible.
@@ -64,17 +64,24 @@ pub(crate) fn is_in_foreign_directory(cx: &Context, session: SessionId, op: &Met
         && cacheable_inodes(op, outcome).into_iter().any(|ino| cx.state.foreign_lease(ino, session).is_some())
 }
 
-/// Whether the client understands everything that applies to the file under this kind of lease.
-pub(crate) fn may_lease(
+/// Refuses a lease unless the client may have it, and understands everything that applies to the file under it.
+pub(crate) fn check_lease(
     cx: &Context,
     sessions: &Sessions,
     client: Incarnation,
     session: SessionId,
     ino: InodeId,
     want: LeaseKind,
-) -> bool {
+) -> Result<(), MetaError> {
     // A write proxy acts only for sessions that have passed this check.
-    let is_proxy = sessions.sharing(session) == Sharing::WriteProxy;
+    if sessions.sharing(session) == Sharing::WriteProxy {
+        return Ok(());
+    } else if want != LeaseKind::Read && !volumes::may_write(cx, ino, session) {
+        return Err(MetaError::Exclusive);
+    }
     let is_hidden = !details::is_aware(cx, client) && details::is_hidden_from_unaware(&cx.state, ino, want);
-    is_proxy || !(is_hidden || volumes::bypasses_snapshots(&cx.state, ino, session, want))
+    match is_hidden || volumes::bypasses_snapshots(&cx.state, ino, session, want) {
+        true => Err(MetaError::Unsupported),
+        false => Ok(()),
+    }
 }

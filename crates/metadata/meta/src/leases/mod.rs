@@ -121,6 +121,12 @@ impl Leases {
         self.is(ino, |file| !file.revoked.is_empty())
     }
 
+    /// Returns true if the session's write lease was revoked, and has not been granted again.
+    pub fn was_revoked(&self, ino: InodeId, session: SessionId) -> bool {
+        self.revoked_sessions(ino).any(|other| other == session)
+            || self.is(ino, |file| file.last_writer.is_some_and(|writer| writer.session == session))
+    }
+
     /// Returns true if no session holds a lease on the file, or may believe that it does.
     pub fn is_unheld(&self, ino: InodeId) -> bool {
         !self.is(ino, |file| !file.holders.is_empty() || !file.revoked.is_empty())

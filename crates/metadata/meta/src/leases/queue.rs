@@ -10,6 +10,7 @@ use crate::details;
 use crate::limits::GRANT_CHUNKS;
 use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
+use crate::volumes;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{ChunkRecord, Command};
@@ -84,6 +85,17 @@ impl Leases {
             file.queue.pop_front();
             return Conflicts::WaiterLeft;
         }
+        // The volume has changed its owner since the request. The client repeats it, and is refused.
+        let is_proxy = sessions.sharing(waiter.session) == Sharing::WriteProxy;
+        if waiter.want == LeaseKind::Write
+            && !is_proxy
+            && !volumes::may_write(cx, ino, waiter.session)
+            && cx.rules.waiters_follow_owners
+        {
+            coverage_point!("lease.waiter-displaced");
+            file.queue.pop_front();
+            return Conflicts::WaiterLeft;
+        }
         if file.is_unassigned_proxy(sessions, waiter.session) {
             share::send_not_shared(cx, sessions, ino, waiter.session, fx);
             self.file(ino).queue.pop_front();
@@ -141,7 +153,10 @@ impl Leases {
             return ReclaimStep::Proceed;
         }
         let confirmed = file.revoked.iter().all(|revoked| revoked.session != writer.session);
-        let may_reclaim = confirmed && attached.is_some_and(|a| a.reset.is_none()) && rules.revoked_writers_reclaim;
+        let may_reclaim = confirmed
+            && attached.is_some_and(|a| a.reset.is_none())
+            && volumes::may_write(cx, ino, writer.session)
+            && rules.revoked_writers_reclaim;
         let step = writer.before_other_grant(may_reclaim, min_epoch, cx.now);
         match step {
             ReclaimStep::Reclaim => {

@@ -172,7 +172,9 @@ impl Leases {
                 self.join_share(cx, sessions, ino, session, plain, fx)
             }
             (Sharing::SharedWriter, LeaseKind::Shared)
-                if self.detect_contention(cx, sessions, ino, session) && self.begin_share(cx, servers, ino) =>
+                if !crate::volumes::attachments::is_exclusive(&cx.state, ino)
+                    && self.detect_contention(cx, sessions, ino, session)
+                    && self.begin_share(cx, servers, ino) =>
             {
                 self.join_share(cx, sessions, ino, session, plain, fx)
             }

@@ -12,6 +12,7 @@ use marks::coverage_point;
 use meta_state::{Command, CommandError, Outcome, SalvageStep, State};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, SessionId};
 use wire::hello::FEATURE_LEVEL;
+use wire::names::MetaOp;
 
 const TOKEN_LEN: usize = 16;
 
@@ -46,6 +47,7 @@ pub(crate) enum OnApply {
     Takeover { chunk: ChunkId, epoch: LeaseEpoch },
     Blocked { session: SessionId },
     Settled { session: SessionId },
+    FencingEnded { ino: InodeId, session: SessionId },
     JoinCancelled { chunk: ChunkId },
     Ends { ends: Vec<(InodeId, LeaseEpoch)>, notify: Option<SessionId> },
     Reaped,
@@ -123,6 +125,12 @@ impl RaftLog {
         self.pending.values().any(|then| matches!(then, OnApply::Op(op) if op.unlinks(ino)))
     }
 
+    /// Returns true if a proposed command changes the file's attachment.
+    pub fn is_changing_attachment(&self, file: InodeId) -> bool {
+        let changes = |op: &MetaOp| matches!(op, MetaOp::ChangeAttachment { ino, .. } if *ino == file);
+        self.pending.values().any(|then| matches!(then, OnApply::Op(done) if changes(&done.op)))
+    }
+
     /// Returns a placement seed that changes with every proposal. It also differs per chunk, so that chunks placed in
     /// the same sweep do not all pick the same server.
     pub fn seed(&self, chunk: ChunkId) -> u64 {
@@ -173,6 +181,7 @@ impl RaftLog {
             Ok(mut state) => {
                 coverage_point!("snapshots.installed");
                 state.set_lock_rules(cx.state.lock_rules());
+                state.set_attachment_rules(cx.state.attachments().rules);
                 state.set_coordination_rules(cx.state.coordination().rules);
                 cx.state = state;
                 self.note(format!("installed a peer's snapshot at log index {index}"));

@@ -86,6 +86,7 @@ impl Admission<'_> {
             .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))
+            .or_else(|| volumes::attachments::check(&cx.state, op))
             .or_else(|| is_unaware.then(|| details::check_unaware(&cx.state, op, request.want))?)
             .or_else(|| lacks_lease(self.leases, request).then_some(MetaError::NotHeld))
     }

@@ -31,6 +31,7 @@ pub(crate) fn evaluate(
             let (used, quotas) = (state.usage(&inode.attr), state.quotas(*ino));
             Ok(MetaOutcome::Space(Space { total, free, files, used, quotas }))
         }
+        MetaOp::Attachment { ino } => crate::volumes::attachments::describe(cx, sessions, *ino, query.session),
         MetaOp::Lockers { inos } => Ok(lockers(cx, sessions, inos)),
         MetaOp::EndSession { session } if cx.is_session_live(*session) => Err(MetaError::Invalid),
         MetaOp::EndSession { .. } => Ok(MetaOutcome::Done),

@@ -137,7 +137,9 @@ impl<'a> Permissions<'a> {
                 is_ordinary(ino) || self.may_set(request, *ino, name, Some(value))
             }
             MetaOp::Removexattr { ino, name } => is_ordinary(ino) || self.may_set(request, *ino, name, None),
+            MetaOp::ChangeAttachment { change, .. } => change.is_from_gateway(),
             MetaOp::Lookup { .. }
+            | MetaOp::Attachment { .. }
             | MetaOp::Getattr { .. }
             | MetaOp::Parent { .. }
             | MetaOp::Readdir { .. }

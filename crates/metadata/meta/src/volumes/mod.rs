@@ -1,7 +1,11 @@
-//! Lists volumes and logs their events. Everything else that happens to a volume is an ordinary file operation.
+//! Lists volumes and logs their events, and enforces their snapshots and owners. All else is an ordinary file operation.
 
+pub(crate) mod attachments;
+mod fencing;
 mod stores;
 
+pub(crate) use attachments::may_write;
+pub(crate) use fencing::{Displaced, WriterFencing};
 pub(crate) use stores::{bypasses_snapshots, check_removal, marks, xattr};
 
 use crate::context::Context;
@@ -45,6 +49,7 @@ pub(crate) fn handle(
         VolumeMsg::List { .. }
         | VolumeMsg::ListIncomplete { .. }
         | VolumeMsg::ListChunks { .. }
+        | VolumeMsg::ListAttachments { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
         {
@@ -53,6 +58,7 @@ pub(crate) fn handle(
         VolumeMsg::List { after } => list(&cx.state, sessions, cx.now, after),
         VolumeMsg::ListIncomplete { after } => list_incomplete(&cx.state, sessions, cx.now, after),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
+        VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
             Some(reply) => VolumeMsg::Store(reply),
             None => return,
@@ -148,7 +154,16 @@ fn list(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> Volum
         };
         let users = attached_sessions(state, ino).collect::<BTreeSet<_>>().into_iter().map(user).collect();
         let (size, created, layout) = (entry.attr.size, entry.attr.btime, state.inode(ino)?.layout);
-        Some(VolumeSummary { name: entry.name, ino, size, layout, created, limits, users })
+        Some(VolumeSummary {
+            name: entry.name,
+            ino,
+            size,
+            layout,
+            created,
+            limits,
+            users,
+            attachment: Default::default(),
+        })
     });
     VolumeMsg::Volumes { volumes: volumes.collect(), next }
 }
@@ -173,6 +188,7 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::TargetChanged { target, command } => messages::target_changed(text(target), text(command), client),
         VolumeEvent::TargetDeleted { target } => messages::target_deleted(text(target), client),
         VolumeEvent::Snapshot { volume, event } => stores::record_of(text(volume), event, client, text),
+        VolumeEvent::WriterRefused { volume, reason } => messages::writer_refused(client, text(volume), text(reason)),
         VolumeEvent::GatewayStarted => messages::gateway_started(client),
         VolumeEvent::GatewayStopped => messages::gateway_stopped(client),
         VolumeEvent::GatewayFailed { reason } => messages::gateway_failed(client, text(reason)),

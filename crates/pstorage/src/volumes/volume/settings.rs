@@ -1,9 +1,13 @@
-//! The options that set a volume's storage attributes and rate limits.
+//! The options that set a volume's access mode, storage attributes and rate limits.
 
 use manage::layout::Change;
+use manage::volumes::AccessMode;
 
 #[derive(clap::Args)]
 pub struct Settings {
+    /// With exclusive, the volume has one writer at a time. The default for a new volume is the setting volume.access.
+    #[arg(long, value_name = "exclusive|shared", value_parser = parse_access)]
+    access: Option<AccessMode>,
     /// Target number of replicas, and the minimum needed to acknowledge a write.
     #[arg(long, value_name = "NORM[:MIN]")]
     replicas: Option<String>,
@@ -24,6 +28,10 @@ pub struct Settings {
     bandwidth: Option<u64>,
 }
 
+fn parse_access(text: &str) -> Result<AccessMode, &'static str> {
+    AccessMode::from_name(&text.to_ascii_lowercase()).ok_or("expected exclusive or shared")
+}
+
 fn parse_bandwidth(text: &str) -> Result<u64, String> {
     match input::size::bytes(text.strip_suffix("/s").unwrap_or(text))? {
         1..4096 => Err("the limit is in bytes per second and must be at least 4K; for megabytes, add M".into()),
@@ -33,11 +41,16 @@ fn parse_bandwidth(text: &str) -> Result<u64, String> {
 
 impl Settings {
     pub fn parse(&self) -> manage::Result<manage::volumes::Settings> {
-        let Settings { replicas, tier, failure_domain, durability, iops, bandwidth } = self;
+        let Settings { access, replicas, tier, failure_domain, durability, iops, bandwidth } = self;
         let named =
             [("replicas", replicas), ("tier", tier), ("failure-domain", failure_domain), ("durability", durability)];
         let given: Vec<String> =
             named.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?))).collect();
-        Ok(manage::volumes::Settings { layout: Change::parse(&given)?, iops: *iops, bandwidth: *bandwidth })
+        Ok(manage::volumes::Settings {
+            layout: Change::parse(&given)?,
+            access: *access,
+            iops: *iops,
+            bandwidth: *bandwidth,
+        })
     }
 }

@@ -1,7 +1,8 @@
 //! Shows volumes: `volume list` and `volume info`.
 
-use manage::volumes::{Usage, VolumeDetails, VolumeInfo};
+use manage::volumes::{Attachment, Owner, Usage, VolumeDetails, VolumeInfo};
 use overview::volumes::{details_json, list_json, table, users};
+use terminal::escape;
 use terminal::table::{Cell, Table};
 use terminal::units;
 
@@ -17,7 +18,7 @@ pub fn list(volumes: &[VolumeInfo], as_json: bool) {
     } else {
         let summaries = Vec::from_iter(volumes.iter().map(|volume| volume.summary.clone()));
         let mut table =
-            Table { columns: &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "OPEN BY"], ..table(&summaries) };
+            Table { columns: &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "OWNER", "OPEN BY"], ..table(&summaries) };
         for (row, volume) in table.rows.iter_mut().zip(volumes) {
             row.insert(2, Cell::number(used(volume.usage), volume.usage.bytes as f64));
         }
@@ -44,10 +45,29 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ("IOPS limit", limits.iops.map_or("none".into(), |iops| iops.to_string())),
         ("bandwidth limit", limits.bandwidth.map_or("none".into(), |bytes| format!("{}/s", units::bytes(bytes.get())))),
         ("created", text("created")),
+        ("access", text("access")),
         ("open by", users(&volume)),
     ];
-    let optional = [("clone of", clone_of), ("incomplete", incomplete)]
-        .into_iter()
-        .filter_map(|(label, value)| Some((label, value?)));
+    let Attachment { owner, target, is_explicit, fencing, .. } = &volume.attachment;
+    let until = if *is_explicit { "until it is detached" } else { "until its writer closes it" };
+    let since = |owner: &Owner| format!("{} since {}", owner.name, units::time(owner.since));
+    let writer = |owner: &Option<Owner>| {
+        let writer = owner.as_ref()?.writer.as_ref()?;
+        Some(
+            escape::text(&format!("{writer}{}", if writer.session.is_none() { " (disconnected)" } else { "" }))
+                .to_string(),
+        )
+    };
+    let optional = [
+        ("owner", owner.as_ref().map(|owner| format!("{}, {until}", since(owner)))),
+        ("writer", writer(owner)),
+        ("migrating to", target.as_ref().map(since)),
+        ("target's writer", writer(target)),
+        ("fencing", (!fencing.is_empty()).then(|| "a former writer is being fenced".into())),
+        ("clone of", clone_of),
+        ("incomplete", incomplete),
+    ]
+    .into_iter()
+    .filter_map(|(label, value)| Some((label, value?)));
     lines.into_iter().chain(optional).for_each(|(label, value)| println!("{:<17}{value}", format!("{label}:")));
 }

@@ -1,0 +1,140 @@
+//! The owners of exclusive volumes.
+
+use super::Volumes;
+use crate::{Observer, Result};
+use connect::link::Link;
+use connect::volumes::{self, attachment};
+use connect::{bail_as, error_as};
+use std::time::{Duration, Instant};
+use types::InodeId;
+use wire::volume::attachment::{Attachment, AttachmentReply, Change, Refusal};
+
+/// A writer that has just exited may still be closing the volume.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const NOTE_AFTER: Duration = Duration::from_secs(5);
+
+/// A step of a live migration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Migration {
+    /// Admits one writer of this owner beside the current one.
+    Begin(String),
+    /// Makes the target the owner, and fences the source's writer.
+    Finish,
+    /// Fences the target's writer.
+    Abort,
+}
+
+impl Volumes<'_> {
+    /// Returns a volume's access mode and owner. It disturbs no guest.
+    pub fn attachment(&self, name: &str) -> Result<Attachment> {
+        self.0.with_link(|link| {
+            let ino = find(link, name)?;
+            Ok(attachment::query(link, ino)?.attachment)
+        })
+    }
+
+    /// Makes `owner` the owner of an exclusive volume until [`Self::detach`]. It fails with
+    /// [`ErrorKind::InUse`](crate::ErrorKind::InUse) if the volume has another, unless `force` fences the current writer. No
+    /// write of that one takes effect after this has returned.
+    pub fn attach(&self, name: &str, owner: &str, force: bool) -> Result<Attachment> {
+        let owner = attachment::parse_owner(owner)?;
+        self.change(name, "attach", |_, _| Ok(Change::Attach { owner: owner.clone(), force }))
+    }
+
+    /// Leaves the volume without an owner. Without `force`, it must have no writer, or one that has died on this host.
+    pub fn detach(&self, name: &str, force: bool) -> Result<Attachment> {
+        self.change(name, "detach", |link, ino| {
+            let (reply, me) = (attachment::query(link, ino)?, attachment::identity(link));
+            let exited = reply.attachment.writers().find(|writer| me.knows_dead(writer, &reply));
+            Ok(Change::Detach { force, exited: exited.map(|writer| writer.token) })
+        })
+    }
+
+    pub fn migrate(&self, name: &str, step: &Migration) -> Result<Attachment> {
+        let (action, change) = match step {
+            Migration::Begin(target) => {
+                ("migrate", Change::BeginMigration { target: attachment::parse_owner(target)? })
+            }
+            Migration::Finish => ("finish the migration of", Change::FinishMigration),
+            Migration::Abort => ("abort the migration of", Change::AbortMigration),
+        };
+        self.change(name, action, |_, _| Ok(change.clone()))
+    }
+
+    /// Makes a change, and waits until the writers that it has displaced can no longer write. `action` completes "cannot …".
+    fn change(
+        &self,
+        name: &str,
+        action: &str,
+        make: impl Fn(&mut Link, InodeId) -> anyhow::Result<Change>,
+    ) -> Result<Attachment> {
+        self.0.with_link(|link| {
+            let (ino, started) = (find(link, name)?, Instant::now());
+            loop {
+                let change = make(link, ino)?;
+                let may_wait = matches!(change, Change::Detach { .. });
+                let AttachmentReply { attachment, refusal, .. } = attachment::change(link, ino, name, change)?;
+                match refusal {
+                    None => return await_fences(link, ino, attachment, self.0.observer()),
+                    Some(Refusal::Owned)
+                        if (may_wait || !attachment.is_explicit) && started.elapsed() < CLOSE_TIMEOUT =>
+                    {
+                        link.sleep(CLOSE_TIMEOUT / 10)?;
+                    }
+                    Some(refusal) => return Err(explain(refusal, &attachment, action, name)),
+                }
+            }
+        })
+    }
+}
+
+/// Unlike a lookup, this does not wait for a writer that has stalled.
+fn find(link: &mut Link, name: &str) -> anyhow::Result<InodeId> {
+    volumes::peek(link, name)?.map(|(ino, _)| ino).ok_or_else(|| volumes::not_found(name))
+}
+
+fn await_fences(
+    link: &mut Link,
+    ino: InodeId,
+    result: Attachment,
+    observer: &dyn Observer,
+) -> anyhow::Result<Attachment> {
+    let (mut pending, mut note_at) = (result.fencing.clone(), Some(Instant::now() + NOTE_AFTER));
+    while !pending.is_empty() {
+        if note_at.take_if(|at| *at <= Instant::now()).is_some() {
+            observer.note(
+                "waiting until the former writer is fenced, which takes a running chunk server for each of the volume's chunks; \
+                 see `pstorage status`",
+            );
+        }
+        link.sleep(POLL_INTERVAL)?;
+        let now = attachment::query(link, ino)?.attachment;
+        pending.retain(|session| now.fencing.contains(session));
+        let name = |attachment: &Attachment| attachment.owner.as_ref().map(|owner| owner.name.clone());
+        if result.is_explicit && name(&now) != name(&result) {
+            bail_as!(Busy, "another command has changed the volume meanwhile; it is {}", attachment::describe(&now));
+        }
+    }
+    Ok(Attachment { fencing: Vec::new(), ..result })
+}
+
+fn explain(refusal: Refusal, attachment: &Attachment, action: &str, name: &str) -> anyhow::Error {
+    let start = format!("cannot {action} volume `{name}`: it is {}", attachment::describe(attachment));
+    match refusal {
+        Refusal::Shared => {
+            error_as!(InvalidInput, "{start}; give it an owner with `pstorage volume set {name} --access exclusive`")
+        }
+        Refusal::Owned if attachment.writers().next().is_none() => {
+            error_as!(InUse, "{start}; run `pstorage volume detach {name}` first, or add --force")
+        }
+        Refusal::Owned | Refusal::Fenced => {
+            error_as!(InUse, "{start}; stop that writer, or fence it by adding --force")
+        }
+        Refusal::Unowned => error_as!(InvalidInput, "{start}, so any owner can open it without a migration"),
+        Refusal::Migrating => {
+            error_as!(InUse, "{start}; run `pstorage volume migrate {name}` with --finish or --abort first")
+        }
+        Refusal::NotMigrating => error_as!(InvalidInput, "{start}, and no migration is in progress"),
+    }
+}

@@ -1,0 +1,132 @@
+//! Reads and changes who may write a volume. See `docs/internals/protocols/attachments.md`.
+
+use super::VolumeFile;
+use crate::link::Link;
+use crate::snapshots::registry::set_byte_lock;
+use crate::{bail_as, ensure_as};
+use anyhow::{Result, bail};
+use std::os::unix::fs::MetadataExt;
+use types::InodeId;
+use volume::Identity;
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::settings::VOLUME_ACCESS;
+use wire::volume::attachment::{
+    ATTACHMENT_LEVEL, AccessMode, Attachment, AttachmentReply, Change, MAINTENANCE_BYTE, OWNER_NAME_MAX, WriterId,
+    is_valid_owner,
+};
+
+/// Checks the name of an owner.
+pub fn parse_owner(name: &str) -> Result<String> {
+    ensure_as!(
+        InvalidInput,
+        is_valid_owner(name),
+        "invalid owner `{}`: use 1 to {OWNER_NAME_MAX} characters from a-z, A-Z, 0-9 and `._-:/@`, starting with a letter or a \
+         digit",
+        name.escape_debug()
+    );
+    Ok(name.into())
+}
+
+fn boot() -> u128 {
+    crate::node::boot_id().map_or(0, |boot| boot.0)
+}
+
+fn pid_namespace() -> u64 {
+    std::fs::metadata("/proc/self/ns/pid").map_or(0, |file| file.ino())
+}
+
+fn has_exited(id: &WriterId) -> bool {
+    match *id {
+        WriterId::Process { boot: its_boot, namespace, pid, start, .. } => {
+            (its_boot, namespace) == (boot(), pid_namespace()) && gateway::has_exited(pid, start)
+        }
+        _ => false,
+    }
+}
+
+fn format_time(nanoseconds: i64) -> String {
+    let time = jiff::Timestamp::from_second(nanoseconds.div_euclid(1_000_000_000)).unwrap_or_default();
+    time.strftime("%F %T UTC").to_string()
+}
+
+/// Completes "the volume is …".
+pub fn describe(attachment: &Attachment) -> String {
+    attachment.describe(format_time)
+}
+
+/// Returns this process as a writer, owned by its node.
+pub fn identity(link: &Link) -> Identity {
+    let (host, boot, namespace, pid) = (crate::host_name(), boot(), pid_namespace(), std::process::id());
+    let start = gateway::process_start(pid).map_or(0, |start| start.as_millis() as u64);
+    let own = WriterId::Process { boot, namespace, pid, start, connection: host::clock::now().0 ^ link.me.0 };
+    let owner = crate::node::name(&link.at).unwrap_or_else(|_| host.clone());
+    Identity { owner, host, client: link.me, boot, namespace, own, has_exited, format_time }
+}
+
+pub fn query(link: &mut Link, ino: InodeId) -> Result<AttachmentReply> {
+    match link.meta(MetaOp::Attachment { ino })? {
+        Ok(MetaOutcome::Attachment(reply)) => Ok(*reply),
+        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
+        // The leader's release has only shared volumes.
+        Err(MetaError::LevelTooLow) => Ok(AttachmentReply::default()),
+        Err(e) => Err(e.into()),
+    }
+}
+
+/// Sends a change. The reply says whether it was refused.
+pub fn change(link: &mut Link, ino: InodeId, volume: &str, change: Change) -> Result<AttachmentReply> {
+    match link.meta(MetaOp::ChangeAttachment { ino, volume: volume.into(), change: Box::new(change) })? {
+        Ok(MetaOutcome::Attachment(reply)) => Ok(*reply),
+        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
+        Err(MetaError::LevelTooLow) => bail_as!(
+            Unsupported,
+            "exclusive volumes need feature level {ATTACHMENT_LEVEL}; upgrade all servers and run `pstorage upgrade finalize`"
+        ),
+        Err(MetaError::NotFound) => Err(super::not_found(volume)),
+        Err(e) => Err(e.into()),
+    }
+}
+
+/// Lets this session write an exclusive volume beside its owner, until the session ends.
+pub fn allow_maintenance(link: &mut Link, ino: InodeId) -> Result<()> {
+    if query(link, ino)?.attachment.is_exclusive() {
+        link.depend_on_session();
+        set_byte_lock(link, ino, MAINTENANCE_BYTE, true)?;
+    }
+    Ok(())
+}
+
+/// Fails if the volume has an owner. `action` completes "cannot …".
+pub fn check_unowned(link: &mut Link, ino: InodeId, volume: &str, action: &str) -> Result<()> {
+    let attachment = query(link, ino)?.attachment;
+    ensure_as!(
+        InUse,
+        attachment.owner.is_none(),
+        "cannot {action} volume `{volume}`: it is {}; stop its writer, and run `pstorage volume detach {volume}`",
+        describe(&attachment)
+    );
+    Ok(())
+}
+
+/// Sets the access mode of a volume that is new, or from [`super::get_for_change`]. It must not be in use.
+pub fn set_mode(link: &mut Link, file: &VolumeFile, mode: AccessMode) -> Result<()> {
+    const ACTION: &str = "change the access mode of";
+    if query(link, file.ino)?.attachment.mode == mode {
+        return Ok(());
+    }
+    crate::snapshots::rewrite::while_detached(link, file, ACTION, |link| {
+        super::fence_gateways(link, file)?;
+        match change(link, file.ino, &file.name, Change::SetMode(mode))?.refusal {
+            None => allow_maintenance(link, file.ino),
+            Some(_) => bail_as!(InUse, "cannot {ACTION} volume `{}`: it has just been attached", file.name),
+        }
+    })
+}
+
+/// Returns the access mode of new volumes.
+pub(super) fn default_mode(link: &mut Link) -> Result<AccessMode> {
+    let MetaOutcome::Settings { set, .. } = link.meta(MetaOp::Settings)?? else {
+        bail!("unexpected reply from the cluster: expected settings");
+    };
+    Ok(if VOLUME_ACCESS.value_in(&set) == 0 { AccessMode::Shared } else { AccessMode::Exclusive })
+}

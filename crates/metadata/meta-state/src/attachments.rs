@@ -1,0 +1,135 @@
+//! Who may write each volume. See `docs/internals/protocols/attachments.md`.
+
+mod change;
+
+pub(crate) use change::{Origin, is_valid};
+
+use crate::events::EventRecord;
+use crate::kv::Kv;
+use crate::table::{self, ATTACHMENT, KeyBuf, Row, RowError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use types::{InodeId, SessionId};
+use wire::volume::attachment::{Attachment, AttachmentReply, Change};
+
+marks::switches! {
+    /// The rules for the writers of volumes that the state enforces. Production uses [`AttachmentRules::ALL`].
+    AttachmentRules {
+    /// A writer that has lost a volume by force is remembered, so that it cannot claim it again.
+    fenced_writers_remembered,
+    /// A claim takes the place of another writer only if it names that writer's token.
+    claims_name_predecessors,
+    /// The session of a writer that loses its place is listed until its writes have ended.
+    displaced_sessions_listed,
+    /// A session that loses one of its two writers must resume the other.
+    displacement_unbinds_session,
+    }
+}
+
+impl Row for Attachment {}
+
+/// The rows of the table, in memory.
+#[derive(Clone, Debug)]
+pub struct Attachments {
+    rows: BTreeMap<InodeId, Attachment>,
+    /// The files with sessions in [`Attachment::fencing`].
+    fencing: BTreeSet<InodeId>,
+    pub rules: AttachmentRules,
+}
+
+impl Default for Attachments {
+    fn default() -> Attachments {
+        Attachments { rows: BTreeMap::new(), fencing: BTreeSet::new(), rules: AttachmentRules::ALL }
+    }
+}
+
+fn key(ino: InodeId) -> KeyBuf {
+    KeyBuf::table(ATTACHMENT).u64(ino.0)
+}
+
+impl Attachments {
+    /// Reads and validates every row of this module.
+    pub(crate) fn open<K: Kv>(kv: &K) -> Result<Attachments, RowError> {
+        let mut all = Attachments::default();
+        table::read_all::<Attachment, K>(kv, ATTACHMENT, |mut key, row| {
+            all.index(InodeId(key.u64()?), row);
+            key.end(())
+        })?;
+        Ok(all)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    pub fn get(&self, ino: InodeId) -> Option<&Attachment> {
+        self.rows.get(&ino)
+    }
+
+    pub fn after(&self, ino: InodeId) -> impl Iterator<Item = (InodeId, &Attachment)> {
+        self.rows.range((Bound::Excluded(ino), Bound::Unbounded)).map(|(ino, row)| (*ino, row))
+    }
+
+    /// Returns each session that may still have writes under way to a volume that it has lost.
+    pub fn fencing(&self) -> impl Iterator<Item = (InodeId, SessionId)> {
+        self.fencing.iter().flat_map(|ino| self.rows[ino].fencing.iter().map(|session| (*ino, *session)))
+    }
+
+    /// Makes a change unless it is refused, and returns the reply and the event to log.
+    pub(crate) fn apply<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        ino: InodeId,
+        change: &Change,
+        origin: Origin<'_>,
+    ) -> (AttachmentReply, Option<EventRecord>) {
+        let mut attachment = self.get(ino).cloned().unwrap_or_default();
+        let (refusal, event) = match change::apply(&mut attachment, change, origin, self.rules) {
+            Ok(event) => (None, event),
+            Err(refusal) => (Some(refusal), None),
+        };
+        self.store(kv, ino, attachment.clone());
+        (AttachmentReply { attachment, refusal, responding: Vec::new() }, event)
+    }
+
+    /// Gives a file that replaces a volume its fenced writers, and keeps an exclusive volume exclusive.
+    pub(crate) fn inherit<K: Kv>(&mut self, kv: &mut K, old: InodeId, new: InodeId) {
+        let (Some(old), mut row) = (self.get(old), self.get(new).cloned().unwrap_or_default()) else { return };
+        row.fenced.clone_from(&old.fenced);
+        if old.is_exclusive() {
+            row.mode = old.mode;
+        }
+        self.store(kv, new, row);
+    }
+
+    pub(crate) fn end_fencing<K: Kv>(&mut self, kv: &mut K, ino: InodeId, session: SessionId) {
+        if let Some(mut attachment) = self.get(ino).cloned() {
+            attachment.fencing.retain(|other| *other != session);
+            self.store(kv, ino, attachment);
+        }
+    }
+
+    pub(crate) fn remove_file<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
+        if self.rows.remove(&ino).is_some() {
+            self.fencing.remove(&ino);
+            kv.delete(&key(ino));
+        }
+    }
+
+    fn store<K: Kv>(&mut self, kv: &mut K, ino: InodeId, attachment: Attachment) {
+        if attachment == Attachment::default() {
+            self.remove_file(kv, ino);
+        } else if self.get(ino) != Some(&attachment) {
+            table::put(kv, &key(ino), &attachment);
+            self.index(ino, attachment);
+        }
+    }
+
+    fn index(&mut self, ino: InodeId, attachment: Attachment) {
+        match attachment.fencing.is_empty() {
+            true => self.fencing.remove(&ino),
+            false => self.fencing.insert(ino),
+        };
+        self.rows.insert(ino, attachment);
+    }
+}

@@ -1,0 +1,85 @@
+//! `volume attach`, `volume detach` and `volume migrate`: the owners of exclusive volumes.
+
+use super::Outcome;
+use manage::volumes::{Attachment, Migration, Volumes, parse_owner};
+use overview::volumes::attachment_json;
+
+/// Give an exclusive volume to an owner, until `volume detach`.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume attach vm1 --to host1
+  pstorage -c mycl volume attach vm1 --to host2 --force      after host1 has failed
+
+A gateway's owner name is its node's name, or that of its --owner. Without this command, a volume belongs to the first writer that
+opens it, until that one closes it.
+
+With --force, the current writer is fenced, even if the owner stays the same. Once the command has returned, none of its writes
+takes effect, and its I/O fails for good. Its host and the other volumes of its gateway keep running.")]
+pub struct Attach {
+    name: String,
+    /// The new owner.
+    #[arg(long, value_name = "OWNER", value_parser = parse_owner)]
+    to: String,
+    /// Fence the current writer.
+    #[arg(long)]
+    force: bool,
+}
+
+/// Leave an exclusive volume without an owner.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl volume detach vm1
+
+The volume must have no writer. One that was cut off or whose gateway has died still counts, because it may come back.")]
+pub struct Detach {
+    name: String,
+    /// Fence the current writer.
+    #[arg(long)]
+    force: bool,
+}
+
+/// Hand an exclusive volume over during a live migration.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume migrate vm1 --to host2      before the guest's second QEMU starts
+  pstorage -c mycl volume migrate vm1 --finish        once the guest runs there
+  pstorage -c mycl volume migrate vm1 --abort         if it has stayed
+
+In between, the current writer and one writer of the target may both write. The side that loses is fenced.")]
+#[command(group = clap::ArgGroup::new("step").required(true))]
+pub struct Migrate {
+    name: String,
+    /// Begin a migration to this owner.
+    #[arg(long, value_name = "OWNER", value_parser = parse_owner, group = "step")]
+    to: Option<String>,
+    /// Make the target the owner.
+    #[arg(long, group = "step")]
+    finish: bool,
+    /// Keep the current owner.
+    #[arg(long, group = "step")]
+    abort: bool,
+}
+
+fn outcome(name: &str, attachment: &Attachment) -> Outcome {
+    let mut json = attachment_json(attachment);
+    json["name"] = name.into();
+    let text = match (&attachment.owner, &attachment.target) {
+        (None, _) => format!("Volume `{name}` has no owner."),
+        (Some(owner), None) => format!("Volume `{name}` is attached to {}.", owner.name),
+        (Some(owner), Some(target)) => format!("Volume `{name}` is migrating from {} to {}.", owner.name, target.name),
+    };
+    Outcome { text, json }
+}
+
+pub fn attach(volumes: &Volumes, a: &Attach) -> manage::Result<Outcome> {
+    Ok(outcome(&a.name, &volumes.attach(&a.name, &a.to, a.force)?))
+}
+
+pub fn detach(volumes: &Volumes, a: &Detach) -> manage::Result<Outcome> {
+    Ok(outcome(&a.name, &volumes.detach(&a.name, a.force)?))
+}
+
+pub fn migrate(volumes: &Volumes, a: &Migrate) -> manage::Result<Outcome> {
+    let end = if a.finish { Migration::Finish } else { Migration::Abort };
+    Ok(outcome(&a.name, &volumes.migrate(&a.name, &a.to.clone().map_or(end, Migration::Begin))?))
+}
