@@ -47,7 +47,7 @@ fn await_restore(c: &mut ManualCluster) -> Result<()> {
     waited.map(drop).with_context(|| format!("{:?}", c.ok("metadata report")))
 }
 
-/// Like [`restore_metadata`]. The gateway exits if its node is fenced, so it is started again.
+/// Like [`restore_metadata`]. The gateway is started again.
 fn restore(c: &mut ManualCluster) -> Result<()> {
     restore_metadata(c)?;
     restart_gateway(c)
@@ -55,7 +55,13 @@ fn restore(c: &mut ManualCluster) -> Result<()> {
 
 fn restart_gateway(c: &mut ManualCluster) -> Result<()> {
     c.kill("nbd")?;
+    admit_this_process(c)?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")
+}
+
+/// The test acts as new guests, but a gateway that has noticed the fence of its node refuses processes from before it.
+fn admit_this_process(c: &ManualCluster) -> Result<()> {
+    c.sh("rm -f etc/clusters/*/fenced/*/????????.json").map(drop)
 }
 
 fn io(c: &ManualCluster, export: &str, commands: &[&str]) -> Result<String> {
@@ -263,6 +269,7 @@ fn a_preempted_initiator_does_not_get_its_lun_back() -> Result<()> {
     restore_metadata(paths.cluster)?;
 
     paths.cluster.kill("gateway0 gateway1")?;
+    admit_this_process(paths.cluster)?;
     paths.start_gateway(0)?;
     let mut first = IscsiClient::connect_as("iqn.2026-01.test.pstorage:first", paths.portal(0), IQN, 0);
     ensure!(!first.as_mut().is_ok_and(|first| first.write(0, &[3; 512]).is_ok_and(|outcome| outcome == Outcome::Good)));
