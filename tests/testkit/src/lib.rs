@@ -30,6 +30,7 @@ pub mod prerequisite;
 pub mod process;
 pub mod procfs;
 pub mod product;
+pub mod qemu_io;
 pub mod range_locks;
 pub mod released;
 pub mod rng;

@@ -1,5 +1,6 @@
 //! Tests volumes and their gateways on real clusters, with real clients.
 
+mod attachments;
 mod commands;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
