@@ -64,6 +64,13 @@ impl FileHandler<'_> {
         self.data.schedule.notify(grant.ino, FlushNotice::Granted);
         self.resume();
     }
+    /// Such a grant is never accepted. The leader repeats a lease that the client has declared to it, which a former leader
+    /// may have ended since. It grants no other until it knows.
+    pub(super) fn on_grant_of_earlier_term(&mut self, epoch: LeaseEpoch, fx: &mut Effects) {
+        if self.file.lease.epoch().is_none() && self.file.pages.revoke_after_fence(&self.file.lease, epoch, self.env) {
+            self.confirm_revocation(epoch, fx);
+        }
+    }
     /// Fails all operations that wait for a file that cannot be opened. Flushes have nothing left to do for it.
     pub fn on_open_failed(&mut self, error: MetaError) {
         self.fail_queued(ClientError::Meta(error));

@@ -146,9 +146,13 @@ impl FilesHandler<'_> {
     /// Handles a grant, if it is for this session and incarnation (L8).
     pub fn on_grant(&mut self, grant: Grant, terms: LeaseTerms, fx: &mut Effects) {
         let is_stale = self.session.is_stale_term(grant.epoch.term(), self.env.rules());
-        if (grant.session, grant.incarnation) == self.session.identity() && !is_stale {
-            self.with_opened_file(grant.ino, |file| file.on_grant(grant, terms, fx));
+        if (grant.session, grant.incarnation) != self.session.identity() {
+            return;
         }
+        self.with_opened_file(grant.ino, |file| match is_stale {
+            true => file.on_grant_of_earlier_term(grant.epoch, fx),
+            false => file.on_grant(grant, terms, fx),
+        });
     }
     pub fn on_revoked(&mut self, ino: InodeId, epoch: LeaseEpoch, fx: &mut Effects) {
         let was_held = self.with_opened_file(ino, |file| file.on_revoked(epoch, fx));

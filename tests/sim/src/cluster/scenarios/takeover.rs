@@ -109,6 +109,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             reply_from_former_leader as Script,
         ),
         (
+            "return-confirmed-by-former-leader",
+            "a client declares a lease to a new leader, and then the former one confirms its return",
+            return_confirmed_by_former_leader as Script,
+        ),
+        (
             "unattached-session-fenced-late",
             "a writer dies with the leader, and its file is first requested long after the next election",
             unattached_session_fenced_late as Script,
@@ -572,6 +577,29 @@ fn reply_from_former_leader(mutant: Option<&str>) -> Result<(), String> {
     c.driver.flush(writer, 0)?;
     let seen = c.driver.read(reader, 0, 0)?;
     expect_value("read after the former leader's reply", seen, value)?;
+    c.driver.finish()
+}
+
+fn return_confirmed_by_former_leader(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let (writer, old) = (c.clients[0], c.leader()?);
+    c.settled_write(writer, 0)?;
+    let rule = c.driver.rule(move |m| match m.msg {
+        Msg::FromMds(FromMds::ReturnOk { .. }) if m.from == old => Verdict::Hold,
+        Msg::ToMds(wire::ToMds::Return { .. }) if m.to != old => Verdict::Drop,
+        _ => Verdict::Pass,
+    });
+    c.driver.world.submit(writer, 1 << 40, crate::actor::AppOp::Close { file: 0 });
+    c.driver.run_for(200 * MS);
+    c.driver.world.freeze(old, 20 * S);
+    c.driver.run_for(5 * S);
+    if c.driver.world.release(true, |_, _, _| true) == 0 {
+        return Err("scenario precondition failed: the former leader confirmed no return".into());
+    }
+    c.driver.run_for(10 * MS);
+    c.driver.world.remove_rule(rule);
+    let value = c.settled_write(writer, 0)?;
+    expect_value("read after the late confirmation", c.driver.read(c.clients[1], 0, 0)?, value)?;
     c.driver.finish()
 }
 
