@@ -235,7 +235,8 @@ fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<
     c.wait_status("the space of the store", |status| allocated(status) > 4 << 20)?;
     c.ok("volume delete v@a")?;
     io(&c, "v", &["write -P 2 0 1M"])?;
-    c.wait_status("the deletion of the store", |status| allocated(status) == 4 << 20)?;
+    let deleted = c.wait_status("the deletion of the store", |status| allocated(status) == 4 << 20);
+    deleted.with_context(|| format!("{:?}", c.sh("pstorage stat; pstorage fs ls -l /.snapshots; tail -n 9 ?.log")))?;
     restore(&mut c)?;
 
     ensure!(io(&c, "v@a", &["read 0 4k"]).is_err());
