@@ -102,6 +102,15 @@ impl Attachments {
         self.store(kv, new, row);
     }
 
+    /// Fences all writers, because the lost history may have replaced them. All sessions have ended.
+    pub(crate) fn begin_restore<K: Kv>(&mut self, kv: &mut K) {
+        for (ino, mut row) in self.rows.clone() {
+            change::fence_all(&mut row, self.rules);
+            row.fencing.clear();
+            self.store(kv, ino, row);
+        }
+    }
+
     pub(crate) fn end_fencing<K: Kv>(&mut self, kv: &mut K, ino: InodeId, session: SessionId) {
         if let Some(mut attachment) = self.get(ino).cloned() {
             attachment.fencing.retain(|other| *other != session);

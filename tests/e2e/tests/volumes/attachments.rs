@@ -264,3 +264,22 @@ fn a_mapped_device_is_a_writer() -> Result<()> {
         true"#)?;
     expect_byte(&c, "v", 1)
 }
+
+#[test]
+fn a_restore_does_not_give_a_volume_back_to_a_fenced_guest() -> Result<()> {
+    let mut c = start("owner-restore")?;
+    let mut old = guest(&c, "one", "v")?;
+    old.run("write -P 1 0 4k")?;
+    c.sh("pstorage metadata backup backup; pstorage volume detach v --force")?;
+    guest(&c, "two", "v")?.run("write -P 2 0 4k")?;
+    c.kill("mds1 one two")?;
+    c.sh("rm -r mds1; pstorage metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+    c.wait_status("the restore to finish", |status| status["metadata"]["restore"]["is_finished"] == true)?;
+    old.send("write -P 99 0 4k")?;
+    ["one", "two"].iter().try_for_each(|owner| start_gateway(&mut c, owner))?;
+    c.process("one")?.wait_for(&format!("process {} has been fenced", old.pid()), 0, TIMEOUT)?;
+    let mut new = guest(&c, "two", "v")?;
+    new.run("read -P 2 0 4k")?;
+    new.run("write -P 3 0 4k").map(drop)
+}

@@ -64,6 +64,15 @@ pub(super) fn apply(row: &mut Attachment, change: &Change, origin: Origin<'_>, r
     }
 }
 
+/// Fences the writers, and keeps only an explicit owner.
+pub(super) fn fence_all(row: &mut Attachment, rules: AttachmentRules) {
+    let kept = row.owner.clone().filter(|_| row.is_explicit).map(|owner| Owner { writer: None, ..owner });
+    let mut t = Transition { row, origin: Origin { session: SessionId::default(), time: 0, volume: "" }, rules };
+    t.remove(Role::Target);
+    t.remove(Role::Owner);
+    t.row.owner = kept;
+}
+
 /// Each method checks before it changes anything.
 struct Transition<'a> {
     row: &'a mut Attachment,

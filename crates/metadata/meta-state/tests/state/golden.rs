@@ -341,3 +341,48 @@ fn level_6_format_is_stable() {
     assert_eq!(send(&mut w, outside), BatchOutcome::Revoked);
     assert!(w.state.directory_leases().is_empty());
 }
+
+/// A state with an attachment that has every part, and the encoding of each change.
+#[test]
+fn level_9_format_is_stable() {
+    use wire::volume::attachment::{AccessMode, Change, FencedWriter, Token, WriterId};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 9 });
+    let ino = w.file("volume", None);
+    let claim = |owner: &str, id, number| {
+        let (host, token) = ("host".into(), Token(7, number));
+        Change::Claim { owner: owner.into(), id, host, token, replaces: None }
+    };
+    let changes = [
+        Change::Fence(FencedWriter { owner: "a".into(), id: WriterId::Device { boot: 1, number: 2 } }),
+        Change::SetMode(AccessMode::Exclusive),
+        claim("a", WriterId::Unknown, 1),
+        Change::Detach { force: true, exited: Some(Token(7, 9)) },
+        claim("b", WriterId::Address("192.0.2.1".into()), 2),
+        Change::BeginMigration { target: "c".into() },
+        Change::AbortMigration,
+        Change::BeginMigration { target: "c".into() },
+        Change::FinishMigration,
+        Change::Attach { owner: "d".into(), force: true },
+        claim("d", WriterId::Process { boot: 1, namespace: 2, pid: 3, start: 4, connection: 5 }, 3),
+        Change::Release { token: Token(7, 3), is_final: false },
+        Change::Resume { token: Token(7, 3) },
+        Change::BeginMigration { target: "e".into() },
+        claim("e", WriterId::Target("store".into()), 4),
+    ];
+    let mut encoded = Command::EndFencing { ino, session: types::SessionId(3) }.encode();
+    for change in changes {
+        let op = MetaOp::ChangeAttachment { ino, volume: "volume".into(), change: Box::new(change) };
+        let command = Command::Op { id: w.id(), time: 9, op, place: None, openers: vec![] };
+        encoded.extend(command.encode());
+        w.apply(command);
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-9.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, &encoded).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == encoded, "the encoding of a command changed");
+    let s = load_golden("snapshot-level-9.bin", &w);
+    let row = s.attachments().get(ino).unwrap();
+    assert!(row.is_explicit && row.writers().count() == 2 && row.fenced.len() == 3, "{row:?}");
+}

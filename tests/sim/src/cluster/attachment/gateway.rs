@@ -12,7 +12,7 @@ use host::node::{Effects, Input, Node};
 use replica::rules::Rules;
 use std::any::Any;
 use std::collections::BTreeMap;
-use types::{BLOCK, ClusterId, MdsId, Nanos, NodeId};
+use types::{BLOCK, ClusterId, MdsId, Nanos, NodeId, SessionId};
 use volume::{Identity, Volumes};
 use wire::volume::attachment::WriterId;
 
@@ -45,6 +45,8 @@ pub struct Gateway {
     /// Each with its guest.
     pending: BTreeMap<u64, (usize, Pending)>,
     last_tag: u64,
+    /// The latest session, also after its end.
+    session: SessionId,
 }
 
 fn has_exited(id: &WriterId) -> bool {
@@ -68,7 +70,17 @@ impl Gateway {
         volumes.set_identity(Some(identity));
         volumes.claims_wait_for_writes = rules.claims_wait_for_writes;
         let (rng, connections, pending) = (Rng::new(ctx.seed), BTreeMap::new(), BTreeMap::new());
-        Box::new(Gateway { index, client, volumes, history, rng, connections, pending, last_tag: 0 })
+        Box::new(Gateway {
+            index,
+            client,
+            volumes,
+            history,
+            rng,
+            connections,
+            pending,
+            last_tag: 0,
+            session: SessionId::default(),
+        })
     }
 
     fn run_guests(&mut self, now: Nanos) {
@@ -133,7 +145,7 @@ impl Gateway {
                     None => self.volumes.close(handle),
                 }
             }
-            (Pending::Write(write), Ok(_)) => history.writes[write].acknowledged = Some((end, self.client.session())),
+            (Pending::Write(write), Ok(_)) => history.writes[write].acknowledged = Some((end, self.session)),
             (Pending::Read { block, start }, Ok((_, Reply::Data(data)))) => {
                 let value = if let Seen::Value(value) = blocks::read(&data) { value } else { u64::MAX };
                 history.reads.push(Read { volume: history.guests[pid].volume, block, start, end, value });
@@ -170,6 +182,7 @@ impl Node for Gateway {
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.client.settle(now, fx);
+        self.session = self.session.max(self.client.session());
         let mut is_busy = true;
         while std::mem::take(&mut is_busy) {
             self.client.events().iter().for_each(|event| self.volumes.on_client_event(event));

@@ -15,14 +15,14 @@ use crate::run::{Failure, Outcome, Stats};
 use crate::system::System;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
-use client::{ClientAnswer, ClientOp};
+use client::{ClientAnswer, ClientError, ClientOp};
 use gateway::{Gateway, HOSTS};
 use history::{CONTESTED, EXITED, Interval, Shared, Tick, VOLUMES};
 use operator::Operator;
 use std::rc::Rc;
 use types::{BLOCK, InodeId};
 use wire::LeaseKind;
-use wire::names::{MetaOp, MetaOutcome, NewInode, SetAttr};
+use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, SetAttr};
 use wire::volume::DIRECTORY;
 use wire::volume::attachment::{AccessMode, AttachmentReply, Change, WriterId};
 
@@ -284,7 +284,7 @@ impl Run {
             self.wait("a reply to the operator", |run| operator(run).reply.is_some())?;
             match operator(self).reply.take() {
                 Some(Ok(ClientAnswer::Meta(outcome))) => return Ok(outcome),
-                Some(Err(client::ClientError::SessionLost)) => {}
+                Some(Err(ClientError::SessionLost | ClientError::Meta(MetaError::SessionGone))) => {}
                 other => return Err(format!("{op:?} failed: {other:?}")),
             }
         }
