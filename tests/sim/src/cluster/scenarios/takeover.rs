@@ -583,7 +583,7 @@ fn reply_from_former_leader(mutant: Option<&str>) -> Result<(), String> {
 fn return_confirmed_by_former_leader(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let (writer, old) = (c.clients[0], c.leader()?);
-    c.settled_write(writer, 0)?;
+    let value = c.settled_write(writer, 0)?;
     let rule = c.driver.rule(move |m| match m.msg {
         Msg::FromMds(FromMds::ReturnOk { .. }) if m.from == old => Verdict::Hold,
         Msg::ToMds(wire::ToMds::Return { .. }) if m.to != old => Verdict::Drop,
@@ -591,15 +591,19 @@ fn return_confirmed_by_former_leader(mutant: Option<&str>) -> Result<(), String>
     });
     c.driver.world.submit(writer, 1 << 40, crate::actor::AppOp::Close { file: 0 });
     c.driver.run_for(200 * MS);
-    c.driver.world.freeze(old, 20 * S);
-    c.driver.run_for(5 * S);
-    if c.driver.world.release(true, |_, _, _| true) == 0 {
-        return Err("scenario precondition failed: the former leader confirmed no return".into());
+    c.driver.world.freeze(old, 60 * S);
+    let attached =
+        c.driver.rule_count(move |m| matches!(m.msg, Msg::FromMds(FromMds::AttachOk { .. })) && m.to == writer);
+    for _ in 0..2000 {
+        c.driver.run_for(if attached.get() == 0 { 5 * MS } else { 0 });
+    }
+    if attached.get() == 0 || c.driver.world.release(true, |_, _, _| true) == 0 {
+        return Err("scenario precondition failed: no new leader, or no return to confirm".into());
     }
     c.driver.run_for(10 * MS);
     c.driver.world.remove_rule(rule);
-    let value = c.settled_write(writer, 0)?;
-    expect_value("read after the late confirmation", c.driver.read(c.clients[1], 0, 0)?, value)?;
+    expect_value("read after the late confirmation", c.driver.read(writer, 0, 0)?, value)?;
+    c.driver.world.thaw(old);
     c.driver.finish()
 }
 
