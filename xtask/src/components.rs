@@ -23,7 +23,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/metadata/meta",
         "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
-         servers sessions volumes details attr_caches leases fences views joins takeovers suspects maps grants \
+         servers sessions volumes details attr_caches leases fences displaced views joins takeovers suspects maps grants \
          directories namespace clients recovery salvage ha nodes relays permissions census risks reporting dispatcher",
     ),
 ];

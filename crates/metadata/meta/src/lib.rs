@@ -11,8 +11,8 @@
 //! - Chunk servers: [`observations`] collects facts for the monitor, [`hold`] stops the cluster while its metadata is
 //!   out of date, and [`servers`] is the registry, which also places replicas.
 //! - Sessions: [`sessions`] tracks the attached clients, [`volumes`] and [`details`] hold the rules for special files,
-//!   [`attr_caches`] and [`leases`] record what the clients cache and hold, and [`fences`] ends sessions against their
-//!   will.
+//!   [`attr_caches`] and [`leases`] record what the clients cache and hold, [`fences`] ends sessions against their
+//!   will, and [`displaced`] stops those that have lost an exclusive volume.
 //! - Chunks: [`views`] changes views, [`joins`] adds replicas, [`takeovers`] settles chunks, [`suspects`] finds those
 //!   that need it, and [`maps`] locates and allocates them.
 //! - Requests: [`permissions`] restricts client-only hosts, [`grants`] decides when a waiter gets its lease,
@@ -37,6 +37,7 @@ mod context;
 mod details;
 mod directories;
 mod dispatcher;
+mod displaced;
 mod divergence;
 mod fences;
 mod grants;

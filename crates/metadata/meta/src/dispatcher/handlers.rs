@@ -3,6 +3,7 @@
 use super::{Leader, MetaServer};
 use crate::clients::{ClientHandler, SessionEndings};
 use crate::directories::{BatchReplies, DirectoryHandler};
+use crate::displaced::WriterFencing;
 use crate::grants::{ChunkChecks, FileSizes, GrantHandler, ReplyHandler, WaiterChecks};
 use crate::joins::JoinHandler;
 use crate::maps::MapHandler;
@@ -14,7 +15,6 @@ use crate::salvage::SalvageHandler;
 use crate::suspects::SuspectHandler;
 use crate::takeovers::TakeoverHandler;
 use crate::views::ViewHandler;
-use crate::volumes::WriterFencing;
 
 impl MetaServer {
     pub(super) fn views(&mut self) -> ViewHandler<'_> {

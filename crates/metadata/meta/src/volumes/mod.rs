@@ -1,11 +1,9 @@
 //! Lists volumes and logs their events, and enforces their snapshots and owners. All else is an ordinary file operation.
 
 pub(crate) mod attachments;
-mod fencing;
 mod stores;
 
 pub(crate) use attachments::may_write;
-pub(crate) use fencing::{Displaced, WriterFencing};
 pub(crate) use stores::{bypasses_snapshots, check_removal, marks, xattr};
 
 use crate::context::Context;

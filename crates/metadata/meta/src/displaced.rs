@@ -7,6 +7,7 @@ use crate::leases::Leases;
 use crate::limits::{ATTACH_TIMEOUT, RECALL_UNCACHED_TIMEOUT};
 use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
+use crate::volumes;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::Command;
@@ -43,7 +44,7 @@ pub(crate) struct WriterFencing<'a> {
 impl WriterFencing<'_> {
     /// Takes the file from the sessions that may no longer write it.
     pub fn on_changed(&mut self, ino: InodeId, fx: &mut Effects) {
-        if self.leases.writer(ino).is_some_and(|(writer, _)| !super::may_write(self.cx, ino, writer)) {
+        if self.leases.writer(ino).is_some_and(|(writer, _)| !volumes::may_write(self.cx, ino, writer)) {
             self.leases.recall_writer(self.cx, self.sessions, ino, fx);
         }
         self.leases.wake(ino);
