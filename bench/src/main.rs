@@ -1,6 +1,7 @@
 //! The `bench` binary: one subcommand for each benchmark.
 #![forbid(unsafe_code)]
 
+mod attachments;
 mod compare;
 mod idle_usage;
 mod locks;
@@ -26,6 +27,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Exclusive volumes: a forced attach after the owner's host has died, and the memory of many on one gateway.
+    #[command(name = "attachments")]
+    Attachments(Flags),
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
@@ -68,6 +72,7 @@ fn main() -> ExitCode {
 
 fn run(name: &str, command: Command) -> Result<ExitCode> {
     match command {
+        Command::Attachments(flags) => run_test(name, flags, attachments::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::ScrubOverhead(flags) => run_test(name, flags, scrub_overhead::run),
