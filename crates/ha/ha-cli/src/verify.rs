@@ -6,7 +6,7 @@ use anyhow::Result;
 use cib::Severity;
 use clap::{ArgAction, ArgGroup, ValueEnum};
 use ha_policy::Warning;
-use ha_policy::model::{Cluster, Configuration, Node, NodeState, Probed, State, set_value};
+use ha_policy::model::{Cluster, Configuration, Node, NodeState, Probed, State};
 use quick_xml::escape::escape;
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -82,15 +82,6 @@ enum Format {
     Xml,
 }
 
-/// What can fence a node.
-#[derive(Clone, Copy, PartialEq)]
-enum Fencing {
-    /// Only fence devices, as in Pacemaker, unless the file sets `storage-fencing`.
-    Devices,
-    /// Also the storage, as in a running cluster.
-    Storage,
-}
-
 /// A finding of the reader, or one of the planner, which has no line.
 struct Issue {
     severity: Severity,
@@ -115,7 +106,7 @@ impl Issue {
 impl CrmVerify {
     /// Returns the exit code. Like Pacemaker's tool, it prints nothing for a valid file.
     pub fn run(&self, console: &mut dyn Console) -> u8 {
-        self.verify.check(console, self.verify.verbose > 0, Fencing::Devices).unwrap_or_else(|error| {
+        self.verify.check(console, self.verify.verbose > 0).unwrap_or_else(|error| {
             console.warn(&format!("crm_verify: {error:#}"));
             EXIT_UNREADABLE
         })
@@ -124,10 +115,10 @@ impl CrmVerify {
 
 impl Verify {
     pub fn run(&self, console: &mut dyn Console) -> Result<u8> {
-        self.check(console, true, Fencing::Storage)
+        self.check(console, true)
     }
 
-    fn check(&self, console: &mut dyn Console, confirms: bool, fencing: Fencing) -> Result<u8> {
+    fn check(&self, console: &mut dyn Console, confirms: bool) -> Result<u8> {
         let path = self.cib.as_deref().or(self.xml_pipe.then_some(Path::new("-")));
         let (source, bytes) = match (path, &self.xml_text) {
             (Some(path), _) => (files::display_name(path), files::read(path)?),
@@ -143,7 +134,7 @@ impl Verify {
         };
         let (cluster, issues, code_if_invalid) = match cib::read(&bytes) {
             Ok(cib::Document { cluster, findings }) => {
-                let issues = findings.into_iter().map(Issue::from).chain(planning_issues(&cluster, fencing)).collect();
+                let issues = findings.into_iter().map(Issue::from).chain(planning_issues(&cluster)).collect();
                 (Some(cluster), issues, EXIT_INVALID)
             }
             Err(error) => (None, vec![error.finding.into()], if error.is_xml { EXIT_INVALID } else { EXIT_UNREADABLE }),
@@ -180,7 +171,7 @@ fn describe(configuration: &Configuration) -> String {
 }
 
 /// Plans a cold start with all nodes online, which shows the faults that do not depend on the state.
-fn planning_issues(cluster: &Cluster, fencing: Fencing) -> Vec<Issue> {
+fn planning_issues(cluster: &Cluster) -> Vec<Issue> {
     let mut configuration = cluster.configuration.clone();
     let has_nodes = !configuration.nodes.is_empty();
     if !has_nodes {
@@ -206,19 +197,11 @@ fn planning_issues(cluster: &Cluster, fencing: Fencing) -> Vec<Issue> {
         Some(Issue { severity, line: None, cause: cause.to_string(), remedy: remedy.to_string() })
     };
     let mut warnings = ha_policy::plan(&configuration, &state, now, None).warnings;
-    let mut note = None;
-    if fencing == Fencing::Storage && warnings.contains(&Warning::NoFenceDevice) {
-        set_value(&mut configuration.properties, "storage-fencing", "true");
-        warnings = ha_policy::plan(&configuration, &state, now, None).warnings;
-        let cause = "no fence device is configured, so only the storage fences a failed node".into();
-        let remedy = "add a resource of class stonith if services use other shared storage".into();
-        note = Some(Issue { severity: Severity::Note, line: None, cause, remedy });
-    }
     let unfenceable = ha_policy::unfenceable_nodes(&configuration, &state, now);
     warnings.extend(unfenceable.into_iter().map(|node| Warning::NoDeviceForNode { node }));
     warnings.sort();
     warnings.dedup();
-    warnings.into_iter().filter_map(issue).chain(note).collect()
+    warnings.into_iter().filter_map(issue).collect()
 }
 
 fn to_json(code: u8, issues: &[Issue]) -> Value {

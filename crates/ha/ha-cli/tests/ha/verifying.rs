@@ -43,17 +43,13 @@ fn crm_verify_has_pacemakers_exit_codes() {
 #[test]
 fn faults_that_only_planning_shows_are_errors() {
     let cycle = r#"<rsc_order id="a" first="db" then="mail"/><rsc_order id="b" first="mail" then="db"/></constraints>"#;
-    let output = ha(&edited_example("cycle", "</constraints>", cycle), "verify --json");
-    assert_eq!((output.code, &output.json()["valid"]), (78, &false.into()));
-    assert_contains(&output.stdout, "cycle");
-}
-
-#[test]
-fn only_crm_verify_requires_a_fence_device() {
-    let file = edited_example("no-device", "class=\"stonith\"", "class=\"lsb\"");
-    for (output, code) in [(crm_verify(&["--json", "-x", &file]), 78), (ha(&file, "verify --json"), 0)] {
-        assert_eq!((output.code, &output.json()["valid"]), (code, &(code == 0).into()));
-        assert_contains(&output.stdout, "no fence device");
+    for (name, from, to, words) in [
+        ("cycle", "</constraints>", cycle, "cycle"),
+        ("no-device", "class=\"stonith\"", "class=\"lsb\"", "no fence device"),
+    ] {
+        let output = ha(&edited_example(name, from, to), "verify --json");
+        assert_eq!((output.code, &output.json()["valid"]), (78, &false.into()), "{name}");
+        assert_contains(&output.stdout, words);
     }
 }
 
