@@ -33,6 +33,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/etc/mds.config", "etc/pstorage/", 0o644),
     ("package/etc/cs.config", "etc/pstorage/", 0o644),
     ("package/etc/logrotate", "etc/logrotate.d/pstorage", 0o644),
+    ("package/libvirt/pstorage", "etc/libvirt/hooks/qemu.d/", 0o755),
     ("package/etc/bs.list", "usr/share/doc/pstorage/examples/", 0o644),
     ("package/examples/ha-cluster.xml", "usr/share/doc/pstorage/examples/", 0o644),
     ("package/monitoring/alerts.yml", "usr/share/pstorage/monitoring/", 0o644),

@@ -102,6 +102,7 @@ const TESTS: &[(&str, Run)] = &[
     ("large-disk", EndToEnd("large-disk")),
     ("multipath", EndToEnd("multipath")),
     ("volume-examples", EndToEnd("volume-examples")),
+    ("volume-exclusive", EndToEnd("volume-exclusive")),
     ("volume-faults", EndToEnd("volume-faults --seconds 600")),
     ("volume-guest", EndToEnd("volume-guest")),
     ("volume-power-loss", EndToEnd("volume-power-loss --rounds 3")),

@@ -29,7 +29,7 @@ use nodes::{agent, group, ha, lock, node};
 use setup::{auth, dev, discover, hwflush, make, service, ssd};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use volumes::{csnap, iscsi, map, nbd, vhost_user, volume};
+use volumes::{csnap, iscsi, libvirt_hook, map, nbd, vhost_user, volume};
 
 /// Highly available storage for virtual machines and containers on ordinary Linux hosts.
 #[derive(Parser)]
@@ -133,6 +133,7 @@ enum Command {
     Csnap(csnap::Csnap),
     Nbd(nbd::Nbd),
     VhostUser(vhost_user::VhostUser),
+    LibvirtHook(libvirt_hook::LibvirtHook),
     Iscsi(iscsi::Iscsi),
     Map(map::Map),
     Unmap(map::Unmap),
@@ -224,6 +225,7 @@ fn main() -> ExitCode {
         Command::Nbd(a) => nbd::nbd(&at, &a),
         Command::Iscsi(a) => iscsi::iscsi(&at, &a),
         Command::VhostUser(a) => vhost_user::vhost_user(&at, &a),
+        Command::LibvirtHook(a) => libvirt_hook::libvirt_hook(&at, &a),
         Command::Map(a) => map::map(&at, &a),
         Command::Unmap(a) => map::unmap(&at, &a),
         Command::Showmapped(a) => map::showmapped(&a),

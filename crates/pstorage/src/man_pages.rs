@@ -36,6 +36,7 @@ const SEE_ALSO: &[(&str, &str)] = &[
         "pstorage-nbd(1), pstorage-vhost-user(1), pstorage-iscsi(1), pstorage-map(1), pstorage-set-attr(1)",
     ),
     ("pstorage-vhost-user", "pstorage-volume(1), pstorage-nbd(1)"),
+    ("pstorage-libvirt-hook", "pstorage-volume-migrate(1), pstorage-nbd(1), virsh(1)"),
     ("pstorage-map", "pstorage-unmap(1), pstorage-showmapped(1), pstorage-volume(1)"),
     ("pstorage-unmap", "pstorage-map(1), pstorage-showmapped(1)"),
     ("pstorage-nbd", "pstorage-volume(1), nbdinfo(1), qemu-img(1)"),

@@ -143,6 +143,9 @@ enum Command {
     /// No block of a snapshot changes while its servers and writers fail, streams resume, and gateways serve snapshots.
     #[command(name = "volume-snapshots")]
     VolumeSnapshots(Flags),
+    /// A guest on an exclusive volume migrates, and writes nothing once it has been frozen and replaced.
+    #[command(name = "volume-exclusive")]
+    VolumeExclusive(Flags),
     /// Debian guests boot from volumes, log in to them, map them, migrate, and pause on a full cluster.
     #[command(name = "volume-guest")]
     VolumeGuest(Flags),
@@ -287,6 +290,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
         Command::SnapshotHosts(flags) => run_test(name, flags, volumes::snapshot_hosts::run),
         Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),
+        Command::VolumeExclusive(flags) => run_test(name, flags, volumes::exclusive::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),
         Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),
         Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),

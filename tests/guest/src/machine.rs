@@ -134,6 +134,11 @@ impl Machine {
         self.monitor.execute(command, arguments).map_err(|e| self.process.explain(e))
     }
 
+    /// The process that was started, which is QEMU unless another program runs it.
+    pub fn pid(&self) -> u32 {
+        self.process.child.id()
+    }
+
     /// What QEMU and the guest's console have printed.
     pub fn log(&self) -> String {
         self.process.log()

@@ -2,6 +2,7 @@
 
 pub mod attachment;
 pub(crate) mod blocking;
+pub mod handover;
 pub mod inventory;
 pub mod replacement;
 pub(crate) mod storage;

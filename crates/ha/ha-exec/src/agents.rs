@@ -11,6 +11,7 @@ mod machine;
 mod messages;
 mod metadata;
 pub(crate) mod mounts;
+mod owners;
 mod process;
 mod rtnetlink;
 mod script;
@@ -26,6 +27,7 @@ use ha::builtin::Builtin;
 use ha::work::{Alert, Call, CallResult, Fence};
 use ha_policy::model::{AgentClass, ExecutionStatus, Millis, ReturnCode, Task};
 use machine::Machines;
+use owners::Owners;
 use process::Processes;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -45,6 +47,7 @@ pub struct Agents {
     addresses: Addresses,
     filesystems: Filesystems,
     machines: Machines,
+    owners: Owners,
 }
 
 fn duration(time: Millis) -> Duration {
@@ -78,12 +81,13 @@ impl Agents {
             addresses: Addresses::new(on_change.clone()),
             filesystems: Filesystems::new(on_change.clone()),
             machines: Machines::new(on_change),
+            owners: Owners::new(false),
         }
     }
 
     /// Agents that only stop what another process has started.
     pub fn for_teardown(site: Site) -> Agents {
-        Agents::new(site, Arc::new(|_: &str| ()))
+        Agents { owners: Owners::new(true), ..Agents::new(site, Arc::new(|_: &str| ())) }
     }
 
     /// Must be called several times per second.
@@ -142,10 +146,12 @@ impl Agents {
     fn call_builtin(&self, builtin: Builtin, call: &Call) -> Outcome {
         let outcome = match (&call.task, builtin) {
             (Task::Monitor, _) if self.site.is_simulated && !call.is_held => Ok(CallResult::NOT_RUNNING),
-            (_, Builtin::VirtualMachine) => self.machines.call(&self.site, &self.processes, call),
+            (_, Builtin::VirtualMachine) => self.machines.call(&self.site, &self.processes, &self.owners, call),
             (Task::Notify, _) => Ok(CallResult::OK),
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Address) => self.addresses.call(call),
-            (Task::Start | Task::Stop | Task::Monitor, Builtin::Filesystem) => self.filesystems.call(&self.site, call),
+            (Task::Start | Task::Stop | Task::Monitor, Builtin::Filesystem) => {
+                self.filesystems.call(&self.site, &self.owners, call)
+            }
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Process | Builtin::IscsiPortal) => {
                 health::verify(&self.site, call, |call| self.processes.call(&self.site, builtin, call))
             }

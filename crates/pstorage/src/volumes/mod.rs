@@ -2,6 +2,7 @@
 
 pub mod csnap;
 pub mod iscsi;
+pub mod libvirt_hook;
 pub mod map;
 pub mod nbd;
 pub mod serve;

@@ -4,12 +4,14 @@ use crate::volumes::serve::GatewayArgs;
 use anyhow::{Result, ensure};
 use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
+use connect::volumes::attachment;
 use gateway::Listener;
 use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
+use libvirt::{GatewayRecord, Published};
 use nbd::{ClientCertificates, Config, NbdServer, Tls};
 use serde_json::json;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Serve volumes over NBD, each under its name.
 #[derive(clap::Args)]
@@ -27,7 +29,7 @@ The directory of --tls has QEMU's layout: server-cert.pem, server-key.pem and ca
 signed by that authority.")]
 #[command(group = clap::ArgGroup::new("place").required(true).multiple(true))]
 pub struct Nbd {
-    /// Listen on this Unix socket.
+    /// Listen on this Unix socket. The file PATH.json describes it to the libvirt hook.
     #[arg(long, value_name = "PATH", group = "place")]
     socket: Option<PathBuf>,
     /// Listen on this TCP address. Can be repeated.
@@ -50,6 +52,13 @@ pub struct Nbd {
     read_only: bool,
     #[command(flatten)]
     gateway: GatewayArgs,
+}
+
+/// Only the libvirt hook needs the record.
+fn publish(record: GatewayRecord, socket: &Path) -> Option<Published> {
+    let warn =
+        |e: &_| tracing::warn!("cannot create `{}.json`: {e}; the libvirt hook ignores this gateway", socket.display());
+    record.publish(socket).inspect_err(warn).ok()
 }
 
 pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
@@ -75,6 +84,9 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         let mut link = own.connect(&options, &format!("nbd {}", describe(&actual)))?;
         a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;
         listeners.extend(a.socket.as_deref().map(|path| own.listen_unix(path)).transpose()?);
+        let owner = options.owner.clone().unwrap_or_else(|| attachment::identity(&link).owner);
+        let _record =
+            a.socket.as_deref().and_then(|socket| publish(GatewayRecord { cluster: name.into(), owner }, socket));
         let text = format!("Serving the volumes of cluster `{name}` over NBD on {}", describe(&actual));
         let mut ready = Some(Ready { text, json: json!({ "listen": actual, "socket": socket }) });
         options.serve(at, NbdServer::new(config, listeners)?, link, SHUTDOWN_TIMEOUT, |_| {

@@ -86,6 +86,13 @@ impl Fixture {
         self.wait_for_new_instance("db", "")
     }
 
+    /// Returns the owner of an exclusive volume, which must not be migrating.
+    fn owner(&mut self, host: usize, volume: &str) -> Result<Option<String>> {
+        let info: Value = self.run(host, &format!("volume info {volume} --json"))?.parse()?;
+        ensure!(info["access"] == "exclusive" && info["migrating_to"].is_null(), "{info}");
+        Ok(info["owner"].as_str().map(String::from))
+    }
+
     fn file(&self, name: &str) -> PathBuf {
         self.hosts.dir().join(name)
     }

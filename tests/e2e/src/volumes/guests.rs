@@ -191,7 +191,7 @@ fn full(cluster: &mut ManualCluster) -> Result<String> {
 }
 
 /// Builds the guest's root file system, and imports it as the volume `vm1`.
-fn import_root(cluster: &ManualCluster) -> Result<Image> {
+pub(super) fn import_root(cluster: &ManualCluster) -> Result<Image> {
     let image = Image::build(&cluster.path("guest"), &[])?;
     cluster.ok(&format!("volume import vm1 {}", image.disk().display()))?;
     // Nothing can boot from the local file by mistake.
@@ -200,26 +200,26 @@ fn import_root(cluster: &ManualCluster) -> Result<Image> {
 }
 
 /// Returns a machine whose only disk is attached as in the guide, from the QEMU option `first` on.
-fn root_options(first: &str, socket: &Path) -> Result<Options> {
+pub(super) fn root_options(first: &str, socket: &Path) -> Result<Options> {
     let qemu_arguments = manual::qemu_disk_options(first, socket)?.split_whitespace().map(String::from).collect();
     Ok(Options { attach_root: false, qemu_arguments, ..Options::default() })
 }
 
 /// Runs fio on the root file system until [`finish_load`]. Each pass has its own data, so that an older write cannot
 /// stand in for a lost one.
-fn start_load(machine: &mut Machine) -> Result<()> {
+pub(super) fn start_load(machine: &mut Machine) -> Result<()> {
     let passes = format!("pass=0; until [ -e /tmp/stop ]; do pass=$((pass + 1)); {FIO} --randseed=$pass || exit; done");
     machine.run_ok(&format!("cd /; (set +e; ({passes}) >/tmp/fio 2>&1; echo $? >/tmp/status) &"), TIMEOUT)?;
     wait_for_writes(machine)
 }
 
-fn wait_for_writes(machine: &mut Machine) -> Result<()> {
+pub(super) fn wait_for_writes(machine: &mut Machine) -> Result<()> {
     let script = "writes() { read -r _ _ _ _ writes _ </sys/block/vda/stat; }; writes; goal=$((writes + 100))
                   until [ $writes -gt $goal ]; do [ ! -e /tmp/status ] || { cat /tmp/fio; exit 1; }; sleep 0.1; writes; done";
     machine.run_ok(script, TIMEOUT).map(drop)
 }
 
-fn finish_load(mut machine: Machine, cluster: &ManualCluster) -> Result<()> {
+pub(super) fn finish_load(mut machine: Machine, cluster: &ManualCluster) -> Result<()> {
     wait_for_writes(&mut machine)?;
     let script =
         "touch /tmp/stop; until [ -s /tmp/status ]; do sleep 0.2; done; tail -50 /tmp/fio; grep -x 0 /tmp/status";

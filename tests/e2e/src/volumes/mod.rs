@@ -2,6 +2,7 @@
 
 mod boot_sector;
 pub mod examples;
+pub mod exclusive;
 pub mod faults;
 pub mod guests;
 pub mod large_disk;

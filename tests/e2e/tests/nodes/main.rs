@@ -9,6 +9,7 @@ mod gateways;
 mod groups;
 mod ha;
 mod ha_agents;
+mod ha_volumes;
 mod locks;
 mod networks;
 

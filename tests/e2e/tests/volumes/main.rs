@@ -7,6 +7,7 @@ mod commands;
 mod fixture;
 mod images;
 mod iscsi;
+mod libvirt_hook;
 mod management;
 mod multipath;
 mod nbd;

@@ -275,6 +275,9 @@ impl Cluster {
         command.args(["-c", &self.name]).args(args);
         Ok(command)
     }
+    pub fn exe(&self) -> &std::path::Path {
+        &self.exe
+    }
     /// Runs `pstorage -c NAME ARGS` on a host and returns its output, whatever the exit status.
     pub fn run(&self, hosts: &mut Hosts, number: usize, args: &[&str], timeout: Duration) -> Result<CommandOutput> {
         let host = hosts.host(number);

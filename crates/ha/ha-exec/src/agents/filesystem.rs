@@ -1,6 +1,7 @@
 //! The built-in agent for a file system on a volume or on any block device. Its monitor also reads from the device.
 
 use super::mounts::{self, Mount};
+use super::owners::{self, Owners, Volumes};
 use super::{OnChange, Outcome, duration, lock, misconfigured, required, stalls, watch_exit};
 use crate::Site;
 use crate::command::{self, time_until};
@@ -76,7 +77,7 @@ impl Filesystems {
         Filesystems { mounted: Arc::default(), cut_off: Mutex::default(), on_change, watcher: Once::new() }
     }
 
-    pub fn call(&self, site: &Site, call: &Call) -> Outcome {
+    pub fn call(&self, site: &Site, owners: &Owners, call: &Call) -> Outcome {
         let source = match (call.resource.parameter("volume"), call.resource.parameter("device")) {
             (Some(volume), None) => Source::Volume(volume),
             (None, Some(device)) => Source::Device(device),
@@ -91,12 +92,21 @@ impl Filesystems {
             return if call.task == Task::Start { Err(refusal) } else { Err(misconfigured("not root")) };
         }
         let filesystem = Filesystem { site, call, source, point, until: command::deadline(duration(call.timeout)) };
+        let names = Vec::from_iter(call.resource.parameter("volume").map(String::from));
+        let volumes = Volumes { owners, site, call, names };
         if call.task == Task::Stop {
             lock(&self.mounted).remove(&call.resource.name);
             lock(&self.cut_off).remove(&call.resource.name);
-            return filesystem.stop().inspect(|_| _ = std::fs::remove_file(filesystem.record()));
+            let was_mounted = filesystem.mount()?.is_some();
+            let result = filesystem.stop()?;
+            let _ = std::fs::remove_file(filesystem.record());
+            // A mapping remains if the resource was not held.
+            if filesystem.mapping().is_ok_and(|mapping| mapping.is_none()) {
+                volumes.release(was_mounted);
+            }
+            return Ok(result);
         }
-        let result = if call.task == Task::Start { filesystem.start()? } else { self.monitor(&filesystem)? };
+        let result = if call.task == Task::Start { filesystem.start(&volumes)? } else { self.monitor(&filesystem)? };
         if result.is(ReturnCode::OK) && lock(&self.mounted).insert(call.resource.name.clone(), call.clone()).is_none() {
             if let Some(mount) = filesystem.mount()? {
                 std::fs::write(filesystem.record(), mount.number).map_err(error)?;
@@ -257,7 +267,7 @@ impl Filesystem<'_> {
         Filesystem { until: command::deadline(DETACH_TIMEOUT), point: PathBuf::new(), ..*self }.detach(reason)
     }
 
-    fn start(&self) -> Outcome {
+    fn start(&self, volumes: &Volumes) -> Outcome {
         if self.mount()?.is_some() {
             return self.monitor();
         } else if let Some(other) = mounts::within(&self.point).map_err(error)?.first() {
@@ -266,7 +276,10 @@ impl Filesystem<'_> {
         if let Source::Volume(volume) = self.source {
             // A device that is left over may have cached data, and writes that must never arrive.
             self.unmap(false)?;
-            command::check(self.site.pstorage().args(["map", "--", volume]), self.until).map_err(error)?;
+            volumes.take(self.until)?;
+            let owner = owners::name(&self.call.resource, &self.site.node);
+            command::check(self.site.pstorage().args(["map", "--owner", &owner, "--", volume]), self.until)
+                .map_err(error)?;
         }
         let device = self.device()?.ok_or_else(|| hard("the device does not exist"))?;
         self.format_if_blank(&device)?;

@@ -1,5 +1,6 @@
 //! The built-in agent for a libvirt guest. The guest has an NBD gateway of its own, which ends with the node's lease.
 
+use super::owners::{Owners, Volumes};
 use super::process::Processes;
 use super::{OnChange, Outcome, duration, lock, misconfigured, required, script, watch_exit};
 use crate::Site;
@@ -7,6 +8,7 @@ use crate::command::{self, time_until, wait_readable};
 use ha::builtin::{Builtin, GUEST_DESTROY_TIME, gateway_socket};
 use ha::work::{Call, CallResult};
 use ha_policy::model::{ExecutionStatus, Millis, ReturnCode, Task};
+use libvirt::Domain;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,6 +20,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+use wire::volume::attachment::Role;
 
 /// `%n` stands for the target node.
 const MIGRATION_URI: &str = "qemu+ssh://%n/system?no_tty=1";
@@ -59,14 +62,19 @@ impl Machines {
     }
 
     /// A notification announces a live migration to this node.
-    pub fn call(&self, site: &Site, gateways: &Processes, call: &Call) -> Outcome {
+    pub fn call(&self, site: &Site, gateways: &Processes, owners: &Owners, call: &Call) -> Outcome {
         let machine = Machine::new(site, call)?;
         machine.last_seen.set(lock(&self.watched).get(&call.resource.name).copied());
+        let volumes = || Volumes { owners, site, call, names: machine.writable_volumes() };
         let result = match call.task {
-            Task::Start => machine.start(gateways)?,
-            Task::Monitor | Task::MigrateFrom => machine.monitor(gateways)?,
-            Task::Stop => return machine.stop(gateways),
-            Task::MigrateTo => return machine.migrate(),
+            Task::Start => machine.start(gateways, &volumes())?,
+            Task::Monitor => machine.monitor(gateways)?,
+            Task::Stop => {
+                let was_active = machine.qemu().is_some();
+                return machine.stop(gateways).inspect(|_| volumes().release(was_active));
+            }
+            Task::MigrateTo => return machine.migrate(&volumes()),
+            Task::MigrateFrom => machine.arrive(gateways, &volumes())?,
             Task::Notify => {
                 let warn = |e: &CallResult| tracing::warn!("cannot receive {}: {}", machine.domain, e.describe());
                 return machine.start_gateway(gateways).inspect_err(warn);
@@ -101,6 +109,13 @@ impl<'a> Machine<'a> {
         }
         let until = command::deadline(duration(call.timeout));
         Ok(Machine { site, call, domain, uuid, until, last_seen: Cell::new(None) })
+    }
+
+    /// A definition that cannot be read starts no guest either.
+    fn writable_volumes(&self) -> Vec<String> {
+        let domain = self.call.resource.parameter("xml").and_then(|xml| Domain::parse(xml).ok()).unwrap_or_default();
+        let socket = gateway_socket(self.uuid);
+        domain.disks.into_iter().filter(|disk| disk.socket == Path::new(&socket)).map(|disk| disk.export).collect()
     }
 
     fn virsh(&self, args: &[&str], limit: Duration) -> Result<String, CallResult> {
@@ -192,11 +207,12 @@ impl<'a> Machine<'a> {
         Ok(CallResult::OK)
     }
 
-    fn start(&self, gateways: &Processes) -> Outcome {
+    fn start(&self, gateways: &Processes, volumes: &Volumes) -> Outcome {
         let xml = required(self.call, "xml")?;
         if self.state().is_some() {
             return self.monitor(gateways);
         }
+        volumes.take(self.until)?;
         self.start_gateway(gateways)?;
         // The definition may contain passwords.
         let path = self.site.dir.join(format!("{}.xml", self.uuid));
@@ -238,7 +254,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    fn migrate(&self) -> Outcome {
+    fn migrate(&self, volumes: &Volumes) -> Outcome {
         let target =
             self.call.resource.meta.get("migrate_target").ok_or_else(|| misconfigured("there is no target"))?;
         if self.site.is_simulated {
@@ -248,6 +264,20 @@ impl<'a> Machine<'a> {
         // A guest whose memory changes too fast is then paused, so that the migration ends in time.
         let pause_after = (time_until(self.until).as_secs() / 2).max(1).to_string();
         let args = ["migrate", "--live", "--timeout", &pause_after, "--domain", self.domain, "--desturi", &uri];
-        self.virsh(&args, Duration::MAX).map(|_| CallResult::OK)
+        let result = volumes.begin_migration(target, self.until).and_then(|()| self.virsh(&args, Duration::MAX));
+        // A guest that is paused here may be running there. The stops that follow a failure then end the migration.
+        if result.is_err() && self.control("domstate").is_ok_and(|state| state == "running") {
+            volumes.keep(Role::Owner);
+        }
+        result.map(|_| CallResult::OK)
+    }
+
+    /// Follows a migration that the source has reported as complete.
+    fn arrive(&self, gateways: &Processes, volumes: &Volumes) -> Outcome {
+        let result = self.monitor(gateways)?;
+        if result.is(ReturnCode::OK) {
+            volumes.keep(Role::Target);
+        }
+        Ok(result)
     }
 }

@@ -1,6 +1,6 @@
 //! The built-in agents for a command that stays in the foreground, for an iSCSI portal, and for a guest's gateway.
 
-use super::{OnChange, Outcome, duration, lock, misconfigured, required};
+use super::{OnChange, Outcome, duration, lock, misconfigured, owners, required};
 use crate::command::{self, time_until, wait_readable};
 use crate::{Site, keeper};
 use ha::builtin::{Builtin, gateway_socket};
@@ -145,8 +145,9 @@ fn words(site: &Site, builtin: Builtin, call: &Call, until: Instant) -> Result<V
         ]);
     } else if builtin == Builtin::VirtualMachine {
         let socket = gateway_socket(required(call, "uuid")?);
+        let owner = owners::name(&call.resource, &site.node);
         let exports = required(call, "volumes")?.split_whitespace().flat_map(|volume| ["--export", volume]);
-        return pstorage(["nbd", "--socket", &socket].into_iter().chain(exports).collect());
+        return pstorage(["nbd", "--socket", &socket, "--owner", &owner].into_iter().chain(exports).collect());
     }
     let words = shlex::split(required(call, "command")?).filter(|words| !words.is_empty());
     let words = words.ok_or_else(|| misconfigured("the parameter `command` is empty or has an unclosed quote"))?;

@@ -1,4 +1,4 @@
-//! One `ha add` on three hosts without a fence device.
+//! One `ha add` with an exclusive volume, on three hosts without a fence device.
 
 use super::{FAULTS, Fault, RECONNECT_STORAGE, describe_outages};
 use crate::nodes::{Fixture, TIMEOUT};
@@ -16,6 +16,7 @@ const ADDRESS: &str = "192.168.0.100";
 pub fn run(a: &Arguments) -> Result<String> {
     let work_dir = WorkDir::create(a)?;
     let mut fx = Fixture::with_three_nodes(work_dir.dir())?;
+    fx.run(1, "set-config volume.access=exclusive")?;
     let (mut host, mut outages) = (fx.add_writer(ADDRESS)?, Vec::new());
     for fault in FAULTS.into_iter().cycle().take(a.rounds.map_or(FAULTS.len(), |rounds| rounds as usize)) {
         let (lost, before) = (host, fx.acknowledged("db"));
@@ -66,10 +67,31 @@ pub fn run(a: &Arguments) -> Result<String> {
     fx.run(host, "ha history db")?;
     let device = fx.run(host, "map db")?;
     fx.sh(host, &format!("e2fsck -fn {}", device.trim()))?;
-    fx.run(host, "unmap db")?;
+    if a.rounds == Some(1) {
+        fx.run(host, "unmap db")?;
+    } else {
+        host = adopt_mount(&mut fx, host, device.trim())?;
+    }
+    fx.run(host, "volume delete db")?;
     drop(fx);
     work_dir.remove()?;
     Ok(format!("outages: {}, move {moved:.2} s; {lines} acknowledged writes survived", describe_outages(&outages)))
+}
+
+/// A file system that is mounted already is not fenced when it is added, but when its host is lost. Returns its next host.
+fn adopt_mount(fx: &mut Fixture, host: usize, device: &str) -> Result<usize> {
+    fx.sh(host, &format!("mount {device} /mnt/db"))?;
+    fx.run(host, "ha add db --volume db:/mnt/db")?;
+    fx.sh(host, "echo adopted >/mnt/db/last && sync /mnt/db/last")?;
+    ensure!(fx.owner(host, "db")? == Some(format!("host{host}")), "the manager has replaced the mapping");
+    fx.hosts.power_cut(host)?;
+    let other = host % HOSTS + 1;
+    let status = fx.wait_ha(other, "the file system to move", |status| {
+        status["resources"][0]["state"] == "running" && status["resources"][0]["node"] != format!("host{host}")
+    })?;
+    let next = (1..=HOSTS).find(|n| status["resources"][0]["node"] == format!("host{n}")).context("unknown node")?;
+    fx.sh(next, "grep adopted /mnt/db/last")?;
+    fx.run(next, "ha remove db").map(|_| next)
 }
 
 /// A service whose writes wait for chunk servers is stopped without a fence. Returns its next host.

@@ -8,7 +8,9 @@ use testkit::tools::require_program;
 /// The daemons listen only on the hosts' own network.
 pub const MIGRATION_URI: &str = "qemu+tcp://%n/system";
 
-/// `$1` is the host's number, and `$2` a directory for what the hosts may share. An overlay provides the mount points.
+const HOOK: &str = include_str!("../../../../../package/libvirt/pstorage");
+
+/// `$1` is the host's number, `$2` a directory for what the hosts may share, and `$3` the hook. An overlay provides the mount points.
 const START: &str = r#"set -e
 mkdir -p /run/upper/etc /run/work/etc /run/etc-pstorage "$2"
 mount --bind /etc/pstorage /run/etc-pstorage
@@ -19,7 +21,9 @@ for dir in /var/lib /var/cache; do mount -t tmpfs tmpfs $dir; done
 umount -Rl /sys/fs/cgroup
 # libvirt would probe QEMU again for each call, because only the probe can open the device.
 [ ! -e /dev/kvm ] || { install -m 600 /dev/null /run/no-kvm; mount --bind /run/no-kvm /dev/kvm; }
-mkdir -p /etc/libvirt /var/cache/libvirt
+mkdir -p /etc/libvirt/hooks/qemu.d /var/cache/libvirt
+printf %s "$3" >/etc/libvirt/hooks/qemu.d/pstorage
+chmod +x /etc/libvirt/hooks/qemu.d/pstorage
 mount --bind "$2" /var/cache/libvirt
 getent group libvirt-qemu >/dev/null || echo 'libvirt-qemu:x:64055:' >>/etc/group
 getent passwd libvirt-qemu >/dev/null || echo 'libvirt-qemu:x:64055:64055::/:/bin/false' >>/etc/passwd
@@ -49,6 +53,7 @@ impl Fixture {
         require_program("libvirtd", "libvirt-daemon")?;
         let mut command = self.hosts.host(host).command("sh")?;
         command.args(["-c", START, "sh", &host.to_string()]).arg(self.file("libvirt-cache"));
+        command.arg(HOOK.replace("/usr/bin/pstorage", &self.cluster.exe().display().to_string()));
         self.hosts.host(host).spawn("libvirtd", command)?;
         // This also fills the cache of QEMU's capabilities.
         wait_until("libvirtd", TIMEOUT, || {

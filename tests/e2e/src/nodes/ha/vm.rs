@@ -1,4 +1,5 @@
-//! `ha add-vm` with libvirt and QEMU on three hosts. The guest's root file system is on a volume.
+//! `ha add-vm` with libvirt and QEMU on three hosts. The guest's root file system is on an exclusive volume, which the
+//! libvirt hook hands over until the guest is added.
 
 use super::libvirt::MIGRATION_URI;
 use super::{compare_journal, instance_of};
@@ -12,6 +13,7 @@ use testkit::process::wait_until;
 use testkit::work_dir::WorkDir;
 
 const HOSTS: usize = 3;
+const SOCKET: &str = "/run/pstorage/nbd/mycl.sock";
 /// Appends lines to a journal, and acknowledges them on the console. It also keeps changing directories.
 const INIT: &str = r#"#!/bin/sh
 export PATH=/usr/local/bin:/bin
@@ -41,6 +43,7 @@ fn domain(fx: &Fixture, image: &Image) -> Result<String> {
     Ok(format!(
         "<domain type='qemu'>
           <name>vm1</name>
+          <uuid>12345678-1234-4234-8234-123456789012</uuid>
           <description>Two lines
             &amp; an entity</description>
           <memory unit='MiB'>160</memory>
@@ -52,7 +55,7 @@ fn domain(fx: &Fixture, image: &Image) -> Result<String> {
           <devices>
             <disk type='network' device='disk'>
               <driver name='qemu' type='raw' discard='unmap' error_policy='stop' rerror_policy='stop'/>
-              <source protocol='nbd' name='vm1'><host transport='unix' socket='/run/pstorage/nbd/mycl.sock'/></source>
+              <source protocol='nbd' name='vm1'><host transport='unix' socket='{SOCKET}'/></source>
               <target dev='vda' bus='virtio'/>
             </disk>
             <serial type='file'><source path='{console}' append='on'/></serial>
@@ -93,16 +96,79 @@ fn host_of_guest(fx: &mut Fixture) -> Result<usize> {
     Ok(hosts[0])
 }
 
+fn expect_owner(fx: &mut Fixture, expected: &str) -> Result<()> {
+    let owner = fx.owner(1, "vm1")?.unwrap_or_default();
+    ensure!(owner == expected, "the volume's owner is `{owner}` instead of `{expected}`");
+    Ok(())
+}
+
+/// Runs the guest with `virsh` alone, and returns its boot.
+fn run_without_manager(fx: &mut Fixture) -> Result<String> {
+    for host in 1..=HOSTS {
+        fx.sh(host, "mkdir -p /run/pstorage/nbd")?;
+        fx.spawn(host, "nbd", &format!("nbd --socket {SOCKET}"), "Serving")?;
+        fx.sh(host, &format!("chmod 666 {SOCKET}"))?;
+    }
+    let [xml, saved] = ["vm1.xml", "vm1.saved"].map(|name| fx.file(name).display().to_string());
+    let migrate = |to: &str, options: &str| format!("virsh migrate {options} vm1 {}", MIGRATION_URI.replace("%n", to));
+    fx.sh(1, &format!("virsh create {xml}"))?;
+    let boot = wait_for_writes(fx, "")?;
+    fx.sh(2, &format!("virsh create {xml} 2>&1 | grep -i read-only"))?;
+    fx.sh(1, &migrate("host2", "--live"))?;
+    expect_owner(fx, "host2")?;
+
+    let cancel = "until virsh domjobinfo vm1 | grep -q 'Memory processed'; do sleep 0.2; done; virsh domjobabort vm1";
+    fx.sh(2, &format!("{} & {cancel}; ! wait $!", migrate("host3", "--live --bandwidth 1")))?;
+    expect_owner(fx, "host2")?;
+    // This announces the guest as a live migration does.
+    fx.sh(2, &migrate("host3", "--offline --persistent"))?;
+    fx.sh(3, "virsh start vm1 2>&1 | grep 'not migrating' && virsh undefine vm1")?;
+    expect_owner(fx, "host2")?;
+
+    fx.sh(2, &format!("virsh save vm1 {saved}"))?;
+    expect_owner(fx, "")?;
+    fx.sh(1, &format!("virsh restore {saved}"))?;
+    expect_owner(fx, "host1")?;
+    ensure!(wait_for_writes(fx, "")? == boot, "the guest has restarted");
+    Ok(boot)
+}
+
+/// The guest keeps its socket, so both the manager and the hook act when it moves.
+fn add_running_guest(fx: &mut Fixture, boot: &str) -> Result<()> {
+    fx.run(1, &format!("ha add-vm {} --migration-uri {MIGRATION_URI}", fx.file("vm1.xml").display()))?;
+    fx.wait_all_running(1, HOSTS)?;
+    fx.run(1, "ha move vm1 host2")?;
+    expect_owner(fx, "host2")?;
+    ensure!(wait_for_writes(fx, "")? == boot, "the guest has restarted: {}", fx.run(1, "ha history")?);
+    Ok(())
+}
+
+/// Cancels a planned move half way, so that the manager restarts the guest. Returns its next boot.
+fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
+    let host = host_of_guest(fx)?;
+    fx.sh(host, "virsh migrate-setspeed vm1 1")?;
+    fx.run(1, "ha move vm1 --no-wait")?;
+    fx.sh(host, "until virsh domjobinfo vm1 | grep -q 'Memory processed'; do sleep 0.2; done; virsh domjobabort vm1")?;
+    let boot = wait_for_writes(fx, boot)?;
+    fx.run(1, "ha cleanup")?;
+    fx.wait_all_running(1, HOSTS)?;
+    let host = host_of_guest(fx)?;
+    expect_owner(fx, &format!("ha:vm1@host{host}")).map(|()| boot)
+}
+
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     let work_dir = WorkDir::create(a)?;
     let image = Image::with_power_control(&work_dir.dir().join("guest"), Some(INIT), &[])?;
     let mut fx = Fixture::with_three_nodes(work_dir.dir())?;
     (1..=HOSTS).try_for_each(|host| fx.start_libvirt(host))?;
-    fx.run(1, &format!("volume import vm1 {}", image.disk().display()))?;
+    fx.run(1, &format!("volume import vm1 {} --access exclusive", image.disk().display()))?;
     std::fs::write(fx.file("vm1.xml"), domain(&fx, &image)?)?;
-    fx.run(1, &format!("ha add-vm {} --migration-uri {MIGRATION_URI}", fx.file("vm1.xml").display()))?;
-    let mut boot = wait_for_writes(&fx, "")?;
+    let adopted = run_without_manager(&mut fx)?;
+    add_running_guest(&mut fx, &adopted)?;
+    let host = host_of_guest(&mut fx)?;
+    fx.sh(host, "kill -9 $(cat /run/libvirt/qemu/vm1.pid)")?;
+    let mut boot = wait_for_writes(&fx, &adopted)?;
 
     fx.wait_all_running(1, HOSTS)?;
     let (first, started) = (host_of_guest(&mut fx)?, Instant::now());
@@ -112,6 +178,10 @@ pub fn run(a: &Arguments) -> Result<String> {
     ensure!(second != first && host_of_guest(&mut fx)? != second, "the guest has not moved");
     fx.run(1, &format!("ha node online host{second}"))?;
     ensure!(wait_for_writes(&fx, "")? == boot, "a planned move has restarted the guest: {}", fx.run(1, "ha history")?);
+
+    let host = host_of_guest(&mut fx)?;
+    expect_owner(&mut fx, &format!("ha:vm1@host{host}"))?;
+    boot = fail_migration(&mut fx, &boot)?;
 
     let (lost, started) = (host_of_guest(&mut fx)?, Instant::now());
     fx.hosts.power_cut(lost)?;
@@ -150,13 +220,14 @@ pub fn run(a: &Arguments) -> Result<String> {
     );
     let disk = fx.file("after.raw").display().to_string();
     fx.run(1, &format!("volume export vm1 {disk}"))?;
+    fx.run(1, "volume delete vm1")?;
     fx.sh(1, &format!("e2fsck -fn {disk}"))?;
     let journal = fx.sh(1, &format!("debugfs -R 'cat /journal' {disk}"))?;
     let lines = compare_journal("the guest", &journal, &acknowledged(&fx).join("\n"))?;
     drop(fx);
     work_dir.remove()?;
     Ok(format!(
-        "two live migrations, the first in {migration:.1} s; started {restart:.1} s after a power cut, and after a partition \
+        "migrated, cancelled and restored with the hook; two live migrations by the manager, the first in {migration:.1} s; started {restart:.1} s after a power cut, and after a partition \
          and a killed QEMU; fsck clean; {lines} acknowledged writes survived"
     ))
 }
