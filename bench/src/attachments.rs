@@ -65,7 +65,8 @@ fn measure_takeovers(c: &mut ManualCluster, rounds: u64) -> Result<String> {
 /// chunk, and its host has a replica of each.
 fn take_over(c: &mut ManualCluster, has_leader: bool) -> Result<(f64, f64)> {
     c.ok(&format!("volume create v --size {SIZE} --access exclusive"))?;
-    let chunk_size = c.json("get-attr -p /.volumes/v")?["chunk-size"].as_u64().context("the volume has no chunk size")?;
+    let chunk_size =
+        c.json("get-attr -p /.volumes/v")?["chunk-size"].as_u64().context("the volume has no chunk size")?;
     let mut guest = NbdClient::connect(&c.path("old.sock"), "v")?;
     (0..SIZE / chunk_size).try_for_each(|chunk| write(&mut guest, chunk * chunk_size))?;
     let leader = c.json("status")?["report"]["reported_by"].as_u64().context("the cluster has no leader")?;

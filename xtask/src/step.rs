@@ -31,6 +31,8 @@ pub struct Step {
     pub dir: PathBuf,
     /// Whether standard output is printed as it arrives.
     pub is_echoed: bool,
+    /// Whether it runs in a mount namespace of its own.
+    pub has_own_mounts: bool,
 }
 
 impl Step {
@@ -45,6 +47,7 @@ impl Step {
             required_output: None,
             dir: PathBuf::new(),
             is_echoed: true,
+            has_own_mounts: false,
         }
     }
     pub fn cargo(name: &str, args: &str) -> Step {
@@ -84,7 +87,10 @@ pub fn cargo() -> String {
 /// Runs a step without standard input. Its standard output is appended to `lines`.
 pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), String> {
     let deadline = Instant::now() + step.timeout;
-    let mut command = command(&step.program);
+    let mut command = command(if step.has_own_mounts { "unshare" } else { &step.program });
+    if step.has_own_mounts {
+        command.args(["--mount", &step.program]);
+    }
     command.args(&step.args).current_dir(root.join(&step.dir)).stdin(Stdio::null()).stdout(Stdio::piped());
     command.envs(step.env.iter().map(|(name, value)| (name, value)));
     // A separate process group lets a timeout kill everything that the step started.

@@ -58,6 +58,9 @@ fn build_tests(root: &Path) -> Result<Vec<Step>, String> {
     let mut lines = Vec::new();
     step::execute(root, &Step { is_echoed: false, ..build }, &mut lines)?;
     let mut steps: Vec<Step> = lines.iter().filter_map(|line| test_step(&serde_json::from_str(line).ok()?)).collect();
+    // A namespace that one test creates would otherwise keep the mounts of others alive, and their processes from exiting.
+    let can_unshare = step::command("unshare").args(["--mount", "true"]).output().is_ok_and(|run| run.status.success());
+    steps.iter_mut().for_each(|step| step.has_own_mounts = can_unshare);
     // The longest tests start first.
     let is_long = |step: &Step| LONGEST.iter().any(|name| step.program.contains(&format!("/{name}-")));
     steps.sort_by_key(|step| {
