@@ -3,12 +3,17 @@
 use crate::{Cluster, Result};
 use anyhow::bail;
 use connect::error::{ErrorKind, OrError};
+use connect::leader::Leader;
+use connect::volumes::attachment;
 use connect::{bail_as, error_as};
 use input::config::option_name;
 use input::duration;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use wire::admin::Request;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::settings::VOLUME_ACCESS;
+use wire::volume::attachment::ATTACHMENT_LEVEL;
 
 pub use wire::settings::{ALL, Setting};
 
@@ -51,6 +56,12 @@ impl Config<'_> {
 
     /// Applies all changes atomically. With a `version`, it fails with [`ErrorKind::Busy`] unless that is still current.
     pub fn set(&self, changes: &[Change], version: Option<u64>) -> Result<Values> {
+        if changes.iter().any(|change| *change.setting == VOLUME_ACCESS && change.value.is_some_and(|mode| mode != 0)) {
+            let level = Leader::open(&self.0.at)?.status(&Request::Status)?.level;
+            if u16::from(level) < ATTACHMENT_LEVEL {
+                return Err(attachment::level_too_low().into());
+            }
+        }
         let encode = |change: &Change| {
             (change.setting.name.into(), change.value.map_or(String::new(), |value| value.to_string()))
         };

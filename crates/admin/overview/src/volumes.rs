@@ -143,7 +143,7 @@ impl Totals {
 
 /// Returns the keys that describe a volume's access mode and owner.
 pub fn attachment_json(attachment: &Attachment) -> Value {
-    let Attachment { mode, owner, is_explicit, target, fencing, .. } = attachment;
+    let Attachment { mode, owner, is_explicit, target, fenced, fencing } = attachment;
     let writer = |owner: &Option<Owner>| {
         let writer = owner.as_ref()?.writer.as_ref()?;
         Some(json!({ "client": writer.id.to_string(), "host": writer.host, "connected": writer.session.is_some() }))
@@ -156,6 +156,7 @@ pub fn attachment_json(attachment: &Attachment) -> Value {
         "writer": writer(owner),
         "migrating_to": target.as_ref().map(|target| &target.name),
         "target_writer": writer(target),
+        "fenced_writers": Vec::from_iter(fenced.iter().map(|w| json!({ "client": w.id.to_string(), "owner": w.owner }))),
         "fencing": !fencing.is_empty(),
     })
 }

@@ -52,6 +52,8 @@ pub enum User {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Interruption {
     ConnectionLost,
+    /// The user has closed the connection without announcing it. Across a network, that may have been a fault.
+    ClosedByPeer,
     /// The gateway stops.
     Shutdown,
 }
@@ -103,6 +105,9 @@ pub enum Event {
     Completed { tag: Tag, result: Result<Reply, Error> },
     /// An open device has a new size. Each of its handles gets this event.
     Resized { handle: Handle, size: u64 },
+    /// A handle has lost an exclusive volume, and all its requests fail. The backend refuses to open the volume for its user
+    /// for as long as that would be unsafe.
+    Fenced { handle: Handle },
 }
 
 /// A set of named block devices.

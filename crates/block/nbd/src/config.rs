@@ -5,6 +5,9 @@ use block::Access;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+/// A client that appends this to an export's name gets read-only access, and does not become the volume's writer.
+pub(crate) const READ_ONLY_SUFFIX: &str = ":ro";
+
 /// The port that IANA has assigned to NBD.
 pub const DEFAULT_PORT: u16 = 10809;
 
@@ -50,6 +53,7 @@ impl Config {
 
     /// Returns the device that a client's export name selects.
     pub(crate) fn resolve<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        let name = name.strip_suffix(READ_ONLY_SUFFIX).unwrap_or(name);
         match name {
             "" => self.exports.first().filter(|_| self.exports.len() == 1).map(String::as_str),
             _ => self.is_exported(name).then_some(name),

@@ -2,6 +2,7 @@
 
 use crate::Config;
 use crate::channel::{Channel, Ending};
+use crate::config::READ_ONLY_SUFFIX;
 use crate::export::Export;
 use crate::option::{ClientOption, RawOption};
 use crate::output::{Output, printable};
@@ -27,6 +28,8 @@ pub struct Handshake {
     pub user: Option<block::User>,
     /// Why the export that is being opened was not available for writing.
     refusal: Option<String>,
+    /// The name of the export that is being opened has the read-only suffix.
+    wants_read_only: bool,
 }
 
 enum State {
@@ -83,6 +86,7 @@ impl Handshake {
             block_status_for: None,
             user: None,
             refusal: None,
+            wants_read_only: false,
         }
     }
 
@@ -226,7 +230,8 @@ impl Handshake {
             return cannot_open(channel, name, purpose, reason);
         };
         // A new writer fences a gateway that is cut off from the cluster, which a mere listing must not do.
-        let access = if purpose.is_query() { Access::ReadOnly } else { self.config.access() };
+        self.wants_read_only = name.ends_with(READ_ONLY_SUFFIX);
+        let access = if purpose.is_query() || self.wants_read_only { Access::ReadOnly } else { self.config.access() };
         match self.user.filter(|_| access == Access::ReadWrite) {
             Some(user) => backend.open_for(channel.tag(0), device, access, user),
             None => backend.open(channel.tag(0), device, access),
@@ -270,7 +275,7 @@ impl Handshake {
             }
             Err(e) => return cannot_open(channel, &name, purpose, &e.to_string()).map(|()| None),
         };
-        if purpose.is_query() && !self.config.read_only {
+        if purpose.is_query() && !self.config.read_only && !self.wants_read_only {
             info.access = backend.access(&name);
         }
         let block_status = self.block_status_for.as_ref() == Some(&name);

@@ -221,6 +221,7 @@ impl Server for NbdServer {
             Event::Resized { .. } => {
                 self.clients.values_mut().for_each(|client| client.connection.session.on_event(backend, event.clone()));
             }
+            Event::Fenced { .. } => {}
         }
     }
 

@@ -45,6 +45,7 @@ impl Transmission {
         if !std::mem::replace(&mut self.is_closed, true) {
             match ending {
                 Ending::Disconnected => backend.close(self.export.handle),
+                Ending::Closed => backend.interrupt(self.export.handle, block::Interruption::ClosedByPeer),
                 Ending::Shutdown => backend.interrupt(self.export.handle, block::Interruption::Shutdown),
                 _ => backend.interrupt(self.export.handle, block::Interruption::ConnectionLost),
             }

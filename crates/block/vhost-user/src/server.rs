@@ -91,7 +91,9 @@ impl VhostUserServer {
             disk.abandon_all();
             // The backend drops the handle's waiting writes. They could otherwise overwrite what the guest writes after a
             // restart on another host. The protocol has no message with which a front end says that it has finished.
-            backend.interrupt(std::mem::replace(&mut disk.handle, idle_handle), Interruption::ConnectionLost);
+            let has_left = matches!(ending, Ending::Disconnected) && self.listener.is_some();
+            let cause = if has_left { Interruption::ClosedByPeer } else { Interruption::ConnectionLost };
+            backend.interrupt(std::mem::replace(&mut disk.handle, idle_handle), cause);
             disk.flush(backend);
         }
         disk.poll(backend, now);

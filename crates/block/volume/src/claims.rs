@@ -65,7 +65,11 @@ pub(crate) enum Verdict {
     Admitted(Tag, Handle),
     Refused(Tag, Error),
     /// All further requests of the handle must fail.
-    Fenced(Handle, Error),
+    Fenced {
+        handle: Handle,
+        error: Error,
+        was_exclusive: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -138,9 +142,10 @@ impl Claims {
     pub fn close(&mut self, now: Nanos, handle: Handle, interruption: Option<Interruption>) {
         if let Some(claim) = self.claims.iter_mut().find(|claim| claim.handles.contains(&handle)) {
             claim.handles.remove(&handle);
-            claim.interrupted = interruption.map(|cause| match (cause, &claim.id) {
-                (Interruption::ConnectionLost, WriterId::Process { .. }) => now + EXIT_TIMEOUT,
-                _ => now,
+            claim.interrupted = interruption.and_then(|cause| match (cause, &claim.id) {
+                (Interruption::ClosedByPeer, WriterId::Process { .. }) => None,
+                (Interruption::ConnectionLost, WriterId::Process { .. }) => Some(now + EXIT_TIMEOUT),
+                _ => Some(now),
             });
         }
         self.claims.retain(|claim| claim.state != State::Shared || !claim.handles.is_empty());
@@ -168,7 +173,9 @@ impl Claims {
 
     fn fence(&mut self, is_lost: impl Fn(&Claim) -> bool, error: &Error) {
         for claim in self.claims.extract_if(.., |claim| is_lost(claim)) {
-            self.verdicts.extend(claim.handles.into_iter().map(|handle| Verdict::Fenced(handle, error.clone())));
+            let was_exclusive = claim.state != State::Shared;
+            let verdict = |handle| Verdict::Fenced { handle, error: error.clone(), was_exclusive };
+            self.verdicts.extend(claim.handles.into_iter().map(verdict));
         }
     }
 
@@ -196,7 +203,7 @@ impl Claims {
 
     fn due_change(&mut self, now: Nanos, identity: &Identity) -> Option<Change> {
         if let Some(id) = self.unreported.pop() {
-            return Some(Change::Fence(FencedWriter { owner: identity.owner.clone(), id }));
+            return Some(Change::Fence(FencedWriter { owner: identity.owner.clone(), id, has_migrated: false }));
         }
         let release = |claim: &Claim| {
             let is_final = claim.interrupted.is_none() || (identity.has_exited)(&claim.id);

@@ -381,9 +381,10 @@ impl Volumes {
                     }
                     out.events.push(Event::Opened { tag, result: Err(error) });
                 }
-                Verdict::Fenced(handle, error) => {
+                Verdict::Fenced { handle, error, was_exclusive } => {
                     out.log.push(format!("volume `{}`: {error}", requests.name));
                     handles.fence(handle, error);
+                    out.events.extend(was_exclusive.then_some(Event::Fenced { handle }));
                 }
             }
         }

@@ -362,7 +362,8 @@ pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> 
 fn name_clones(link: &mut Link, file: &VolumeFile, refusal: anyhow::Error) -> anyhow::Error {
     match crate::snapshots::registry::marks(link, file.ino) {
         Ok(marks) if marks.origin.is_some() => ErrorKind::of(&refusal).error(format!(
-            "{refusal:#}. So does one that has a snapshot of it open, or that runs an earlier release and serves a clone"
+            "{refusal:#}. A gateway also uses the volume if it has one of its snapshots open, or runs an earlier release and \
+             serves a clone"
         )),
         _ => refusal,
     }

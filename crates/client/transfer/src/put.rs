@@ -79,6 +79,7 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &PutOptions, obser
         }
         _ => target.to_string(),
     };
+    crate::target::check_replaceable(link, &target)?;
     let (parent, name) = path::parent(link, &target)?;
     let name = name.to_vec();
     let layout = match how.durability {

@@ -3,6 +3,7 @@
 use crate::path;
 use anyhow::{Context, Result, bail};
 use connect::link::Link;
+use connect::volumes::attachment;
 use types::InodeId;
 use wire::names::{Attr, FileKind, MetaOp};
 
@@ -40,11 +41,26 @@ pub fn resolve_source(link: &mut Link, source: &str) -> Result<SourceEntry> {
 /// directory. With `many`, the target must be a directory.
 pub fn resolve_destination(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Destination> {
     let to = find_destination(link, target, own, exact, many)?;
-    // The leader would refuse as well, but only after the transfer, and without naming the owner.
-    if let Some(old) = to.old.as_ref().filter(|_| to.display_path.contains(wire::volume::DIRECTORY)) {
-        connect::volumes::attachment::check_unowned(link, old.ino, &String::from_utf8_lossy(&to.name), "overwrite")?;
+    if to.old.is_some() {
+        check_replaceable(link, &to.display_path)?;
     }
     Ok(to)
+}
+
+/// Fails if `target` is an exclusive volume, whose content only its writer may change.
+pub fn check_replaceable(link: &mut Link, target: &str) -> Result<()> {
+    if !target.contains(wire::volume::DIRECTORY) {
+        return Ok(());
+    }
+    let Some((old, _)) = path::find(link, target)? else { return Ok(()) };
+    let found = attachment::query(link, old.ino)?.attachment;
+    connect::ensure_as!(
+        InUse,
+        !found.is_exclusive(),
+        "cannot overwrite the exclusive volume `{target}`: it is {}; use `pstorage volume import` while it has no owner",
+        attachment::describe(&found)
+    );
+    Ok(())
 }
 
 fn find_destination(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Destination> {

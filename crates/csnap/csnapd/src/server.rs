@@ -409,7 +409,7 @@ impl Active {
             match event {
                 Event::Completed { tag, result } => self.server.on_result(now, tag, result)?,
                 Event::Resized { size, .. } => self.size = size,
-                Event::Listed { .. } | Event::Opened { .. } => {}
+                Event::Listed { .. } | Event::Opened { .. } | Event::Fenced { .. } => {}
             }
         }
         let is_finished = match self.growth {

@@ -189,6 +189,9 @@ impl Engine {
             }
             Event::Opened { tag, result } => self.luns.on_opened(tag, result, &mut self.shared.scsi, self.now),
             Event::Resized { handle, size } => self.shared.scsi.resize(handle, size),
+            Event::Fenced { handle } => {
+                self.luns.on_refused(handle, "the target has lost the volume".into(), &mut self.shared.scsi, self.now);
+            }
             Event::Listed { .. } => {}
         }
         self.deliver_notices();

@@ -89,7 +89,7 @@ impl Luns {
         self.coordinator.as_ref().is_some_and(Coordinator::has_peers)
     }
 
-    /// Closes the volume of a LUN whose lockspace cannot be used.
+    /// Closes the volume of a LUN that is fenced or whose lockspace cannot be used, in order to open it again later.
     pub fn on_refused(&mut self, handle: Handle, reason: String, scsi: &mut scsi::Target, now: Instant) {
         if let Some(slot) = self.slots.values_mut().find(|slot| matches!(slot.state, State::Open(h) if h == handle)) {
             slot.fail(reason, scsi, now);

@@ -1,12 +1,14 @@
 //! Who may write each volume. See `docs/internals/protocols/attachments.md`.
 
 mod change;
+mod former_names;
 
 pub(crate) use change::{Origin, is_valid};
 
 use crate::events::EventRecord;
 use crate::kv::Kv;
 use crate::table::{self, ATTACHMENT, KeyBuf, Row, RowError};
+use former_names::{Entry, FormerNames};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use types::{InodeId, SessionId};
@@ -34,12 +36,14 @@ pub struct Attachments {
     rows: BTreeMap<InodeId, Attachment>,
     /// The files with sessions in [`Attachment::fencing`].
     fencing: BTreeSet<InodeId>,
+    former_names: FormerNames,
     pub rules: AttachmentRules,
 }
 
 impl Default for Attachments {
     fn default() -> Attachments {
-        Attachments { rows: BTreeMap::new(), fencing: BTreeSet::new(), rules: AttachmentRules::ALL }
+        let (rows, fencing, former_names) = Default::default();
+        Attachments { rows, fencing, former_names, rules: AttachmentRules::ALL }
     }
 }
 
@@ -50,7 +54,7 @@ fn key(ino: InodeId) -> KeyBuf {
 impl Attachments {
     /// Reads and validates every row of this module.
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<Attachments, RowError> {
-        let mut all = Attachments::default();
+        let mut all = Attachments { former_names: FormerNames::open(kv)?, ..Attachments::default() };
         table::read_all::<Attachment, K>(kv, ATTACHMENT, |mut key, row| {
             all.index(InodeId(key.u64()?), row);
             key.end(())
@@ -59,7 +63,7 @@ impl Attachments {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.rows.is_empty() && self.former_names.is_empty()
     }
 
     pub fn get(&self, ino: InodeId) -> Option<&Attachment> {
@@ -92,14 +96,29 @@ impl Attachments {
         (AttachmentReply { attachment, refusal, responding: Vec::new() }, event)
     }
 
-    /// Gives a file that replaces a volume its fenced writers, and keeps an exclusive volume exclusive.
-    pub(crate) fn inherit<K: Kv>(&mut self, kv: &mut K, old: InodeId, new: InodeId) {
-        let (Some(old), mut row) = (self.get(old), self.get(new).cloned().unwrap_or_default()) else { return };
-        row.fenced.clone_from(&old.fenced);
-        if old.is_exclusive() {
-            row.mode = old.mode;
+    /// Keeps fenced writers away from a name that referred to the file `old`, and now refers to `new`. A file that `replaces`
+    /// an exclusive volume becomes exclusive.
+    pub(crate) fn pass_name<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        entry: Entry,
+        [old, new]: [Option<InodeId>; 2],
+        replaces: bool,
+    ) {
+        let former = old.and_then(|old| self.get(old)).cloned().unwrap_or_default();
+        let fenced = [self.former_names.take(kv, &entry), former.fenced.clone()].concat();
+        match new {
+            Some(new) => {
+                let mut row = self.get(new).cloned().unwrap_or_default();
+                fenced.into_iter().for_each(|writer| change::add_fenced(&mut row.fenced, writer));
+                if replaces && former.is_exclusive() {
+                    row.mode = former.mode;
+                }
+                self.store(kv, new, row);
+            }
+            None if fenced.is_empty() => {}
+            None => self.former_names.insert(kv, entry, fenced),
         }
-        self.store(kv, new, row);
     }
 
     /// Fences all writers, because the lost history may have replaced them. All sessions have ended.

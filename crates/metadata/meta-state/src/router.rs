@@ -473,6 +473,8 @@ impl<K: Kv> State<K> {
             return self.locks.apply(&mut self.kv, r.op, r.id.session);
         }
         let ctx = OpContext { session: r.id.session, time: r.time, chunks: self.chunk_info(r.op) };
+        let entries = if self.attachments.is_empty() { Vec::new() } else { r.op.changed_entries() };
+        let entries = Vec::from_iter(entries.into_iter().map(|entry| (self.file_at(&entry), entry)));
         let done = self.namespace.apply(&mut self.kv, r.op, &ctx)?;
         if let MetaOp::SetLayout { ino, .. } = r.op
             && let Some((inode, true)) = namespace::view(&self.kv, *ino)
@@ -488,13 +490,11 @@ impl<K: Kv> State<K> {
         if let Some((ino, first)) = done.truncated {
             self.chunks.truncate(&mut self.kv, ino, first, r.index);
         }
-        if let (Some(old), MetaOp::Rename { to_parent, to_name, .. }) = (done.unlinked, r.op)
-            && self.attachments.get(old).is_some()
-            && let Ok(MetaOutcome::Attr { attr, .. }) =
-                self.query(&MetaOp::Lookup { parent: *to_parent, name: to_name.clone() })
-            && attr.kind == FileKind::File
-        {
-            self.attachments.inherit(&mut self.kv, old, attr.ino);
+        for (old, entry) in entries {
+            let (new, replaces) = (self.file_at(&entry), old.is_some() && old == done.unlinked);
+            if new != old {
+                self.attachments.pass_name(&mut self.kv, entry, [old, new], replaces);
+            }
         }
         if let Some(ino) = done.unlinked {
             self.add_orphan_refs(ino, r);
@@ -507,6 +507,14 @@ impl<K: Kv> State<K> {
             gone.push(dir);
         }
         Ok(done.outcome)
+    }
+
+    /// Returns the regular file that has this name in this directory.
+    fn file_at(&self, (parent, name): &(InodeId, Vec<u8>)) -> Option<InodeId> {
+        match self.query(&MetaOp::Lookup { parent: *parent, name: name.clone() }) {
+            Ok(MetaOutcome::Attr { attr, .. }) if attr.kind == FileKind::File => Some(attr.ino),
+            _ => None,
+        }
     }
 
     /// Returns the cluster record, after making sure that its initial metadata servers have rows.

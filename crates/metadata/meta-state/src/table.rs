@@ -91,6 +91,8 @@ pub const DIRECTORY_LEASE: u8 = 37;
 pub const DIRECTORY_HOLDER: u8 = 38;
 /// Access mode, owner and fenced writers of a volume: [ino]. Feature level 9.
 pub const ATTACHMENT: u8 = 39;
+/// Fenced writers of a name that no volume has now: [directory, name]. Feature level 9.
+pub const FORMER_VOLUME_NAME: u8 = 40;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

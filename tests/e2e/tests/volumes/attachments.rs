@@ -169,6 +169,7 @@ fn files_commands_and_mounts_cannot_write_an_exclusive_volume() -> Result<()> {
     }
     first.run("read -P 1 0 4k")?;
     first.quit()?;
+    c.refused("fs put image /.volumes/v", "volume import")?;
     wait_until("the import", TIMEOUT, || c.ok("volume import -q --format raw v image").is_ok())?;
     assert_eq!(c.json("volume info v")?["access"], "exclusive");
     Ok(())
@@ -232,14 +233,51 @@ fn an_iscsi_target_and_a_vhost_user_front_end_are_writers() -> Result<()> {
     ensure!(initiator.write(0, &[99; 4096])? != Outcome::Good);
     expect_byte(&c, "v", 1)?;
 
+    // Naming the owner again is no proof that its old guest has been stopped.
+    ensure!(c.ok("volume attach v --to target --force")?.contains("--readmit"));
+    c.process("iscsi")?.wait_for("--to target --readmit", 0, TIMEOUT)?;
+    ensure!(initiator.write(0, &[99; 4096])? != Outcome::Good);
+    c.ok("volume attach v --to target --readmit")?;
+    wait_until("the LUN", TIMEOUT, || initiator.write(0, &[2; 4096]).is_ok_and(|outcome| outcome == Outcome::Good))?;
+    c.ok("volume attach v --to one --force")?;
+
     c.start_gateway("vhost", "vhost-user v --socket vhost.sock --owner one")?;
     let first = guest(&c, "one", "v")?;
     let _refused = UnixStream::connect(c.path("vhost.sock"))?;
     c.process("vhost")?.wait_for("refused a front end: the volume is owned by one", 0, TIMEOUT)?;
     first.quit()?;
-    let _front_end = UnixStream::connect(c.path("vhost.sock"))?;
+    let front_end = UnixStream::connect(c.path("vhost.sock"))?;
     c.process("vhost")?.wait_for("a front end has connected", 0, TIMEOUT)?;
     ensure!(guest(&c, "one", "v").is_err());
+    // The process lives on, as QEMU does after a disk has been unplugged.
+    drop(front_end);
+    guest(&c, "one", "v")?.run("read -P 2 0 4k").map(drop)
+}
+
+#[test]
+fn a_reader_that_says_so_does_not_become_the_owner() -> Result<()> {
+    let c = start("owner-reader")?;
+    c.sh("qemu-io -f raw 'nbd+unix:///v:ro?socket=two.sock' -c flush && exit 1
+        qemu-io -r -f raw 'nbd+unix:///v:ro?socket=two.sock' -c 'read -P 0 0 4k'")?;
+    ensure!(!c.ok("get-event")?.contains("by its owner two"));
+    guest(&c, "one", "v")?.run("write 0 4k").map(drop)
+}
+
+#[test]
+fn a_fenced_guest_cannot_write_the_next_volume_of_that_name() -> Result<()> {
+    let mut c = start("owner-name")?;
+    for removal in ["rename v broken", "delete v"] {
+        let mut old = guest(&c, "one", "v")?;
+        old.run("write -P 1 0 4k")?;
+        c.kill("one")?;
+        c.ok("volume detach v --force")?;
+        wait_until(removal, TIMEOUT, || c.ok(&format!("volume {removal}")).is_ok())?;
+        c.ok("volume create v --size 8M --access exclusive")?;
+        old.send("write -P 99 0 4k")?;
+        start_gateway(&mut c, "one")?;
+        c.process("one")?.wait_for(&format!("process {} has been fenced", old.pid()), 0, TIMEOUT)?;
+        expect_byte(&c, "v", 0)?;
+    }
     Ok(())
 }
 

@@ -121,7 +121,7 @@ impl Gateway {
                     Err(e) => AppResult::Failed(e.to_string()),
                 },
             )),
-            Event::Listed { .. } | Event::Resized { .. } => {}
+            Event::Listed { .. } | Event::Resized { .. } | Event::Fenced { .. } => {}
         }
     }
 }

@@ -42,6 +42,13 @@ impl Volumes<'_> {
         self.change(name, "attach", |_, _| Ok(Change::Attach { owner: owner.clone(), force }))
     }
 
+    /// Lifts the fences of an owner's iSCSI targets and remote NBD clients. A gateway cannot tell a new guest behind them from
+    /// the fenced one, so that one must have been stopped.
+    pub fn readmit(&self, name: &str, owner: &str) -> Result<Attachment> {
+        let owner = attachment::parse_owner(owner)?;
+        self.change(name, "readmit clients to", |_, _| Ok(Change::Readmit { owner: owner.clone() }))
+    }
+
     /// Leaves the volume without an owner. Without `force`, it must have no writer, or one that has died on this host.
     pub fn detach(&self, name: &str, force: bool) -> Result<Attachment> {
         self.change(name, "detach", |link, ino| {
@@ -59,7 +66,12 @@ impl Volumes<'_> {
             Migration::Finish => ("finish the migration of", Change::FinishMigration),
             Migration::Abort => ("abort the migration of", Change::AbortMigration),
         };
-        self.change(name, action, |_, _| Ok(change.clone()))
+        let before = self.attachment(name)?;
+        let after = self.change(name, action, |_, _| Ok(change.clone()))?;
+        if let (Some(lost), None) = (before.writers().next(), after.writers().next()) {
+            self.0.observer().note(&format!("{lost} was the volume's only writer, and has been fenced"));
+        }
+        Ok(after)
     }
 
     /// Makes a change, and waits until the writers that it has displaced can no longer write. `action` completes "cannot …".

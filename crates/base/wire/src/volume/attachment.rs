@@ -126,6 +126,8 @@ pub struct Owner {
 pub struct FencedWriter {
     pub owner: String,
     pub id: WriterId,
+    /// It was the losing side of a migration, so its guest is not running there.
+    pub has_migrated: bool,
 }
 
 /// The stored state of one volume. The default is that of a shared volume, and needs no row.
@@ -180,7 +182,16 @@ impl Attachment {
     }
 
     pub fn is_fenced(&self, owner: &str, id: &WriterId) -> bool {
-        self.fenced.iter().any(|fenced| fenced.id == *id && (id.is_unique() || fenced.owner == owner))
+        let applies = |fenced: &FencedWriter| id.is_unique() || self.is_exclusive() && fenced.owner == owner;
+        self.fenced.iter().any(|fenced| fenced.id == *id && applies(fenced))
+    }
+
+    /// Returns the fenced clients of an owner that [`Change::Readmit`] would admit.
+    pub fn readmissible<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a WriterId> {
+        self.fenced
+            .iter()
+            .filter(move |fenced| fenced.owner == owner && !fenced.id.is_unique())
+            .map(|fenced| &fenced.id)
     }
 
     /// Completes "the volume is …".
@@ -246,6 +257,10 @@ pub enum Change {
     },
     /// A gateway has fenced a writer of a shared volume.
     Fence(FencedWriter),
+    /// The operator states that the fenced guests behind this owner's targets and remote addresses have been stopped.
+    Readmit {
+        owner: String,
+    },
 }
 
 impl Change {

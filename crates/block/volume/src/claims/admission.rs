@@ -67,21 +67,27 @@ impl Identity {
         let Some(writer) = attachment.writer(role) else { return Decision::Claim { replaces: None } };
         let is_served = writer.session.is_some_and(|session| reply.responding.contains(&session));
         let is_same = writer.id == *id && (*id != WriterId::Unknown || writer.host == self.host);
-        if is_local(writer.token) {
-            if is_same && !id.is_anonymous() { Decision::Join(writer.token) } else { refuse(CLOSE_TIMEOUT) }
-        } else if self.was_rebooted(writer) || !is_served && (is_same || self.has_gone(writer, id)) {
+        let is_local = is_local(writer.token);
+        if is_local && is_same && !id.is_anonymous() {
+            Decision::Join(writer.token)
+        } else if !is_local && !is_served && (is_same || self.has_gone(writer, id)) {
             Decision::Claim { replaces: Some(writer.token) }
+        } else if is_same && id.is_anonymous() {
+            // It may be the writer itself, whose old connection is not yet known to be dead. Read-only access would stop its
+            // guest, whereas it retries after an error.
+            Decision::Refuse { error: Error::Io(self.explain(attachment)), patience: CLOSE_TIMEOUT }
         } else {
-            refuse(if is_same && !id.is_anonymous() { HANDOVER_TIMEOUT } else { CLOSE_TIMEOUT })
+            refuse(if is_same || self.was_rebooted(writer) { HANDOVER_TIMEOUT } else { CLOSE_TIMEOUT })
         }
     }
 
     /// Whether the writer was a process or device of this host, and no longer exists.
     pub fn knows_dead(&self, writer: &Writer, reply: &AttachmentReply) -> bool {
         let is_served = writer.session.is_some_and(|session| reply.responding.contains(&session));
-        self.was_rebooted(writer) || !is_served && self.has_gone(writer, &self.own)
+        !is_served && self.has_gone(writer, &self.own)
     }
 
+    /// Two hosts may have the same name, so this is no proof while the writer is served.
     fn was_rebooted(&self, writer: &Writer) -> bool {
         writer.host == self.host && writer.id.boot().is_some_and(|boot| boot != self.boot)
     }
@@ -89,12 +95,15 @@ impl Identity {
     fn has_gone(&self, writer: &Writer, successor: &WriterId) -> bool {
         // A host has one mapping of a volume at a time.
         let is_remapped = matches!((&writer.id, successor), (WriterId::Device { .. }, WriterId::Device { .. }));
-        writer.host == self.host && (is_remapped || (self.has_exited)(&writer.id))
+        self.was_rebooted(writer) || writer.host == self.host && (is_remapped || (self.has_exited)(&writer.id))
     }
 
     fn explain(&self, attachment: &Attachment) -> String {
         let remedy = match attachment.target {
             Some(_) => "end the migration with `pstorage volume migrate --finish` or `--abort`",
+            None if attachment.writers().next().is_none() => {
+                "use a gateway of that owner, or run `pstorage volume detach`"
+            }
             None => "stop that writer, or fence it with `pstorage volume attach --force`",
         };
         format!("the volume is {}; {remedy}", attachment.describe(self.format_time))
@@ -104,7 +113,7 @@ impl Identity {
         let remedy = match id {
             WriterId::Process { .. } => "end that process".into(),
             WriterId::Device { .. } => "remove it with `pstorage unmap --force`".into(),
-            _ => format!("stop its guests, and then run `pstorage volume attach --to {}`", self.owner),
+            _ => format!("stop its guests, and then run `pstorage volume attach --to {} --readmit`", self.owner),
         };
         Error::Io(format!("{id} has been fenced, and its writes could overwrite newer data; {remedy}"))
     }

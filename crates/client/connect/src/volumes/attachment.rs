@@ -73,15 +73,20 @@ pub fn query(link: &mut Link, ino: InodeId) -> Result<AttachmentReply> {
     }
 }
 
+/// The error of a cluster that cannot have exclusive volumes yet.
+pub fn level_too_low() -> anyhow::Error {
+    crate::error_as!(
+        Unsupported,
+        "exclusive volumes need feature level {ATTACHMENT_LEVEL}; upgrade all servers and run `pstorage upgrade finalize`"
+    )
+}
+
 /// Sends a change. The reply says whether it was refused.
 pub fn change(link: &mut Link, ino: InodeId, volume: &str, change: Change) -> Result<AttachmentReply> {
     match link.meta(MetaOp::ChangeAttachment { ino, volume: volume.into(), change: Box::new(change) })? {
         Ok(MetaOutcome::Attachment(reply)) => Ok(*reply),
         Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
-        Err(MetaError::LevelTooLow) => bail_as!(
-            Unsupported,
-            "exclusive volumes need feature level {ATTACHMENT_LEVEL}; upgrade all servers and run `pstorage upgrade finalize`"
-        ),
+        Err(MetaError::LevelTooLow) => Err(level_too_low()),
         Err(MetaError::NotFound) => Err(super::not_found(volume)),
         Err(e) => Err(e.into()),
     }

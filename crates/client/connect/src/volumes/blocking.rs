@@ -167,7 +167,7 @@ fn serve(
             match event {
                 Event::Completed { tag, result } => drop(waiting.remove(&tag).map(|reply| reply.send(result))),
                 Event::Resized { size: new, .. } => size.store(new, Ordering::Relaxed),
-                Event::Listed { .. } | Event::Opened { .. } => {}
+                Event::Listed { .. } | Event::Opened { .. } | Event::Fenced { .. } => {}
             }
         }
     }

@@ -28,9 +28,11 @@ pub(crate) fn is_valid(volume: &str, change: &Change) -> bool {
     };
     is_short(volume)
         && match change {
-            Change::Attach { owner, .. } | Change::BeginMigration { target: owner } => is_valid_owner(owner),
+            Change::Attach { owner, .. } | Change::BeginMigration { target: owner } | Change::Readmit { owner } => {
+                is_valid_owner(owner)
+            }
             Change::Claim { owner, id, host, .. } => is_valid_owner(owner) && is_valid_id(id) && is_short(host),
-            Change::Fence(FencedWriter { owner, id }) => is_valid_owner(owner) && is_valid_id(id),
+            Change::Fence(FencedWriter { owner, id, .. }) => is_valid_owner(owner) && is_valid_id(id),
             _ => true,
         }
 }
@@ -42,7 +44,6 @@ pub(super) fn apply(row: &mut Attachment, change: &Change, origin: Origin<'_>, r
         Change::SetMode(_) if t.row.owner.is_some() => Err(Refusal::Owned),
         Change::SetMode(mode) => {
             t.row.mode = *mode;
-            t.row.fenced.retain(|fenced| fenced.id.is_unique());
             Ok(Some(messages::volume_access_set(origin.volume, mode.name())))
         }
         Change::Fence(writer) => {
@@ -58,6 +59,10 @@ pub(super) fn apply(row: &mut Attachment, change: &Change, origin: Origin<'_>, r
         Change::Claim { owner, id, host, token, replaces } => {
             let writer = Writer { id: id.clone(), host: host.clone(), token: *token, session: None };
             t.claim(owner, writer, *replaces)
+        }
+        Change::Readmit { owner } => {
+            t.readmit(owner, |_| true);
+            Ok(None)
         }
         Change::Resume { token } => t.resume(*token),
         Change::Release { token, is_final } => t.release(*token, *is_final),
@@ -111,7 +116,7 @@ impl Transition<'_> {
         let owner = self.new_owner(name);
         self.row.owner.get_or_insert(owner);
         self.row.is_explicit = true;
-        self.readmit(name);
+        self.readmit(name, |fenced| fenced.has_migrated);
         Ok(event)
     }
 
@@ -139,22 +144,20 @@ impl Transition<'_> {
             Some(_) => return Err(Refusal::Migrating),
             None => self.row.target = Some(self.new_owner(name)),
         }
-        self.readmit(name);
+        self.readmit(name, |fenced| fenced.has_migrated);
         Ok(Some(messages::migration_begun(self.origin.volume, source, name)))
     }
 
     fn finish_migration(&mut self) -> Outcome {
         let target = self.row.target.clone().ok_or(Refusal::NotMigrating)?;
-        self.remove(Role::Owner);
+        self.remove_loser(Role::Owner, Role::Target);
         self.row.owner = self.row.target.take().map(|target| Owner { since: self.origin.time, ..target });
-        // Both may have been the same anonymous client of one owner.
-        self.readmit(&target.name);
         Ok(Some(messages::migration_finished(self.origin.volume, target.name)))
     }
 
     fn abort_migration(&mut self) -> Outcome {
         let target = self.row.target.as_ref().ok_or(Refusal::NotMigrating)?.name.clone();
-        self.remove(Role::Target);
+        self.remove_loser(Role::Target, Role::Owner);
         self.row.owner.take_if(|owner| owner.writer.is_none() && !self.row.is_explicit);
         Ok(Some(messages::migration_aborted(self.origin.volume, target)))
     }
@@ -175,7 +178,7 @@ impl Transition<'_> {
             self.displace(former.session);
             // Only a gateway on the same kernel has proof that a writer has exited.
             if former.id != id && former.id.boot() != boot {
-                self.remember(FencedWriter { owner: name.into(), id: former.id });
+                self.remember(FencedWriter { owner: name.into(), id: former.id, has_migrated: false });
             }
         }
         self.resume(token)
@@ -205,7 +208,18 @@ impl Transition<'_> {
     fn remove(&mut self, role: Role) {
         if let Some(Owner { name, writer: Some(writer), .. }) = self.place(role).take() {
             self.displace(writer.session);
-            self.remember(FencedWriter { owner: name, id: writer.id });
+            self.remember(FencedWriter { owner: name, id: writer.id, has_migrated: false });
+        }
+    }
+
+    /// Removes the side of a migration that the guest is not on.
+    fn remove_loser(&mut self, loser: Role, winner: Role) {
+        let Some(Owner { name, writer: Some(writer), .. }) = self.place(loser).take() else { return };
+        self.displace(writer.session);
+        // Both may be clients of one owner at the same address.
+        let is_twin = |other: &Owner| other.name == name && other.writer.as_ref().is_some_and(|w| w.id == writer.id);
+        if !self.row.get(winner).is_some_and(is_twin) {
+            self.remember(FencedWriter { owner: name, id: writer.id, has_migrated: true });
         }
     }
 
@@ -223,14 +237,20 @@ impl Transition<'_> {
     }
 
     fn remember(&mut self, writer: FencedWriter) {
-        if !self.row.fenced.contains(&writer) && self.rules.fenced_writers_remembered {
-            self.row.fenced.push(writer);
-            self.row.fenced.drain(..self.row.fenced.len().saturating_sub(FENCED_WRITERS_MAX));
+        if self.rules.fenced_writers_remembered {
+            add_fenced(&mut self.row.fenced, writer);
         }
     }
 
-    /// An owner's next client may have the id of a fenced one. By naming that owner, the operator vouches for it.
-    fn readmit(&mut self, owner: &str) {
-        self.row.fenced.retain(|fenced| fenced.id.is_unique() || fenced.owner != owner);
+    /// Lifts the fences of an owner's clients that `are_stopped`, where a new client would have the same id.
+    fn readmit(&mut self, owner: &str, are_stopped: impl Fn(&FencedWriter) -> bool) {
+        self.row.fenced.retain(|fenced| fenced.id.is_unique() || fenced.owner != owner || !are_stopped(fenced));
+    }
+}
+
+pub(super) fn add_fenced(fenced: &mut Vec<FencedWriter>, writer: FencedWriter) {
+    if !fenced.contains(&writer) {
+        fenced.push(writer);
+        fenced.drain(..fenced.len().saturating_sub(FENCED_WRITERS_MAX));
     }
 }

@@ -354,7 +354,11 @@ fn level_9_format_is_stable() {
         Change::Claim { owner: owner.into(), id, host, token, replaces: None }
     };
     let changes = [
-        Change::Fence(FencedWriter { owner: "a".into(), id: WriterId::Device { boot: 1, number: 2 } }),
+        Change::Fence(FencedWriter {
+            owner: "a".into(),
+            id: WriterId::Device { boot: 1, number: 2 },
+            has_migrated: false,
+        }),
         Change::SetMode(AccessMode::Exclusive),
         claim("a", WriterId::Unknown, 1),
         Change::Detach { force: true, exited: Some(Token(7, 9)) },
@@ -369,6 +373,7 @@ fn level_9_format_is_stable() {
         Change::Resume { token: Token(7, 3) },
         Change::BeginMigration { target: "e".into() },
         claim("e", WriterId::Target("store".into()), 4),
+        Change::Readmit { owner: "c".into() },
     ];
     let mut encoded = Command::EndFencing { ino, session: types::SessionId(3) }.encode();
     for change in changes {
@@ -377,6 +382,17 @@ fn level_9_format_is_stable() {
         encoded.extend(command.encode());
         w.apply(command);
     }
+    let (parent, name) = (types::InodeId(1), b"volume".to_vec());
+    let op = MetaOp::Rename {
+        parent,
+        name,
+        to_parent: parent,
+        to_name: b"new".to_vec(),
+        mode: wire::names::RenameMode::Replace,
+        keep: false,
+    };
+    let id = w.id();
+    w.apply(Command::Op { id, time: 9, op, place: None, openers: vec![] });
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-9.bin");
     if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
         std::fs::write(&path, &encoded).unwrap();

@@ -14,7 +14,9 @@ A gateway's owner name is its node's name, or that of its --owner. Without this 
 opens it, until that one closes it.
 
 With --force, the current writer is fenced, even if the owner stays the same. Once the command has returned, none of its writes
-takes effect, and its I/O fails for good. Its host and the other volumes of its gateway keep running.")]
+takes effect, and its I/O fails for good. Its host and the other volumes of its gateway keep running.
+
+A gateway cannot tell a fenced iSCSI initiator or remote NBD client from its successor, and refuses both until you add --readmit.")]
 pub struct Attach {
     name: String,
     /// The new owner.
@@ -23,6 +25,9 @@ pub struct Attach {
     /// Fence the current writer.
     #[arg(long)]
     force: bool,
+    /// Admit the owner's fenced iSCSI targets and remote NBD clients again. Stop their old guests first.
+    #[arg(long)]
+    readmit: bool,
 }
 
 /// Leave an exclusive volume without an owner.
@@ -72,7 +77,14 @@ fn outcome(name: &str, attachment: &Attachment) -> Outcome {
 }
 
 pub fn attach(volumes: &Volumes, a: &Attach) -> manage::Result<Outcome> {
-    Ok(outcome(&a.name, &volumes.attach(&a.name, &a.to, a.force)?))
+    let attached = volumes.attach(&a.name, &a.to, a.force)?;
+    let attached = if a.readmit { volumes.readmit(&a.name, &a.to)? } else { attached };
+    let mut outcome = outcome(&a.name, &attached);
+    for id in attached.readmissible(&a.to) {
+        outcome.text +=
+            &format!("\nStill fenced: {id}. Stop its old guest, and then repeat the command with --readmit.");
+    }
+    Ok(outcome)
 }
 
 pub fn detach(volumes: &Volumes, a: &Detach) -> manage::Result<Outcome> {

@@ -91,7 +91,7 @@ impl Gateway {
                 continue;
             } else if guest.has_exited {
                 match self.connections.remove(&pid).and_then(|connection| connection.handle) {
-                    Some(handle) if self.rng.percent(50) => self.volumes.close(handle),
+                    Some(handle) if self.rng.percent(50) => self.volumes.interrupt(handle, Interruption::ClosedByPeer),
                     Some(handle) => self.volumes.interrupt(handle, Interruption::ConnectionLost),
                     None => {}
                 }
@@ -131,7 +131,7 @@ impl Gateway {
         let (tag, result): (u64, Result<(Option<Handle>, Reply), Error>) = match event {
             Event::Opened { tag, result } => (tag, result.map(|(handle, _)| (Some(handle), Reply::Done))),
             Event::Completed { tag, result } => (tag, result.map(|reply| (None, reply))),
-            Event::Listed { .. } | Event::Resized { .. } => return,
+            Event::Listed { .. } | Event::Resized { .. } | Event::Fenced { .. } => return,
         };
         let Some((pid, pending)) = self.pending.remove(&tag) else { return };
         let history = &mut *self.history.borrow_mut();

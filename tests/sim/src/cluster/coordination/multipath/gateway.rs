@@ -170,7 +170,7 @@ impl GatewayActor {
                     self.handle = Some(handle);
                 }
                 Event::Opened { .. } => self.is_opening = false,
-                Event::Listed { .. } | Event::Resized { .. } => {}
+                Event::Listed { .. } | Event::Resized { .. } | Event::Fenced { .. } => {}
             }
         }
         Ok(is_busy)
