@@ -50,7 +50,9 @@ fn measure_takeovers(c: &mut ManualCluster, rounds: u64) -> Result<String> {
     start_gateway(c, "new")?;
     let (mut lines, mut slowest) = (vec![], 0f64);
     for (has_leader, host) in [(false, "a follower"), (true, "the leader")] {
-        let times = (0..rounds).map(|_| take_over(c, has_leader)).collect::<Result<Vec<_>>>()?;
+        let times = (0..rounds)
+            .map(|round| take_over(c, &format!("v-{has_leader}-{round}"), has_leader))
+            .collect::<Result<Vec<_>>>()?;
         let (attached, written): (Vec<f64>, Vec<f64>) = times.into_iter().unzip();
         let (attached, written) = (median(attached), median(written));
         lines.push(format!("host with {host}: attached after {attached:.2} s, first write after {written:.2} s"));
@@ -62,12 +64,13 @@ fn measure_takeovers(c: &mut ManualCluster, rounds: u64) -> Result<String> {
 }
 
 /// Returns the seconds until the command has returned, and until the new owner has written. The old one has written every
-/// chunk, and its host has a replica of each.
-fn take_over(c: &mut ManualCluster, has_leader: bool) -> Result<(f64, f64)> {
-    c.ok(&format!("volume create v --size {SIZE} --access exclusive"))?;
-    let chunk_size =
-        c.json("get-attr -p /.volumes/v")?["chunk-size"].as_u64().context("the volume has no chunk size")?;
-    let mut guest = NbdClient::connect(&c.path("old.sock"), "v")?;
+/// chunk, and its host has a replica of each. It stays fenced from all later volumes with this name.
+fn take_over(c: &mut ManualCluster, name: &str, has_leader: bool) -> Result<(f64, f64)> {
+    c.ok(&format!("volume create {name} --size {SIZE} --access exclusive"))?;
+    let chunk_size = c.json(&format!("get-attr -p /.volumes/{name}"))?["chunk-size"]
+        .as_u64()
+        .context("the volume has no chunk size")?;
+    let mut guest = NbdClient::connect(&c.path("old.sock"), name)?;
     (0..SIZE / chunk_size).try_for_each(|chunk| write(&mut guest, chunk * chunk_size))?;
     let leader = c.json("status")?["report"]["reported_by"].as_u64().context("the cluster has no leader")?;
     let server = format!("mds{}", if has_leader { leader } else { leader % 3 + 1 });
@@ -76,16 +79,16 @@ fn take_over(c: &mut ManualCluster, has_leader: bool) -> Result<(f64, f64)> {
     ["old", "cs1", &server].iter().try_for_each(|name| anyhow::Ok(c.process(name)?.signal(Signal::SIGSTOP)?))?;
 
     let started = Instant::now();
-    c.ok("volume attach v --to new --force")?;
+    c.ok(&format!("volume attach {name} --to new --force"))?;
     let attached = started.elapsed().as_secs_f64();
     // The fenced writer is this process.
-    c.sh("qemu-io -f raw 'nbd+unix:///v?socket=new.sock' -c 'write 0 4k'")?;
+    c.sh(&format!("qemu-io -f raw 'nbd+unix:///{name}?socket=new.sock' -c 'write 0 4k'"))?;
     let written = started.elapsed().as_secs_f64();
 
     c.kill(&format!("old cs1 {server}"))?;
     ["cs1", &server].iter().try_for_each(|name| c.start(name))?;
     start_gateway(c, "old")?;
-    c.sh("pstorage volume detach v; pstorage volume delete v")?;
+    c.sh(&format!("pstorage volume detach {name}; pstorage volume delete {name}"))?;
     c.wait_healthy(3, 3)?;
     Ok((attached, written))
 }
