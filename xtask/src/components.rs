@@ -7,13 +7,13 @@ use std::path::Path;
 const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/chunks/chunk",
-        "pace config validation work storage replicas requests resync fences paths link scrub server",
+        "pace config validation work storage replicas versions requests resync fences paths link scrub server",
     ),
     (
         "crates/chunks/chunk-store",
         "rng block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
-         durability leaves replicas reads pages merge growth migration checkpoint throttle writes scrub recovery \
-         store survey crash",
+         durability leaves replicas reads pages merge growth migration checkpoint throttle versions writes scrub \
+         recovery store survey crash",
     ),
     (
         "crates/client/client",

@@ -42,6 +42,7 @@ const TESTS: &[(&str, Run)] = &[
     ("more-seeds", Sim("seeds --first 2001 --count 8000")),
     ("large-seeds", Sim("seeds --large --count 2000")),
     ("damage", Sim("seeds --damage --count 1000")),
+    ("version-seeds", Sim("seeds --versions --count 1000")),
     ("clocks", Sim("seeds --clocks 10 --count 1000")),
     ("coordination", Sim("seeds --system coordination --count 1000")),
     ("ha-system", Sim("seeds --system ha --count 1000")),

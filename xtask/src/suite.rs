@@ -9,10 +9,11 @@ use serde_json::Value;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
-const SIM_STEPS: [(&str, &str); 9] = [
+const SIM_STEPS: [(&str, &str); 10] = [
     ("seeds", "seeds --count 60"),
     ("large-seeds", "seeds --large --count 6"),
     ("damage", "seeds --damage --count 12"),
+    ("versions", "seeds --versions --count 4"),
     ("coordination", "seeds --system coordination --count 12"),
     ("ha", "seeds --system ha --count 8"),
     ("attachment", "seeds --system attachment --count 20"),

@@ -121,6 +121,9 @@ pub struct RunOptions {
     /// Use production sizes and add bursts of multi-megabyte operations
     #[arg(long)]
     pub large: bool,
+    /// Make chunk servers keep the old content of blocks, as for snapshots
+    #[arg(long)]
+    pub versions: bool,
 }
 
 #[cfg(test)]

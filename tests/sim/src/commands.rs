@@ -28,12 +28,18 @@ struct Target {
 impl Target {
     /// Fails if the system has no such mutant.
     fn new(system: String, options: &RunOptions) -> Result<Target, String> {
-        let mut plan = Plan { corruption: options.corruption, large: options.large, ..Plan::default() };
+        let mut plan = Plan {
+            corruption: options.corruption,
+            large: options.large,
+            versions: options.versions,
+            ..Plan::default()
+        };
         if options.clocks > 0 {
             plan.clock_drift = options.clocks * 10_000;
         }
-        if has_own_workload(&system) && (options.corruption || options.large || options.clocks > 0) {
-            return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
+        if has_own_workload(&system) && (options.corruption || options.large || options.versions || options.clocks > 0)
+        {
+            return Err(format!("--damage, --large, --versions and --clocks do not apply to the {system} system"));
         }
         let target = Target { system, mutant: options.mutant.clone(), plan };
         if target.mutant.as_deref().is_some_and(|m| !target.mutants().contains(&m)) {
@@ -75,6 +81,7 @@ impl Target {
                 let turn_budget = (seed % 19 < 6).then_some(1 + seed as usize % 3);
                 let shape = ClusterConfig {
                     upgrade_at,
+                    versions: self.plan.versions,
                     turn_budget,
                     membership_changes,
                     switches,

@@ -36,6 +36,7 @@ kinds! {
     Msg::Ha(_) => "Ha",
     Msg::Volume(_) => "Volume",
     Msg::Csnap(_) => "Csnap",
+    Msg::Version(_) => "Version",
     Msg::Directory(_) => "Directory",
     Msg::NodeRelay(_) | Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",
@@ -199,6 +200,7 @@ const FATES: [&str; 6] = ["sent", "received", "lost", "late", "twice", "void"];
 const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("message Hello", "the connection handshake is below the simulated network"),
     ("message Ha", "covered by the simulation in the `ha` crate, and by end-to-end tests"),
+    ("message Version", "only runs with --versions keep old content"),
     ("message Status", "sent by administrators, not by the workload"),
     ("message Status (reply)", "requested by administrators, not by the workload"),
     ("message ScrubChunk", "sent by administrators; covered by chunk server and end-to-end tests"),

@@ -104,6 +104,8 @@ impl Features {
     pub const NODE_RECOVERY: Features = Features(1 << 21);
     /// The operations, replies and listings of [`crate::volume::attachment`], and [`crate::names::MetaError::Exclusive`].
     pub const ATTACHMENTS: Features = Features(1 << 26);
+    /// [`crate::versions`], and writes that name a snapshot.
+    pub const BLOCK_VERSIONS: Features = Features(1 << 27);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -129,6 +131,7 @@ impl Features {
         .union(Features::RISKS)
         .union(Features::NODE_RECOVERY)
         .union(Features::ATTACHMENTS)
+        .union(Features::BLOCK_VERSIONS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

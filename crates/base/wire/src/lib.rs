@@ -34,6 +34,7 @@ pub mod share;
 pub mod snapshot;
 pub mod status;
 pub mod trust;
+pub mod versions;
 pub mod volume;
 mod write_header;
 

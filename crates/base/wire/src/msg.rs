@@ -19,6 +19,7 @@ use crate::server::{CsToMds, MdsToCs};
 use crate::share::ShareMsg;
 use crate::snapshot::{Piece, SnapshotMsg};
 use crate::trust::TrustMsg;
+use crate::versions::{VersionData, VersionMsg};
 use crate::volume::VolumeMsg;
 use crate::{DecodeError, WRITE_HEADER_LEN, WriteHeader, WriteKind};
 use bytes::Bytes;
@@ -81,6 +82,8 @@ pub enum Msg {
     Forwarded(Box<Forwarded>),
     /// MDS ↔ MDS: a message of an agent or HA manager that avoids a broken path.
     NodeRelay(NodeRelay),
+    /// The versions of blocks that snapshots need.
+    Version(Box<VersionMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -120,8 +123,10 @@ mod opcode {
     pub const REACH: u16 = 27;
     pub const FORWARDED: u16 = 28;
     pub const NODE_RELAY: u16 = 29;
+    pub const VERSION: u16 = 30;
     /// The opcodes of the frames that may have a payload.
-    pub const WITH_PAYLOAD: [u16; 9] = [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP, FORWARDED];
+    pub const WITH_PAYLOAD: [u16; 10] =
+        [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP, FORWARDED, VERSION];
 }
 
 impl From<VolumeMsg> for Msg {
@@ -186,6 +191,10 @@ impl Msg {
             Msg::Reach(m) => encode_postcard(opcode::REACH, m, Bytes::new()),
             Msg::Forwarded(m) => encode_forwarded(m),
             Msg::NodeRelay(m) => encode_postcard(opcode::NODE_RELAY, m, Bytes::new()),
+            Msg::Version(m) => match &**m {
+                VersionMsg::Data(data) => encode_postcard(opcode::VERSION, m, data.payload.clone()),
+                _ => encode_postcard(opcode::VERSION, m, Bytes::new()),
+            },
         }
     }
 
@@ -238,6 +247,14 @@ impl Msg {
             opcode::REACH => Msg::Reach(decode_postcard(body)?),
             opcode::FORWARDED => decode_forwarded(body, payload)?.into(),
             opcode::NODE_RELAY => Msg::NodeRelay(decode_postcard(body)?),
+            opcode::VERSION => match decode_postcard(body)? {
+                VersionMsg::Data(data) if payload.len() == data.crcs.len() * types::BLOCK as usize => {
+                    VersionMsg::Data(VersionData { payload, ..data }).into()
+                }
+                VersionMsg::Data(_) => return Err(DecodeError::Field("payload")),
+                m if payload.is_empty() => Msg::from(m),
+                _ => return Err(DecodeError::Field("payload")),
+            },
             opcode::CSNAP => decode_postcard(body).map(|()| Msg::Csnap(payload))?,
             opcode::VOLUME => Msg::Volume(Box::new(decode_postcard(body)?)),
             _ => return Err(DecodeError::Field("opcode")),
@@ -278,6 +295,9 @@ impl Msg {
             Msg::FromMds(m) if m.needs_details() => Features::INODE_DETAILS,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
+            Msg::Version(_) => Features::BLOCK_VERSIONS,
+            Msg::Write(write) if write.header.snapshot > 0 => Features::BLOCK_VERSIONS,
+            Msg::Relay(relayed) if relayed.write.header.snapshot > 0 => Features::BLOCK_VERSIONS,
             Msg::Write(write) if write.header.has_flag(crate::flags::RESERVED) => Features::RESERVED_SPACE,
             Msg::Relay(relayed) if relayed.write.header.has_flag(crate::flags::RESERVED) => Features::RESERVED_SPACE,
             _ => Features::NONE,

@@ -17,6 +17,7 @@ use crate::names::MetaOp;
 use crate::paths::PathMsg;
 use crate::reach::ReachMsg;
 use crate::share::ShareCtl;
+use crate::versions::VersionMsg;
 use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
 use crate::{DataCtl, Msg, ToMds, TrustMsg};
 use types::NodeId;
@@ -38,6 +39,7 @@ impl Msg {
             Self::Directory(m) => m.is_admin(),
             Self::Share(m) => m.ctl.is_admin(),
             Self::Reach(m) => m.is_admin(),
+            Self::Version(m) => !matches!(**m, VersionMsg::Query { .. }),
             Self::Forwarded(m) => m.message.is_admin(),
             Self::Read(..)
             | Self::NodeRelay(..)

@@ -69,7 +69,7 @@ pub struct WriteHeader {
     pub stable: Seq,
     /// Every record up to this one is durable on all members.
     pub flushed: Seq,
-    /// Reserved for a snapshot generation; always 0.
+    /// The newest snapshot, for which the replica keeps the old content, or 0.
     pub snapshot: u32,
     /// Reserved for a reservation generation; always 0.
     pub reservation: u32,

@@ -42,14 +42,16 @@ pub struct OpenOptions {
     pub cache_bytes: usize,
     /// Memory limit in bytes for the pages of the block map. Format 1 has no pages, and keeps the whole map in memory.
     pub map_cache_bytes: usize,
+    /// Memory limit in bytes for the indexes of versions. A replica that is being written needs about 6 KiB.
+    pub version_cache_bytes: usize,
     /// Maximum number of units merged concurrently.
     pub merge_depth: usize,
     /// The write-ordering rules to enforce. Only tests disable any.
     pub rules: StoreRules,
 }
 impl OpenOptions {
-    /// Returns the defaults: 32 MiB for journal-resident blocks, a 32 MiB read cache, 512 MiB for the block map and 16
-    /// concurrent merges.
+    /// Returns the defaults: 32 MiB for journal-resident blocks, a 32 MiB read cache, 512 MiB for the block map,
+    /// 128 MiB for versions and 16 concurrent merges.
     pub fn new(boot: BootVerifier) -> OpenOptions {
         OpenOptions {
             incarnation: types::Incarnation::NONE,
@@ -60,6 +62,7 @@ impl OpenOptions {
             overlay_bytes: 32 << 20,
             cache_bytes: 32 << 20,
             map_cache_bytes: MAP_CACHE_BYTES,
+            version_cache_bytes: 128 << 20,
             merge_depth: 16,
             rules: StoreRules::ALL,
         }

@@ -79,7 +79,7 @@ pub enum StoreError {
         /// Blocks that the next checkpoint will free or a new segment will add. A retry may succeed if this is not 0.
         coming: u64,
     },
-    /// The journal is full, or pages of the block map have to be read first. Nothing was applied; retry after further
+    /// The journal is full, or something has to be read first. Nothing was applied; retry after further
     /// completions.
     #[error("the store is busy; retry after the running checkpoint finishes")]
     Busy,
@@ -105,6 +105,9 @@ pub enum StoreError {
         /// Byte offset of the first corrupt block in the chunk.
         offset: u32,
     },
+    /// The index of the replica's versions is corrupt or unreadable.
+    #[error("chunk {0}: the index of the blocks that snapshots need is corrupt or unreadable; use another replica")]
+    CorruptVersions(ChunkId),
     /// A block could not be read.
     #[error("failed to read chunk {chunk}: {detail}; read another replica")]
     ReadFailed {

@@ -11,7 +11,8 @@
 //! straight to a new location in the data area instead of through the journal. The *overlay* indexes the
 //! *journal-resident* blocks, whose newest content has not been merged yet.
 //!
-//! In format 2 the locations and checksums of large replicas are in *pages*, which are read on demand and cached.
+//! In format 2 the locations and checksums of large replicas are in *pages*, which are read on demand and cached. In
+//! format 3 a replica also keeps *versions* of its blocks for snapshots.
 //!
 //! # Components
 //!
@@ -35,6 +36,7 @@
 //! | `migration` | The progress of the upgrade to format 2. | |
 //! | `checkpoint` | The running checkpoint, and space that waits to be freed. | `Capturer` |
 //! | `throttle` | Acknowledgements that wait for a checkpoint's progress. | |
+//! | `versions` | The cached indexes of versions, and the blocks that are about to become versions. | |
 //! | `writes` | | `Admission`, `Applier`, `Writer` |
 //! | `scrub` | Checks in flight, and the stored progress. | `BlockScrub`, `MetadataScrub` |
 //! | `recovery` | | `Replayer` |
@@ -67,12 +69,14 @@ mod space;
 mod store;
 mod survey;
 mod throttle;
+mod versions;
 mod writes;
 
 pub use config::{MAP_CACHE_BYTES, OpenOptions, StoreConfig};
 pub use disk::{format, switch_journal};
 pub use error::StoreError;
 pub use formats::superblock::ScrubProgress;
+pub use formats::versions::{Area, Version};
 pub use journal_file::JournalFile;
 pub use recovery::OpenReport;
 pub use replicas::ReplicaTotals;
@@ -80,3 +84,4 @@ pub use request::{BadBlock, Done, Effects, Extent, Structure, Ticket, UnitRange,
 pub use rules::StoreRules;
 pub use store::{ChunkStore, open};
 pub use survey::{LiveBlock, Survey, survey};
+pub use versions::{Removal, VersionIndex};

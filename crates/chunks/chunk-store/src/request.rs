@@ -5,7 +5,7 @@ use bytes::Bytes;
 use host::disk::{DiskOp, Tag};
 use types::ChunkId;
 
-/// Identifies a request. The caller chooses it and gets it back in [`Effects::done`].
+/// Identifies a request. The caller chooses it and gets it back in [`Effects::done`]. It must be below 2^63.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 

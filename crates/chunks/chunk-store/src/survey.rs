@@ -70,6 +70,7 @@ pub fn survey(dir: &mut dyn Directory) -> Result<Survey, StoreError> {
     let mut read =
         |(name, offset): &(String, u64)| dir.open(name).and_then(|file| dir.read(file, *offset, BLOCK as usize));
     let (mut states, mut tables) = (BTreeMap::<ChunkId, BTreeMap<u16, Vec<u8>>>::new(), Vec::new());
+    let mut listed = BTreeMap::<ChunkId, Vec<page::Page>>::new();
     for n in live_leaves(&bitmap) {
         let (file, offset) = geo.leaf_at(n);
         let at = (map_name(file as u32), offset);
@@ -80,13 +81,17 @@ pub fn survey(dir: &mut dyn Directory) -> Result<Survey, StoreError> {
                 states.entry(chunk).or_default().insert(part, v);
             } else if leaf::has_units(part) {
                 tables.push((chunk, leaf::decode_units(part, &v)));
+            } else if part != leaf::FREE_PART {
+                let list = page::decode_list(part, &v).ok_or_else(|| corrupt("a list of pages is corrupt"))?;
+                listed.entry(chunk).or_default().extend(list);
             }
         }
         out.leaves.push(at);
     }
     for (chunk, fragments) in states {
         let state = leaf::join(&fragments).and_then(|bytes| decode_state(&bytes));
-        for page in state.ok_or_else(|| corrupt("a map leaf contains a corrupt state"))?.pages {
+        let pages = state.ok_or_else(|| corrupt("a map leaf contains a corrupt state"))?.pages;
+        for page in pages.into_iter().chain(listed.remove(&chunk).unwrap_or_default()) {
             let at = place(page.blocks[0]);
             match page::decode((chunk, page.part), page.crc, &read(&at)?, &geo, sb.segments) {
                 None => out.corrupt_maps.push(chunk),

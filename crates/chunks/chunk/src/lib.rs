@@ -6,6 +6,7 @@
 //!
 //! - `storage` owns the store, its pending operations, its errors and the trash.
 //! - `replicas` tracks what the store has completed for each replica, admits requests and builds replies.
+//! - `versions` serves and trims the old content that snapshots need.
 //! - `requests` serves the writes, reads and flushes of lease holders.
 //! - `resync` fetches data for joins, merges and replacements, and serves it to other servers.
 //! - `fences` blocks former lease holders.
@@ -26,6 +27,7 @@ mod scrub;
 mod server;
 mod storage;
 mod validation;
+mod versions;
 mod work;
 
 pub use config::ChunkConfig;

@@ -3,20 +3,60 @@
 
 use types::{ChunkId, LeaseEpoch, NodeId, ReplicaId, Seq, SessionId};
 use wire::integrity::IntegrityMsg;
+use wire::versions::VersionMsg;
 use wire::{Refusal, ReplicaRequest};
 
 /// The operation that a store ticket belongs to.
 #[derive(Debug)]
 pub(crate) enum Work {
-    Patch { chunk: ChunkId, replica: ReplicaId, then: AfterPatch },
-    Write { chunk: ChunkId, replica: ReplicaId, session: SessionId, bytes: u64 },
-    Read { read: Read, grants_read_lease: bool },
-    PeerRead { read: Read, wanted: PullKind },
-    Compare { chunk: ChunkId, to: ReplicaId, piece: u32, theirs: Vec<PageDigest> },
+    Patch {
+        chunk: ChunkId,
+        replica: ReplicaId,
+        then: AfterPatch,
+    },
+    Write {
+        chunk: ChunkId,
+        replica: ReplicaId,
+        session: SessionId,
+        bytes: u64,
+    },
+    Read {
+        read: Read,
+        grants_read_lease: bool,
+    },
+    PeerRead {
+        read: Read,
+        wanted: PullKind,
+    },
+    Compare {
+        chunk: ChunkId,
+        to: ReplicaId,
+        piece: u32,
+        theirs: Vec<PageDigest>,
+    },
     Flush(Vec<FlushJob>, Vec<VerifyJob>),
-    PullFlush { chunk: ChunkId, to: ReplicaId, last: Seq },
+    PullFlush {
+        chunk: ChunkId,
+        to: ReplicaId,
+        last: Seq,
+    },
     ServerState(AfterServerState),
-    Delete { reply: NodeId, chunk: ChunkId, replica: ReplicaId },
+    Delete {
+        reply: NodeId,
+        chunk: ChunkId,
+        replica: ReplicaId,
+    },
+    LoadVersions(ChunkId),
+    ReadVersions {
+        reply: NodeId,
+        chunk: ChunkId,
+        replica: ReplicaId,
+        id: u64,
+    },
+    /// A change of a replica's versions that nothing waits for, or with a `reply` the flush that ends a trim.
+    ChangeVersions {
+        reply: Option<(NodeId, VersionMsg)>,
+    },
     Stop,
     MarkAllUnclean,
     Scrub(ScrubTask),

@@ -158,6 +158,15 @@ impl ReplicaContext<'_> {
         Ok(Verdict { create: false, becomes_member, act, grants_read_lease: read_lease && agrees })
     }
 
+    /// Checks a request for the versions of blocks. Only a replica that is complete and clean has them all.
+    pub fn admit_version_query(&self, replica: ReplicaId) -> Result<(), Refusal> {
+        match self.replica.filter(|c| c.replica == replica).ok_or(Refusal::NoReplica)? {
+            c if c.unclean => Err(Refusal::Unclean),
+            c if c.is_incomplete() => Err(Refusal::Joining),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks the shared writer on whose behalf a write proxy sent a record. After a leader change, the leader no longer
     /// knows which proxies to recall before it blocks a session.
     pub fn admit_shared_writer(&self, h: &WriteHeader) -> Result<(), Refusal> {

@@ -13,6 +13,7 @@ mod servers;
 mod sizes;
 mod survey;
 mod switches;
+mod versions;
 pub mod writeback;
 
 use crate::actor::{AdminOp, HostId, Role, SlotId};
@@ -74,6 +75,8 @@ pub struct ClusterConfig {
     pub upgrade_at: Option<u64>,
     /// If set, metadata servers do this little per turn, and spread their work as those of a large cluster do.
     pub turn_budget: Option<usize>,
+    /// Chunk servers keep versions of blocks for snapshots.
+    pub versions: bool,
     /// Sizes of chunks, records and journals.
     pub sizes: Sizes,
 }
@@ -97,6 +100,7 @@ impl Default for ClusterConfig {
             caches: false,
             upgrade_at: None,
             turn_budget: None,
+            versions: false,
             sizes: Sizes::SMALL,
         }
     }
@@ -401,6 +405,6 @@ impl System for Cluster {
     fn inspect(&mut self, world: &mut World) -> Result<(), String> {
         self.survey.refresh(world, self.files());
         let Load { ranges, bulk, .. } = self.load();
-        self.survey.inspect(world, &[ranges, bulk].concat(), self.config.sizes.chunk_blocks())
+        self.survey.inspect(world, &[ranges, bulk].concat(), self.config.sizes.chunk_blocks(), self.config.versions)
     }
 }

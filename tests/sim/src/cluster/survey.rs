@@ -236,7 +236,13 @@ impl Survey {
 
     /// Checks that all members of each chunk are identical and intact, and that the metadata servers' states agree and
     /// are consistent.
-    pub fn inspect(&self, world: &mut World, ranges: &[(u32, u32)], chunk_blocks: u32) -> Result<(), String> {
+    pub fn inspect(
+        &self,
+        world: &mut World,
+        ranges: &[(u32, u32)],
+        chunk_blocks: u32,
+        has_versions: bool,
+    ) -> Result<(), String> {
         for c in &self.chunks {
             // A server whose disk failed permanently stays a member of chunks that have not been written since.
             let mut members = c.members.clone();
@@ -250,8 +256,10 @@ impl Survey {
             };
             let members = members.iter().map(locate).collect::<Result<Vec<_>, _>>()?;
             let used = ranges.iter().flat_map(|(first, count)| *first..first + count);
-            for b in used.filter(|b| b / chunk_blocks == c.index) {
-                compare_block(world, c.id, &members, b % chunk_blocks)?;
+            let used: Vec<u32> = used.filter(|b| b / chunk_blocks == c.index).map(|b| b % chunk_blocks).collect();
+            used.iter().try_for_each(|b| compare_block(world, c.id, &members, *b))?;
+            if has_versions {
+                super::versions::compare(world, c.id, &members, &used)?;
             }
         }
         let mut hashes: BTreeMap<u64, u64> = BTreeMap::new();

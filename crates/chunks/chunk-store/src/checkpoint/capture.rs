@@ -4,7 +4,7 @@ use super::{Captured, Checkpoints, Phase};
 use crate::disk::Disk;
 use crate::durability::Durability;
 use crate::error::StoreError;
-use crate::formats::leaf::{self, FREE_PART, Key, UNIT_PARTS};
+use crate::formats::leaf::{self, FREE_PART, Key, PAGE_LISTS, UNIT_PARTS};
 use crate::formats::superblock::Superblock;
 use crate::journal_writer::JournalWriter;
 use crate::leaves::{LeafUpdate, Leaves};
@@ -50,6 +50,7 @@ impl Capturer<'_> {
             segments: self.disk.segments(),
             maps: self.disk.map_count(),
             geometry: geo,
+            has_versions: current.has_versions || self.checkpoints.enables_versions && self.disk.is_paged(),
             bitmap_slot: if rules.bitmap_aside { 1 - current.bitmap_slot } else { current.bitmap_slot },
             bitmap_len: bitmap.len() as u32,
             bitmap_crc: checksum::crc32c(&bitmap),
@@ -88,6 +89,7 @@ impl Capturer<'_> {
                 fragments.get(usize::from(part)).cloned()
             }
             FREE_PART => self.space.unmapped().encode(chunk.0),
+            PAGE_LISTS.. => Some(self.replicas.get(chunk)?.encode_page_list(part)),
             _ => Some(leaf::encode_units(self.replicas.without_page((chunk, part))?.units_in(part))),
         })
     }

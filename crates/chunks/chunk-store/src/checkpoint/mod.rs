@@ -93,6 +93,8 @@ pub(crate) struct Checkpoints {
     /// The units that were written past the journal since the last capture.
     redirected_units: u64,
     deferred_frees: VecDeque<DeferredFree>,
+    /// The next superblock of a paged store has format 3.
+    enables_versions: bool,
 }
 
 impl Checkpoints {
@@ -112,7 +114,15 @@ impl Checkpoints {
             captured: None,
             redirected_units: 0,
             deferred_frees: VecDeque::new(),
+            enables_versions: false,
         }
+    }
+
+    /// Requests a checkpoint that upgrades the store to format 3. Returns false if one is running, which may do that too.
+    pub fn enable_versions(&mut self) -> bool {
+        self.enables_versions = true;
+        self.is_requested |= self.is_idle();
+        self.is_idle()
     }
 
     pub fn phase(&self) -> Phase {

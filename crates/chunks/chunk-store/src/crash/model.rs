@@ -18,10 +18,12 @@ pub(super) struct Version {
     pub unclean: bool,
     /// The stamp from which each block's content is derived; 0 means zeros.
     pub blocks: Rc<Vec<u64>>,
+    /// The same for each snapshot that has not been deleted.
+    pub snapshots: BTreeMap<u32, Rc<Vec<u64>>>,
 }
 impl Version {
     pub fn absent() -> Version {
-        Version { key: None, unclean: false, blocks: Rc::new(vec![0; BLOCKS as usize]) }
+        Version { key: None, unclean: false, blocks: Rc::new(vec![0; BLOCKS as usize]), snapshots: BTreeMap::new() }
     }
 }
 

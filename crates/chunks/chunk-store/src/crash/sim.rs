@@ -1,5 +1,7 @@
 //! One simulation run: a store with its disk and shared ring, I/O that completes in random order, and crash images.
 
+mod snapshots;
+
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
 use super::{CrashingDirectory, Report};
@@ -66,6 +68,7 @@ fn options(boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
         cache_bytes: if rng.percent(50) { 0 } else { 128 << 10 },
         // No page or two, without a further random number.
         map_cache_bytes: (rng.clone().below(2) as usize) << 14,
+        version_cache_bytes: (rng.clone().below(4) as usize / 2) << 20,
         merge_depth: 1 + rng.below(8) as usize,
         rules,
     }
@@ -244,6 +247,7 @@ impl Sim<'_> {
             w.flush,
             w.read,
             w.checkpoint,
+            w.snapshots,
         ];
         let mut pick = self.rng.below(weights.iter().sum());
         let what = weights
@@ -303,6 +307,7 @@ impl Sim<'_> {
                 self.waiting.insert(t, Waiting::Other);
                 self.store.checkpoint(t, &mut self.fx)
             }
+            12 if exists => self.use_snapshots(t, chunk),
             _ => {
                 let stable = self.store.replica(chunk).map_or(Seq(0), |c| c.last);
                 let header = WriteHeader { chunk, stable, ..WriteHeader::default() };
@@ -354,8 +359,10 @@ impl Sim<'_> {
             stable: Seq(c.last.0.saturating_sub(3)),
             offset: (self.base(chunk) + first) * BLOCK,
             length: count * BLOCK,
+            snapshot: self.model.newest(chunk).snapshots.into_keys().next_back().unwrap_or(0),
             ..WriteHeader::default()
         };
+        self.prepare_write(&h)?;
         let mut v = self.model.newest(chunk);
         Rc::make_mut(&mut v.blocks)[first as usize..(first + count) as usize].copy_from_slice(&stamps);
         v.key = Some((c.replica.0, h.seq.0, c.promised.0));
@@ -381,7 +388,8 @@ impl Sim<'_> {
         }
         let mut extents = Vec::new();
         let mut at = 0;
-        for _ in 0..self.rng.below(4) {
+        // A patch keeps no old content.
+        for _ in 0..if v.snapshots.is_empty() { self.rng.below(4) } else { 0 } {
             let first = at + self.rng.below(20) as u32;
             let count = 1 + self.rng.below(36) as u32;
             if first + count > BLOCKS {
@@ -466,6 +474,7 @@ impl Sim<'_> {
             .check(&store, &disk, &found, lost)
             .map_err(|e| format!("{what} (memory lost: {lost}): {e}; events: {}", found.events.join("; ")))?;
         let mut store = store;
+        self.check_snapshots(&mut store, &disk, &picked).map_err(|e| format!("{what}: {e}"))?;
         if self.rng.percent(30) {
             drop(store);
             let o = options(boot, &mut self.rng, self.rules);
@@ -592,7 +601,7 @@ impl Sim<'_> {
         self.disk.power_cut(|| false);
         let before = self.store.usage();
         let o = options(self.boot + 1, &mut self.rng, self.rules);
-        let (store, found) =
+        let (mut store, found) =
             open(&mut self.disk.clone(), None, o).map_err(|e| format!("after a clean shutdown: {e}"))?;
         let picked =
             self.check(&store, &self.disk, &found, false).map_err(|e| format!("after a clean shutdown: {e}"))?;
@@ -606,7 +615,7 @@ impl Sim<'_> {
         if (before.allocated_blocks, before.quarantined_blocks) != (after.allocated_blocks, 0) {
             return Err(format!("space leaked: usage was {before:?} before reopening and {after:?} after"));
         }
-        Ok(())
+        self.check_snapshots(&mut store, &self.disk, &picked)
     }
 }
 

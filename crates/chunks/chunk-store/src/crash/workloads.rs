@@ -31,6 +31,8 @@ pub struct Workload {
     pub read: u64,
     /// Explicit checkpoint requests.
     pub checkpoint: u64,
+    /// Snapshots that are taken, deleted or read.
+    pub snapshots: u64,
     /// Percentage of requests that must be durable.
     pub durable: u64,
     /// Small writes start within this many leading blocks; 0 means the whole chunk.
@@ -61,6 +63,7 @@ const BASE: Workload = Workload {
     flush: 4,
     read: 4,
     checkpoint: 1,
+    snapshots: 0,
     durable: 20,
     hot: 0,
     ring: 512,
@@ -117,5 +120,9 @@ pub fn all() -> Vec<Workload> {
         Workload { name: "paged-everything", journal: 1024, ..everything },
         Workload { name: "upgrade", upgrade: 1, ..everything },
         Workload { name: "upgrade-space-tight", upgrade: 1, segments: 2, ..everything },
+        Workload { name: "snapshots-small", small: 60, zero: 5, snapshots: 12, chunks: 2, journal: 512, ..paged },
+        Workload { name: "snapshots-everything", snapshots: 20, chunks: 3, remove: 1, segments: 12, ..everything },
+        Workload { name: "snapshots-space-tight", snapshots: 20, chunks: 2, remove: 1, segments: 2, ..everything },
+        Workload { name: "snapshots-upgrade", small: 30, units: 15, discard: 8, snapshots: 12, journal: 256, ..BASE },
     ]
 }

@@ -10,7 +10,7 @@ pub use open::format;
 
 use crate::config::Geometry;
 use crate::formats::leaf::Key;
-use crate::formats::superblock::{FIRST_FORMAT, FORMAT, FileKind, Superblock, file_header};
+use crate::formats::superblock::{FileKind, Superblock, file_header};
 use crate::request::Effects;
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
@@ -102,7 +102,7 @@ impl Disk {
 
     /// Returns the format version on the disk.
     pub fn format_version(&self) -> u16 {
-        if self.superblock.geometry.own_files.is_some() { FORMAT } else { FIRST_FORMAT }
+        self.superblock.format()
     }
 
     /// Returns true if the store has format 2, or the running checkpoint gives it that.

@@ -47,6 +47,7 @@ pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), Store
         scrub: ScrubProgress::default(),
         journal_number: 0,
         journal_open_count: 0,
+        has_versions: false,
         geometry,
     };
     // Write the superblock last, so that a partly formatted directory is not recognized as a store.

@@ -2,6 +2,7 @@
 //! leaf is never overwritten while a committed bitmap marks it live.
 
 use super::unit::Unit;
+use super::versions::INDEX_AREA;
 use host::buffer::AlignedBuf;
 use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
@@ -13,6 +14,9 @@ pub(crate) const ITEM_HEADER: usize = 12;
 pub(crate) const ITEM_MAX: usize = BLOCK as usize - HEADER - ITEM_HEADER;
 /// Part numbers below this one are fragments of the state. Higher ones are parts of the unit table.
 pub(crate) const UNIT_PARTS: u16 = 256;
+/// The items from this part on each list [`PAGES_PER_LIST`] pages of a version area.
+pub(crate) const PAGE_LISTS: u16 = 0xf000;
+pub(crate) const PAGES_PER_LIST: u16 = 24;
 /// The part of an item that holds the free blocks of one region. The region's number stands in place of a chunk.
 pub(crate) const FREE_PART: u16 = u16::MAX;
 /// The bytes that a leaf has for items.
@@ -38,7 +42,13 @@ pub(crate) fn units_of(part: u16) -> std::ops::Range<u32> {
 
 /// Returns true if `part` is a part of a unit table.
 pub(crate) fn has_units(part: u16) -> bool {
-    (UNIT_PARTS..FREE_PART).contains(&part)
+    (UNIT_PARTS..PAGE_LISTS).contains(&part)
+}
+
+/// Returns the item that lists the page of `part`, or `None` if the replica's state does.
+pub(crate) fn page_list_of(part: u16) -> Option<u16> {
+    let is_listed = has_units(part) && units_of(part).start >= INDEX_AREA.start / BLOCKS_PER_UNIT;
+    is_listed.then(|| PAGE_LISTS + (part - UNIT_PARTS) / PAGES_PER_LIST)
 }
 
 /// Splits an encoded state into items.

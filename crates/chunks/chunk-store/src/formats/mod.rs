@@ -6,3 +6,4 @@ pub(crate) mod record;
 pub(crate) mod state;
 pub(crate) mod superblock;
 pub(crate) mod unit;
+pub(crate) mod versions;

@@ -1,12 +1,14 @@
 //! Pages: parts of a unit table that are stored in the data area and read on demand. A page owns two blocks and is written
 //! to the one that the last checkpoint does not refer to, so rewriting it never needs free space.
 
-use super::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART, part_of, units_of};
+use super::leaf::{self, Key, UNITS_PER_PART, part_of, units_of};
 use super::record::BLOCKS_MAX;
 use super::unit::Unit;
+use super::versions::{DATA_AREA, INDEX_AREA};
 use crate::config::Geometry;
 use host::buffer::AlignedBuf;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use types::BLOCKS_PER_UNIT;
 
 /// A table whose units all lie below this one stays in the leaves, so that a small file costs no page.
@@ -83,11 +85,25 @@ impl Page {
             Masks::Leading(count) => (1..=SLOTS).contains(&usize::from(*count)),
             Masks::Each(masks) => masks.len() == SLOTS && masks.iter().any(|mask| *mask != 0),
         };
-        (UNIT_PARTS..=part_of(BLOCKS_MAX / BLOCKS_PER_UNIT - 1)).contains(&self.part)
+        let covers = |area: Range<u32>| {
+            (part_of(area.start / BLOCKS_PER_UNIT)..=part_of((area.end - 1) / BLOCKS_PER_UNIT)).contains(&self.part)
+        };
+        (covers(0..BLOCKS_MAX) || covers(INDEX_AREA.start..DATA_AREA.end))
             && has_valid_masks
             && self.blocks[0] != self.blocks[1]
             && self.blocks.iter().all(|block| geo.is_valid_extent(*block, 1, segments))
     }
+}
+
+/// Encodes a list of pages of a version area. An empty one is not stored.
+pub(crate) fn encode_list(pages: &[Page]) -> Vec<u8> {
+    if pages.is_empty() { Vec::new() } else { postcard::to_allocvec(pages).expect("postcard can serialize every page") }
+}
+
+/// Decodes the item `part`. Returns `None` if it is malformed.
+pub(crate) fn decode_list(part: u16, bytes: &[u8]) -> Option<Vec<Page>> {
+    let (pages, rest) = postcard::take_from_bytes::<Vec<Page>>(bytes).ok()?;
+    (rest.is_empty() && pages.iter().all(|page| leaf::page_list_of(page.part) == Some(part))).then_some(pages)
 }
 
 /// Encodes a page as a leaf with one item, and returns it with its checksum.

@@ -1,5 +1,6 @@
 //! The record extension: the store-specific data that follows the write header in a journal record.
 
+use super::versions::{DATA_AREA, INDEX_AREA};
 use replica::ops::{OPS_MAX, Ops};
 use replica::state::{ReplicaState, ServerState};
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,7 @@ pub(crate) struct Ext {
     pub remove: bool,
     /// The server's new state.
     pub server: Option<ServerState>,
-    /// The ranges of a patch. Stored empty for a write, whose header holds its range.
+    /// The ranges of a patch. A write stores only those in the version area, because its header holds its own.
     pub spans: Vec<Span>,
     /// Whole units that were written directly to the data area, as (unit, location).
     pub redirects: Vec<(u32, u64)>,
@@ -124,10 +125,14 @@ impl Ext {
         };
         match h.kind {
             WriteKind::Data | WriteKind::Zero | WriteKind::Discard => {
-                if e.state.is_some() || e.remove || e.server.is_some() || !e.spans.is_empty() {
+                if e.state.is_some()
+                    || e.remove
+                    || e.server.is_some()
+                    || e.spans.iter().any(|s| s.first < INDEX_AREA.start)
+                {
                     return Err("extension for a write");
                 }
-                e.spans = vec![span_of(h)];
+                e.spans.insert(0, span_of(h));
             }
             WriteKind::State if e.server.is_some() => return Err("extension for a patch"),
             WriteKind::Server if e.server.is_none() => return Err("extension for a server record"),
@@ -139,7 +144,8 @@ impl Ext {
         let mut last = 0;
         for s in &e.spans {
             let end = u64::from(s.first) + u64::from(s.count);
-            if s.first < last || s.count == 0 || end > u64::from(BLOCKS_MAX) {
+            let limit = if s.first < INDEX_AREA.start { BLOCKS_MAX } else { DATA_AREA.end };
+            if s.first < last || s.count == 0 || end > u64::from(limit) {
                 return Err("block range");
             }
             last = end as u32;

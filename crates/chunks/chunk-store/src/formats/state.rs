@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StateItem {
     pub state: ReplicaState,
-    /// The parts of the unit table that are in leaves. A part that is missing at startup indicates corruption.
+    /// The parts of the unit table that are in leaves, and the lists of pages. A part that is missing at startup indicates corruption.
     pub parts: Vec<u16>,
-    /// The other parts. If there are any, the stored `parts` end with [`HAS_PAGES`], and the pages follow.
+    /// The other parts before the version area. If there are any, the stored `parts` end with [`HAS_PAGES`], and the pages follow.
     #[serde(skip)]
     pub pages: Vec<Page>,
 }

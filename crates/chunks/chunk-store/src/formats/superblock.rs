@@ -13,8 +13,10 @@ const MAGIC: u32 = 0x5553_5350; // "PSSU"
 const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
 /// The format version of a store with a paged block map.
 pub(crate) const FORMAT: u16 = 2;
+/// The format version of a paged store that may have versions.
+const VERSIONS_FORMAT: u16 = 3;
 /// The format version of a store that has not been upgraded, and of all file headers.
-pub(crate) const FIRST_FORMAT: u16 = 1;
+const FIRST_FORMAT: u16 = 1;
 /// Feature bit: the journal created at format time has been replaced.
 const FEATURE_REPLACED_JOURNAL: u64 = 1;
 /// The incompatible feature bits that this build supports.
@@ -99,6 +101,7 @@ pub(crate) struct Superblock {
     pub bitmap_len: u32,
     pub bitmap_crc: u32,
     pub geometry: Geometry,
+    pub has_versions: bool,
     pub scrub: ScrubProgress,
     /// The number of the journal file; 0 is the one created at format time.
     pub journal_number: u32,
@@ -126,11 +129,19 @@ impl Superblock {
         JournalFile::new(self.journal_number, self.geometry.journal_bytes, drained)
     }
 
+    pub fn format(&self) -> u16 {
+        match self.geometry.own_files {
+            None => FIRST_FORMAT,
+            Some(_) if self.has_versions => VERSIONS_FORMAT,
+            Some(_) => FORMAT,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut raw = Raw {
             magic: MAGIC.into(),
             crc: 0.into(),
-            format: if self.geometry.own_files.is_some() { FORMAT } else { FIRST_FORMAT }.into(),
+            format: self.format().into(),
             bitmap_slot: self.bitmap_slot,
             clean: self.clean.into(),
             cs: self.cs.0.into(),
@@ -180,14 +191,14 @@ impl Superblock {
             return Err(BadSuper::Corrupt);
         }
         let unknown = raw.incompat.get() & !KNOWN_INCOMPAT | raw.ro_compat.get() & !KNOWN_RO;
-        if unknown != 0 || !(FIRST_FORMAT..=FORMAT).contains(&raw.format.get()) {
+        if unknown != 0 || !(FIRST_FORMAT..=VERSIONS_FORMAT).contains(&raw.format.get()) {
             return Err(BadSuper::Incompatible(unknown));
         }
         let geometry = Geometry {
             journal_bytes: raw.journal_bytes.get(),
             segment_blocks: raw.segment_blocks.get(),
             max_segments: raw.max_segments.get(),
-            own_files: (raw.format.get() == FORMAT).then_some(raw.own_files.get()),
+            own_files: (raw.format.get() >= FORMAT).then_some(raw.own_files.get()),
         };
         let has_valid_files = match geometry.own_files {
             Some(own) => {
@@ -241,6 +252,7 @@ impl Superblock {
             bitmap_len: raw.bitmap_len.get(),
             bitmap_crc: raw.bitmap_crc.get(),
             geometry,
+            has_versions: raw.format.get() == VERSIONS_FORMAT,
             journal_number: raw.journal_number.get(),
             journal_open_count: raw.journal_open_count.get(),
             scrub: ScrubProgress {

@@ -5,8 +5,8 @@ use crate::block_set::BlockSet;
 use crate::config::OpenOptions;
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::formats::leaf::{self, FREE_PART, UNIT_PARTS, live_leaves};
-use crate::formats::page::Page;
+use crate::formats::leaf::{self, FREE_PART, PAGE_LISTS, UNIT_PARTS, live_leaves};
+use crate::formats::page::{self, Page};
 use crate::formats::state::{decode_server_state, decode_state};
 use crate::formats::unit::Unit;
 use crate::leaves::Leaves;
@@ -122,7 +122,12 @@ impl Loader<'_> {
             pages.is_sorted_by(|a, b| a.part < b.part)
                 && pages.iter().all(|page| is_paged && page.is_valid(geo, segments) && !tables.contains_key(&page.part))
         };
-        let item = state.and_then(|bytes| decode_state(&bytes));
+        let item = state.and_then(|bytes| decode_state(&bytes)).and_then(|mut item| {
+            for (part, bytes) in tables.range(PAGE_LISTS..) {
+                item.pages.extend(page::decode_list(*part, bytes)?);
+            }
+            Some(item)
+        });
         let (state, pages, mut fault) = match item
             .filter(|item| item.state.chunk == chunk && has_valid_pages(&item.pages))
         {
@@ -135,7 +140,7 @@ impl Loader<'_> {
             }
         };
         let mut units = BTreeMap::new();
-        for (part, bytes) in tables {
+        for (part, bytes) in tables.range(..PAGE_LISTS) {
             let Some(decoded) = leaf::decode_units(*part, bytes) else {
                 fault = Some("part of the block map is corrupt");
                 continue;

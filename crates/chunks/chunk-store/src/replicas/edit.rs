@@ -2,7 +2,7 @@
 
 use super::overlay::{OverlayEntry, OverlayIndex};
 use super::replica::{Moving, Replica};
-use crate::formats::leaf::{Key, part_of, units_of};
+use crate::formats::leaf::{Key, page_list_of, part_of, units_of};
 use crate::formats::page::{Masks, Page};
 use crate::formats::unit::Unit;
 use crate::space::FreeSpace;
@@ -144,9 +144,9 @@ impl<'a> ReplicaMut<'a> {
 
     /// Records that the current content of a part is being written to `page`.
     pub fn set_page(&mut self, page: Page) {
-        // The replica's state lists its pages.
+        // The replica's state or a list of its version area refers to the page.
         self.changed_parts.remove(&(self.chunk(), page.part));
-        self.changed_parts.insert((self.chunk(), 0));
+        self.changed_parts.insert((self.chunk(), page_list_of(page.part).unwrap_or(0)));
         let pages = &mut self.replica.pages;
         match pages.binary_search_by_key(&page.part, |page| page.part) {
             Ok(at) => pages[at] = page,

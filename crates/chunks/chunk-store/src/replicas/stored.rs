@@ -1,8 +1,8 @@
 //! What the leaves store of the table, and which of it has changed since the last checkpoint.
 
 use super::{Replica, ReplicaTable};
-use crate::formats::leaf::{self, Key, has_units};
-use crate::formats::page::Page;
+use crate::formats::leaf::{self, Key, has_units, page_list_of};
+use crate::formats::page::{self, Page};
 use crate::formats::state::{StateItem, encode_server_state, encode_state};
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -47,7 +47,9 @@ impl ReplicaTable {
 
     /// Returns the chunks whose states a checkpoint must store, and the changed parts. Both then count as unchanged.
     pub fn take_changes(&mut self) -> (BTreeSet<ChunkId>, BTreeSet<Key>) {
-        let (mut states, parts) = (std::mem::take(&mut self.changed_states), std::mem::take(&mut self.changed_parts));
+        let (mut states, mut parts) =
+            (std::mem::take(&mut self.changed_states), std::mem::take(&mut self.changed_parts));
+        parts.extend(Vec::from_iter(parts.iter().filter_map(|(chunk, part)| Some((*chunk, page_list_of(*part)?)))));
         // A state lists the parts of its table.
         states.extend(parts.iter().map(|(chunk, _)| *chunk));
         (states, parts)
@@ -71,10 +73,20 @@ impl Replica {
     fn state_item(&self) -> StateItem {
         let part_from = |unit: u32| self.units.range(unit..).next().map(|(unit, _)| leaf::part_of(*unit));
         let parts = std::iter::successors(part_from(0), |part| part_from(leaf::units_of(*part).end));
-        StateItem {
-            state: self.state.clone(),
-            parts: parts.filter(|part| self.page(*part).is_none()).collect(),
-            pages: self.pages.iter().map(|page| Page { cold: self.masks_of(page.part), ..page.clone() }).collect(),
-        }
+        let lists = self.pages.iter().filter_map(|page| page_list_of(page.part));
+        let mut parts: Vec<u16> = parts.filter(|part| self.page(*part).is_none()).chain(lists).collect();
+        parts.dedup();
+        StateItem { state: self.state.clone(), parts, pages: self.stored_pages(None) }
+    }
+
+    pub fn encode_page_list(&self, part: u16) -> Vec<u8> {
+        page::encode_list(&self.stored_pages(Some(part)))
+    }
+
+    /// Returns the pages of a list, or with `None` those of the state.
+    fn stored_pages(&self, list: Option<u16>) -> Vec<Page> {
+        let pages = self.pages[self.pages.partition_point(|page| page_list_of(page.part) < list)..].iter();
+        let listed = pages.take_while(|page| page_list_of(page.part) == list);
+        listed.map(|page| Page { cold: self.masks_of(page.part), ..page.clone() }).collect()
     }
 }

@@ -7,6 +7,7 @@
 
 use super::Scrubs;
 use crate::checkpoint::Checkpoints;
+use crate::formats::record::BLOCKS_MAX;
 use crate::formats::unit::Unit;
 use crate::reads::{Consumer, Pieces, Reader, Source};
 use crate::replicas::{OverlayContent, Replica, ReplicaTable};
@@ -131,12 +132,17 @@ impl BlockScrub<'_> {
     }
 }
 
-/// Returns an extent for each of `blocks` whose data matches the stored checksum.
+/// Returns an extent for each of the current `blocks` whose data matches the stored checksum.
 pub(crate) fn repair_extents(replica: &Replica, blocks: &[(u32, Bytes)]) -> Vec<Extent> {
     let extent = |(block, data): &(u32, Bytes)| {
         let crc =
             replica.stored_crc(*block).filter(|crc| data.len() == BLOCK as usize && *crc == checksum::crc32c(data))?;
-        Some(Extent { offset: block * BLOCK, length: BLOCK, crcs: vec![crc], payload: Some(data.clone()) })
+        Some(Extent {
+            offset: block.checked_mul(BLOCK).filter(|_| *block < BLOCKS_MAX)?,
+            length: BLOCK,
+            crcs: vec![crc],
+            payload: Some(data.clone()),
+        })
     };
     blocks.iter().filter_map(extent).collect()
 }

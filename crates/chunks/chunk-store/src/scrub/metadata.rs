@@ -177,7 +177,10 @@ impl MetadataScrub<'_> {
         if part < UNIT_PARTS {
             return self.replicas.encode_state(chunk).get(usize::from(part)).is_some_and(|now| now == bytes);
         }
-        self.replicas.get(chunk).is_none_or(|replica| leaf::encode_units(replica.units_in(part)) == bytes)
+        self.replicas.get(chunk).is_none_or(|replica| match leaf::has_units(part) {
+            true => leaf::encode_units(replica.units_in(part)) == bytes,
+            false => replica.encode_page_list(part) == bytes,
+        })
     }
 }
 

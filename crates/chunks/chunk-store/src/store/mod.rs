@@ -5,6 +5,7 @@ mod open;
 mod queries;
 mod requests;
 mod reservation;
+mod versions;
 
 pub use open::open;
 
@@ -26,6 +27,7 @@ use crate::request::{Done, Effects, Ticket};
 use crate::scrub::Scrubs;
 use crate::space::{FreeSpace, ReservedSpace};
 use crate::throttle::Throttle;
+use crate::versions::Versions;
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskError, Tag};
 
@@ -47,6 +49,7 @@ pub struct ChunkStore {
     migration: Migration,
     checkpoints: Checkpoints,
     throttle: Throttle,
+    versions: Versions,
     scrubs: Scrubs,
 }
 
@@ -85,6 +88,7 @@ impl ChunkStore {
             }
             (Pending::Rewrite, DiskDone::Ok) => {}
         }
+        self.run_version_reads(fx);
         self.pump(fx);
     }
 
@@ -133,6 +137,7 @@ impl ChunkStore {
     /// Runs background work: starts a checkpoint if the journal is more than half full, and grows the data area. Call
     /// it when there is spare time; completions drive the work from there.
     pub fn idle(&mut self, fx: &mut Effects) {
+        self.versions.evict();
         self.pump(fx);
     }
 
@@ -225,7 +230,8 @@ impl ChunkStore {
         tickets.extend(self.checkpoints.take_tickets());
         tickets.extend(self.pages.take_tickets());
         tickets.extend(self.lifecycle.stop_request());
-        tickets.extend(self.reads.take_tickets());
+        tickets.extend(self.reads.take_tickets().filter(|ticket| !Versions::is_own(*ticket)));
+        tickets.extend(self.versions.take_tickets());
         fx.done.extend(tickets.into_iter().map(|ticket| (ticket, Done::Failed(StoreError::Failed(reason.into())))));
     }
 }

@@ -19,6 +19,7 @@ use crate::request::{Done, Effects, Ticket};
 use crate::scrub::Scrubs;
 use crate::space::ReservedSpace;
 use crate::throttle::Throttle;
+use crate::versions::Versions;
 use crate::writes::Applier;
 use host::disk::{Directory, DiskError, DiskErrorKind, Ring};
 
@@ -55,6 +56,7 @@ pub fn open(
         migration: Migration::default(),
         checkpoints: Checkpoints::new(options.rules),
         throttle: Throttle::default(),
+        versions: Versions::new(options.version_cache_bytes),
         scrubs: Scrubs::new(disk.superblock().scrub),
         disk,
         cache,

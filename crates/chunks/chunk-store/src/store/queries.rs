@@ -2,6 +2,7 @@
 
 use super::ChunkStore;
 use crate::error::StoreError;
+use crate::formats::record::BLOCKS_MAX;
 use crate::formats::superblock::{FORMAT, ScrubProgress};
 use crate::reads::Locator;
 use crate::recovery;
@@ -62,7 +63,7 @@ impl ChunkStore {
 
     /// Returns the total length of [`Self::allocated`].
     pub fn allocated_bytes(&self, chunk: ChunkId) -> u64 {
-        self.replicas.get(chunk).map_or(0, Replica::allocated_bytes)
+        self.replicas.get(chunk).map_or(0, |replica| replica.bytes_in(0..BLOCKS_MAX))
     }
 
     /// Returns (block, checksum) for every block of `chunk` that is not all zeros, in ascending order. Its map must be
@@ -207,9 +208,9 @@ impl ChunkStore {
         self.disk.format_version()
     }
 
-    /// Returns true if the store has the newest format, and all its large tables are in pages.
+    /// Returns true if the store has at least format 2, and all its large tables are in pages.
     pub fn is_upgraded(&self) -> bool {
-        self.format_version() == FORMAT && !self.migration.has_tables_to_move() && self.checkpoints.is_idle()
+        self.format_version() >= FORMAT && !self.migration.has_tables_to_move() && self.checkpoints.is_idle()
     }
 
     /// Returns the number of disk operations in flight.

@@ -32,17 +32,22 @@ impl ChunkStore {
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.lifecycle.check_usable()?;
-        let replica = self.replicas.get(chunk).ok_or(StoreError::NoReplica(chunk))?;
+        self.replicas.get(chunk).ok_or(StoreError::NoReplica(chunk))?;
         if !is_valid_range(offset, len) {
             return Err(StoreError::BadRequest("range is empty, not block-aligned or outside the chunk"));
         }
-        let span = Span { first: offset / BLOCK, count: len / BLOCK, data: true };
+        self.start_read(ticket, chunk, Span { first: offset / BLOCK, count: len / BLOCK, data: true }, verify, fx);
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn start_read(&mut self, ticket: Ticket, chunk: ChunkId, span: Span, verify: bool, fx: &mut Effects) {
+        let replica = self.replicas.get(chunk).expect("the caller checked that the replica exists");
         self.pages.touch(chunk, span.units());
         let ChunkStore { reads, cache, disk, journal, .. } = self;
         if let Some(cold) = (Reader { reads, cache, disk, journal }).read(ticket, replica, span, verify, fx) {
             self.page_loader().load_for_read(chunk, cold, fx);
         }
-        Ok(())
     }
 
     /// Accepts the write `h` (`Data`, `Zero` or `Discard`) with one CRC32C per block of `payload`. The replica must
@@ -51,8 +56,10 @@ impl ChunkStore {
     /// The request completes once the write survives a process crash. With `flags::DURABLE`, or if there is no shared
     /// ring, it completes once the write survives a power loss. Completions for one chunk keep that order.
     ///
+    /// Unless `h.snapshot` is 0, the old content is kept for that snapshot; see [`Self::prepare_write`].
+    ///
     /// Errors, after which nothing has been applied: `Busy`, `NoSpace`, `TooLarge`, `NoReplica`, `BadRequest`,
-    /// `Stopped`, `Failed`.
+    /// `CorruptVersions`, `Stopped`, `Failed`.
     pub fn write(
         &mut self,
         ticket: Ticket,
@@ -62,7 +69,11 @@ impl ChunkStore {
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.lifecycle.check_usable()?;
-        self.accept(ticket, Change::write(h, crcs, payload, &self.replicas)?, h.has_flag(flags::DURABLE), fx)
+        let change = Change::write(h, crcs, payload, &self.replicas)?;
+        match h.snapshot {
+            0 => self.accept(ticket, change, h.has_flag(flags::DURABLE), fx),
+            _ => self.accept_with_versions(ticket, h, change, fx),
+        }
     }
 
     /// Replaces the state of the replica of `chunk` and overwrites `extents`, atomically with respect to crashes. The
@@ -92,7 +103,10 @@ impl ChunkStore {
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.lifecycle.check_usable()?;
-        self.accept(ticket, Change::remove(chunk, &self.replicas)?, durable, fx)
+        self.accept(ticket, Change::remove(chunk, &self.replicas)?, durable, fx)?;
+        self.versions.on_blocks_changed(chunk, 0..u32::MAX);
+        self.versions.on_area_removed(chunk, fx);
+        Ok(())
     }
 
     /// Replaces the server-wide state. Completion and errors are as for [`Self::patch`].
@@ -107,27 +121,31 @@ impl ChunkStore {
         self.accept(ticket, Change::server(server), durable, fx)
     }
 
-    fn accept(
+    pub(super) fn accept(
         &mut self,
         ticket: Ticket,
-        mut change: Change,
+        change: Change,
         durable: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
+        let chunk = change.chunk();
+        self.submit(change, fx)?;
+        self.acknowledge_last_record(ticket, chunk, if durable { AckLevel::Durable } else { AckLevel::CrashSafe }, fx);
+        Ok(())
+    }
+
+    /// Makes a change the next record, if it has space.
+    pub(super) fn submit(&mut self, mut change: Change, fx: &mut Effects) -> Result<(), StoreError> {
         let admitted = match change.may_use_reservation {
             true => self.admit_with_reservation(&mut change),
             false => self.admission().admit(&mut change),
         };
         match admitted {
             Ok(()) => {
-                let chunk = change.chunk();
+                for span in change.spans() {
+                    self.versions.on_blocks_changed(change.chunk(), span.first..span.end());
+                }
                 self.writer().write(change, fx);
-                self.acknowledge_last_record(
-                    ticket,
-                    chunk,
-                    if durable { AckLevel::Durable } else { AckLevel::CrashSafe },
-                    fx,
-                );
                 Ok(())
             }
             Err(Rejection::JournalFull) => {
@@ -142,7 +160,13 @@ impl ChunkStore {
         }
     }
 
-    fn acknowledge_last_record(&mut self, ticket: Ticket, chunk: ChunkId, level: AckLevel, fx: &mut Effects) {
+    pub(super) fn acknowledge_last_record(
+        &mut self,
+        ticket: Ticket,
+        chunk: ChunkId,
+        level: AckLevel,
+        fx: &mut Effects,
+    ) {
         let ack = Ack { ticket, chunk, record: self.journal.last_record(), level };
         self.throttle.push(ack, &self.journal);
         self.pump(fx);

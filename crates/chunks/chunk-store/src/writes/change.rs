@@ -86,6 +86,29 @@ impl Change {
         Ok(change)
     }
 
+    /// A patch of the version area of a replica that exists.
+    pub fn of_version_area(
+        chunk: ChunkId,
+        extents: impl IntoIterator<Item = (Span, Vec<u32>, Option<Bytes>)>,
+    ) -> Change {
+        let mut change = Change::without_data(WriteKind::State, chunk, Ext::default());
+        change.extend(extents);
+        change
+    }
+
+    /// Appends ascending spans of the version area, each with its checksums and data.
+    pub fn extend(&mut self, extents: impl IntoIterator<Item = (Span, Vec<u32>, Option<Bytes>)>) {
+        for (span, crcs, data) in extents {
+            self.ext.spans.push(span);
+            self.crcs.extend(crcs);
+            self.data.push(data);
+        }
+    }
+
+    pub fn spans(&self) -> &[Span] {
+        &self.ext.spans
+    }
+
     pub fn remove(chunk: ChunkId, replicas: &ReplicaTable) -> Result<Change, StoreError> {
         if !replicas.contains(chunk) {
             return Err(StoreError::NoReplica(chunk));
@@ -146,9 +169,9 @@ impl Change {
         }
         let is_write = !is_state_change(&self.header);
         if is_write {
-            self.ext.spans.clear();
+            self.ext.spans.remove(0);
         }
-        let ext = if is_write && !has_redirects { Vec::new() } else { self.ext.encode() };
+        let ext = if is_write && !has_redirects && self.ext.spans.is_empty() { Vec::new() } else { self.ext.encode() };
         let payload_len = payload.iter().map(|piece| piece.len() as u32).sum();
         RecordHead { header: self.header, ext, crcs: self.crcs, payload_len }
     }

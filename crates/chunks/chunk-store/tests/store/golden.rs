@@ -1,7 +1,7 @@
-//! Golden images of both format versions, which must always stay readable. `GOLDEN=write cargo test -p chunk-store --test
-//! golden` regenerates them, which only a new format may need.
+//! Golden images of all format versions, which must always stay readable. `GOLDEN=write cargo test -p chunk-store --test
+//! store golden` regenerates those of the newest, which only a new format may need.
 
-use chunk_store::{ChunkStore, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
+use chunk_store::{ChunkStore, Effects, Extent, OpenOptions, StoreConfig, Ticket, Version, format, open};
 use host::buffer::AlignedBuf;
 use host::disk::Directory;
 use host::memory::MemoryDisk;
@@ -9,7 +9,7 @@ use replica::state::ReplicaState;
 use types::{BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
 use wire::{WriteHeader, WriteKind};
 
-/// The first of 17 blocks that only the images of version 2 have. They are in a page.
+/// The first of 17 blocks that only the images from version 2 on have. They are in a page.
 const FAR: u32 = 1600;
 
 fn path(name: &str) -> String {
@@ -102,8 +102,12 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
             epoch: LeaseEpoch(3),
             offset: first * 4096,
             length: blocks * 4096,
+            snapshot: if version == 3 { seq as u32 / 2 } else { 0 },
             ..WriteHeader::default()
         };
+        while !s.prepare_write(&h, fx).unwrap() {
+            drain(s, &d, fx);
+        }
         s.write(Ticket(seq), &h, crcs, payload, fx).unwrap();
         drain(s, &d, fx);
     };
@@ -111,7 +115,7 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
     let (crcs, payload) = data(9, 2);
     let e = Extent { offset: 40 * 4096, length: 8192, crcs, payload: Some(payload) };
     s.patch(Ticket(0), ChunkId(5), Some(state), vec![e], true, &mut fx).unwrap();
-    if version == 2 {
+    if version >= 2 {
         s.upgrade(&mut fx);
         drain(&mut s, &d, &mut fx);
         let (crcs, payload) = data(31, 17);
@@ -141,10 +145,10 @@ fn names(version: u16) -> [String; 2] {
 #[test]
 fn all_versions_are_read_before_and_after_an_upgrade() {
     if std::env::var("GOLDEN").is_ok_and(|v| v == "write") {
-        let (running, stopped) = make(2);
-        names(2).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
+        let (running, stopped) = make(3);
+        names(3).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
     }
-    for (version, is_running, upgrades) in (0..8u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
+    for (version, is_running, upgrades) in (0..12u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
         let (name, replayed, boot) =
             (&names(version)[usize::from(!is_running)], is_running, 78 - u64::from(is_running));
         let d = unpack(&std::fs::read(path(name)).unwrap());
@@ -156,7 +160,7 @@ fn all_versions_are_read_before_and_after_an_upgrade() {
             drain(&mut s, &d, &mut fx);
             s = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap().0;
         }
-        assert_eq!(s.format_version(), if upgrades { 2 } else { version });
+        assert_eq!(s.format_version(), if upgrades { version.max(2) } else { version });
         let c = s.replica(ChunkId(5)).unwrap();
         assert_eq!((c.replica, c.last, c.promised), (ReplicaId(2), Seq(4), LeaseEpoch(3)), "{name}");
         assert_eq!(s.server().absent_mark, ChunkId(99));
@@ -168,17 +172,32 @@ fn all_versions_are_read_before_and_after_an_upgrade() {
                 17 | 18 => 0,
                 16..=31 => 21,
                 40 | 41 => 9,
-                _ if version == 2 && (FAR..FAR + 17).contains(&(i as u32)) => 31,
+                _ if version >= 2 && (FAR..FAR + 17).contains(&(i as u32)) => 31,
                 _ => 0,
             };
             assert!(b.iter().all(|x| *x == want) && checksum::crc32c(b) == crcs[i], "{name}: block {i}");
         }
+        if version == 3 {
+            check_snapshots(&mut s, &d);
+        }
     }
+}
+
+/// Snapshot 1 precedes the second write, and snapshot 2 the fourth.
+fn check_snapshots(s: &mut ChunkStore, d: &MemoryDisk) {
+    let mut fx = Effects::default();
+    s.load_versions(Ticket(1), ChunkId(5), &mut fx).unwrap();
+    drain(s, d, &mut fx);
+    let wanted = [(4, 1), (4, 2), (17, 1), (17, 2), (17, 3)].map(|(block, snapshot)| Version { block, snapshot });
+    s.read_versions(Ticket(2), ChunkId(5), &wanted, &mut fx).unwrap();
+    drain(s, d, &mut fx);
+    let Some((_, chunk_store::Done::Read { data, .. })) = fx.done.pop() else { panic!("{fx:?}") };
+    assert!(data.chunks(4096).eq([0, 23, 21, 21, 0].map(|byte| [byte; 4096]).iter()));
 }
 
 #[test]
 fn this_build_writes_the_same_bytes() {
-    for version in [1, 2] {
+    for version in [1, 2, 3] {
         let (running, stopped) = make(version);
         for (name, now) in names(version).iter().zip([running, stopped]) {
             assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now produce different bytes");

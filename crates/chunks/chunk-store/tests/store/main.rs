@@ -10,3 +10,4 @@ mod merging;
 mod operations;
 mod reservation;
 mod scrub;
+mod versions;

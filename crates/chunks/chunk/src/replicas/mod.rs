@@ -4,6 +4,7 @@
 mod admission;
 mod changes;
 mod replies;
+mod versions;
 mod volatile;
 
 use crate::config::ChunkConfig;
@@ -14,7 +15,7 @@ use replica::read_leases::ReadLeases;
 pub(crate) use replies::Content;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, Nanos, NodeId, Seq, SessionId};
-pub(crate) use volatile::{ResyncProgress, VolatileState};
+pub(crate) use volatile::{ResyncProgress, VersionMode, VolatileState};
 use wire::{Msg, Refusal};
 
 pub(crate) struct Replicas {
@@ -22,6 +23,7 @@ pub(crate) struct Replicas {
     /// Chunks whose pending acknowledgements may have become due.
     advanced: BTreeSet<ChunkId>,
     read_leases: ReadLeases,
+    pub version_loads: versions::VersionLoads,
     /// Bytes of writes in flight to the store, per session.
     in_flight: BTreeMap<SessionId, u64>,
     /// The blocked sessions and watermarks from the registration are durable, so requests may be served.
@@ -37,6 +39,7 @@ impl Replicas {
             volatile: BTreeMap::new(),
             advanced: BTreeSet::new(),
             read_leases: ReadLeases::new(cfg.now, &cfg.rules),
+            version_loads: Default::default(),
             in_flight: BTreeMap::new(),
             registered: false,
             reconciled: false,

@@ -15,6 +15,17 @@ struct Pending {
     done: bool,
 }
 
+/// What a replica that is being resynced does with a write that names a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum VersionMode {
+    /// It lacks the old content, so it adds no version, and fetches it later.
+    #[default]
+    Skip,
+    /// The write waits while the last versions are fetched.
+    Hold,
+    Keep,
+}
+
 /// The blocks that a join need not fetch, because they were written or fetched since it began.
 #[derive(Debug, Default)]
 pub(crate) struct ResyncProgress {
@@ -23,6 +34,13 @@ pub(crate) struct ResyncProgress {
     pub started: bool,
     /// The node that drives the join.
     pub requester: Option<Requester>,
+    pub version_mode: VersionMode,
+    /// A write has named a snapshot, or a source has had versions.
+    pub needs_versions: bool,
+    /// The lowest snapshot for which it has skipped a version since the versions were last listed.
+    pub first_skipped: Option<u32>,
+    /// The newest record whose data a source with versions may have sent.
+    pub newest_fetched: Seq,
 }
 impl ResyncProgress {
     /// Whether block number `block` is present.

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod flush;
+mod held;
 mod linger;
 pub(crate) mod read;
 mod write;
@@ -9,6 +10,7 @@ mod write;
 use crate::replicas::Context;
 use crate::work::{FlushJob, VerifyJob};
 use backlog::Backlog;
+use held::HeldWrites;
 use linger::Linger;
 use types::{Nanos, NodeId};
 
@@ -19,6 +21,7 @@ const STUCK_AFTER: Nanos = Nanos::from_millis(750);
 #[derive(Default)]
 pub(crate) struct Requests {
     backlog: Backlog,
+    held: HeldWrites,
     linger: Linger,
     flushes: Vec<FlushJob>,
     verifications: Vec<VerifyJob>,
@@ -27,7 +30,7 @@ pub(crate) struct Requests {
 
 impl Requests {
     pub fn has_queued_writes(&self) -> bool {
-        !self.backlog.is_empty()
+        !(self.backlog.is_empty() && self.held.is_empty())
     }
     /// Whether writes are queued although the disk has been idle or hanging for some time.
     pub fn is_stuck(&self, now: Nanos) -> bool {

@@ -6,6 +6,7 @@ use crate::work::{AfterPatch, Read, Requester, Work};
 use replica::member::{Access, report};
 use replica::state::ReplicaState;
 use types::NodeId;
+use wire::versions::VersionMsg;
 use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaRequest};
 
 pub(crate) fn start(cx: &mut Context, request: &ReplicaRequest, read: Read) {
@@ -89,7 +90,10 @@ pub(crate) fn send_state(cx: &mut Context, to: &Requester) {
     let is_current = stored.is_some_and(|stored| to.epoch == stored.promised && Some(stored.last) == held);
     let report = stored.map(report);
     let ans = cx.build_reply(to, report.is_none().then_some(Refusal::NoReplica), is_current);
-    cx.send(to.node, Msg::Data(DataCtl::State { ans, report }));
+    match matches!(to.node, NodeId::Cs(_)) && cx.has_versions(to.chunk) {
+        true => cx.send(to.node, VersionMsg::State { ans, report }.into()),
+        false => cx.send(to.node, Msg::Data(DataCtl::State { ans, report })),
+    }
 }
 
 /// Returns the parts of the ascending `runs` that lie within a range.

@@ -4,8 +4,8 @@
 //! Reusing a page is equivalent to fetching it at the moment the source read it: a block of the joining replica changes
 //! only through a record of this join, and such a block would not be fetched either.
 
-use super::Resync;
 use super::source::split_request_id;
+use super::{Resync, note_fetched};
 use crate::replicas::Context;
 use crate::validation::as_cs;
 use crate::work::{PageDigest, Work};
@@ -38,6 +38,7 @@ impl Resync {
         let (chunk, (to, piece)) = (reply.chunk, split_request_id(id));
         let Some(pull) = self.pulls.get_mut(&chunk).filter(|p| p.to == to && p.epoch == reply.epoch) else { return };
         let Some((offset, length)) = as_cs(from).and_then(|cs| pull.piece(piece, cs)) else { return };
+        note_fetched(cx, pull, reply);
         let work = Work::Compare { chunk, to, piece, theirs };
         if reply.refusal.is_none()
             && cx.storage.start(work, |store, ticket, fx| store.read(ticket, chunk, offset, length, true, fx)).is_ok()

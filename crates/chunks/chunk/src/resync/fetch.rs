@@ -1,7 +1,7 @@
 //! Plans what a pull fetches, from the state and the allocated ranges of its source.
 
 use super::pull::{Phase, Purpose};
-use super::{Resync, zero_extents};
+use super::{Resync, skip_versions, zero_extents};
 use crate::replicas::Context;
 use crate::validation::as_cs;
 use crate::work::{AfterPatch, PullKind};
@@ -21,6 +21,7 @@ impl Resync {
         from: NodeId,
         reply: &ReplicaReply,
         report: Option<ReplicaReport>,
+        has_versions: bool,
     ) {
         let Some(pull) = self.pulls.get_mut(&reply.chunk).filter(|p| p.awaits(Phase::State, as_cs(from), reply)) else {
             return;
@@ -28,6 +29,7 @@ impl Resync {
         if reply.refusal == Some(Refusal::Starting) {
             return pull.back_off();
         }
+        pull.has_versions |= has_versions;
         let base = if pull.is_join() { pull.stable } else { Seq(0) };
         let is_usable = |r: &ReplicaReport| {
             r.replica == reply.replica && r.chunk == reply.chunk && !r.joining && !r.unclean && r.last >= base
@@ -78,6 +80,12 @@ impl Resync {
     /// base is zeroed where the source has a hole.
     fn plan(&mut self, cx: &mut Context, chunk: ChunkId, extents: &Ranges, changed: Option<&Ranges>) {
         let Some(pull) = self.pulls.get_mut(&chunk) else { return };
+        skip_versions(cx, chunk);
+        // Only a replica that has missed no more than the listed changes is sure to share the source's history.
+        let has_base = cx.store().replica(chunk).is_some_and(|stored| stored.resync_base.is_some());
+        if !(has_base && changed.is_some()) && cx.clear_versions(chunk).is_err() {
+            return pull.back_off();
+        }
         let Some(base) = cx.store().replica(chunk).and_then(|stored| stored.resync_base.as_ref()) else {
             return pull.plan(extents);
         };

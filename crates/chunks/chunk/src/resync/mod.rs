@@ -9,8 +9,9 @@ mod pull;
 mod rate_limit;
 mod replace;
 pub(crate) mod source;
+mod versions;
 
-use crate::replicas::Context;
+use crate::replicas::{Context, VersionMode};
 use crate::work::{AfterPatch, ResyncStep, Work};
 use chunk_store::{Extent, StoreError, Ticket};
 use marks::coverage_point;
@@ -21,7 +22,9 @@ pub(crate) use replace::ReplaceCommand;
 use replica::state::ReplicaState;
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, ChunkId, CsId, Nanos, NodeId, ReplicaId, Seq};
-use wire::{DataCtl, DataMsg, Msg};
+use versions::{Progress, VersionFetch};
+use wire::versions::VersionMsg;
+use wire::{DataCtl, DataMsg, Msg, ReplicaReply};
 
 /// Maximum number of concurrent resyncs. Merges do not count towards it.
 const CONCURRENT_RESYNCS_MAX: usize = 8;
@@ -90,11 +93,54 @@ impl Resync {
             let rate_limit = if pull.is_join() { &mut self.rate_limit } else { &mut RateLimit::default() };
             if let Err(reason) = pull.step(cx.now, &mut self.last_piece_id, present, rate_limit, &mut requests) {
                 self.fail(cx, chunk, reason);
-            } else if pull.is_complete() {
-                self.flush_fetched(cx, chunk);
+            } else if pull.is_complete() || pull.phase == Phase::Versions {
+                self.fetch_versions(cx, chunk);
             }
         }
         cx.fx.send.extend(requests.into_iter().map(|(cs, request)| (NodeId::Cs(cs), Msg::Data(request))));
+    }
+    /// Continues a pull that has all current data.
+    fn fetch_versions(&mut self, cx: &mut Context, chunk: ChunkId) {
+        let Some(pull) = self.pulls.get_mut(&chunk) else { return };
+        let has_own = !pull.is_merge() && cx.has_versions(chunk);
+        let progress = cx.volatile(chunk).and_then(|volatile| volatile.resync_mut()).filter(|_| !pull.is_merge());
+        if pull.phase != Phase::Versions {
+            if !pull.has_versions && !has_own && progress.as_ref().is_none_or(|progress| !progress.needs_versions) {
+                progress.into_iter().for_each(|progress| progress.version_mode = VersionMode::Keep);
+                return self.flush_fetched(cx, chunk);
+            }
+            let ranges =
+                if let Purpose::Merge { merge, .. } = &pull.purpose { Some(merge.ranges.clone()) } else { None };
+            pull.versions = Some(Box::new(VersionFetch::new(cx, chunk, ranges)));
+            pull.enter(Phase::Versions);
+        }
+        if pull.is_join() && self.rate_limit.blocked_until(cx.now).is_some() {
+            return;
+        }
+        let Some((source, versions)) = pull.current().zip(pull.versions.as_mut()) else { return };
+        self.last_piece_id = self.last_piece_id.wrapping_add(1);
+        let result = match versions.step(cx, source, self.last_piece_id.into()) {
+            Ok(Progress::Waiting) => Ok(()),
+            Ok(Progress::Complete) => return self.flush_fetched(cx, chunk),
+            Ok(Progress::SourceFailed) => pull.next_source(),
+            Err(error) => {
+                // The next attempt then starts without them.
+                if matches!(error, StoreError::CorruptVersions(_)) && !pull.is_merge() {
+                    _ = cx.clear_versions(chunk);
+                }
+                Err("failed to store the versions of blocks")
+            }
+        };
+        result.unwrap_or_else(|reason| self.fail(cx, chunk, reason));
+    }
+    /// Handles a source's reply to a query for versions.
+    pub fn on_source_versions(&mut self, now: Nanos, chunk: ChunkId, reply: VersionMsg) {
+        let Some(pull) = self.pulls.get_mut(&chunk) else { return };
+        if let VersionMsg::Data(data) = &reply {
+            self.fetched += data.payload.len() as u64;
+            self.rate_limit.spend(now, if pull.is_join() { data.payload.len() as u64 } else { 0 });
+        }
+        pull.versions.iter_mut().for_each(|versions| versions.on_reply(now, reply.clone()));
     }
     /// Fails the requests to `cs`, whose connection has broken.
     pub fn on_reset(&mut self, cx: &mut Context, cs: CsId) {
@@ -136,6 +182,7 @@ impl Resync {
     fn fail(&mut self, cx: &mut Context, chunk: ChunkId, reason: &str) {
         let Some(Pull { to, epoch, purpose, .. }) = self.pulls.remove(&chunk) else { return };
         coverage_point!("pull.failed");
+        skip_versions(cx, chunk);
         cx.log(format!("{chunk}: failed to fetch data for replica {to} under epoch {epoch}: {reason}"));
         match purpose {
             Purpose::Join { .. } => {}
@@ -181,6 +228,22 @@ impl Resync {
                 _ = start_flush(cx, chunk, to, last);
             }
         }
+    }
+}
+
+/// Makes a replica that is being resynced leave its versions to the next pull.
+fn skip_versions(cx: &mut Context, chunk: ChunkId) {
+    if let Some(progress) = cx.volatile(chunk).and_then(|volatile| volatile.resync_mut()) {
+        progress.version_mode = VersionMode::Skip;
+    }
+}
+
+/// Notes that a source has sent data or digests that may reflect its newest record.
+fn note_fetched(cx: &mut Context, pull: &Pull, reply: &ReplicaReply) {
+    let progress = cx.volatile(pull.chunk).and_then(|volatile| volatile.resync_mut());
+    if let Some(progress) = progress.filter(|_| pull.has_versions) {
+        progress.needs_versions = true;
+        progress.newest_fetched = progress.newest_fetched.max(reply.last);
     }
 }
 

@@ -1,8 +1,8 @@
 //! Stores the pieces of data that a source sends.
 
-use super::Resync;
 use super::pull::Purpose;
 use super::source::split_request_id;
+use super::{Resync, note_fetched};
 use crate::replicas::Context;
 use crate::validation::{as_cs, matches_crcs};
 use crate::work::{AfterPatch, ResyncStep};
@@ -65,6 +65,7 @@ impl Resync {
             self.cancel(chunk);
             return None;
         }
+        note_fetched(cx, pull, &piece.ans);
         let extents = missing_extents(cx, &piece);
         if extents.is_empty() {
             pull.stored(id);

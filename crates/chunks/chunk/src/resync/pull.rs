@@ -2,6 +2,7 @@
 //! retries.
 
 use super::rate_limit::RateLimit;
+use super::versions::VersionFetch;
 use crate::replicas::ResyncProgress;
 use crate::work::PullKind;
 use chunk_store::Extent;
@@ -9,6 +10,7 @@ use marks::coverage_point;
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, UNIT, ViewVer};
 use wire::server::REPLICA_OVERHEAD_BYTES;
+use wire::versions::FETCHES_VERSIONS;
 use wire::{CompletedOp, DataCtl, ReplicaReply, ReplicaReport, ReplicaRequest};
 
 /// Maximum size of one request in bytes.
@@ -64,6 +66,8 @@ pub(super) enum Phase {
     List,
     /// Fetching data.
     Data,
+    /// Fetching the versions of blocks.
+    Versions,
     /// Making the fetched data durable.
     Settling,
 }
@@ -103,6 +107,10 @@ pub(super) struct Pull {
     pub since: Option<ViewVer>,
     pub purpose: Purpose,
     pub phase: Phase,
+    /// The source has said that it has versions.
+    pub has_versions: bool,
+    /// Set in [`Phase::Versions`].
+    pub versions: Option<Box<VersionFetch>>,
     source: usize,
     /// Number of sources that could not list the changes.
     sources_without_changes: usize,
@@ -133,6 +141,8 @@ impl Pull {
             since: None,
             purpose,
             phase,
+            has_versions: false,
+            versions: None,
             source: 0,
             sources_without_changes: 0,
             tries: 0,
@@ -218,7 +228,7 @@ impl Pull {
             Backoff::Until(_) | Backoff::No => self.backoff = Backoff::No,
         }
         match self.phase {
-            Phase::Begin | Phase::Settling => {}
+            Phase::Begin | Phase::Versions | Phase::Settling => {}
             Phase::State | Phase::List => {
                 if self.until != Nanos::ZERO && now >= self.until {
                     self.next_source()?;
@@ -265,6 +275,7 @@ impl Pull {
                     let piece = Piece { length, ..whole };
                     self.flight.insert(*ids, InFlight { piece, from: source.cs, until: now + SOURCE_TIMEOUT });
                     let (req, to, id) = (self.request(source, now), self.to, u64::from(*ids));
+                    let id = if self.has_versions { id | FETCHES_VERSIONS } else { id };
                     let request = match piece.wanted {
                         PullKind::Bytes => DataCtl::ReplicaRead { req, to, id, offset, length },
                         PullKind::Digests => DataCtl::PageDigests { req, to, id, offset, length },
@@ -389,6 +400,7 @@ impl Pull {
         match self.phase {
             Phase::State | Phase::List => self.until,
             Phase::Data => self.flight.values().map(|f| f.until).min().unwrap_or(Nanos::NEVER),
+            Phase::Versions => self.versions.as_ref().map_or(Nanos::NEVER, |versions| versions.deadline()),
             Phase::Begin | Phase::Settling => Nanos::NEVER,
         }
     }

@@ -8,7 +8,8 @@ use replica::member::Access;
 use replica::regions::Regions;
 use replica::state::UNKNOWN_VERSION;
 use types::{NodeId, ReplicaId, ViewVer};
-use wire::{DataCtl, DataMsg, Msg, ReplicaRequest};
+use wire::versions::FETCHES_VERSIONS;
+use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaRequest};
 
 /// Splits the id in a source's reply into the requesting replica and its piece number.
 pub(super) fn split_request_id(id: u64) -> (ReplicaId, u32) {
@@ -37,12 +38,16 @@ pub(crate) fn list_extents(
 
 /// Starts to read data or digests for the replica `to`.
 pub(crate) fn start_read(cx: &mut Context, request: &ReplicaRequest, to: ReplicaId, read: Read, wanted: PullKind) {
+    let would_lose_versions = read.id & FETCHES_VERSIONS == 0 && cx.has_versions(request.chunk);
     let read = Read { id: u64::from(to.0) << 32 | read.id & u64::from(u32::MAX), ..read };
     let Read { offset, length, .. } = read;
     if !is_valid_range(offset, length) {
         let from = read.requester.node;
         return cx
             .log(format!("{from}: invalid peer read of {length} bytes at offset {offset}: unaligned or out of range"));
+    }
+    if would_lose_versions {
+        return finish_read(cx, &read, wanted, Err(Refusal::StaleView));
     }
     let started = cx.accept(request, Access::PeerRead).and_then(|_| {
         let work = Work::PeerRead { read, wanted };
@@ -57,7 +62,11 @@ pub(crate) fn start_read(cx: &mut Context, request: &ReplicaRequest, to: Replica
 
 pub(crate) fn finish_read(cx: &mut Context, read: &Read, wanted: PullKind, content: Content) {
     let Read { id, offset, .. } = *read;
-    let (ans, payload, crcs) = cx.build_read_reply(&read.requester, content, false);
+    let (mut ans, payload, crcs) = cx.build_read_reply(&read.requester, content, false);
+    // The data includes records that are not stored yet, whose versions the receiver must fetch too.
+    if let Some(stored) = cx.requested_replica(&read.requester).filter(|_| cx.has_versions(ans.chunk)) {
+        ans.last = stored.last;
+    }
     let reply = match wanted {
         PullKind::Bytes => Msg::ReplicaData(DataMsg { ans, id, offset, crcs, payload }),
         PullKind::Digests => Msg::Data(DataCtl::Digests { ans, id, pages: page_digests(&cx.cfg.rules, &payload) }),

@@ -3,8 +3,8 @@
 use super::{Scrubber, Stage};
 use crate::replicas::Context;
 use crate::work::{ScrubTask, Work};
-use chunk_store::{Done, ScrubProgress, StoreError, Structure};
-use types::{BLOCK, ChunkId, Nanos};
+use chunk_store::{Area, Done, ScrubProgress, StoreError, Structure};
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, Nanos};
 
 /// Units per read in a background scrub.
 const UNITS_PER_READ: u32 = 4;
@@ -94,6 +94,9 @@ impl Scrubber {
         let most = if mark.requested != 0 { MANUAL_UNITS_PER_READ } else { UNITS_PER_READ };
         let Some(s) = cx.store().next_stored(mark.chunk, mark.unit, most) else { return self.finish_pass(cx) };
         self.check_units(cx, s.chunk, s.unit, s.units, false, false);
+        if Area::of(s.unit * BLOCKS_PER_UNIT) == Area::VersionIndex {
+            self.queue_version_repair(s.chunk, std::iter::empty());
+        }
         cx.storage.store_mut().set_scrub_progress(ScrubProgress { chunk: s.chunk, unit: s.unit + s.units, ..mark });
         if cx.now.since(self.position_saved_at) >= SAVE_POSITION_INTERVAL {
             self.save_scrub_position(cx);
@@ -146,7 +149,7 @@ impl Scrubber {
         let bytes = u64::from(blocks) * u64::from(BLOCK);
         self.pass_bytes += bytes;
         for b in bad {
-            self.suspect_unit(chunk, b.block / types::BLOCKS_PER_UNIT, true);
+            self.suspect_unit(chunk, b.block / BLOCKS_PER_UNIT, true);
         }
         self.schedule_next_read(cx, bytes);
     }
@@ -171,7 +174,10 @@ impl Scrubber {
     }
     /// Ends a manual scrub once every corrupt block that it found is repaired or declared unrecoverable.
     fn finish_manual_scrub(&mut self, cx: &mut Context) {
-        if !self.suspects.is_empty() || self.repairs.values().any(|m| m.is_pending()) {
+        if !self.suspects.is_empty()
+            || !self.version_repairs.is_empty()
+            || self.repairs.values().any(|m| m.is_pending())
+        {
             return;
         }
         let mark = cx.store().scrub_progress();

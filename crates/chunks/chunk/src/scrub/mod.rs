@@ -12,6 +12,7 @@ mod repair;
 mod repair_source;
 mod repair_state;
 mod scheduler;
+mod version_repair;
 
 use crate::pace::Pace;
 use crate::replicas::Context;
@@ -73,6 +74,7 @@ pub(crate) struct Scrubber {
     position_saved_at: Nanos,
     repairs: Repairs,
     repairs_due: Nanos,
+    version_repairs: BTreeMap<ChunkId, version_repair::VersionRepair>,
     next_id: u64,
     repair_replies: BTreeMap<u64, PendingRepairReply>,
     /// The chunk of each [`ScrubTask::LoadMap`].
@@ -100,6 +102,7 @@ impl Scrubber {
             position_saved_at: now,
             repairs: Repairs::new(),
             repairs_due: Nanos::NEVER,
+            version_repairs: BTreeMap::new(),
             next_id: 0,
             repair_replies: BTreeMap::new(),
             map_loads: Vec::new(),
@@ -154,6 +157,7 @@ impl Scrubber {
             _ => self.clock.deadline(now),
         };
         let scrub = if self.reading { scrub } else { scrub.min(self.inspections.deadline()) };
+        let scrub = self.version_repairs.values().map(|repair| repair.due).fold(scrub, Nanos::min);
         scrub.min(self.repairs_due).min(self.light.deadline()).min(self.report_at).min(self.events.deadline())
     }
 
@@ -170,6 +174,7 @@ impl Scrubber {
         }
         self.step_deep_scrub(cx);
         self.step_repairs(cx, leader);
+        self.step_version_repairs(cx, leader);
         self.step_compares(cx, leader);
         self.step_light_scrub(cx, leader);
         self.report_integrity(cx, leader);
@@ -199,6 +204,7 @@ impl Scrubber {
             (IntegrityMsg::Members { incarnation, chunks }, None) if is_from_leader(incarnation) => {
                 for (chunk, members) in chunks {
                     self.on_repair_members(cx, chunk, &members);
+                    self.on_version_repair_members(cx, chunk, &members);
                     self.on_light_scrub_members(cx, chunk, &members);
                 }
             }

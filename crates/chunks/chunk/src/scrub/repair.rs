@@ -7,7 +7,7 @@ use crate::replicas::Context;
 use crate::validation::as_cs;
 use crate::work::{ScrubTask, Work};
 use bytes::Bytes;
-use chunk_store::{BadBlock, Done, Extent};
+use chunk_store::{Area, BadBlock, Done, Extent};
 use host::buffer::AlignedBuf;
 use types::{BLOCK, ChunkId, CsId, MdsId, Member, Nanos, NodeId};
 use wire::Msg;
@@ -22,10 +22,12 @@ fn extent((block, data): &(u32, Bytes)) -> Extent {
 }
 
 impl Scrubber {
-    /// Queues corrupt blocks of `chunk` for repair.
+    /// Queues corrupt blocks of one unit of `chunk` for repair.
     pub(super) fn queue_repair(&mut self, cx: &mut Context, chunk: ChunkId, bad: &[BadBlock]) {
         if cx.store().replica(chunk).is_none_or(|c| c.unclean) {
             return; // An unclean replica is not served and will be replaced anyway.
+        } else if bad.iter().any(|b| Area::of(b.block) != Area::Current) {
+            return self.queue_version_repair(chunk, bad.iter().map(|b| b.block));
         }
         let m = self.repairs.entry(chunk).or_insert_with(|| Repair::new(cx.now));
         let mut new = 0;

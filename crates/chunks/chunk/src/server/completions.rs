@@ -4,6 +4,7 @@ use super::Router;
 use crate::replicas::{Content, Context};
 use crate::requests::{Requests, read};
 use crate::resync::source;
+use crate::versions;
 use crate::work::{AfterPatch, AfterServerState, Read, Work};
 use chunk_store::{Done, Ticket};
 use wire::Refusal;
@@ -39,6 +40,10 @@ impl Router {
                 let own = if let Done::Read { data, .. } = &done { &data[..] } else { &[] };
                 self.resync.compare_piece(&cx.cfg.rules, chunk, to, piece, &theirs, own);
             }
+            (Work::LoadVersions(chunk), done) => cx.replicas.version_loads.on_loaded(chunk, done),
+            (Work::ReadVersions { reply, chunk, replica, id }, done) => {
+                versions::finish_read(cx, reply, (chunk, replica), id, done)
+            }
             // Only reads may fail without ending the server.
             (_, Done::Failed(error)) => cx.storage.fail(&error.to_string()),
             (Work::Write { chunk, replica, session, bytes }, _) => {
@@ -65,6 +70,9 @@ impl Router {
                 AfterServerState::Registered => self.link.on_registration_stored(cx),
             },
             (Work::Delete { reply, chunk, replica }, _) => cx.send_deleted(reply, chunk, replica),
+            (Work::ChangeVersions { reply }, _) => {
+                reply.into_iter().for_each(|(to, message)| cx.send(to, message.into()))
+            }
             (Work::MarkAllUnclean, _) => self.link.on_marked_unclean(),
             (Work::Stop, _) => self.stopped = true,
         }

@@ -7,6 +7,7 @@ use crate::paths;
 use crate::replicas::Context;
 use crate::requests::read;
 use crate::resync::{MergeCommand, ReplaceCommand, source};
+use crate::versions::Request;
 use crate::work::{PullKind, Read, Requester, VerifyJob};
 use replica::member::Access;
 use types::{MdsId, NodeId};
@@ -16,6 +17,7 @@ use wire::events::Kind;
 use wire::jobs::Job;
 use wire::server::EndedSessions;
 use wire::settings::TRASH_HOURS;
+use wire::versions::{VersionData, VersionMsg};
 use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg};
 use wire::{DataCtl, MdsToCs, Msg, ReplicaRequest};
 
@@ -39,6 +41,7 @@ impl Router {
             (Msg::Data(control), _) => self.on_data_control(cx, from, control),
             (Msg::ReplicaData(piece), _) => self.resync.on_source_data(cx, from, piece),
             (Msg::Integrity(message), _) => self.scrubber.on_message(cx, self.link.leader(), from, message),
+            (Msg::Version(message), _) => self.on_version_message(cx, from, *message),
             (Msg::Repair(reply), _) => self.scrubber.on_repair_reply(cx, from, reply),
             (Msg::MdsToCs(message), NodeId::Mds(sender)) if !cx.storage.has_failed() => {
                 self.on_mds_message(cx, sender, message)
@@ -64,6 +67,30 @@ impl Router {
                 if let AdminMsg::ListReplicas { survey, after } = *message {
                     let replicas = listing::page(cx.store(), after);
                     cx.send(from, AdminMsg::Replicas { survey, after, replicas }.into());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_version_message(&mut self, cx: &mut Context, from: NodeId, message: VersionMsg) {
+        match (message, from) {
+            (VersionMsg::Query { chunk, replica, id, query }, _) => {
+                self.scrubber.note_client_request(cx.now);
+                self.versions.on_query(cx, Request { from, chunk, replica, id, query });
+            }
+            (VersionMsg::State { ans, report }, _) => self.resync.on_source_state(cx, from, &ans, report, true),
+            (VersionMsg::Trim { chunk, live, highest }, NodeId::Mds(_)) => {
+                self.versions.trims.add(cx, from, chunk, live, highest)
+            }
+            (
+                reply @ (VersionMsg::Data(VersionData { chunk, .. })
+                | VersionMsg::Listed { chunk, .. }
+                | VersionMsg::Refused { chunk, .. }),
+                NodeId::Cs(_),
+            ) => {
+                if let Some(reply) = self.scrubber.on_version_reply(cx.now, chunk, reply) {
+                    self.resync.on_source_versions(cx.now, chunk, reply);
                 }
             }
             _ => {}
@@ -104,7 +131,7 @@ impl Router {
                 self.resync.start_join(cx, from, &req, base, self.link.replicas_trusted_from())
             }
             DataCtl::Pull { req, sources } => self.resync.pull(cx, from, &req, sources),
-            DataCtl::State { ans, report } => self.resync.on_source_state(cx, from, &ans, report),
+            DataCtl::State { ans, report } => self.resync.on_source_state(cx, from, &ans, report, false),
             DataCtl::Extents { ans, to, extents, changed } => {
                 self.resync.on_source_extents(cx, from, &ans, to, &extents, changed.as_deref())
             }

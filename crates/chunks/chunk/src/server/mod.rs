@@ -13,6 +13,7 @@ use crate::requests::Requests;
 use crate::resync::Resync;
 use crate::scrub::Scrubber;
 use crate::storage::Storage;
+use crate::versions::Versions;
 use crate::work::Work;
 use chunk_store::{ChunkStore, OpenOptions, StoreError};
 use host::disk::{Directory, Ring};
@@ -45,6 +46,7 @@ pub struct ChunkServer {
 
 /// The components that work on a [`Context`]. It routes messages and store completions to them.
 struct Router {
+    versions: Versions,
     requests: Requests,
     resync: Resync,
     fences: Fences,
@@ -80,6 +82,7 @@ impl ChunkServer {
             storage: Storage::new(store, cfg.disk_free),
             replicas: Replicas::new(&cfg),
             router: Router {
+                versions: Versions::default(),
                 requests: Requests::default(),
                 resync: Resync::default(),
                 fences: Fences::default(),
@@ -184,7 +187,10 @@ impl ChunkServer {
     }
     /// Whether no store operation, pull or queued write is pending.
     pub fn is_idle(&self) -> bool {
-        self.storage.is_idle() && self.router.resync.is_idle() && !self.router.requests.has_queued_writes()
+        self.storage.is_idle()
+            && self.router.versions.is_idle()
+            && self.router.resync.is_idle()
+            && !self.router.requests.has_queued_writes()
     }
 }
 
@@ -248,7 +254,7 @@ impl Node for ChunkServer {
         if !self.replicas.is_stopping() {
             deadline = deadline.min(postpone(link.deadline()));
         }
-        if requests.has_queued_writes() {
+        if requests.has_queued_writes() || !self.router.versions.is_idle() {
             deadline = deadline.min(now + RETRY_INTERVAL);
         }
         if self.is_ready() {
@@ -265,6 +271,7 @@ impl Router {
         self.requests.retry_writes(cx);
         self.requests.start_flush(cx);
         self.resync.step(cx);
+        self.versions.step(cx);
         if is_running && cx.storage.has_trash() {
             cx.storage.purge_trash(cx.wall(), self.link.settings().map(|settings| TRASH_HOURS.value_in(settings)));
         }

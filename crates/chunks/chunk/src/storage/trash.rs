@@ -43,7 +43,7 @@ impl Trash {
         self.space_needed = true;
     }
     fn insert(&mut self, store: &ChunkStore, chunk: ChunkId, time: i64) {
-        let bytes = store.allocated(chunk).iter().map(|r| u64::from(r.1)).sum();
+        let bytes = store.allocated_bytes(chunk) + store.version_bytes(chunk);
         self.chunks.insert(chunk, (time, bytes));
         self.by_age.insert((time, chunk));
         self.bytes += bytes;

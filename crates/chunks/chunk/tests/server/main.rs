@@ -6,3 +6,4 @@ mod rejoin;
 mod scrub;
 mod sequencer;
 mod takeover;
+mod versions;

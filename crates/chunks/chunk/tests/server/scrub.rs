@@ -26,20 +26,22 @@ fn filled(n: u32) -> World {
     w.take();
     w
 }
-/// Flips a bit in the only block of the data area that is filled with `byte`.
-fn flip(w: &mut World, id: u32, byte: u8) {
+/// Flips a bit in each block of the data area that is filled with `byte`. All but one are stale copies.
+pub fn flip(w: &mut World, id: u32, byte: u8) {
     let p = w.procs.get_mut(&CsId(id)).unwrap();
+    let mut flipped = 0;
     for name in ["seg-00000", "seg-00001"] {
         let Ok(f) = p.disk.open(name) else { continue };
         let size = p.disk.size(f).unwrap();
         let all = p.disk.read(f, 0, size as usize).unwrap();
-        if let Some(at) = all.chunks(4096).position(|b| b.iter().all(|x| *x == byte)) {
-            return p.disk.flip_bits(name, at as u64 * 4096 + 99, 3);
+        for (at, _) in all.chunks(4096).enumerate().filter(|(_, b)| b.iter().all(|x| *x == byte)) {
+            p.disk.flip_bits(name, at as u64 * 4096 + 99, 3);
+            flipped += 1;
         }
     }
-    panic!("no such block");
+    assert!(flipped > 0, "no such block");
 }
-fn scrub(w: &mut World) {
+pub fn scrub(w: &mut World) {
     w.scrub_run += 1;
     for _ in 0..200 {
         w.run(ms(100));
