@@ -3,6 +3,7 @@
 use super::{Res, Sim, Waiting, compare};
 use crate::crash::model::{BLOCKS, Version};
 use crate::error::StoreError;
+use crate::formats::versions;
 use crate::request::{Done, Effects, Ticket};
 use crate::store::ChunkStore;
 use crate::versions::Removal;
@@ -112,8 +113,8 @@ impl Sim<'_> {
     }
 }
 
-fn wanted(first: u32, count: u32, snapshot: u32) -> Vec<crate::Version> {
-    (first..first + count).map(|block| crate::Version { block, snapshot }).collect()
+fn wanted(first: u32, count: u32, snapshot: u32) -> Vec<versions::Version> {
+    (first..first + count).map(|block| versions::Version { block, snapshot }).collect()
 }
 
 /// Runs a request and all I/O that follows from it.
