@@ -75,9 +75,17 @@ pub(crate) fn with_step<T, E: Into<io::Error>>(step: &str, r: Result<T, E>) -> R
     r.map_err(|e| HostError { step: step.into(), cause: e.into() })
 }
 /// Stops this namespace's mounts from propagating out. Unmounts still propagate in, so the host does not keep a
-/// forgetfs busy.
+/// forgetfs busy. It also drops the copies of other tests' cluster mounts, whose processes cannot exit while one exists.
 pub(crate) fn isolate_mounts() -> Result<(), HostError> {
-    with_step("failed to change mount propagation", mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE))
+    with_step("failed to change mount propagation", mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE))?;
+    let mounts = with_step("failed to list the mounts", std::fs::read_to_string("/proc/thread-self/mountinfo"))?;
+    for point in
+        mounts.lines().filter(|line| line.contains(" - fuse.pstorage ")).filter_map(|line| line.split(' ').nth(4))
+    {
+        // It may have gone meanwhile.
+        let _ = nix::mount::umount2(point, nix::mount::MntFlags::MNT_DETACH);
+    }
+    Ok(())
 }
 /// Mounts an empty tmpfs on `/dev/shm` that lives as long as the namespace.
 pub(crate) fn mount_private_shm() -> Result<(), HostError> {

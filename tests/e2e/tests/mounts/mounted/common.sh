@@ -1,6 +1,8 @@
 # Precedes each script. $A and $B are its directory on the two mounts, and $L is a local one.
 A=$PWD/a/$0 B=$PWD/b/$0 L=$PWD/$0 PSTORAGE=$1 PATH=$PATH:/usr/sbin:/sbin
 export OPEN_TREE=$2 MOUNT_SETATTR=$3 MOVE_MOUNT=$4 NAME_TO_HANDLE=$5 OPEN_BY_HANDLE=$6 MMAP=$7 READ=$8
+# The processes of other tests' mounts cannot exit while this namespace has a copy.
+findmnt -rn -t fuse.pstorage -o TARGET | grep -vF "$PWD/" | xargs -r umount -cl || true
 umask 022
 mkdir "$A" "$L"
 pstorage() { "$PSTORAGE" "$@"; }
