@@ -63,6 +63,8 @@ impl MetaOp {
             | MetaOp::Attachment { ino }
             | MetaOp::ChangeAttachment { ino, .. }
             | MetaOp::Lock { ino, .. } => vec![*ino],
+            MetaOp::Snapshots(query) => vec![query.file()],
+            MetaOp::ChangeSnapshots(change) => change.files(),
             _ => self.changed_inodes(),
         }
     }
@@ -97,6 +99,7 @@ impl MetaOp {
             MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
             MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
             MetaOp::Attachment { .. } | MetaOp::ChangeAttachment { .. } => vec![],
+            MetaOp::Snapshots(_) | MetaOp::ChangeSnapshots(_) => vec![],
             MetaOp::Lockers { .. } | MetaOp::EndSession { .. } => vec![],
             MetaOp::Lookup { .. }
             | MetaOp::Getattr { .. }

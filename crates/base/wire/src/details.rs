@@ -1,6 +1,7 @@
 //! What the first release's [`Attr`](crate::names::Attr) has no fields for: allocation, access control lists, inode flags
 //! and quotas. The messages belong to [`Features::INODE_DETAILS`](crate::hello::Features::INODE_DETAILS).
 
+use crate::file_snapshots::SnapshotTerms;
 use crate::meta::{AttrCacheGrant, Grant};
 use crate::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 use serde::{Deserialize, Serialize};
@@ -125,6 +126,9 @@ impl ByteQuota {
 pub struct LeaseTerms {
     pub flags: InodeFlags,
     pub quota: Option<ByteQuota>,
+    /// These apply to readers too, and travel beside the others in [`FromMds`](crate::FromMds).
+    #[serde(skip)]
+    pub snapshots: SnapshotTerms,
 }
 
 /// The space that is available to an inode.

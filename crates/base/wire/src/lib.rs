@@ -10,6 +10,7 @@ pub mod data;
 pub mod details;
 pub mod directories;
 pub mod events;
+pub mod file_snapshots;
 pub mod frame;
 pub mod ha;
 pub mod health;

@@ -1,6 +1,7 @@
 //! Messages between clients and metadata servers: sessions, leases, namespace operations and views.
 
 use crate::details::{ByteQuota, DetailedReply, LeaseTerms};
+use crate::file_snapshots::SnapshotTerms;
 use crate::load::Load;
 use crate::names::{Attr, MetaError, MetaOp, MetaOutcome};
 use crate::share::Sharing;
@@ -472,6 +473,10 @@ pub enum FromMds {
     GrantWithTerms(Box<Grant>, LeaseTerms),
     /// The quotas of files whose size a renewal has reported. They may have been set after the lease was granted.
     Quotas(Vec<(InodeId, ByteQuota)>),
+    /// Replaces `GrantWithTerms` for a file that has native snapshots or is a clone.
+    GrantWithSnapshots(Box<(Grant, LeaseTerms, SnapshotTerms)>),
+    /// Replaces `DetailedReply` if it grants such a file.
+    ReplyWithSnapshots(Box<(DetailedReply, SnapshotTerms)>),
 }
 
 impl FromMds {

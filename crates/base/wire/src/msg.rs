@@ -10,7 +10,7 @@ use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
 use crate::integrity::{IntegrityMsg, RepairReply};
 use crate::meta::{FromMds, ToMds};
-use crate::names::MetaError;
+use crate::names::{MetaError, MetaOutcome};
 use crate::node_relay::NodeRelay;
 use crate::paths::PathMsg;
 use crate::raft::RaftMessage;
@@ -284,8 +284,16 @@ impl Msg {
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_attachments() => {
                 Features::ATTACHMENTS
             }
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_file_snapshots() => {
+                Features::FILE_SNAPSHOTS
+            }
+            Msg::FromMds(
+                FromMds::GrantWithSnapshots(_)
+                | FromMds::ReplyWithSnapshots(_)
+                | FromMds::MetaOk { outcome: Ok(MetaOutcome::Snapshots(_) | MetaOutcome::SnapshotsChanged(_)), .. },
+            ) => Features::FILE_SNAPSHOTS,
             Msg::FromMds(FromMds::MetaOk {
-                outcome: Ok(crate::names::MetaOutcome::Attachment(_)) | Err(MetaError::Exclusive),
+                outcome: Ok(MetaOutcome::Attachment(_)) | Err(MetaError::Exclusive),
                 ..
             }) => Features::ATTACHMENTS,
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_details() => {

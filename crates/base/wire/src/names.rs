@@ -2,6 +2,7 @@
 //! timestamp assigned by the leader.
 
 use crate::details::{AclKind, InodeFlags, Quota, Space};
+use crate::file_snapshots;
 use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
 use crate::meta::FileEnd;
 use crate::modes::STICKY;
@@ -451,6 +452,10 @@ pub enum MetaOp {
     Attachment { ino: InodeId },
     /// Changes that. `volume` is the name for the event log. Returns `Attachment`.
     ChangeAttachment { ino: InodeId, volume: String, change: Box<Change> },
+    /// Reads about a file's native snapshots. Returns `Snapshots`.
+    Snapshots(Box<file_snapshots::Query>),
+    /// Changes them. Returns `SnapshotsChanged`.
+    ChangeSnapshots(Box<file_snapshots::Change>),
 }
 
 impl MetaOp {
@@ -466,6 +471,7 @@ impl MetaOp {
                 | MetaOp::Statfs
                 | MetaOp::Space { .. }
                 | MetaOp::Attachment { .. }
+                | MetaOp::Snapshots(_)
                 | MetaOp::Readdir { .. }
                 | MetaOp::ReadBody { .. }
                 | MetaOp::Open { .. }
@@ -480,6 +486,10 @@ impl MetaOp {
     /// Whether only a leader with [`crate::hello::Features::ATTACHMENTS`] knows the operation.
     pub fn needs_attachments(&self) -> bool {
         matches!(self, MetaOp::Attachment { .. } | MetaOp::ChangeAttachment { .. })
+    }
+    /// Whether only a leader with [`crate::hello::Features::FILE_SNAPSHOTS`] knows the operation.
+    pub fn needs_file_snapshots(&self) -> bool {
+        matches!(self, MetaOp::Snapshots(_) | MetaOp::ChangeSnapshots(_))
     }
     /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
     pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {
@@ -621,6 +631,10 @@ pub enum MetaOutcome {
     Quotas(Vec<Quota>),
     /// Who may write a volume, after any change.
     Attachment(Box<AttachmentReply>),
+    /// The reply to a query about native snapshots.
+    Snapshots(Box<file_snapshots::Reply>),
+    /// The result of a change of native snapshots.
+    SnapshotsChanged(Box<Result<file_snapshots::Changed, file_snapshots::Refusal>>),
 }
 
 impl MetaOutcome {

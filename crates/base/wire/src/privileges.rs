@@ -98,6 +98,8 @@ impl MetaOp {
             Self::Lookup { .. }
             | Self::Attachment { .. }
             | Self::ChangeAttachment { .. }
+            | Self::Snapshots(..)
+            | Self::ChangeSnapshots(..)
             | Self::Getattr { .. }
             | Self::Parent { .. }
             | Self::Readdir { .. }
@@ -192,8 +194,9 @@ impl VolumeMsg {
             | Self::NotLeader
             | Self::Usage(..)
             | Self::Attachments(..)
+            | Self::Snapshotted(..)
             | Self::Incomplete { .. } => true,
-            Self::ListAttachments { .. } => false,
+            Self::ListAttachments { .. } | Self::ListSnapshotted { .. } => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }

@@ -72,17 +72,25 @@ pub enum VolumeMsg {
     ListAttachments { after: InodeId },
     /// The reply. An empty one ends the listing.
     Attachments(Vec<(InodeId, Attachment)>),
+    /// Client → leader: lists the files above this one that take part in native snapshots.
+    ListSnapshotted { after: InodeId },
+    /// The reply. An empty one ends the listing.
+    Snapshotted(Vec<crate::file_snapshots::FileSummary>),
 }
 
 impl VolumeMsg {
     pub(crate) fn required_features(&self) -> Features {
         match self {
             VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Lun { .. }) => Features::SERVICES,
+            VolumeMsg::Report(VolumeEvent::Snapshot { event: SnapshotEvent::Converted, .. }) => {
+                Features::FILE_SNAPSHOTS
+            }
             VolumeMsg::Store(_) | VolumeMsg::Report(VolumeEvent::Snapshot { .. }) => Features::VOLUME_SNAPSHOTS,
             VolumeMsg::ListIncomplete { .. } | VolumeMsg::Incomplete { .. } => Features::INCOMPLETE_VOLUMES,
             VolumeMsg::ListAttachments { .. }
             | VolumeMsg::Attachments(_)
             | VolumeMsg::Report(VolumeEvent::WriterRefused { .. }) => Features::ATTACHMENTS,
+            VolumeMsg::ListSnapshotted { .. } | VolumeMsg::Snapshotted(_) => Features::FILE_SNAPSHOTS,
             _ => Features::VOLUMES,
         }
     }
@@ -165,10 +173,15 @@ pub enum SnapshotEvent {
     Taken(String),
     Deleted(String),
     RolledBack(String),
-    Cloned { name: String, clone: String },
+    Cloned {
+        name: String,
+        clone: String,
+    },
     Flattened,
     Dropped(String),
     Problem(String),
+    /// The volume and its snapshots were moved from a csnap store to the native form.
+    Converted,
 }
 
 /// The queries of snapshot servers and their clients.

@@ -14,6 +14,7 @@ mod limits;
 mod name;
 mod outbox;
 mod requests;
+mod snapshots;
 mod tracking;
 
 pub use claims::Identity;
@@ -22,6 +23,7 @@ pub use limits::Limits;
 pub use name::{InvalidName, check_name};
 pub use outbox::FIRST_TICKET;
 pub use requests::Counters;
+pub use snapshots::{FIRST_SNAPSHOT_NUMBER, Snapshots, snapshot_device_id};
 
 use attachment::{Attachment, State};
 use block::{Access, Backend, Error, Event, Handle, Info, Interruption, Request, Tag, User};

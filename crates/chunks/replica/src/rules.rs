@@ -265,6 +265,26 @@ marks::switches! {
     displaced_fences_reach_chunks,
     /// A gateway sends a claim only while it has no write in flight.
     claims_wait_for_writes,
+    /// A snapshot is committed only while its files have no lease holders.
+    snapshots_wait_for_holders,
+    /// Before a snapshot, the members of a chunk whose last record is unknown must report the same position.
+    snapshots_compare_positions,
+    /// Those members promise an epoch above all earlier leases.
+    settled_replicas_promise,
+    /// The chunk servers flush before a snapshot is committed.
+    snapshots_flushed,
+    /// A replica records which snapshots a trim has found deleted, and refuses to serve them.
+    trims_recorded,
+    /// Writes name a deleted snapshot until all replicas have recorded its deletion.
+    deletions_recorded_first,
+    /// A write to a clone is acknowledged only after the record that marks its blocks as written.
+    clone_writes_await_bitmaps,
+    /// A read of a clone waits for the records that mark its blocks.
+    clone_reads_await_bitmaps,
+    /// Data from a clone's base is returned only while the lease on the clone is known to be valid.
+    inherited_reads_validated,
+    /// A truncation of a file with snapshots first discards the data beyond the new size.
+    truncations_discard_first,
     }
 }
 

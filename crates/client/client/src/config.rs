@@ -4,7 +4,7 @@ use replica::rules::Rules;
 use types::{BLOCK, Incarnation, MdsId, Nanos};
 
 /// Maximum length of a compare-and-write. The expected and new data must fit into one message.
-const COMPARE_MAX: u32 = 256 << 10;
+pub(crate) const COMPARE_MAX: u32 = 256 << 10;
 
 /// Configuration of a [`crate::Client`].
 #[derive(Clone, Debug)]

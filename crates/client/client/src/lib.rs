@@ -22,6 +22,7 @@
 //! - `quota`: the accounts of directories with a byte quota.
 //! - `servers`: what is known about each chunk server, including its read lease.
 //! - `detours`: the chunk servers that are reached through another one.
+//! - `snapshots`: reads of native snapshots, which need no lease.
 //!
 //! With a part for each file, and mostly a client-wide part too:
 //!
@@ -46,6 +47,7 @@
 #![forbid(unsafe_code)]
 
 mod attr_cache;
+mod bitmap;
 mod buffer;
 mod calls;
 mod chunks;
@@ -72,6 +74,7 @@ mod servers;
 mod session;
 mod share;
 mod size;
+mod snapshots;
 mod window;
 mod write;
 mod writeback;
@@ -81,7 +84,7 @@ pub use config::ClientConfig;
 pub use dispatch::{Client, ClientStats};
 pub use event::{Event, REVOKE_MAX};
 pub use files::FileView;
-pub use op::{ClientAnswer, ClientError, ClientOp, Extent, LockAction, LockCall};
+pub use op::{ClientAnswer, ClientError, ClientOp, Extent, LockAction, LockCall, SnapshotOp};
 pub use session::Admission;
 pub use writeback::WritebackStats;
 

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, NodeId};
 use wire::LeaseKind;
+use wire::file_snapshots::SnapshotId;
 use wire::integrity::ChunkScrub;
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::status::{ClusterReport, EventReport};
+use wire::versions::SnapshotUsage;
 
 /// An operation that an application submits with [`crate::Client::submit`].
 #[derive(Clone, Debug)]
@@ -186,6 +188,51 @@ pub enum ClientOp {
     },
     /// Flush all files and report failed buffered writes per file. Returns [`ClientAnswer::Synced`].
     SyncAll,
+    /// Read a native snapshot. This needs no lease, and does not disturb the file's users.
+    Snapshot(SnapshotOp),
+}
+
+/// A read of a native snapshot. Ranges are in bytes, and are clipped to the size of the snapshot.
+#[derive(Clone, Debug)]
+pub enum SnapshotOp {
+    /// Returns [`ClientAnswer::Data`].
+    Read {
+        /// The snapshot to read.
+        snapshot: SnapshotId,
+        /// Byte offset.
+        offset: u64,
+        /// Length in bytes.
+        length: u32,
+    },
+    /// Lists the data and holes. Returns [`ClientAnswer::Extents`].
+    Extents {
+        /// The snapshot to query.
+        snapshot: SnapshotId,
+        /// Byte offset.
+        offset: u64,
+        /// Length in bytes.
+        length: u64,
+    },
+    /// Lists the blocks that may differ from an earlier snapshot, as the data in [`ClientAnswer::Extents`]. Whatever lies
+    /// beyond the end of that one counts as zeros.
+    Changes {
+        /// The later snapshot. [`SnapshotId::CURRENT`] is allowed after [`wire::file_snapshots::Change::Settle`], while no
+        /// other client writes the file.
+        snapshot: SnapshotId,
+        /// The id of the earlier snapshot of the same file.
+        since: u32,
+        /// Byte offset.
+        offset: u64,
+        /// Length in bytes.
+        length: u64,
+    },
+    /// Measures the old content in one replica of a file. Returns [`ClientAnswer::Usage`].
+    Usage {
+        /// The file.
+        ino: InodeId,
+        /// The ids of all its snapshots in ascending order, including deleted ones that clones need.
+        live: Vec<u32>,
+    },
 }
 
 /// The action of a lock request.
@@ -256,6 +303,8 @@ pub enum ClientAnswer {
     },
     /// Everything is durable, except that writes to these files were lost.
     Synced(Vec<(InodeId, ClientError)>),
+    /// The usage of each snapshot, in the order of the request.
+    Usage(Vec<SnapshotUsage>),
 }
 
 /// A range of a file that is either data or a hole.
@@ -289,6 +338,11 @@ pub enum ClientError {
         "this part of the file is corrupt or missing on every replica; restore it from a backup, or see `pstorage status`"
     )]
     DataLost,
+    /// The snapshot that was read, or the base of a clone, does not exist.
+    #[error(
+        "the snapshot has been deleted; if it is still listed, that happened after the backup from which the metadata was restored"
+    )]
+    SnapshotDeleted,
 }
 
 /// Converts a metadata error into the error that the application sees.

@@ -5,6 +5,7 @@ pub mod channel;
 pub(crate) mod devices;
 pub mod disk;
 pub mod manage;
+pub mod native;
 pub mod presence;
 pub mod registry;
 pub mod restore;

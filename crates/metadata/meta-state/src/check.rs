@@ -27,6 +27,7 @@ impl<K: Kv> State<K> {
         self.sessions.check(&self.kv)?;
         self.check_directory_leases()?;
         self.locks.check(&self.kv)?;
+        self.snapshots.check(&self.kv)?;
         self.coordination.check(&self.kv)?;
         if let Some((session, _)) =
             self.coordination.origins.iter().find(|(s, _)| sessions::get(&self.kv, *s).is_none())

@@ -428,6 +428,13 @@ pub enum Command {
         /// The session.
         session: SessionId,
     },
+    /// A change of native snapshots that the leader makes by itself. Feature level 10.
+    ChangeSnapshots {
+        /// The change.
+        change: wire::file_snapshots::Change,
+        /// Nanoseconds since 1970.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -481,6 +488,9 @@ impl Command {
             Command::EndFencing { .. } | Command::Op { op: MetaOp::ChangeAttachment { .. }, .. } => {
                 wire::volume::attachment::ATTACHMENT_LEVEL
             }
+            Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
+                wire::file_snapshots::SNAPSHOT_LEVEL
+            }
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
         }
@@ -506,6 +516,7 @@ impl Command {
             | Command::OpenSessionFrom { time, .. }
             | Command::Coordination { time, .. }
             | Command::Ha { time, .. }
+            | Command::ChangeSnapshots { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

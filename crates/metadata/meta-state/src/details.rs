@@ -28,6 +28,9 @@ impl<K: Kv> State<K> {
         let later = u64::from(self.chunks.count_after_first(attr.ino));
         if attr.kind != FileKind::File || (later == 0 && attr.size <= BLOCK.into()) {
             return None;
+        } else if self.snapshots.terms(attr.ino).base.is_some() {
+            // Programs take a file with few blocks for sparse, and some skip its content.
+            return None;
         }
         let count = later + u64::from(chunks::mapped(&self.kv, attr.ino, 0).is_some());
         let allocated = count.saturating_mul(namespace::live(&self.kv, attr.ino)?.layout.chunk_bytes());
@@ -49,7 +52,8 @@ impl<K: Kv> State<K> {
     }
     /// Returns the restrictions that come with a write lease on a file.
     pub fn lease_terms(&self, ino: InodeId) -> LeaseTerms {
-        LeaseTerms { flags: self.namespace.flags.get(ino), quota: ByteQuota::of(&self.quotas(ino)) }
+        let (flags, snapshots) = (self.namespace.flags.get(ino), self.snapshots.terms(ino));
+        LeaseTerms { flags, quota: ByteQuota::of(&self.quotas(ino)), snapshots }
     }
     /// Returns the path of a directory for an event, or its inode number if the path would take too long to find.
     pub fn describe_directory(&self, ino: InodeId) -> String {

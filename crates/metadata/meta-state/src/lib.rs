@@ -17,6 +17,7 @@ pub mod coordination;
 mod details;
 mod directory_leases;
 mod events;
+mod file_snapshots;
 pub mod kv;
 mod locks;
 mod members;
@@ -38,6 +39,7 @@ pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Overlap, Redundancy, R
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use directory_leases::{DirectoryLeases, Holder};
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
+pub use file_snapshots::{FileSnapshots, SnapshottedFile};
 pub use kv::{Kv, MemoryKv};
 pub use locks::{LOCKS_MAX, LockRules, Table as LockTable, Ticket, Wait};
 pub use members::{MDS_MAX, Member as MdsMember};

@@ -31,6 +31,8 @@ pub enum Outcome {
         /// Inodes that became unreachable.
         gone: Vec<InodeId>,
     },
+    /// The result of `ChangeSnapshots`.
+    Snapshots(Result<wire::file_snapshots::Changed, wire::file_snapshots::Refusal>),
     /// The result of a chunk server registration.
     Registered(RegisterResult),
     /// The requested chunks in order, as `(index, chunk, view)`.

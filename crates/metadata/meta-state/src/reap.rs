@@ -22,10 +22,19 @@ impl<K: Kv> State<K> {
             .find(|s| sessions::get(&self.kv, *s).is_none_or(|s| s.block.is_some()))
     }
 
-    /// Removes an unlinked inode that no session references. Small files are removed at once, larger ones
-    /// incrementally.
+    /// Removes an unlinked inode that no session references, unless clones need it. Small files are removed at once, larger
+    /// ones incrementally.
     pub(crate) fn discard(&mut self, ino: InodeId, index: u64, gone: &mut Vec<InodeId>) {
         gone.push(ino);
+        self.locks.remove_file(&mut self.kv, ino);
+        self.attachments.remove_file(&mut self.kv, ino);
+        restores::forget(&mut self.kv, ino);
+        self.snapshots.remove_file(&mut self.kv, ino).into_iter().for_each(|ino| self.free_inode(ino, index));
+    }
+
+    /// Removes an inode that neither a session nor a clone needs.
+    pub(crate) fn free_inode(&mut self, ino: InodeId, index: u64) {
+        // These can have been added while it was retained for its clones.
         self.locks.remove_file(&mut self.kv, ino);
         self.attachments.remove_file(&mut self.kv, ino);
         restores::forget(&mut self.kv, ino);

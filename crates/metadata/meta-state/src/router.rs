@@ -6,6 +6,7 @@ use crate::command::{Command, EndSource};
 use crate::coordination::{Coordination, CoordinationRules};
 use crate::directory_leases::DirectoryLeases;
 use crate::events::{self, messages};
+use crate::file_snapshots::FileSnapshots;
 use crate::kv::{Kv, MemoryKv};
 use crate::locks::{LockRules, Locks, Ticket};
 use crate::members;
@@ -44,6 +45,7 @@ pub struct State<K: Kv = MemoryKv> {
     pub(crate) coordination: Coordination,
     pub(crate) directory_leases: DirectoryLeases,
     pub(crate) attachments: Attachments,
+    pub(crate) snapshots: FileSnapshots,
 }
 
 impl State<MemoryKv> {
@@ -58,6 +60,7 @@ impl State<MemoryKv> {
             coordination: Coordination::default(),
             directory_leases: DirectoryLeases::default(),
             attachments: Attachments::default(),
+            snapshots: FileSnapshots::default(),
         }
     }
 }
@@ -85,7 +88,8 @@ impl<K: Kv> State<K> {
         let coordination = Coordination::open(&kv)?;
         let directory_leases = DirectoryLeases::open(&kv)?;
         let attachments = Attachments::open(&kv)?;
-        Ok(State { kv, namespace, chunks, sessions, locks, coordination, directory_leases, attachments })
+        let snapshots = FileSnapshots::open(&kv)?;
+        Ok(State { kv, namespace, chunks, sessions, locks, coordination, directory_leases, attachments, snapshots })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
@@ -338,6 +342,9 @@ impl<K: Kv> State<K> {
                 self.attachments.end_fencing(kv, *ino, *session);
                 Outcome::Done
             }
+            Command::ChangeSnapshots { change, time } => {
+                Outcome::Snapshots(self.change_snapshots(change, SessionId::NONE, (index, *time), None))
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
@@ -447,6 +454,10 @@ impl<K: Kv> State<K> {
                 event.into_iter().for_each(|event| events::record(&mut self.kv, r.time, event));
                 return Ok(MetaOutcome::Attachment(Box::new(reply)));
             }
+            MetaOp::ChangeSnapshots(change) => {
+                let result = self.change_snapshots(change, r.id.session, (r.index, r.time), r.place);
+                return Ok(MetaOutcome::SnapshotsChanged(Box::new(result)));
+            }
             MetaOp::ReportSizes { ino, ends } => {
                 for end in ends {
                     // A file that has been deleted no longer counts.
@@ -487,8 +498,13 @@ impl<K: Kv> State<K> {
             // A server may have been dropped since the leader chose the placement. The file then starts without chunks.
             let _ = self.chunks.allocate(&mut self.kv, ino, &inode.layout, FILE_MAX, &[(0, place.to_vec())]);
         }
-        if let Some((ino, first)) = done.truncated {
+        // Snapshots need the chunks, and the lease holder has discarded their data.
+        if let Some((ino, first)) = done.truncated.filter(|(ino, _)| self.snapshots.terms(*ino).newest == 0) {
             self.chunks.truncate(&mut self.kv, ino, first, r.index);
+        }
+        if let MetaOp::Truncate { ino, size, .. } = *r.op {
+            let freed = self.snapshots.on_truncated(&mut self.kv, ino, size);
+            freed.into_iter().for_each(|ino| self.free_inode(ino, r.index));
         }
         for (old, entry) in entries {
             let (new, replaces) = (self.file_at(&entry), old.is_some() && old == done.unlinked);
@@ -558,8 +574,9 @@ impl<K: Kv> State<K> {
         let log2 = inode.layout.chunk_log2;
         let mapped = |index: u64| u32::try_from(index).is_ok_and(|i| chunks::mapped(&self.kv, ino, i).is_some());
         let end = |last: u32| (u64::from(last) + 1).checked_shl(log2.into()).unwrap_or(u64::MAX);
+        let inherited = self.snapshots.terms(ino).base.map_or(0, |base| base.size);
         ChunkInfo {
-            end: chunks::last_index(&self.kv, ino).map_or(0, end),
+            end: chunks::last_index(&self.kv, ino).map_or(0, end).max(inherited),
             has_first: mapped(0),
             has_boundary_chunk: mapped(cut.checked_shr(log2.into()).unwrap_or(0)),
         }

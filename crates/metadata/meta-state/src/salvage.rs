@@ -18,7 +18,7 @@ const RESTORE_LEVEL: u16 = 2;
 /// 2026-01-01, in milliseconds since 1970.
 const CLOCK_ORIGIN_MS: i64 = 1_767_225_600_000;
 /// The number of ids that the clock advances by per millisecond. No cluster allocates that many.
-const IDS_PER_MS: u64 = 1024;
+pub(crate) const IDS_PER_MS: u64 = 1024;
 /// The number of ids that a restore skips in any case, for a host whose clock is wrong. It is only seconds of the clock,
 /// because the clock must decide whenever it is right.
 const SKIPPED_IDS_MIN: u64 = 1 << 22;
@@ -76,6 +76,7 @@ impl<K: Kv> State<K> {
         let (next_session, next_inode) = (skip(kv, system::NEXT_SESSION, 1), skip(kv, system::NEXT_INODE, 2));
         self.sessions.end_all(kv, SessionId(next_session));
         self.attachments.begin_restore(kv);
+        self.snapshots.begin_restore(kv);
         if settings::level(kv) >= COORDINATION_LEVEL {
             let next_host = (table::counter(kv, system::NEXT_HOST, 1) + SKIPPED_SERVER_IDS_MIN).max(minutes);
             self.coordination.begin_restore(kv, skip(kv, system::NEXT_EPOCH, 1), next_host, time);
@@ -115,6 +116,7 @@ impl<K: Kv> State<K> {
             SalvageStep::Unmap { chunk } => {
                 let Some(record) = chunks::get(kv, chunk) else { return false };
                 self.namespace.drop_zero_range(kv, record.ino, record.index);
+                self.snapshots.mark_damaged(kv, record.ino, chunk);
                 self.chunks.free(kv, chunk, index);
                 true
             }

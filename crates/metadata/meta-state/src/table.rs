@@ -93,6 +93,10 @@ pub const DIRECTORY_HOLDER: u8 = 38;
 pub const ATTACHMENT: u8 = 39;
 /// Fenced writers of a name that no volume has now: [directory, name]. Feature level 9.
 pub const FORMER_VOLUME_NAME: u8 = 40;
+/// A file that takes part in native snapshots: [ino]. Feature level 10.
+pub const SNAPSHOTTED_FILE: u8 = 41;
+/// A native snapshot: [ino, id]. Feature level 10.
+pub const FILE_SNAPSHOT: u8 = 42;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -47,6 +47,9 @@ pub(crate) fn check(cx: &Context, op: &MetaOp) -> Option<MetaError> {
         | MetaOp::MakeTmpfile { .. }
         | MetaOp::Link { .. }
         | MetaOp::Setxattr { .. } => is_memory_full(cx).then_some(MetaError::NoSpace),
+        MetaOp::ChangeSnapshots(change) if matches!(**change, wire::file_snapshots::Change::Take(_)) => {
+            is_memory_full(cx).then_some(MetaError::NoSpace)
+        }
         MetaOp::SetAcl { value, .. } if !value.is_empty() => is_memory_full(cx).then_some(MetaError::NoSpace),
         // Clients of every release then write the content to a chunk.
         MetaOp::SetBody { ino, body, .. } => {

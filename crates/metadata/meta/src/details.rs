@@ -10,6 +10,7 @@ use meta_state::{State, messages};
 use std::collections::BTreeMap;
 use types::{Incarnation, InodeId, Nanos, NodeId, OpId, SessionId};
 use wire::details::{AclKind, ByteQuota, DETAILS_LEVEL, DetailedReply, Details, LeaseTerms};
+use wire::file_snapshots::SnapshotTerms;
 use wire::hello::Features;
 use wire::meta::{AttrCacheGrant, FileEnd, Grant};
 use wire::names::{MetaError, MetaOp};
@@ -100,11 +101,20 @@ pub(crate) fn exceeds_quota(state: &State, ino: InodeId, size: u64) -> bool {
 }
 
 fn terms(state: &State, grant: &Grant) -> LeaseTerms {
-    if grant.kind == LeaseKind::Write { state.lease_terms(grant.ino) } else { LeaseTerms::default() }
+    match grant.kind {
+        LeaseKind::Write => state.lease_terms(grant.ino),
+        _ => {
+            let snapshots = SnapshotTerms { base: state.file_snapshots().terms(grant.ino).base, ..Default::default() };
+            LeaseTerms { snapshots, ..LeaseTerms::default() }
+        }
+    }
 }
 
 pub(crate) fn grant_message(cx: &Context, grant: Grant) -> FromMds {
     match terms(&cx.state, &grant) {
+        terms if terms.snapshots != SnapshotTerms::default() => {
+            FromMds::GrantWithSnapshots(Box::new((grant, terms, terms.snapshots)))
+        }
         terms if terms != LeaseTerms::default() && is_aware(cx, grant.incarnation) => {
             FromMds::GrantWithTerms(Box::new(grant), terms)
         }
@@ -134,7 +144,11 @@ pub(crate) fn reply_message(
     if details.is_empty() && terms == LeaseTerms::default() {
         return FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable };
     }
-    FromMds::DetailedReply(Box::new(DetailedReply { session, slot, seq, outcome, grant, cacheable, details, terms }))
+    let reply = DetailedReply { session, slot, seq, outcome, grant, cacheable, details, terms };
+    match terms.snapshots == SnapshotTerms::default() {
+        true => FromMds::DetailedReply(Box::new(reply)),
+        false => FromMds::ReplyWithSnapshots(Box::new((reply, terms.snapshots))),
+    }
 }
 
 /// Tells a session which of the files that it writes are under a quota.

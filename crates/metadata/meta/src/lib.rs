@@ -18,6 +18,7 @@
 //! - Requests: [`permissions`] restricts client-only hosts, [`grants`] decides when a waiter gets its lease,
 //!   [`directories`] grants and recalls directory leases, [`namespace`] prepares operations for the log, and [`clients`]
 //!   attaches, renews and expires sessions.
+//! - Snapshots: [`snapshots`] takes, schedules, limits and trims the native snapshots of files.
 //! - Repair: [`recovery`] decides which chunks gain or lose replicas, and [`salvage`] recovers from disasters.
 //! - Agents: [`ha`] serves the HA store, and [`nodes`] serves node leases, service groups and the lock manager.
 //! - Operators: [`census`] counts chunks by state, [`risks`] finds single points of failure, and [`reporting`] builds
@@ -61,6 +62,7 @@ mod risks;
 mod salvage;
 mod servers;
 mod sessions;
+mod snapshots;
 mod suspects;
 mod takeovers;
 mod views;

@@ -42,7 +42,8 @@ pub fn add_snapshot(input: &mut Input) -> Option<Input> {
         _ => return None,
     };
     header.snapshot = snapshot_of(header.epoch);
-    let trim = VersionMsg::Trim { chunk: header.chunk, live: kept().collect(), highest: header.snapshot - 1 };
+    let (chunk, replica) = (header.chunk, header.replica);
+    let trim = VersionMsg::Trim { chunk, replica, live: kept().collect(), highest: header.snapshot - 1, round: 0 };
     header.seq.0.is_multiple_of(TRIM_INTERVAL).then(|| Input::Message(NodeId::Mds(MdsId(1)), trim.into()))
 }
 

@@ -55,6 +55,30 @@ impl ChunkStore {
         self.replicas.get(chunk).map_or(0, |replica| replica.bytes_in(INDEX_AREA.start..DATA_AREA.end))
     }
 
+    /// Like [`Self::version_bytes`], without the index.
+    pub fn old_content_bytes(&self, chunk: ChunkId) -> u64 {
+        self.replicas.get(chunk).map_or(0, |replica| replica.bytes_in(DATA_AREA))
+    }
+
+    /// Records that of the snapshots up to `highest`, only the ascending ids in `live` remain. Those that an earlier trim has
+    /// recorded stay until [`VersionIndex::outdated_records`] are removed. A later flush makes it durable.
+    ///
+    /// Errors: those of [`Self::add_versions`].
+    pub fn record_trim(
+        &mut self,
+        chunk: ChunkId,
+        live: &[u32],
+        highest: u32,
+        fx: &mut Effects,
+    ) -> Result<(), StoreError> {
+        self.lifecycle.check_usable()?;
+        if !self.enable_versions(fx) {
+            return Err(StoreError::Busy);
+        }
+        let records = self.versions.get(chunk).ok_or(StoreError::Busy)?.trim_records(live, highest);
+        self.store_versions(chunk, records.into_iter().map(|version| (version, Content::Zeros)).collect(), fx)
+    }
+
     /// Reads what each snapshot shows of its block, in this order. Completes like [`Self::read`] without `verify`.
     ///
     /// Errors: `Busy` if the index is not in memory, `NoReplica`, `BadRequest`, `Stopped`, `Failed`.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::Range;
 use types::BLOCK;
+use wire::versions::{LIVE_BLOCK, SnapshotUsage, TRIMMED_BLOCK};
 
 /// The most blocks of one read.
 const READ_MAX: u32 = 64;
@@ -19,7 +20,8 @@ struct Preserved {
 
 impl Preserved {
     fn add(&mut self, entries: &[(Version, Place)]) {
-        for (Version { block, .. }, _) in entries.iter().filter(|(version, _)| version.snapshot >= self.snapshot) {
+        let is_covered = |version: &Version| version.snapshot >= self.snapshot && version.is_content();
+        for Version { block, .. } in entries.iter().map(|(version, _)| *version).filter(is_covered) {
             let word = (block / u64::BITS) as usize;
             if word >= self.bits.len() {
                 self.bits.resize(word + 1, 0);
@@ -147,10 +149,13 @@ impl VersionIndex {
 
     /// Returns each version with the lowest snapshot id that shows it. The highest is its own.
     fn spans(&self) -> impl Iterator<Item = (u32, Version, Place)> {
-        self.entries().scan(None::<Version>, |previous, (version, place)| {
-            let earlier = previous.replace(version).filter(|earlier| earlier.block == version.block);
-            Some((earlier.map_or(0, |earlier| earlier.snapshot + 1), version, place))
-        })
+        self.entries().filter(|(version, _)| version.is_content()).scan(
+            None::<Version>,
+            |previous, (version, place)| {
+                let earlier = previous.replace(version).filter(|earlier| earlier.block == version.block);
+                Some((earlier.map_or(0, |earlier| earlier.snapshot + 1), version, place))
+            },
+        )
     }
 
     /// Whether the replica has the content of exactly this version.
@@ -190,13 +195,60 @@ impl VersionIndex {
         data.chain(self.blocks.keys().copied()).collect()
     }
 
-    /// Returns the blocks that may differ between the first and the second snapshot, in ascending order. An end of
+    fn versions_in(&self, blocks: Range<u32>) -> impl Iterator<Item = (Version, Place)> {
+        let [start, end] = [blocks.start, blocks.end.max(blocks.start)].map(|block| Version { block, snapshot: 0 });
+        self.lookup.iter().flat_map(move |lookup| lookup.range(start..end)).map(|(version, place)| (*version, *place))
+    }
+
+    /// Returns those of `blocks` that may differ between the first and the second snapshot, in ascending order. An end of
     /// [`u32::MAX`] stands for the current content.
-    pub fn changed(&self, snapshots: Range<u32>) -> Vec<u32> {
-        let between = self.versions().filter(|version| snapshots.contains(&version.snapshot));
+    pub fn changed(&self, snapshots: Range<u32>, blocks: Range<u32>) -> Vec<u32> {
+        let all = self.versions_in(blocks).map(|(version, _)| version);
+        let between = all.filter(|version| snapshots.contains(&version.snapshot) && version.is_content());
         let mut blocks: Vec<u32> = between.map(|version| version.block).collect();
         blocks.dedup();
         blocks
+    }
+
+    /// Returns those of `blocks` for which the snapshot shows a version, in ascending order, and whether that is zeros.
+    pub fn shown(&self, snapshot: u32, blocks: Range<u32>) -> Vec<(u32, bool)> {
+        let later =
+            self.versions_in(blocks).filter(|(version, _)| version.snapshot >= snapshot && version.is_content());
+        let mut shown: Vec<_> = later.map(|(version, place)| (version.block, place == Place::Zeros)).collect();
+        shown.dedup_by_key(|(block, _)| *block);
+        shown
+    }
+
+    fn ids_of(&self, block: u32) -> impl Iterator<Item = u32> {
+        self.versions_in(block..block + 1).map(|(version, _)| version.snapshot)
+    }
+
+    /// The highest id that a trim has covered, or 0.
+    fn trimmed(&self) -> u32 {
+        self.ids_of(TRIMMED_BLOCK).last().unwrap_or(0)
+    }
+
+    /// Whether a trim has found the snapshot deleted. The replica may no longer have its content.
+    pub fn is_deleted(&self, snapshot: u32) -> bool {
+        snapshot <= self.trimmed() && self.place(Version { block: LIVE_BLOCK, snapshot }).is_none()
+    }
+
+    /// Returns the entries to add for a trim, in an order in which no prefix makes a live snapshot seem deleted.
+    pub(crate) fn trim_records(&self, live: &[u32], highest: u32) -> Vec<Version> {
+        let new = self.trimmed() + 1..=highest;
+        let live = live.iter().filter(|id| new.contains(id)).map(|id| Version { block: LIVE_BLOCK, snapshot: *id });
+        let end = (!new.is_empty()).then_some(Version { block: TRIMMED_BLOCK, snapshot: highest });
+        live.chain(end).filter(|version| self.place(*version).is_none()).collect()
+    }
+
+    /// Returns the records of earlier trims that this one outdates.
+    pub fn outdated_records(&self, live: &[u32], highest: u32) -> impl Iterator<Item = Version> {
+        let trimmed = self.trimmed();
+        let all = self.versions_in(TRIMMED_BLOCK..LIVE_BLOCK + 1).map(|(version, _)| version);
+        all.filter(move |Version { block, snapshot }| match *block {
+            TRIMMED_BLOCK => *snapshot < trimmed,
+            _ => *snapshot <= highest && live.binary_search(snapshot).is_err(),
+        })
     }
 
     /// Returns the versions that none of the ascending ids in `live` shows. Those of snapshots after `highest` are needed,
@@ -208,15 +260,16 @@ impl VersionIndex {
         self.spans().filter(is_unneeded).map(|(_, version, _)| version)
     }
 
-    /// Returns for each of the ascending ids in `live` the bytes that only this snapshot needs.
-    pub fn exclusive_bytes(&self, live: &[u32]) -> Vec<u64> {
-        let mut bytes = vec![0; live.len()];
+    /// Returns the usage of each of the ascending ids in `live`.
+    pub fn usage(&self, live: &[u32]) -> Vec<SnapshotUsage> {
+        let mut usage = vec![SnapshotUsage::default(); live.len()];
         for (first, version, _) in self.spans().filter(|(.., place)| matches!(place, Place::Block(_))) {
-            if let [only] = &mut bytes[readers(live, first, version)] {
-                *only += u64::from(BLOCK);
+            if let [older @ .., newest] = &mut usage[readers(live, first, version)] {
+                newest.overwritten += u64::from(BLOCK);
+                newest.exclusive += if older.is_empty() { u64::from(BLOCK) } else { 0 };
             }
         }
-        bytes
+        usage
     }
 }
 

@@ -233,9 +233,10 @@ fn an_overwrite_takes_one_block_once_per_snapshot() {
     let second = s.snapshot();
     s.write(0, 3, 0).unwrap();
     let index = s.load().unwrap();
-    assert_eq!(index.changed(first..second), Vec::from_iter((0..BLOCKS).step_by(7)));
-    assert_eq!(index.changed(second..u32::MAX), [0, 1, 2]);
-    assert_eq!(index.exclusive_bytes(&[first, second]), [written * u64::from(BLOCK), BLOCK.into()]);
+    assert_eq!(index.changed(first..second, 0..BLOCKS), Vec::from_iter((0..BLOCKS).step_by(7)));
+    assert_eq!(index.changed(second..u32::MAX, 0..BLOCKS), [0, 1, 2]);
+    let exclusive = Vec::from_iter(index.usage(&[first, second]).iter().map(|usage| usage.exclusive));
+    assert_eq!(exclusive, [written * u64::from(BLOCK), BLOCK.into()]);
     // A caller that knows only the first snapshot must leave the second alone.
     assert!(index.unneeded(&[], first).all(|version| version.snapshot == first));
 }

@@ -58,6 +58,12 @@ impl Context<'_> {
         self.unless_temporary(added.map(|()| true))
     }
 
+    /// Records a trim in the replica's index. Returns false if that has to be repeated in a later turn.
+    pub fn record_trim(&mut self, chunk: ChunkId, live: &[u32], highest: u32) -> Result<bool, StoreError> {
+        let recorded = self.storage.submit(|store, _, fx| store.record_trim(chunk, live, highest, fx));
+        self.unless_temporary(recorded.map(|_| true))
+    }
+
     /// Takes a step of a removal. Returns true once it is complete; a later flush makes it durable.
     pub fn remove_versions(&mut self, chunk: ChunkId, removal: &mut Removal) -> Result<bool, StoreError> {
         if self.store().is_busy() || !self.load_versions(chunk)? {

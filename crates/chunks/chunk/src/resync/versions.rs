@@ -6,8 +6,8 @@
 use crate::replicas::{Context, ResyncProgress, VersionMode};
 use chunk_store::{Removal, StoreError, Version};
 use std::collections::BTreeSet;
-use types::{CHUNK_LOG2_MAX, ChunkId, Member, Nanos, NodeId, Seq};
-use wire::versions::{LIST_MAX, Query, READ_MAX, VersionData, VersionMsg};
+use types::{BLOCK, ChunkId, Member, Nanos, NodeId, Seq};
+use wire::versions::{LIST_MAX, LIVE_BLOCK, Query, READ_MAX, TRIMMED_BLOCK, VersionData, VersionMsg};
 
 /// A source that has not answered within this time is given up.
 const SOURCE_TIMEOUT: Nanos = Nanos::from_secs(2);
@@ -36,7 +36,8 @@ struct Pass {
 #[derive(Debug)]
 pub(super) struct VersionFetch {
     chunk: ChunkId,
-    ranges: Vec<(u32, u32)>,
+    /// `None` for the whole replica.
+    ranges: Option<Vec<(u32, u32)>>,
     /// For a pull of the whole replica, all versions of the source. Any others are removed.
     listed: Option<BTreeSet<Version>>,
     pass: Pass,
@@ -74,7 +75,7 @@ impl VersionFetch {
         VersionFetch {
             chunk,
             listed: ranges.is_none().then(BTreeSet::new),
-            ranges: ranges.unwrap_or_else(|| vec![(0, 1 << CHUNK_LOG2_MAX)]),
+            ranges,
             pass: Pass::begin(cx, chunk, 0),
             passes: 1,
             todo: Vec::new(),
@@ -135,7 +136,7 @@ impl VersionFetch {
             }
         }
         let query = match self.pass.after.filter(|_| self.todo.is_empty()) {
-            Some(after) => Query::List { ranges: self.ranges.clone(), first_snapshot: self.pass.first_snapshot, after },
+            Some(after) => Query::List { ranges: self.ranges(), first_snapshot: self.pass.first_snapshot, after },
             None => Query::Read(self.todo.iter().copied().take(READ_MAX).collect()),
         };
         cx.send(
@@ -144,6 +145,12 @@ impl VersionFetch {
         );
         (self.request, self.gives_up_at) = (Some(id), self.gives_up_at.min(cx.now + SOURCE_TIMEOUT));
         Ok(Progress::Waiting)
+    }
+
+    /// The records of trims are valid only together, so a pass for some of the snapshots leaves them out.
+    fn ranges(&self) -> Vec<(u32, u32)> {
+        let end = if self.pass.first_snapshot == 0 { LIVE_BLOCK + 1 } else { TRIMMED_BLOCK };
+        self.ranges.clone().unwrap_or_else(|| vec![(0, end * BLOCK)])
     }
 
     /// Stores what has arrived, and leaves in `todo` what is missing. Returns false if the store is not ready.

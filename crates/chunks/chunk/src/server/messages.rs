@@ -7,7 +7,7 @@ use crate::paths;
 use crate::replicas::Context;
 use crate::requests::read;
 use crate::resync::{MergeCommand, ReplaceCommand, source};
-use crate::versions::Request;
+use crate::versions::{Request, TrimRequest};
 use crate::work::{PullKind, Read, Requester, VerifyJob};
 use replica::member::Access;
 use types::{MdsId, NodeId};
@@ -80,8 +80,15 @@ impl Router {
                 self.versions.on_query(cx, Request { from, chunk, replica, id, query });
             }
             (VersionMsg::State { ans, report }, _) => self.resync.on_source_state(cx, from, &ans, report, true),
-            (VersionMsg::Trim { chunk, live, highest }, NodeId::Mds(_)) => {
-                self.versions.trims.add(cx, from, chunk, live, highest)
+            (VersionMsg::Trim { chunk, replica, live, highest, round }, NodeId::Mds(_)) => {
+                self.versions.trims.add(chunk, TrimRequest { reply: from, replica, live, highest, round })
+            }
+            (VersionMsg::Settle { epoch, replicas }, NodeId::Mds(_)) => {
+                self.versions.settles.add(from, epoch, replicas)
+            }
+            (VersionMsg::Measure { id, chunks }, NodeId::Mds(_)) => {
+                let bytes = chunks.iter().map(|chunk| cx.store().old_content_bytes(*chunk)).sum();
+                cx.send(from, VersionMsg::Measured { id, bytes }.into());
             }
             (
                 reply @ (VersionMsg::Data(VersionData { chunk, .. })

@@ -1,15 +1,20 @@
 //! Serves the versions of blocks to readers of snapshots and to other servers, and removes those that no snapshot needs.
 
+mod runs;
+mod settle;
 mod trim;
+
+pub(crate) use trim::TrimRequest;
 
 use crate::replicas::Context;
 use crate::work::Work;
 use chunk_store::{Done, Version};
+use settle::Settles;
 use std::collections::VecDeque;
 use trim::Trims;
 use types::{BLOCK, ChunkId, NodeId, ReplicaId};
 use wire::Refusal;
-use wire::versions::{LIST_MAX, Query, READ_MAX, VersionData, VersionMsg};
+use wire::versions::{LIST_MAX, Query, READ_MAX, TRIMMED_BLOCK, VersionData, VersionMsg};
 
 /// The most queries that wait for an index. Further ones are dropped, like lost ones.
 const WAITING_MAX: usize = 1024;
@@ -26,11 +31,12 @@ pub(crate) struct Request {
 pub(crate) struct Versions {
     waiting: VecDeque<Request>,
     pub trims: Trims,
+    pub settles: Settles,
 }
 
 impl Versions {
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.trims.is_empty()
+        self.waiting.is_empty() && self.trims.is_empty() && self.settles.is_empty()
     }
 
     pub fn on_query(&mut self, cx: &mut Context, request: Request) {
@@ -45,12 +51,14 @@ impl Versions {
         for request in std::mem::take(&mut self.waiting) {
             self.on_query(cx, request);
         }
+        self.settles.step(cx);
         self.trims.step(cx);
     }
 }
 
 /// Returns false if the index has to be read first.
-fn answer(cx: &mut Context, &Request { from, chunk, replica, id, ref query }: &Request) -> Result<bool, Refusal> {
+fn answer(cx: &mut Context, request: &Request) -> Result<bool, Refusal> {
+    let &Request { from, chunk, replica, id, ref query } = request;
     cx.check_available()?;
     cx.member(chunk).admit_version_query(replica)?;
     match cx.load_versions(chunk) {
@@ -58,22 +66,48 @@ fn answer(cx: &mut Context, &Request { from, chunk, replica, id, ref query }: &R
         Ok(false) => return Ok(false),
         Err(error) => return Err(cx.on_store_error(&error).unwrap_or(Refusal::Failed)),
     }
-    match query {
-        Query::Read(wanted) if wanted.len() > READ_MAX => return Err(Refusal::Failed),
-        Query::Read(wanted) => {
-            let work = Work::ReadVersions { reply: from, chunk, replica, id };
-            let started = cx.storage.start(work, |store, ticket, fx| store.read_versions(ticket, chunk, wanted, fx));
-            started.map_err(|error| cx.on_store_error(&error).unwrap_or(Refusal::Failed))?;
+    let (index, stored) = cx.store().versions(chunk).zip(cx.store().replica(chunk)).ok_or(Refusal::NoReplica)?;
+    let runs = |runs| VersionMsg::Runs { chunk, id, runs };
+    let reply = match query {
+        Query::Blocks { snapshot, .. } | Query::Allocated { snapshot, .. } if index.is_deleted(*snapshot) => {
+            VersionMsg::Deleted { chunk, id }
+        }
+        Query::Changed { snapshots, .. } if index.is_deleted(snapshots.start) || index.is_deleted(snapshots.end) => {
+            VersionMsg::Deleted { chunk, id }
+        }
+        Query::Read(wanted) => return start_read(cx, request, wanted),
+        Query::Blocks { snapshot, blocks } => {
+            let wanted = Vec::from_iter(blocks.iter().map(|block| Version { block: *block, snapshot: *snapshot }));
+            return start_read(cx, request, &wanted);
         }
         Query::List { ranges, first_snapshot, after } => {
-            let (index, stored) =
-                cx.store().versions(chunk).zip(cx.store().replica(chunk)).ok_or(Refusal::NoReplica)?;
             let is_wanted = |version: &Version| version.snapshot >= *first_snapshot && covers(ranges, version.block);
             let versions = index.versions_after(*after).filter(is_wanted).take(LIST_MAX).collect();
-            cx.send(from, VersionMsg::Listed { chunk, id, last: stored.last, versions }.into());
+            VersionMsg::Listed { chunk, id, last: stored.last, versions }
         }
-    }
+        Query::Allocated { snapshot, blocks } => {
+            runs(runs::with_data(&cx.store().allocated(chunk), &index.shown(*snapshot, blocks.clone()), blocks.clone()))
+        }
+        Query::Changed { snapshots, blocks } => runs(runs::of_blocks(index.changed(snapshots.clone(), blocks.clone()))),
+        Query::Shared { snapshot } => {
+            let copied = index.shown(*snapshot, 0..TRIMMED_BLOCK).into_iter().map(|(block, _)| (block, true));
+            runs(runs::with_data(&cx.store().allocated(chunk), &Vec::from_iter(copied), 0..TRIMMED_BLOCK))
+        }
+        Query::Usage { live } if live.is_sorted() => VersionMsg::Usage { chunk, id, usage: index.usage(live) },
+        Query::Usage { .. } => return Err(Refusal::Failed),
+    };
+    cx.send(from, reply.into());
     Ok(true)
+}
+
+fn start_read(cx: &mut Context, request: &Request, wanted: &[Version]) -> Result<bool, Refusal> {
+    let &Request { from: reply, chunk, replica, id, .. } = request;
+    if wanted.len() > READ_MAX {
+        return Err(Refusal::Failed);
+    }
+    let work = Work::ReadVersions { reply, chunk, replica, id };
+    let started = cx.storage.start(work, |store, ticket, fx| store.read_versions(ticket, chunk, wanted, fx));
+    started.map(|()| true).map_err(|error| cx.on_store_error(&error).unwrap_or(Refusal::Failed))
 }
 
 /// Whether one of the ascending ranges of bytes contains a block.

@@ -80,8 +80,13 @@ fn snapshots_outlast_writes_and_restarts() {
 fn a_trim_keeps_what_the_remaining_and_later_snapshots_need() {
     let trimmed = |live: &[u32], highest| {
         let mut w = written(1);
-        let reply = ask(&mut w, LEADER, 1, VersionMsg::Trim { chunk: CHUNK, live: live.to_vec(), highest });
-        assert_eq!(reply, VersionMsg::Trimmed { chunk: CHUNK, replica: ReplicaId(1), highest });
+        let reply = ask(
+            &mut w,
+            LEADER,
+            1,
+            VersionMsg::Trim { chunk: CHUNK, replica: ReplicaId(1), live: live.to_vec(), highest, round: 7 },
+        );
+        assert_eq!(reply, VersionMsg::Trimmed { chunk: CHUNK, replica: ReplicaId(1), round: 7 });
         w
     };
     // Snapshot 3 shares its last two blocks with snapshot 5.

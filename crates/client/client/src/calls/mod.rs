@@ -8,6 +8,7 @@ use marks::coverage_point;
 use std::collections::{BTreeSet, VecDeque};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::details::{DetailedReply, LeaseTerms};
+use wire::file_snapshots::SnapshotId;
 use wire::hello::Features;
 use wire::meta::{AttrCacheGrant, Grant};
 use wire::names::{MetaError, MetaOp, MetaOutcome, Remover};
@@ -46,6 +47,8 @@ pub(crate) enum CallPurpose {
     CancelLockWait(u64),
     /// A poll for whether a lock has been granted.
     PollLock(u64),
+    /// A query for the chunks of a snapshot, from this index on.
+    SnapshotMap(SnapshotId, u32),
 }
 
 pub(crate) type Outcome = Result<MetaOutcome, MetaError>;
@@ -213,7 +216,7 @@ impl Calls {
             match call.purpose {
                 _ if call.op.is_write() => failed.push(call),
                 CallPurpose::Application(_) => self.queue.push_front(call),
-                CallPurpose::Space | CallPurpose::Contact => failed.push(call),
+                CallPurpose::Space | CallPurpose::Contact | CallPurpose::SnapshotMap(..) => failed.push(call),
                 _ => {}
             }
         }
@@ -229,7 +232,9 @@ impl Slot {
         let (session, incarnation) = link.identity();
         let (op, want, seq) = (call.op.clone().asked_by(session), call.want, self.seq);
         let op = if link.leader_supports(Features::INODE_DETAILS) { Some(op) } else { op.without_details() };
-        let Some(op) = op.filter(|op| !op.needs_attachments() || link.leader_supports(Features::ATTACHMENTS)) else {
+        let op = op.filter(|op| !op.needs_attachments() || link.leader_supports(Features::ATTACHMENTS));
+        let Some(op) = op.filter(|op| !op.needs_file_snapshots() || link.leader_supports(Features::FILE_SNAPSHOTS))
+        else {
             return Some(plain_reply(session, slot, seq, Err(MetaError::LevelTooLow), None, None));
         };
         let message = match call.remover.clone().filter(|_| link.leader_supports(Features::STICKY_CHECK)) {

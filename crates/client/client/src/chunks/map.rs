@@ -121,6 +121,7 @@ impl ChunkHandler<'_> {
                 queried_at: Nanos::ZERO,
                 since: self.env.now(),
                 locks: vec![],
+                blocks: None,
                 full: false,
             };
             self.chunks.mapped.insert(index, Box::new(chunk));

@@ -1,5 +1,6 @@
 //! The chunks of one leased file: their map, and for each chunk its view and the sequencer that replicates its records.
 
+mod blocks;
 mod map;
 mod position;
 mod replication;
@@ -7,10 +8,12 @@ mod replication;
 pub(crate) use map::Mapped;
 pub(crate) use position::POSITION_TIMEOUT;
 
+use crate::config::COMPARE_MAX;
 use crate::env::Env;
 use crate::lease::FileLease;
 use crate::servers::ChunkServers;
 use crate::session::Session;
+use blocks::Blocks;
 use bytes::Bytes;
 use map::Mapping;
 use replica::ops::Ops;
@@ -91,6 +94,7 @@ pub(crate) struct Chunk {
     queried_at: Nanos,
     since: Nanos,
     locks: Vec<BlockLock>,
+    blocks: Option<Box<Blocks>>,
     /// A member of this view refused a write because its disk is full.
     full: bool,
 }
@@ -114,6 +118,14 @@ impl Chunk {
         }
         let reserved = self.locks.iter().map(|lock| u64::from(lock.length)).sum();
         sequencer.has_capacity_after(self.locks.len(), reserved, length)
+    }
+    /// Like [`Self::has_capacity`] for a clone, where a write takes up to three records.
+    pub fn has_capacity_for_clone(&self, length: u32, bitmap_length: u32) -> bool {
+        let Some(sequencer) = &self.sequencer else { return false };
+        // Only a write that reads first is preceded by the old content.
+        let reserved: u64 = self.locks.iter().map(|lock| 2 * u64::from(lock.length) + u64::from(bitmap_length)).sum();
+        let own = u64::from(length.min(COMPARE_MAX) + bitmap_length);
+        sequencer.has_capacity_after(3 * self.locks.len() + 2, reserved + own, length)
     }
     /// Whether a read-modify-write has locked any part of the range.
     pub fn is_locked(&self, range: ChunkRange) -> bool {

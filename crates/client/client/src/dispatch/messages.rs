@@ -36,6 +36,7 @@ impl Client {
                 files.with_file_of_fetch(data.id, |file| file.drive_fetch(fx, |f, fx| f.on_data(cs, data, fx)));
             }
             (NodeId::Cs(cs), Msg::Data(message)) => self.on_chunk_server_message(cs, message, fx),
+            (NodeId::Cs(cs), Msg::Version(message)) => self.snapshot_reader().on_message(cs, *message, fx),
             (NodeId::Cs(cs), Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress })) => {
                 self.inspections.on_progress(cs, chunk, id, progress, &mut self.env);
             }
@@ -66,6 +67,7 @@ impl Client {
     fn on_chunk_server_reset(&mut self, cs: CsId, is_down: bool, fx: &mut Effects) {
         self.files_handler().on_server_reset(cs, is_down, fx);
         self.flush_handler().on_server_reset(cs, fx);
+        self.snapshot_reader().on_server_reset(cs, fx);
     }
 
     fn on_chunk_server_message(&mut self, cs: CsId, message: DataCtl, fx: &mut Effects) {
@@ -135,6 +137,11 @@ impl Client {
                 self.on_call_reply(plain_reply(session, slot, seq, outcome, grant, cacheable), fx);
             }
             FromMds::DetailedReply(reply) => self.on_call_reply(*reply, fx),
+            FromMds::ReplyWithSnapshots(reply) => {
+                let (mut reply, snapshots) = *reply;
+                reply.terms.snapshots = snapshots;
+                self.on_call_reply(reply, fx);
+            }
             FromMds::Status { id, report } => self.on_query_reply(id, report.current, ClientAnswer::Status(report)),
             FromMds::Events { id, current, events } => self.on_query_reply(id, current, ClientAnswer::Events(events)),
             FromMds::ScrubStarted { id, run } => {
@@ -151,6 +158,10 @@ impl Client {
             // Leases.
             FromMds::Grant(grant) => self.on_grant(grant, LeaseTerms::default(), fx),
             FromMds::GrantWithTerms(grant, terms) => self.on_grant(*grant, terms, fx),
+            FromMds::GrantWithSnapshots(grant) => {
+                let (grant, terms, snapshots) = *grant;
+                self.on_grant(grant, LeaseTerms { snapshots, ..terms }, fx);
+            }
             FromMds::Recall { ino, epoch, .. } => {
                 self.files_handler().with_opened_file(ino, |file| file.on_recall(epoch, fx));
             }

@@ -4,6 +4,7 @@ mod api;
 mod messages;
 mod replies;
 mod session;
+mod snapshots;
 mod submit;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use crate::locks::{LockHandler, Locks};
 use crate::operations::Operations;
 use crate::queries::ClusterQueries;
 use crate::session::{Admission, Session};
+use crate::snapshots::SnapshotReads;
 use crate::writeback::{Writeback, WritebackHandler};
 use host::node::{Effects, Input, Node};
 use types::{Nanos, NodeId};
@@ -45,6 +47,7 @@ pub struct Client {
     locks: Locks,
     data: DataPath,
     detours: Detours,
+    snapshots: SnapshotReads,
     files: Files,
     flushes: Flushes,
     writeback: Writeback,
@@ -67,6 +70,7 @@ impl Client {
             locks: Locks::default(),
             data: DataPath::new(),
             detours: Detours::default(),
+            snapshots: SnapshotReads::default(),
             files: Files::default(),
             flushes: Flushes::default(),
             writeback: Writeback::default(),
@@ -97,6 +101,7 @@ impl Client {
             self.writeback_handler().advance(fx);
         }
         self.files_handler().run_steps(fx);
+        self.advance_snapshot_reads(fx);
         self.flush_handler().advance_all(fx);
         self.data.writes.report_growth(|ino| self.files.growth(ino), &mut self.calls, self.env.now());
         self.send_queued_calls(fx);
@@ -122,6 +127,7 @@ impl Client {
         self.tick_session(fx);
         self.files_handler().tick_files(fx);
         self.files_handler().tick_fetches(fx);
+        self.snapshot_reader().tick(fx);
         self.flush_handler().start_periodic();
         self.flush_handler().advance_all(fx);
         self.files_handler().tick_buffers();
@@ -129,7 +135,7 @@ impl Client {
         let session = self.session.id();
         self.lock_handler().tick(session);
 
-        let is_idle = self.ops.is_empty() && !self.files.has_timers();
+        let is_idle = self.ops.is_empty() && !self.files.has_timers() && self.snapshots.is_idle();
         self.env.sleep_until(now + if is_idle { IDLE_TICK } else { BUSY_TICK });
         if let Some((due, _)) = self.data.writes.pool().oldest() {
             self.env.wake_at(due);
@@ -183,7 +189,7 @@ impl Node for Client {
         self.env.set_wall_base(wall_base);
     }
     fn deadline(&self) -> Nanos {
-        if self.env.has_runnable() {
+        if self.env.has_runnable() || self.snapshots.has_work() || self.data.fetches.has_orders() {
             self.env.now()
         } else if self.env.wake_time() == Nanos::NEVER {
             Nanos::NEVER

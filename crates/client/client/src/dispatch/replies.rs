@@ -106,7 +106,7 @@ impl Client {
                 self.files_handler().with_file(ino, |file| file.writer().on_inline_loaded(epoch, outcome));
             }
             CallPurpose::Truncate { ino, epoch, ticket, size } => {
-                self.on_leased_outcome(ino, epoch, outcome, |writer, o| writer.on_truncated(epoch, ticket, size, o));
+                self.files_handler().with_replied_file(ino, |file| file.on_truncated(epoch, ticket, size, outcome));
             }
             CallPurpose::SetInline { ino, epoch, ticket, version } => {
                 self.on_leased_outcome(ino, epoch, outcome, |writer, o| {
@@ -127,6 +127,7 @@ impl Client {
                 }
                 self.data.writes.on_growth_reported(directory, quota, &mut self.env);
             }
+            CallPurpose::SnapshotMap(snapshot, first) => self.snapshot_reader().on_map(snapshot, first, outcome),
             CallPurpose::Contact => self.data.contact.end_probe(),
             CallPurpose::CancelLockWait(ticket) => self.lock_handler().end_wait(ticket, outcome),
             CallPurpose::PollLock(ticket) => self.lock_handler().on_poll_reply(ticket, outcome),

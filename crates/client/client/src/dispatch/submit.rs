@@ -51,6 +51,7 @@ impl Client {
                 self.ops.begin(ticket, OpKind::Extents { offset, length, runs: vec![] }, 0, now);
                 self.files_handler().with_opened_file(ino, |file| file.submit_extent_query(ticket));
             }
+            ClientOp::Snapshot(op) => self.start_snapshot_op(ticket, op),
             ClientOp::Flush { ino } => self.start_flush(ticket, FlushKind::Durable, ino),
             ClientOp::WriteOut { ino } => self.start_flush(ticket, FlushKind::WriteOut, Some(ino)),
             ClientOp::SyncAll => self.start_flush(ticket, FlushKind::PerFile, None),

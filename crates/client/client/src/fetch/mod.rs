@@ -2,16 +2,20 @@
 //! from another if that one is slow. Its data is delivered only while enough chunk read leases are held (rules R1 to R4
 //! and L5 in `docs/internals/protocols/replication.md`).
 
+mod inherited;
 mod reply;
 mod request;
 
 use crate::chunks::{ChunkHandler, ChunkRange, FileChunks};
 use crate::env::Env;
 use crate::lease::FileLease;
+use crate::op::ClientError;
 use crate::servers::ChunkServers;
 use crate::session::Session;
+use crate::snapshots::Order;
 use crate::window::{Request, Window};
 use bytes::Bytes;
+use inherited::Inherited;
 use replica::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, Member, Nanos};
@@ -32,6 +36,8 @@ pub(crate) enum Purpose {
     Extents { ticket: u64 },
     /// For the read-modify-write `token`.
     Rmw { token: u64, kind: RmwKind },
+    /// The bitmap of a clone's chunk.
+    Bitmap { ino: InodeId },
 }
 
 impl Purpose {
@@ -39,11 +45,11 @@ impl Purpose {
     pub fn ticket(&self) -> Option<u64> {
         match self {
             Purpose::Read { ticket, .. } | Purpose::Extents { ticket } => Some(*ticket),
-            Purpose::Rmw { .. } => None,
+            Purpose::Rmw { .. } | Purpose::Bitmap { .. } => None,
         }
     }
-    fn is_rmw(&self) -> bool {
-        matches!(self, Purpose::Rmw { .. })
+    fn is_internal(&self) -> bool {
+        self.ticket().is_none()
     }
     fn is_extents(&self) -> bool {
         matches!(self, Purpose::Extents { .. })
@@ -75,8 +81,8 @@ pub(crate) enum Found {
     Data(Bytes),
     /// Allocated ranges within the chunk, as (offset, length).
     Extents(Vec<(u32, u32)>),
-    /// The range is corrupt or missing on every replica.
-    Lost,
+    /// The range is corrupt or missing on every replica, or cannot be read from a clone's base.
+    Failed(ClientError),
 }
 
 /// A fetch that has ended.
@@ -113,6 +119,7 @@ struct Fetch {
     corrupt_since: Nanos,
     /// A reply that is waiting for read leases.
     reply: Option<(Member, Found)>,
+    inherited: Option<Box<Inherited>>,
 }
 
 impl Request for Fetch {
@@ -128,6 +135,7 @@ impl Fetch {
         self.rounds = 0;
         self.invalidated = false;
         self.reply = None;
+        self.inherited = None;
     }
 }
 
@@ -150,13 +158,17 @@ pub(crate) struct Fetches {
     window: Window<Fetch>,
     /// Servers that were slow to answer a read, and until when they are tried last.
     slow_servers: BTreeMap<CsId, Nanos>,
+    /// The reads of snapshots that the files need, until they are started.
+    orders: Vec<Order>,
+    unvalidated: Vec<u64>,
     repeated: u64,
     corrupt_replies: u64,
 }
 
 impl Fetches {
     pub fn new() -> Fetches {
-        Fetches { window: Window::new(), slow_servers: BTreeMap::new(), repeated: 0, corrupt_replies: 0 }
+        let (slow_servers, orders, unvalidated) = Default::default();
+        Fetches { window: Window::new(), slow_servers, orders, unvalidated, repeated: 0, corrupt_replies: 0 }
     }
     /// Number of fetches that had to be repeated, for example because they overlapped a write.
     pub fn repeated(&self) -> u64 {
@@ -182,7 +194,7 @@ impl Fetches {
     }
     /// Returns the ids of the fetches that have been sent.
     pub fn sent(&self) -> Vec<u64> {
-        self.select(|fetch| fetch.chunk.is_some())
+        self.select(|fetch| fetch.chunk.is_some() || fetch.inherited.is_some())
     }
     /// Returns the ids of the fetches that are waiting for this server.
     pub fn waiting_for(&self, cs: CsId) -> Vec<u64> {
@@ -223,6 +235,7 @@ impl Fetches {
             corrupt: vec![],
             corrupt_since: Nanos::ZERO,
             reply: None,
+            inherited: None,
         };
         self.window.insert(id, fetch);
         stalled.0.insert(id);
@@ -237,13 +250,14 @@ impl Fetches {
     /// Invalidates the pending replies that overlap dirty bytes in `start..end` which are leaving the buffer, because
     /// they may contain the old data. A partial write needs exactly that old data.
     pub fn invalidate_written_out(&mut self, ino: InodeId, chunk_log2: u8, start: u64, end: u64) {
-        for fetch in self.window.values_mut().filter(|fetch| fetch.ino == ino && !fetch.purpose.is_rmw()) {
+        for fetch in self.window.values_mut().filter(|fetch| fetch.ino == ino && !fetch.purpose.is_internal()) {
             let from = fetch.range.file_offset(chunk_log2);
             fetch.invalidated |= start < from + u64::from(fetch.range.length) && from < end;
         }
     }
     /// Requeues all fetches of a file whose lease has ended.
     pub fn stall_file(&mut self, ino: InodeId, stalled: &mut Stalled, env: &mut Env) {
+        self.cancel(|purpose| matches!(purpose, Purpose::Bitmap { ino: of } if *of == ino), stalled);
         self.select(|fetch| fetch.ino == ino).into_iter().for_each(|id| self.stall(id, stalled, env));
     }
     /// Requeues the fetches that were sent for a chunk that has been removed from a file.
@@ -291,7 +305,7 @@ impl Fetcher<'_> {
     fn finish(&mut self, id: u64, found: Found, is_validated: bool) -> Option<Fetched> {
         let Fetch { ino, purpose, range, .. } = self.fetches.window.remove(&id)?;
         self.stalled.0.remove(&id);
-        if !self.stalled.is_empty() && !matches!(found, Found::Lost) {
+        if !self.stalled.is_empty() && !matches!(found, Found::Failed(_)) {
             self.env.resume(ino);
         }
         Some(Fetched { purpose, range, found, is_validated })

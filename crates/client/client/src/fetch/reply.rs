@@ -2,6 +2,7 @@
 
 use super::{Fetched, Fetcher, Found, HEDGE_DELAY};
 use crate::chunks::{ChunkRange, block_crcs};
+use crate::op::ClientError;
 use host::node::Effects;
 use marks::coverage_point;
 use types::{CsId, Member, Nanos, NodeId};
@@ -99,7 +100,7 @@ impl Fetcher<'_> {
         if !sequencer.is_some_and(|s| s.view().members.iter().all(|member| fetch.corrupt.contains(&member.cs))) {
             self.send_to_next_member(id, fx);
         } else if now.since(fetch.corrupt_since) >= DATA_LOST_TIMEOUT {
-            return self.finish(id, Found::Lost, true);
+            return self.finish(id, Found::Failed(ClientError::DataLost), true);
         } else {
             fetch.sent_at = now;
             self.env.wake_within(HEDGE_DELAY);
@@ -108,9 +109,14 @@ impl Fetcher<'_> {
     }
 
     /// Delivers the reply to a fetch if it is still valid and enough read leases are held (R2, R3, L5).
-    pub(super) fn deliver(&mut self, id: u64, fx: &mut Effects) -> Option<Fetched> {
+    pub fn deliver(&mut self, id: u64, fx: &mut Effects) -> Option<Fetched> {
         let (now, rules) = (self.env.now(), self.env.rules());
         let fetch = self.fetches.window.get(&id)?;
+        match &fetch.inherited {
+            Some(inherited) if inherited.is_whole => return self.deliver_inherited(id, fx),
+            Some(inherited) if !inherited.has_arrived() => return None,
+            _ => {}
+        }
         let (from, found) = fetch.reply.as_ref()?;
         let Some(sequencer) = self.chunks.sequencer(fetch.range.index) else {
             self.fetches.stall(id, self.stalled, self.env);
@@ -131,13 +137,17 @@ impl Fetcher<'_> {
         let has_lease = |m: &&Member| self.servers.has_usable_read_lease(m.cs, Nanos::ZERO, self.session, self.env);
         let is_validated = !rules.promises
             || sequencer.view().members.iter().filter(has_lease).count() >= sequencer.read_leases_needed();
-        let data = if let Found::Data(data) = found { Some(&data[..]) } else { None };
+        let data = if let (Found::Data(data), None) = (found, &fetch.inherited) { Some(&data[..]) } else { None };
         if !is_validated && !self.is_only_for_record(&fetch.purpose, data) {
             coverage_point!("client.read-leases-missing");
             self.request_read_leases(id, Nanos::ZERO, fx);
             return None;
         }
-        let (_, found) = self.fetches.window.get_mut(&id)?.reply.take()?;
+        let fetch = self.fetches.window.get_mut(&id)?;
+        let (_, mut found) = fetch.reply.take()?;
+        if let Some(inherited) = fetch.inherited.take() {
+            found = inherited.merge(Some(found), fetch.range, fetch.range.file_offset(self.chunks.chunk_log2()));
+        }
         self.finish(id, found, is_validated)
     }
 }

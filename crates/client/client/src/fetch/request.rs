@@ -1,8 +1,10 @@
 //! Sends fetches: chooses the member, obtains read leases, and turns to other members when one is slow.
 
+use super::inherited::Sources;
 use super::{Fetch, Fetched, Fetcher, Found, HEDGE_DELAY, Purpose, RmwKind};
 use crate::chunks::{ChunkRange, Ready};
 use crate::env::BUSY_TICK;
+use crate::op::ClientError;
 use crate::servers::READ_LEASE_DURATION;
 use host::node::Effects;
 use marks::coverage_point;
@@ -18,38 +20,54 @@ const HEDGE_DOUBLINGS_MAX: u32 = 3;
 const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
 const READ_LEASE_RETRY_INTERVAL: Nanos = Nanos::from_millis(30);
 /// A read lease that ends within this time may have ended when the reply to a new read arrives.
-const READ_LEASE_MARGIN: Nanos = Nanos::from_millis(100);
+pub(super) const READ_LEASE_MARGIN: Nanos = Nanos::from_millis(100);
 
 impl Fetcher<'_> {
     /// Sends a stalled fetch if its chunk is ready and no write is in its way. A hole needs no request.
     #[must_use]
     pub fn try_send(&mut self, id: u64, fx: &mut Effects) -> Option<Fetched> {
         let Fetch { purpose, range, begun, .. } = self.fetches.window.get(&id)?;
-        let (is_rmw, is_extents, range, begun) = (purpose.is_rmw(), purpose.is_extents(), *range, *begun);
-        if !is_rmw && self.chunks.get(range.index).is_some_and(|chunk| chunk.is_locked(range)) {
+        let (is_internal, is_extents, range, begun) = (purpose.is_internal(), purpose.is_extents(), *range, *begun);
+        if !is_internal && self.chunks.get(range.index).is_some_and(|chunk| chunk.is_locked(range)) {
             return None;
         }
-        match self.chunk_handler().prepare(range.index, false, begun, fx) {
-            Ready::Wait => return None,
-            Ready::Lost => return self.finish(id, Found::Lost, true),
-            Ready::Hole if is_extents => return self.finish(id, Found::Extents(vec![]), true),
-            Ready::Hole => return self.finish(id, Found::Data(vec![0; range.length as usize].into()), true),
-            Ready::Yes => {}
-        }
-        let sequencer = self.chunks.sequencer(range.index)?;
-        if self.env.rules().reads_wait_for_writes && sequencer.overlaps(range.offset, range.length) {
-            coverage_point!("client.read-waits");
-            return None; // R1
+        let is_bitmap = matches!(purpose, Purpose::Bitmap { .. });
+        let base = self.lease.base_at(range.file_offset(self.chunks.chunk_log2())).filter(|_| !is_bitmap);
+        let inherited = match base.map(|base| (base, self.find_sources(range, base, is_extents, fx))) {
+            None | Some((_, Sources::Own)) => None,
+            Some((_, Sources::Wait)) => return None,
+            Some((_, Sources::Failed(error))) => return self.finish(id, Found::Failed(error), true),
+            Some((base, Sources::Base { runs, is_whole })) => Some((base, runs, is_whole)),
+        };
+        let mut chunk = None;
+        if !matches!(inherited, Some((.., true))) {
+            match self.chunk_handler().prepare(range.index, false, begun, fx) {
+                Ready::Wait => return None,
+                Ready::Lost => return self.finish(id, Found::Failed(ClientError::DataLost), true),
+                Ready::Hole if is_extents => return self.finish(id, Found::Extents(vec![]), true),
+                Ready::Hole => return self.finish(id, Found::Data(vec![0; range.length as usize].into()), true),
+                Ready::Yes => {}
+            }
+            let sequencer = self.chunks.sequencer(range.index)?;
+            if self.env.rules().reads_wait_for_writes && sequencer.overlaps(range.offset, range.length) {
+                coverage_point!("client.read-waits");
+                return None; // R1
+            }
+            chunk = Some(sequencer.chunk());
         }
         self.stalled.0.remove(&id);
         let fetch = self.fetches.window.get_mut(&id)?;
         fetch.reset();
-        fetch.chunk = Some(sequencer.chunk());
-        fetch.since = self.env.now();
-        if !is_rmw {
+        (fetch.chunk, fetch.since) = (chunk, self.env.now());
+        if !is_internal {
             self.fetches.window.occupy(id, if is_extents { 0 } else { range.length });
         }
-        self.send_to_next_member(id, fx);
+        if let Some((base, runs, is_whole)) = inherited {
+            self.read_base(id, base, runs, is_whole, fx);
+        }
+        if chunk.is_some() {
+            self.send_to_next_member(id, fx);
+        }
         None
     }
     pub(super) fn send_to_next_member(&mut self, id: u64, fx: &mut Effects) {
@@ -92,7 +110,10 @@ impl Fetcher<'_> {
     pub(super) fn request_read_leases(&mut self, id: u64, margin: Nanos, fx: &mut Effects) {
         let now = self.env.now();
         let Some(fetch) = self.fetches.window.get(&id) else { return };
-        let Some(sequencer) = self.chunks.sequencer(fetch.range.index) else { return };
+        // A fetch that only reads a clone's base can use any chunk.
+        let index =
+            if fetch.chunk.is_some() { Some(fetch.range.index) } else { self.chunks.any_ready(fetch.range.index) };
+        let Some(sequencer) = index.and_then(|index| self.chunks.sequencer(index)) else { return };
         if self.is_only_for_record(&fetch.purpose, None) {
             return;
         }
@@ -118,7 +139,8 @@ impl Fetcher<'_> {
     /// lease has ended and another client has written, a fenced member refuses the record. When read leases are
     /// unavailable, zeros are written even if they may be there already, and a matching compare-and-write proceeds.
     pub(super) fn is_only_for_record(&self, purpose: &Purpose, found: Option<&[u8]>) -> bool {
-        let Purpose::Rmw { kind, .. } = purpose else { return false };
+        // Whatever relies on a bitmap is validated or fenced later.
+        let Purpose::Rmw { kind, .. } = purpose else { return matches!(purpose, Purpose::Bitmap { .. }) };
         match kind {
             RmwKind::Pad => true,
             RmwKind::Edge => self.lease.lacks_read_leases(self.session),
@@ -143,7 +165,11 @@ impl Fetcher<'_> {
             return Some(fetched);
         }
         let now = self.env.now();
-        if now.since(self.fetches.window.get(&id)?.since) >= UNRESPONSIVE_TIMEOUT {
+        let fetch = self.fetches.window.get(&id)?;
+        // The read of a clone's base has its own timers.
+        if fetch.inherited.as_ref().is_some_and(|base| base.is_whole || fetch.reply.is_some() && !base.has_arrived()) {
+            return None;
+        } else if now.since(fetch.since) >= UNRESPONSIVE_TIMEOUT {
             self.report_unresponsive(id, fx);
         }
         let fetch = self.fetches.window.get(&id)?;

@@ -1,11 +1,12 @@
 //! The handler of one file. It lends the file's parts to each component, and passes results from one to the next.
 
 use super::{DataPath, File};
+use crate::bitmap::Runs;
 use crate::calls::{Calls, Outcome};
 use crate::chunks::{ChunkHandler, Mapped};
 use crate::durability::Unflushed;
 use crate::env::Env;
-use crate::fetch::{Fetched, Fetcher, Purpose};
+use crate::fetch::{Fetched, Fetcher, Found, Purpose};
 use crate::op::ClientError;
 use crate::operations::Operations;
 use crate::read::Reader;
@@ -146,8 +147,29 @@ impl FileHandler<'_> {
         match fetched.purpose {
             Purpose::Rmw { token, .. } => self.writer().on_fetched(token, fetched, fx),
             Purpose::Read { .. } | Purpose::Extents { .. } => self.reader().on_fetched(fetched),
+            Purpose::Bitmap { .. } => {
+                let stored =
+                    if let Found::Data(stored) = &fetched.found { Ok(&stored[..]) } else { Err(ClientError::DataLost) };
+                self.file.chunks.set_bitmap(fetched.range.index, stored);
+                self.resume();
+            }
         }
         self.note_served();
+    }
+    /// Handles the blocks of a chunk that a write under the lease `epoch` would have to copy for a snapshot.
+    pub fn on_shared_blocks(&mut self, epoch: LeaseEpoch, index: u32, runs: Result<Runs, ClientError>) {
+        if self.file.lease.epoch() == Some(epoch) {
+            self.file.chunks.set_shared(index, runs);
+            self.resume();
+        }
+    }
+    /// Handles the reply to a truncation that was made under the lease `epoch`.
+    pub fn on_truncated(&mut self, epoch: LeaseEpoch, ticket: u64, size: u64, outcome: Outcome) {
+        // A later lease comes with the new terms.
+        if outcome.is_ok() && self.file.lease.epoch() == Some(epoch) {
+            self.file.lease.on_truncated(size);
+        }
+        self.on_leased_reply(epoch, outcome, |writer, outcome| writer.on_truncated(epoch, ticket, size, outcome));
     }
     /// Handles a member's position in the chunk at `index`.
     pub fn on_position(

@@ -8,6 +8,7 @@ use marks::coverage_point;
 use replica::rules::Rules;
 use types::{ChunkId, InodeId, LeaseEpoch, Nanos, Seq};
 use wire::details::{InodeFlags, LeaseTerms};
+use wire::file_snapshots::{Base, SnapshotTerms};
 use wire::meta::{FileEnd, Grant, HeldLease};
 use wire::names::MetaOp;
 use wire::{LeaseKind, ToMds};
@@ -69,6 +70,7 @@ pub(crate) struct FileLease {
     current: Option<Lease>,
     /// The flags that came with the write lease.
     flags: InodeFlags,
+    snapshots: SnapshotTerms,
     /// The nearest directory above the file that limits its size.
     quota: Option<InodeId>,
     /// Highest epoch seen in any grant, recall or revocation. Grants up to this epoch are ignored (L8).
@@ -131,6 +133,18 @@ impl FileLease {
     }
     pub fn flags(&self) -> InodeFlags {
         self.flags
+    }
+    /// What came with the latest lease.
+    pub fn snapshots(&self) -> SnapshotTerms {
+        self.snapshots
+    }
+    /// Returns the base of a clone, if the block at `offset` can be inherited from it.
+    pub fn base_at(&self, offset: u64) -> Option<Base> {
+        self.snapshots.base.filter(|base| offset < base.size)
+    }
+    /// Records a truncation, which also limits what a clone inherits.
+    pub fn on_truncated(&mut self, size: u64) {
+        self.snapshots.base.iter_mut().for_each(|base| base.size = base.size.min(size));
     }
     pub fn quota_directory(&self) -> Option<InodeId> {
         self.quota
@@ -227,6 +241,7 @@ impl FileLease {
         let Grant { kind, epoch, share, exclusive_since, .. } = *grant;
         self.current = Some(Lease { kind, epoch, since: env.now(), share });
         (self.flags, self.quota) = (terms.flags, terms.quota.map(|quota| quota.directory));
+        self.snapshots = terms.snapshots;
         self.reclaimable = false;
         self.ignore_grants_upto = epoch;
         self.requested_at = None;

@@ -2,6 +2,8 @@
 
 mod extents;
 
+pub(crate) use extents::fill_holes;
+
 use crate::env::{INTERNAL_TICKETS, is_internal};
 use crate::op::{ClientAnswer, ClientError};
 use bytes::Bytes;
@@ -60,7 +62,7 @@ pub(crate) enum OpKind {
         /// The lease under which `length` was determined.
         lease_epoch: LeaseEpoch,
     },
-    /// Waits for a metadata call, a flush or the return of a lease.
+    /// Waits for a metadata call, a flush, the read of a snapshot or the return of a lease.
     Call,
     Close {
         ino: InodeId,
@@ -277,7 +279,7 @@ impl Operations {
                 Ok(ClientAnswer::Data(assemble(offset, length, parts)))
             }
             (None, OpKind::Extents { offset, length, runs }) => {
-                Ok(ClientAnswer::Extents(extents::fill_holes(offset, length, runs)))
+                Ok(ClientAnswer::Extents(fill_holes(offset, length, runs)))
             }
             (None, OpKind::Write { .. }) => {
                 self.writes += 1;

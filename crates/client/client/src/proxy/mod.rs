@@ -213,7 +213,7 @@ impl WriteProxy {
             (Err(ClientError::Meta(MetaError::NoSpace)), _) => ShareReply::Failed(ShareError::NoSpace),
             (Err(ClientError::Meta(MetaError::Invalid)), _) => ShareReply::Failed(ShareError::Invalid),
             (Err(ClientError::Meta(MetaError::TooLarge)), _) => ShareReply::Failed(ShareError::TooLarge),
-            (Err(ClientError::DataLost), _) => ShareReply::Failed(ShareError::DataLost),
+            (Err(ClientError::DataLost | ClientError::SnapshotDeleted), _) => ShareReply::Failed(ShareError::DataLost),
             (Err(ClientError::WritesLost), Kind::Flush) => ShareReply::Failed(ShareError::WritesLost),
             _ if is_unapplied => ShareReply::Refused,
             _ => ShareReply::Ended,

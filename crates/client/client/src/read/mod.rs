@@ -188,6 +188,7 @@ impl Reader<'_> {
                     runs.into_iter().map(|(offset, length)| (chunk_base + u64::from(offset), u64::from(length)));
                 self.ops.add_extents(ticket, stored.chain(dirty.ranges(start, end)));
             }
+            (Found::Failed(cause), _) => error = Some(cause),
             _ => error = Some(ClientError::DataLost),
         }
         self.ops.finish_part(ticket, error, self.env.now());

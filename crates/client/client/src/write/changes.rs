@@ -160,7 +160,7 @@ impl Writer<'_> {
         }
         self.ops.place_append(ticket, offset);
         self.file.size.note_dequeued(end);
-        let pieces = split_write(ticket, offset, data, self.chunks.chunk_log2(), self.env.config().record_max, since);
+        let pieces = split_write(ticket, offset, data, self.chunks.chunk_log2(), self.record_max(), since);
         if self.add_pieces(ticket, pieces) == 0 {
             self.finish_if_idle(ticket);
         }

@@ -51,7 +51,9 @@ impl Writer<'_> {
 
     /// Retains the writes in flight under a revoked lease as in doubt, until the next lease shows their outcome.
     pub fn suspend(&mut self, epoch: LeaseEpoch) {
-        self.file.in_doubt.extend(self.chunks.unfinished_writes(epoch));
+        let of_pieces =
+            self.chunks.unfinished_writes(epoch).filter(|write| self.path.in_flight.get(&write.token).is_some());
+        self.file.in_doubt.extend(of_pieces);
         self.file.was_recalled = self.lease.is_recalled();
         self.requeue_rmws(|_| true);
         self.file.in_flight = 0;
@@ -184,9 +186,14 @@ impl Writer<'_> {
     /// Requeues at the front a write that was not applied under the previous lease. A comparison is not repeated: it
     /// succeeded, and no other client has written since.
     fn reissue(&mut self, write: InDoubtWrite) {
-        let Some(in_flight) = self.path.in_flight.remove(&write.token) else { return };
-        let (offset, file_end) = (write.msg.header.offset, Some(write.msg.header.file_end));
-        let piece = Piece { file_end, ..self.piece_again(&in_flight, offset, Content::from_record(write.msg)) };
+        let Some(mut in_flight) = self.path.in_flight.remove(&write.token) else { return };
+        let file_end = Some(write.msg.header.file_end);
+        // No later record has been applied, so the data of a clone's write can be written again.
+        let (offset, content) = in_flight
+            .marked
+            .take()
+            .map_or_else(|| (write.msg.header.offset, Content::from_record(write.msg)), |data| *data);
+        let piece = Piece { file_end, ..self.piece_again(&in_flight, offset, content) };
         self.file.pieces.push_front(piece);
         self.recompute_size();
     }

@@ -10,6 +10,7 @@ mod queue;
 mod records;
 mod retry;
 mod rmw;
+mod snapshots;
 mod stage;
 mod truncate;
 mod writeout;
@@ -118,6 +119,8 @@ pub(crate) struct FileWrites {
     pieces: VecDeque<Piece>,
     /// The stage in progress. Queued changes wait for it.
     stage: Option<Stage>,
+    /// The truncation whose data has been discarded under the current lease.
+    discarded_for: Option<u64>,
     /// Number of pieces issued and not acknowledged, read-modify-writes included.
     in_flight: usize,
     /// Number of write-outs in flight.
@@ -146,6 +149,7 @@ impl FileWrites {
             changes: VecDeque::new(),
             pieces: VecDeque::new(),
             stage: None,
+            discarded_for: None,
             in_flight: 0,
             write_outs: 0,
             leased_calls: 0,

@@ -3,7 +3,7 @@
 use super::Writer;
 use super::piece::{Content, Piece};
 use super::rmw::{Rmw, pad_to_blocks};
-use crate::chunks::{Ready, block_crcs};
+use crate::chunks::{ChunkRange, Ready, block_crcs};
 use crate::env::is_internal;
 use crate::op::ClientError;
 use crate::window::Request;
@@ -30,6 +30,8 @@ pub(super) struct InFlight {
     pub rmw: Option<Rmw>,
     /// The shared-writer operation, as in [`Piece::op`].
     pub op: (OpId, u32),
+    /// If `record` marks blocks of a clone as written, the offset and content of the record before it.
+    pub marked: Option<Box<(u32, Content)>>,
 }
 
 impl Request for InFlight {
@@ -47,10 +49,15 @@ impl Writer<'_> {
         }
         while !self.front_must_wait() {
             let Some(piece) = self.file.pieces.front() else { return };
-            let (index, since, allocates) = (piece.index, piece.since, piece.is_data());
+            let (index, since, blocks) = (piece.index, piece.since, piece.blocks());
+            let allocates = piece.is_data() || self.is_inheritable(blocks);
             match self.chunk_handler().prepare(index, allocates, since, fx) {
-                Ready::Yes if self.issue_front(fx) => {}
-                Ready::Yes | Ready::Wait => return,
+                Ready::Yes => match self.check_snapshots(blocks) {
+                    Some(Ok(())) if self.issue_front(fx) => {}
+                    Some(Err(error)) => self.fail_front(error),
+                    _ => return,
+                },
+                Ready::Wait => return,
                 Ready::Hole => self.skip_front(),
                 Ready::Lost => self.fail_pieces(index, ClientError::DataLost),
             }
@@ -80,6 +87,12 @@ impl Writer<'_> {
     fn skip_front(&mut self) {
         if let Some(piece) = self.file.pieces.pop_front() {
             self.finish_part(piece.ticket, None);
+        }
+    }
+    fn fail_front(&mut self, error: ClientError) {
+        if let Some(piece) = self.file.pieces.pop_front() {
+            self.recompute_size();
+            self.finish_part(piece.ticket, Some(error));
         }
     }
     /// Handles the leader's refusal to map or allocate the chunk at `index`.
@@ -132,15 +145,14 @@ impl Writer<'_> {
         }
         let token = self.env.allocate_id();
         let Some(blocks) = self.file.pieces.front().map(Piece::blocks) else { return false };
-        let chunk = self.chunks.get(blocks.index);
-        if !chunk.is_some_and(|chunk| chunk.has_capacity(blocks.length, is_bounded) && !chunk.is_locked(blocks)) {
+        if !self.has_capacity(blocks) || self.chunks.get(blocks.index).is_none_or(|chunk| chunk.is_locked(blocks)) {
             return false;
         }
         let Some(piece) = self.file.pieces.pop_front() else { return false };
         self.file.in_flight += 1;
         self.ops.note_piece_issued(piece.ticket);
         let Piece { index, ticket, op, .. } = piece;
-        let in_flight = InFlight { ino, index, ticket, record: None, rmw: None, op };
+        let in_flight = InFlight { ino, index, ticket, record: None, rmw: None, op, marked: None };
         let reads = self.blocks_to_read(&piece);
         if reads.iter().any(Option::is_some) {
             self.start_rmw(token, in_flight, piece, reads, fx);
@@ -170,14 +182,44 @@ impl Writer<'_> {
         if !is_internal(ticket) {
             size.touch(self.env.wall());
         }
-        let length = content.length();
+        let is_durable = self.chunks.layout().durability == Durability::Sync
+            || self.unflushed.predictor().on_record(token, self.env.now());
+        let blocks = ChunkRange { index, offset, length: content.length() };
+        let (record, marked) = match self.bitmap_record(blocks) {
+            None => (self.send_record(index, offset, content, token, op, is_durable, fx), None),
+            Some((at, bitmap)) => {
+                // The piece is complete with the second record.
+                let other = self.env.allocate_id();
+                let (first, second) =
+                    if self.env.rules().clone_writes_await_bitmaps { (other, token) } else { (token, other) };
+                self.send_record(index, offset, content.clone(), first, Default::default(), false, fx);
+                let record = self.send_record(index, at, Content::Data(bitmap), second, op, is_durable, fx);
+                record.into_iter().for_each(|record| self.chunks.note_marking(blocks, record));
+                (record, Some(Box::new((offset, content))))
+            }
+        };
+        if let Some(in_flight) = self.path.in_flight.get_mut(&token).filter(|_| record.is_some()) {
+            (in_flight.record, in_flight.marked) = (record, marked);
+            self.proxy.note_issued(ticket);
+        }
+    }
+    /// Sends one record, and returns its number. A token that is not that of a piece in flight is ignored later.
+    pub(super) fn send_record(
+        &mut self,
+        index: u32,
+        offset: u32,
+        content: Content,
+        token: u64,
+        op: (OpId, u32),
+        is_durable: bool,
+        fx: &mut Effects,
+    ) -> Option<Seq> {
+        let (size, length) = (&self.file.size, content.length());
         let (kind, payload) = match content {
             Content::Data(data) => (WriteKind::Data, data),
             Content::Zero { discard: true, .. } => (WriteKind::Discard, Bytes::new()),
             Content::Zero { .. } | Content::Edge { .. } => (WriteKind::Zero, Bytes::new()),
         };
-        let is_durable = self.chunks.layout().durability == Durability::Sync
-            || self.unflushed.predictor().on_record(token, self.env.now());
         let reserved = if self.file.uses_reservation { flags::RESERVED } else { 0 };
         let header = WriteHeader {
             kind,
@@ -189,15 +231,13 @@ impl Writer<'_> {
             truncate_gen: size.truncate_gen(),
             op: op.0,
             op_offset: op.1,
+            snapshot: self.lease.snapshots().newest,
             ..WriteHeader::default()
         };
         let record = WriteMsg { header, crcs: block_crcs(&payload), payload };
-        let Some((chunk, seq)) = self.chunk_handler().write(index, record, token, fx) else { return };
-        if let Some(in_flight) = self.path.in_flight.get_mut(&token) {
-            in_flight.record = Some(seq);
-        }
-        self.proxy.note_issued(ticket);
+        let (chunk, seq) = self.chunk_handler().write(index, record, token, fx)?;
         self.fetches.invalidate_written(chunk, offset, length);
+        Some(seq)
     }
 
     /// Completes a piece whose record all members have acknowledged.

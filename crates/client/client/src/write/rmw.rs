@@ -89,7 +89,11 @@ impl Writer<'_> {
     /// Continues the read-modify-write `token` after one of its fetches has ended.
     pub fn on_fetched(&mut self, token: u64, fetched: Fetched, fx: &mut Effects) {
         // A partial write must fail instead of making up the bytes that it does not overwrite.
-        let Found::Data(found) = fetched.found else { return self.fail_rmw(token, ClientError::DataLost) };
+        let found = match fetched.found {
+            Found::Data(found) => found,
+            Found::Failed(error) => return self.fail_rmw(token, error),
+            Found::Extents(_) => return self.fail_rmw(token, ClientError::DataLost),
+        };
         let Some(in_flight) = self.path.in_flight.get_mut(&token) else { return };
         let Some(rmw) = &mut in_flight.rmw else { return };
         if fetched.range.offset == rmw.blocks.offset {
@@ -125,6 +129,9 @@ impl Writer<'_> {
         let mut blocks = BytesMut::from(found);
         blocks[(in_file as usize).min(found.len())..].fill(0);
         let at = (rmw.offset - rmw.blocks.offset) as usize;
+        if blocks[at..at + rmw.data.len()] != rmw.data {
+            self.copy_up(rmw.blocks, &blocks, fx);
+        }
         blocks[at..at + rmw.data.len()].copy_from_slice(&rmw.data);
         self.issue(token, rmw.blocks.offset, Content::Data(blocks.freeze()), 0, fx);
     }

@@ -18,6 +18,8 @@ pub(super) enum Stage {
     Truncating,
     /// The range left by a truncation is being zeroed.
     Zeroing,
+    /// The data that a truncation removes is being discarded, because snapshots keep its chunks.
+    Discarding(u64),
     /// The inline data is being loaded.
     Loading,
     /// The inline data is being moved to chunks.
@@ -44,7 +46,7 @@ impl Writer<'_> {
     }
     /// Cancels the stage and its pieces when the lease ends, because they may be invalid under the next lease.
     pub(super) fn cancel_stage(&mut self) {
-        self.file.stage = None;
+        (self.file.stage, self.file.discarded_for) = (None, None);
         self.file.leased_calls = 0;
         self.file.pieces.retain(|piece| !self.ops.is_stage_step(piece.ticket));
         self.ops.cancel_stage_steps(self.lease.ino());
@@ -72,7 +74,13 @@ impl Writer<'_> {
         match step {
             _ if error.is_some() => self.end_stage(error),
             StageStep::Zeros => self.start_flush_step(StageStep::ZerosFlush, epoch),
-            StageStep::ZerosFlush => self.on_zeros_durable(),
+            StageStep::ZerosFlush => match self.file.stage {
+                Some(Stage::Discarding(truncation)) => {
+                    self.file.discarded_for = Some(truncation);
+                    self.end_stage(None);
+                }
+                _ => self.on_zeros_durable(),
+            },
             StageStep::Inline => self.start_flush_step(StageStep::InlineFlush, epoch),
             StageStep::InlineFlush => {
                 let ino = self.ino();
@@ -91,6 +99,13 @@ impl Writer<'_> {
         }
         let ticket = self.begin_step(StageStep::Zeros, epoch, 0);
         let count = self.add_zeros(ticket, self.env.now(), start, end, true);
+        self.prioritize(ticket, count);
+    }
+    /// Starts discarding everything beyond `size`, for the truncation with this ticket.
+    pub(super) fn start_discarding(&mut self, truncation: u64, size: u64) {
+        let Some(epoch) = self.begin_stage(Stage::Discarding(truncation)) else { return };
+        let ticket = self.begin_step(StageStep::Zeros, epoch, 0);
+        let count = self.add_zeros(ticket, self.env.now(), size, self.file.size.planned(), true);
         self.prioritize(ticket, count);
     }
     fn on_zeros_durable(&mut self) {

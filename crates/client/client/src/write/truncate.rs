@@ -24,6 +24,13 @@ impl Writer<'_> {
         if !self.ensure_written_out() || !self.file.pieces.is_empty() || !self.is_settled() {
             return Start::Wait;
         }
+        let keeps_chunks = self.lease.snapshots().newest > 0 && self.env.rules().truncations_discard_first;
+        if keeps_chunks && size < self.file.size.planned() && self.file.discarded_for.take() != Some(ticket) {
+            if self.ensure_in_chunks() {
+                self.start_discarding(ticket, size);
+            }
+            return Start::Wait;
+        }
         self.call_truncate(ticket, size);
         Start::Started
     }
@@ -55,12 +62,16 @@ impl Writer<'_> {
             Ok(outcome) => self.complete(ticket, Ok(ClientAnswer::Meta(outcome))),
         }
     }
-    /// Applies a size change committed by the leader. Chunks beyond the new size are dropped, and the rest of the last
+    /// Applies a size change committed by the leader. Chunks beyond the new size are dropped unless snapshots keep
+    /// them, and the rest of the last
     /// chunk must be zeroed before the file grows again.
     fn apply_truncation(&mut self, attr: &Attr, stale_range: Option<(u64, u64)>, is_inline: bool) {
         self.file.size.on_truncated(attr, stale_range);
         self.file.buffer.reset_location(Location::known(is_inline));
         self.reset_size(attr.size);
+        if self.lease.snapshots().newest > 0 {
+            return;
+        }
         for chunk in self.chunk_handler().truncate(attr.size) {
             self.unflushed.remove_chunk(chunk);
             self.fetches.stall_chunk(self.lease.ino(), chunk, self.stalled, self.env);

@@ -135,7 +135,7 @@ impl Writer<'_> {
         !self.file.has_pending_write_out()
     }
     fn queue_write_out(&mut self, runs: Vec<Run>) {
-        let (log2, record_max, now) = (self.chunks.chunk_log2(), self.env.config().record_max, self.env.now());
+        let (log2, record_max, now) = (self.chunks.chunk_log2(), self.record_max(), self.env.now());
         for Run { offset, data } in runs {
             let bytes = data.len() as u64;
             let ticket = self.begin_write_out(bytes, 0);

@@ -12,7 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 use types::Nanos;
-use volume::{Identity, Volumes};
+use volume::{FIRST_SNAPSHOT_NUMBER, FIRST_TICKET, Identity, Snapshots, Volumes};
 use wire::volume::VolumeEvent;
 use wire::volume::attachment::WriterId;
 
@@ -20,6 +20,8 @@ use wire::volume::attachment::WriterId;
 pub struct ClusterStorage {
     link: Link,
     client: csnap::Client<Devices>,
+    /// A name that no native snapshot has is passed on to `client`.
+    native: Snapshots,
     /// Started with the first call to a snapshot server.
     router: Option<Router>,
     sessions_lost: u64,
@@ -34,7 +36,7 @@ impl ClusterStorage {
         let mut devices = Devices::new(link.cluster, link.me);
         devices.volumes.set_identity(Some(attachment::identity(&link)));
         let client = csnap::Client::new(devices, description, first_number, csnap::Rules::ALL);
-        ClusterStorage { link, client, router: None, sessions_lost: 0 }
+        ClusterStorage { native: Snapshots::new(link.cluster), link, client, router: None, sessions_lost: 0 }
     }
 
     /// Serves local files or shared disks instead of the cluster's volumes. With `store`, they are that store's origin.
@@ -90,7 +92,7 @@ impl ClusterStorage {
     fn submit_operations(&mut self) -> io::Result<Nanos> {
         let event_loop = self.link.event_loop();
         let (now, mut fx, mut has_submitted) = (event_loop.now(), Effects::default(), false);
-        for (ticket, op) in self.client.files().take_operations(now) {
+        for (ticket, op) in self.client.files().take_operations(now).chain(self.native.take_operations()) {
             event_loop.node_mut().submit(now, ticket, op, &mut fx);
             has_submitted = true;
         }
@@ -106,15 +108,32 @@ impl ClusterStorage {
         for event in self.link.event_loop().node_mut().events() {
             self.sessions_lost += u64::from(event == client::Event::SessionLost);
             self.client.files().on_client_event(&event);
+            self.native.on_client_event(&event);
         }
         for (ticket, result) in self.link.volume_results.drain(..) {
-            self.client.files().on_finished(ticket, result);
+            match ticket > FIRST_TICKET + FIRST_SNAPSHOT_NUMBER {
+                true => self.native.on_finished(ticket, result),
+                false => self.client.files().on_finished(ticket, result),
+            }
+        }
+        for (tag, name) in self.native.take_unknown() {
+            self.client.open(tag, &name, Access::ReadOnly);
         }
         for (volume, reason) in self.volumes().take_refusals() {
             self.link.report(VolumeEvent::WriterRefused { volume, reason });
         }
         self.client.files().collect_local_results();
         self.client.advance();
+    }
+
+    /// Returns the backend that is asked first for this name.
+    fn backend_for(&mut self, name: &str) -> &mut dyn Backend {
+        let may_be_native = csnap::split_name(name).is_some() && self.client.files().local.is_none();
+        if may_be_native { &mut self.native } else { &mut self.client }
+    }
+
+    fn owner(&mut self, handle: Handle) -> &mut dyn Backend {
+        if self.native.has_handle(handle) { &mut self.native } else { &mut self.client }
     }
 
     /// Sends the calls to snapshot servers and handles their answers. Returns how long the next wait may be.
@@ -133,10 +152,10 @@ impl Backend for ClusterStorage {
         self.client.list(tag);
     }
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
-        self.client.open(tag, name, access);
+        self.backend_for(name).open(tag, name, access);
     }
     fn open_for(&mut self, tag: Tag, name: &str, access: Access, user: User) {
-        self.client.open_for(tag, name, access, user);
+        self.backend_for(name).open_for(tag, name, access, user);
     }
     fn allows_more_handles(&mut self, handle: Handle) -> bool {
         self.volumes().allows_more_handles(handle)
@@ -144,16 +163,16 @@ impl Backend for ClusterStorage {
     fn interrupt(&mut self, handle: Handle, cause: Interruption) {
         // The snapshot client then closes the handle again, which has no effect.
         self.volumes().interrupt(handle, cause);
-        self.client.close(handle);
+        self.close(handle);
     }
     fn access(&self, name: &str) -> Access {
         self.client.access(name)
     }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
-        self.client.submit(tag, handle, request);
+        self.owner(handle).submit(tag, handle, request);
     }
     fn close(&mut self, handle: Handle) {
-        self.client.close(handle);
+        self.owner(handle).close(handle);
     }
     fn take_events(&mut self, events: &mut Vec<Event>) {
         let first = events.len();
@@ -164,9 +183,10 @@ impl Backend for ClusterStorage {
                 info.id = self.volumes().identity(info.id);
             }
         }
+        self.native.take_events(events);
     }
     fn is_idle(&self) -> bool {
-        self.client.is_idle()
+        self.client.is_idle() && self.native.is_idle()
     }
 }
 
@@ -183,7 +203,8 @@ impl Storage for ClusterStorage {
         let now = self.submit_operations()?;
         self.collect_results();
         let until_due = Duration::from_nanos(self.client.files().deadline().since(now).0);
-        let limit = if self.client.has_output() { Duration::ZERO } else { limit.min(until_due) };
+        let limit =
+            if self.client.has_output() || self.native.has_output() { Duration::ZERO } else { limit.min(until_due) };
         self.link.event_loop().turn(Some(limit)).map_err(io::Error::other)?;
         self.collect_results();
         Ok(())

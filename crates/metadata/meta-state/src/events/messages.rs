@@ -228,6 +228,13 @@ messages! {
     volume_rolled_back(volume, name, client): VolumeSnapshot, "volume {volume} was rolled back to its snapshot {name} from {client}";
     volume_flattened(volume, client): VolumeSnapshot, "the clone {volume} was made independent from {client}";
     snapshot_dropped(volume, name): SnapshotStore, "snapshot {volume}@{name} was dropped, because its store is full";
+    volume_converted(volume, client): VolumeSnapshot, "volume {volume} was converted to native snapshots from {client}";
+    snapshot_scheduled(volume, name): VolumeSnapshot, "snapshot {volume}@{name} was taken by its schedule";
+    snapshot_expired(volume, name): VolumeSnapshot, "snapshot {volume}@{name} was deleted by its schedule";
+    snapshot_dropped_for_space(volume, name): SnapshotStore, "snapshot {volume}@{name} was dropped to free space";
+    snapshot_schedule_failed(volume, error): SnapshotStore, "a scheduled snapshot of {volume} has failed: {error}";
+    snapshots_full(volume): SnapshotStore, "the snapshots of {volume} have reached their size limit or quota, so writes that need a \
+         copy fail; delete a snapshot or raise the limit";
     snapshot_problem(volume, problem): SnapshotStore, "the snapshot store of {volume} has a problem: {problem}";
     gateway_started(client): Gateway, "gateway {client} has started";
     gateway_stopped(client): Gateway, "gateway {client} has stopped";

@@ -81,7 +81,7 @@ impl Namespace {
             if i.nlink != links || links > LINK_MAX {
                 return Err(format!("inode {ino} has nlink {} but {links} links", i.nlink));
             }
-            if i.nlink == 0 && !kept.contains(ino) {
+            if i.nlink == 0 && !kept.contains(ino) && !crate::file_snapshots::is_retained(kv, *ino) {
                 return Err(format!("inode {ino} has no links and is not listed as an orphan"));
             }
             if i.flags & !DYING != 0 || (i.flags != 0 && i.nlink != 0) || layout_error(&i.layout).is_some() {

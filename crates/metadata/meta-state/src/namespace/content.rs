@@ -13,7 +13,7 @@ use wire::names::{FileKind, MetaError};
 /// Facts from the chunk module about the file that an operation targets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ChunkInfo {
-    /// End offset of the last chunk, or 0 if the file has no chunks.
+    /// End offset of the last chunk or of what a clone inherits, or 0 if the file has neither.
     pub end: u64,
     /// True if chunk 0 exists.
     pub has_first: bool,

@@ -193,6 +193,8 @@ impl Namespace {
             | MetaOp::SetQuota { .. }
             | MetaOp::Attachment { .. }
             | MetaOp::ChangeAttachment { .. }
+            | MetaOp::Snapshots(_)
+            | MetaOp::ChangeSnapshots(_)
             | MetaOp::ReportSizes { .. }
             | MetaOp::Open { .. }
             | MetaOp::Info { .. }

@@ -44,6 +44,8 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         MetaOp::Create { .. }
         | MetaOp::Attachment { .. }
         | MetaOp::ChangeAttachment { .. }
+        | MetaOp::Snapshots(_)
+        | MetaOp::ChangeSnapshots(_)
         | MetaOp::Mknod { .. }
         | MetaOp::Tmpfile { .. }
         | MetaOp::MakeNode { .. }

@@ -20,6 +20,7 @@ use marks::coverage_point;
 use meta_state::Outcome;
 use types::Term;
 use wire::FromMds;
+use wire::file_snapshots::Refusal;
 use wire::names::MetaOp;
 
 impl MetaServer {
@@ -145,6 +146,10 @@ impl MetaServer {
             OnApply::Blocked { session } => fences.on_blocked(cx, log, sessions, leases, session, fx),
             OnApply::Settled { session } => fences.on_settled(session),
             OnApply::FencingEnded { ino, session } => self.leader.displaced.on_ended(ino, session),
+            OnApply::Snapshots(job) => {
+                let result = if let Outcome::Snapshots(result) = outcome { result } else { Err(Refusal::Invalid) };
+                self.snapshots().on_applied(job, result, fx);
+            }
             OnApply::Return(lease) => leases.complete_return(cx, sessions, lease, fx),
             OnApply::Ends { ends, notify } => leases.on_ends_applied(sessions, &ends, notify, fx),
             OnApply::MinLeaseEpoch { ino, session, epoch } => {
@@ -191,8 +196,10 @@ impl MetaServer {
             self.salvage().on_removal(*cs, *force);
         }
         self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
-        if let MetaOp::ChangeAttachment { ino, .. } = done.op {
-            self.writer_fencing().on_changed(ino, fx);
+        match done.op {
+            MetaOp::ChangeAttachment { ino, .. } => self.writer_fencing().on_changed(ino, fx),
+            MetaOp::ChangeSnapshots(_) => self.snapshots().on_op_applied(done.id),
+            _ => {}
         }
         if let Some(result) = self.namespace().on_applied(done, outcome, fx) {
             let MetaServer { cx, log, leader, volume_events, .. } = self;

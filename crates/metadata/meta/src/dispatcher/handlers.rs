@@ -12,6 +12,7 @@ use crate::nodes::NodeHandler;
 use crate::recovery::RecoveryHandler;
 use crate::reporting::{MetadataReporter, Reporter};
 use crate::salvage::SalvageHandler;
+use crate::snapshots::SnapshotHandler;
 use crate::suspects::SuspectHandler;
 use crate::takeovers::TakeoverHandler;
 use crate::views::ViewHandler;
@@ -57,6 +58,12 @@ impl MetaServer {
         let MetaServer { cx, log, observations, servers, recovery, leader, .. } = self;
         let Leader { leases, views, takeovers, .. } = leader;
         RecoveryHandler { cx, log, observations, servers, leases, views, takeovers, recovery }
+    }
+
+    pub(super) fn snapshots(&mut self) -> SnapshotHandler<'_> {
+        let MetaServer { cx, log, servers, volume_events: events, leader, .. } = self;
+        let Leader { sessions, leases, snapshots, .. } = leader;
+        SnapshotHandler { cx, log, servers, sessions, leases, events, snapshots }
     }
 
     pub(super) fn salvage(&mut self) -> SalvageHandler<'_> {

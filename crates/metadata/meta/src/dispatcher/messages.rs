@@ -18,6 +18,7 @@ use wire::health::HealthMsg;
 use wire::integrity::IntegrityMsg;
 use wire::names::MetaOp;
 use wire::node_relay::NodeRelay;
+use wire::volume::VolumeMsg;
 use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
 
 impl MetaServer {
@@ -66,9 +67,12 @@ impl MetaServer {
             (_, Msg::Admin(message)) => self.route_admin(from, *message, fx),
             (_, Msg::ToMds(ToMds::Death { node, incarnation })) => self.route_death(node, incarnation, fx),
 
-            (NodeId::Client(client), Msg::Volume(message)) => {
-                volumes::handle(cx, log, &leader.sessions, &mut self.volume_events, client, *message, fx)
-            }
+            (NodeId::Client(client), Msg::Volume(message)) => match *message {
+                VolumeMsg::ListSnapshotted { after } if cx.is_leader() => {
+                    fx.send.push((from, VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after)).into()));
+                }
+                message => volumes::handle(cx, log, &leader.sessions, &mut self.volume_events, client, message, fx),
+            },
             (NodeId::Client(client), Msg::Coordination(message)) => match *message {
                 CoordinationMsg::Origin(origin) => self.origins.insert(client, origin),
                 message => self.nodes().handle(client, message, fx),
@@ -111,6 +115,9 @@ impl MetaServer {
                 servers.handle_integrity_message(cx, log, cs, message, fx)
             }
             (_, Msg::Reach(message)) if cx.is_leader() => self.views().handle_reach_message(from, message),
+            (NodeId::Cs(cs), Msg::Version(message)) if cx.is_leader() => {
+                self.snapshots().on_server_message(cs, *message, fx)
+            }
             (NodeId::Cs(cs), Msg::Data(message)) => self.joins().handle_message(cs, message, fx),
             (NodeId::Cs(cs), Msg::CsToMds(message)) if cx.is_leader() => self.route_server(cs, message, fx),
             (NodeId::Cs(_), Msg::CsToMds(_)) => {
@@ -247,7 +254,9 @@ impl MetaServer {
         match request.op {
             MetaOp::EndSession { session } => fences.end_session(cx, log, sessions, leases, session, request, fx),
             _ => {
-                if let Some(change) = self.admission().admit(request, fx) {
+                if let Some(change) = self.admission().admit(request, fx)
+                    && let Some(change) = self.snapshots().intercept(change, fx)
+                {
                     self.namespace().handle(change, fx);
                 }
             }

@@ -37,6 +37,7 @@ use crate::risks::{Cluster, RiskAssessor};
 use crate::salvage::Salvage;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
+use crate::snapshots::Snapshots;
 use crate::suspects::Marking;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
@@ -101,6 +102,7 @@ struct Leader {
     declarations: Declarations,
     directories: Directories,
     namespace: Namespace,
+    snapshots: Snapshots,
     salvage: Salvage,
     watchers: Watchers,
     coordinator: Coordinator,
@@ -353,6 +355,7 @@ impl MetaServer {
             takeovers.start(&self.cx, hold, leases, views, joins, ino, chunk);
         }
         self.leader.fences.retire_sessions(&self.cx, &mut self.log);
+        self.snapshots().sweep(fx);
     }
 }
 
@@ -395,6 +398,7 @@ impl Node for MetaServer {
         // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
             self.serve_woken_files(fx);
+            self.serve_frozen_files(fx);
             self.takeovers().step_new(fx);
             self.drive_consensus(fx);
             if !self.nodes().serve_confirmed(fx) && !self.leader.leases.has_woken_files() {

@@ -92,7 +92,7 @@ impl MetaServer {
         if leases.is_unheld(ino) {
             joins.commit_ready(&self.cx, &mut self.log, fences, views, ino);
         }
-        while let Some(waiter) = self.leader.leases.first_waiter(ino) {
+        while let Some(waiter) = self.leader.leases.first_waiter(ino).filter(|_| !self.leader.leases.is_frozen(ino)) {
             let has_advanced = match waiter.session == SessionId::GROUP {
                 true => self.serve_layout_change(ino, fx),
                 false => self.serve_waiter(ino, waiter, &mut grants, fx),
@@ -130,6 +130,24 @@ impl MetaServer {
             }
             Readiness::Blocked => false,
             Readiness::Skipped => true,
+        }
+    }
+
+    /// Continues the changes of snapshots. Each waits for its files as a reader would, and also for the other readers.
+    pub(super) fn serve_frozen_files(&mut self, fx: &mut Effects) {
+        if self.leader.snapshots.is_idle() {
+            return;
+        }
+        for (job, files) in self.snapshots().poll(fx) {
+            let mut obstacle = None;
+            for ino in files {
+                let own = self.waiter_checks().check_frozen(ino, fx).or_else(|| {
+                    let is_waiting = self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Read));
+                    is_waiting.then_some("a chunk was being recovered")
+                });
+                obstacle = obstacle.or(own);
+            }
+            self.snapshots().advance(job, obstacle, fx);
         }
     }
 

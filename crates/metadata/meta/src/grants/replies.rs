@@ -78,6 +78,9 @@ pub(crate) fn check_lease(
         return Ok(());
     } else if want != LeaseKind::Read && !volumes::may_write(cx, ino, session) {
         return Err(MetaError::Exclusive);
+    } else if crate::snapshots::is_hidden_from(cx, client, ino, want) {
+        // An older gateway would repeat the request for ever after `Unsupported`.
+        return Err(MetaError::NotPermitted);
     }
     let is_hidden = !details::is_aware(cx, client) && details::is_hidden_from_unaware(&cx.state, ino, want);
     match is_hidden || volumes::bypasses_snapshots(&cx.state, ino, session, want) {

@@ -64,6 +64,18 @@ impl WaiterChecks<'_> {
         if is_ready { Readiness::Ready } else { Readiness::Blocked }
     }
 
+    /// Recalls the leases on a frozen file. Returns what still stands in the way of its snapshot.
+    pub fn check_frozen(&mut self, ino: InodeId, fx: &mut Effects) -> Option<&'static str> {
+        let (cx, sessions) = (self.cx, self.sessions);
+        if !self.leases.vacate(cx, sessions, ino, fx) {
+            Some("a client did not finish its writes in time")
+        } else if !self.declarations.check(cx, sessions, self.fences) || self.fences.has_uncommitted() {
+            Some("the leader was waiting for its clients")
+        } else {
+            self.hold.is_active(cx).then_some("the metadata is being restored")
+        }
+    }
+
     /// Checks the queries that are waiting for a file's size. Returns `None` while the writer is being asked, and otherwise
     /// whether the size is known.
     pub fn check_size(&mut self, ino: InodeId, fx: &mut Effects) -> Option<bool> {

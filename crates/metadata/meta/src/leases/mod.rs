@@ -5,6 +5,7 @@
 mod by_session;
 mod file;
 mod file_table;
+mod frozen;
 mod last_records;
 mod layouts;
 mod openers;
@@ -55,6 +56,7 @@ pub(crate) struct Leases {
     /// For each file, the number of unapplied proposals that a grant must wait for: size updates, truncations and
     /// unlinks.
     pending_updates: BTreeMap<InodeId, u32>,
+    frozen: BTreeSet<InodeId>,
     /// The number of files with suspects, as counted by the last sweep, plus those marked in the background since.
     suspect_files: usize,
     /// Number of size queries sent to write proxies so far.

@@ -10,6 +10,7 @@ use crate::details;
 use crate::limits::GRANT_CHUNKS;
 use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
+use crate::snapshots::is_hidden_from;
 use crate::volumes;
 use host::node::Effects;
 use marks::coverage_point;
@@ -54,7 +55,7 @@ impl Leases {
 
     /// Returns true if any request waits for any file.
     pub fn has_any_waiters(&self) -> bool {
-        self.files.active().any(|(_, file)| file.has_waiters())
+        !self.frozen.is_empty() || self.files.active().any(|(_, file)| file.has_waiters())
     }
 
     /// Makes the older clients that were queued behind a change of flags repeat their requests, which are then checked again.
@@ -93,6 +94,11 @@ impl Leases {
             && cx.rules.waiters_follow_owners
         {
             coverage_point!("lease.waiter-displaced");
+            file.queue.pop_front();
+            return Conflicts::WaiterLeft;
+        }
+        // The same applies to an older client if the file has got its first snapshot.
+        if sessions.get(waiter.session).is_some_and(|client| is_hidden_from(cx, client.incarnation, ino, waiter.want)) {
             file.queue.pop_front();
             return Conflicts::WaiterLeft;
         }

@@ -48,6 +48,7 @@ pub(crate) enum OnApply {
     Blocked { session: SessionId },
     Settled { session: SessionId },
     FencingEnded { ino: InodeId, session: SessionId },
+    Snapshots(u64),
     JoinCancelled { chunk: ChunkId },
     Ends { ends: Vec<(InodeId, LeaseEpoch)>, notify: Option<SessionId> },
     Reaped,

@@ -12,12 +12,16 @@ use crate::members::Members;
 use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
+use crate::snapshots;
 use crate::volumes;
 use host::node::Effects;
 use types::NodeId;
+use wire::LeaseKind;
 use wire::details::REPORTED_SIZES_MAX;
+use wire::file_snapshots::SNAPSHOT_LEVEL;
 use wire::locks::LockResult;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::volume::MARKS_XATTR;
 
 /// Refuses an operation, or queues it elsewhere, before it is proposed.
 pub(crate) struct Admission<'a> {
@@ -87,6 +91,7 @@ impl Admission<'_> {
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))
             .or_else(|| volumes::attachments::check(&cx.state, op))
+            .or_else(|| check_snapshots(cx, request))
             .or_else(|| is_unaware.then(|| details::check_unaware(&cx.state, op, request.want))?)
             .or_else(|| lacks_lease(self.leases, request).then_some(MetaError::NotHeld))
     }
@@ -95,6 +100,18 @@ impl Admission<'_> {
 /// Returns true if the operation requires a write lease that its session does not hold.
 pub(super) fn lacks_lease(leases: &Leases, request: &OpRequest) -> bool {
     required_lease(&request.op).is_some_and(|(ino, epoch)| !leases.is_writer(ino, request.session, epoch))
+}
+
+/// Refuses native snapshots below their feature level, and keeps an older command from adding a csnap store to them.
+fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
+    match &request.op {
+        MetaOp::ChangeSnapshots(_) if cx.state.feature_level() < SNAPSHOT_LEVEL => Some(MetaError::LevelTooLow),
+        MetaOp::ChangeSnapshots(change) => change.is_from_leader().then_some(MetaError::Invalid),
+        MetaOp::Setxattr { ino, name, .. } if name == MARKS_XATTR.as_bytes() => {
+            snapshots::is_hidden_from(cx, request.client, *ino, LeaseKind::Write).then_some(MetaError::Unsupported)
+        }
+        _ => None,
+    }
 }
 
 /// Rejects the addition of a metadata server by a release that could not read the log.

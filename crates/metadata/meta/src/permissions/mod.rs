@@ -17,6 +17,7 @@ use trust::admission::is_same_host;
 use types::{Incarnation, InodeId, NodeId, SessionId};
 use wire::LeaseKind;
 use wire::directories::{Batch, DirectoryMsg, REQUESTS_MAX};
+use wire::file_snapshots::Change;
 use wire::hello::Features;
 use wire::names::{MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::volume::{
@@ -138,8 +139,14 @@ impl<'a> Permissions<'a> {
             }
             MetaOp::Removexattr { ino, name } => is_ordinary(ino) || self.may_set(request, *ino, name, None),
             MetaOp::ChangeAttachment { change, .. } => change.is_from_gateway(),
+            MetaOp::ChangeSnapshots(change) => {
+                // A clone keeps its base from being freed.
+                let base = if let Change::SetBase { base, .. } = **change { Some(base.ino) } else { None };
+                change.files().iter().chain(&base).all(is_ordinary)
+            }
             MetaOp::Lookup { .. }
             | MetaOp::Attachment { .. }
+            | MetaOp::Snapshots(_)
             | MetaOp::Getattr { .. }
             | MetaOp::Parent { .. }
             | MetaOp::Readdir { .. }

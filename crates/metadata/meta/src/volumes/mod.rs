@@ -48,6 +48,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListIncomplete { .. }
         | VolumeMsg::ListChunks { .. }
         | VolumeMsg::ListAttachments { .. }
+        | VolumeMsg::ListSnapshotted { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
         {
@@ -72,6 +73,11 @@ pub(crate) fn handle(
         _ => return,
     };
     fx.send.push((NodeId::Client(client), reply.into()));
+}
+
+/// Returns the directory of the volumes, if it exists.
+pub(crate) fn directory(state: &State) -> Option<InodeId> {
+    stores::lookup(state, ROOT, DIRECTORY.into())
 }
 
 /// Returns the sessions that have the file open as a volume.

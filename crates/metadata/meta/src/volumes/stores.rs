@@ -10,7 +10,7 @@ use wire::coordination::query::NodeState;
 use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::{
-    ATTACHED_BYTE, DIRECTORY, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
+    ATTACHED_BYTE, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
 };
 
 const STORES_PER_PAGE: u32 = 256;
@@ -63,10 +63,11 @@ pub(crate) fn check_removal(state: &State, op: &MetaOp) -> Option<MetaError> {
         MetaOp::Rename { to_parent, to_name, mode, .. } if mode.replaces() => (*to_parent, to_name),
         _ => return None,
     };
-    lookup(state, ROOT, DIRECTORY.into()).filter(|volumes| *volumes == parent)?;
+    super::directory(state).filter(|volumes| *volumes == parent)?;
     // A volume that has become a store has a second link by now.
     let ino = lookup(state, parent, name.clone()).filter(|ino| state.inode(*ino).is_some_and(|i| i.attr.nlink == 1))?;
-    marks(state, ino)?.origin.map(|_| MetaError::Unsupported)
+    let has_native = state.snapshots_of(ino).any(|snapshot| !snapshot.is_deleted);
+    (has_native || marks(state, ino)?.origin.is_some()).then_some(MetaError::Unsupported)
 }
 
 pub(super) fn answer(state: &State, sessions: &Sessions, now: Nanos, query: StoreMsg) -> Option<StoreMsg> {
@@ -118,6 +119,7 @@ pub(super) fn record_of(
         SnapshotEvent::RolledBack(name) => messages::volume_rolled_back(volume, text(name), client),
         SnapshotEvent::Cloned { name, clone } => messages::snapshot_cloned(volume, text(name), text(clone), client),
         SnapshotEvent::Flattened => messages::volume_flattened(volume, client),
+        SnapshotEvent::Converted => messages::volume_converted(volume, client),
         SnapshotEvent::Dropped(name) => messages::snapshot_dropped(volume, text(name)),
         SnapshotEvent::Problem(problem) => messages::snapshot_problem(volume, text(problem)),
     }

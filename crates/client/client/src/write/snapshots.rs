@@ -1,0 +1,82 @@
+//! What snapshots and bases add to a write: the checks before it, and the record that marks a clone's blocks as written.
+//!
+//! That record follows the data in the same chunk. A replica holds a prefix of the records, so a marked block has its data.
+
+use super::Writer;
+use super::piece::Content;
+use crate::bitmap::clip;
+use crate::chunks::ChunkRange;
+use crate::op::ClientError;
+use crate::snapshots::{Goal, Order, Owner};
+use bytes::Bytes;
+use host::node::Effects;
+use replica::state::TAIL_BYTES_MAX;
+use types::{BLOCK, OpId};
+use wire::file_snapshots::{SnapshotId, bitmap_range};
+use wire::names::MetaError;
+
+impl Writer<'_> {
+    /// Whether the first of these blocks may be inherited from a base.
+    pub(super) fn is_inheritable(&self, blocks: ChunkRange) -> bool {
+        self.lease.base_at(blocks.file_offset(self.chunks.chunk_log2())).is_some()
+    }
+
+    /// Returns whether blocks of a chunk that is ready for use can be written, or `None` while that is being found out.
+    pub(super) fn check_snapshots(&mut self, blocks: ChunkRange) -> Option<Result<(), ClientError>> {
+        if self.is_inheritable(blocks)
+            && let Err(error) = self.fetcher().ensure_bitmap(blocks.index)?
+        {
+            return Some(Err(error));
+        }
+        let terms = self.lease.snapshots();
+        if !terms.is_full {
+            return Some(Ok(()));
+        }
+        let (ino, index, log2) = (self.ino(), blocks.index, self.chunks.chunk_log2());
+        if self.chunks.begin_loading_shared(index) {
+            let (owner, goal) =
+                (Owner::Writes { ino, epoch: self.lease.epoch()?, index }, Goal::Shared { snapshot: terms.newest });
+            let runs = std::iter::once(u64::from(index) << log2..u64::from(index + 1) << log2).collect();
+            self.fetches.add_order(Order { owner, goal, source: SnapshotId::current(ino), runs, limit: u64::MAX });
+        }
+        let start = blocks.file_offset(log2);
+        Some(self.chunks.shared(index)?.and_then(|shared| {
+            match clip(shared, start..start + u64::from(blocks.length)).next() {
+                Some(_) => Err(ClientError::Meta(MetaError::NoSpace)),
+                None => Ok(()),
+            }
+        }))
+    }
+
+    /// The largest record. That of a clone leaves space in the chunk's tail for its bitmap.
+    pub(super) fn record_max(&self) -> u32 {
+        let limit = if self.lease.snapshots().base.is_some() { TAIL_BYTES_MAX as u32 / 2 } else { u32::MAX };
+        self.env.config().record_max.min(limit)
+    }
+
+    /// Whether the chunk can take the records that a write to these blocks may need.
+    pub(super) fn has_capacity(&self, blocks: ChunkRange) -> bool {
+        self.chunks.get(blocks.index).is_some_and(|chunk| match self.lease.snapshots().base {
+            Some(_) => chunk.has_capacity_for_clone(blocks.length, bitmap_range(self.chunks.chunk_log2()).1),
+            None => chunk.has_capacity(blocks.length, self.env.rules().requests_are_bounded),
+        })
+    }
+
+    /// Returns the offset and content of the record that must follow a write to these blocks, if any.
+    pub(super) fn bitmap_record(&mut self, blocks: ChunkRange) -> Option<(u32, Bytes)> {
+        let is_needed = self.is_inheritable(blocks) && self.chunks.count_unwritten(blocks) > 0;
+        is_needed.then(|| self.chunks.mark_written(blocks))?
+    }
+
+    /// Makes a clone's own what it shows of blocks of which it has written only some. One record can then change them all.
+    pub(super) fn copy_up(&mut self, blocks: ChunkRange, content: &[u8], fx: &mut Effects) {
+        if !self.is_inheritable(blocks) || self.chunks.count_unwritten(blocks) == (blocks.length / BLOCK) as usize {
+            return;
+        }
+        let Some((offset, bitmap)) = self.bitmap_record(blocks) else { return };
+        for (offset, data) in [(blocks.offset, Bytes::copy_from_slice(content)), (offset, bitmap)] {
+            let token = self.env.allocate_id();
+            self.send_record(blocks.index, offset, Content::Data(data), token, (OpId::default(), 0), false, fx);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Calls about the native snapshots of a file. See `docs/internals/protocols/native-snapshots.md`.
+
+use crate::bail_as;
+use crate::error::ErrorKind;
+use crate::link::Link;
+use crate::volumes::creation_error;
+use anyhow::{Result, bail};
+use client::{ClientAnswer, ClientOp, SnapshotOp};
+use std::ops::Range;
+use types::InodeId;
+use wire::file_snapshots::{Change, Changed, Listing, Query, Refusal, Reply, SNAPSHOT_LEVEL, Snapshot, SnapshotId};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::versions::SnapshotUsage;
+
+/// The most bytes that one query for changed blocks covers, which bounds the size of its reply.
+const CHANGES_RANGE: u64 = 1 << 30;
+
+/// Returns `None` if the file or snapshot does not exist, or if the leader is too old to have any.
+fn query(link: &mut Link, query: Query) -> Result<Option<Reply>> {
+    match link.meta(MetaOp::Snapshots(Box::new(query)))? {
+        Ok(MetaOutcome::Snapshots(reply)) => Ok(Some(*reply)),
+        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
+        Err(MetaError::NotFound | MetaError::LevelTooLow) => Ok(None),
+        Err(e) => Err(e.into()),
+    }
+}
+
+pub fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
+    Ok(if let Some(Reply::List(listing)) = query(link, Query::List { ino })? { listing } else { Listing::default() })
+}
+
+pub fn find(link: &mut Link, ino: InodeId, name: &str) -> Result<Option<Snapshot>> {
+    let reply = query(link, Query::Find { ino, name: name.into() })?;
+    Ok(if let Some(Reply::Find(snapshot)) = reply { Some(snapshot) } else { None })
+}
+
+/// Returns the files that read from the file's snapshots, each with the snapshot's id.
+pub fn clones(link: &mut Link, ino: InodeId) -> Result<Vec<(u32, InodeId)>> {
+    Ok(if let Some(Reply::Clones(clones)) = query(link, Query::Clones { ino })? { clones } else { Vec::new() })
+}
+
+pub fn try_change(link: &mut Link, change: Change) -> Result<Result<Changed, Refusal>> {
+    match link.meta(MetaOp::ChangeSnapshots(Box::new(change)))? {
+        Ok(MetaOutcome::SnapshotsChanged(result)) => Ok(*result),
+        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
+        Err(MetaError::LevelTooLow) => bail_as!(
+            Unsupported,
+            "native snapshots need feature level {SNAPSHOT_LEVEL}; upgrade all servers and run `pstorage upgrade finalize`"
+        ),
+        Err(e) => Err(creation_error(e)),
+    }
+}
+
+pub fn change(link: &mut Link, change: Change) -> Result<Changed> {
+    try_change(link, change)?.map_err(error_of)
+}
+
+pub fn error_of(refusal: Refusal) -> anyhow::Error {
+    let kind = match refusal {
+        Refusal::NoFile | Refusal::NoSnapshot | Refusal::NoSchedule => ErrorKind::NotFound,
+        Refusal::Exists => ErrorKind::Exists,
+        Refusal::InUse => ErrorKind::InUse,
+        Refusal::TooMany | Refusal::TooDeep | Refusal::TooManySchedules => ErrorKind::InvalidInput,
+        Refusal::NotClone | Refusal::NotEmpty | Refusal::Invalid => ErrorKind::InvalidInput,
+        Refusal::OldClient(_) => ErrorKind::Unsupported,
+        Refusal::Busy(_) => ErrorKind::Busy,
+    };
+    kind.error(refusal.to_string())
+}
+
+/// Returns the usage of each snapshot in a file's listing, in the same order.
+pub fn usage(link: &mut Link, ino: InodeId, listing: &Listing) -> Result<Vec<SnapshotUsage>> {
+    let live = Vec::from_iter(listing.snapshots.iter().map(|listed| listed.snapshot.id));
+    if live.is_empty() {
+        return Ok(Vec::new());
+    }
+    match link.run(ClientOp::Snapshot(SnapshotOp::Usage { ino, live }))?? {
+        ClientAnswer::Usage(usage) => Ok(usage),
+        other => bail!("unexpected reply from the cluster: {other:?}"),
+    }
+}
+
+/// Visits in order the parts of `range` in which a snapshot may differ from the earlier one `since`. See
+/// [`SnapshotOp::Changes`].
+pub fn each_change(
+    link: &mut Link,
+    (since, snapshot): (u32, SnapshotId),
+    range: Range<u64>,
+    mut visit: impl FnMut(Range<u64>) -> Result<()>,
+) -> Result<()> {
+    for offset in range.clone().step_by(CHANGES_RANGE as usize) {
+        let op = SnapshotOp::Changes { snapshot, since, offset, length: CHANGES_RANGE.min(range.end - offset) };
+        let ClientAnswer::Extents(extents) = link.run(ClientOp::Snapshot(op))?? else {
+            bail!("unexpected reply from the cluster: expected extents");
+        };
+        extents
+            .iter()
+            .filter(|e| e.data)
+            .try_for_each(|changed| visit(changed.offset..changed.offset + changed.length))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! Applies the changes of snapshots and clones.
+
+use super::{SnapshotRow, row, rows, snapshot_key};
+use crate::kv::Kv;
+use crate::router::State;
+use crate::salvage::IDS_PER_MS;
+use crate::{FILE_MAX, chunks, namespace, table};
+use std::collections::BTreeSet;
+use types::{CsId, InodeId, SessionId};
+use wire::file_snapshots::{
+    Base, CLONE_CHUNK_LOG2_MAX, Change, Changed, DEPTH_MAX, GROUP_MAX, NewSnapshot, Refusal, SCHEDULES_MAX,
+    SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotId, is_valid_name,
+};
+
+/// The number of snapshot ids that a restore skips in any case.
+pub(super) const SKIPPED_IDS: u32 = 1 << 20;
+/// After a restore, the ids also start above a clock that advances once in this many milliseconds.
+const MS_PER_ID: u64 = 500;
+
+fn ensure(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
+    if condition { Ok(()) } else { Err(refusal) }
+}
+
+impl<K: Kv> State<K> {
+    /// Returns why a change would be refused. The locks of `session` do not count.
+    pub fn check_snapshot_change(&self, change: &Change, session: SessionId) -> Result<(), Refusal> {
+        let files = change.files();
+        let is_each_once = BTreeSet::from_iter(&files).len() == files.len();
+        ensure((1..=GROUP_MAX).contains(&files.len()) && is_each_once, Refusal::Invalid)?;
+        for ino in files {
+            let is_file = namespace::view(&self.kv, ino).is_some_and(|(_, is_file)| is_file);
+            let is_removed = self.snapshots.get(ino).is_some_and(|file| file.is_removed);
+            ensure(is_file && (!is_removed || change.is_from_leader()), Refusal::NoFile)?;
+        }
+        match change {
+            Change::Take(all) => all.iter().try_for_each(|new| self.check_new(new)),
+            Change::Delete(snapshot) => {
+                self.visible_row(*snapshot)?;
+                ensure(self.snapshot_readers(*snapshot).all(|reader| reader == session), Refusal::InUse)
+            }
+            Change::SetBase { ino, base } => self.check_new_clone(*ino, *base),
+            Change::RemoveBase { ino } => ensure(self.snapshots.terms(*ino).base.is_some(), Refusal::NotClone),
+            Change::SetSchedule { ino, interval, keep } => {
+                let all = self.snapshots.get(*ino).map_or(&[][..], |file| &file.settings.schedules);
+                let exists = all.iter().any(|schedule| schedule.interval == *interval);
+                ensure(*interval > 0 && *keep != Some(0), Refusal::Invalid)?;
+                ensure(exists || keep.is_some(), Refusal::NoSchedule)?;
+                ensure(exists || all.len() < SCHEDULES_MAX, Refusal::TooManySchedules)
+            }
+            Change::SetPriority(snapshot, _) => self.visible_row(*snapshot).map(drop),
+            Change::Settle { .. } | Change::Configure { .. } => Ok(()),
+            Change::SetFull { ino, .. } | Change::FinishTrim { ino, .. } => {
+                ensure(self.snapshots.get(*ino).is_some(), Refusal::NoFile)
+            }
+        }
+    }
+
+    fn visible_row(&self, snapshot: SnapshotId) -> Result<SnapshotRow, Refusal> {
+        row(&self.kv, snapshot).filter(|row| !row.snapshot.is_deleted).ok_or(Refusal::NoSnapshot)
+    }
+
+    fn check_new(&self, new: &NewSnapshot) -> Result<(), Refusal> {
+        ensure(is_valid_name(&new.name), Refusal::Invalid)?;
+        let mut count = 0;
+        for SnapshotRow { snapshot: old, .. } in rows(&self.kv, new.ino) {
+            ensure(old.is_deleted || old.name != new.name && old.uuid != new.uuid, Refusal::Exists)?;
+            count += 1;
+        }
+        ensure(count < SNAPSHOTS_MAX && self.next_snapshot_id(new.ino) < SnapshotId::CURRENT, Refusal::TooMany)
+    }
+
+    fn check_new_clone(&self, ino: InodeId, base: SnapshotId) -> Result<(), Refusal> {
+        let first = self.visible_row(base)?;
+        let inode = namespace::live(&self.kv, ino).ok_or(Refusal::NoFile)?;
+        let is_empty = inode.inline_data.is_none()
+            && chunks::last_index(&self.kv, ino).is_none()
+            && self.snapshots.get(ino).is_none_or(|file| file.highest == 0 && file.terms.base.is_none());
+        let fits = inode.size >= first.snapshot.size && inode.layout.chunk_log2 <= CLONE_CHUNK_LOG2_MAX;
+        ensure(is_empty && fits, Refusal::NotEmpty)?;
+        let chain = std::iter::successors(Some(first), |clone| row(&self.kv, clone.base?.snapshot));
+        ensure(chain.take(DEPTH_MAX + 1).count() <= DEPTH_MAX, Refusal::TooDeep)
+    }
+
+    fn next_snapshot_id(&self, ino: InodeId) -> u32 {
+        let clock = |chunk: u64| (chunk / IDS_PER_MS / MS_PER_ID).min(u64::from(u32::MAX / 4 * 3)) as u32;
+        let floor = self.restore().map_or(0, |restore| clock(restore.first_new_chunk.0) + SKIPPED_IDS);
+        self.snapshots.get(ino).map_or(0, |file| file.highest).max(floor).saturating_add(1)
+    }
+
+    /// Applies a change at log index `index`. `place` has the servers for the first chunk of a new clone.
+    pub(crate) fn change_snapshots(
+        &mut self,
+        change: &Change,
+        session: SessionId,
+        (index, time): (u64, i64),
+        place: Option<&[CsId]>,
+    ) -> Result<Changed, Refusal> {
+        self.check_snapshot_change(change, session)?;
+        let (mut changed, mut freed) = (Changed::default(), Vec::new());
+        match *change {
+            Change::Take(ref all) => {
+                let now = u64::try_from(time / 1_000_000_000).unwrap_or(0);
+                for new in all {
+                    changed.taken.extend(self.take_snapshot(new, now));
+                    changed.deleted.extend(self.expire_snapshots(new, now, &mut freed));
+                }
+            }
+            Change::Settle { .. } => {}
+            Change::Delete(snapshot) => {
+                changed.deleted.push(self.visible_row(snapshot)?.snapshot);
+                self.snapshots.delete(&mut self.kv, snapshot, &mut freed);
+            }
+            Change::SetBase { ino, base } => self.set_base(ino, base, place)?,
+            Change::RemoveBase { ino } => self.snapshots.remove_base(&mut self.kv, ino, &mut freed),
+            Change::SetSchedule { ino, interval, keep } => self.snapshots.update(&mut self.kv, ino, |file| {
+                let schedules = &mut file.settings.schedules;
+                let last = schedules.extract_if(.., |old| old.interval == interval).last().and_then(|old| old.last);
+                schedules.extend(keep.map(|keep| Schedule { interval, keep, last }));
+                schedules.sort_by_key(|schedule| schedule.interval);
+            }),
+            Change::SetPriority(snapshot, priority) => {
+                let mut row = self.visible_row(snapshot)?;
+                row.snapshot.priority = priority;
+                table::put(&mut self.kv, &snapshot_key(snapshot), &row);
+            }
+            Change::Configure { ino, size_limit, when_full } => self.snapshots.update(&mut self.kv, ino, |file| {
+                let settings = &mut file.settings;
+                settings.size_limit = size_limit.unwrap_or(settings.size_limit);
+                settings.when_full = when_full.unwrap_or(settings.when_full);
+                file.terms.is_full = false;
+            }),
+            Change::SetFull { ino, is_full } => {
+                self.snapshots.update(&mut self.kv, ino, |file| file.terms.is_full = is_full && file.terms.newest > 0);
+            }
+            Change::FinishTrim { ino, round } => self.finish_trim(ino, round),
+        }
+        freed.into_iter().for_each(|ino| self.free_inode(ino, index));
+        Ok(changed)
+    }
+
+    fn take_snapshot(&mut self, new: &NewSnapshot, now: u64) -> Option<Snapshot> {
+        let (inode, id) = (namespace::live(&self.kv, new.ino)?, self.next_snapshot_id(new.ino));
+        let snapshot = Snapshot {
+            id,
+            uuid: new.uuid,
+            name: new.name.clone(),
+            size: inode.size,
+            created: new.created.unwrap_or(now),
+            priority: 0,
+            schedule: new.schedule,
+            is_deleted: false,
+            is_damaged: false,
+        };
+        let (own, base) = (SnapshotId { ino: new.ino, id }, self.snapshots.terms(new.ino).base);
+        let inline = inode.inline_data.map(|data| data.0).filter(|data| !data.is_empty());
+        let named_deleted = self.names_deleted_snapshot(new.ino);
+        let row = SnapshotRow { snapshot, base, newest_chunk: self.newest_chunk(), inline };
+        table::put(&mut self.kv, &snapshot_key(own), &row);
+        self.snapshots.users.extend(base.map(|base| (base.snapshot, own)));
+        self.snapshots.update(&mut self.kv, new.ino, |file| {
+            (file.highest, file.terms.newest) = (id, id);
+            // Writes may have added versions behind the trim that is running.
+            file.trim_round += u64::from(named_deleted);
+        });
+        Some(row.snapshot)
+    }
+
+    /// Records the run of a schedule, and deletes its surplus snapshots unless they are in use.
+    fn expire_snapshots(&mut self, new: &NewSnapshot, now: u64, freed: &mut Vec<InodeId>) -> Vec<Snapshot> {
+        let (ino, mut keep) = (new.ino, None);
+        self.snapshots.update(&mut self.kv, ino, |file| {
+            for schedule in file.settings.schedules.iter_mut().filter(|s| Some(s.interval) == new.schedule) {
+                (schedule.last, keep) = (Some(new.created.unwrap_or(now)), Some(schedule.keep));
+            }
+        });
+        let Some(keep) = keep else { return Vec::new() };
+        let own = self.snapshots_of(ino).rev().filter(|old| old.schedule == new.schedule && !old.is_deleted);
+        let is_unused = |old: &Snapshot| !self.is_snapshot_in_use(SnapshotId { ino, id: old.id });
+        let expired = Vec::from_iter(own.skip(keep as usize).filter(is_unused));
+        expired.iter().for_each(|old| self.snapshots.delete(&mut self.kv, SnapshotId { ino, id: old.id }, freed));
+        expired
+    }
+
+    fn set_base(&mut self, ino: InodeId, snapshot: SnapshotId, place: Option<&[CsId]>) -> Result<(), Refusal> {
+        let size = self.visible_row(snapshot)?.snapshot.size;
+        let layout = namespace::live(&self.kv, ino).ok_or(Refusal::NoFile)?.layout;
+        if size == 0 {
+            return Ok(());
+        }
+        self.snapshots.update(&mut self.kv, ino, |file| file.terms.base = Some(Base { snapshot, size }));
+        self.snapshots.users.insert((snapshot, SnapshotId::current(ino)));
+        if let Some(place) = place {
+            // The read leases of this chunk validate reads from the base. Without one, the leader does.
+            let _ = self.chunks.allocate(&mut self.kv, ino, &layout, FILE_MAX, &[(0, place.to_vec())]);
+        }
+        Ok(())
+    }
+
+    /// If writes have named a deleted snapshot so far, they stop now, and another round removes the versions that they made.
+    fn finish_trim(&mut self, ino: InodeId, round: u64) {
+        let newest = self.snapshots_of(ino).next_back().map_or(0, |snapshot| snapshot.id);
+        self.snapshots.update(&mut self.kv, ino, |file| match file.trim_round == round {
+            true if file.terms.newest == newest => file.needs_trim = false,
+            true => {
+                (file.terms.newest, file.trim_round) = (newest, round + 1);
+                file.terms.is_full &= newest > 0;
+            }
+            false => {}
+        });
+    }
+}

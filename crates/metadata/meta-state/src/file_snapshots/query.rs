@@ -1,0 +1,100 @@
+//! Answers the queries about snapshots and clones.
+
+use super::{FileSnapshots, row, rows};
+use crate::kv::Kv;
+use crate::namespace;
+use crate::router::State;
+use types::{ChunkId, InodeId, SessionId};
+use wire::file_snapshots::{
+    Listed, Listing, MAP_INDEXES, MappedChunk, Query, Reply, Snapshot, SnapshotId, SnapshotMap,
+};
+use wire::locks::LockFamily;
+use wire::names::{FileKind, MetaError};
+
+impl<K: Kv> State<K> {
+    /// Returns the files that take part in native snapshots.
+    pub fn file_snapshots(&self) -> &FileSnapshots {
+        &self.snapshots
+    }
+
+    /// Returns a file's snapshots, oldest first, including deleted ones that clones need.
+    pub fn snapshots_of(&self, ino: InodeId) -> impl DoubleEndedIterator<Item = Snapshot> {
+        rows(&self.kv, ino).map(|row| row.snapshot)
+    }
+
+    /// Whether writes to a file still name a snapshot that has been removed.
+    pub fn names_deleted_snapshot(&self, ino: InodeId) -> bool {
+        self.snapshots.terms(ino).newest != self.snapshots_of(ino).next_back().map_or(0, |snapshot| snapshot.id)
+    }
+
+    pub(super) fn snapshot_readers(&self, snapshot: SnapshotId) -> impl Iterator<Item = SessionId> {
+        let held = self.locks().file(snapshot.ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+        // A lock on the whole file is not a reader's.
+        held.iter().filter(move |lock| lock.start == snapshot.reader_byte()).map(|lock| lock.owner.session)
+    }
+
+    /// Whether a snapshot is open or has clones.
+    pub fn is_snapshot_in_use(&self, snapshot: SnapshotId) -> bool {
+        self.snapshots.has_clones(snapshot) || self.snapshot_readers(snapshot).next().is_some()
+    }
+
+    pub(crate) fn query_snapshots(&self, query: &Query) -> Result<Reply, MetaError> {
+        let ino = query.file();
+        let inode = namespace::live(&self.kv, ino).ok_or(MetaError::NotFound)?;
+        if inode.kind != FileKind::File {
+            return Err(if inode.kind == FileKind::Dir { MetaError::IsDir } else { MetaError::Invalid });
+        }
+        match *query {
+            Query::List { .. } => Ok(Reply::List(self.list_snapshots(ino))),
+            Query::Find { ref name, .. } => {
+                let found = self.snapshots_of(ino).rfind(|snapshot| snapshot.name == *name && !snapshot.is_deleted);
+                found.map(Reply::Find).ok_or(MetaError::NotFound)
+            }
+            Query::Clones { .. } => {
+                let own = self.snapshots.users_from(SnapshotId { ino, id: 0 }).take_while(|(base, _)| base.ino == ino);
+                let mut clones = Vec::from_iter(own.map(|(base, user)| (base.id, user.ino)));
+                clones.dedup();
+                Ok(Reply::Clones(clones))
+            }
+            Query::Map { snapshot, first } => {
+                let (size, base, inline, newest) = match row(&self.kv, snapshot) {
+                    Some(row) => (row.snapshot.size, row.base, row.inline, row.newest_chunk),
+                    None if snapshot.id == SnapshotId::CURRENT => {
+                        let inline = inode.inline_data.map(|data| data.0).filter(|data| !data.is_empty());
+                        (inode.size, self.snapshots.terms(ino).base, inline, self.newest_chunk())
+                    }
+                    None => return Err(MetaError::NotFound),
+                };
+                let (chunks, end) = self.map_chunks(ino, first, newest);
+                Ok(Reply::Map(SnapshotMap { size, chunk_log2: inode.layout.chunk_log2, base, inline, chunks, end }))
+            }
+        }
+    }
+
+    fn list_snapshots(&self, ino: InodeId) -> Listing {
+        let Some(file) = self.snapshots.get(ino) else { return Listing::default() };
+        let describe = |snapshot: Snapshot| {
+            let id = SnapshotId { ino, id: snapshot.id };
+            let is_open = self.snapshot_readers(id).next().is_some();
+            Listed { snapshot, is_open, has_clones: self.snapshots.has_clones(id) }
+        };
+        Listing {
+            snapshots: self.snapshots_of(ino).map(describe).collect(),
+            base: file.terms.base,
+            settings: file.settings.clone(),
+            is_full: file.terms.is_full,
+            is_trimming: file.needs_trim,
+        }
+    }
+
+    /// Returns a page of the chunks up to the id `newest`, and the index at which it ends.
+    fn map_chunks(&self, ino: InodeId, first: u32, newest: ChunkId) -> (Vec<MappedChunk>, u32) {
+        let mut all = self.file_chunks(ino, first, MAP_INDEXES + 1);
+        let page = all.by_ref().take(MAP_INDEXES).filter(|(_, chunk, _)| *chunk <= newest);
+        let chunks = page.map(|(index, chunk, record)| {
+            let members = if self.lost_chunks().contains(&chunk) { Vec::new() } else { record.view.members };
+            MappedChunk { index, chunk, members }
+        });
+        (chunks.collect(), all.next().map_or(u32::MAX, |(index, ..)| index))
+    }
+}

@@ -1,0 +1,35 @@
+//! The files on which no lease is granted, because their snapshots are about to change.
+
+use super::Leases;
+use crate::context::Context;
+use crate::sessions::Sessions;
+use host::node::Effects;
+use types::InodeId;
+
+impl Leases {
+    /// Stops the grants on a file. The caller recalls its leases.
+    pub fn freeze(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) {
+        self.frozen.insert(ino);
+        self.end_share(cx, sessions, ino, fx);
+    }
+
+    pub fn thaw(&mut self, ino: InodeId) {
+        self.frozen.remove(&ino);
+        self.wake(ino);
+    }
+
+    pub fn is_frozen(&self, ino: InodeId) -> bool {
+        self.frozen.contains(&ino)
+    }
+
+    /// Recalls all leases on a frozen file. Returns true once no holder can use it.
+    pub fn vacate(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) -> bool {
+        if self.is_unheld(ino) || !cx.rules.snapshots_wait_for_holders {
+            return true;
+        }
+        let Some(file) = self.files.get_mut(&ino) else { return true };
+        let holders = Vec::from_iter(file.holders.keys().copied());
+        holders.iter().for_each(|session| file.recall(cx, sessions, ino, *session, fx));
+        holders.is_empty() && !file.has_unfenced_revocations()
+    }
+}

@@ -1,0 +1,182 @@
+//! Holds a change back until its files have no lease holders, and grants none until it is applied. The terms of a lease
+//! therefore never change.
+//!
+//! The files' users are paused meanwhile, so an attempt that takes long is given up and repeated later.
+
+use super::settling::{Settled, Settling};
+use crate::context::Context;
+use crate::leases::Leases;
+use crate::requests::OpRequest;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use host::node::Effects;
+use marks::coverage_point;
+use meta_state::State;
+use std::collections::BTreeMap;
+use types::{CsId, InodeId, LeaseEpoch, Nanos, OpId, Seq};
+use wire::file_snapshots::Change;
+
+/// The limit of the first attempt. Each further one gets twice as long, for the sake of slow disks.
+const FIRST_ATTEMPT: Nanos = Nanos::from_secs(1);
+const ATTEMPTS_MAX: u32 = 4;
+/// The time between two attempts, in which the users continue.
+const THAW_TIME: Nanos = Nanos::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    pub change: Change,
+    /// `None` for the leader's own change.
+    pub request: Option<OpRequest>,
+}
+
+pub(super) enum Progress {
+    Waiting,
+    /// It must be proposed now.
+    Ready(Job),
+    Failed(&'static str),
+}
+
+enum Phase {
+    Waiting { until: Nanos },
+    Frozen { until: Nanos, settling: Settling },
+    Committing,
+}
+
+struct Entry {
+    job: Job,
+    /// The files that must be frozen.
+    files: Vec<InodeId>,
+    phase: Phase,
+    attempts: u32,
+    /// What it has last waited for.
+    obstacle: &'static str,
+}
+
+/// The jobs, oldest first.
+#[derive(Default)]
+pub(super) struct Freezes {
+    entries: BTreeMap<u64, Entry>,
+    last_id: u64,
+}
+
+/// Whether a change may alter what the holder of a lease has been told.
+pub(super) fn changes_terms(state: &State, change: &Change) -> bool {
+    match change {
+        Change::Take(_) | Change::Settle { .. } | Change::SetBase { .. } | Change::RemoveBase { .. } => true,
+        Change::Configure { .. } | Change::SetFull { .. } => true,
+        Change::FinishTrim { ino, .. } => state.names_deleted_snapshot(*ino),
+        Change::Delete(_) | Change::SetSchedule { .. } | Change::SetPriority(..) => false,
+    }
+}
+
+/// Whether a change relies on the files' content being final and durable.
+fn needs_settling(change: &Change) -> bool {
+    matches!(change, Change::Take(_) | Change::Settle { .. } | Change::RemoveBase { .. })
+}
+
+impl Freezes {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn of_operation(&self, op: OpId) -> Option<u64> {
+        let is_it = |entry: &Entry| entry.job.request.as_ref().is_some_and(|request| request.id() == op);
+        self.entries.iter().find(|(_, entry)| is_it(entry)).map(|(id, _)| *id)
+    }
+
+    pub fn has_own_job(&self, ino: InodeId) -> bool {
+        self.entries.values().any(|Entry { job, .. }| job.request.is_none() && job.change.files().contains(&ino))
+    }
+
+    pub fn add(&mut self, cx: &Context, job: Job) {
+        let files = if changes_terms(&cx.state, &job.change) { job.change.files() } else { Vec::new() };
+        let (phase, obstacle) = (Phase::Waiting { until: cx.now }, "other snapshots were being taken");
+        self.last_id += 1;
+        self.entries.insert(self.last_id, Entry { job, files, phase, attempts: 0, obstacle });
+    }
+
+    /// Begins and ends attempts. Returns the jobs that have failed, each with what it has waited for.
+    pub fn tick(
+        &mut self,
+        cx: &Context,
+        sessions: &Sessions,
+        leases: &mut Leases,
+        fx: &mut Effects,
+    ) -> Vec<(Job, &'static str)> {
+        for entry in self.entries.values_mut() {
+            match entry.phase {
+                Phase::Waiting { until }
+                    if until <= cx.now && !entry.files.iter().any(|ino| leases.is_frozen(*ino)) =>
+                {
+                    entry.files.iter().for_each(|ino| leases.freeze(cx, sessions, *ino, fx));
+                    let until = cx.now + Nanos(FIRST_ATTEMPT.0 << entry.attempts);
+                    entry.phase = Phase::Frozen { until, settling: Settling::default() };
+                }
+                Phase::Frozen { until, .. } if until <= cx.now => {
+                    coverage_point!("snapshots.thawed-early");
+                    entry.files.iter().for_each(|ino| leases.thaw(*ino));
+                    (entry.phase, entry.attempts) = (Phase::Waiting { until: cx.now + THAW_TIME }, entry.attempts + 1);
+                }
+                _ => {}
+            }
+        }
+        let failed = self.entries.extract_if(.., |_, entry| entry.attempts >= ATTEMPTS_MAX);
+        failed.map(|(_, entry)| (entry.job, entry.obstacle)).collect()
+    }
+
+    pub fn frozen(&self) -> Vec<(u64, Vec<InodeId>)> {
+        let frozen = self.entries.iter().filter(|(_, entry)| matches!(entry.phase, Phase::Frozen { .. }));
+        frozen.map(|(id, entry)| (*id, entry.files.clone())).collect()
+    }
+
+    pub fn advance(
+        &mut self,
+        cx: &Context,
+        servers: &ChunkServers,
+        leases: &mut Leases,
+        id: u64,
+        obstacle: Option<&'static str>,
+        fx: &mut Effects,
+    ) -> Progress {
+        let Some(entry) = self.entries.get_mut(&id) else { return Progress::Waiting };
+        let Phase::Frozen { settling, .. } = &mut entry.phase else { return Progress::Waiting };
+        if let Some(obstacle) = obstacle {
+            entry.obstacle = obstacle;
+            settling.interrupt();
+            return Progress::Waiting;
+        }
+        let files = if needs_settling(&entry.job.change) { &entry.files[..] } else { &[] };
+        match settling.step(cx, servers, leases, files, fx) {
+            Settled::Yes => {
+                entry.phase = Phase::Committing;
+                Progress::Ready(entry.job.clone())
+            }
+            Settled::Pending => {
+                entry.obstacle = "a chunk server did not flush its replicas in time";
+                Progress::Waiting
+            }
+            Settled::Unavailable => Progress::Failed("too few servers of a chunk are running"),
+        }
+    }
+
+    pub fn on_settled(&mut self, cs: CsId, epoch: LeaseEpoch, positions: &[Option<(LeaseEpoch, Seq)>]) {
+        for entry in self.entries.values_mut() {
+            if let Phase::Frozen { settling, .. } = &mut entry.phase {
+                settling.on_reply(cs, epoch, positions);
+            }
+        }
+    }
+
+    /// Removes a job, and thaws its files.
+    pub fn finish(&mut self, leases: &mut Leases, id: u64) -> Option<Job> {
+        let Entry { job, files, phase, .. } = self.entries.remove(&id)?;
+        if !matches!(phase, Phase::Waiting { .. }) {
+            files.into_iter().for_each(|ino| leases.thaw(ino));
+        }
+        Some(job)
+    }
+}

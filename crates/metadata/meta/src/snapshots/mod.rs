@@ -1,0 +1,248 @@
+//! The leader's part in native snapshots. See `docs/internals/protocols/native-snapshots.md`.
+//!
+//! [`Freezes`] commits the changes that need files without lease holders. The [`Trimmer`], the [`Scheduler`] and the
+//! [`SpaceMeter`] work in the background, and hand their changes to it.
+
+mod freezes;
+mod schedules;
+mod settling;
+mod space;
+mod trims;
+
+use crate::context::Context;
+use crate::details;
+use crate::leases::Leases;
+use crate::log::{OnApply, RaftLog};
+use crate::requests::OpRequest;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use crate::volumes::{self, EventBudget};
+use freezes::{Freezes, Job, Progress};
+use host::node::Effects;
+use meta_state::{Command, EventRecord, State, messages};
+use schedules::Scheduler;
+use space::SpaceMeter;
+use trims::Trimmer;
+use types::{ChunkId, CsId, Incarnation, InodeId, OpId, SessionId};
+use wire::LeaseKind;
+use wire::file_snapshots::{Change, Changed, FileSummary, Refusal};
+use wire::hello::Features;
+use wire::names::{MetaOp, MetaOutcome};
+use wire::versions::VersionMsg;
+use wire::volume::DIRECTORY;
+
+/// The number of directory entries that are examined to name a file.
+const PATH_BUDGET: usize = 50_000;
+const SUMMARIES_PER_PAGE: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    freezes: Freezes,
+    trimmer: Trimmer,
+    scheduler: Scheduler,
+    meter: SpaceMeter,
+}
+
+impl Snapshots {
+    pub fn is_idle(&self) -> bool {
+        self.freezes.is_empty()
+    }
+
+    /// Returns a page of the files above `after` that have snapshots, a base or a schedule.
+    pub fn summaries(&self, state: &State, after: InodeId) -> Vec<FileSummary> {
+        let all = state.file_snapshots().after(after);
+        let in_use = all.filter(|(_, file)| file.terms != Default::default() || !file.settings.schedules.is_empty());
+        let mut budget = PATH_BUDGET;
+        let summaries = in_use.take(SUMMARIES_PER_PAGE).map(|(ino, file)| {
+            let (mut snapshots, mut retained, mut damaged) = (0, 0, 0);
+            for snapshot in state.snapshots_of(ino) {
+                *(if snapshot.is_deleted { &mut retained } else { &mut snapshots }) += 1;
+                damaged += u32::from(snapshot.is_damaged);
+            }
+            let (failure, is_full) = (self.scheduler.failure(ino).map(String::from), file.terms.is_full);
+            let path = (is_full || damaged > 0 || failure.is_some()).then(|| state.path_of(ino, &mut budget)).flatten();
+            let path = path.map(|path| String::from_utf8_lossy(&path).into_owned());
+            let (is_clone, is_trimming) = (file.terms.base.is_some(), file.needs_trim);
+            FileSummary { ino, snapshots, retained, damaged, is_clone, is_full, is_trimming, failure, path }
+        });
+        summaries.collect()
+    }
+}
+
+/// Whether a lease would let an older client overwrite what a snapshot needs, or misread a clone.
+pub(crate) fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId, want: LeaseKind) -> bool {
+    let terms = cx.state.file_snapshots().terms(ino);
+    (terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read)
+        && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
+}
+
+/// Returns the name of a volume, or the path of another file.
+fn label(state: &State, ino: InodeId) -> String {
+    let Some(path) = state.path_of(ino, &mut { PATH_BUDGET }) else { return format!("inode {ino}") };
+    let path = String::from_utf8_lossy(&path);
+    path.strip_prefix(&format!("/{DIRECTORY}/")).unwrap_or(&path).to_owned()
+}
+
+pub(crate) struct SnapshotHandler<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub servers: &'a ChunkServers,
+    pub sessions: &'a Sessions,
+    pub leases: &'a mut Leases,
+    pub events: &'a mut EventBudget,
+    pub snapshots: &'a mut Snapshots,
+}
+
+impl SnapshotHandler<'_> {
+    /// Takes an admitted operation if its files have to be frozen first. Otherwise returns it.
+    pub fn intercept(&mut self, request: OpRequest, fx: &mut Effects) -> Option<OpRequest> {
+        let MetaOp::ChangeSnapshots(change) = &request.op else { return Some(request) };
+        if self.cx.state.has_cached_reply(request.id()) || !freezes::changes_terms(&self.cx.state, change) {
+            return Some(request);
+        } else if self.snapshots.freezes.of_operation(request.id()).is_none() {
+            self.start(Job { change: (**change).clone(), request: Some(request) }, fx);
+        }
+        None
+    }
+
+    fn start(&mut self, job: Job, fx: &mut Effects) {
+        match self.check(&job) {
+            Ok(()) => self.snapshots.freezes.add(self.cx, job),
+            Err(refusal) => self.conclude(&job, Err(refusal), fx),
+        }
+    }
+
+    fn check(&self, Job { change, request }: &Job) -> Result<(), Refusal> {
+        let cx = self.cx;
+        cx.state.check_snapshot_change(change, request.as_ref().map_or(SessionId::NONE, |request| request.session))?;
+        let Change::Take(all) = change else { return Ok(()) };
+        for ino in all.iter().map(|new| new.ino) {
+            if request.is_none() && volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some()) {
+                return Err(Refusal::Busy("the volume is incomplete".into()));
+            }
+            // Such a client could no longer write.
+            let users =
+                volumes::attached_sessions(&cx.state, ino).chain(self.leases.writer(ino).map(|(writer, _)| writer));
+            let mut connected = users.filter(|user| self.sessions.is_connected(*user));
+            if let Some(old) = connected.find(|user| !self.sessions.supports(cx, *user, Features::FILE_SNAPSHOTS)) {
+                return Err(Refusal::OldClient(self.sessions.description(old).into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Freezes and thaws the files of the jobs that are due. Returns each job that is frozen, with its files.
+    pub fn poll(&mut self, fx: &mut Effects) -> Vec<(u64, Vec<InodeId>)> {
+        for (job, obstacle) in self.snapshots.freezes.tick(self.cx, self.sessions, self.leases, fx) {
+            self.conclude(&job, Err(Refusal::Busy(obstacle.into())), fx);
+        }
+        self.snapshots.freezes.frozen()
+    }
+
+    /// Continues a frozen job. `obstacle` says what keeps its files from being granted to a reader.
+    pub fn advance(&mut self, id: u64, obstacle: Option<&'static str>, fx: &mut Effects) {
+        let (cx, freezes) = (self.cx, &mut self.snapshots.freezes);
+        let result = match freezes.advance(cx, self.servers, self.leases, id, obstacle, fx) {
+            Progress::Waiting => return,
+            Progress::Failed(why) => Err(Refusal::Busy(why.into())),
+            Progress::Ready(job) => self.check(&job).map(|()| self.propose(id, job)),
+        };
+        if let Err(refusal) = result
+            && let Some(job) = self.snapshots.freezes.finish(self.leases, id)
+        {
+            self.conclude(&job, Err(refusal), fx);
+        }
+    }
+
+    /// A proposal fails only if this server is no longer the leader.
+    fn propose(&mut self, id: u64, Job { change, request }: Job) {
+        let cx = self.cx;
+        let place = if let Change::SetBase { ino, .. } = change { self.place_first_chunk(ino) } else { None };
+        _ = match request {
+            Some(request) => self.log.propose_op(cx, request, place, vec![], None, vec![]),
+            None => {
+                self.log.propose(cx, &Command::ChangeSnapshots { change, time: cx.wall_time() }, OnApply::Snapshots(id))
+            }
+        };
+    }
+
+    fn place_first_chunk(&self, ino: InodeId) -> Option<Vec<CsId>> {
+        let layout = self.cx.state.inode(ino)?.layout;
+        let (rule, seed) = (self.cx.rule(&layout), self.log.seed(ChunkId::NONE));
+        let servers = self.servers.placing(self.cx).choose(usize::from(layout.norm), rule, &[], seed);
+        (servers.len() >= usize::from(layout.min)).then_some(servers)
+    }
+
+    pub fn on_op_applied(&mut self, op: OpId) {
+        if let Some(id) = self.snapshots.freezes.of_operation(op) {
+            self.snapshots.freezes.finish(self.leases, id);
+        }
+    }
+
+    /// Handles the result of one of the leader's own changes.
+    pub fn on_applied(&mut self, id: u64, result: Result<Changed, Refusal>, fx: &mut Effects) {
+        if let Some(job) = self.snapshots.freezes.finish(self.leases, id) {
+            self.conclude(&job, result, fx);
+        }
+    }
+
+    fn conclude(&mut self, job: &Job, result: Result<Changed, Refusal>, fx: &mut Effects) {
+        if let Some(request) = &job.request {
+            let outcome = Ok(MetaOutcome::SnapshotsChanged(Box::new(result)));
+            return details::send_reply(self.cx, request.client, request.id(), outcome, fx);
+        }
+        let Some(&ino) = job.change.files().first() else { return };
+        match (&job.change, result) {
+            (Change::Take(_), Ok(Changed { taken, deleted })) => {
+                self.snapshots.scheduler.on_succeeded(ino);
+                taken.iter().for_each(|new| self.report(ino, |file| messages::snapshot_scheduled(file, &new.name)));
+                deleted.iter().for_each(|old| self.report(ino, |file| messages::snapshot_expired(file, &old.name)));
+            }
+            (Change::Take(_), Err(refusal)) if self.snapshots.scheduler.on_failed(self.cx.now, ino, &refusal) => {
+                self.report(ino, |file| messages::snapshot_schedule_failed(file, refusal));
+            }
+            (Change::Delete(_), Ok(Changed { deleted, .. })) => {
+                // The operator has not asked for this, so it is always logged.
+                for old in deleted {
+                    let event = messages::snapshot_dropped_for_space(label(&self.cx.state, ino), old.name);
+                    self.log.record_event(self.cx, event);
+                }
+            }
+            (Change::SetFull { is_full: true, .. }, Ok(_)) => self.report(ino, messages::snapshots_full),
+            _ => {}
+        }
+    }
+
+    fn report(&mut self, ino: InodeId, event: impl FnOnce(String) -> EventRecord) {
+        if self.events.admit(self.cx.now) {
+            self.log.record_event(self.cx, event(label(&self.cx.state, ino)));
+        }
+    }
+
+    pub fn on_server_message(&mut self, cs: CsId, message: VersionMsg, fx: &mut Effects) {
+        let Snapshots { freezes, trimmer, meter, .. } = &mut *self.snapshots;
+        let changes = match message {
+            VersionMsg::Settled { epoch, positions } => return freezes.on_settled(cs, epoch, &positions),
+            VersionMsg::Trimmed { chunk, replica, round } => {
+                trimmer.on_trimmed(self.cx, self.servers, chunk, (types::Member::new(cs, replica), round), fx)
+            }
+            VersionMsg::Measured { id, bytes } => meter.on_measured(self.cx, self.servers, cs, id, bytes),
+            _ => return,
+        };
+        self.submit(changes, fx);
+    }
+
+    /// Starts the background work that is due.
+    pub fn sweep(&mut self, fx: &mut Effects) {
+        let Snapshots { freezes, trimmer, scheduler, meter } = &mut *self.snapshots;
+        let is_busy = |ino| freezes.has_own_job(ino);
+        let mut changes = scheduler.due(self.cx, freezes.len(), is_busy);
+        changes.extend(trimmer.sweep(self.cx, self.servers, is_busy, fx));
+        changes.extend(meter.sweep(self.cx, self.servers, self.leases, is_busy, fx));
+        self.submit(changes, fx);
+    }
+
+    fn submit(&mut self, changes: impl IntoIterator<Item = Change>, fx: &mut Effects) {
+        changes.into_iter().for_each(|change| self.start(Job { change, request: None }, fx));
+    }
+}

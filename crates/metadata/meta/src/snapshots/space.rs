@@ -1,0 +1,145 @@
+//! Measures the old content of the files that are being written under a limit, a quota or a policy, and enforces these.
+
+use crate::context::Context;
+use crate::leases::Leases;
+use crate::servers::ChunkServers;
+use crate::volumes;
+use host::node::Effects;
+use meta_state::SnapshottedFile;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{ChunkId, CsId, InodeId, Nanos, NodeId};
+use wire::details::ByteQuota;
+use wire::file_snapshots::{Change, FullPolicy, SnapshotId};
+use wire::versions::VersionMsg;
+
+/// The least time between two measurements of one file.
+const INTERVAL: Nanos = Nanos::from_secs(1);
+const REPLY_TIMEOUT: Nanos = Nanos::from_secs(2);
+
+struct Measurement {
+    ino: InodeId,
+    id: u64,
+    started: Nanos,
+    awaited: BTreeSet<CsId>,
+    /// All servers that have a member of the file.
+    servers: BTreeSet<CsId>,
+    bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct SpaceMeter {
+    running: Option<Measurement>,
+    last_id: u64,
+    /// The file that was measured last in this cycle.
+    cursor: InodeId,
+    next_cycle: Nanos,
+    /// The last result for each file under a quota, with the quota's directory.
+    under_quotas: BTreeMap<InodeId, (InodeId, u64)>,
+    /// The trim round and the highest id of each file whose last result holds until it has a writer.
+    rounds: BTreeMap<InodeId, (u64, u32)>,
+}
+
+/// The quota of the volumes' directory limits only their sizes.
+fn quota(cx: &Context, ino: InodeId) -> Option<ByteQuota> {
+    let mut quotas = cx.state.quotas(ino);
+    quotas.retain(|quota| Some(quota.directory) != volumes::directory(&cx.state));
+    ByteQuota::of(&quotas)
+}
+
+impl SpaceMeter {
+    /// Starts the next measurement when it is due. `is_busy` says whether a file has a change on its way.
+    pub fn sweep(
+        &mut self,
+        cx: &Context,
+        servers: &ChunkServers,
+        leases: &Leases,
+        is_busy: impl Fn(InodeId) -> bool,
+        fx: &mut Effects,
+    ) -> Option<Change> {
+        self.running.take_if(|running| cx.now.since(running.started) >= REPLY_TIMEOUT);
+        if self.running.is_some() || self.cursor == InodeId(0) && cx.now < self.next_cycle {
+            return None;
+        } else if self.cursor == InodeId(0) {
+            self.next_cycle = cx.now + INTERVAL;
+        }
+        let files = cx.state.file_snapshots();
+        let is_due = |(ino, file): &(InodeId, &SnapshottedFile)| {
+            let has_rule = file.settings.size_limit.is_some() || file.settings.when_full != FullPolicy::FailWrites;
+            let may_have_changed =
+                || leases.writer(*ino).is_some() || self.rounds.get(ino) != Some(&(file.trim_round, file.highest));
+            file.terms.is_full || file.terms.newest > 0 && may_have_changed() && (has_rule || quota(cx, *ino).is_some())
+        };
+        let Some((ino, _)) = files.after(self.cursor).filter(is_due).find(|(ino, _)| !is_busy(*ino)) else {
+            self.under_quotas.retain(|ino, _| files.terms(*ino).newest > 0);
+            self.rounds.retain(|ino, _| files.terms(*ino).newest > 0);
+            self.cursor = InodeId(0);
+            return None;
+        };
+        // One that is being written is measured once more afterwards.
+        match files.get(ino).filter(|file| leases.writer(ino).is_none() && !file.needs_trim) {
+            Some(file) => self.rounds.insert(ino, (file.trim_round, file.highest)),
+            None => self.rounds.remove(&ino),
+        };
+        (self.cursor, self.last_id) = (ino, self.last_id + 1);
+        self.running = Some(Measurement::start(cx, servers, ino, self.last_id, fx));
+        self.conclude(cx, servers)
+    }
+
+    pub fn on_measured(
+        &mut self,
+        cx: &Context,
+        servers: &ChunkServers,
+        cs: CsId,
+        id: u64,
+        bytes: u64,
+    ) -> Option<Change> {
+        let running = self.running.as_mut().filter(|running| running.id == id)?;
+        running.bytes += if running.awaited.remove(&cs) { bytes } else { 0 };
+        self.conclude(cx, servers)
+    }
+
+    fn conclude(&mut self, cx: &Context, all: &ChunkServers) -> Option<Change> {
+        let Measurement { ino, servers, bytes, .. } = self.running.take_if(|running| running.awaited.is_empty())?;
+        let file = cx.state.file_snapshots().get(ino)?;
+        let is_over = file.settings.size_limit.is_some_and(|limit| bytes > limit) | self.exceeds_quota(cx, ino, bytes);
+        let lacks_space = bytes > 0 && servers.iter().any(|cs| all.is_out_of_space(*cs));
+        let may_drop = file.settings.when_full == FullPolicy::DropSnapshot && (is_over || lacks_space);
+        match may_drop.then(|| victim(cx, ino)).flatten() {
+            // The last deletion may free enough.
+            Some(_) if file.needs_trim => None,
+            Some(victim) => Some(Change::Delete(victim)),
+            None => (is_over != file.terms.is_full).then_some(Change::SetFull { ino, is_full: is_over }),
+        }
+    }
+
+    fn exceeds_quota(&mut self, cx: &Context, ino: InodeId, bytes: u64) -> bool {
+        self.under_quotas.remove(&ino);
+        let Some(ByteQuota { directory, left }) = quota(cx, ino) else { return false };
+        self.under_quotas.insert(ino, (directory, bytes));
+        self.under_quotas.values().filter(|(other, _)| *other == directory).map(|(_, bytes)| bytes).sum::<u64>() > left
+    }
+}
+
+impl Measurement {
+    /// Asks one running member of each chunk.
+    fn start(cx: &Context, all: &ChunkServers, ino: InodeId, id: u64, fx: &mut Effects) -> Measurement {
+        let (mut requests, mut servers) = (BTreeMap::<CsId, Vec<ChunkId>>::new(), BTreeSet::new());
+        for (_, chunk, record) in cx.state.all_chunks(ino) {
+            servers.extend(record.view.members.iter().map(|member| member.cs));
+            if let Some(member) = record.view.members.iter().find(|member| all.is_running(cx, member.cs)) {
+                requests.entry(member.cs).or_default().push(chunk);
+            }
+        }
+        let awaited = requests.keys().copied().collect();
+        fx.send.extend(
+            requests.into_iter().map(|(cs, chunks)| (NodeId::Cs(cs), VersionMsg::Measure { id, chunks }.into())),
+        );
+        Measurement { ino, id, started: cx.now, awaited, servers, bytes: 0 }
+    }
+}
+
+/// Returns the oldest snapshot of the lowest priority that is not in use.
+fn victim(cx: &Context, ino: InodeId) -> Option<SnapshotId> {
+    let all = cx.state.snapshots_of(ino).map(|snapshot| (snapshot.priority, SnapshotId { ino, id: snapshot.id }));
+    all.filter(|(_, snapshot)| !cx.state.is_snapshot_in_use(*snapshot)).min().map(|(_, snapshot)| snapshot)
+}
