@@ -36,13 +36,16 @@ enum Command {
     /// Lock rate compared with etcd, memory per idle lock, and leader changes with many locks and groups.
     #[command(name = "locks")]
     Locks(Flags),
+    /// Native snapshots and clones: their creation, first writes, reads, memory and space.
+    #[command(name = "native-snapshots")]
+    NativeSnapshots(Flags),
     /// Effect of scrubbing on client latency.
     #[command(name = "scrub-overhead")]
     ScrubOverhead(Flags),
     /// Small-file and metadata performance, compared with the local disk.
     #[command(name = "small-files")]
     SmallFiles(Flags),
-    /// Snapshots: their creation, first writes compared with Ceph RBD, steady writes, backups and failover.
+    /// Snapshots in csnap stores: their creation, first writes compared with Ceph RBD, steady writes, backups and failover.
     #[command(name = "snapshots")]
     Snapshots(Flags),
     /// Time until `pstorage dev` is ready.
@@ -75,6 +78,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Attachments(flags) => run_test(name, flags, attachments::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),
+        Command::NativeSnapshots(flags) => run_test(name, flags, compare::native_snapshots::run),
         Command::ScrubOverhead(flags) => run_test(name, flags, scrub_overhead::run),
         Command::SmallFiles(flags) => run_test(name, flags, small_files::run),
         Command::Snapshots(flags) => run_test(name, flags, compare::snapshots::run),

@@ -17,6 +17,7 @@ pub mod library;
 mod machine;
 mod measurement;
 mod metadata_load;
+pub mod native_snapshots;
 mod options;
 mod pgbench;
 mod profile;

@@ -77,7 +77,7 @@ fn medians(pairs: &[[f64; 2]]) -> [f64; 3] {
 }
 
 /// Measures both sides, each of them first in every other round.
-fn alternate(rounds: u64, mut measure: impl FnMut(u64, usize) -> Result<f64>) -> Result<[f64; 3]> {
+pub(super) fn alternate(rounds: u64, mut measure: impl FnMut(u64, usize) -> Result<f64>) -> Result<[f64; 3]> {
     let mut pairs = vec![[0.0; 2]; rounds as usize];
     for (round, pair) in (0..).zip(&mut pairs) {
         for side in if round % 2 == 0 { [0, 1] } else { [1, 0] } {

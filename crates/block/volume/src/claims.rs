@@ -4,7 +4,7 @@
 
 mod admission;
 
-pub use admission::Identity;
+pub use admission::{Identity, is_served};
 
 use crate::attachment::is_session_end;
 use crate::outbox::{Outbox, Purpose};

@@ -17,7 +17,7 @@ mod requests;
 mod snapshots;
 mod tracking;
 
-pub use claims::Identity;
+pub use claims::{Identity, is_served};
 pub use identity::{IDENTITY_XATTR, decode_identity, encode_identity};
 pub use limits::Limits;
 pub use name::{InvalidName, check_name};

@@ -65,7 +65,7 @@ impl Identity {
             return refuse(if attachment.is_explicit { Nanos::ZERO } else { CLOSE_TIMEOUT });
         };
         let Some(writer) = attachment.writer(role) else { return Decision::Claim { replaces: None } };
-        let is_served = writer.session.is_some_and(|session| reply.responding.contains(&session));
+        let is_served = is_served(writer, reply);
         let is_same = writer.id == *id && (*id != WriterId::Unknown || writer.host == self.host);
         let is_local = is_local(writer.token);
         if is_local && is_same && !id.is_anonymous() {
@@ -83,8 +83,7 @@ impl Identity {
 
     /// Whether the writer was a process or device of this host, and no longer exists.
     pub fn knows_dead(&self, writer: &Writer, reply: &AttachmentReply) -> bool {
-        let is_served = writer.session.is_some_and(|session| reply.responding.contains(&session));
-        !is_served && self.has_gone(writer, &self.own)
+        !is_served(writer, reply) && self.has_gone(writer, &self.own)
     }
 
     /// Two hosts may have the same name, so this is no proof while the writer is served.
@@ -123,4 +122,9 @@ impl Identity {
 pub(super) fn fenced(attachment: &Attachment) -> Error {
     let now = attachment.owner.as_ref().map_or("been detached".into(), |owner| format!("gone to {}", owner.name));
     Error::Io(format!("this writer has been fenced, and the volume has {now}; stop the guest or program"))
+}
+
+/// Whether the writer's gateway is in contact with the leader.
+pub fn is_served(writer: &Writer, reply: &AttachmentReply) -> bool {
+    writer.session.is_some_and(|session| reply.responding.contains(&session))
 }

@@ -97,6 +97,33 @@ fn a_trim_keeps_what_the_remaining_and_later_snapshots_need() {
 }
 
 #[test]
+fn a_snapshot_that_a_trim_has_found_deleted_is_refused_for_good() {
+    let mut w = written(1);
+    // The last trim is from metadata that was restored from before the deletions.
+    for (live, highest, deleted) in
+        [(&[3, 5][..], 5, &[][..]), (&[5], 5, &[3]), (&[6], 6, &[3, 5]), (&[3, 5, 6], 7, &[3, 5])]
+    {
+        ask(
+            &mut w,
+            LEADER,
+            1,
+            VersionMsg::Trim { chunk: CHUNK, replica: ReplicaId(1), live: live.to_vec(), highest, round: 1 },
+        );
+        w.kill(1);
+        w.start(1);
+        w.run(ms(700));
+        for snapshot in [3, 5, 6, 8] {
+            let reply = query(&mut w, 1, Query::Blocks { snapshot, blocks: vec![0] });
+            assert_eq!(
+                matches!(reply, VersionMsg::Deleted { .. }),
+                deleted.contains(&snapshot),
+                "{snapshot} after {live:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_joining_replica_gets_all_versions() {
     let mut w = written(1);
     let joiner = ReplicaRequest { member: false, ..req(2, 1, 6) };

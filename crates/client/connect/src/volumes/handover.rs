@@ -42,7 +42,7 @@ impl<'a> Handover<'a> {
 
     /// Whether the writer's gateway is in contact with the leader.
     pub fn is_responding(&self, writer: &Writer) -> bool {
-        writer.session.is_some_and(|session| self.reply.responding.contains(&session))
+        volume::is_served(writer, &self.reply)
     }
 
     /// Whether the owner has no writer, or one that was on this host and no longer exists.

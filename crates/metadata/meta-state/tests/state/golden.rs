@@ -402,3 +402,41 @@ fn level_9_format_is_stable() {
     let row = s.attachments().get(ino).unwrap();
     assert!(row.is_explicit && row.writers().count() == 2 && row.fenced.len() == 3, "{row:?}");
 }
+
+/// A state with a removed template, its clone and a schedule, and the encoding of each change.
+#[test]
+fn level_10_format_is_stable() {
+    use crate::file_snapshots::{file, new};
+    use wire::file_snapshots::{Change, FullPolicy, NewSnapshot, SnapshotId};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 10 });
+    let (template, ino, small) = (file(&mut w, "template"), file(&mut w, "clone"), w.file("inline", Some(b"text")));
+    let scheduled = NewSnapshot { created: Some(120), schedule: Some(60), ..new(ino, "second") };
+    let changes = [
+        Change::Take(vec![new(template, "first"), new(small, "first")]),
+        Change::SetBase { ino, base: SnapshotId { ino: template, id: 1 } },
+        Change::SetSchedule { ino, interval: 60, keep: Some(3) },
+        Change::Take(vec![scheduled]),
+        Change::SetPriority(SnapshotId { ino, id: 1 }, -5),
+        Change::Configure { ino, size_limit: Some(Some(1 << 30)), when_full: Some(FullPolicy::DropSnapshot) },
+        Change::SetFull { ino, is_full: true },
+        Change::Settle { ino },
+        Change::Delete(SnapshotId { ino: template, id: 1 }),
+        Change::FinishTrim { ino, round: 4 },
+        Change::RemoveBase { ino: small },
+    ];
+    let mut encoded = w.command(MetaOp::ChangeSnapshots(Box::new(Change::Settle { ino }))).encode();
+    for change in changes {
+        let command = Command::ChangeSnapshots { change, time: 9_000_000_000 };
+        encoded.extend(command.encode());
+        w.apply(command);
+    }
+    w.op(crate::world::unlink("template")).unwrap();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-10.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, &encoded).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == encoded, "the encoding of a command changed");
+    let s = load_golden("snapshot-level-10.bin", &w);
+    assert!(s.file_snapshots().get(template).unwrap().is_removed && s.file_snapshots().terms(ino).is_full);
+}

@@ -2,6 +2,7 @@
 
 mod coordination;
 mod details;
+mod file_snapshots;
 mod garbage;
 mod golden;
 mod locks;

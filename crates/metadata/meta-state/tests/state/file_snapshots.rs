@@ -1,0 +1,148 @@
+//! Tests the rows of native snapshots and clones.
+
+use crate::world::{World, unlink};
+use meta_state::{Command, RestoreRequest, State};
+use types::{InodeId, LeaseEpoch, MdsId, Term};
+use wire::file_snapshots::{Change, Changed, DEPTH_MAX, NewSnapshot, Refusal, SNAPSHOT_LEVEL, SnapshotId};
+use wire::names::{MetaOp, MetaOutcome, SetAttr};
+
+const SIZE: u64 = 3 << 20;
+
+fn world() -> World {
+    let mut w = World::new();
+    w.apply(Command::FeatureLevel { level: SNAPSHOT_LEVEL });
+    w
+}
+
+pub fn file(w: &mut World, name: &str) -> InodeId {
+    let ino = w.file(name, None);
+    w.op(MetaOp::Setattr { ino, set: SetAttr { size: Some(SIZE), ..SetAttr::default() } }).unwrap();
+    ino
+}
+
+fn change(w: &mut World, change: Change) -> Result<Changed, Refusal> {
+    match w.op(MetaOp::ChangeSnapshots(Box::new(change))) {
+        Ok(MetaOutcome::SnapshotsChanged(result)) => *result,
+        other => panic!("{other:?}"),
+    }
+}
+
+pub fn new(ino: InodeId, name: &str) -> NewSnapshot {
+    let uuid = name.bytes().fold(1, |uuid, byte| uuid << 8 | u128::from(byte));
+    NewSnapshot { ino, name: name.into(), uuid, created: None, schedule: None }
+}
+
+fn take(w: &mut World, ino: InodeId, name: &str) -> SnapshotId {
+    SnapshotId { ino, id: change(w, Change::Take(vec![new(ino, name)])).unwrap().taken[0].id }
+}
+
+fn clone(w: &mut World, base: SnapshotId, name: &str) -> Result<InodeId, Refusal> {
+    let ino = file(w, name);
+    change(w, Change::SetBase { ino, base }).map(|_| ino)
+}
+
+fn finish_trim(w: &mut World, ino: InodeId) {
+    let round = w.state.file_snapshots().get(ino).unwrap().trim_round;
+    w.apply(Command::ChangeSnapshots { change: Change::FinishTrim { ino, round }, time: 1 });
+}
+
+#[test]
+fn a_group_is_taken_whole_or_not_at_all() {
+    let mut w = world();
+    let (a, b) = (file(&mut w, "a"), file(&mut w, "b"));
+    take(&mut w, b, "x");
+    assert_eq!(change(&mut w, Change::Take(vec![new(a, "x"), new(b, "x")])), Err(Refusal::Exists));
+    assert_eq!(change(&mut w, Change::Take(vec![new(a, "y"), new(a, "z")])), Err(Refusal::Invalid));
+    assert_eq!(w.state.snapshots_of(a).count(), 0);
+    let taken = change(&mut w, Change::Take(vec![new(a, "y"), new(b, "y")])).unwrap().taken;
+    assert_eq!(Vec::from_iter(taken.iter().map(|s| (s.id, s.size))), [(1, SIZE), (2, SIZE)]);
+}
+
+#[test]
+fn writes_name_a_deleted_snapshot_until_the_replicas_know() {
+    let mut w = world();
+    let ino = file(&mut w, "a");
+    let (_, newest) = (take(&mut w, ino, "x"), take(&mut w, ino, "y"));
+    change(&mut w, Change::Delete(newest)).unwrap();
+    let progress =
+        |w: &World| w.state.file_snapshots().get(ino).map(|file| (file.terms.newest, file.needs_trim)).unwrap();
+    for expected in [(2, true), (1, true), (1, false)] {
+        assert_eq!(progress(&w), expected);
+        finish_trim(&mut w, ino);
+    }
+    assert_eq!(take(&mut w, ino, "y").id, 3);
+}
+
+#[test]
+fn removed_templates_go_with_their_last_clone() {
+    let mut w = world();
+    let mut chain = vec![file(&mut w, "0")];
+    let servers = w.cs[..3].to_vec();
+    w.apply(Command::AllocChunks { ino: chain[0], chunks: vec![(0, servers)] });
+    for depth in 1..=DEPTH_MAX {
+        let base = take(&mut w, chain[depth - 1], "base");
+        chain.push(clone(&mut w, base, &depth.to_string()).unwrap());
+        w.op(unlink(&(depth - 1).to_string())).unwrap();
+    }
+    let last = take(&mut w, chain[DEPTH_MAX], "base");
+    assert_eq!(clone(&mut w, last, "deep"), Err(Refusal::TooDeep));
+    // The snapshot of the flattened clone still needs them all.
+    change(&mut w, Change::RemoveBase { ino: last.ino }).unwrap();
+    assert!(chain.iter().all(|ino| w.state.inode(*ino).is_some()) && w.state.chunk_at(chain[0], 0).is_some());
+    change(&mut w, Change::Delete(last)).unwrap();
+    assert!(
+        chain[..DEPTH_MAX].iter().all(|ino| w.state.inode(*ino).is_none()) && w.state.chunk_at(chain[0], 0).is_none()
+    );
+}
+
+#[test]
+fn a_schedule_keeps_its_newest_snapshots_and_those_in_use() {
+    let mut w = world();
+    let ino = file(&mut w, "a");
+    change(&mut w, Change::SetSchedule { ino, interval: 60, keep: Some(2) }).unwrap();
+    take(&mut w, ino, "manual");
+    for n in 0..5 {
+        let scheduled = NewSnapshot { schedule: Some(60), created: Some(n * 60), ..new(ino, &format!("s{n}")) };
+        let id = change(&mut w, Change::Take(vec![scheduled])).unwrap().taken[0].id;
+        if n == 1 {
+            clone(&mut w, SnapshotId { ino, id }, "clone").unwrap();
+        }
+    }
+    assert_eq!(Vec::from_iter(w.state.snapshots_of(ino).map(|s| s.name)), ["manual", "s1", "s3", "s4"]);
+    assert_eq!(w.state.file_snapshots().get(ino).unwrap().settings.schedules[0].last, Some(240));
+}
+
+#[test]
+fn a_truncation_keeps_the_chunks_of_snapshots_and_limits_what_a_clone_inherits() {
+    let mut w = world();
+    let ino = file(&mut w, "a");
+    let servers = w.cs[..3].to_vec();
+    w.apply(Command::AllocChunks { ino, chunks: vec![(2, servers)] });
+    let base = take(&mut w, ino, "x");
+    let copy = clone(&mut w, base, "b").unwrap();
+    let mut truncate = |ino, size| {
+        w.op(MetaOp::Truncate { ino, size, epoch: LeaseEpoch(1), end: SIZE, zeroed: true }).unwrap();
+        (w.state.chunk_at(ino, 2).is_some(), w.state.file_snapshots().terms(ino).base.map(|base| base.size))
+    };
+    assert_eq!(truncate(ino, 0), (true, None));
+    assert_eq!([truncate(copy, 100).1, truncate(copy, SIZE).1, truncate(copy, 0).1], [Some(100), Some(100), None]);
+}
+
+#[test]
+fn ids_are_not_reused_after_a_restore() {
+    let mut w = world();
+    let (with, without) = (file(&mut w, "a"), file(&mut w, "b"));
+    take(&mut w, with, "x");
+    let (backup, mut highest) = (w.state.snapshot(), [1000; 2]);
+    for day in 1..3 {
+        w.state = State::load(&backup).unwrap();
+        let time = (1_800_000_000 + day * 86_400) * 1_000_000_000;
+        w.state.begin_restore(&RestoreRequest { mds: MdsId(1), addr: "a", term: Term(1), time });
+        w.session = w.open(100);
+        for (ino, highest) in [with, without].into_iter().zip(&mut highest) {
+            let id = take(&mut w, ino, "y").id;
+            assert!(id > *highest, "{id} after {highest}");
+            *highest = id + 1000;
+        }
+    }
+}
