@@ -50,7 +50,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     numbers!(deserialize_u8 visit_u8 u8, deserialize_u16 visit_u16 u16, deserialize_u32 visit_u32 u32,
         deserialize_u64 visit_u64 u64, deserialize_u128 visit_u128 u128, deserialize_i32 visit_i32 i32,
         deserialize_i64 visit_i64 i64, deserialize_i8 visit_i8 i8);
-    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char unit unit_struct map identifier ignored_any);
+    serde::forward_to_deserialize_any!(i16 f32 f64 char unit unit_struct map identifier ignored_any);
 
     fn is_human_readable(&self) -> bool {
         false
