@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     pub fn snapshots(&self) -> snapshots::Snapshots<'_> {
-        snapshots::Snapshots(self)
+        snapshots::Snapshots(self, None)
     }
 
     pub fn stores(&self) -> stores::Stores<'_> {

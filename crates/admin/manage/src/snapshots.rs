@@ -1,14 +1,18 @@
 //! Snapshots of volumes, their clones, and their streams. A snapshot is named `VOLUME@NAME`.
 //!
-//! The first snapshot of a volume creates its store, which needs a running agent.
+//! A volume's first snapshot is native if the cluster's feature level and the volume's users allow it. Otherwise it creates a
+//! csnap store, which needs a running agent.
 
 use crate::volumes::{Settings, VolumeFile, warn_if_full};
 use crate::{Cluster, Result};
-use csnap_admin::{receive, rollback, send, snapshots};
+use csnap_admin::{diff, receive, rollback, send, snapshots};
 use iscsi_cluster::store::refuse_if_lun;
 use std::io::{BufRead, Write};
+use std::ops::Range;
 use std::time::Duration;
 
+pub use connect::snapshots::engine::Engine;
+pub use csnap_admin::NativeSpace;
 pub use csnap_admin::catalog::{Listing, SnapshotInfo};
 pub use csnap_admin::interval::{interval_text, parse_interval};
 pub use csnap_admin::receive::Received;
@@ -17,19 +21,25 @@ pub use csnap_admin::snapshots::VolumeSnapshots;
 pub use csnap_store::{Schedule, Snapshot};
 
 /// See [`Cluster::snapshots`].
-pub struct Snapshots<'a>(pub(crate) &'a Cluster);
+pub struct Snapshots<'a>(pub(crate) &'a Cluster, pub(crate) Option<Engine>);
 
 impl Snapshots<'_> {
+    /// Makes [`Self::take`], [`Self::set_schedule`] and [`Self::receive`] use this engine, and fail for a volume that uses the
+    /// other.
+    pub fn with_engine(self, engine: Option<Engine>) -> Self {
+        Snapshots(self.0, engine)
+    }
+
     /// Takes snapshots of up to 64 volumes at one instant, also while they are in use. Returns each with its volume's name.
     pub fn take(&self, names: &[&str]) -> Result<Vec<(String, Snapshot)>> {
-        self.0.with_link(|link| snapshots::take(link, names))
+        self.0.with_link(|link| snapshots::take(link, names, self.1))
     }
 
     pub fn list(&self, volume: &str) -> Result<VolumeSnapshots> {
         self.0.with_link(|link| snapshots::list(link, volume))
     }
 
-    /// Fails with [`ErrorKind::InUse`](crate::ErrorKind::InUse) if the snapshot is open, is a LUN or has clones.
+    /// Fails with [`ErrorKind::InUse`](crate::ErrorKind::InUse) if the snapshot is open, is a LUN or has csnap clones.
     pub fn delete(&self, name: &str) -> Result<Snapshot> {
         self.0.with_link(|link| refuse_if_lun(link, name, "delete").and_then(|()| snapshots::delete(link, name)))
     }
@@ -57,12 +67,23 @@ impl Snapshots<'_> {
 
     /// Takes a snapshot once in each `interval` of whole seconds, and keeps the last `keep`, from 1 to 254.
     pub fn set_schedule(&self, volume: &str, interval: Duration, keep: u32) -> Result<()> {
-        self.0.with_link(|link| snapshots::schedule(link, volume, interval.as_secs(), Some(keep)))
+        self.0.with_link(|link| snapshots::schedule(link, volume, interval.as_secs(), Some(keep), self.1))
     }
 
     /// The schedule's snapshots stay.
     pub fn remove_schedule(&self, volume: &str, interval: Duration) -> Result<()> {
-        self.0.with_link(|link| snapshots::schedule(link, volume, interval.as_secs(), None))
+        self.0.with_link(|link| snapshots::schedule(link, volume, interval.as_secs(), None, self.1))
+    }
+
+    /// Visits in order the byte ranges in which `VOLUME@NAME` may differ from another snapshot of the volume, or from the
+    /// detached volume itself. Returns the size of the newer of the two.
+    pub fn diff(&self, first: &str, second: &str, mut visit: impl FnMut(Range<u64>)) -> Result<u64> {
+        self.0.with_link(|link| {
+            diff::diff(link, first, second, |bytes| {
+                visit(bytes);
+                Ok(())
+            })
+        })
     }
 
     /// Writes a snapshot, or its differences from an older one, as a stream for [`Self::receive`].
@@ -79,13 +100,11 @@ impl Snapshots<'_> {
         on_received: impl FnMut(Received),
     ) -> Result<()> {
         let observer = self.0.observer();
-        Ok(receive::receive(
-            &self.0.at,
-            volume,
-            input,
-            &|link, file| settings.apply(link, file, observer),
-            observer,
-            on_received,
-        )?)
+        let to = receive::Destination {
+            name: volume,
+            configure: &|link, file| settings.apply(link, file, observer),
+            engine: self.1,
+        };
+        Ok(receive::receive(&self.0.at, &to, input, observer, on_received)?)
     }
 }

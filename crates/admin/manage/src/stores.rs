@@ -1,16 +1,17 @@
 //! Snapshot stores, also on shared disks. [`crate::snapshots`] creates and removes those of volumes by itself.
 //!
 //! A store is named by its id, by the volume whose snapshots it has, or by the path of its shared disk, which contains a slash.
+//! The calls about snapshots, their priorities and their limit also accept a volume with native snapshots.
 
 use crate::snapshots::{Listing, Snapshot};
 use crate::{Cluster, Result};
-use connect::snapshots::admin::StoreAdmin;
-use csnap_admin::{catalog, lookup, stores};
+use csnap_admin::{catalog, stores};
 use iscsi_cluster::store::refuse_if_lun;
 use std::path::Path;
 
 pub use connect::snapshots::manage::UNLIMITED;
 pub use csnap::protocol::Status;
+pub use csnap_admin::catalog::Configured;
 pub use csnap_admin::stores::{NewStore, Overview, RemoveOptions, Removed};
 pub use csnap_store::{Catalog, FullPolicy, Report, StoreId};
 
@@ -41,20 +42,12 @@ impl Stores<'_> {
     }
 
     /// Sets the size up to which a store grows, which may be [`UNLIMITED`], and what happens then.
-    pub fn configure(
-        &self,
-        store: &str,
-        size_limit: Option<u64>,
-        when_full: Option<FullPolicy>,
-    ) -> Result<(StoreId, Status)> {
+    pub fn configure(&self, store: &str, size_limit: Option<u64>, when_full: Option<FullPolicy>) -> Result<Configured> {
         self.0.with_link(|link| catalog::configure(link, store, size_limit, when_full))
     }
 
     pub fn snapshots(&self, store: &str) -> Result<Listing> {
-        self.0.with_link(|link| {
-            let admin = StoreAdmin::open(&self.0.at, lookup::resolve(link, store)?)?;
-            catalog::list(link, admin)
-        })
+        self.0.with_link(|link| catalog::list_named(link, store))
     }
 
     /// `origin` is this host's path of an origin that is a shared disk.

@@ -57,7 +57,8 @@ pub struct VolumeInfo {
 #[derive(Clone, Debug)]
 pub struct VolumeDetails {
     pub info: VolumeInfo,
-    /// The `VOLUME@NAME` from which a clone reads, or `unknown` if that store does not answer.
+    /// The `VOLUME@NAME` from which a clone reads, or `unknown` if its csnap store does not answer. A deleted
+    /// snapshot is followed by ` (deleted)`.
     pub clone_of: Option<String>,
     /// Why the volume cannot be attached, and how to go on.
     pub incomplete: Option<String>,
@@ -122,6 +123,16 @@ impl Volumes<'_> {
         })
     }
 
+    /// Also deletes the volume's snapshots, unless one is open, is a LUN or has csnap clones. Native clones keep their content.
+    pub fn delete_with_snapshots(&self, name: &str) -> Result<VolumeFile> {
+        self.0.with_link(|link| {
+            let file = volumes::get_for_change(link, name)?;
+            let check_unused = |link: &mut Link, name: &str| refuse_if_lun(link, name, "delete");
+            check_unused(link, name)?;
+            csnap_admin::snapshots::delete_volume(link, &file, &check_unused).map(|()| file)
+        })
+    }
+
     /// It asks the chunk servers for the used space, and disturbs no guest.
     pub fn list(&self) -> Result<Vec<VolumeInfo>> {
         let mut inventory = Inventory::open(&self.0.at)?;
@@ -134,7 +145,10 @@ impl Volumes<'_> {
         let info = measure(&mut inventory, found.ok_or_else(|| volumes::not_found(name))?)?;
         let state = self.0.with_link(|link| {
             let marks = registry::marks(link, info.summary.ino)?;
-            let base = marks.clone.map(|clone| manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into()));
+            let base = match marks.clone {
+                Some(clone) => Some(manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into())),
+                None => csnap_admin::native_base_of(link, info.summary.ino)?,
+            };
             Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text))))
         });
         // A fenced node gets no session, but may still look at volumes.

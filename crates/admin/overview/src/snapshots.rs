@@ -1,7 +1,7 @@
 //! Snapshots and their stores in the commands and the dashboard.
 
-use manage::snapshots::{Listing, Snapshot, SnapshotInfo, VolumeSnapshots, interval_text};
-use manage::stores::{Catalog, FullPolicy, Status, StoreId, UNLIMITED};
+use manage::snapshots::{Engine, Listing, NativeSpace, Snapshot, SnapshotInfo, VolumeSnapshots, interval_text};
+use manage::stores::{Catalog, Configured, FullPolicy, Status, StoreId, UNLIMITED};
 use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
@@ -16,6 +16,18 @@ pub fn snapshot_json(snapshot: &Snapshot) -> Value {
     json!({ "name": name, "uuid": uuid, "size": size, "created": created, "priority": priority, "schedule": schedule })
 }
 
+fn policy_name(policy: FullPolicy) -> &'static str {
+    if policy == FullPolicy::FailWrites { "fail" } else { "drop" }
+}
+
+fn consequence(policy: FullPolicy) -> &'static str {
+    if policy == FullPolicy::FailWrites { "writes fail" } else { "snapshots are dropped" }
+}
+
+fn bytes_or_unknown(bytes: Option<u64>) -> String {
+    bytes.map_or("unknown".into(), units::bytes)
+}
+
 pub fn store_json(store: StoreId, status: &Status) -> Value {
     let Status { epoch, chunk_size, size, used, catalog, .. } = status;
     json!({
@@ -25,7 +37,7 @@ pub fn store_json(store: StoreId, status: &Status) -> Value {
         "size": size,
         "used": used,
         "size_limit": Some(catalog.size_limit).filter(|limit| *limit != UNLIMITED),
-        "when_full": if catalog.when_full == FullPolicy::FailWrites { "fail" } else { "drop" },
+        "when_full": policy_name(catalog.when_full),
         "reclaiming": catalog.snapshots.iter().filter(|snapshot| snapshot.is_deleted).count(),
         "writers": catalog.writers.iter().map(|writer| &writer.description).collect::<Vec<_>>(),
     })
@@ -37,48 +49,103 @@ pub fn growth(catalog: &Catalog) -> String {
         UNLIMITED => "as far as its device allows".into(),
         limit => format!("up to {}", units::bytes(limit)),
     };
-    let then = if catalog.when_full == FullPolicy::FailWrites { "writes fail" } else { "snapshots are dropped" };
-    format!("It grows {limit}, and then {then}")
+    format!("It grows {limit}, and then {}", consequence(catalog.when_full))
 }
 
-pub fn listing_json(Listing { snapshots, schedules }: &Listing) -> Value {
+fn describe_space(space: &NativeSpace) -> String {
+    let limit = match space.size_limit {
+        UNLIMITED => "as far as the cluster allows".into(),
+        limit => format!("up to {}", units::bytes(limit)),
+    };
+    let used = space.used.map_or("an unknown amount".into(), units::bytes);
+    format!("The snapshots use {used}. They grow {limit}, and then {}.", consequence(space.when_full))
+}
+
+/// It has the keys of [`store_json`].
+fn space_json(space: &NativeSpace) -> Value {
+    json!({
+        "id": null,
+        "epoch": null,
+        "chunk_size": types::BLOCK,
+        "size": space.used,
+        "used": space.used,
+        "size_limit": Some(space.size_limit).filter(|limit| *limit != UNLIMITED),
+        "when_full": policy_name(space.when_full),
+        "reclaiming": u8::from(space.is_reclaiming),
+        "writers": [],
+        "full": space.is_full,
+    })
+}
+
+/// Describes the space of a store or of native snapshots, for people and for programs.
+pub fn describe_configured(configured: &Configured) -> (String, Value) {
+    match configured {
+        Configured::Native(space) => (describe_space(space), space_json(space)),
+        Configured::Store(id, status) => {
+            let text = format!("The store uses {}. {}.", units::bytes(status.used), growth(&status.catalog));
+            (text, store_json(*id, status))
+        }
+    }
+}
+
+pub fn listing_json(Listing { snapshots, retained, schedules, native_space }: &Listing) -> Value {
     let describe = |info: &SnapshotInfo| {
         let mut json = snapshot_json(&info.snapshot);
         (json["used"], json["in_use"], json["clones"]) = (json!(info.used), json!(info.is_open), json!(info.clones));
+        (json["frees"], json["damaged"]) = (json!(info.frees), json!(info.is_damaged));
         json
     };
     let schedules =
         schedules.iter().map(|schedule| json!({ "every": interval_text(schedule.interval), "keep": schedule.keep }));
-    json!({ "snapshots": snapshots.iter().map(describe).collect::<Value>(), "schedules": schedules.collect::<Value>() })
+    json!({
+        "snapshots": snapshots.iter().map(describe).collect::<Value>(),
+        "retained": retained.iter().map(describe).collect::<Value>(),
+        "schedules": schedules.collect::<Value>(),
+        "space": native_space.as_ref().map(space_json),
+    })
 }
 
-pub fn volume_json(volume: &str, VolumeSnapshots { listing, is_clone, incomplete, resume }: &VolumeSnapshots) -> Value {
-    let mut json =
-        json!({ "volume": volume, "is_clone": is_clone, "incomplete": incomplete.is_some(), "resume": resume });
-    let mut listing = listing_json(listing);
-    (json["snapshots"], json["schedules"]) = (listing["snapshots"].take(), listing["schedules"].take());
+pub fn volume_json(volume: &str, all: &VolumeSnapshots) -> Value {
+    let mut json = listing_json(&all.listing);
+    (json["volume"], json["engine"]) = (json!(volume), json!(all.engine.map(Engine::name)));
+    (json["is_clone"], json["incomplete"]) = (json!(all.is_clone), json!(all.incomplete.is_some()));
+    json["resume"] = json!(all.resume);
     json
 }
 
-pub fn listing_lines(Listing { snapshots, schedules }: &Listing) -> Vec<String> {
-    let row = |SnapshotInfo { snapshot, used, is_open, clones }: &SnapshotInfo| {
+pub fn listing_lines(Listing { snapshots, retained, schedules, native_space }: &Listing) -> Vec<String> {
+    let amount = |bytes: Option<u64>| Cell::number(bytes_or_unknown(bytes), bytes.unwrap_or(0) as f64);
+    let row = |SnapshotInfo { snapshot, used, frees, is_open, clones, .. }: &SnapshotInfo| {
         vec![
             Cell::text(&snapshot.name),
             Cell::text(time(snapshot.created)),
-            Cell::number(units::bytes(snapshot.size), snapshot.size as f64),
-            Cell::number(units::bytes(*used), *used as f64),
+            amount(Some(snapshot.size)),
+            amount(*used),
             Cell::number(snapshot.priority, snapshot.priority),
             Cell::text(if *is_open { "yes" } else { "no" }),
+            amount(*frees),
             Cell::text(if clones.is_empty() { "-".into() } else { clones.join(", ") }),
         ]
     };
-    let columns = &["SNAPSHOT", "CREATED", "SIZE", "USED", "PRIORITY", "OPEN", "CLONES"];
+    let columns = &["SNAPSHOT", "CREATED", "SIZE", "USED", "PRIORITY", "OPEN", "FREES", "CLONES"];
     let mut lines = match snapshots.is_empty() {
         true => vec!["No snapshots.".into()],
         false => Table { columns, rows: snapshots.iter().map(row).collect() }.lines("  "),
     };
+    lines.extend(retained.iter().map(|SnapshotInfo { snapshot, clones, .. }| {
+        format!("Retained: `{}` is deleted, and remains for its clones: {}.", snapshot.name, clones.join(", "))
+    }));
+    lines.extend(snapshots.iter().chain(retained).filter(|info| info.is_damaged).map(|info| {
+        format!("Damaged: `{}` has lost a chunk, so it may show other content than it did.", info.snapshot.name)
+    }));
     lines.extend(
         schedules.iter().map(|s| format!("Schedule: every {}, keeping {}.", interval_text(s.interval), s.keep)),
     );
+    if let Some(space) = native_space {
+        let has_defaults = (space.size_limit, space.when_full) == (UNLIMITED, FullPolicy::default());
+        lines.extend((!has_defaults).then(|| describe_space(space)));
+        let full = "Writes fail, because the snapshots have reached their limit or a quota; delete some, or raise it.";
+        lines.extend(space.is_full.then(|| full.into()));
+    }
     lines
 }

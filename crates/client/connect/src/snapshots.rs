@@ -4,6 +4,7 @@ pub mod admin;
 pub mod channel;
 pub(crate) mod devices;
 pub mod disk;
+pub mod engine;
 pub mod manage;
 pub mod native;
 pub mod presence;

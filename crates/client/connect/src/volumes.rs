@@ -365,6 +365,10 @@ fn name_clones(link: &mut Link, file: &VolumeFile, refusal: anyhow::Error) -> an
             "{refusal:#}. A gateway also uses the volume if it has one of its snapshots open, or runs an earlier release and \
              serves a clone"
         )),
+        _ if crate::snapshots::native::list(link, file.ino).is_ok_and(|all| all.snapshots.iter().any(|s| s.is_open)) => {
+            ErrorKind::of(&refusal)
+                .error(format!("{refusal:#}. A gateway also uses the volume if it has one of its snapshots open"))
+        }
         _ => refusal,
     }
 }

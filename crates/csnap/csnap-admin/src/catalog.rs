@@ -1,8 +1,11 @@
 //! Lists and changes the catalog of one store, whether its origin is a volume or a shared disk.
+//!
+//! The name of a volume with native snapshots stands for these, so that scripts work with either engine.
 
-use crate::lookup::{open_origin, resolve};
+use crate::lookup::{native_volume, open_origin, resolve};
+use crate::native::{self, listing::NativeSpace};
+use crate::snapshots;
 use anyhow::{Context, Result};
-use connect::bail_as;
 use connect::error::{ErrorKind, OrError};
 use connect::leader::Leader;
 use connect::link::Link;
@@ -11,17 +14,25 @@ use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::manage::{self, Found, Member};
 use connect::snapshots::{registry, rewrite};
 use connect::volumes::{self, VolumeFile};
+use connect::{bail_as, ensure_as};
 use csnap::protocol::{Admin, Status};
 use csnap_store::{FullPolicy, Schedule, Snapshot, StoreId};
 use std::path::Path;
+use terminal::units;
+use wire::file_snapshots::{Change, SnapshotId};
 use wire::volume::{SnapshotEvent, VolumeSummary};
 
 #[derive(Clone, Debug)]
 pub struct SnapshotInfo {
     pub snapshot: Snapshot,
     /// The bytes that were overwritten while this snapshot was the newest. Older snapshots may need them too.
-    pub used: u64,
+    /// `None` if some chunks have no server that answers.
+    pub used: Option<u64>,
+    /// The bytes that deleting only this snapshot would free. A csnap store knows them only for its oldest.
+    pub frees: Option<u64>,
     pub is_open: bool,
+    /// The loss of one of its chunks has been accepted, so it may show other content than it did.
+    pub is_damaged: bool,
     /// The volumes that read from it.
     pub clones: Vec<String>,
 }
@@ -30,7 +41,17 @@ pub struct SnapshotInfo {
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
     pub snapshots: Vec<SnapshotInfo>,
+    /// The deleted native snapshots that remain for their clones.
+    pub retained: Vec<SnapshotInfo>,
     pub schedules: Vec<Schedule>,
+    pub native_space: Option<NativeSpace>,
+}
+
+/// The state after a change of the limit or the policy.
+#[derive(Clone, Debug)]
+pub enum Configured {
+    Store(StoreId, Box<Status>),
+    Native(NativeSpace),
 }
 
 /// A store with its origin, which is locked against other commands if it is a volume.
@@ -81,15 +102,31 @@ pub fn list(link: &mut Link, mut admin: StoreAdmin) -> Result<Listing> {
         };
         let clones =
             volumes.iter().filter(is_clone).map(|volume| String::from_utf8_lossy(&volume.name).into()).collect();
-        SnapshotInfo { snapshot: snapshot.clone(), used: *used, is_open: status.in_use.contains(&snapshot.id), clones }
+        let is_oldest = status.catalog.live().next().is_some_and(|oldest| oldest.id == snapshot.id);
+        let (used, frees, is_open) = (Some(*used), is_oldest.then_some(*used), status.in_use.contains(&snapshot.id));
+        SnapshotInfo { snapshot: snapshot.clone(), used, frees, is_open, is_damaged: false, clones }
     };
     let live = status.catalog.snapshots.iter().zip(&status.snapshot_bytes).filter(|(s, _)| !s.is_deleted);
-    Ok(Listing { snapshots: live.map(describe).collect(), schedules: status.catalog.schedules })
+    Ok(Listing { snapshots: live.map(describe).collect(), schedules: status.catalog.schedules, ..Listing::default() })
+}
+
+/// Lists the snapshots of the store or the volume that the user has named.
+pub fn list_named(link: &mut Link, store: &str) -> Result<Listing> {
+    if let Some(file) = native_volume(link, store)? {
+        return native::listing::list(link, file.ino);
+    }
+    let store = resolve(link, store)?;
+    list(link, StoreAdmin::open(&link.at, store)?)
 }
 
 /// `origin` is this host's path of an origin that is a shared disk.
 pub fn take(link: &mut Link, store: &str, name: &str, origin: Option<&Path>) -> Result<Snapshot> {
     manage::check_name(name)?;
+    if native_volume(link, store)?.is_some() {
+        ensure_as!(InvalidInput, origin.is_none(), "the origin is volume `{store}`; leave out --origin");
+        let taken = snapshots::take(link, &[&format!("{store}@{name}")], None)?.pop();
+        return taken.map(|(_, snapshot)| snapshot).context("unexpected reply from the cluster: no snapshot");
+    }
     let mut opened = Opened::new(link, store)?;
     let label = opened.label();
     let member = match (&opened.origin, origin) {
@@ -116,6 +153,9 @@ pub fn take(link: &mut Link, store: &str, name: &str, origin: Option<&Path>) -> 
 }
 
 pub fn delete(link: &mut Link, store: &str, name: &str) -> Result<()> {
+    if native_volume(link, store)?.is_some() {
+        return snapshots::delete(link, &format!("{store}@{name}")).map(drop);
+    }
     let opened = Opened::new(link, store)?;
     let (label, mut found) = (opened.label(), opened.find(link, name)?);
     manage::delete(link, &mut found, true).with_context(|| format!("cannot delete snapshot `{name}`"))?;
@@ -124,6 +164,11 @@ pub fn delete(link: &mut Link, store: &str, name: &str) -> Result<()> {
 }
 
 pub fn set_priority(link: &mut Link, store: &str, name: &str, priority: i8) -> Result<()> {
+    if native_volume(link, store)?.is_some() {
+        let (history, snapshot) = snapshots::get_for_change(link, &format!("{store}@{name}"))?;
+        let id = SnapshotId { ino: history.file.ino, id: snapshot.id };
+        return native::change(link, &Change::SetPriority(id, priority)).map(drop);
+    }
     let mut found = Opened::new(link, store)?.find(link, name)?;
     found.admin.call(Some(link), Admin::SetPriority(found.snapshot.uuid, priority)).map(drop)
 }
@@ -133,8 +178,17 @@ pub fn configure(
     store: &str,
     size_limit: Option<u64>,
     when_full: Option<FullPolicy>,
-) -> Result<(StoreId, Status)> {
+) -> Result<Configured> {
+    if native_volume(link, store)?.is_some() {
+        let ino = volumes::get_for_change(link, store)?.ino;
+        if let Some((limit, used)) = size_limit.zip(native::listing::space(link, ino)?.used) {
+            let text = units::bytes(used);
+            ensure_as!(NoSpace, limit >= used, "the snapshots use {text}; choose a higher limit, or delete some first");
+        }
+        native::change(link, &native::configuration(ino, size_limit, when_full))?;
+        return native::listing::space(link, ino).map(Configured::Native);
+    }
     let mut admin = Opened::new(link, store)?.admin;
     admin.call(Some(link), Admin::Configure { size_limit, when_full })?;
-    Ok((admin.store, admin.status(Some(link))?))
+    Ok(Configured::Store(admin.store, Box::new(admin.status(Some(link))?)))
 }

@@ -1,14 +1,19 @@
-//! Operations on snapshots and their stores, which the `manage` crate presents. They call the servers of `csnapd`, and copy
-//! data through ordinary volume requests. Nothing here prints.
+//! Operations on the snapshots of both engines and on csnap stores, which the `manage` crate presents. They call the leader or
+//! the servers of `csnapd`, and copy data through ordinary volume requests. Nothing here prints.
 #![forbid(unsafe_code)]
 
 pub mod catalog;
+pub mod diff;
+mod history;
 pub mod interval;
 pub mod lookup;
 pub mod mapped;
+mod native;
 pub mod receive;
 pub mod recover;
 pub mod rollback;
 pub mod send;
 pub mod snapshots;
 pub mod stores;
+
+pub use native::listing::{NativeSpace, base_of as native_base_of};

@@ -5,8 +5,9 @@ use block::Access;
 use connect::error::{ErrorKind, OrError};
 use connect::link::Link;
 use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
+use connect::snapshots::engine::Engine;
 use connect::snapshots::manage;
-use connect::volumes;
+use connect::volumes::{self, VolumeFile};
 use connect::{bail_as, ensure_as};
 use csnap_store::{Identity, StoreId};
 use std::fs::File;
@@ -25,6 +26,14 @@ pub fn identify(path: &Path) -> Result<Identity> {
     identity.with_context(|| format!("cannot use `{}`", path.display()))
 }
 
+/// Returns the volume that the user has named in place of a store, if its snapshots are native or its first one will be.
+pub(crate) fn native_volume(link: &mut Link, text: &str) -> Result<Option<VolumeFile>> {
+    let file = if as_path(text).is_some() { None } else { volumes::find(link, text)? };
+    let Some(file) = file else { return Ok(None) };
+    let engine = Engine::of(link, file.ino)?.map_or_else(|| Engine::preferred(link), Ok)?;
+    Ok((engine == Engine::Native).then_some(file))
+}
+
 /// Returns the store that the user has named.
 pub fn resolve(link: &mut Link, text: &str) -> Result<StoreId> {
     if let Some(path) = as_path(text) {
@@ -32,9 +41,14 @@ pub fn resolve(link: &mut Link, text: &str) -> Result<StoreId> {
     }
     match (volumes::find(link, text)?, StoreId::parse(text)) {
         (Some(file), _) => {
+            ensure_as!(
+                NotFound,
+                Engine::of(link, file.ino)? != Some(Engine::Native),
+                "volume `{text}` uses native snapshots, which need no snapshot store; see `pstorage volume snapshots {text}`"
+            );
             let store = manage::store_of(link, &file)?.map(|admin| admin.store);
             store.or_error(ErrorKind::NotFound, || {
-                format!("volume `{text}` has no snapshot store; `pstorage volume snapshot` creates one")
+                format!("volume `{text}` has no snapshot store; `pstorage volume snapshot --engine csnap` creates one")
             })
         }
         (None, Some(store)) => Ok(store),

@@ -1,6 +1,8 @@
 //! Applies a stream to a volume, and takes the snapshot that it describes.
 
-use crate::rollback::{each_change, open_for_rewrite, open_snapshot};
+use crate::history::{Changed, History};
+use crate::rollback::open_for_rewrite;
+use crate::snapshots;
 use anyhow::{Context, Result, ensure};
 use block::Request;
 use connect::ClusterStorage;
@@ -8,7 +10,8 @@ use connect::cluster::ClusterSpec;
 use connect::error::{ErrorKind, OrError};
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::Observer;
-use connect::snapshots::manage::{self, Found, Member};
+use connect::snapshots::engine::Engine;
+use connect::snapshots::manage;
 use connect::snapshots::rewrite::{self, Progress, Rewrite, Untouched};
 use connect::volumes::{self, VolumeFile};
 use connect::{bail_as, ensure_as};
@@ -17,8 +20,8 @@ use csnap_stream::{Decoder, Header, Record};
 use std::io::{BufRead, Read};
 use volume_copy::Configure;
 use volume_copy::pipeline::{PIECE, Pipeline};
+use wire::file_snapshots::NewSnapshot;
 use wire::names::{MetaOp, SetAttr};
-use wire::volume::SnapshotEvent;
 
 /// The progress is recorded after this many bytes of data.
 const CHECKPOINT_BYTES: u64 = 256 << 20;
@@ -29,27 +32,29 @@ pub struct Received {
     pub snapshot: String,
 }
 
-struct Destination<'a> {
-    name: &'a str,
-    configure: Configure<'a>,
+/// The volume that gets the streams.
+pub struct Destination<'a> {
+    pub name: &'a str,
+    pub configure: Configure<'a>,
+    /// The engine of its snapshots, if the user has chosen one.
+    pub engine: Option<Engine>,
 }
 
 /// Applies each of the streams in `input`, and passes its result to `on_received`.
 pub fn receive(
     at: &ClusterSpec,
-    name: &str,
+    to: &Destination,
     mut input: impl BufRead,
-    configure: Configure,
     observer: &dyn Observer,
     mut on_received: impl FnMut(Received),
 ) -> Result<()> {
-    volume::check_name(name)?;
-    let (to, first) = (Destination { name, configure }, Decoder::new(&mut input)?);
+    volume::check_name(to.name)?;
+    let first = Decoder::new(&mut input)?;
     observer.enable_cancellation()?;
-    on_received(receive_one(at, &to, first, observer)?);
+    on_received(receive_one(at, to, first, observer)?);
     while !input.fill_buf().context("cannot read standard input")?.is_empty() {
         let next = Decoder::new(&mut input).context("cannot receive what follows the end of the stream")?;
-        on_received(receive_one(at, &to, next, observer)?);
+        on_received(receive_one(at, to, next, observer)?);
     }
     Ok(())
 }
@@ -78,7 +83,7 @@ fn receive_one(
             break;
         }
     }
-    finish(&mut link, &file, &header).with_context(|| resumable(header.size))?;
+    finish(&mut link, &file, &header, to.engine).with_context(|| resumable(header.size))?;
     link.close().map(|()| Received { volume: file, snapshot: header.name })
 }
 
@@ -92,8 +97,10 @@ fn prepare(
     let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
     let start = Progress { uuid: header.uuid, name: header.name.clone(), base, offset: 0 };
     let not_started = "the stream is a resumed one, but its start has not been received; send it without --resume";
-    manage::check_servers_can_run(&link.at)?;
-    if volumes::find(&mut link, to.name)?.is_none() {
+    let existing = volumes::find(&mut link, to.name)?;
+    let engine = Engine::required(&mut link, existing.as_slice(), to.engine)?;
+    engine.map_or_else(|| Engine::preferred(&mut link), Ok)?.check_available(&mut link)?;
+    if existing.is_none() {
         if let Some((_, base)) = &header.base {
             bail_as!(
                 NotFound,
@@ -134,27 +141,20 @@ fn prepare(
                 "it does not have the stream's base, the sender's snapshot `{base_name}`; send that first, or choose another with --from"
             )
         };
-        let mut admin = manage::store_of(&mut link, &file)?.or_error(ErrorKind::NotFound, no_base)?;
-        let status = admin.status(Some(&mut link))?;
-        if let Some(other) = status.catalog.live().find(|other| other.uuid == header.uuid || other.name == header.name)
-        {
+        let mut history = History::of(&mut link, &file)?;
+        if let Some(other) = history.snapshots.iter().find(|old| old.uuid == header.uuid || old.name == header.name) {
             bail_as!(Exists, "it already has the snapshot `{}`", other.name);
         }
-        let snapshot = status
-            .catalog
-            .live()
-            .find(|snapshot| snapshot.uuid == *base)
-            .or_error(ErrorKind::NotFound, no_base)?
-            .clone();
-        let mut base = Found { admin, status, snapshot };
+        let base =
+            history.snapshots.iter().find(|old| old.uuid == *base).or_error(ErrorKind::NotFound, no_base)?.clone();
         let is_unchanged;
         let untouched = Untouched::watch(&mut link, &file, "change")?;
-        (link, is_unchanged) = equals_snapshot(link, &file, &mut base, observer)?;
+        (link, is_unchanged) = equals_snapshot(link, &mut history, &base, observer)?;
         ensure!(
             is_unchanged?,
             "it has changed since the stream's base; run `pstorage volume rollback {}@{}` first",
             to.name,
-            base.snapshot.name
+            base.name
         );
         untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
     }
@@ -169,23 +169,25 @@ fn prepare(
 
 /// Compares the chunks that were written since a snapshot, because a rollback writes them too.
 fn equals_snapshot(
-    link: Link,
-    file: &VolumeFile,
-    base: &mut Found,
+    mut link: Link,
+    history: &mut History,
+    base: &Snapshot,
     observer: &dyn Observer,
 ) -> Result<(Link, Result<bool>)> {
-    let (at, mut is_equal) = (link.at.clone(), true);
-    let volume = open_for_rewrite(ClusterStorage::new(link), &file.name)?;
-    let mut compare = || {
-        let snapshot = open_snapshot(&at, &file.name, &base.snapshot, &base.admin)?;
-        each_change(base, None, 0, |bytes, _| {
+    if history.file.size < base.size {
+        return Ok((link, Ok(false)));
+    }
+    let (at, changes, mut is_equal) = (link.at.clone(), history.changes(&mut link, (base, None), 0)?, true);
+    let volume = open_for_rewrite(ClusterStorage::new(link), &history.file.name)?;
+    let compare = || {
+        let snapshot = history.open(&at, base)?;
+        for Changed { bytes, .. } in changes {
             for offset in bytes.clone().step_by(PIECE as usize) {
                 let length = PIECE.min(bytes.end - offset) as u32;
                 is_equal = is_equal && volume.read_at(offset, length)? == snapshot.read_at(offset, length)?;
             }
-            Ok(())
-        })?;
-        let added = base.snapshot.size..file.size;
+        }
+        let added = base.size..history.file.size;
         Pipeline::new(&volume, observer).read_allocated(added, |_, data| {
             is_equal &= data.iter().all(|byte| *byte == 0);
             Ok(())
@@ -237,14 +239,12 @@ fn apply(
     Ok((volume.close()?, Applied { offset, end }))
 }
 
-fn finish(link: &mut Link, file: &VolumeFile, header: &Header) -> Result<()> {
-    let mut admin = manage::ensure_store(link, file)?;
+fn finish(link: &mut Link, file: &VolumeFile, header: &Header, engine: Option<Engine>) -> Result<()> {
     // An earlier attempt may have got this far.
-    if !admin.status(Some(link))?.catalog.live().any(|snapshot| snapshot.uuid == header.uuid) {
-        let snapshot =
-            Snapshot { uuid: header.uuid, created: header.created, ..manage::new_snapshot(&header.name, file.size)? };
-        manage::take(link, &mut [Member::of_volume(&mut admin, file, snapshot)])?;
-        manage::report(link, &file.name, SnapshotEvent::Taken(header.name.clone()));
+    if !History::of(link, file)?.snapshots.iter().any(|snapshot| snapshot.uuid == header.uuid) {
+        let (name, created) = (header.name.clone(), Some(header.created));
+        let new = NewSnapshot { ino: file.ino, name, uuid: header.uuid, created, schedule: None };
+        snapshots::take_locked(link, std::slice::from_ref(file), vec![new], engine)?;
     }
     rewrite::finish(link, file.ino)
 }

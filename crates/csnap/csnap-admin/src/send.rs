@@ -1,6 +1,6 @@
 //! Writes a snapshot, or its differences from an older one, as a stream.
 
-use crate::rollback::{each_change, open_snapshot};
+use crate::history::History;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use connect::cluster::ClusterSpec;
@@ -57,25 +57,32 @@ impl<'a> Selection<'a> {
 
 pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observer: &dyn Observer) -> Result<()> {
     let Selection { volume, snapshot: name, from, resume } = *selection;
-    let (found, mut base) = with_link(at, |link| {
-        let file = volumes::get(link, volume)?;
-        Ok((manage::find(link, &file, name)?, from.map(|old| manage::find(link, &file, old)).transpose()?))
+    let (history, new, base, changes) = with_link(at, |link| {
+        let mut history = volumes::get(link, volume).and_then(|file| History::of(link, &file))?;
+        let (new, base) = (history.get(name)?, from.map(|old| history.get(old)).transpose()?);
+        ensure_as!(
+            InvalidInput,
+            base.as_ref().is_none_or(|base| base.id < new.id),
+            "--from must name an older snapshot"
+        );
+        ensure_as!(InvalidInput, resume <= new.size, "--resume is beyond the end of the snapshot");
+        ensure_as!(
+            InvalidInput,
+            base.as_ref().is_none_or(|base| base.size <= new.size),
+            "the volume was truncated between the two snapshots; send a full stream"
+        );
+        let changes = base.as_ref().map(|base| history.changes(link, (base, Some(&new)), resume)).transpose();
+        let changes = changes.with_context(|| format!("cannot send `{volume}@{name}`"))?;
+        Ok((history, new, base, changes.unwrap_or_default()))
     })?;
-    let new = &found.snapshot;
-    ensure_as!(
-        InvalidInput,
-        base.as_ref().is_none_or(|base| base.snapshot.id < new.id),
-        "--from must name an older snapshot"
-    );
-    ensure_as!(InvalidInput, resume <= new.size, "--resume is beyond the end of the snapshot");
-    let source = open_snapshot(at, volume, new, &found.admin)?;
+    let source = history.open(at, &new)?;
     observer.enable_cancellation()?;
     let header = Header {
         uuid: new.uuid,
         name: new.name.clone(),
         size: new.size,
         created: new.created,
-        base: base.as_ref().map(|base| (base.snapshot.uuid, base.snapshot.name.clone())),
+        base: base.as_ref().map(|base| (base.uuid, base.name.clone())),
         start: resume,
     };
     let (mut reads, bar) = (Pipeline::new(&source, observer), Progress::start(observer, "sending", new.size));
@@ -85,14 +92,11 @@ pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observe
             bar.set_position(offset);
             encode(&mut encoder, offset, &data, clears)
         };
-        let mut known = 0;
-        if let Some(base) = &mut base {
-            each_change(base, Some(new.uuid), resume, |bytes, _| {
-                reads.read(bytes, &mut |at, data| add(at, data, true))
-            })?;
-            reads.finish_reads(&mut |offset, data| add(offset, data, true))?;
-            known = base.snapshot.size;
+        for changed in changes {
+            reads.read(changed.bytes, &mut |offset, data| add(offset, data, true))?;
         }
+        reads.finish_reads(&mut |offset, data| add(offset, data, true))?;
+        let known = base.map_or(0, |base| base.size);
         reads.read_allocated(known.max(resume)..new.size, |offset, data| add(offset, data, false))?;
         encoder.finish()?;
         anyhow::Ok(())

@@ -1,7 +1,9 @@
 //! Takes, lists, deletes and schedules the snapshots of volumes, and makes and flattens their clones.
 
 use crate::catalog::{self, Listing};
-use crate::interval::INTERVAL_MAX;
+use crate::history::History;
+use crate::interval::{INTERVAL_MAX, interval_text};
+use crate::native;
 use anyhow::{Context, Result, ensure};
 use block::Access;
 use connect::cluster::ClusterSpec;
@@ -9,8 +11,10 @@ use connect::error::{ErrorKind, OrError};
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::{Observer, Progress};
 use connect::snapshots::admin::{StoreAdmin, unexpected};
-use connect::snapshots::manage::{self, Found, Member};
-use connect::snapshots::rewrite::{self, Rewrite};
+use connect::snapshots::engine::Engine;
+use connect::snapshots::manage::{self, Member};
+use connect::snapshots::native::{error_of, list as list_native};
+use connect::snapshots::rewrite::{self, Rewrite, Untouched};
 use connect::snapshots::{registry, restore};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume};
@@ -18,16 +22,17 @@ use connect::{bail_as, ensure_as};
 use csnap::protocol::{Admin, Reply};
 use csnap_store::{CloneState, Schedule, Snapshot, StoreId};
 use std::collections::BTreeMap;
+use terminal::units;
 use volume_copy::Configure;
 use volume_copy::pipeline::Pipeline;
+use wire::file_snapshots::{Change, GROUP_MAX, NewSnapshot, Refusal, SnapshotId};
 use wire::volume::SnapshotEvent;
-
-/// All volumes of a command are paused together, and a pause is limited.
-const GROUP_MAX: usize = 64;
 
 /// The snapshots of a volume, and what else concerns its content.
 #[derive(Clone, Debug)]
 pub struct VolumeSnapshots {
+    /// `None` if the volume has no snapshots, base, schedules or settings.
+    pub engine: Option<Engine>,
     pub listing: Listing,
     pub is_clone: bool,
     /// Why the volume cannot be attached, and how to go on.
@@ -37,56 +42,129 @@ pub struct VolumeSnapshots {
 }
 
 /// Takes the snapshots `VOLUME@NAME` at one instant, and returns each with the name of its volume.
-pub fn take(link: &mut Link, wanted: &[&str]) -> Result<Vec<(String, Snapshot)>> {
+pub fn take(link: &mut Link, wanted: &[&str], engine: Option<Engine>) -> Result<Vec<(String, Snapshot)>> {
     // The order of the names is also that of the locks, so that two commands cannot wait for each other.
     let names = wanted.iter().map(|text| manage::parse_name(text)).collect::<Result<BTreeMap<_, _>>>()?;
     ensure_as!(InvalidInput, names.len() == wanted.len(), "a volume is named twice; take one snapshot of each");
     ensure_as!(InvalidInput, names.len() <= GROUP_MAX, "at most {GROUP_MAX} volumes can be named at once");
     let files = names.keys().map(|volume| volumes::get_for_change(link, volume)).collect::<Result<Vec<_>>>()?;
     files.iter().try_for_each(|file| rewrite::check_complete(link, file))?;
+    let list = wanted.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+    let new = files.iter().zip(names.values()).map(|(file, name)| native::new_snapshot(file.ino, name));
+    let taken = take_locked(link, &files, new.collect::<Result<_>>()?, engine)
+        .with_context(|| format!("cannot take snapshot {list}"))?;
+    Ok(files.into_iter().map(|file| file.name).zip(taken).collect())
+}
+
+/// Takes and reports one snapshot of each of these volumes, whose change locks the caller holds.
+pub(crate) fn take_locked(
+    link: &mut Link,
+    files: &[VolumeFile],
+    new: Vec<NewSnapshot>,
+    engine: Option<Engine>,
+) -> Result<Vec<Snapshot>> {
+    let required = Engine::required(link, files, engine)?;
+    let taken = match required.map_or_else(|| Engine::preferred(link), Ok)? {
+        Engine::Csnap => take_in_stores(link, files, &new)?,
+        Engine::Native => match native::change_patiently(link, &Change::Take(new.clone()))? {
+            Err(Refusal::OldClient(_)) if required.is_none() => take_in_stores(link, files, &new)?,
+            result => result.map_err(error_of)?,
+        },
+    };
+    for (file, snapshot) in files.iter().zip(&taken) {
+        manage::report(link, &file.name, SnapshotEvent::Taken(snapshot.name.clone()));
+    }
+    Ok(taken)
+}
+
+fn take_in_stores(link: &mut Link, files: &[VolumeFile], new: &[NewSnapshot]) -> Result<Vec<Snapshot>> {
     let mut admins = files.iter().map(|file| manage::ensure_store(link, file)).collect::<Result<Vec<_>>>()?;
     let mut members = Vec::new();
-    for ((admin, file), name) in admins.iter_mut().zip(&files).zip(names.values()) {
-        members.push(Member::of_volume(admin, file, manage::new_snapshot(name, file.size)?));
+    for ((admin, file), new) in admins.iter_mut().zip(files).zip(new) {
+        let now = manage::new_snapshot(&new.name, file.size)?;
+        let snapshot = Snapshot { uuid: new.uuid, created: new.created.unwrap_or(now.created), ..now };
+        members.push(Member::of_volume(admin, file, snapshot));
     }
-    let list = wanted.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
-    manage::take(link, &mut members).with_context(|| format!("cannot take snapshot {list}"))?;
-    let describe = |(member, file): (&Member<'_>, &VolumeFile)| {
-        manage::report(link, &file.name, SnapshotEvent::Taken(member.snapshot.name.clone()));
-        (file.name.clone(), member.snapshot.clone())
-    };
-    Ok(members.iter().zip(&files).map(describe).collect())
+    manage::take(link, &mut members)?;
+    Ok(members.into_iter().map(|member| member.snapshot).collect())
 }
 
 pub fn list(link: &mut Link, name: &str) -> Result<VolumeSnapshots> {
-    let file = volumes::get(link, name)?;
-    let (marks, admin) = (registry::marks(link, file.ino)?, manage::store_of(link, &file)?);
+    let (ino, _) = volumes::peek(link, name)?.ok_or_else(|| volumes::not_found(name))?;
+    let (marks, engine) = (registry::marks(link, ino)?, Engine::of(link, ino)?);
+    let listing = match engine {
+        Some(Engine::Native) => native::listing::list(link, ino)?,
+        Some(Engine::Csnap) => {
+            let admin = volumes::get(link, name).and_then(|file| manage::store_of(link, &file))?;
+            admin.map(|admin| catalog::list(link, admin)).transpose()?.unwrap_or_default()
+        }
+        None => Listing::default(),
+    };
     let rewrite = marks.incomplete.as_deref().map(Rewrite::parse);
     Ok(VolumeSnapshots {
-        listing: admin.map(|admin| catalog::list(link, admin)).transpose()?.unwrap_or_default(),
-        is_clone: marks.clone.is_some(),
+        engine,
+        listing,
+        is_clone: marks.clone.is_some() || list_native(link, ino)?.base.is_some(),
         incomplete: marks.incomplete.map(|operation| rewrite::explain(name, &operation)),
         resume: if let Some(Rewrite::Receive(progress)) = rewrite { Some(progress.offset) } else { None },
     })
 }
 
-/// Returns a snapshot, and its volume with the change lock.
-pub(crate) fn get_for_change(link: &mut Link, text: &str) -> Result<(VolumeFile, Found)> {
+/// Returns a snapshot, and the history of its volume with the change lock.
+pub(crate) fn get_for_change(link: &mut Link, text: &str) -> Result<(History, Snapshot)> {
     let (volume, name) = manage::parse_name(text)?;
-    let file = volumes::get_for_change(link, volume)?;
-    manage::find(link, &file, name).map(|found| (file, found))
+    let history = volumes::get_for_change(link, volume).and_then(|file| History::of(link, &file))?;
+    history.get(name).map(|snapshot| (history, snapshot))
 }
 
 pub fn delete(link: &mut Link, text: &str) -> Result<Snapshot> {
-    let (file, mut found) = get_for_change(link, text)?;
-    manage::delete(link, &mut found, true).with_context(|| format!("cannot delete snapshot `{text}`"))?;
-    manage::report(link, &file.name, SnapshotEvent::Deleted(found.snapshot.name.clone()));
-    manage::tidy_store(link, &file, &mut found.admin)?;
-    Ok(found.snapshot)
+    let (history, snapshot) = get_for_change(link, text)?;
+    let file = history.file.clone();
+    let store = history.delete(link, &snapshot).with_context(|| format!("cannot delete snapshot `{text}`"))?;
+    manage::report(link, &file.name, SnapshotEvent::Deleted(snapshot.name.clone()));
+    store.map(|mut admin| manage::tidy_store(link, &file, &mut admin)).transpose()?;
+    Ok(snapshot)
+}
+
+/// Deletes a volume from [`volumes::get_for_change`] with its snapshots. Nothing is deleted if one of them is in use, or if
+/// `check_unused` fails for its `VOLUME@NAME`.
+pub fn delete_volume(link: &mut Link, file: &VolumeFile, check_unused: crate::stores::CheckUnused) -> Result<()> {
+    let (name, mut history) = (&file.name, History::of(link, file)?);
+    history.snapshots.iter().try_for_each(|snapshot| check_unused(link, &format!("{name}@{}", snapshot.name)))?;
+    let schedules = match history.store.take() {
+        None => {
+            volumes::lock_detached(link, file, "delete")?;
+            Vec::from_iter(list_native(link, file.ino)?.settings.schedules.iter().map(|schedule| schedule.interval))
+        }
+        Some((admin, _)) => {
+            Untouched::watch(link, file, "delete")?;
+            let listing = catalog::list(link, admin)?;
+            if let Some(used) = listing.snapshots.iter().find(|info| info.is_open || !info.clones.is_empty()) {
+                let why = if used.clones.is_empty() { "is open; stop its readers" } else { "has clones; flatten them" };
+                bail_as!(InUse, "cannot delete volume `{name}`: its snapshot `{}` {why} first", used.snapshot.name);
+            }
+            Vec::from_iter(listing.schedules.iter().map(|schedule| schedule.interval))
+        }
+    };
+    schedules.into_iter().try_for_each(|interval| schedule(link, name, interval, None, None))?;
+    // An unfinished rollback or stream would keep the snapshot that it started from.
+    if Rewrite::of(link, file.ino)?.is_some() {
+        registry::change_marks(link, file.ino, |marks| marks.incomplete = Some(Rewrite::Import.text()))?;
+    }
+    let History { snapshots, store, .. } = History::of(link, file)?;
+    for snapshot in snapshots {
+        match store {
+            Some(_) => History::of(link, file)?.delete(link, &snapshot).map(drop),
+            None => native::delete(link, file, &snapshot),
+        }
+        .with_context(|| format!("cannot delete snapshot `{name}@{}`", snapshot.name))?;
+        manage::report(link, name, SnapshotEvent::Deleted(snapshot.name));
+    }
+    volumes::delete(link, file)
 }
 
 /// Sets the schedule with this interval in seconds, or without `keep` ends it.
-pub fn schedule(link: &mut Link, volume: &str, interval: u64, keep: Option<u32>) -> Result<()> {
+pub fn schedule(link: &mut Link, volume: &str, interval: u64, keep: Option<u32>, engine: Option<Engine>) -> Result<()> {
     let is_valid = (1..=INTERVAL_MAX).contains(&interval) && keep.is_none_or(|keep| (1..255).contains(&keep));
     ensure_as!(
         InvalidInput,
@@ -95,6 +173,16 @@ pub fn schedule(link: &mut Link, volume: &str, interval: u64, keep: Option<u32>)
     );
     let file = volumes::get_for_change(link, volume)?;
     let missing = || format!("volume `{volume}` has no schedule with that interval; see `pstorage volume snapshots`");
+    let engine = match Engine::required(link, std::slice::from_ref(&file), engine)? {
+        None if keep.is_some() => start_schedule(link, &file, interval)?,
+        required => required.unwrap_or(Engine::Csnap),
+    };
+    if engine == Engine::Native {
+        return match native::change_patiently(link, &Change::SetSchedule { ino: file.ino, interval, keep })? {
+            Err(Refusal::NoSchedule) => Err(ErrorKind::NotFound.error(missing())),
+            result => result.map(drop).map_err(error_of),
+        };
+    }
     let mut admin = match keep {
         None => manage::store_of(link, &file)?.or_error(ErrorKind::NotFound, missing)?,
         Some(_) => manage::ensure_store(link, &file)?,
@@ -105,17 +193,40 @@ pub fn schedule(link: &mut Link, volume: &str, interval: u64, keep: Option<u32>)
     manage::tidy_store(link, &file, &mut admin)
 }
 
+/// Returns the engine for the first schedule of a volume. Only an attempt shows whether the volume's users allow native
+/// snapshots, so the schedule's first one is taken here.
+fn start_schedule(link: &mut Link, file: &VolumeFile, interval: u64) -> Result<Engine> {
+    let engine = Engine::preferred(link)?;
+    if engine == Engine::Csnap || Rewrite::of(link, file.ino)?.is_some() {
+        return Ok(engine);
+    }
+    let name = format!("auto-{}-{}", interval_text(interval), units::compact_utc(connect::keys::unix_time()));
+    let first = NewSnapshot { schedule: Some(interval), ..native::new_snapshot(file.ino, &name)? };
+    match connect::snapshots::native::try_change(link, Change::Take(vec![first]))? {
+        Ok(_) => manage::report(link, &file.name, SnapshotEvent::Taken(name)),
+        Err(Refusal::OldClient(_)) => return Ok(Engine::Csnap),
+        // The leader tries again, and reports a failure.
+        Err(_) => {}
+    }
+    Ok(engine)
+}
+
 pub fn clone(link: &mut Link, base: &str, name: &str, configure: Configure) -> Result<VolumeFile> {
-    let (origin, Found { mut admin, snapshot, .. }) = get_for_change(link, base)?;
+    let (History { file: origin, store, .. }, snapshot) = get_for_change(link, base)?;
     let file = volumes::prepare(link, name, snapshot.size)?;
     configure(link, &file)?;
-    let device = volume::device_id(link.cluster, file.ino);
-    let id = match admin.call(Some(link), Admin::AddClone { base: snapshot.uuid, device })? {
-        Reply::Clone(id) => id,
-        other => return Err(unexpected(&other)),
-    };
-    restore::record_base(link, file.ino, snapshot.uuid)?;
-    registry::change_marks(link, file.ino, |marks| marks.clone = Some((admin.store.0, id)))?;
+    if let Some((mut admin, _)) = store {
+        let device = volume::device_id(link.cluster, file.ino);
+        let id = match admin.call(Some(link), Admin::AddClone { base: snapshot.uuid, device })? {
+            Reply::Clone(id) => id,
+            other => return Err(unexpected(&other)),
+        };
+        restore::record_base(link, file.ino, snapshot.uuid)?;
+        registry::change_marks(link, file.ino, |marks| marks.clone = Some((admin.store.0, id)))?;
+    } else {
+        let change = Change::SetBase { ino: file.ino, base: SnapshotId { ino: origin.ino, id: snapshot.id } };
+        native::change(link, &change).with_context(|| format!("cannot clone `{base}`"))?;
+    }
     volumes::publish(link, &file)?;
     manage::report(link, &origin.name, SnapshotEvent::Cloned { name: snapshot.name, clone: file.name.clone() });
     Ok(file)
@@ -124,9 +235,8 @@ pub fn clone(link: &mut Link, base: &str, name: &str, configure: Configure) -> R
 pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<VolumeFile> {
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("flatten {name}"))?;
     let file = volumes::get(&mut link, name)?;
-    let Some((store, id)) = registry::marks(&mut link, file.ino)?.clone else {
-        bail_as!(InvalidInput, "volume `{name}` is not a clone")
-    };
+    let (record, base) = (registry::marks(&mut link, file.ino)?.clone, list_native(&mut link, file.ino)?.base);
+    ensure_as!(InvalidInput, record.is_some() || base.is_some(), "volume `{name}` is not a clone");
     volumes::attachment::allow_maintenance(&mut link, file.ino)?;
     let device = connect::replacement::identity(&mut link, file.ino)?;
     let mut storage = ClusterStorage::new(link).for_maintenance();
@@ -134,21 +244,31 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     let volume = Volume::open_in(storage, name, Access::ReadWrite)?;
     observer.enable_cancellation()?;
     ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");
-    let bar = Progress::start(observer, "flattening", file.size);
-    Pipeline::new(&volume, observer)
-        .read_allocated(0..file.size, |offset, _| {
-            bar.set_position(offset);
-            Ok(())
-        })
-        .with_context(|| format!("cannot flatten volume `{name}`, which is intact and still a clone"))?;
-    drop(bar);
+    match base {
+        Some(base) => native::flatten::copy_inherited(&volume, base.size, observer),
+        None => {
+            let bar = Progress::start(observer, "flattening", file.size);
+            Pipeline::new(&volume, observer).read_allocated(0..file.size, |offset, _| {
+                bar.set_position(offset);
+                Ok(())
+            })
+        }
+    }
+    .with_context(|| format!("cannot flatten volume `{name}`, which is intact and still a clone"))?;
     let mut link = volume.close()?;
     // The base's holes need no copy, because the clone's file reads as zeros there.
-    let mut admin = StoreAdmin::open(at, StoreId(store))?;
-    admin.call(Some(&mut link), Admin::EndClone(id, CloneState::Flattened))?;
+    let mut store =
+        record.map(|(store, id)| StoreAdmin::open(at, StoreId(store)).map(|admin| (admin, id))).transpose()?;
+    if let Some((admin, id)) = &mut store {
+        admin.call(Some(&mut link), Admin::EndClone(*id, CloneState::Flattened))?;
+    }
     ensure!(volumes::get_for_change(&mut link, name)?.ino == file.ino, "volume `{name}` was replaced in the meantime");
-    registry::change_marks(&mut link, file.ino, |marks| marks.clone = None)?;
-    admin.call(Some(&mut link), Admin::EndClone(id, CloneState::Deleted))?;
+    if let Some((mut admin, id)) = store {
+        registry::change_marks(&mut link, file.ino, |marks| marks.clone = None)?;
+        admin.call(Some(&mut link), Admin::EndClone(id, CloneState::Deleted))?;
+    } else {
+        native::change(&mut link, &Change::RemoveBase { ino: file.ino })?;
+    }
     manage::report(&mut link, name, SnapshotEvent::Flattened);
     link.close().map(|()| file)
 }

@@ -12,6 +12,7 @@ use connect::monitor::Connection;
 use connect::observer::Observer;
 use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::disk::{BlockingDisk, STORE_DEVICE, shared_device};
+use connect::snapshots::engine::Engine;
 use connect::snapshots::registry::{self, Report};
 use connect::snapshots::{manage, presence};
 use connect::{ClusterStorage, volumes};
@@ -133,6 +134,7 @@ pub fn create(at: &ClusterSpec, options: &NewStore, check_unused: CheckUnused) -
                     "volume `{}` already has a snapshot store",
                     options.origin
                 );
+                Engine::required(link, std::slice::from_ref(&file), Some(Engine::Csnap))?;
                 (Some(file.ino), file.size)
             }
         };

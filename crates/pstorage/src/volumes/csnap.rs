@@ -1,4 +1,4 @@
-//! `csnap`: snapshot stores and their servers, which `volume snapshot` otherwise creates and runs by itself.
+//! `csnap`: snapshot stores and their servers, which `volume snapshot --engine csnap` otherwise creates and runs by itself.
 
 mod processes;
 mod stores;
@@ -8,11 +8,10 @@ use crate::volumes::volume::Outcome;
 use anyhow::Result;
 use manage::ClusterSpec;
 use manage::stores::{FullPolicy, UNLIMITED};
-use overview::snapshots::{growth, listing_json, listing_lines, snapshot_json, store_json};
+use overview::snapshots::{describe_configured, listing_json, listing_lines, snapshot_json};
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use terminal::units;
 
 /// Manage snapshot stores and their servers, also on shared disks.
 #[derive(clap::Args)]
@@ -21,8 +20,9 @@ use terminal::units;
   pstorage -c mycl csnap resize vm1 --size 50G --when-full drop
   pstorage -c mycl csnap mksnapstore --origin /dev/sdb --store /dev/sdc
 
-For volumes, `pstorage volume snapshot` creates the store and the agents run its servers. A STORE is named by its id, by the volume
-whose snapshots it has, or by the path of its shared disk. A path contains a slash.")]
+For volumes, `pstorage volume snapshot --engine csnap` creates the store and the agents run its servers. A STORE is named by its
+id, by the volume whose snapshots it has, or by the path of its shared disk. A path contains a slash. `create`, `delete`, `list`,
+`priority` and `resize` also take a volume with native snapshots, which has no store.")]
 pub struct Csnap {
     #[command(subcommand)]
     command: Command,
@@ -150,9 +150,8 @@ pub fn csnap(at: &ClusterSpec, a: &Csnap) -> Result<ExitCode> {
             Outcome { text, json: json!({ "name": name, "priority": priority }) }
         }
         Command::Resize { store, size, when_full } => {
-            let (id, status) = api.configure(store, *size, when_full.map(Into::into))?;
-            let text = format!("The store uses {}. {}.", units::bytes(status.used), growth(&status.catalog));
-            Outcome { text, json: store_json(id, &status) }
+            let (text, json) = describe_configured(&api.configure(store, *size, when_full.map(Into::into))?);
+            Outcome { text, json }
         }
     };
     outcome.print(a.json);

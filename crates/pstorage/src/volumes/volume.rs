@@ -104,10 +104,18 @@ the background; see `pstorage jobs`. The access mode can change only while the v
     /// Delete a volume or a snapshot, unless it is in use.
     #[command(
         visible_alias = "rm",
-        after_help = "Examples:\n  pstorage -c mycl volume delete vm1@monday\n  pstorage -c mycl volume delete vm1"
+        after_help = "Examples:
+  pstorage -c mycl volume delete vm1@monday
+  pstorage -c mycl volume delete vm1
+  pstorage -c mycl volume delete debian --with-snapshots
+
+Space returns in the background. The clones of a native snapshot keep their content, and the space that it needs."
     )]
     Delete {
         name: String,
+        /// Also delete the volume's snapshots and schedules.
+        #[arg(long)]
+        with_snapshots: bool,
     },
     Attach(owners::Attach),
     Detach(owners::Detach),
@@ -119,7 +127,9 @@ the background; see `pstorage jobs`. The access mode can change only while the v
     #[command(after_help = "Example:
   pstorage -c mycl volume snapshots vm1
 
-USED is the old content that was overwritten while a snapshot was the newest. Older snapshots may need it too.")]
+USED is the old content that was overwritten while a snapshot was the newest. Older snapshots may need it too. FREES is what
+deleting only that snapshot would free. Both count one replica, and are unknown while a chunk has no server that answers. A csnap
+store knows FREES only for its oldest snapshot.")]
     Snapshots {
         name: String,
     },
@@ -137,6 +147,7 @@ The clone may be in use. An interrupted command can be run again.")]
         quiet: bool,
     },
     Rollback(snapshot::Rollback),
+    Diff(snapshot::Diff),
     Send(transfer::Send),
     Receive(transfer::Receive),
     Recover(recover::Recover),
@@ -177,6 +188,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Schedule(schedule) => snapshot::schedule(&cluster, schedule)?,
         Command::Clone(clone) => snapshot::clone(&cluster, clone)?,
         Command::Rollback(rollback) => snapshot::rollback(at, rollback)?,
+        Command::Diff(diff) => return snapshot::diff(&cluster, diff, a.json),
         Command::Flatten { name, quiet } => {
             let file = Terminal::default().quiet(*quiet).manage(at).snapshots().flatten(name)?;
             Outcome::of(&file, format!("Volume `{name}` no longer depends on a snapshot."))
@@ -195,11 +207,14 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Rename { name, new_name } => {
             Outcome::of(&volumes.rename(name, new_name)?, format!("Renamed volume `{name}` to `{new_name}`."))
         }
-        Command::Delete { name } if csnap::split_name(name).is_some() => {
+        Command::Delete { name, with_snapshots: true } => {
+            Outcome::of(&volumes.delete_with_snapshots(name)?, format!("Deleted volume `{name}` with its snapshots."))
+        }
+        Command::Delete { name, .. } if csnap::split_name(name).is_some() => {
             let size = cluster.snapshots().delete(name)?.size;
             Outcome { text: format!("Deleted snapshot `{name}`."), json: json!({ "name": name, "size": size }) }
         }
-        Command::Delete { name } => Outcome::of(&volumes.delete(name)?, format!("Deleted volume `{name}`.")),
+        Command::Delete { name, .. } => Outcome::of(&volumes.delete(name)?, format!("Deleted volume `{name}`.")),
     };
     outcome.print(a.json);
     Ok(())

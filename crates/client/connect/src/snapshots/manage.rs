@@ -4,6 +4,7 @@
 
 use super::admin::{StoreAdmin, unexpected};
 use super::disk::{BlockingDisk, STORE_DEVICE};
+use super::native;
 use super::registry::{self, Report};
 use super::restore;
 use super::rewrite::Rewrite;
@@ -90,11 +91,13 @@ pub struct Found {
     pub snapshot: Snapshot,
 }
 
+pub fn describe_missing(volume: &str, name: &str) -> String {
+    format!("snapshot `{volume}@{name}` does not exist; `pstorage volume snapshots {volume}` lists those that do")
+}
+
+/// Finds a snapshot in the volume's csnap store. For a native one, see [`native::find`].
 pub fn find(link: &mut Link, file: &VolumeFile, name: &str) -> Result<Found> {
-    let volume = &file.name;
-    let missing = || {
-        format!("snapshot `{volume}@{name}` does not exist; `pstorage volume snapshots {volume}` lists those that do")
-    };
+    let missing = || describe_missing(&file.name, name);
     let mut admin = store_of(link, file)?.or_error(ErrorKind::NotFound, missing)?;
     let status = admin.status(Some(link))?;
     let snapshot =
@@ -106,7 +109,11 @@ pub fn find(link: &mut Link, file: &VolumeFile, name: &str) -> Result<Found> {
 pub fn get_device(link: &mut Link, name: &str) -> Result<VolumeFile> {
     let Some((volume, snapshot)) = csnap::split_name(name) else { return volumes::get(link, name) };
     let file = volumes::get(link, volume)?;
-    Ok(VolumeFile { name: name.into(), size: find(link, &file, snapshot)?.snapshot.size, ..file })
+    let size = match native::find(link, file.ino, snapshot)? {
+        Some(found) => found.size,
+        None => find(link, &file, snapshot)?.snapshot.size,
+    };
+    Ok(VolumeFile { name: name.into(), size, ..file })
 }
 
 /// Returns the identity and the size of a volume or of `VOLUME@NAME`, if it exists.
@@ -115,6 +122,11 @@ pub fn find_device(link: &mut Link, name: &str) -> Result<Option<([u8; 16], u64)
         let Some((ino, size)) = volumes::peek(link, name)? else { return Ok(None) };
         return Ok(Some((crate::replacement::identity(link, ino)?, size)));
     };
+    if let Some((ino, _)) = volumes::peek(link, volume)?
+        && let Some(found) = native::find(link, ino, name)?
+    {
+        return Ok(Some((volume::snapshot_device_id(link.cluster, ino, found.uuid), found.size)));
+    }
     let Some(file) = volumes::find(link, volume)? else { return Ok(None) };
     let Some(mut admin) = store_of(link, &file)? else { return Ok(None) };
     let catalog = admin.status(Some(link))?.catalog;
@@ -225,16 +237,21 @@ pub fn tidy_store(link: &mut Link, file: &VolumeFile, admin: &mut StoreAdmin) ->
 
 /// `action` completes "cannot …".
 pub fn check_no_snapshots(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
-    let Some(mut admin) = store_of(link, file)? else { return Ok(()) };
-    let (name, catalog) = (&file.name, admin.status(Some(link))?.catalog);
-    let first = if catalog.schedules.is_empty() {
-        ""
-    } else {
-        "end its schedules with `pstorage volume schedule --remove`, and "
+    let (has_snapshots, has_schedules) = match store_of(link, file)? {
+        Some(mut admin) => {
+            let catalog = admin.status(Some(link))?.catalog;
+            (catalog.live().next().is_some(), !catalog.schedules.is_empty())
+        }
+        None => {
+            let listing = native::list(link, file.ino)?;
+            (listing.snapshots.iter().any(|old| !old.snapshot.is_deleted), !listing.settings.schedules.is_empty())
+        }
     };
+    let name = &file.name;
+    let first = if has_schedules { "end its schedules with `pstorage volume schedule --remove`, and " } else { "" };
     ensure_as!(
         InUse,
-        catalog.live().next().is_none(),
+        !has_snapshots,
         "cannot {action} volume `{name}`: it has snapshots; {first}delete them first. `pstorage volume snapshots {name}` lists them"
     );
     Ok(())
@@ -248,13 +265,18 @@ pub fn remove_empty_store(link: &mut Link, file: &VolumeFile) -> Result<Marks> {
 
 /// Fails if a volume's file cannot be changed directly, because snapshots or a base depend on it.
 pub fn check_plain(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
-    let (name, marks) = (&file.name, registry::marks(link, file.ino)?);
+    let (name, marks, listing) = (&file.name, registry::marks(link, file.ino)?, native::list(link, file.ino)?);
     ensure_as!(
         InUse,
-        marks.clone.is_none(),
+        marks.clone.is_none() && listing.base.is_none(),
         "cannot {action} volume `{name}`: it is a clone; run `pstorage volume flatten {name}` first"
     );
     check_no_snapshots(link, file, action)?;
+    ensure_as!(
+        InUse,
+        listing.settings.schedules.is_empty(),
+        "cannot {action} volume `{name}`: it has snapshot schedules; end them with `pstorage volume schedule --remove`"
+    );
     ensure_as!(
         InUse,
         marks.origin.is_none(),

@@ -140,9 +140,13 @@ impl Untouched {
 
     /// Like [`Rewrite::begin`], but also fails if a gateway has written in the meantime.
     pub fn begin(self, rewrite: &Rewrite, link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
-        while_detached(link, file, action, |link| {
-            ensure!(registry::xattr(link, file.ino, OPENER_XATTR)? == Some(self.0), "it was written in the meantime");
-            rewrite.record(link, file.ino)
-        })
+        while_detached(link, file, action, |link| self.check(link, file).and_then(|()| rewrite.record(link, file.ino)))
+    }
+
+    /// Fails if a gateway has written in the meantime.
+    pub fn check(&self, link: &mut Link, file: &VolumeFile) -> Result<()> {
+        let opener = registry::xattr(link, file.ino, OPENER_XATTR)?;
+        ensure!(opener.as_ref() == Some(&self.0), "it was written in the meantime");
+        Ok(())
     }
 }

@@ -1,11 +1,12 @@
 //! Replaces the whole content of a volume in one step, by renaming a new file over its file.
 
 use crate::link::Link;
-use crate::snapshots::{manage, registry};
+use crate::snapshots::{manage, native, registry};
 use crate::volumes::{self, VolumeFile, attachment, creation_error, new_inode};
 use anyhow::{Result, bail};
 use types::InodeId;
 use volume::IDENTITY_XATTR;
+use wire::file_snapshots::{Change, Settings};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, XattrMode};
 use wire::volume::{DIRECTORY, MARKS_XATTR, OPENER_XATTR, VolumeEvent};
 
@@ -50,6 +51,11 @@ pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
     }
     for (name, value) in attributes {
         link.meta(MetaOp::Setxattr { ino: attr.ino, name, value, mode: XattrMode::Either })?.map_err(creation_error)?;
+    }
+    let settings = native::list(link, old.ino)?.settings;
+    if settings != Settings::default() {
+        let (size_limit, when_full) = (Some(settings.size_limit), Some(settings.when_full));
+        native::change(link, Change::Configure { ino: attr.ino, size_limit, when_full })?;
     }
     let (new, mode) = (
         VolumeFile { ino: attr.ino, size: 0, layout, ..old.clone() },

@@ -112,12 +112,7 @@ impl<K: Kv> State<K> {
             }
             Change::SetBase { ino, base } => self.set_base(ino, base, place)?,
             Change::RemoveBase { ino } => self.snapshots.remove_base(&mut self.kv, ino, &mut freed),
-            Change::SetSchedule { ino, interval, keep } => self.snapshots.update(&mut self.kv, ino, |file| {
-                let schedules = &mut file.settings.schedules;
-                let last = schedules.extract_if(.., |old| old.interval == interval).last().and_then(|old| old.last);
-                schedules.extend(keep.map(|keep| Schedule { interval, keep, last }));
-                schedules.sort_by_key(|schedule| schedule.interval);
-            }),
+            Change::SetSchedule { ino, interval, keep } => self.set_schedule(ino, interval, keep),
             Change::SetPriority(snapshot, priority) => {
                 let mut row = self.visible_row(snapshot)?;
                 row.snapshot.priority = priority;
@@ -163,6 +158,18 @@ impl<K: Kv> State<K> {
             file.trim_round += u64::from(named_deleted);
         });
         Some(row.snapshot)
+    }
+
+    /// A new schedule continues after the snapshots that the file has with its interval.
+    fn set_schedule(&mut self, ino: InodeId, interval: u64, keep: Option<u32>) {
+        let newest = self.snapshots_of(ino).rfind(|old| old.schedule == Some(interval) && !old.is_deleted);
+        self.snapshots.update(&mut self.kv, ino, |file| {
+            let schedules = &mut file.settings.schedules;
+            let last = schedules.extract_if(.., |old| old.interval == interval).last().and_then(|old| old.last);
+            let last = last.or(newest.map(|snapshot| snapshot.created));
+            schedules.extend(keep.map(|keep| Schedule { interval, keep, last }));
+            schedules.sort_by_key(|schedule| schedule.interval);
+        });
     }
 
     /// Records the run of a schedule, and deletes its surplus snapshots unless they are in use.

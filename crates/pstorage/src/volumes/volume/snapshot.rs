@@ -1,16 +1,24 @@
-//! `volume snapshot`, `snapshots`, `schedule`, `clone` and `rollback`.
+//! `volume snapshot`, `snapshots`, `schedule`, `clone`, `rollback` and `diff`.
 
 use super::Outcome;
 use super::settings::Settings;
 use crate::observer::Terminal;
 use anyhow::Result;
-use manage::snapshots::{interval_text, parse_interval};
+use manage::snapshots::{Engine, interval_text, parse_interval};
 use manage::{Cluster, ClusterSpec};
 use overview::changes::describe_taken;
 use overview::snapshots::{listing_lines, snapshot_json, volume_json};
 use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::units;
+
+#[derive(clap::Args)]
+pub struct EngineChoice {
+    /// The kind of snapshots: `native` or `csnap`. A volume keeps the kind that it has. The default is native if the cluster and
+    /// the volume's users support it.
+    #[arg(long)]
+    pub engine: Option<Engine>,
+}
 
 /// Take snapshots of one or more volumes, all at the same instant.
 #[derive(clap::Args)]
@@ -20,10 +28,13 @@ use terminal::units;
 
 The volumes may be in use. A snapshot holds what a power failure at that instant would have left, and every acknowledged write.
 Gateways and `export` take VOLUME@NAME as a read-only volume.
-Snapshots need a running agent, and agents on two hosts to survive a failure.")]
+Native snapshots need feature level 10. Those of csnap need a running agent, and agents on two hosts to survive a failure. All
+volumes of one command must use the same engine.")]
 pub struct Take {
     #[arg(required = true, value_name = "VOLUME@NAME")]
     names: Vec<String>,
+    #[command(flatten)]
+    choice: EngineChoice,
 }
 
 /// Take snapshots of a volume regularly, and delete the old ones.
@@ -46,6 +57,8 @@ pub struct SetSchedule {
     /// End the schedule. Its snapshots stay.
     #[arg(long, conflicts_with = "keep")]
     remove: bool,
+    #[command(flatten)]
+    choice: EngineChoice,
 }
 
 /// Create a writable volume from a snapshot, without copying it.
@@ -53,8 +66,8 @@ pub struct SetSchedule {
 #[command(after_help = "Example:
   pstorage -c mycl volume clone debian@installed vm2
 
-The clone reads from the snapshot whatever it has not written itself, so the snapshot cannot be deleted until its clones are deleted
-or flattened.")]
+The clone reads from the snapshot whatever it has not written itself. A native snapshot and its volume can be deleted while clones
+live, and their data then remains for the clones. A csnap snapshot cannot be deleted until its clones are deleted or flattened.")]
 pub struct MakeClone {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
@@ -78,9 +91,43 @@ pub struct Rollback {
     yes: bool,
 }
 
+/// List the ranges that have changed between two snapshots, without reading them.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume diff vm1@monday vm1@tuesday
+  pstorage -c mycl volume diff vm1@monday @tuesday --json
+  pstorage -c mycl volume diff vm1@monday vm1
+
+Each line has an offset and a length in bytes. The ranges cover every difference, and may include blocks that were written with
+the same content. Native snapshots track blocks of 4 KiB, and csnap the chunks of its store.")]
+pub struct Diff {
+    #[arg(value_name = "VOLUME@NAME")]
+    first: String,
+    /// Another snapshot of the volume, for which `@NAME` is enough, or the volume itself if it is not attached.
+    #[arg(value_name = "VOLUME[@NAME]")]
+    second: String,
+}
+
+pub fn diff(cluster: &Cluster, a: &Diff, as_json: bool) -> Result<()> {
+    let (mut ranges, mut changed) = (String::new(), 0);
+    let size = cluster.snapshots().diff(&a.first, &a.second, |bytes| {
+        let (offset, length) = (bytes.start, bytes.end - bytes.start);
+        changed += length;
+        match as_json {
+            true => ranges += &format!(r#"{{"offset":{offset},"length":{length}}},"#),
+            false => println!("{offset} {length}"),
+        }
+    })?;
+    // Millions of ranges would take too much memory as JSON values.
+    if as_json {
+        println!(r#"{{"size":{size},"changed":{changed},"ranges":[{}]}}"#, ranges.trim_end_matches(','));
+    }
+    Ok(())
+}
+
 pub fn take(cluster: &Cluster, a: &Take) -> Result<Outcome> {
     let names = Vec::from_iter(a.names.iter().map(String::as_str));
-    let taken = cluster.snapshots().take(&names)?.into_iter().map(|(volume, snapshot)| {
+    let taken = cluster.snapshots().with_engine(a.choice.engine).take(&names)?.into_iter().map(|(volume, snapshot)| {
         let mut json = snapshot_json(&snapshot);
         json["volume"] = volume.into();
         json
@@ -104,11 +151,11 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
     let (volume, interval, every) = (&a.volume, Duration::from_secs(a.every), interval_text(a.every));
     let text = match a.keep.filter(|_| !a.remove) {
         Some(keep) => {
-            cluster.snapshots().set_schedule(volume, interval, keep)?;
+            cluster.snapshots().with_engine(a.choice.engine).set_schedule(volume, interval, keep)?;
             format!("Volume `{volume}` gets a snapshot every {every}, and keeps {keep}.")
         }
         None => {
-            cluster.snapshots().remove_schedule(volume, interval)?;
+            cluster.snapshots().with_engine(a.choice.engine).remove_schedule(volume, interval)?;
             format!("Volume `{volume}` no longer gets a snapshot every {every}.")
         }
     };

@@ -2,6 +2,7 @@
 
 use super::Outcome;
 use super::settings::Settings;
+use super::snapshot::EngineChoice;
 use crate::observer::{Terminal, cluster};
 use anyhow::{Result, ensure};
 use manage::ClusterSpec;
@@ -81,7 +82,7 @@ Streams are compressed and checksummed. If one is interrupted, `volume receive` 
 pub struct Send {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
-    /// Send only the chunks that were written since this snapshot, which the receiver must have. `@OLD` is enough.
+    /// Send only the blocks that were written since this snapshot, which the receiver must have. `@OLD` is enough.
     #[arg(long, value_name = "VOLUME@OLD")]
     from: Option<String>,
     /// Leave out what the receiver already has.
@@ -102,6 +103,8 @@ base. Either ends with a snapshot of the same name as the one that was sent. Unt
 Several streams may follow each other.")]
 pub struct Receive {
     name: String,
+    #[command(flatten)]
+    choice: EngineChoice,
     #[command(flatten)]
     settings: Settings,
 }
@@ -157,5 +160,10 @@ pub fn receive(at: &ClusterSpec, a: &Receive, as_json: bool) -> Result<()> {
         outcome.json["snapshot"] = snapshot.into();
         outcome.print(as_json);
     };
-    Ok(cluster(at).snapshots().receive(&a.name, io::stdin().lock(), &a.settings.parse()?, print)?)
+    Ok(cluster(at).snapshots().with_engine(a.choice.engine).receive(
+        &a.name,
+        io::stdin().lock(),
+        &a.settings.parse()?,
+        print,
+    )?)
 }

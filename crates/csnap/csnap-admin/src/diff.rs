@@ -1,0 +1,80 @@
+//! Lists the ranges in which two states of a volume may differ, without reading their data.
+
+use crate::history::History;
+use anyhow::{Result, bail};
+use connect::ensure_as;
+use connect::link::Link;
+use connect::snapshots::manage;
+use connect::snapshots::rewrite::{self, Untouched};
+use connect::{ClusterStorage, Volume, volumes};
+use std::ops::Range;
+
+/// Joins adjacent ranges before it passes them on.
+struct Joiner<F> {
+    pending: Range<u64>,
+    visit: F,
+}
+
+impl<F: FnMut(Range<u64>) -> Result<()>> Joiner<F> {
+    fn add(&mut self, bytes: Range<u64>) -> Result<()> {
+        if bytes.start != self.pending.end {
+            self.flush()?;
+            self.pending.start = bytes.start;
+        }
+        self.pending.end = bytes.end;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if self.pending.is_empty() { Ok(()) } else { (self.visit)(self.pending.clone()) }
+    }
+}
+
+/// Visits the ranges in order, and returns the size of the newer state. `first` is `VOLUME@NAME`. `second` is another snapshot
+/// of the volume, for which `@NAME` is enough, or the volume itself if it is not attached.
+pub fn diff(link: &mut Link, first: &str, second: &str, visit: impl FnMut(Range<u64>) -> Result<()>) -> Result<u64> {
+    let (volume, first) = manage::parse_name(first)?;
+    let (other, second) = second.split_once('@').map_or((second, None), |(other, name)| (other, Some(name)));
+    let is_same = other == volume || other.is_empty() && second.is_some();
+    ensure_as!(InvalidInput, is_same, "both names must belong to the same volume");
+    second.map(manage::check_name).transpose()?;
+    let file = if second.is_some() { volumes::get(link, volume)? } else { volumes::get_for_change(link, volume)? };
+    let mut history = History::of(link, &file)?;
+    let (old, new) = match (history.get(first)?, second.map(|name| history.get(name)).transpose()?) {
+        (first, Some(second)) if first.id == second.id => return Ok(first.size),
+        (first, Some(second)) if first.id > second.id => (second, Some(first)),
+        in_order => in_order,
+    };
+    let untouched = new.is_none().then(|| Untouched::watch(link, &file, "compare")).transpose()?;
+    let (size, mut joiner) = (new.as_ref().map_or(file.size, |new| new.size), Joiner { pending: 0..0, visit });
+    history.each_change(link, (&old, new.as_ref()), 0..old.size, |changed| joiner.add(changed.bytes))?;
+    if size > old.size {
+        let device = match &new {
+            Some(new) => history.open(&link.at, new)?,
+            None => {
+                rewrite::check_complete(link, &file)?;
+                let storage = ClusterStorage::new(Link::open(&link.at, connect::link::CONNECT_TIMEOUT)?);
+                Volume::open_in(storage, volume, block::Access::ReadOnly)?
+            }
+        };
+        each_allocated(&device, old.size..size, |bytes| joiner.add(bytes))?;
+        device.close()?.close()?;
+    }
+    untouched.map(|untouched| untouched.check(link, &file)).transpose()?;
+    joiner.flush().map(|()| size)
+}
+
+/// Visits the parts of a range that are not holes.
+pub(crate) fn each_allocated(
+    device: &Volume,
+    mut rest: Range<u64>,
+    mut visit: impl FnMut(Range<u64>) -> Result<()>,
+) -> Result<()> {
+    while !rest.is_empty() {
+        let extents = device.extents(rest.start, rest.end - rest.start)?;
+        let Some(last) = extents.last() else { bail!("unexpected reply from the cluster: no extents") };
+        rest.start = last.offset + last.length;
+        extents.iter().filter(|e| e.allocated).try_for_each(|e| visit(e.offset..e.offset + e.length))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! The snapshots of one volume and the changes between them, with either engine.
+
+use crate::native;
+use anyhow::{Result, ensure};
+use block::Access;
+use connect::cluster::ClusterSpec;
+use connect::error::{ErrorKind, OrError};
+use connect::link::{CONNECT_TIMEOUT, Link};
+use connect::snapshots::admin::StoreAdmin;
+use connect::snapshots::manage::{self, Found};
+use connect::snapshots::native::{each_change, list};
+use connect::volumes::VolumeFile;
+use connect::{ClusterStorage, Volume};
+use csnap::protocol::{Status, bytes_of, overlap};
+use csnap_store::Snapshot;
+use std::ops::Range;
+use wire::file_snapshots::{Change, SnapshotId};
+
+/// A list of changes that reaches this length is made coarser, which bounds its memory.
+const CHANGES_MAX: usize = 1 << 22;
+
+/// Bytes that may have changed since a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Changed {
+    pub bytes: Range<u64>,
+    /// That snapshot is known to have only zeros there.
+    pub was_zero: bool,
+}
+
+pub(crate) struct History {
+    pub file: VolumeFile,
+    /// Oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// `None` unless the volume has a csnap store.
+    pub store: Option<(StoreAdmin, Status)>,
+}
+
+impl History {
+    pub fn of(link: &mut Link, file: &VolumeFile) -> Result<History> {
+        let Some(mut admin) = manage::store_of(link, file)? else {
+            let all = list(link, file.ino)?.snapshots.into_iter().map(|listed| native::describe(listed.snapshot));
+            return Ok(History { file: file.clone(), snapshots: all.filter(|s| !s.is_deleted).collect(), store: None });
+        };
+        let status = admin.status(Some(link))?;
+        let snapshots = status.catalog.live().cloned().collect();
+        Ok(History { file: file.clone(), snapshots, store: Some((admin, status)) })
+    }
+
+    pub fn get(&self, name: &str) -> Result<Snapshot> {
+        let found = self.snapshots.iter().find(|snapshot| snapshot.name == name).cloned();
+        found.or_error(ErrorKind::NotFound, || manage::describe_missing(&self.file.name, name))
+    }
+
+    /// Opens a snapshot in a session of its own.
+    pub fn open(&self, at: &ClusterSpec, snapshot: &Snapshot) -> Result<Volume> {
+        let name = format!("{}@{}", self.file.name, snapshot.name);
+        let link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("read {name}"))?;
+        let id = match &self.store {
+            Some((admin, _)) => csnap::device_id(admin.store, snapshot),
+            None => volume::snapshot_device_id(link.cluster, self.file.ino, snapshot.uuid),
+        };
+        let opened = Volume::open_in(ClusterStorage::new(link), &name, Access::ReadOnly)?;
+        ensure!(opened.info().id == id, "`{name}` was replaced in the meantime");
+        Ok(opened)
+    }
+
+    /// Deletes a snapshot, and returns its store, if any. The caller holds the change lock.
+    pub fn delete(self, link: &mut Link, snapshot: &Snapshot) -> Result<Option<StoreAdmin>> {
+        let Some((admin, status)) = self.store else {
+            return native::delete(link, &self.file, snapshot).map(|()| None);
+        };
+        let mut found = Found { admin, status, snapshot: snapshot.clone() };
+        manage::delete(link, &mut found, true).map(|()| Some(found.admin))
+    }
+
+    /// Visits in order the parts of `range` that were written after `from` was taken and before `to` was. Without `to` that is
+    /// until now, and the volume must have no writer. The range must lie within `from`.
+    pub fn each_change(
+        &mut self,
+        link: &mut Link,
+        (from, to): (&Snapshot, Option<&Snapshot>),
+        range: Range<u64>,
+        mut visit: impl FnMut(Changed) -> Result<()>,
+    ) -> Result<()> {
+        let Some((admin, Status { chunk_size, .. })) = &mut self.store else {
+            let ino = self.file.ino;
+            if to.is_none() {
+                native::change(link, &Change::Settle { ino })?;
+            }
+            let later = SnapshotId { ino, id: to.map_or(SnapshotId::CURRENT, |to| to.id) };
+            // A file can be truncated on a mount. What it has lost has changed too.
+            let end = to.map_or(self.file.size, |to| to.size).clamp(range.start.min(range.end), range.end);
+            each_change(link, (from.id, later), range.start..end, |bytes| visit(Changed { bytes, was_zero: false }))?;
+            let is_truncated = end < range.end;
+            return if is_truncated { visit(Changed { bytes: end..range.end, was_zero: false }) } else { Ok(()) };
+        };
+        let mut next = range.start / u64::from(*chunk_size);
+        while next < range.end.div_ceil((*chunk_size).into()) {
+            let (runs, end) = admin.changes(from.uuid, to.map(|to| to.uuid), next)?;
+            for run in runs {
+                let bytes = overlap(&bytes_of(&run.chunks, *chunk_size), &range);
+                if !bytes.is_empty() {
+                    visit(Changed { bytes, was_zero: run.is_zero })?;
+                }
+            }
+            next = end.max(next + 1);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::each_change`], from `start` to the end of the earlier snapshot. The list may include unchanged bytes.
+    pub fn changes(
+        &mut self,
+        link: &mut Link,
+        (from, to): (&Snapshot, Option<&Snapshot>),
+        start: u64,
+    ) -> Result<Vec<Changed>> {
+        let (mut all, mut gap) = (Vec::new(), u64::from(types::BLOCK));
+        self.each_change(link, (from, to), start..from.size, |changed| {
+            all.push(changed);
+            if all.len() >= CHANGES_MAX {
+                while all.len() > CHANGES_MAX / 2 {
+                    join_close_ranges(&mut all, gap);
+                    gap *= 2;
+                }
+            }
+            Ok(())
+        })?;
+        Ok(all)
+    }
+}
+
+fn join_close_ranges(all: &mut Vec<Changed>, gap: u64) {
+    all.dedup_by(|next, previous| {
+        let is_close = next.bytes.start - previous.bytes.end <= gap;
+        if is_close {
+            *previous = Changed { bytes: previous.bytes.start..next.bytes.end, was_zero: false };
+        }
+        is_close
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joined_range_is_not_known_to_have_been_zero() {
+        let mut all = Vec::from([0..2, 3..4, 9..10].map(|bytes| Changed { bytes, was_zero: true }));
+        join_close_ranges(&mut all, 1);
+        assert_eq!(all, [Changed { bytes: 0..4, was_zero: false }, Changed { bytes: 9..10, was_zero: true }]);
+    }
+}

@@ -1,0 +1,57 @@
+//! Makes a native clone independent of its base while it may be in use.
+//!
+//! Each block with data is compared and written onto itself. A block that differs by then has been written by the guest, and so
+//! no longer comes from the base.
+
+use anyhow::Result;
+use block::{COMPARE_REGION, Reply, Request};
+use bytes::Bytes;
+use connect::Volume;
+use connect::observer::{Observer, Progress};
+use std::collections::BTreeMap;
+use types::BLOCK;
+use volume_copy::pipeline::Pipeline;
+
+struct Rewriter<'a> {
+    writes: Pipeline<'a>,
+    /// The data of the requests in flight, by offset.
+    pending: BTreeMap<u64, Bytes>,
+}
+
+impl Rewriter<'_> {
+    /// Rewrites data in pieces that do not cross a multiple of `unit`.
+    fn rewrite(&mut self, mut offset: u64, mut data: Bytes, unit: u64) -> Result<()> {
+        while !data.is_empty() {
+            let piece = data.split_to(data.len().min((unit - offset % unit) as usize));
+            let request = Request::CompareAndWrite { offset, expected: piece.clone(), data: piece.clone(), fua: false };
+            let start = offset;
+            offset += piece.len() as u64;
+            self.pending.insert(start, piece);
+            self.writes.push(request)?.map_or(Ok(()), |reply| self.on_reply(reply))?;
+        }
+        Ok(())
+    }
+
+    fn on_reply(&mut self, (offset, reply): (u64, Reply)) -> Result<()> {
+        match (reply, self.pending.remove(&offset)) {
+            (Reply::Miscompare(_), Some(data)) if data.len() > BLOCK as usize => {
+                self.rewrite(offset, data, BLOCK.into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Writes every block with data in the first `size` bytes of a clone.
+pub(crate) fn copy_inherited(volume: &Volume, size: u64, observer: &dyn Observer) -> Result<()> {
+    let mut rewriter = Rewriter { writes: Pipeline::new(volume, observer), pending: BTreeMap::new() };
+    let bar = Progress::start(observer, "flattening", size);
+    Pipeline::new(volume, observer).read_allocated(0..size, |offset, data| {
+        bar.set_position(offset);
+        rewriter.rewrite(offset, data, COMPARE_REGION)
+    })?;
+    while let Some(reply) = rewriter.writes.pop()? {
+        rewriter.on_reply(reply)?;
+    }
+    Ok(())
+}

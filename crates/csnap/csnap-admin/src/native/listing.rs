@@ -1,0 +1,101 @@
+//! Lists the native snapshots of a volume with their space and their clones.
+
+use super::describe;
+use crate::catalog::{Listing, SnapshotInfo, all_volumes};
+use anyhow::Result;
+use connect::leader::Leader;
+use connect::link::Link;
+use connect::snapshots::manage::UNLIMITED;
+use connect::snapshots::native;
+use csnap_store::{FullPolicy, Schedule};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use types::InodeId;
+use wire::file_snapshots::{self, Listed};
+use wire::versions::SnapshotUsage;
+
+/// How long the chunk servers may take to measure the snapshots.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The space that the native snapshots of a volume take in one replica, and may take.
+#[derive(Clone, Copy, Debug)]
+pub struct NativeSpace {
+    /// `None` if some chunks have no server that answers.
+    pub used: Option<u64>,
+    pub size_limit: u64,
+    pub when_full: FullPolicy,
+    /// Writes that need a copy fail.
+    pub is_full: bool,
+    /// The space of deleted snapshots has not been freed everywhere yet.
+    pub is_reclaiming: bool,
+}
+
+fn measure(link: &mut Link, ino: InodeId, listing: &file_snapshots::Listing) -> Option<Vec<SnapshotUsage>> {
+    link.set_deadline(Some(Instant::now() + USAGE_TIMEOUT));
+    let usage = native::usage(link, ino, listing);
+    link.set_deadline(None);
+    usage.ok()
+}
+
+fn summarize(listing: &file_snapshots::Listing, usage: Option<&[SnapshotUsage]>) -> NativeSpace {
+    NativeSpace {
+        used: usage.map(|all| all.iter().map(|usage| usage.overwritten).sum()),
+        size_limit: listing.settings.size_limit.unwrap_or(UNLIMITED),
+        when_full: match listing.settings.when_full {
+            file_snapshots::FullPolicy::FailWrites => FullPolicy::FailWrites,
+            file_snapshots::FullPolicy::DropSnapshot => FullPolicy::DropSnapshot,
+        },
+        is_full: listing.is_full,
+        is_reclaiming: listing.is_trimming,
+    }
+}
+
+pub(crate) fn space(link: &mut Link, ino: InodeId) -> Result<NativeSpace> {
+    let listing = native::list(link, ino)?;
+    Ok(summarize(&listing, measure(link, ino, &listing).as_deref()))
+}
+
+/// Returns the names of the clones of each snapshot. A clone that is not a volume is named by its inode.
+fn clone_names(link: &mut Link, ino: InodeId) -> Result<BTreeMap<u32, Vec<String>>> {
+    let (clones, mut names) = (native::clones(link, ino)?, BTreeMap::<u32, Vec<String>>::new());
+    let volumes = if clones.is_empty() { Vec::new() } else { all_volumes(&mut Leader::open(&link.at)?)? };
+    let volumes = BTreeMap::from_iter(volumes.into_iter().map(|volume| (volume.ino, volume.name)));
+    for (id, clone) in clones {
+        let name = volumes.get(&clone).map_or(format!("inode {clone}"), |name| String::from_utf8_lossy(name).into());
+        names.entry(id).or_default().push(name);
+    }
+    names.values_mut().for_each(|names| names.sort());
+    Ok(names)
+}
+
+pub(crate) fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
+    let (listing, mut clones) = (native::list(link, ino)?, clone_names(link, ino)?);
+    let usage = measure(link, ino, &listing);
+    let native_space = Some(summarize(&listing, usage.as_deref()));
+    let all = listing.snapshots.into_iter().enumerate().map(|(index, Listed { snapshot, is_open, has_clones })| {
+        let usage = usage.as_ref().and_then(|all| all.get(index));
+        SnapshotInfo {
+            used: usage.map(|usage| usage.overwritten),
+            frees: if has_clones { Some(0) } else { usage.map(|usage| usage.exclusive) },
+            is_open,
+            is_damaged: snapshot.is_damaged,
+            clones: clones.remove(&snapshot.id).unwrap_or_default(),
+            snapshot: describe(snapshot),
+        }
+    });
+    let (retained, snapshots) = all.partition(|info| info.snapshot.is_deleted);
+    let schedules =
+        listing.settings.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect();
+    Ok(Listing { snapshots, retained, schedules, native_space })
+}
+
+/// Returns the `VOLUME@NAME` from which a native clone reads.
+pub fn base_of(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
+    let Some(base) = native::list(link, ino)?.base.map(|base| base.snapshot) else { return Ok(None) };
+    let Some(found) = native::list(link, base.ino)?.snapshots.into_iter().find(|old| old.snapshot.id == base.id) else {
+        return Ok(None);
+    };
+    let volume = connect::snapshots::registry::volume_name(&mut Leader::open(&link.at)?, base.ino)?;
+    let (volume, name) = (volume.unwrap_or(format!("inode {}", base.ino)), found.snapshot.name);
+    Ok(Some(format!("{volume}@{name}{}", if found.snapshot.is_deleted { " (deleted)" } else { "" })))
+}
