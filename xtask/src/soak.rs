@@ -110,6 +110,7 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-snapshots", EndToEnd("volume-snapshots")),
     ("restore-seeds", Cargo("test --package e2e --test volumes -- --ignored --nocapture restore")),
     ("snapshot-hosts", EndToEnd("snapshot-hosts")),
+    ("snapshot-upgrade", EndToEnd("snapshot-upgrade")),
     ("snapshot-images", Cargo("test --package csnap-store --lib -- --ignored --nocapture")),
     ("snapshot-seeds", Cargo("test --package csnap --test sim -- --ignored --nocapture")),
     // Operations.

@@ -136,7 +136,7 @@ impl Bench {
         let [small, large, _] = alternate(self.rounds * 5, |round, side| {
             clients[side].run(write(0))?;
             let (name, started) = (volumes[side].0, Instant::now());
-            self.c.ok(&format!("volume snapshot {name}@s{round}"))?;
+            self.c.ok(&format!("volume snapshot --engine csnap {name}@s{round}"))?;
             Ok(started.elapsed().as_secs_f64() * 1000.0)
         })?;
         // The end of a command is noticed within 2 ms.
@@ -146,7 +146,7 @@ impl Bench {
     fn steady_writes(&mut self) -> Result<Finding> {
         let mut clients = [self.volume("plain", STEADY_MIB, "")?, self.volume("steady", STEADY_MIB, "")?];
         for n in 0..SNAPSHOTS {
-            self.c.ok(&format!("volume snapshot steady@s{n}"))?;
+            self.c.ok(&format!("volume snapshot --engine csnap steady@s{n}"))?;
             (0..8)
                 .try_for_each(|_| clients[1].run(write(self.rng.below(STEADY_MIB * MIB / CHUNK) * CHUNK)).map(drop))?;
         }
@@ -164,7 +164,7 @@ impl Bench {
         let mut client = self.volume("failing", STEADY_MIB, "")?;
         let (c, mut longest) = (&self.c, [0.0f64; 2]);
         let [killed, frozen, _] = alternate(self.rounds, |round, side| {
-            c.ok(&format!("volume snapshot failing@s{round}-{side}"))?;
+            c.ok(&format!("volume snapshot --engine csnap failing@s{round}-{side}"))?;
             let old = ActiveServer::find(c, "failing", 0, 3)?;
             let members = format!(
                 "group members csnap/{}",
@@ -204,7 +204,7 @@ impl Bench {
     /// Another gateway reads the part of a snapshot that is still in the origin. It has no target.
     fn backup(&mut self) -> Result<Finding> {
         let mut writer = self.volume("busy", 2 * STEADY_MIB, "")?;
-        self.c.ok("volume snapshot busy@backup")?;
+        self.c.ok("volume snapshot --engine csnap busy@backup")?;
         overwrite(&mut writer)?;
         self.c.start_gateway("nbd-backup", "--node b nbd --socket backup.sock")?;
         let mut reader = NbdClient::connect(&self.c.path("backup.sock"), "busy@backup")?;
@@ -258,7 +258,7 @@ impl Bench {
                 let name = format!("s{depth}-{round}");
                 match side {
                     0 => ceph.snapshot_image(&name)?,
-                    _ => _ = self.c.ok(&format!("volume snapshot first@{name}"))?,
+                    _ => _ = self.c.ok(&format!("volume snapshot --engine csnap first@{name}"))?,
                 }
                 let run = RunParams { mib, seconds: 0, seed: round + 1 };
                 Ok(blocks::write_blocks(&disks[side], &run, count, depth, &scratch)?.per_s)

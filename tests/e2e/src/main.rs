@@ -140,6 +140,9 @@ enum Command {
     /// Three hosts write ext4 and compare its snapshots while the snapshot server is killed, frozen and partitioned.
     #[command(name = "snapshot-hosts")]
     SnapshotHosts(Flags),
+    /// A cluster with csnap snapshots and clones is upgraded under load, converts them, and reads the same throughout.
+    #[command(name = "snapshot-upgrade")]
+    SnapshotUpgrade(Flags),
     /// No block of a snapshot changes while its servers and writers fail, streams resume, and gateways serve snapshots.
     #[command(name = "volume-snapshots")]
     VolumeSnapshots(Flags),
@@ -289,6 +292,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
         Command::SnapshotHosts(flags) => run_test(name, flags, volumes::snapshot_hosts::run),
+        Command::SnapshotUpgrade(flags) => run_test(name, flags, volumes::snapshot_upgrade::run),
         Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),
         Command::VolumeExclusive(flags) => run_test(name, flags, volumes::exclusive::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),

@@ -220,7 +220,7 @@ impl Scene {
         self.taken += 1;
         let (name, store) = (format!("s{}", self.taken), self.store);
         let take = match self.origin {
-            "disk" => format!("volume snapshot disk@{name}"),
+            "disk" => format!("volume snapshot --engine csnap disk@{name}"),
             _ => format!("csnap create {store} {name} --origin origin.img"),
         };
         self.snapshots.push_back((name, self.writer.around(|| c.ok(&take).map(drop))?));

@@ -5,7 +5,7 @@
 
 use crate::volumes::{Settings, VolumeFile, warn_if_full};
 use crate::{Cluster, Result};
-use csnap_admin::{diff, receive, rollback, send, snapshots};
+use csnap_admin::{convert, diff, receive, rollback, send, snapshots};
 use iscsi_cluster::store::refuse_if_lun;
 use std::io::{BufRead, Write};
 use std::ops::Range;
@@ -14,6 +14,7 @@ use std::time::Duration;
 pub use connect::snapshots::engine::Engine;
 pub use csnap_admin::NativeSpace;
 pub use csnap_admin::catalog::{Listing, SnapshotInfo};
+pub use csnap_admin::convert::Converted;
 pub use csnap_admin::interval::{interval_text, parse_interval};
 pub use csnap_admin::receive::Received;
 pub use csnap_admin::send::Selection;
@@ -63,6 +64,12 @@ impl Snapshots<'_> {
     /// Returns a detached volume to the content of a snapshot. All its snapshots stay.
     pub fn rollback(&self, snapshot: &str) -> Result<VolumeFile> {
         Ok(rollback::rollback(&self.0.at, snapshot, self.0.observer())?)
+    }
+
+    /// Moves a detached volume and its clones from csnap to native snapshots, and returns them. It returns none if the volume
+    /// does not use csnap. The originals stay until all copies are durable, so an interrupted call can be repeated.
+    pub fn convert(&self, volume: &str) -> Result<Vec<Converted>> {
+        Ok(convert::convert(&self.0.at, volume, &|link, name| refuse_if_lun(link, name, "convert"), self.0.observer())?)
     }
 
     /// Takes a snapshot once in each `interval` of whole seconds, and keeps the last `keep`, from 1 to 254.

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod catalog;
+pub mod convert;
 pub mod diff;
 mod history;
 pub mod interval;

@@ -106,7 +106,7 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
         storage.keep_snapshots();
         let target = open_for_rewrite(storage, volume)?;
         observer.enable_cancellation()?;
-        copy_ranges(&source, &target, changes, observer, &mut |_| {})?;
+        copy_ranges(&source, &target, changes, observer)?;
         target.close()
     };
     let mut link = rewrite().with_context(|| {
@@ -135,26 +135,16 @@ pub(crate) fn write_sparsely(writes: &mut Pipeline<'_>, start: u64, data: &Bytes
     discard(writes, position..start + data.len() as u64)
 }
 
-/// Gives these ranges of `target` the content of `source`. `on_copied` gets the offset of each piece.
-pub(crate) fn copy_ranges(
-    source: &Volume,
-    target: &Volume,
-    changes: Vec<Changed>,
-    observer: &dyn Observer,
-    on_copied: &mut dyn FnMut(u64),
-) -> Result<()> {
+/// Gives these ranges of `target` the content of `source`.
+fn copy_ranges(source: &Volume, target: &Volume, changes: Vec<Changed>, observer: &dyn Observer) -> Result<()> {
     let (mut reads, mut writes) = (Pipeline::new(source, observer), Pipeline::new(target, observer));
-    let mut write = |writes: &mut Pipeline<'_>, offset, data: Bytes| {
-        on_copied(offset);
-        write_sparsely(writes, offset, &data)
-    };
     for Changed { bytes, was_zero } in changes {
         match was_zero {
             true => discard(&mut writes, bytes)?,
-            false => reads.read(bytes, &mut |offset, data| write(&mut writes, offset, data))?,
+            false => reads.read(bytes, &mut |offset, data| write_sparsely(&mut writes, offset, &data))?,
         }
     }
-    reads.finish_reads(&mut |offset, data| write(&mut writes, offset, data))?;
+    reads.finish_reads(&mut |offset, data| write_sparsely(&mut writes, offset, &data))?;
     while writes.pop()?.is_some() {}
     Ok(())
 }

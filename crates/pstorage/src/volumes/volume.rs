@@ -150,6 +150,7 @@ The clone may be in use. An interrupted command can be run again.")]
     Diff(snapshot::Diff),
     Send(transfer::Send),
     Receive(transfer::Receive),
+    Convert(snapshot::Convert),
     Recover(recover::Recover),
 }
 
@@ -189,6 +190,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Clone(clone) => snapshot::clone(&cluster, clone)?,
         Command::Rollback(rollback) => snapshot::rollback(at, rollback)?,
         Command::Diff(diff) => return snapshot::diff(&cluster, diff, a.json),
+        Command::Convert(convert) => snapshot::convert(at, convert)?,
         Command::Flatten { name, quiet } => {
             let file = Terminal::default().quiet(*quiet).manage(at).snapshots().flatten(name)?;
             Outcome::of(&file, format!("Volume `{name}` no longer depends on a snapshot."))

@@ -11,6 +11,7 @@ mod manual;
 pub mod multipath;
 pub mod power_loss;
 pub mod snapshot_hosts;
+pub mod snapshot_upgrade;
 pub mod snapshots;
 
 use anyhow::Result;

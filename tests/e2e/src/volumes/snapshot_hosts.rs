@@ -164,7 +164,7 @@ impl Fixture {
     fn take_snapshot(&mut self, round: u32) -> Result<()> {
         let name = format!("s{round}");
         let take = match self.origin {
-            Origin::Volume => format!("pstorage volume snapshot disk@{name} >/dev/null"),
+            Origin::Volume => format!("pstorage volume snapshot --engine csnap disk@{name} >/dev/null"),
             Origin::File => format!("pstorage csnap create ./store.img {name} --origin origin.img >/dev/null"),
         };
         let script = if round.is_multiple_of(2) {

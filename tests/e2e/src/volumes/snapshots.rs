@@ -157,9 +157,9 @@ fn send(c: &mut ManualCluster) -> Result<String> {
         start_agents(cluster, 60_000)?;
     }
     c.sh(&format!(
-        "head -c {size} /dev/urandom | pstorage volume import -q disk - --format raw; pstorage volume snapshot disk@one"
+        "head -c {size} /dev/urandom | pstorage volume import -q disk - --format raw; pstorage volume snapshot --engine csnap disk@one"
     ))?;
-    let receive = "(export PSTORAGE_CONFIG=$PWD/second/etc; pstorage volume receive disk)";
+    let receive = "(export PSTORAGE_CONFIG=$PWD/second/etc; pstorage volume receive --engine csnap disk)";
     c.sh(&format!("pstorage volume send disk@one | {receive}"))?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     let (mut client, changed) = (NbdClient::connect(&c.path("nbd.sock"), "disk")?, size / CHUNK / 50);
@@ -170,7 +170,7 @@ fn send(c: &mut ManualCluster) -> Result<String> {
             fua: false,
         })?;
     }
-    c.sh("pstorage volume snapshot disk@two; pstorage volume send --from disk@one disk@two > changes")?;
+    c.sh("pstorage volume snapshot --engine csnap disk@two; pstorage volume send --from disk@one disk@two > changes")?;
     let half = c.path("changes").metadata()?.len() / 2;
     ensure!(c.sh(&format!("head -c {half} changes | {receive}")).is_err(), "half a stream was accepted");
     let offset = second.json("volume snapshots disk")?["resume"].as_u64().context("no offset to resume at")?;
@@ -191,7 +191,7 @@ fn gateways(c: &mut ManualCluster) -> Result<String> {
     let data = random_bytes(&Rng::seeded(1), MIB);
     std::fs::write(c.path("data"), &data)?;
     c.ok("volume import -q disk data --format raw")?;
-    c.ok("volume snapshot disk@one")?;
+    c.ok("volume snapshot --engine csnap disk@one")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     let write = Request::Write { offset: 4096, data: &[7; 4096], fua: false };
     NbdClient::connect(&c.path("nbd.sock"), "disk")?.run(write)?;

@@ -56,7 +56,7 @@ fn replace_agent(c: &mut ManualCluster, signal: Signal) -> Result<()> {
 fn a_new_agent_adopts_the_services() -> Result<()> {
     let mut c = cluster("agent-restart", 1, 1, LONG_BUDGET_MS)?;
     // Each agent then runs a snapshot server, which is in a group.
-    c.sh("pstorage volume create v --size 1M; pstorage volume snapshot v@a")?;
+    c.sh("pstorage volume create v --size 1M; pstorage volume snapshot --engine csnap v@a")?;
     add_service(&c, "sleep 1; touch stopped")?;
     replace_agent(&mut c, Signal::SIGKILL)?;
     replace_agent(&mut c, Signal::SIGINT)?;
@@ -124,14 +124,14 @@ fn a_stopping_agent_waits_for_a_slow_service() -> Result<()> {
 #[test]
 fn a_node_that_stands_by_is_not_fenced_and_frozen_services_survive_without_a_quorum() -> Result<()> {
     let mut c = cluster("standing-by", 1, 1, BUDGET_MS)?;
-    c.sh("pstorage volume create v --size 1M; pstorage volume snapshot v@a")?;
+    c.sh("pstorage volume create v --size 1M; pstorage volume snapshot --engine csnap v@a")?;
     add_service(&c, ":")?;
     hold(&mut c, "holder", "--node b x", "exec sleep 999")?;
     c.spawn_command("waiter", c.command("lock run x -- true"))?;
     wait_json(&c, "node list", |list| list["nodes"][0]["locks"] == 1 && list["nodes"][0]["groups"] == 1)?;
     c.process("a")?.signal(Signal::SIGSTOP)?;
     wait_json(&c, "node list", |list| list["nodes"][0]["state"] == "failed")?;
-    c.ok("volume snapshot v@b")?;
+    c.ok("volume snapshot --engine csnap v@b")?;
     c.process("a")?.signal(Signal::SIGCONT)?;
     wait_json(&c, "ha status", |status| status["nodes"][0]["state"] == "online")?;
     expect_undisturbed(&c)?;

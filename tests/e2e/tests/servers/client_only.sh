@@ -52,7 +52,15 @@ for host in vmhost guest; do
 	await grep -q Serving $host-nbd.log
 done
 io guest vm -c 'write -P 1 0 2M' -c flush
-admin volume snapshot vm@one
+admin volume snapshot --engine csnap vm@one
+admin volume create native --size 8M
+io guest native -c 'write -P 1 0 2M' -c flush
+admin volume snapshot native@one
+admin volume clone native@one native-clone
+io vmhost native -c 'write -P 2 0 2M' -c flush
+io guest native-clone -c 'write -P 3 0 4k' -c 'read -P 1 4k 1M'
+io guest native@one -r -c 'read -P 1 0 2M'
+on guest "$P" volume snapshots native
 admin volume clone vm@one clone
 io vmhost vm -c 'write -P 2 0 2M' -c 'discard 0 1M' -c flush
 io guest clone -c 'write -P 3 0 4k' -c 'read -P 1 4k 1M'
@@ -78,6 +86,12 @@ for host in vmhost guest; do
 		volume clone vm@one other
 		volume flatten clone
 		volume rollback vm@one
+		volume convert vm
+		volume delete native@one
+		volume clone native@one other
+		volume flatten native-clone
+		volume rollback native@one
+		csnap priority native one 5
 		csnap priority vm one 5
 		csnap resize vm --size 1G
 		csnap rmsnapstore vm

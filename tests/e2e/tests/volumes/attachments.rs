@@ -194,13 +194,17 @@ fn the_setting_gives_new_volumes_their_access_mode() -> Result<()> {
 
 #[test]
 fn snapshots_and_clones_work_beside_an_owner() -> Result<()> {
-    let mut c = cluster("owner-snapshots", 1, 1, "1:1")?;
+    ["csnap", "native"].into_iter().try_for_each(snapshots_beside_an_owner)
+}
+
+fn snapshots_beside_an_owner(engine: &str) -> Result<()> {
+    let mut c = cluster(&format!("owner-{engine}"), 1, 1, "1:1")?;
     start_agents(&mut c, 12_000)?;
     c.ok("volume create v --size 8M --access exclusive")?;
     ["one", "two"].iter().try_for_each(|owner| start_gateway(&mut c, owner))?;
     let mut first = guest(&c, "one", "v")?;
     first.run("write -P 1 0 1M")?;
-    c.ok("volume snapshot v@a")?;
+    c.ok(&format!("volume snapshot --engine {engine} v@a"))?;
     first.run("write -P 2 0 4k")?;
     expect_byte(&c, "v@a", 1)?;
     c.refused("volume rollback v@a", "owned by one")?;

@@ -13,6 +13,8 @@ mod multipath;
 mod nbd;
 mod restore;
 mod snapshots;
+mod snapshots_convert;
+mod snapshots_native;
 
 use anyhow::Result;
 use testkit::manual_cluster::ManualCluster;

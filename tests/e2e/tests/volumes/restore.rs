@@ -1,6 +1,7 @@
 //! Volumes, snapshots, clones and LUNs across a restore of the metadata.
 
 mod model;
+mod native;
 
 use crate::cluster;
 use anyhow::{Context, Result, ensure};
@@ -87,7 +88,7 @@ fn clones_that_were_written_or_flattened_later_are_blocked_until_they_are_recove
     let mut c = start_cluster("restore-clones")?;
     c.ok("volume create gold --size 4M")?;
     io(&c, "gold", &["write -P 1 0 4M"])?;
-    c.sh("pstorage volume snapshot gold@a; for v in written flattened idle; do pstorage volume clone gold@a $v; done")?;
+    c.sh("pstorage volume snapshot --engine csnap gold@a; for v in written flattened idle; do pstorage volume clone gold@a $v; done")?;
     c.ok("metadata backup backup")?;
     // The gateway of a host without an agent keeps running.
     c.start_gateway("other", "--node other nbd --socket other.sock")?;
@@ -116,7 +117,7 @@ fn a_deleted_clone_whose_replicas_still_exist_is_not_taken_for_a_flattened_one()
     let mut c = with_gateway(cluster("restore-deleted", 1, 3, "3:2")?)?;
     c.ok("volume create gold --size 4M")?;
     io(&c, "gold", &["write -P 1 0 3M"])?;
-    c.sh("pstorage volume snapshot gold@a; for v in deleted trimmed whole; do pstorage volume clone gold@a $v; done")?;
+    c.sh("pstorage volume snapshot --engine csnap gold@a; for v in deleted trimmed whole; do pstorage volume clone gold@a $v; done")?;
     for clone in ["deleted", "trimmed", "whole"] {
         io(&c, clone, &["write -P 2 1M 4k"])?;
     }
@@ -148,7 +149,7 @@ fn a_clone_whose_later_chunk_is_on_an_unknown_server_does_not_read_zeros() -> Re
     let mut c = start_cluster("restore-unknown-server")?;
     c.ok("volume create gold --size 4M")?;
     io(&c, "gold", &["write -P 1 0 4M"])?;
-    c.sh("pstorage volume snapshot gold@a; pstorage volume clone gold@a c; pstorage metadata backup backup")?;
+    c.sh("pstorage volume snapshot --engine csnap gold@a; pstorage volume clone gold@a c; pstorage metadata backup backup")?;
     c.add_cs(2)?;
     c.wait_healthy(1, 2)?;
     // A server that is being drained gets no new chunk.
@@ -168,7 +169,7 @@ fn snapshots_whose_store_may_be_stale_are_read_only_with_consent() -> Result<()>
     let mut c = with_gateway(cluster("restore-stale", 1, 2, "2:1")?)?;
     c.ok("volume create v --size 4M")?;
     io(&c, "v", &["write -P 1 0 4M"])?;
-    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
+    c.sh("pstorage volume snapshot --engine csnap v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
     io(&c, "v", &["write -P 2 0 1M"])?;
     let given_up = c.id("cs2")?;
     c.kill("mds1 cs2")?;
@@ -192,9 +193,9 @@ fn a_store_that_has_grown_since_the_backup_is_served() -> Result<()> {
     let mut c = start_cluster("restore-grown")?;
     c.ok("volume create v --size 64M")?;
     io(&c, "v", &["write -P 1 0 64M"])?;
-    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
+    c.sh("pstorage volume snapshot --engine csnap v@a; pstorage volume clone v@a c; pstorage metadata backup backup")?;
     io(&c, "v", &["write -P 2 0 48M"])?;
-    c.ok("volume snapshot v@later")?;
+    c.ok("volume snapshot --engine csnap v@later")?;
     restore(&mut c)?;
 
     io(&c, "v", &["write -P 3 60M 64k", "read -P 2 0 48M"])?;
@@ -208,7 +209,7 @@ fn a_clone_keeps_its_own_data_when_its_store_has_lost_chunks() -> Result<()> {
     let mut c = start_cluster("restore-gaps")?;
     c.sh("pstorage set-attr -p -R / chunk-size=1M; pstorage volume create v --size 8M")?;
     io(&c, "v", &["write -P 1 0 8M"])?;
-    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c")?;
+    c.sh("pstorage volume snapshot --engine csnap v@a; pstorage volume clone v@a c")?;
     io(&c, "c", &["write -P 2 0 64k"])?;
     c.ok("metadata backup backup")?;
     io(&c, "v", &["write -P 3 0 8M"])?;
@@ -229,7 +230,7 @@ fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<
     let mut c = start_cluster("restore-removed")?;
     c.ok("volume create v --size 4M")?;
     io(&c, "v", &["write -P 1 0 4M"])?;
-    c.sh("pstorage volume snapshot v@a; pstorage metadata backup backup")?;
+    c.sh("pstorage volume snapshot --engine csnap v@a; pstorage metadata backup backup")?;
     // The chunk server deletes the replicas some time after the metadata has dropped them, and then reports less space.
     let allocated = |status: &Value| status["report"]["cs"][0]["allocated"].as_u64().unwrap_or(0);
     c.wait_status("the space of the store", |status| allocated(status) > 4 << 20)?;

@@ -14,17 +14,17 @@ use testkit::snapshots::{ActiveServer, NODES, Scene, start_agents};
 const LONG_BUDGET_MS: u32 = 120_000;
 const WRITE_PAUSE: Duration = Duration::from_millis(10);
 
-fn with_agents(test: &str) -> Result<ManualCluster> {
+pub fn with_agents(test: &str) -> Result<ManualCluster> {
     let mut c = cluster(test, 1, 1, "1:1")?;
     start_agents(&mut c, LONG_BUDGET_MS).map(|()| c)
 }
 
-fn io(c: &ManualCluster, export: &str, commands: &str) -> Result<String> {
+pub fn io(c: &ManualCluster, export: &str, commands: &str) -> Result<String> {
     let read_only = if export.contains('@') { "-r" } else { "" };
     c.sh(&format!("qemu-io -f raw -d unmap {read_only} 'nbd+unix:///{export}?socket=nbd.sock' {commands} 2>&1"))
 }
 
-fn names(c: &ManualCluster, volume: &str) -> Result<Vec<Value>> {
+pub fn names(c: &ManualCluster, volume: &str) -> Result<Vec<Value>> {
     Ok(c.json(&format!("volume snapshots {volume}"))?["snapshots"]
         .as_array()
         .into_iter()
@@ -49,7 +49,7 @@ fn snapshots_stay_the_same_while_their_servers_are_killed() -> Result<()> {
     c.spawn_command("guest", c.shell(write))?;
     wait_until("the write", TIMEOUT, || io(&c, "disk", "-c 'read -P 3 0 4k'").is_ok())?;
     c.kill("nbd guest")?;
-    c.ok("volume snapshot disk@last")?;
+    c.ok("volume snapshot --engine csnap disk@last")?;
     c.sh("pstorage volume export -q disk@last last.img; qemu-io -f raw last.img -c 'read -P 3 0 4k'")?;
     NODES.iter().try_for_each(|node| c.stop(node))?;
     let status = c.json("status")?;
@@ -89,19 +89,19 @@ fn shared_files_have_one_server_per_node_and_a_copy_is_refused() -> Result<()> {
 fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
     let mut c = cluster("snapshot-life", 1, 1, "1:1")?;
     c.ok("volume create a --size 1G")?;
-    c.refused("volume snapshot a@one", "agent")?;
+    c.refused("volume snapshot --engine csnap a@one", "agent")?;
     start_agents(&mut c, LONG_BUDGET_MS)?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     io(&c, "a", "-c 'write -P 1 0 1M' -c 'write -P 1 900M 64k'")?;
-    c.refused("volume snapshot a", "VOLUME@NAME")?;
-    c.refused("volume snapshot a@x/y", "invalid snapshot name")?;
-    c.ok("volume snapshot a@one")?;
-    c.refused("volume snapshot a@one", "already exists")?;
+    c.refused("volume snapshot --engine csnap a", "VOLUME@NAME")?;
+    c.refused("volume snapshot --engine csnap a@x/y", "invalid snapshot name")?;
+    c.ok("volume snapshot --engine csnap a@one")?;
+    c.refused("volume snapshot --engine csnap a@one", "already exists")?;
     c.ok("volume resize a --size 2G")?;
     io(&c, "a", "-c 'write -P 2 4k 4k' -c 'discard 512k 1G' -c 'write -P 2 1536M 4k'")?;
     c.ok("volume clone a@one b")?;
     io(&c, "b", "-c 'write -P 3 8k 4k' -c 'discard 128k 128k'")?;
-    c.ok("volume snapshot a@two b@two")?;
+    c.ok("volume snapshot --engine csnap a@two b@two")?;
     io(&c, "b", "-c 'write -P 4 0 12k'")?;
     let one = "-c 'read -P 1 0 1M' -c 'read -P 0 1M 1M' -c 'read -P 1 900M 64k'";
     let clone = "-c 'read -P 1 12k 116k' -c 'read -P 0 128k 128k' -c 'read -P 1 900M 64k'";
@@ -155,12 +155,23 @@ fn snapshots_are_cloned_rolled_back_and_protected() -> Result<()> {
 
 #[test]
 fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<()> {
-    let mut c = with_agents("snapshot-streams")?;
+    streams("csnap", "csnap")
+}
+
+#[test]
+fn streams_work_between_native_volumes_and_between_the_engines() -> Result<()> {
+    streams("native", "native")?;
+    streams("csnap", "native")?;
+    streams("native", "csnap")
+}
+
+fn streams(sender: &str, receiver: &str) -> Result<()> {
+    let mut c = with_agents(&format!("streams-{sender}-{receiver}"))?;
     std::fs::write(c.path("source.img"), pattern(1, 4 * MIB))?;
     c.ok("volume import -q a source.img")?;
     c.mount("mnt")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
-    c.ok("volume snapshot a@one")?;
+    c.ok(&format!("volume snapshot --engine {sender} a@one"))?;
     c.ok("volume resize a --size 8M")?;
     io(&c, "a", "-c 'write -P 2 1M 64k' -c 'discard 2M 1M' -c 'write -P 3 7M 4k'")?;
     c.ok("volume snapshot a@two")?;
@@ -179,7 +190,8 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     assert!(warnings.contains("volume-incomplete") && warnings.contains(&format!("--resume {offset}")), "{warnings}");
     c.refused("volume resize b --size 1M --shrink", "incomplete")?;
     refused("truncate -s 0 mnt/.volumes/b", "not supported");
-    c.sh(&format!("pstorage volume send a@one --resume {offset} | pstorage volume receive b"))?;
+    c.sh(&format!("pstorage volume send a@one --resume {offset} | pstorage volume receive --engine {receiver} b"))?;
+    assert_eq!(c.json("volume snapshots b")?["engine"], receiver);
     assert_eq!(c.json("status")?["volumes"]["incomplete"], json!([]));
     io(&c, "b", "-c 'write -P 9 0 4k'")?;
     refused("pstorage volume receive b < changes", "has changed");
@@ -189,7 +201,8 @@ fn streams_are_incremental_resumable_and_refused_for_the_wrong_base() -> Result<
     c.sh("pstorage volume receive b < changes")?;
     c.sh("pstorage volume export a@two - > a.img; pstorage volume export b@two - | cmp - a.img")?;
     c.sh("pstorage volume export b@one - | cmp - source.img")?;
-    c.sh("pstorage volume receive c < full; pstorage volume resize c --size 9M; pstorage volume receive c < changes")?;
+    c.sh(&format!("pstorage volume receive --engine {receiver} c < full"))?;
+    c.sh("pstorage volume resize c --size 9M; pstorage volume receive c < changes")?;
     c.sh("pstorage volume export c@two - | cmp -n 8M - a.img")?;
     refused("cat full changes full | pstorage volume receive d", "already exists");
     assert_eq!(names(&c, "d")?, [json!("one"), json!("two")]);
@@ -212,10 +225,10 @@ fn a_store_takes_a_limit_below_the_size_that_it_once_needed() -> Result<()> {
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     c.ok("volume create v --size 24M")?;
     io(&c, "v", "-c 'write -P 1 0 24M'")?;
-    c.ok("volume snapshot v@a")?;
+    c.ok("volume snapshot --engine csnap v@a")?;
     io(&c, "v", "-c 'write -P 2 0 24M'")?;
     c.refused("csnap resize v --size 16M", "delete snapshots first")?;
-    c.sh("pstorage volume snapshot v@b; pstorage volume delete v@a")?;
+    c.sh("pstorage volume snapshot --engine csnap v@b; pstorage volume delete v@a")?;
     wait_until("the space of the snapshot", TIMEOUT, || c.ok("csnap resize v --size 16M").is_ok())?;
     io(&c, "v", "-c 'write -P 3 0 4M'")?;
     assert!(io(&c, "v", "-c 'write -P 3 0 24M'").is_err_and(|e| e.to_string().contains("No space")));
@@ -228,7 +241,7 @@ fn the_parent_of_a_running_clone_is_renamed() -> Result<()> {
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     c.ok("volume create gold --size 1M")?;
     io(&c, "gold", "-c 'write -P 1 0 1M'")?;
-    c.sh("pstorage volume snapshot gold@a; pstorage volume clone gold@a guest")?;
+    c.sh("pstorage volume snapshot --engine csnap gold@a; pstorage volume clone gold@a guest")?;
     let mut guest = NbdClient::connect(&c.path("nbd.sock"), "guest")?;
     assert_eq!(guest.run(Request::Read { offset: 0, length: 512 })?, [1; 512]);
     c.ok("volume rename gold old")?;

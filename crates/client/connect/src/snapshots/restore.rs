@@ -13,7 +13,7 @@ const GENERATION_XATTR: &str = "trusted.pstorage.generation";
 /// On a store's file: a [`Losses`] as JSON.
 const LOSSES_XATTR: &str = "trusted.pstorage.restore-losses";
 /// On a clone: the uuid of its base, which the store forgets when the clone is flattened or deleted.
-const BASE_XATTR: &str = "trusted.pstorage.base";
+pub(crate) const BASE_XATTR: &str = "trusted.pstorage.base";
 /// Starts the [`Report::problem`] of a store whose server refuses all calls.
 pub const UNUSABLE: &str =
     "writes fail, and its snapshots and clones cannot be read, because the store cannot be opened";

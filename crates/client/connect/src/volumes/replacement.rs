@@ -1,6 +1,7 @@
 //! Replaces the whole content of a volume in one step, by renaming a new file over its file.
 
 use crate::link::Link;
+use crate::snapshots::restore::BASE_XATTR;
 use crate::snapshots::{manage, native, registry};
 use crate::volumes::{self, VolumeFile, attachment, creation_error, new_inode};
 use anyhow::{Result, bail};
@@ -29,6 +30,11 @@ pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
         bail!("cannot overwrite volume `{}`: {}", old.name, fault.explain(&old.name));
     }
     volumes::lock_detached(link, old, "overwrite")?;
+    create_successor(link, old)
+}
+
+/// Like [`prepare`], without its checks and its lock.
+pub fn create_successor(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
     let MetaOutcome::Attr { attr, layout, .. } = link.meta(MetaOp::Getattr { ino: old.ino })?? else {
         bail!("unexpected reply from the cluster: expected attributes");
     };
@@ -38,12 +44,14 @@ pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
     let MetaOutcome::Attr { attr, .. } = link.meta(create)?.map_err(creation_error)? else {
         bail!("unexpected reply from the cluster: expected attributes");
     };
+    link.depend_on_session();
     let MetaOutcome::List(names) = link.meta(MetaOp::Listxattr { ino: old.ino })?? else {
         bail!("unexpected reply from the cluster: expected attribute names");
     };
     let mut attributes = vec![(IDENTITY_XATTR.into(), volume::encode_identity(identity(link, old.ino)?))];
-    // The marks and the opener describe the old content.
-    let is_copied = |name: &Vec<u8>| [IDENTITY_XATTR, MARKS_XATTR, OPENER_XATTR].iter().all(|n| n.as_bytes() != name);
+    // The marks, the base and the opener describe the old content.
+    let is_copied =
+        |name: &Vec<u8>| [IDENTITY_XATTR, MARKS_XATTR, BASE_XATTR, OPENER_XATTR].iter().all(|n| n.as_bytes() != name);
     for name in names.into_iter().filter(is_copied) {
         if let MetaOutcome::Body(value) = link.meta(MetaOp::Getxattr { ino: old.ino, name: name.clone() })?? {
             attributes.push((name, value));

@@ -1,4 +1,4 @@
-//! `volume snapshot`, `snapshots`, `schedule`, `clone`, `rollback` and `diff`.
+//! `volume snapshot`, `snapshots`, `schedule`, `clone`, `rollback`, `diff` and `convert`.
 
 use super::Outcome;
 use super::settings::Settings;
@@ -106,6 +106,32 @@ pub struct Diff {
     /// Another snapshot of the volume, for which `@NAME` is enough, or the volume itself if it is not attached.
     #[arg(value_name = "VOLUME[@NAME]")]
     second: String,
+}
+
+/// Move a volume, its snapshots and its clones from csnap to native snapshots.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl volume convert debian
+
+The volume and its clones must not be attached, nor their snapshots open or LUNs. The agents must be running, and the cluster needs
+space for a second copy. The originals stay until all copies are durable, and an interrupted command can be run again. A clone
+that is converted without its base gets its own copy of the base's data.")]
+pub struct Convert {
+    name: String,
+    /// Do not show a progress bar.
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub fn convert(at: &ClusterSpec, a: &Convert) -> Result<Outcome> {
+    let all = Terminal::default().quiet(a.quiet).manage(at).snapshots().convert(&a.name)?;
+    let lines = all.iter().map(|c| format!("Converted volume `{}` with {} snapshots.", c.volume.name, c.snapshots));
+    let text = match all.is_empty() {
+        true => format!("Volume `{}` does not use csnap, so there is nothing to convert.", a.name),
+        false => Vec::from_iter(lines).join("\n"),
+    };
+    let volumes = all.iter().map(|c| json!({ "name": c.volume.name, "size": c.volume.size, "snapshots": c.snapshots }));
+    Ok(Outcome { text, json: json!({ "converted": volumes.collect::<Value>() }) })
 }
 
 pub fn diff(cluster: &Cluster, a: &Diff, as_json: bool) -> Result<()> {

@@ -116,7 +116,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mut fx = Fixture::with_three_nodes(work_dir.dir())?;
     let starts = fx.file("starts");
     fx.install("service", &format!("#!/bin/sh\necho $1 >>{}\nexec sleep infinity\n", starts.display()))?;
-    ["volume create v --size 1M", "volume snapshot v@a"].into_iter().try_for_each(|args| fx.run(1, args).map(drop))?;
+    ["volume create v --size 1M", "volume snapshot --engine csnap v@a"]
+        .into_iter()
+        .try_for_each(|args| fx.run(1, args).map(drop))?;
     (1..=HOSTS).try_for_each(|host| fx.cluster.mount(&mut fx.hosts, host, "").map(drop))?;
     (0..SERVICES).try_for_each(|n| fx.run(1, &format!("ha add s{n} -- service {n}")).map(drop))?;
     fx.wait_until_normal()?;

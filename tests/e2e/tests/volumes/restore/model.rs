@@ -120,7 +120,7 @@ impl Model {
         match (self.below(22), own.get(self.below(own.len())).cloned()) {
             (0..=3, _) | (4..=6, None) => {
                 let snapshot = format!("s{}", self.counter);
-                self.run(&format!("volume snapshot {name}@{snapshot}"))?;
+                self.run(&format!("volume snapshot --engine csnap {name}@{snapshot}"))?;
                 let taken = self.add(content, Some(disk));
                 self.snapshots.insert(snapshot, (disk, taken));
             }
@@ -157,7 +157,8 @@ impl Model {
             (12, _) if self.run(&format!("volume delete {name}"))? => self.deleted.extend(self.volumes.remove(&name)),
             (14, Some((snapshot, base))) if has_room => {
                 println!("sending {name}@{snapshot} to {new}");
-                self.c.sh(&format!("pstorage volume send {name}@{snapshot} | pstorage volume receive {new}"))?;
+                let receive = format!("pstorage volume receive --engine csnap {new}");
+                self.c.sh(&format!("pstorage volume send {name}@{snapshot} | {receive}"))?;
                 self.c.ok(&format!("volume delete {new}@{snapshot}"))?;
                 let copy = self.add(self.disks[base].content.clone(), None);
                 self.volumes.insert(new, copy);
