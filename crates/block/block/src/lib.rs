@@ -97,7 +97,7 @@ pub enum Error {
 /// An answer or a notification from a [`Backend`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// Answers [`Backend::list`] with the names of all devices, sorted.
+    /// Answers [`Backend::list`] with the names of all devices, sorted, or [`DirtyBitmaps::list_bitmaps`].
     Listed { tag: Tag, result: Result<Vec<String>, Error> },
     /// Answers [`Backend::open`].
     Opened { tag: Tag, result: Result<(Handle, Info), Error> },
@@ -108,6 +108,14 @@ pub enum Event {
     /// A handle has lost an exclusive volume, and all its requests fail. The backend refuses to open the volume for its user
     /// for as long as that would be unsafe.
     Fenced { handle: Handle },
+}
+
+/// Named records of the blocks that have changed since some earlier time. The answers come from [`Backend::take_events`].
+pub trait DirtyBitmaps {
+    /// Answers with an [`Event::Listed`] that names the device's bitmaps, oldest first. A missing device has none.
+    fn list_bitmaps(&mut self, tag: Tag, device: &str);
+    /// Is answered like [`Request::Extents`]. An extent counts as allocated if it may have changed.
+    fn query_bitmap(&mut self, tag: Tag, handle: Handle, bitmap: &str, offset: u64, length: u64);
 }
 
 /// A set of named block devices.
@@ -127,6 +135,10 @@ pub trait Backend {
     /// The access that opening a device for writing would give.
     fn access(&self, _name: &str) -> Access {
         Access::ReadWrite
+    }
+    /// Returns the source of a device's dirty bitmaps, if it can have any.
+    fn dirty_bitmaps(&mut self, _name: &str) -> Option<&mut dyn DirtyBitmaps> {
+        None
     }
     /// Starts a request. The backend validates it, so the caller need not know the current size.
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request);

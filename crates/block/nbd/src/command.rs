@@ -82,7 +82,7 @@ impl Command {
         let (offset, length, fua) = (self.offset, u64::from(self.length), self.has(cmd_flag::FUA));
         Ok(Some(match self.kind {
             cmd::FLUSH => Request::Flush,
-            cmd::BLOCK_STATUS if !export.block_status => {
+            cmd::BLOCK_STATUS if export.contexts.is_empty() => {
                 return refuse(errno::EINVAL, "no metadata context was selected for this export");
             }
             cmd::BLOCK_STATUS => Request::Extents { offset, length },

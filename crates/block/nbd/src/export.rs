@@ -1,5 +1,6 @@
 //! An open export, and the features that were negotiated for it.
 
+use crate::contexts::Context;
 use crate::protocol::export_flag::*;
 use block::{Access, Handle, Info};
 
@@ -8,8 +9,8 @@ pub struct Export {
     pub handle: Handle,
     pub info: Info,
     pub structured_replies: bool,
-    /// Whether the client has selected `base:allocation` for this export.
-    pub block_status: bool,
+    /// The metadata contexts that the client has selected for this export.
+    pub contexts: Vec<Context>,
     /// Whether the client may open further connections.
     pub multi_conn: bool,
     /// Why the export is read-only, if that is because it has another writer.

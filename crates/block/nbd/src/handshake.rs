@@ -3,6 +3,7 @@
 use crate::Config;
 use crate::channel::{Channel, Ending};
 use crate::config::READ_ONLY_SUFFIX;
+use crate::contexts::{self, Context, Queries, SELECTED_MAX};
 use crate::export::Export;
 use crate::option::{ClientOption, RawOption};
 use crate::output::{Output, printable};
@@ -22,8 +23,8 @@ pub struct Handshake {
     no_zeroes: bool,
     encrypted: bool,
     structured_replies: bool,
-    /// The device for which the client has selected `base:allocation`.
-    block_status_for: Option<String>,
+    /// The selected metadata contexts, and their device.
+    selection: Option<(String, Vec<Context>)>,
     /// The client, if it is not this process itself.
     pub user: Option<block::User>,
     /// Why the export that is being opened was not available for writing.
@@ -38,6 +39,12 @@ enum State {
     /// `NBD_OPT_STARTTLS` has been accepted, and the socket has not switched to TLS yet.
     StartingTls,
     Listing,
+    /// An option about metadata contexts waits for the names of the device's dirty bitmaps.
+    ListingBitmaps {
+        code: u32,
+        device: String,
+        queries: Queries,
+    },
     Opening {
         name: String,
         purpose: Purpose,
@@ -83,7 +90,7 @@ impl Handshake {
             no_zeroes: false,
             encrypted: false,
             structured_replies: false,
-            block_status_for: None,
+            selection: None,
             user: None,
             refusal: None,
             wants_read_only: false,
@@ -96,7 +103,7 @@ impl Handshake {
     }
 
     pub fn is_waiting_for_backend(&self) -> bool {
-        matches!(self.state, State::Listing | State::Opening { .. })
+        matches!(self.state, State::Listing | State::ListingBitmaps { .. } | State::Opening { .. })
     }
 
     /// Returns true once after `NBD_OPT_STARTTLS` has been accepted. All later input must come through TLS.
@@ -152,7 +159,7 @@ impl Handshake {
         }
         if code == opt::SET_META_CONTEXT {
             // The previous selection also ends if this option fails.
-            self.block_status_for = None;
+            self.selection = None;
         }
         match option {
             Err(text) => return refuse(channel, code, rep::ERR_INVALID, text),
@@ -171,8 +178,8 @@ impl Handshake {
                 self.structured_replies = true;
                 channel.output.option_reply(code, rep::ACK, &[]);
             }
-            Ok(ClientOption::MetaContext { name, matches }) => {
-                return self.on_meta_context(channel, code, &name, matches);
+            Ok(ClientOption::MetaContext { name, queries }) => {
+                return self.on_meta_context(channel, backend, code, &name, queries);
             }
             Ok(ClientOption::ExportName(name)) => return self.open(channel, backend, &name, Purpose::ExportName),
             Ok(ClientOption::Info { name, wants_name }) => {
@@ -198,20 +205,53 @@ impl Handshake {
         Ok(())
     }
 
-    /// All devices have the same context, so a wrong name is only reported when the client opens the export.
-    fn on_meta_context(&mut self, channel: &mut Channel, code: u32, name: &str, matches: bool) -> Result<(), Ending> {
-        let selects = code == opt::SET_META_CONTEXT;
-        if selects && !self.structured_replies {
+    /// All devices have `base:allocation`, so a wrong name is only reported when the client opens the export.
+    fn on_meta_context(
+        &mut self,
+        channel: &mut Channel,
+        backend: &mut dyn Backend,
+        code: u32,
+        name: &str,
+        queries: Queries,
+    ) -> Result<(), Ending> {
+        if !queries.is_listing && !self.structured_replies {
             return refuse(channel, code, rep::ERR_INVALID, "metadata contexts need structured replies");
         }
-        if matches {
-            let id = if selects { ALLOCATION_CONTEXT_ID } else { 0 };
-            channel.output.option_reply(code, rep::META_CONTEXT, &[&id.to_be_bytes(), ALLOCATION_CONTEXT]);
-            if selects {
-                self.block_status_for = self.config.resolve(name).map(str::to_owned);
-            }
+        let device = self.config.resolve(name).map(str::to_owned);
+        if let Some(device) = device.clone().filter(|_| queries.may_match_bitmaps())
+            && let Some(bitmaps) = backend.dirty_bitmaps(&device)
+        {
+            bitmaps.list_bitmaps(channel.tag(0), &device);
+            self.state = State::ListingBitmaps { code, device, queries };
+            return Ok(());
+        }
+        self.report_contexts(channel, code, device, queries.evaluate(Vec::new()))
+    }
+
+    fn report_contexts(
+        &mut self,
+        channel: &mut Channel,
+        code: u32,
+        device: Option<String>,
+        found: Vec<Context>,
+    ) -> Result<(), Ending> {
+        let selects = code == opt::SET_META_CONTEXT;
+        if selects && found.len() > SELECTED_MAX {
+            return refuse(
+                channel,
+                code,
+                rep::ERR_TOO_BIG,
+                &format!("select at most {SELECTED_MAX} metadata contexts"),
+            );
+        }
+        for (index, context) in found.iter().enumerate() {
+            let id = if selects { contexts::id(index) } else { 0 };
+            channel.output.option_reply(code, rep::META_CONTEXT, &[&id.to_be_bytes(), context.name().as_bytes()]);
         }
         channel.output.option_reply(code, rep::ACK, &[]);
+        if selects {
+            self.selection = device.map(|device| (device, found));
+        }
         Ok(())
     }
 
@@ -241,7 +281,12 @@ impl Handshake {
     }
 
     pub fn on_listed(&mut self, channel: &mut Channel, result: Result<Vec<String>, Error>) -> Result<(), Ending> {
-        self.state = State::Options;
+        if let State::ListingBitmaps { code, device, queries } = std::mem::replace(&mut self.state, State::Options) {
+            return match result {
+                Ok(bitmaps) => self.report_contexts(channel, code, Some(device), queries.evaluate(bitmaps)),
+                Err(e) => refuse(channel, code, rep::ERR_UNKNOWN, &format!("cannot list the dirty bitmaps: {e}")),
+            };
+        }
         let names = match result {
             Ok(names) => names,
             Err(e) => return refuse(channel, opt::LIST, rep::ERR_UNKNOWN, &format!("cannot list the exports: {e}")),
@@ -278,9 +323,10 @@ impl Handshake {
         if purpose.is_query() && !self.config.read_only && !self.wants_read_only {
             info.access = backend.access(&name);
         }
-        let block_status = self.block_status_for.as_ref() == Some(&name);
+        let selection = self.selection.as_ref().filter(|(device, _)| *device == name);
+        let contexts = selection.map(|(_, contexts)| contexts.clone()).unwrap_or_default();
         let (structured_replies, multi_conn) = (self.structured_replies, backend.allows_more_handles(handle));
-        let export = Export { name, handle, info, structured_replies, block_status, multi_conn, refusal };
+        let export = Export { name, handle, info, structured_replies, contexts, multi_conn, refusal };
         match purpose {
             Purpose::Attach => {}
             Purpose::ExportName => {
@@ -304,7 +350,7 @@ impl Handshake {
     pub fn announce_shutdown(&self, output: &mut Output) {
         let code = match self.state {
             State::Listing => opt::LIST,
-            State::Opening { purpose: Purpose::Info { code, .. }, .. } => code,
+            State::ListingBitmaps { code, .. } | State::Opening { purpose: Purpose::Info { code, .. }, .. } => code,
             _ => return,
         };
         output.option_error(code, rep::ERR_SHUTDOWN, "the server is shutting down");

@@ -22,6 +22,7 @@ mod channel;
 mod command;
 mod config;
 mod connection;
+mod contexts;
 mod export;
 mod handshake;
 mod input;

@@ -1,6 +1,7 @@
 //! Decodes the options that a client sends during the handshake.
 
-use crate::protocol::{ALLOCATION_CONTEXT, Fields, OPTION_MAGIC, STRING_MAX, info, opt};
+use crate::contexts::Queries;
+use crate::protocol::{Fields, OPTION_MAGIC, STRING_MAX, info, opt};
 
 const HEADER: usize = 16;
 /// The most data in one option. That is enough for a name and six queries of the maximum length.
@@ -23,10 +24,10 @@ pub enum ClientOption {
         wants_name: bool,
     },
     StructuredReply,
-    /// `NBD_OPT_LIST_META_CONTEXT` or `NBD_OPT_SET_META_CONTEXT`, and whether its queries match `base:allocation`.
+    /// `NBD_OPT_LIST_META_CONTEXT` or `NBD_OPT_SET_META_CONTEXT`.
     MetaContext {
         name: String,
-        matches: bool,
+        queries: Queries,
     },
     Unsupported,
 }
@@ -72,13 +73,13 @@ impl<'a> RawOption<'a> {
             }
             opt::LIST_META_CONTEXT | opt::SET_META_CONTEXT => {
                 let name = export_name(fields.string().ok_or(BAD_LENGTH)?)?;
-                let (queries, wildcards) = (fields.u32().ok_or(BAD_LENGTH)?, self.code == opt::LIST_META_CONTEXT);
-                let mut matches = wildcards && queries == 0;
-                for _ in 0..queries {
-                    let query = fields.string().ok_or(BAD_LENGTH)?;
-                    matches |= query == ALLOCATION_CONTEXT || (wildcards && query == b"base:");
+                let count = fields.u32().ok_or(BAD_LENGTH)?;
+                let all =
+                    (0..count).map(|_| fields.string().map(Vec::from)).collect::<Option<_>>().ok_or(BAD_LENGTH)?;
+                ClientOption::MetaContext {
+                    name,
+                    queries: Queries { all, is_listing: self.code == opt::LIST_META_CONTEXT },
                 }
-                ClientOption::MetaContext { name, matches }
             }
             _ => return Ok(ClientOption::Unsupported),
         };

@@ -51,11 +51,16 @@ impl Output {
         self.message(&[&header], data);
     }
 
-    /// Queues a structured reply of one chunk, whose content is `prefix` and `data`.
+    /// Queues the last or only chunk of a structured reply.
     pub fn structured_reply(&mut self, cookie: u64, kind: u16, prefix: &[u8], data: Bytes) {
+        self.chunk(cookie, chunk::FLAG_DONE, kind, prefix, data);
+    }
+
+    /// Queues a chunk whose content is `prefix` and `data`.
+    pub fn chunk(&mut self, cookie: u64, flags: u16, kind: u16, prefix: &[u8], data: Bytes) {
         let mut header = [0; 20];
         header[..4].copy_from_slice(&STRUCTURED_REPLY_MAGIC.to_be_bytes());
-        header[4..6].copy_from_slice(&chunk::FLAG_DONE.to_be_bytes());
+        header[4..6].copy_from_slice(&flags.to_be_bytes());
         header[6..8].copy_from_slice(&kind.to_be_bytes());
         header[8..16].copy_from_slice(&cookie.to_be_bytes());
         header[16..].copy_from_slice(&((prefix.len() + data.len()) as u32).to_be_bytes());

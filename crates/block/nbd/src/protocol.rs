@@ -9,9 +9,6 @@ pub const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
 
 /// The longest export name, in bytes.
 pub const STRING_MAX: usize = 4096;
-/// The only metadata context, and the id that this server gives it.
-pub const ALLOCATION_CONTEXT: &[u8] = b"base:allocation";
-pub const ALLOCATION_CONTEXT_ID: u32 = 1;
 
 /// Handshake flags. The client flags have the same values.
 pub mod hello {
@@ -44,6 +41,7 @@ pub mod rep {
     pub const ERR_TLS_REQD: u32 = 1 << 31 | 5;
     pub const ERR_UNKNOWN: u32 = 1 << 31 | 6;
     pub const ERR_SHUTDOWN: u32 = 1 << 31 | 7;
+    pub const ERR_TOO_BIG: u32 = 1 << 31 | 9;
 }
 
 /// Information types.
@@ -89,7 +87,7 @@ pub mod cmd_flag {
     pub const FAST_ZERO: u16 = 1 << 4;
 }
 
-/// The types, the flag and the allocation states of structured reply chunks.
+/// The types, the flag and the block states of structured reply chunks.
 pub mod chunk {
     pub const NONE: u16 = 0;
     pub const OFFSET_DATA: u16 = 1;
@@ -98,6 +96,7 @@ pub mod chunk {
     pub const FLAG_DONE: u16 = 1 << 0;
     pub const STATE_HOLE: u32 = 1 << 0;
     pub const STATE_ZERO: u32 = 1 << 1;
+    pub const STATE_DIRTY: u32 = 1 << 0;
 }
 
 /// Error values.

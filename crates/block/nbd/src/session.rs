@@ -82,7 +82,7 @@ impl Session {
         let channel = &mut self.channel;
         let result = match (&mut self.phase, event) {
             (Phase::Transmission(transmission), Event::Completed { tag, result }) => {
-                transmission.on_completed(channel, split_tag(tag).1, result);
+                transmission.on_completed(channel, backend, split_tag(tag).1, result);
                 if let Some(ending) = self.ending.as_ref().filter(|_| transmission.in_flight() == 0) {
                     transmission.close(backend, ending);
                 }

@@ -2,10 +2,11 @@
 
 use crate::channel::{Channel, Ending};
 use crate::command::{Command, Failure};
+use crate::contexts::{self, Context};
 use crate::export::Export;
 use crate::output::Output;
-use crate::protocol::{ALLOCATION_CONTEXT_ID, chunk, cmd, cmd_flag};
-use block::{Backend, Error, Extent, Reply};
+use crate::protocol::{chunk, cmd, cmd_flag};
+use block::{Backend, Error, Extent, Reply, Request};
 use bytes::Bytes;
 
 /// The most requests that are in the backend or whose replies are unsent.
@@ -13,12 +14,20 @@ const REQUESTS_MAX: usize = 256;
 /// The most extents in a block status reply. The client asks again for the rest.
 const EXTENTS_MAX: usize = 8192;
 
+/// A command in the backend.
+#[derive(Clone, Copy)]
+struct Started {
+    command: Command,
+    /// For block status, the index of the context that is being queried. Each gets a reply chunk, in turn.
+    context: usize,
+}
+
 pub struct Transmission {
     pub export: Export,
     /// The commands in the backend, by the slot in their tag.
-    slots: Vec<Option<Command>>,
+    slots: Vec<Option<Started>>,
     free_slots: Vec<usize>,
-    /// The sum of the [`cost`] of those commands.
+    /// The sum of the [`Self::cost`] of those commands.
     held: usize,
     /// The write whose payload is being received.
     receiving: Option<Command>,
@@ -100,25 +109,46 @@ impl Transmission {
 
     fn start(&mut self, channel: &mut Channel, backend: &mut dyn Backend, command: Command, data: Bytes) {
         match command.translate(&self.export, data) {
-            Ok(Some(request)) => {
-                let slot = self.free_slots.pop().unwrap_or_else(|| {
-                    self.slots.push(None);
-                    self.slots.len() - 1
-                });
-                self.slots[slot] = Some(command);
-                self.held += cost(&command);
-                backend.submit(channel.tag(slot), self.export.handle, request);
-            }
+            Ok(Some(request)) => self.submit(channel, backend, Started { command, context: 0 }, request),
             Ok(None) => self.succeed(&mut channel.output, &command),
             Err(failure) => self.fail(&mut channel.output, &command, failure),
         }
     }
 
-    pub fn on_completed(&mut self, channel: &mut Channel, slot: usize, result: Result<Reply, Error>) {
-        let Some(command) = self.slots.get_mut(slot).and_then(Option::take) else { return };
+    fn submit(&mut self, channel: &mut Channel, backend: &mut dyn Backend, started: Started, request: Request) {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        self.slots[slot] = Some(started);
+        self.held += self.cost(&started.command);
+        let (tag, Export { name, handle, contexts, .. }) = (channel.tag(slot), &self.export);
+        match (request, contexts.get(started.context)) {
+            (Request::Extents { offset, length }, Some(Context::DirtyBitmap(bitmap))) => match backend
+                .dirty_bitmaps(name)
+            {
+                Some(bitmaps) => bitmaps.query_bitmap(tag, *handle, bitmap, offset, length),
+                None => {
+                    self.on_completed(channel, backend, slot, Err(Error::Invalid("the export has no dirty bitmaps")))
+                }
+            },
+            (request, _) => backend.submit(tag, *handle, request),
+        }
+    }
+
+    pub fn on_completed(
+        &mut self,
+        channel: &mut Channel,
+        backend: &mut dyn Backend,
+        slot: usize,
+        result: Result<Reply, Error>,
+    ) {
+        let Some(started @ Started { command, context }) = self.slots.get_mut(slot).and_then(Option::take) else {
+            return;
+        };
         self.free_slots.push(slot);
-        self.held -= cost(&command);
-        if let Err(error) = result.and_then(|reply| self.reply(&mut channel.output, &command, reply)) {
+        self.held -= self.cost(&command);
+        if let Err(error) = result.and_then(|reply| self.reply(&mut channel.output, &started, reply)) {
             if matches!(error, Error::Io(_) | Error::NoSpace | Error::NotFound) {
                 let (what, name) = (command.name(), &self.export.name);
                 channel.warn(&format!("{what} at offset {} of `{name}` failed: {error}", command.offset));
@@ -127,10 +157,27 @@ impl Transmission {
             if !self.is_closed {
                 self.fail(&mut channel.output, &command, command.failure(&error));
             }
+        } else if self.has_next_context(&started) && !self.is_closed {
+            let request = Request::Extents { offset: command.offset, length: command.length.into() };
+            self.submit(channel, backend, Started { command, context: context + 1 }, request);
         }
     }
 
-    fn reply(&self, output: &mut Output, command: &Command, reply: Reply) -> Result<(), Error> {
+    fn has_next_context(&self, started: &Started) -> bool {
+        started.command.kind == cmd::BLOCK_STATUS && started.context + 1 < self.export.contexts.len()
+    }
+
+    /// The bytes that a command's data or its reply can occupy.
+    fn cost(&self, command: &Command) -> usize {
+        match command.kind {
+            cmd::READ | cmd::WRITE => command.length as usize,
+            cmd::BLOCK_STATUS => 8 * EXTENTS_MAX * self.export.contexts.len(),
+            _ => 0,
+        }
+    }
+
+    fn reply(&self, output: &mut Output, started: &Started, reply: Reply) -> Result<(), Error> {
+        let command = &started.command;
         // Data of another length would make the client misread all later replies.
         let mismatch = || Error::Io("the storage returned a reply that does not match the request".into());
         match (command.kind, reply) {
@@ -142,9 +189,11 @@ impl Transmission {
                 }
             }
             (cmd::BLOCK_STATUS, Reply::Extents(extents)) => {
-                let descriptors = descriptors(command, &extents).ok_or_else(mismatch)?;
-                let context = ALLOCATION_CONTEXT_ID.to_be_bytes();
-                output.structured_reply(command.cookie, chunk::BLOCK_STATUS, &context, descriptors);
+                let context = &self.export.contexts[started.context];
+                let descriptors = descriptors(command, context, &extents).ok_or_else(mismatch)?;
+                let flags = if self.has_next_context(started) { 0 } else { chunk::FLAG_DONE };
+                let id = contexts::id(started.context).to_be_bytes();
+                output.chunk(command.cookie, flags, chunk::BLOCK_STATUS, &id, descriptors);
             }
             (cmd::READ | cmd::BLOCK_STATUS, _) => return Err(mismatch()),
             _ => self.succeed(output, command),
@@ -170,17 +219,8 @@ impl Transmission {
     }
 }
 
-/// The bytes that a command's data or its reply can occupy.
-fn cost(command: &Command) -> usize {
-    match command.kind {
-        cmd::READ | cmd::WRITE => command.length as usize,
-        cmd::BLOCK_STATUS => 8 * EXTENTS_MAX,
-        _ => 0,
-    }
-}
-
 /// Encodes the extents within the command's range, and merges neighbours of the same state. Returns `None` if none remain.
-fn descriptors(command: &Command, extents: &[Extent]) -> Option<Bytes> {
+fn descriptors(command: &Command, context: &Context, extents: &[Extent]) -> Option<Bytes> {
     let limit = if command.has(cmd_flag::REQ_ONE) { 1 } else { EXTENTS_MAX };
     let (mut remaining, mut encoded) = (command.length, Vec::new());
     for run in extents.chunk_by(|a, b| a.allocated == b.allocated).take(limit) {
@@ -190,8 +230,7 @@ fn descriptors(command: &Command, extents: &[Extent]) -> Option<Bytes> {
             break;
         }
         remaining -= length;
-        let state = if run[0].allocated { 0 } else { chunk::STATE_HOLE | chunk::STATE_ZERO };
-        encoded.extend([length, state].map(u32::to_be_bytes).as_flattened());
+        encoded.extend([length, context.flags(run[0].allocated)].map(u32::to_be_bytes).as_flattened());
     }
     (!encoded.is_empty()).then(|| encoded.into())
 }

@@ -3,8 +3,11 @@
 //! An open snapshot is locked against its deletion. Its reads do not wait for that lock after the session was lost, because the
 //! chunk servers refuse a snapshot that has been deleted.
 
+mod bitmaps;
+
 use crate::attachment::{is_session_end, lock_byte, unlock};
 use crate::{FIRST_TICKET, ROOT, device_id};
+use bitmaps::{BitmapListing, BitmapQuery};
 use block::{Access, Backend, Error, Event, Extent, Handle, Info, Reply, Request, Tag};
 use client::{ClientAnswer, ClientError, ClientOp, SnapshotOp};
 use std::collections::BTreeMap;
@@ -23,6 +26,20 @@ const EXTENTS_RANGE_MAX: u64 = 1 << 30;
 /// Returns the identity of a native snapshot of the volume whose file is `ino`.
 pub fn snapshot_device_id(cluster: ClusterId, ino: InodeId, uuid: u128) -> [u8; 16] {
     (u128::from_be_bytes(device_id(cluster, ino)) ^ uuid).to_be_bytes()
+}
+
+/// Whether the error means that there is no such volume or native snapshot.
+fn is_absent(error: ClientError) -> bool {
+    use MetaError::{BadName, IsDir, LevelTooLow, NotDir, NotFound};
+    matches!(error, ClientError::Meta(NotFound | NotDir | IsDir | BadName | LevelTooLow))
+}
+
+fn extents_of(all: &[client::Extent]) -> Vec<Extent> {
+    all.iter().map(|e| Extent { offset: e.offset, length: e.length, allocated: e.data }).collect()
+}
+
+fn unexpected(reply: &dyn std::fmt::Debug) -> Error {
+    Error::Io(format!("unexpected reply from the cluster: {reply:?}"))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +75,8 @@ struct Opening {
 enum Purpose {
     Open(Opening),
     Request(Tag),
+    ListBitmaps(BitmapListing),
+    QueryBitmap(BitmapQuery),
     Unneeded,
 }
 
@@ -66,6 +85,7 @@ enum Purpose {
 pub struct Snapshots {
     cluster: ClusterId,
     open: BTreeMap<Handle, Device>,
+    bitmaps: BTreeMap<Handle, bitmaps::Cache>,
     purposes: BTreeMap<u64, Purpose>,
     operations: Vec<(u64, ClientOp)>,
     events: Vec<Event>,
@@ -76,8 +96,8 @@ pub struct Snapshots {
 
 impl Snapshots {
     pub fn new(cluster: ClusterId) -> Snapshots {
-        let (open, purposes, operations, events, unknown) = Default::default();
-        Snapshots { cluster, open, purposes, operations, events, unknown, last_number: FIRST_SNAPSHOT_NUMBER }
+        let (open, bitmaps, purposes, operations, events, unknown) = Default::default();
+        Snapshots { cluster, open, bitmaps, purposes, operations, events, unknown, last_number: FIRST_SNAPSHOT_NUMBER }
     }
 
     pub fn has_handle(&self, handle: Handle) -> bool {
@@ -115,16 +135,22 @@ impl Snapshots {
             Some(Purpose::Request(tag)) => {
                 let result = match result {
                     Ok(ClientAnswer::Data(data)) => Ok(Reply::Data(data)),
-                    Ok(ClientAnswer::Extents(all)) => Ok(Reply::Extents(
-                        all.iter().map(|e| Extent { offset: e.offset, length: e.length, allocated: e.data }).collect(),
-                    )),
-                    Ok(other) => Err(Error::Io(format!("unexpected reply from the cluster: {other:?}"))),
+                    Ok(ClientAnswer::Extents(all)) => Ok(Reply::Extents(extents_of(&all))),
+                    Ok(other) => Err(unexpected(&other)),
                     Err(error) => Err(Error::Io(error.to_string())),
                 };
                 self.events.push(Event::Completed { tag, result });
             }
+            Some(Purpose::ListBitmaps(listing)) => self.resume_listing(listing, result),
+            Some(Purpose::QueryBitmap(query)) => self.resume_query(query, result),
             Some(Purpose::Unneeded) | None => {}
         }
+    }
+
+    /// Validates a request, and returns the snapshot that it is for.
+    fn check(&self, handle: Handle, request: &Request) -> Result<SnapshotId, Error> {
+        let device = self.open.get(&handle).ok_or(Error::Invalid("the handle is closed"))?;
+        request.validate(&device.info).map(|()| device.snapshot)
     }
 
     fn unique(&mut self) -> u64 {
@@ -158,13 +184,7 @@ impl Snapshots {
             Ok(ClientAnswer::Meta(outcome)) => outcome,
             Ok(_) => MetaOutcome::Done,
             Err(error) if is_session_end(error) => return self.send(Opening { step: Step::Directory, ..opening }),
-            Err(ClientError::Meta(
-                MetaError::NotFound
-                | MetaError::NotDir
-                | MetaError::IsDir
-                | MetaError::BadName
-                | MetaError::LevelTooLow,
-            )) => return self.give_up(opening, None),
+            Err(error) if is_absent(error) => return self.give_up(opening, None),
             Err(error) => return self.give_up(opening, Some(error.to_string())),
         };
         let found = match &outcome {
@@ -229,8 +249,7 @@ impl Backend for Snapshots {
     }
 
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
-        let device = self.open.get(&handle).ok_or(Error::Invalid("the handle is closed"));
-        let op = match (device.and_then(|device| request.validate(&device.info).map(|()| device.snapshot)), request) {
+        let op = match (self.check(handle, &request), request) {
             (Ok(snapshot), Request::Read { offset, length }) => SnapshotOp::Read { snapshot, offset, length },
             (Ok(snapshot), Request::Extents { offset, length }) => {
                 SnapshotOp::Extents { snapshot, offset, length: length.min(EXTENTS_RANGE_MAX) }
@@ -241,6 +260,7 @@ impl Backend for Snapshots {
     }
 
     fn close(&mut self, handle: Handle) {
+        self.bitmaps.remove(&handle);
         if let Some(device) = self.open.remove(&handle) {
             self.call(unlock(device.snapshot.ino, handle.0), Purpose::Unneeded);
         }

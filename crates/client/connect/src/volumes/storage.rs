@@ -4,7 +4,7 @@ use super::attachment;
 use crate::link::Link;
 use crate::snapshots::devices::Devices;
 use crate::snapshots::router::Router;
-use block::{Access, Backend, Event, Handle, Interruption, Request, Tag, User};
+use block::{Access, Backend, DirtyBitmaps, Event, Handle, Interruption, Request, Tag, User};
 use csnap_store::StoreId;
 use gateway::{LocalFiles, Storage};
 use host::node::Effects;
@@ -126,10 +126,13 @@ impl ClusterStorage {
         self.client.advance();
     }
 
+    fn may_be_native(&mut self, name: &str) -> bool {
+        csnap::split_name(name).is_some() && self.client.files().local.is_none()
+    }
+
     /// Returns the backend that is asked first for this name.
     fn backend_for(&mut self, name: &str) -> &mut dyn Backend {
-        let may_be_native = csnap::split_name(name).is_some() && self.client.files().local.is_none();
-        if may_be_native { &mut self.native } else { &mut self.client }
+        if self.may_be_native(name) { &mut self.native } else { &mut self.client }
     }
 
     fn owner(&mut self, handle: Handle) -> &mut dyn Backend {
@@ -167,6 +170,9 @@ impl Backend for ClusterStorage {
     }
     fn access(&self, name: &str) -> Access {
         self.client.access(name)
+    }
+    fn dirty_bitmaps(&mut self, name: &str) -> Option<&mut dyn DirtyBitmaps> {
+        if self.may_be_native(name) { Some(&mut self.native) } else { None }
     }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
         self.owner(handle).submit(tag, handle, request);

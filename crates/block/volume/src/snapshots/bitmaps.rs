@@ -1,0 +1,190 @@
+//! The dirty bitmaps of a snapshot. It has one for each older snapshot of its volume, under that one's name.
+
+use super::{EXTENTS_RANGE_MAX, Purpose, Snapshots, extents_of, is_absent, unexpected};
+use crate::ROOT;
+use crate::attachment::is_session_end;
+use block::{DirtyBitmaps, Error, Event, Extent, Handle, Reply, Request, Tag};
+use client::{ClientAnswer, ClientError, ClientOp, SnapshotOp};
+use std::collections::BTreeMap;
+use wire::LeaseKind;
+use wire::file_snapshots::{self, Listing, Query, SnapshotId};
+use wire::names::{MetaOp, MetaOutcome};
+use wire::volume::DIRECTORY;
+
+/// The most extents in a reply.
+const REPLY_MAX: usize = 8192;
+
+/// The last result for each bitmap of a handle. It never changes, and QEMU asks for one extent at a time.
+pub(super) type Cache = BTreeMap<String, Vec<Extent>>;
+
+#[derive(Debug)]
+pub(super) struct BitmapListing {
+    tag: Tag,
+    volume: String,
+    name: String,
+    step: ListingStep,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ListingStep {
+    Directory,
+    Volume,
+    Snapshots,
+}
+
+#[derive(Debug)]
+pub(super) struct BitmapQuery {
+    tag: Tag,
+    handle: Handle,
+    snapshot: SnapshotId,
+    bitmap: String,
+    offset: u64,
+    length: u64,
+    step: QueryStep,
+}
+
+#[derive(Debug)]
+enum QueryStep {
+    Find,
+    Compare {
+        since: u32,
+    },
+    /// Deleting the older snapshot removes the record of some changes, so it must still exist after the comparison.
+    Confirm {
+        since: u32,
+        extents: Vec<Extent>,
+    },
+}
+
+fn meta(op: MetaOp) -> ClientOp {
+    ClientOp::Meta { op, want: LeaseKind::None }
+}
+
+fn older_than(name: &str, listing: Listing) -> Vec<String> {
+    let visible = listing.snapshots.into_iter().map(|listed| listed.snapshot).filter(|snapshot| !snapshot.is_deleted);
+    let mut names = Vec::from_iter(visible.map(|snapshot| snapshot.name));
+    names.truncate(names.iter().position(|other| other == name).unwrap_or(0));
+    names
+}
+
+/// Returns the extents from `offset` on, if there are any.
+fn extents_from(all: &[Extent], offset: u64) -> Option<Vec<Extent>> {
+    let rest = &all[all.partition_point(|extent| extent.offset + extent.length <= offset)..];
+    let (first, others) = rest.split_first().filter(|(first, _)| first.offset <= offset)?;
+    let first = Extent { offset, length: first.offset + first.length - offset, ..*first };
+    Some(std::iter::once(first).chain(others.iter().copied()).take(REPLY_MAX).collect())
+}
+
+impl Snapshots {
+    fn start_listing(&mut self, listing: BitmapListing) {
+        let op = MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() };
+        self.call(meta(op), Purpose::ListBitmaps(BitmapListing { step: ListingStep::Directory, ..listing }));
+    }
+
+    pub(super) fn resume_listing(&mut self, listing: BitmapListing, result: Result<ClientAnswer, ClientError>) {
+        let result = match (listing.step, result) {
+            (ListingStep::Directory, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => {
+                let op = MetaOp::Lookup { parent: attr.ino, name: listing.volume.clone().into() };
+                let next = BitmapListing { step: ListingStep::Volume, ..listing };
+                return self.call(meta(op), Purpose::ListBitmaps(next));
+            }
+            (ListingStep::Volume, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => {
+                let op = MetaOp::Snapshots(Box::new(Query::List { ino: attr.ino }));
+                let next = BitmapListing { step: ListingStep::Snapshots, ..listing };
+                return self.call(meta(op), Purpose::ListBitmaps(next));
+            }
+            (ListingStep::Snapshots, Ok(ClientAnswer::Meta(MetaOutcome::Snapshots(reply)))) => match *reply {
+                file_snapshots::Reply::List(all) => Ok(older_than(&listing.name, all)),
+                other => Err(unexpected(&other)),
+            },
+            (_, Ok(other)) => Err(unexpected(&other)),
+            (_, Err(error)) if is_session_end(error) => return self.start_listing(listing),
+            (_, Err(error)) if is_absent(error) => Ok(Vec::new()),
+            (_, Err(error)) => Err(Error::Io(error.to_string())),
+        };
+        self.events.push(Event::Listed { tag: listing.tag, result });
+    }
+
+    fn send_query(&mut self, query: BitmapQuery) {
+        let BitmapQuery { snapshot, offset, length, .. } = query;
+        let op = match query.step {
+            QueryStep::Compare { since } => ClientOp::Snapshot(SnapshotOp::Changes { snapshot, since, offset, length }),
+            QueryStep::Find | QueryStep::Confirm { .. } => {
+                meta(MetaOp::Snapshots(Box::new(Query::Find { ino: snapshot.ino, name: query.bitmap.clone() })))
+            }
+        };
+        self.call(op, Purpose::QueryBitmap(query));
+    }
+
+    pub(super) fn resume_query(&mut self, mut query: BitmapQuery, result: Result<ClientAnswer, ClientError>) {
+        let found = match &result {
+            Ok(ClientAnswer::Meta(MetaOutcome::Snapshots(reply))) => match &**reply {
+                file_snapshots::Reply::Find(found) => Some(found.id).filter(|id| *id < query.snapshot.id),
+                _ => None,
+            },
+            _ => None,
+        };
+        let result = match (std::mem::replace(&mut query.step, QueryStep::Find), result, found) {
+            (QueryStep::Find, _, Some(since)) => {
+                return self.send_query(BitmapQuery { step: QueryStep::Compare { since }, ..query });
+            }
+            (QueryStep::Compare { since }, Ok(ClientAnswer::Extents(all)), _) => {
+                let step = QueryStep::Confirm { since, extents: extents_of(&all) };
+                return self.send_query(BitmapQuery { step, ..query });
+            }
+            (QueryStep::Confirm { since, extents }, _, Some(id)) if id == since => {
+                let reply =
+                    extents_from(&extents, query.offset).map(Reply::Extents).ok_or_else(|| unexpected(&extents));
+                if self.has_handle(query.handle) {
+                    self.bitmaps.entry(query.handle).or_default().insert(query.bitmap, extents);
+                }
+                reply
+            }
+            (_, Err(error), _) if is_session_end(error) => return self.send_query(query),
+            (_, Err(error), _) if !is_absent(error) => Err(Error::Io(error.to_string())),
+            _ => Err(Error::Io(format!("snapshot `{}` has been deleted, and with it its dirty bitmap", query.bitmap))),
+        };
+        self.events.push(Event::Completed { tag: query.tag, result });
+    }
+}
+
+impl DirtyBitmaps for Snapshots {
+    fn list_bitmaps(&mut self, tag: Tag, device: &str) {
+        let Some((volume, name)) = device.split_once('@') else {
+            return self.events.push(Event::Listed { tag, result: Ok(Vec::new()) });
+        };
+        self.start_listing(BitmapListing {
+            tag,
+            volume: volume.into(),
+            name: name.into(),
+            step: ListingStep::Directory,
+        });
+    }
+
+    fn query_bitmap(&mut self, tag: Tag, handle: Handle, bitmap: &str, offset: u64, length: u64) {
+        let snapshot = match self.check(handle, &Request::Extents { offset, length }) {
+            Ok(snapshot) => snapshot,
+            Err(error) => return self.events.push(Event::Completed { tag, result: Err(error) }),
+        };
+        let cached = self.bitmaps.get(&handle).and_then(|cache| extents_from(cache.get(bitmap)?, offset));
+        if let Some(extents) = cached {
+            return self.events.push(Event::Completed { tag, result: Ok(Reply::Extents(extents)) });
+        }
+        let (bitmap, length) = (bitmap.into(), length.min(EXTENTS_RANGE_MAX));
+        self.send_query(BitmapQuery { tag, handle, snapshot, bitmap, offset, length, step: QueryStep::Find });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cached_extents_serve_any_offset_within_them() {
+        let extent = |offset, length, allocated| Extent { offset, length, allocated };
+        let all = [extent(10, 10, true), extent(20, 5, false)];
+        assert_eq!(extents_from(&all, 13), Some(vec![extent(13, 7, true), all[1]]));
+        assert_eq!(extents_from(&all, 20), Some(vec![all[1]]));
+        assert_eq!([9, 25].map(|offset| extents_from(&all, offset)), [None, None]);
+    }
+}
