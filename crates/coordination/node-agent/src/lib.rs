@@ -2,6 +2,7 @@
 //! gateways and the snapshot servers that the cluster assigns to the node.
 #![forbid(unsafe_code)]
 
+mod placement;
 mod process;
 mod rediscovery;
 mod services;

@@ -3,6 +3,7 @@
 //! One thread follows the configuration and another supervises the processes, because both can block and the agent's
 //! heartbeats must not wait. The agent has a storage session only while it reads a configuration that has changed.
 
+use crate::placement::Placement;
 use agentd::{Services, Supervisor};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -98,19 +99,20 @@ fn supervise(at: ClusterSpec, updates: &Receiver<Update>) {
 fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, updates: &Sender<Update>) {
     let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
     let (mut leader, mut has_failed) = (None, false);
+    let (mut placement, mut wanted) = (Placement::default(), Services::new());
     loop {
-        let result = SOURCES.iter().zip(&mut known).try_fold(false, |has_changed, (source, known)| {
+        let result = SOURCES.iter().zip(&mut known).try_for_each(|(source, known)| {
             let leader = match &mut leader {
                 Some(leader) => leader,
                 none => none.insert(Leader::open(at)?),
             };
             // The agent itself reports a cluster that is down or too old.
             let Ok(answer) = leader.query(&Query::DirectoryVersion { name: source.directory.into() }) else {
-                return Ok(has_changed);
+                return Ok(());
             };
             let Answer::Version(version) = answer else { return Err(unexpected(&answer)) };
             if version == known.0 {
-                return Ok(has_changed);
+                return Ok(());
             }
             let services = (source.read)(&mut Link::open(at, SESSION_TIMEOUT)?, node)?.into_iter();
             let or_previous = |(name, arguments): (String, Vec<_>)| match arguments.is_empty() {
@@ -118,13 +120,19 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
                 false => Some((name, arguments)),
             };
             *known = (version, services.filter_map(or_previous).collect());
-            Ok(true)
+            Ok(())
         });
         let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| needs_ha_manager(at, leader));
         let manager = ha_manager.take_if(is_wanted);
-        if result.as_ref().ok() != Some(&false) || manager.is_some() {
-            known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
-            _ = updates.send(Some(known.iter().flat_map(|(_, services)| services.clone()).collect()));
+        known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
+        let mut services: Services = known.iter().flat_map(|(_, services)| services.clone()).collect();
+        if leader.as_mut().is_none_or(|leader| placement.select(leader, node, &mut services).is_err()) {
+            // The snapshot servers stay where they are until the leader answers.
+            services.retain(|name, arguments| csnapd::group_of(arguments).is_none() || wanted.contains_key(name));
+        }
+        if services != wanted {
+            wanted = services;
+            _ = updates.send(Some(wanted.clone()));
         }
         if let Some(e) = result.as_ref().err().filter(|_| !has_failed) {
             tracing::warn!("cannot read the node's services, and will keep trying: {e:#}");

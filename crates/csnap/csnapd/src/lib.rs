@@ -17,14 +17,26 @@ use anyhow::Result;
 use connect::link::Link;
 use connect::snapshots::registry;
 use csnap_store::StoreId;
+use std::ffi::OsString;
 
-/// Returns the servers that every agent runs. A host with a client-only key cannot accept their connections.
+const COMMAND: [&str; 2] = ["csnap", "server"];
+
+/// Returns the servers that an agent may run. A host with a client-only key cannot accept their connections.
 pub fn services(link: &mut Link, _node: &str) -> Result<Services> {
     if connect::keys::find(link.at.name()?)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
         return Ok(Services::new());
     }
     let server = |store: StoreId| {
-        (format!("the snapshot server of {store}"), ["csnap", "server", &store.to_string()].map(Into::into).to_vec())
+        (
+            format!("the snapshot server of {store}"),
+            [COMMAND[0], COMMAND[1], &store.to_string()].map(Into::into).to_vec(),
+        )
     };
     Ok(registry::managed_stores(link)?.into_iter().map(server).collect())
+}
+
+/// Returns the group that a service joins, if it is one of [`services`].
+pub fn group_of(arguments: &[OsString]) -> Option<String> {
+    let (store, _) = arguments.split_last().filter(|(_, command)| **command == COMMAND)?;
+    StoreId::parse(store.to_str()?).map(registry::group_name)
 }
