@@ -47,9 +47,13 @@ const migration = volume => volume.migrating_to && [" ", badge("info", `Migratin
 const owner = volume => (volume.owner ? [volume.owner, migration(volume)] : note(volume.access === "shared" ? "shared" : "none"));
 const volumeLink = name => h("a", { href: path`#/volumes/${name.split("@")[0]}` }, name);
 
+const snapshotProblems = (status, volume) => status.native_snapshots?.problems.filter(problem => problem.volume === volume.name) ?? [];
+
 function volumeList(status, { volumes }) {
   const store = volume => status.snapshot_stores?.find(store => store.volume === volume.name);
-  const snapshots = volume => [number(store(volume)?.snapshots ?? 0), store(volume)?.problem && [" ", badge("bad", "Problem")]];
+  const native = new Map(Object.entries(status.native_snapshots?.volumes ?? {}));
+  const hasProblem = volume => store(volume)?.problem || snapshotProblems(status, volume).length > 0;
+  const snapshots = volume => [number(native.get(volume.name) ?? store(volume)?.snapshots ?? 0), hasProblem(volume) && [" ", badge("bad", "Problem")]];
   const columns = [
     ["Volume", volume => h("b", volumeLink(volume.name)), ".name"],
     ["Used", usage, ".medium"],
@@ -96,6 +100,7 @@ function volumeDetails(status, { volume, snapshots }) {
   return [
     h("p", h("a", { href: "#/volumes" }, "← All volumes")),
     problem && alert("bad", `Snapshot store: ${problem}`),
+    ...snapshotProblems(status, volume).map(({ message }) => alert("bad", message)),
     card(volume.name, volumeButtons(volume), details),
     card("Snapshots", schedules, list),
   ];

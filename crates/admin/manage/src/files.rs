@@ -1,7 +1,8 @@
-//! The storage attributes and quotas of files and directories, and their leases and locks.
+//! The storage attributes and quotas of files and directories, their leases and locks, and the snapshots of files.
 
 mod quota;
 mod revoke;
+mod snapshots;
 
 use crate::layout::{self, Change, Layout};
 use crate::{Cluster, ErrorKind, Observer, Result};
@@ -18,6 +19,7 @@ use wire::status::LockReport;
 
 pub use quota::{QuotaChange, QuotaReport};
 pub use revoke::RevokeOptions;
+pub use transfer::snapshots::{Cloned, FileSnapshots, Snapshot, SnapshotInfo, SnapshotName};
 
 /// Maximum number of changes in flight.
 const MAX_IN_FLIGHT: usize = 64;

@@ -3,9 +3,11 @@
 #![forbid(unsafe_code)]
 
 pub mod changes;
+pub mod file_snapshots;
 pub mod jobs;
 pub mod metadata;
 pub mod metrics;
+pub mod native_snapshots;
 pub mod nodes;
 pub mod page;
 pub mod resources;

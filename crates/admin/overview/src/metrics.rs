@@ -1,5 +1,6 @@
 //! Cluster-wide metrics. No label names a file, a chunk or a client, so the number of series does not grow with the data.
 
+use crate::native_snapshots::NativeSnapshots;
 use crate::servers::has_disk_failed;
 use crate::stores::Stores;
 use crate::volumes::Totals;
@@ -122,6 +123,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     current.and_then(resources::status_of).iter().for_each(|ha| resources::add_metrics(&mut m, ha));
     current.iter().flat_map(|s| &s.nodes).for_each(|nodes| nodes::add_metrics(&mut m, nodes));
     current.iter().for_each(|snapshot| Stores::of(snapshot).add_metrics(&mut m));
+    current.and_then(NativeSnapshots::of).iter().for_each(|all| all.add_metrics(&mut m));
     current.iter().for_each(|snapshot| risks::add_metrics(&mut m, snapshot));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);

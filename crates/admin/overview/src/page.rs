@@ -1,5 +1,6 @@
 //! Renders the summary that browsers without JavaScript show instead of the dashboard.
 
+use crate::native_snapshots::NativeSnapshots;
 use crate::stores::Stores;
 use crate::view::{self, LowSpaceThreshold};
 use crate::{nodes, resources, risks, status, volumes};
@@ -34,6 +35,9 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
     if let Some(volumes) = snapshot.volumes.as_ref().filter(|volumes| !volumes.is_empty()) {
         out.push_str("<h2>Volumes</h2>");
         table(&mut out, &volumes::table(volumes));
+    }
+    if let Some(line) = NativeSnapshots::of(snapshot).and_then(|all| all.line()) {
+        let _ = write!(out, "<div>Snapshots: {}</div>", markup(&line));
     }
     let stores = Stores::of(snapshot);
     if let Some(line) = stores.line() {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
 
-fn time(seconds: u64) -> String {
+pub(crate) fn time(seconds: u64) -> String {
     units::time(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000_000))
 }
 

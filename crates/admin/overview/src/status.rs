@@ -1,5 +1,6 @@
 //! The verdict on a whole cluster, and the output of `status --json`.
 
+use crate::native_snapshots::NativeSnapshots;
 use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
 use crate::volumes::Totals;
@@ -14,6 +15,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
     resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
     Stores::of(snapshot).evaluate(&mut verdict);
+    NativeSnapshots::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));
     snapshot.incomplete_volumes.iter().for_each(|all| volumes::evaluate(all, &mut verdict));
     if let Some(status) = &snapshot.metadata {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
@@ -32,6 +34,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["coordination"] = json!(snapshot.nodes.as_ref().map(nodes::to_json));
     out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
     out["snapshot_stores"] = json!(Stores::of(snapshot));
+    out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(&snapshot.report, all)));
     out["volumes"] = json!(Totals::of(snapshot));
     out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });

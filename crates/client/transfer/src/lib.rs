@@ -1,5 +1,5 @@
-//! Works with the files of a cluster without mounting it: [`put`], [`get`], [`copy`], [`rename`], [`remove`] and disk
-//! [`usage`]. Every function takes an open [`Link`](connect::link::Link).
+//! Works with the files of a cluster without mounting it: [`put`], [`get`], [`copy`], [`rename`], [`remove`], [`snapshots`] and
+//! disk [`usage`]. Every function takes an open [`Link`](connect::link::Link).
 //!
 //! ```no_run
 //! use connect::{cluster::ClusterSpec, link::Link, observer::Unattended};
@@ -30,6 +30,7 @@ pub mod path;
 mod progress;
 mod put;
 mod rename;
+pub mod snapshots;
 mod source;
 mod target;
 mod uploader;

@@ -6,6 +6,7 @@ use connect::find;
 use connect::link::Link;
 use connect::monitor::{Monitor, Snapshot};
 use connect::quorum::NoQuorum;
+use overview::native_snapshots::NativeSnapshots;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
 use overview::volumes::Totals;
@@ -140,6 +141,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
         totals.line().iter().for_each(|line| println!("  volumes:   {line}"));
         totals.gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
     }
+    NativeSnapshots::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  snapshots: {line}"));
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
         println!("  nodes:     {}", nodes::summary(nodes));

@@ -16,6 +16,7 @@ use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, Overview, Query};
+use wire::file_snapshots::FileSummary;
 use wire::ha::{HaMsg, Revision, Update};
 use wire::health::{Health, HealthMsg};
 use wire::hello::Features;
@@ -43,6 +44,8 @@ pub struct Snapshot {
     pub incomplete_volumes: Option<Vec<IncompleteVolume>>,
     /// The snapshot stores. Filled in along with the volumes.
     pub stores: Vec<StoreSummary>,
+    /// The files that have native snapshots or are clones. Filled in along with the volumes, if the leader's release has them.
+    pub snapshotted: Option<Vec<FileSummary>>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
@@ -188,6 +191,19 @@ impl Connection {
             position = next;
         }
         Ok(all)
+    }
+
+    /// Lists the files that have native snapshots or are clones. Fails if the server is no longer the leader.
+    fn snapshotted(&mut self) -> Result<Vec<FileSummary>> {
+        let mut all: Vec<FileSummary> = Vec::new();
+        loop {
+            let after = all.last().map_or(InodeId(0), |file| file.ino);
+            match self.query_volumes(VolumeMsg::ListSnapshotted { after })? {
+                VolumeMsg::Snapshotted(page) if page.is_empty() => return Ok(all),
+                VolumeMsg::Snapshotted(page) => all.extend(page),
+                _ => bail!("the metadata leader has changed; try again"),
+            }
+        }
     }
 
     pub fn serves_snapshots(&self) -> bool {
@@ -342,6 +358,10 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.features.contains(Features::INCOMPLETE_VOLUMES)) {
             snapshot.incomplete_volumes = leader.incomplete_volumes().ok();
             self.leader.take_if(|_| snapshot.incomplete_volumes.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.features.contains(Features::FILE_SNAPSHOTS)) {
+            snapshot.snapshotted = leader.snapshotted().ok();
+            self.leader.take_if(|_| snapshot.snapshotted.is_none());
         }
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_ha())
             && crate::leader::require_server_key(self.at.name()?).is_ok()

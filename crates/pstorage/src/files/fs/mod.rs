@@ -4,6 +4,7 @@ mod copy;
 mod list_partial;
 pub mod progress;
 mod show;
+mod snapshot;
 mod usage;
 
 use crate::observer::Terminal;
@@ -89,6 +90,9 @@ enum FsCommand {
     Cp(copy::Cp),
     Mv(copy::Mv),
     Du(usage::Du),
+    Snapshot(snapshot::Take),
+    Snapshots(snapshot::List),
+    Clone(snapshot::MakeClone),
     #[command(alias = "leftovers")]
     PartialUploads(list_partial::PartialUploads),
     /// List a directory.
@@ -194,6 +198,9 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
         FsCommand::Cp(a) => copy::cp(link, &a),
         FsCommand::Mv(a) => copy::mv(link, &a),
         FsCommand::Du(a) => usage::du(link, &a),
+        FsCommand::Snapshot(a) => snapshot::take(link, &a),
+        FsCommand::Snapshots(a) => snapshot::list(link, &a),
+        FsCommand::Clone(a) => snapshot::clone(link, &a),
         FsCommand::PartialUploads(a) => list_partial::partial_uploads(link, &a),
         FsCommand::Ls { long, json, path } => show::ls(link, &path, long, json),
         FsCommand::Cat { path } => transfer::read(link, &path, |data| {

@@ -1,0 +1,167 @@
+//! The native snapshots and clones of a cluster in `status`, the dashboard and the metrics.
+
+use crate::Verdict;
+use crate::volumes::name_of;
+use connect::monitor::Snapshot;
+use std::collections::BTreeMap;
+use terminal::escape;
+use terminal::prometheus::Metrics;
+use types::InodeId;
+use wire::file_snapshots::FileSummary;
+
+/// The most files that get a warning of each kind.
+const WARNINGS_MAX: usize = 5;
+const SCHEDULE_FAILED: &str = "snapshot-schedule";
+const FULL: &str = "snapshots-full";
+const DAMAGED: &str = "snapshot-damaged";
+
+#[derive(serde::Serialize)]
+pub struct Problem {
+    /// The code of its warning.
+    code: &'static str,
+    volume: Option<String>,
+    /// `None` for a file that has been removed.
+    path: Option<String>,
+    message: String,
+}
+
+/// The counts cover volumes and ordinary files.
+#[derive(Default, serde::Serialize)]
+pub struct NativeSnapshots {
+    snapshots: u64,
+    /// The deleted snapshots that remain for their clones.
+    retained: u64,
+    damaged: u64,
+    clones: usize,
+    /// The files in which the space of deleted snapshots is still being freed.
+    trimming: usize,
+    /// The number of snapshots of each volume that has any.
+    volumes: BTreeMap<String, u32>,
+    problems: Vec<Problem>,
+}
+
+fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Item = Problem> {
+    let path = file.path.as_ref().map(|path| escape::bytes(path.as_bytes()).to_string());
+    let (subject, listing) = match (volume, path) {
+        (Some(name), _) => (format!("volume `{name}`"), format!("`pstorage volume snapshots {name}`")),
+        (None, Some(path)) => (format!("`{path}`"), format!("`pstorage fs snapshots {path}`")),
+        (None, None) => (format!("the file with inode {}", file.ino), "`pstorage fs snapshots`".into()),
+    };
+    let more_space = volume.map_or("raise the directory's quota with `pstorage set-attr`".into(), |name| {
+        format!("raise the limit with `pstorage csnap resize {name} --size SIZE`")
+    });
+    let failed = file.failure.as_ref().map(|why| {
+        format!("the last scheduled snapshot of {subject} has failed: {why}. The schedule tries again by itself; see {listing}")
+    });
+    let full = file.is_full.then(|| {
+        format!(
+            "the snapshots of {subject} have reached their limit, so writes that need a copy fail; delete some of those that \
+             {listing} shows, or {more_space}"
+        )
+    });
+    let damaged = (file.damaged > 0).then(|| {
+        format!(
+            "{} snapshots of {subject} have lost a chunk, so they and their clones may show wrong content; {listing} marks them. \
+             Check the clones, and delete the snapshots",
+            file.damaged
+        )
+    });
+    [(SCHEDULE_FAILED, failed), (FULL, full), (DAMAGED, damaged)].into_iter().filter_map(move |(code, message)| {
+        Some(Problem { code, volume: volume.cloned(), path: file.path.clone(), message: message? })
+    })
+}
+
+impl NativeSnapshots {
+    /// Returns `None` if the leader does not list them.
+    pub fn of(cluster: &Snapshot) -> Option<NativeSnapshots> {
+        let names = cluster.volumes.iter().flatten().map(|volume| (volume.ino, name_of(volume)));
+        Some(NativeSnapshots::new(cluster.snapshotted.as_ref()?, &names.collect()))
+    }
+
+    fn new(files: &[FileSummary], volumes: &BTreeMap<InodeId, String>) -> NativeSnapshots {
+        let mut all = NativeSnapshots::default();
+        for file in files {
+            let volume = volumes.get(&file.ino);
+            all.snapshots += u64::from(file.snapshots);
+            all.retained += u64::from(file.retained);
+            all.damaged += u64::from(file.damaged);
+            all.clones += usize::from(file.is_clone);
+            all.trimming += usize::from(file.is_trimming);
+            all.volumes.extend(volume.filter(|_| file.snapshots > 0).map(|name| (name.clone(), file.snapshots)));
+            all.problems.extend(problems_of(file, volume));
+        }
+        all
+    }
+
+    /// Returns a summary line, unless there is nothing to show.
+    pub fn line(&self) -> Option<String> {
+        let NativeSnapshots { snapshots, clones, trimming, .. } = *self;
+        let freeing = if trimming > 0 { format!("; freeing space in {trimming} files") } else { String::new() };
+        (snapshots > 0 || clones + trimming > 0).then(|| format!("{snapshots} native; clones: {clones}{freeing}"))
+    }
+
+    fn problems(&self, code: &str) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().filter(move |problem| problem.code == code)
+    }
+
+    pub fn evaluate(&self, verdict: &mut Verdict) {
+        verdict.healthy &= self.problems.is_empty();
+        for code in [DAMAGED, FULL, SCHEDULE_FAILED] {
+            verdict.next.extend(self.problems(code).take(WARNINGS_MAX).map(|p| format!("[{code}] {}", p.message)));
+            if let more @ 1.. = self.problems(code).skip(WARNINGS_MAX).count() {
+                verdict.next.push(format!("[{code}] {more} more files have this problem; `status --json` lists them"));
+            }
+        }
+        if let count @ 1.. = self.problems(FULL).count() {
+            verdict.limit(&format!("writes to {count} files with full snapshots fail"));
+        }
+    }
+
+    pub fn add_metrics(&self, m: &mut Metrics) {
+        m.single_gauge("snapshots", "Native snapshots of volumes and files.", self.snapshots as f64);
+        m.single_gauge("snapshots_retained", "Deleted snapshots that remain for their clones.", self.retained as f64);
+        m.single_gauge("snapshots_damaged", "Native snapshots that have lost a chunk.", self.damaged as f64);
+        m.single_gauge("clones", "Volumes and files that read from a native snapshot.", self.clones as f64);
+        m.single_gauge(
+            "files_trimming",
+            "Files in which the space of deleted snapshots is being freed.",
+            self.trimming as f64,
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_problem_has_a_warning_with_the_next_step() {
+        let file = |ino| FileSummary {
+            ino: InodeId(ino),
+            snapshots: 2,
+            retained: 0,
+            damaged: 0,
+            is_clone: false,
+            is_full: false,
+            is_trimming: false,
+            failure: None,
+            path: Some(format!("/f{ino}")),
+        };
+        let evaluate = |files: &[FileSummary]| {
+            let mut verdict = Verdict { safe: "yes".into(), available: "yes".into(), next: Vec::new(), healthy: true };
+            NativeSnapshots::new(files, &BTreeMap::from([(InodeId(1), "disk".into())])).evaluate(&mut verdict);
+            verdict
+        };
+        assert_eq!(evaluate(&[file(1)]).level(), crate::Level::Healthy);
+
+        let verdict =
+            evaluate(&[FileSummary { failure: Some("busy".into()), ..file(1) }, FileSummary { damaged: 1, ..file(2) }]);
+        let [(DAMAGED, damaged), (SCHEDULE_FAILED, failed)] = Vec::from_iter(verdict.warnings())[..] else { panic!() };
+        assert!(damaged.contains("`pstorage fs snapshots /f2`") && failed.contains("volume `disk` has failed: busy"));
+        assert_eq!(verdict.level(), crate::Level::Degraded);
+
+        let verdict = evaluate(&Vec::from_iter((1..=7).map(|ino| FileSummary { is_full: true, ..file(ino) })));
+        assert!(verdict.next[0].contains("csnap resize disk") && verdict.next[1].contains("quota"));
+        assert!(verdict.next[WARNINGS_MAX].contains("2 more") && verdict.available.contains("7 files"));
+    }
+}
