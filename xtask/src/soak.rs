@@ -102,6 +102,7 @@ const TESTS: &[(&str, Run)] = &[
     // Volumes.
     ("large-disk", EndToEnd("large-disk")),
     ("multipath", EndToEnd("multipath")),
+    ("native-snapshots", EndToEnd("native-snapshots --seconds 600")),
     ("volume-examples", EndToEnd("volume-examples")),
     ("volume-exclusive", EndToEnd("volume-exclusive")),
     ("volume-faults", EndToEnd("volume-faults --seconds 600")),

@@ -146,6 +146,9 @@ enum Command {
     /// No block of a snapshot changes while its servers and writers fail, streams resume, and gateways serve snapshots.
     #[command(name = "volume-snapshots")]
     VolumeSnapshots(Flags),
+    /// Native snapshots, clones, flattens and rollbacks match a model while chunk servers are killed and replaced.
+    #[command(name = "native-snapshots")]
+    NativeSnapshots(Flags),
     /// A guest on an exclusive volume migrates, and writes nothing once it has been frozen and replaced.
     #[command(name = "volume-exclusive")]
     VolumeExclusive(Flags),
@@ -293,6 +296,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
         Command::SnapshotHosts(flags) => run_test(name, flags, volumes::snapshot_hosts::run),
         Command::SnapshotUpgrade(flags) => run_test(name, flags, volumes::snapshot_upgrade::run),
+        Command::NativeSnapshots(flags) => run_test(name, flags, volumes::native_snapshots::run),
         Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),
         Command::VolumeExclusive(flags) => run_test(name, flags, volumes::exclusive::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),

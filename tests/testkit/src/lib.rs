@@ -25,6 +25,7 @@ pub mod loopback;
 pub mod manual_cluster;
 pub mod mounts;
 pub mod multipath;
+pub mod native_snapshots;
 pub mod power_loss_cluster;
 pub mod prerequisite;
 pub mod process;

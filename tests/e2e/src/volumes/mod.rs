@@ -9,6 +9,7 @@ pub mod large_disk;
 mod libvirt;
 mod manual;
 pub mod multipath;
+pub mod native_snapshots;
 pub mod power_loss;
 pub mod snapshot_hosts;
 pub mod snapshot_upgrade;

@@ -2,6 +2,8 @@
 
 mod attachments;
 mod commands;
+mod dirty_bitmaps;
+mod file_snapshots;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
@@ -12,6 +14,8 @@ mod management;
 mod multipath;
 mod nbd;
 mod restore;
+mod snapshot_model;
+mod snapshot_standbys;
 mod snapshots;
 mod snapshots_convert;
 mod snapshots_native;

@@ -5,6 +5,7 @@ use connect::ClusterStorage;
 use connect::link::{CONNECT_TIMEOUT, Link};
 use manage::ErrorKind::{Busy, Exists, InUse, InvalidInput, NoQuorum, NoSpace, NotFound, Other};
 use manage::config::parse_changes;
+use manage::files::SnapshotName;
 use manage::servers::CsId;
 use manage::targets::NewLun;
 use manage::volumes::{NewSize, Settings};
@@ -41,6 +42,16 @@ fn with_quorum(cluster: &Cluster) -> Result<()> {
     assert_fails(cluster.snapshots().delete("a@old"), NotFound);
     assert_fails(cluster.snapshots().take(&["a"]), InvalidInput);
     assert_fails(cluster.snapshots().receive("b", &[0; 100][..], &defaults, drop), InvalidInput);
+
+    let (files, name) = (cluster.files(), SnapshotName { path: "/file", name: "one" });
+    assert_fails(files.take_snapshots(&[name]), NotFound);
+    assert_fails(files.snapshots("/.volumes/a"), InvalidInput);
+    assert_eq!(files.create_clone("/template", None, "/file")?.size, 4);
+    files.take_snapshots(&[name])?;
+    assert_fails(files.take_snapshots(&[name]), Exists);
+    assert_fails(files.create_clone("/file", Some("one"), "/template"), Exists);
+    assert_eq!(files.delete_snapshot(name)?.name, "one");
+    assert_fails(files.delete_snapshot(name), NotFound);
 
     let link = Link::open_gateway(&spec("manual"), CONNECT_TIMEOUT, "test")?;
     let attached = connect::Volume::open_in(ClusterStorage::new(link), "a", block::Access::ReadWrite)?;
@@ -79,6 +90,7 @@ fn errors_have_the_kind_of_their_cause() -> Result<()> {
         Err(_) => {}
     }
     let mut c = crate::cluster("management", 1, 1, "1:1")?;
+    c.put("/template", b"data")?;
     let configuration = c.path("etc");
     let run = |stage: &str| {
         let mut test = Command::new(std::env::current_exe()?);

@@ -12,7 +12,9 @@ const REQUEST_MAGIC: u32 = 0x2560_9513;
 const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 const CMD_READ: u16 = 0;
 const CMD_WRITE: u16 = 1;
+const CMD_DISC: u16 = 2;
 const CMD_FLUSH: u16 = 3;
+const CMD_TRIM: u16 = 4;
 const CMD_FLAG_FUA: u16 = 1;
 
 /// A connection to one export.
@@ -36,6 +38,23 @@ impl NbdClient {
         channel.receive(10).with_context(|| format!("failed to open the export `{export}`"))?;
         Ok(NbdClient { channel, in_flight: BTreeMap::new() })
     }
+
+    /// Like [`BlockClient::submit`], for a discard.
+    pub fn submit_discard(&mut self, tag: u16, offset: u64, length: u32) {
+        self.queue(tag, (CMD_TRIM, 0), offset, length, &[]);
+    }
+
+    /// Logs out, so that the server releases the export at once.
+    pub fn disconnect(mut self) -> Result<()> {
+        self.queue(0, (CMD_DISC, 0), 0, 0, &[]);
+        self.channel.send()
+    }
+
+    fn queue(&mut self, tag: u16, (command, flags): (u16, u16), offset: u64, length: u32, data: &[u8]) {
+        self.channel.queue(&[&REQUEST_MAGIC.to_be_bytes(), &flags.to_be_bytes(), &command.to_be_bytes()]);
+        self.channel.queue(&[&u64::from(tag).to_be_bytes(), &offset.to_be_bytes(), &length.to_be_bytes(), data]);
+        self.in_flight.insert(tag, if command == CMD_READ { length } else { 0 });
+    }
 }
 
 impl BlockClient for NbdClient {
@@ -47,9 +66,7 @@ impl BlockClient for NbdClient {
             }
             Request::Flush => (CMD_FLUSH, 0, 0, 0, &[][..]),
         };
-        self.channel.queue(&[&REQUEST_MAGIC.to_be_bytes(), &flags.to_be_bytes(), &command.to_be_bytes()]);
-        self.channel.queue(&[&u64::from(tag).to_be_bytes(), &offset.to_be_bytes(), &length.to_be_bytes(), data]);
-        self.in_flight.insert(tag, if command == CMD_READ { length } else { 0 });
+        self.queue(tag, (command, flags), offset, length, data);
     }
 
     fn receive(&mut self) -> Result<(u16, Vec<u8>)> {

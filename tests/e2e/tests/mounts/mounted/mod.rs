@@ -9,7 +9,7 @@ use std::process::Command;
 use testkit::process::Process;
 
 const NAME: &str = "mounted";
-const SCRIPTS: [(&str, &str); 9] = [
+const SCRIPTS: [(&str, &str); 10] = [
     ("acls", include_str!("acls.sh")),
     ("allocation", include_str!("allocation.sh")),
     ("containers", include_str!("containers.sh")),
@@ -17,6 +17,7 @@ const SCRIPTS: [(&str, &str); 9] = [
     ("flags", include_str!("flags.sh")),
     ("options", include_str!("options.sh")),
     ("quotas", include_str!("quotas.sh")),
+    ("snapshots", include_str!("snapshots.sh")),
     ("times", include_str!("times.sh")),
     ("writeback", include_str!("writeback.sh")),
 ];
