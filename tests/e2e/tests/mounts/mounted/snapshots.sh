@@ -69,7 +69,7 @@ umount "$M"
 
 # A clone counts against a quota with its size, and old content with about its own.
 mkdir "$A/limited"
-pstorage set-attr "$A/limited" quota-bytes=4M
+pstorage set-attr "$A/limited" quota-bytes=4000000
 cp "$L/first" "$A/limited/image"
 fails_with "quota exceeded" pstorage fs clone "/$0/limited/image" "/$0/limited/copy"
 test "$(ls "$B/limited")" = image
@@ -77,8 +77,9 @@ pstorage fs snapshots "/$0/limited/image" | grep "No snapshots"
 pstorage fs snapshot "/$0/limited/image@one"
 F=$A/limited/image
 overwrite() { dd if="$L/noise" of="$F" bs=4k count="$2" seek="$1" conv=notrunc,fsync status=none; }
-overwrite 0 290
+# Only the last block passes the limit.
+overwrite 0 245
 eventually 'pstorage status | grep "snapshots-full.*/limited/image"'
-fails_with "" overwrite 500 1
+fails_with "No space left" overwrite 500 1
 pstorage fs snapshot --delete "/$0/limited/image@one"
 eventually 'overwrite 500 1'
