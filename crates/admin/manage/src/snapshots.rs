@@ -49,8 +49,13 @@ impl Snapshots<'_> {
     pub fn create_clone(&self, snapshot: &str, new_volume: &str, settings: &Settings) -> Result<VolumeFile> {
         let observer = self.0.observer();
         self.0.with_link(|link| {
-            let file =
-                snapshots::clone(link, snapshot, new_volume, &|link, file| settings.apply(link, file, observer))?;
+            let file = snapshots::clone(
+                link,
+                snapshot,
+                new_volume,
+                &|link, file| settings.apply(link, file, observer),
+                observer,
+            )?;
             warn_if_full(link, &file, observer);
             Ok(file)
         })

@@ -6,6 +6,7 @@ use block::Access;
 use connect::cluster::ClusterSpec;
 use connect::error::{ErrorKind, OrError};
 use connect::link::{CONNECT_TIMEOUT, Link};
+use connect::observer::Observer;
 use connect::snapshots::admin::StoreAdmin;
 use connect::snapshots::manage::{self, Found};
 use connect::snapshots::native::{each_change, list};
@@ -31,6 +32,8 @@ pub(crate) struct History {
     pub file: VolumeFile,
     /// Oldest first.
     pub snapshots: Vec<Snapshot>,
+    /// The ids of those that have lost a chunk.
+    pub damaged: Vec<u32>,
     /// `None` unless the volume has a csnap store.
     pub store: Option<(StoreAdmin, Status)>,
 }
@@ -38,17 +41,27 @@ pub(crate) struct History {
 impl History {
     pub fn of(link: &mut Link, file: &VolumeFile) -> Result<History> {
         let Some(mut admin) = manage::store_of(link, file)? else {
-            let all = list(link, file.ino)?.snapshots.into_iter().map(|listed| native::describe(listed.snapshot));
-            return Ok(History { file: file.clone(), snapshots: all.filter(|s| !s.is_deleted).collect(), store: None });
+            let all = list(link, file.ino)?.snapshots.into_iter().map(|listed| listed.snapshot);
+            let live = Vec::from_iter(all.filter(|snapshot| !snapshot.is_deleted));
+            let damaged = live.iter().filter(|snapshot| snapshot.is_damaged).map(|snapshot| snapshot.id).collect();
+            let snapshots = live.into_iter().map(native::describe).collect();
+            return Ok(History { file: file.clone(), snapshots, damaged, store: None });
         };
         let status = admin.status(Some(link))?;
         let snapshots = status.catalog.live().cloned().collect();
-        Ok(History { file: file.clone(), snapshots, store: Some((admin, status)) })
+        Ok(History { file: file.clone(), snapshots, damaged: Vec::new(), store: Some((admin, status)) })
     }
 
     pub fn get(&self, name: &str) -> Result<Snapshot> {
         let found = self.snapshots.iter().find(|snapshot| snapshot.name == name).cloned();
         found.or_error(ErrorKind::NotFound, || manage::describe_missing(&self.file.name, name))
+    }
+
+    pub fn warn_if_damaged(&self, Snapshot { id, name, .. }: &Snapshot, observer: &dyn Observer) {
+        if self.damaged.contains(id) {
+            let volume = &self.file.name;
+            observer.warn(&format!("`{volume}@{name}` has lost a chunk, so it may show other content than it did"));
+        }
     }
 
     /// Opens a snapshot in a session of its own.

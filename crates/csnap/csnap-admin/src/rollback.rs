@@ -93,11 +93,13 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
     let mut file = history.file.clone();
     // Once the snapshot is open, this command would be listed among the users.
     let untouched = Untouched::watch(&mut link, &file, "roll back")?;
-    check_space(&mut link, &mut history, &snapshot).with_context(|| format!("cannot roll back volume `{volume}`"))?;
+    history.warn_if_damaged(&snapshot, observer);
+    let mut changes = check_space(&mut link, &mut history, &snapshot)
+        .and_then(|()| history.changes(&mut link, (&snapshot, None), 0))
+        .with_context(|| format!("cannot roll back volume `{volume}`"))?;
     let source = history.open(at, &snapshot)?;
     untouched.begin(&Rewrite::Rollback(snapshot.name.clone()), &mut link, &file, "roll back")?;
     let rewrite = || {
-        let mut changes = history.changes(&mut link, (&snapshot, None), 0)?;
         if file.size < snapshot.size {
             volumes::set_size(&mut link, &mut file, snapshot.size)?;
         }

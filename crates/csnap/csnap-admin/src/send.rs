@@ -75,6 +75,7 @@ pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observe
         let changes = changes.with_context(|| format!("cannot send `{volume}@{name}`"))?;
         Ok((history, new, base, changes.unwrap_or_default()))
     })?;
+    history.warn_if_damaged(&new, observer);
     let source = history.open(at, &new)?;
     observer.enable_cancellation()?;
     let header = Header {

@@ -13,7 +13,7 @@ use connect::observer::{Observer, Progress};
 use connect::snapshots::admin::{StoreAdmin, unexpected};
 use connect::snapshots::engine::Engine;
 use connect::snapshots::manage::{self, Member};
-use connect::snapshots::native::{error_of, list as list_native};
+use connect::snapshots::native::{create_first_replicas, error_of, list as list_native};
 use connect::snapshots::rewrite::{self, Rewrite, Untouched};
 use connect::snapshots::{registry, restore};
 use connect::volumes::{self, VolumeFile};
@@ -211,8 +211,16 @@ fn start_schedule(link: &mut Link, file: &VolumeFile, interval: u64) -> Result<E
     Ok(engine)
 }
 
-pub fn clone(link: &mut Link, base: &str, name: &str, configure: Configure) -> Result<VolumeFile> {
-    let (History { file: origin, store, .. }, snapshot) = get_for_change(link, base)?;
+pub fn clone(
+    link: &mut Link,
+    base: &str,
+    name: &str,
+    configure: Configure,
+    observer: &dyn Observer,
+) -> Result<VolumeFile> {
+    let (history, snapshot) = get_for_change(link, base)?;
+    history.warn_if_damaged(&snapshot, observer);
+    let History { file: origin, store, .. } = history;
     let file = volumes::prepare(link, name, snapshot.size)?;
     configure(link, &file)?;
     if let Some((mut admin, _)) = store {
@@ -226,6 +234,7 @@ pub fn clone(link: &mut Link, base: &str, name: &str, configure: Configure) -> R
     } else {
         let change = Change::SetBase { ino: file.ino, base: SnapshotId { ino: origin.ino, id: snapshot.id } };
         native::change(link, &change).with_context(|| format!("cannot clone `{base}`"))?;
+        create_first_replicas(link, file.ino);
     }
     volumes::publish(link, &file)?;
     manage::report(link, &origin.name, SnapshotEvent::Cloned { name: snapshot.name, clone: file.name.clone() });

@@ -121,7 +121,6 @@ pub fn create(at: &ClusterSpec, options: &NewStore, check_unused: CheckUnused) -
     let is_same = options.origin == options.store
         || as_path(&options.origin).zip(as_path(&options.store)).is_some_and(|(o, s)| same_file(o, s));
     ensure_as!(InvalidInput, !is_same, "the origin and the store must be different devices");
-    manage::check_servers_can_run(at)?;
     let store = StoreId(host::random::nonzero_u128()?);
     with_link(at, |link| {
         let (origin, origin_size) = match as_path(&options.origin) {
@@ -138,6 +137,7 @@ pub fn create(at: &ClusterSpec, options: &NewStore, check_unused: CheckUnused) -
                 (Some(file.ino), file.size)
             }
         };
+        manage::check_servers_can_run(at)?;
         let chunk_size = u32::try_from(options.chunk_size).unwrap_or(0);
         let superblock = Superblock::new(store, chunk_size, origin.map(|ino| volume::device_id(link.cluster, ino)));
         let catalog = |size| Catalog {

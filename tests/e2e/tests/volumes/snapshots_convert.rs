@@ -77,7 +77,7 @@ fn a_volume_is_converted_with_its_snapshots_settings_and_clones() -> Result<()> 
     assert_eq!((describe()?, checksums(&c, devices)?, serial()?), (before, content, lun));
     let space = c.json("volume snapshots gold")?["space"].take();
     assert_eq!((&space["size_limit"], &space["when_full"]), (&json!(1 << 30), &json!("drop")));
-    assert!(used(&c, "web")? < Some(64 << 10) && used(&c, "nested")? == Some(0));
+    assert!(used(&c, "web")? < Some(64 << 10) && used(&c, "nested")? < Some(16 << 10));
     assert_eq!(c.json("csnap status")?["stores"], json!([]));
     assert_eq!(volume_names(&c)?, json!(["alone", "gold", "nested", "web"]));
     assert!(c.ok("get-event")?.contains("native"));

@@ -7,13 +7,15 @@ use crate::volumes::creation_error;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, ClientOp, SnapshotOp};
 use std::ops::Range;
-use types::InodeId;
+use std::time::{Duration, Instant};
+use types::{BLOCK, InodeId};
 use wire::file_snapshots::{Change, Changed, Listing, Query, Refusal, Reply, SNAPSHOT_LEVEL, Snapshot, SnapshotId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::SnapshotUsage;
 
 /// The most bytes that one query for changed blocks covers, which bounds the size of its reply.
 const CHANGES_RANGE: u64 = 1 << 30;
+const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if the file or snapshot does not exist, or if the leader is too old to have any.
 fn query(link: &mut Link, query: Query) -> Result<Option<Reply>> {
@@ -53,6 +55,28 @@ pub fn try_change(link: &mut Link, change: Change) -> Result<Result<Changed, Ref
 
 pub fn change(link: &mut Link, change: Change) -> Result<Changed> {
     try_change(link, change)?.map_err(error_of)
+}
+
+/// Writes the first block of a new clone onto itself, and replaces the link's deadline.
+///
+/// The leader allocates that chunk with the base, but only a write creates its replicas, and a restore of the metadata takes a
+/// chunk without replicas for lost. The clone works without this, so a full or unavailable cluster is no error.
+pub fn create_first_replicas(link: &mut Link, ino: InodeId) {
+    link.set_deadline(Some(Instant::now() + FIRST_WRITE_TIMEOUT));
+    let mut rewrite = || {
+        if let ClientAnswer::Data(data) = link.run(ClientOp::Read { ino, offset: 0, length: BLOCK })??
+            && !data.is_empty()
+        {
+            // Unlike a plain write, it does no harm if it is executed after the deadline.
+            link.run(ClientOp::CompareWrite { ino, offset: 0, expected: data.clone(), data })??;
+            link.run(ClientOp::Flush { ino: Some(ino) })??;
+        }
+        anyhow::Ok(link.run(ClientOp::Close { ino })??)
+    };
+    if let Err(e) = rewrite() {
+        tracing::warn!("until the clone's first chunk is written, a restore of the metadata reports it as lost: {e:#}");
+    }
+    link.set_deadline(None);
 }
 
 pub fn error_of(refusal: Refusal) -> anyhow::Error {

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use block::{Access, Reply, Request};
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::{Observer, Progress};
-use connect::snapshots::native::error_of;
+use connect::snapshots::native::{create_first_replicas, error_of};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume, replacement};
 use csnap_store::Snapshot;
@@ -77,7 +77,7 @@ impl<'a> Copier<'a> {
                 self.observer.warn(&format!("volume `{}` gets its own copy of its base: {refusal}", file.name));
                 Ok(())
             }
-            result => result.map(drop).map_err(error_of),
+            result => result.map(|_| create_first_replicas(link, file.ino)).map_err(error_of),
         }
     }
 
