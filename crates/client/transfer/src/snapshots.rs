@@ -191,6 +191,7 @@ fn create_clone(link: &mut Link, source: &Attr, base: &Snapshot, to: Destination
         .map_err(failure)?;
     native::change(link, Change::SetBase { ino, base: SnapshotId { ino: source.ino, id: base.id } })
         .with_context(|| format!("cannot create `{}`", to.display_path))?;
+    native::create_first_replicas(link, ino);
     link.meta(MetaOp::Link { ino, parent: to.parent, name: to.name.clone() })?.map_err(failure)?;
     Ok(Cloned { path: to.display_path, size: base.size })
 }

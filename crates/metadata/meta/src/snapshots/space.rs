@@ -35,8 +35,26 @@ pub(super) struct SpaceMeter {
     next_cycle: Nanos,
     /// The last result for each file under a quota, with the quota's directory.
     under_quotas: BTreeMap<InodeId, (InodeId, u64)>,
-    /// The trim round and the highest id of each file whose last result holds until it has a writer.
-    rounds: BTreeMap<InodeId, (u64, u32)>,
+    /// The files whose last result holds until they have a writer or another stamp.
+    stamps: BTreeMap<InodeId, Stamp>,
+}
+
+/// What the result of a measurement depends on.
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    trim_round: u64,
+    highest: u32,
+    settings: (Option<u64>, FullPolicy),
+    /// The modification and change times reveal a writer that has come and gone between two cycles.
+    times: Option<(i64, i64)>,
+}
+
+impl Stamp {
+    fn of(cx: &Context, ino: InodeId, file: &SnapshottedFile) -> Stamp {
+        let settings = (file.settings.size_limit, file.settings.when_full);
+        let times = cx.state.inode(ino).map(|inode| (inode.attr.mtime, inode.attr.ctime));
+        Stamp { trim_round: file.trim_round, highest: file.highest, settings, times }
+    }
 }
 
 /// The quota of the volumes' directory limits only their sizes.
@@ -66,19 +84,19 @@ impl SpaceMeter {
         let is_due = |(ino, file): &(InodeId, &SnapshottedFile)| {
             let has_rule = file.settings.size_limit.is_some() || file.settings.when_full != FullPolicy::FailWrites;
             let may_have_changed =
-                || leases.writer(*ino).is_some() || self.rounds.get(ino) != Some(&(file.trim_round, file.highest));
+                || leases.writer(*ino).is_some() || self.stamps.get(ino) != Some(&Stamp::of(cx, *ino, file));
             file.terms.is_full || file.terms.newest > 0 && may_have_changed() && (has_rule || quota(cx, *ino).is_some())
         };
         let Some((ino, _)) = files.after(self.cursor).filter(is_due).find(|(ino, _)| !is_busy(*ino)) else {
             self.under_quotas.retain(|ino, _| files.terms(*ino).newest > 0);
-            self.rounds.retain(|ino, _| files.terms(*ino).newest > 0);
+            self.stamps.retain(|ino, _| files.terms(*ino).newest > 0);
             self.cursor = InodeId(0);
             return None;
         };
         // One that is being written is measured once more afterwards.
         match files.get(ino).filter(|file| leases.writer(ino).is_none() && !file.needs_trim) {
-            Some(file) => self.rounds.insert(ino, (file.trim_round, file.highest)),
-            None => self.rounds.remove(&ino),
+            Some(file) => self.stamps.insert(ino, Stamp::of(cx, ino, file)),
+            None => self.stamps.remove(&ino),
         };
         (self.cursor, self.last_id) = (ino, self.last_id + 1);
         self.running = Some(Measurement::start(cx, servers, ino, self.last_id, fx));
