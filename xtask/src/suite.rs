@@ -13,11 +13,11 @@ const SIM_STEPS: [(&str, &str); 10] = [
     ("seeds", "seeds --count 60"),
     ("large-seeds", "seeds --large --count 6"),
     ("damage", "seeds --damage --count 12"),
-    ("versions", "seeds --versions --count 4"),
     ("coordination", "seeds --system coordination --count 12"),
     ("ha", "seeds --system ha --count 8"),
     ("attachment", "seeds --system attachment --count 20"),
     ("multipath", "seeds --system multipath --count 8"),
+    ("snapshots", "seeds --system snapshots --count 20"),
     ("writeback", "seeds --system writeback --count 40"),
     ("images", "images --count 3000"),
 ];

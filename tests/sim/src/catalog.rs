@@ -23,6 +23,8 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         #[cfg(feature = "cluster")]
         "multipath" => crate::cluster::coordination::multipath::scenarios::all(),
         #[cfg(feature = "cluster")]
+        "snapshots" => crate::cluster::snapshots::scenarios::all(),
+        #[cfg(feature = "cluster")]
         "writeback" => crate::cluster::writeback::scenarios::all(),
         _ => Vec::new(),
     }
@@ -31,8 +33,10 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
 /// Returns the scenarios that must fail when this rule is disabled. The mutant search tries them first.
 pub fn scenarios_for_mutant(system: &str, mutant: &str) -> Vec<&'static str> {
     #[cfg(feature = "cluster")]
-    if system == "cluster" {
-        return crate::cluster::scenarios::MUTANT_SCENARIOS.iter().filter(|f| f.0 == mutant).map(|f| f.1).collect();
+    if matches!(system, "cluster" | "snapshots") {
+        use crate::cluster::{scenarios, snapshots};
+        let all = scenarios::MUTANT_SCENARIOS.iter().chain(&snapshots::scenarios::MUTANT_SCENARIOS);
+        return all.filter(|f| f.0 == mutant).map(|f| f.1).collect();
     }
     let _ = (system, mutant);
     Vec::new()

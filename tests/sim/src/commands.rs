@@ -28,18 +28,12 @@ struct Target {
 impl Target {
     /// Fails if the system has no such mutant.
     fn new(system: String, options: &RunOptions) -> Result<Target, String> {
-        let mut plan = Plan {
-            corruption: options.corruption,
-            large: options.large,
-            versions: options.versions,
-            ..Plan::default()
-        };
+        let mut plan = Plan { corruption: options.corruption, large: options.large, ..Plan::default() };
         if options.clocks > 0 {
             plan.clock_drift = options.clocks * 10_000;
         }
-        if has_own_workload(&system) && (options.corruption || options.large || options.versions || options.clocks > 0)
-        {
-            return Err(format!("--damage, --large, --versions and --clocks do not apply to the {system} system"));
+        if has_own_workload(&system) && (options.corruption || options.large || options.clocks > 0) {
+            return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
         }
         let target = Target { system, mutant: options.mutant.clone(), plan };
         if target.mutant.as_deref().is_some_and(|m| !target.mutants().contains(&m)) {
@@ -81,7 +75,6 @@ impl Target {
                 let turn_budget = (seed % 19 < 6).then_some(1 + seed as usize % 3);
                 let shape = ClusterConfig {
                     upgrade_at,
-                    versions: self.plan.versions,
                     turn_budget,
                     membership_changes,
                     switches,
@@ -104,10 +97,13 @@ impl Target {
         match self.system.as_str() {
             "cluster" => {
                 let names = sim::cluster::Switches::names().into_iter();
-                let others = [sim::cluster::attachment::RULES, sim::cluster::writeback::RULES].concat();
+                let others =
+                    [sim::cluster::attachment::RULES, sim::cluster::snapshots::RULES, sim::cluster::writeback::RULES]
+                        .concat();
                 return names.filter(|name| !others.contains(name)).collect();
             }
             "attachment" => return sim::cluster::attachment::RULES.to_vec(),
+            "snapshots" => return sim::cluster::snapshots::RULES.to_vec(),
             "writeback" => return sim::cluster::writeback::RULES.to_vec(),
             "coordination" => {
                 return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
@@ -128,6 +124,7 @@ impl Target {
                 "attachment" => sim::cluster::attachment::run,
                 "multipath" => coordination::multipath::run,
                 "ha" => coordination::ha::run,
+                "snapshots" => sim::cluster::snapshots::run,
                 "writeback" => sim::cluster::writeback::run,
                 _ => coordination::run,
             };
@@ -139,7 +136,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "attachment" | "coordination" | "ha" | "multipath" | "writeback")
+    matches!(system, "attachment" | "coordination" | "ha" | "multipath" | "snapshots" | "writeback")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.

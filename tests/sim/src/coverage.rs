@@ -200,7 +200,12 @@ const FATES: [&str; 6] = ["sent", "received", "lost", "late", "twice", "void"];
 const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("message Hello", "the connection handshake is below the simulated network"),
     ("message Ha", "covered by the simulation in the `ha` crate, and by end-to-end tests"),
-    ("message Version", "only runs with --versions keep old content"),
+    ("message Version", "only the snapshots system keeps old content"),
+    ("branch client.inherited-unvalidated", "covered by the snapshots system"),
+    ("branch client.read-waits-for-bitmap", "covered by the snapshots system"),
+    ("branch snapshots.need-takeovers", "covered by the snapshots system"),
+    ("branch snapshots.positions-agree", "covered by the snapshots system"),
+    ("branch snapshots.thawed-early", "covered by the snapshots system"),
     ("message Status", "sent by administrators, not by the workload"),
     ("message Status (reply)", "requested by administrators, not by the workload"),
     ("message ScrubChunk", "sent by administrators; covered by chunk server and end-to-end tests"),

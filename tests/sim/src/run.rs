@@ -33,8 +33,6 @@ pub struct Plan {
     pub corruption: bool,
     /// Use production sizes, and add bursts of large operations to the workload.
     pub large: bool,
-    /// Chunk servers keep versions of blocks.
-    pub versions: bool,
 }
 
 impl Default for Plan {
@@ -46,7 +44,6 @@ impl Default for Plan {
             clock_drift: RATE_MAX,
             corruption: false,
             large: false,
-            versions: false,
         }
     }
 }
@@ -162,7 +159,7 @@ pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>)
         clock_drift,
     };
     let failure = run.run_phases(plan).err().map(|mut f| {
-        let how = [(plan.corruption, " --damage"), (plan.large, " --large"), (plan.versions, " --versions")];
+        let how = [(plan.corruption, " --damage"), (plan.large, " --large")];
         let how: String = how.iter().filter(|(on, _)| *on).map(|(_, flag)| *flag).collect();
         f.detail = format!("seed {seed}; replay with: sim run --seed {seed}{how} --trace\n{}", f.detail);
         f

@@ -168,6 +168,29 @@ fn translate(op: &AppOp, ino: InodeId) -> ClientOp {
     }
 }
 
+/// Translates an administrative command into a client operation.
+pub fn translate_admin_op(what: AdminOp) -> ClientOp {
+    let op = match what {
+        AdminOp::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
+        AdminOp::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
+        AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
+        AdminOp::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
+        AdminOp::EndSession(session) => MetaOp::EndSession { session: types::SessionId(session) },
+        AdminOp::SetFailoverBudget(ms) => {
+            let changes = vec![(wire::settings::FAILOVER_BUDGET.name.into(), ms.to_string())];
+            MetaOp::Configure { changes, version: None }
+        }
+        AdminOp::SetQuota(bytes) => MetaOp::SetQuota { ino: ROOT, bytes: Some(bytes), files: None },
+        AdminOp::SetFlags(ino, flags) => MetaOp::SetFlags { ino: InodeId(ino), flags },
+        AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
+        AdminOp::SetReplicas(ino, replicas) => {
+            let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };
+            MetaOp::SetLayout { ino: InodeId(ino), change }
+        }
+    };
+    ClientOp::Meta { op, want: LeaseKind::None }
+}
+
 fn translate_name_op(op: &NameOp, dir: InodeId) -> MetaOp {
     let rename = |name, to, mode| MetaOp::Rename {
         parent: dir,
@@ -474,25 +497,7 @@ impl Application {
 impl App for Application {
     fn submit(&mut self, now: Nanos, ticket: u64, op: AppOp, fx: &mut Effects) {
         if let AppOp::Admin(what) = op {
-            let op = match what {
-                AdminOp::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
-                AdminOp::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
-                AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
-                AdminOp::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
-                AdminOp::EndSession(session) => MetaOp::EndSession { session: types::SessionId(session) },
-                AdminOp::SetFailoverBudget(ms) => {
-                    let changes = vec![(wire::settings::FAILOVER_BUDGET.name.into(), ms.to_string())];
-                    MetaOp::Configure { changes, version: None }
-                }
-                AdminOp::SetQuota(bytes) => MetaOp::SetQuota { ino: ROOT, bytes: Some(bytes), files: None },
-                AdminOp::SetFlags(ino, flags) => MetaOp::SetFlags { ino: InodeId(ino), flags },
-                AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
-                AdminOp::SetReplicas(ino, replicas) => {
-                    let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };
-                    MetaOp::SetLayout { ino: InodeId(ino), change }
-                }
-            };
-            return self.client.submit(now, ticket, ClientOp::Meta { op, want: LeaseKind::None }, fx);
+            return self.client.submit(now, ticket, translate_admin_op(what), fx);
         }
         let place = root_entry(&op);
         let new = !self.known.contains_key(&place);

@@ -11,9 +11,9 @@ mod pages;
 pub mod scenarios;
 mod servers;
 mod sizes;
+pub mod snapshots;
 mod survey;
 mod switches;
-mod versions;
 pub mod writeback;
 
 use crate::actor::{AdminOp, HostId, Role, SlotId};
@@ -75,8 +75,6 @@ pub struct ClusterConfig {
     pub upgrade_at: Option<u64>,
     /// If set, metadata servers do this little per turn, and spread their work as those of a large cluster do.
     pub turn_budget: Option<usize>,
-    /// Chunk servers keep versions of blocks for snapshots.
-    pub versions: bool,
     /// Sizes of chunks, records and journals.
     pub sizes: Sizes,
 }
@@ -100,7 +98,6 @@ impl Default for ClusterConfig {
             caches: false,
             upgrade_at: None,
             turn_budget: None,
-            versions: false,
             sizes: Sizes::SMALL,
         }
     }
@@ -405,6 +402,6 @@ impl System for Cluster {
     fn inspect(&mut self, world: &mut World) -> Result<(), String> {
         self.survey.refresh(world, self.files());
         let Load { ranges, bulk, .. } = self.load();
-        self.survey.inspect(world, &[ranges, bulk].concat(), self.config.sizes.chunk_blocks(), self.config.versions)
+        self.survey.inspect(world, &[ranges, bulk].concat(), self.config.sizes.chunk_blocks())
     }
 }

@@ -36,6 +36,7 @@ use crate::actor::AppResult;
 use crate::catalog::Script;
 use crate::disks::Tear;
 use crate::world::{MS, S, Verdict};
+pub(super) use disasters::format_with_backup;
 use std::cell::Cell;
 use std::rc::Rc;
 

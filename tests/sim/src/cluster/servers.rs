@@ -141,9 +141,7 @@ const FAST_SCRUB: Pace = Pace {
 };
 
 /// A chunk server, its disk load meter, and the time at which the load was last passed to it.
-pub struct ChunkActor(pub ChunkServer, DiskLoad, Nanos, KeepsVersions);
-
-struct KeepsVersions(bool);
+pub struct ChunkActor(pub ChunkServer, DiskLoad, Nanos);
 
 /// Starts a chunk server, formatting its disk if it is empty.
 pub fn start_chunk_server(
@@ -181,7 +179,7 @@ pub fn start_chunk_server(
         ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)
     };
     let server = ChunkServer::open(&mut disk, Some(Box::new(ctx.ring)), cfg).map_err(|e| e.to_string())?;
-    Ok(Box::new(ChunkActor(server, DiskLoad::new(ctx.now), ctx.now, KeepsVersions(cluster_config.versions))))
+    Ok(Box::new(ChunkActor(server, DiskLoad::new(ctx.now), ctx.now)))
 }
 
 /// Starts the write proxy of a chunk server and stores its incarnation in `proxy_id`.
@@ -255,13 +253,11 @@ impl Node for ChunkActor {
     fn id(&self) -> NodeId {
         self.0.id()
     }
-    fn input(&mut self, now: Nanos, mut input: Input, fx: &mut Effects) {
+    fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         if let Input::Disk(tag, _) = &input {
             self.1.record_completion(now, *tag);
         }
-        let trim = self.3.0.then(|| super::versions::add_snapshot(&mut input)).flatten();
         self.0.input(now, input, fx);
-        trim.into_iter().for_each(|trim| self.0.input(now, trim, fx));
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.0.settle(now, fx);

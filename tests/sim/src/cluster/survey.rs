@@ -80,15 +80,17 @@ impl Survey {
             self.applied = applied;
             self.chunks.clear();
             self.leaving = ids.iter().copied().filter(|cs| state.admin_state(*cs) == AdminState::Releasing).collect();
-            for file in 0..files {
-                let op = MetaOp::Lookup { parent: ROOT, name: file_name(file) };
-                let ino: InodeId = match state.query(&op) {
-                    Ok(MetaOutcome::Attr { attr, .. }) => attr.ino,
-                    _ => continue,
-                };
+            let named = (0..files).filter_map(|file| {
+                match state.query(&MetaOp::Lookup { parent: ROOT, name: file_name(file) }) {
+                    Ok(MetaOutcome::Attr { attr, .. }) => Some((Some(file), attr.ino)),
+                    _ => None,
+                }
+            });
+            let retained = state.file_snapshots().after(InodeId::NONE).filter(|(_, file)| file.is_removed);
+            for (file, ino) in named.chain(retained.map(|(ino, _)| (None, ino))) {
                 for (index, id, record) in state.all_chunks(ino) {
                     let (min, members) = (record.min, record.view.members.clone());
-                    self.chunks.push(Chunk { id, file: Some(file), ino, index, min, members });
+                    self.chunks.push(Chunk { id, file, ino, index, min, members });
                 }
             }
         }
@@ -236,13 +238,7 @@ impl Survey {
 
     /// Checks that all members of each chunk are identical and intact, and that the metadata servers' states agree and
     /// are consistent.
-    pub fn inspect(
-        &self,
-        world: &mut World,
-        ranges: &[(u32, u32)],
-        chunk_blocks: u32,
-        has_versions: bool,
-    ) -> Result<(), String> {
+    pub fn inspect(&self, world: &mut World, ranges: &[(u32, u32)], chunk_blocks: u32) -> Result<(), String> {
         for c in &self.chunks {
             // A server whose disk failed permanently stays a member of chunks that have not been written since.
             let mut members = c.members.clone();
@@ -258,9 +254,6 @@ impl Survey {
             let used = ranges.iter().flat_map(|(first, count)| *first..first + count);
             let used: Vec<u32> = used.filter(|b| b / chunk_blocks == c.index).map(|b| b % chunk_blocks).collect();
             used.iter().try_for_each(|b| compare_block(world, c.id, &members, *b))?;
-            if has_versions {
-                super::versions::compare(world, c.id, &members, &used)?;
-            }
         }
         let mut hashes: BTreeMap<u64, u64> = BTreeMap::new();
         for slot in world.slots_of(Role::Mds) {

@@ -16,6 +16,7 @@ use crate::system::System;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
 use client::{ClientAnswer, ClientError, ClientOp};
+pub(super) use faults::leader;
 use gateway::{Gateway, HOSTS};
 use history::{CONTESTED, EXITED, Interval, Shared, Tick, VOLUMES};
 use operator::Operator;

@@ -87,16 +87,22 @@ fn from_an_old_copy(mutant: Option<&str>) -> Result<(), String> {
     expect_value("the block under the current metadata", c.driver.read(c.clients[0], 0, 0)?, value)
 }
 
-/// Makes the first metadata server the only one, with the state of `backup`, and waits for the restore to finish.
-fn restore(c: &mut Fixture, backup: &State) -> Result<State, String> {
-    let (mds, me, mut state, mut disk) = (c.mds.clone(), MdsId(1), backup.clone(), MemoryDisk::new());
-    c.kill(&mds);
-    let time = backup.position().time + c.driver.world.now() as i64;
+/// Returns the disk with which the first metadata server starts alone from a backup, at the simulated time `now`.
+pub fn format_with_backup(backup: &State, now: u64) -> Result<MemoryDisk, String> {
+    let (me, mut state, mut disk) = (MdsId(1), backup.clone(), MemoryDisk::new());
+    let time = backup.position().time + now as i64;
     state.begin_restore(&RestoreRequest { mds: me, addr: "mds1", term: Term(2), time });
     let config = consensus::Config { cluster: CLUSTER, me, voters: vec![me], segment_bytes: 1 << 20 };
     consensus::format_with_state(&mut disk, &config, state.position().index, 100, state.snapshot().into())
         .map_err(|e| e.to_string())?;
-    c.driver.world.slot_mut(mds[0]).disk.memory = disk;
+    Ok(disk)
+}
+
+/// Makes the first metadata server the only one, with the state of `backup`, and waits for the restore to finish.
+fn restore(c: &mut Fixture, backup: &State) -> Result<State, String> {
+    let mds = c.mds.clone();
+    c.kill(&mds);
+    c.driver.world.slot_mut(mds[0]).disk.memory = format_with_backup(backup, c.driver.world.now())?;
     c.start(&mds[..1]);
     c.driver.run_for(15 * S);
     restart_clients(c);

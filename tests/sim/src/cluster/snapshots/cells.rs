@@ -1,0 +1,42 @@
+//! The model's unit is the *cell*, half a block, so that partial writes are checked too. The block numbers in the history are
+//! those of cells.
+
+use crate::block::Seen;
+use bytes::Bytes;
+use client::Extent;
+use std::ops::Range;
+use types::BLOCK;
+
+pub const CELL: u32 = BLOCK / 2;
+/// The cells in use: the start, a unit's boundary, a whole unit, and two boundaries of the smallest chunks.
+pub const WINDOWS: [Range<u32>; 5] = [0..6, 30..34, 64..96, 508..516, 1022..1026];
+/// No file has more cells.
+pub const END: u32 = 1100;
+
+pub fn bytes(cells: u32) -> u64 {
+    u64::from(cells) * u64::from(CELL)
+}
+
+/// Returns the content of consecutive cells. The value 0 stands for zeros.
+pub fn fill(values: &[u64]) -> Bytes {
+    values.iter().map(|value| value.to_le_bytes().repeat(CELL as usize / 8)).collect::<Vec<_>>().concat().into()
+}
+
+/// Decodes `count` cells. Those beyond the end of the data are zeros.
+pub fn decode(data: &[u8], count: u32) -> Vec<Seen> {
+    let stored = data.chunks(CELL as usize).map(|cell| {
+        let value = cell.first_chunk().copied().map_or(u64::MAX, u64::from_le_bytes);
+        let is_whole = cell.len() == CELL as usize && cell[8..] == cell[..cell.len() - 8];
+        if is_whole { Seen::Value(value) } else { Seen::Torn(value, 0) }
+    });
+    stored.chain(std::iter::repeat(Seen::Value(0))).take(count as usize).collect()
+}
+
+/// Returns the cells in use that are reported as holes.
+pub fn holes(extents: &[Extent]) -> impl Iterator<Item = u32> {
+    WINDOWS.into_iter().flatten().filter(|cell| {
+        extents
+            .iter()
+            .any(|extent| !extent.data && (extent.offset..extent.offset + extent.length).contains(&bytes(*cell)))
+    })
+}

@@ -1,0 +1,118 @@
+//! What is known about the files and their snapshots.
+
+use crate::actor::{AppOp, AppResult, SlotId};
+use crate::block::Seen;
+use crate::history::{History, Record};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use types::InodeId;
+use wire::file_snapshots::SnapshotId;
+
+/// The origin of the records that no client has made.
+const NO_SLOT: SlotId = SlotId(999);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// Its creation has not ended, or has been abandoned.
+    New,
+    Ready,
+    /// Its removal has begun.
+    Removed,
+}
+
+pub struct File {
+    pub ino: InodeId,
+    pub stage: Stage,
+    /// It was made as a clone, and no flattening is known to have succeeded.
+    pub is_clone: bool,
+}
+
+pub struct Snapshot {
+    pub file: u32,
+    pub id: SnapshotId,
+    pub size: u64,
+    /// Its index in [`Model::takes`].
+    pub take: usize,
+    /// Its deletion has begun.
+    pub is_deleted: bool,
+    /// The cells that have been read.
+    pub content: BTreeMap<u32, Seen>,
+}
+
+/// A list of changes has said that these cells are equal in two snapshots.
+pub struct Unchanged {
+    pub snapshots: [usize; 2],
+    pub cells: Vec<u32>,
+}
+
+#[derive(Default)]
+pub struct Model {
+    /// The operations on the current content.
+    pub history: History,
+    /// The index is the file's number.
+    pub files: Vec<File>,
+    pub snapshots: Vec<Snapshot>,
+    /// For each command that takes snapshots, the times between which it has taken effect, if it has.
+    pub takes: Vec<Range<u64>>,
+    pub unchanged: Vec<Unchanged>,
+    /// For each file and cell, the value that was last read or written.
+    pub latest: BTreeMap<(u32, u32), u64>,
+    last_value: u64,
+}
+
+impl Model {
+    pub fn new_values(&mut self, count: usize) -> Vec<u64> {
+        self.last_value += count as u64;
+        (self.last_value + 1 - count as u64..=self.last_value).collect()
+    }
+
+    pub fn ready_files(&self) -> Vec<u32> {
+        (0..self.files.len() as u32).filter(|file| self.files[*file as usize].stage == Stage::Ready).collect()
+    }
+
+    pub fn may_be_deleted(&self, snapshot: usize) -> bool {
+        let snapshot = &self.snapshots[snapshot];
+        snapshot.is_deleted || self.files[snapshot.file as usize].stage == Stage::Removed
+    }
+
+    pub fn live_snapshots(&self) -> Vec<usize> {
+        (0..self.snapshots.len()).filter(|snapshot| !self.may_be_deleted(*snapshot)).collect()
+    }
+
+    /// Records what a snapshot has shown of a cell, which must never change.
+    pub fn observe(&mut self, snapshot: usize, cell: u32, seen: Seen) -> Result<(), String> {
+        let Snapshot { file, id, take, content, .. } = &mut self.snapshots[snapshot];
+        match content.insert(cell, seen) {
+            Some(earlier) if earlier != seen => {
+                Err(format!("cell {cell} of {id:?} was {earlier:?}, and is now {seen:?}"))
+            }
+            Some(_) => Ok(()),
+            None => {
+                // It counts as a read during the command.
+                let (op, time) = (AppOp::Read { file: *file, block: cell, count: 1 }, self.takes[*take].clone());
+                self.add_record(op, time, AppResult::Blocks(vec![seen]));
+                Ok(())
+            }
+        }
+    }
+
+    /// Records a snapshot that has been read entirely as the durable, initial content of a clone.
+    pub fn inherit(&mut self, file: u32, base: usize) {
+        for (block, seen) in self.snapshots[base].content.clone() {
+            if let Seen::Value(value @ 1..) = seen {
+                self.latest.insert((file, block), value);
+                self.add_record(
+                    AppOp::Write { file, block, values: vec![value], buffered: false },
+                    1..2,
+                    AppResult::Done,
+                );
+            }
+        }
+        self.add_record(AppOp::Flush { file }, 3..4, AppResult::Done);
+    }
+
+    fn add_record(&mut self, op: AppOp, time: Range<u64>, result: AppResult) {
+        let end = Some((time.end, result));
+        self.history.records.push(Record { slot: NO_SLOT, generation: 0, op, start: time.start, end });
+    }
+}

@@ -1,0 +1,274 @@
+//! Scripted cases, at least one for each rule. The model of the random runs checks them.
+
+use super::calls::Request;
+use super::operator::meta;
+use super::{OPERATOR, Run, cells, checker, replicas};
+use crate::actor::{AppOp, Role, SlotId};
+use crate::catalog::Script;
+use crate::cluster::scenarios::format_with_backup;
+use crate::cluster::{ClusterConfig, Switches, attachment};
+use crate::system::System;
+use crate::world::{Envelope, MS, S, Verdict};
+use wire::names::MetaOp;
+use wire::versions::VersionMsg;
+use wire::{MdsToCs, Msg, ToMds};
+
+/// Indexes of clients.
+const READER: usize = 0;
+const GATEWAY: usize = 2;
+const MOUNT: usize = 3;
+/// The file that every scenario starts with, and its first clone.
+const FILE: u32 = 0;
+const CLONE: u32 = 1;
+
+/// Returns the name, description and script of every scenario.
+pub fn all() -> Vec<(&'static str, &'static str, Script)> {
+    vec![
+        ("buffered-write", "a snapshot holds a write that was only in a mount's buffer", buffered_write as Script),
+        ("power-loss", "all servers lose power just after a snapshot of unflushed writes", power_loss),
+        ("partial-record", "a new leader does not know that only one member has a revoked lease's record", |m| {
+            forgotten_record(m, 1)
+        }),
+        ("late-record", "the record of a revoked lease arrives after a new leader's snapshot", |m| {
+            forgotten_record(m, 0)
+        }),
+        ("read-after-trim", "a client that knows a snapshot's chunks reads it after its deletion", read_after_trim),
+        ("write-before-trim", "a block is overwritten before the replicas know of a deletion", write_before_trim),
+        ("restore-after-deletion", "restored metadata lists a snapshot that has been trimmed", restore_after_deletion),
+        ("lost-bitmap", "a clone's writer dies when only the data of its write has arrived", |m| lost_bitmap(m, false)),
+        ("read-before-bitmap", "that writer first reads the block", |m| lost_bitmap(m, true)),
+        ("stale-inherited-read", "a clone's reader is cut off from the leader, and another client writes", stale_read),
+        ("truncate-and-extend", "a file with a snapshot loses a chunk's data, and grows again", truncate_and_extend),
+    ]
+}
+
+/// Pairs each rule with a scenario that fails without it.
+pub const MUTANT_SCENARIOS: [(&str, &str); 11] = [
+    ("snapshots_wait_for_holders", "buffered-write"),
+    ("snapshots_compare_positions", "partial-record"),
+    ("settled_replicas_promise", "late-record"),
+    ("snapshots_flushed", "power-loss"),
+    ("trims_recorded", "read-after-trim"),
+    ("trims_recorded", "restore-after-deletion"),
+    ("deletions_recorded_first", "write-before-trim"),
+    ("clone_writes_await_bitmaps", "lost-bitmap"),
+    ("clone_reads_await_bitmaps", "read-before-bitmap"),
+    ("inherited_reads_validated", "stale-inherited-read"),
+    ("truncations_discard_first", "truncate-and-extend"),
+];
+
+/// The steps of scenarios. Each fails unless it succeeds, and concerns one block.
+impl Run {
+    /// Starts with a file whose first block has been written.
+    fn with_file(mutant: Option<&str>) -> Result<Run, String> {
+        let switches = Switches::without(mutant).ok_or("unknown mutant")?;
+        let mut run =
+            Run::new(1, ClusterConfig { switches, ..ClusterConfig::default() }, crate::scenario::trace_printer());
+        run.create(run.clients[OPERATOR], cells::END, None)?.ok_or("failed to create the file")?;
+        run.write(GATEWAY, FILE, 0)?;
+        Ok(run)
+    }
+
+    fn with_clone(mutant: Option<&str>) -> Result<Run, String> {
+        let mut run = Run::with_file(mutant)?;
+        let base = run.snapshot()?;
+        run.create(run.clients[OPERATOR], cells::END, Some(base))?.ok_or("failed to create the clone")?;
+        Ok(run)
+    }
+
+    fn perform(&mut self, client: usize, op: AppOp) -> Result<(), String> {
+        match self.call(self.clients[client], Request::File(op.clone()))? {
+            Some(Ok(_)) => Ok(()),
+            reply => Err(format!("{op:?} ended with {reply:?}")),
+        }
+    }
+
+    fn write(&mut self, client: usize, file: u32, block: u32) -> Result<(), String> {
+        let values = self.model.new_values(2);
+        self.perform(client, AppOp::Write { file, block, values, buffered: false })
+    }
+
+    fn begin_write(&mut self, client: usize, file: u32) -> Result<(), String> {
+        let write = AppOp::Write { file, block: 0, values: self.model.new_values(2), buffered: false };
+        self.submit(self.clients[client], Request::File(write));
+        self.run_for(20 * MS)
+    }
+
+    fn read(&mut self, client: usize, file: u32, block: u32) -> Result<(), String> {
+        self.perform(client, AppOp::Read { file, block, count: 2 })
+    }
+
+    fn snapshot(&mut self) -> Result<usize, String> {
+        let is_taken = self.take(self.clients[OPERATOR], &[FILE])?;
+        is_taken.then(|| self.model.snapshots.len() - 1).ok_or("failed to take a snapshot".into())
+    }
+
+    /// The read may fail if the snapshot has been deleted.
+    fn look_at(&mut self, snapshot: usize) -> Result<(), String> {
+        let reply = self.call(self.clients[READER], Request::SnapshotData(snapshot, 0..2))?;
+        reply.map(drop).ok_or("the read of a snapshot did not end".into())
+    }
+
+    fn hold(&mut self, is_held: impl Fn(&Envelope) -> bool + 'static) -> u32 {
+        self.world.add_rule(Box::new(move |message| if is_held(message) { Verdict::Hold } else { Verdict::Pass }))
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        checker::check(&self.model).map_err(|failure| failure.reason)
+    }
+}
+
+fn buffered_write(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let values = run.model.new_values(2);
+    run.perform(MOUNT, AppOp::Write { file: FILE, block: 0, values, buffered: true })?;
+    let snapshot = run.snapshot()?;
+    run.look_at(snapshot)?;
+    run.perform(MOUNT, AppOp::Flush { file: FILE })?;
+    run.check()
+}
+
+fn power_loss(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    run.write(MOUNT, FILE, 0)?;
+    let snapshot = run.snapshot()?;
+    run.cut_power();
+    run.look_at(snapshot)?;
+    run.read(READER, FILE, 0)?;
+    run.check()
+}
+
+/// A record reaches so many members. Its lease is revoked, but the leader dies before it has fenced the chunk.
+fn forgotten_record(mutant: Option<&str>, reached: usize) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    run.cluster.observe(&mut run.world);
+    let (writer, survey) = (run.clients[GATEWAY], &run.cluster.survey);
+    let members = survey.chunks().iter().flat_map(|chunk| &chunk.members).filter_map(|member| survey.slot(*member));
+    let (reached, servers): (Vec<SlotId>, _) = (members.take(reached).collect(), run.world.slots_of(Role::Cs));
+    let records = run.hold(move |m| {
+        m.from == writer && servers.contains(&m.to) && !(reached.contains(&m.to) && matches!(m.msg, Msg::Write(_)))
+    });
+    let requests = run.hold(move |m| {
+        m.from == writer
+            && matches!(m.msg, Msg::ToMds(message) if !matches!(message, ToMds::Attach { .. } | ToMds::Renew { .. }))
+    });
+    run.begin_write(GATEWAY, FILE)?;
+    let fences = run.hold(|m| matches!(m.msg, Msg::MdsToCs(MdsToCs::FenceChunk { .. })));
+    let take = run.begin_take(&[FILE]);
+    let take = run.submit(run.clients[OPERATOR], meta(MetaOp::ChangeSnapshots(Box::new(take)))).ok_or("no operator")?;
+    let is_revoked = |run: &mut Run| run.world.release(false, |_, _, msg| matches!(msg, Msg::MdsToCs(_))) > 0;
+    run.run_until(20 * S, is_revoked)?.then_some(()).ok_or("the lease was not revoked")?;
+    run.run_for(50 * MS)?;
+    let leader = attachment::leader(&mut run.world).ok_or("there is no leader")?;
+    run.world.kill(leader);
+    run.world.start_later(leader, S);
+    run.world.remove_rule(fences);
+    run.wait(take)?;
+    run.find_snapshots();
+    run.model.snapshots.first().ok_or("no snapshot was taken")?;
+    run.look_at(0)?;
+    replicas::compare(&mut run.world, &run.cluster.survey)?;
+    run.world.release(true, |_, _, msg| matches!(msg, Msg::Write(_)));
+    run.run_for(100 * MS)?;
+    run.look_at(0)?;
+    [records, requests].into_iter().for_each(|rule| run.world.remove_rule(rule));
+    run.read(READER, FILE, 0)?;
+    run.look_at(0)?;
+    run.check()
+}
+
+fn read_after_trim(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let snapshot = run.snapshot()?;
+    run.write(GATEWAY, FILE, 0)?;
+    run.look_at(snapshot)?;
+    run.delete(run.clients[OPERATOR], snapshot)?;
+    run.settle()?;
+    replicas::check_trimmed(&mut run.world, &run.cluster.survey)?;
+    run.look_at(snapshot)?;
+    run.check()
+}
+
+fn write_before_trim(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let snapshot = run.snapshot()?;
+    run.look_at(snapshot)?;
+    let trims = run.hold(|m| matches!(m.msg, Msg::Version(message) if matches!(**message, VersionMsg::Trim { .. })));
+    run.delete(run.clients[OPERATOR], snapshot)?;
+    run.run_for(2 * S)?;
+    run.write(GATEWAY, FILE, 0)?;
+    run.look_at(snapshot)?;
+    run.world.remove_rule(trims);
+    run.settle()?;
+    replicas::check_trimmed(&mut run.world, &run.cluster.survey)?;
+    run.check()
+}
+
+fn restore_after_deletion(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let deleted = run.snapshot()?;
+    run.write(GATEWAY, FILE, 0)?;
+    let kept = run.snapshot()?;
+    run.look_at(deleted)?;
+    let backup = super::newest_state(&mut run.world).ok_or("no metadata server is running")?.clone();
+    run.write(GATEWAY, FILE, 0)?;
+    // The restore forgets this one, but the replicas have versions with its id.
+    run.snapshot()?;
+    run.model.snapshots.pop();
+    run.write(GATEWAY, FILE, 0)?;
+    run.delete(run.clients[OPERATOR], deleted)?;
+    run.settle()?;
+    let (metadata, clients) = (run.world.slots_of(Role::Mds), run.clients.clone());
+    metadata.iter().chain(&clients).for_each(|slot| run.world.kill(*slot));
+    run.world.slot_mut(metadata[0]).disk.memory = format_with_backup(&backup, run.world.now())?;
+    run.world.start_later(metadata[0], MS);
+    clients.iter().for_each(|slot| run.world.start_later(*slot, 15 * S));
+    run.run_for(16 * S)?;
+    let later = run.snapshot()?;
+    run.write(GATEWAY, FILE, 0)?;
+    [deleted, kept, later].into_iter().try_for_each(|snapshot| run.look_at(snapshot))?;
+    run.check()
+}
+
+fn lost_bitmap(mutant: Option<&str>, writer_reads: bool) -> Result<(), String> {
+    let mut run = Run::with_clone(mutant)?;
+    run.write(GATEWAY, CLONE, 4)?;
+    let writer = run.clients[GATEWAY];
+    run.hold(move |m| match m.msg {
+        Msg::Write(write) => m.from == writer && write.header.offset > 0,
+        other => m.from == writer && matches!(other, Msg::Forwarded(_)),
+    });
+    run.begin_write(GATEWAY, CLONE)?;
+    if writer_reads {
+        run.submit(writer, Request::File(AppOp::Read { file: CLONE, block: 0, count: 2 }));
+        run.run_for(20 * MS)?;
+    }
+    run.world.kill(writer);
+    run.read(READER, CLONE, 0)?;
+    run.check()
+}
+
+fn stale_read(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_clone(mutant)?;
+    run.read(GATEWAY, CLONE, 0)?;
+    let (reader, metadata) = (run.clients[GATEWAY], run.world.slots_of(Role::Mds));
+    let partition = run.hold(move |m| m.to == reader && metadata.contains(&m.from));
+    run.write(MOUNT, CLONE, 0)?;
+    let read = run.submit(reader, Request::File(AppOp::Read { file: CLONE, block: 0, count: 2 })).ok_or("no reader")?;
+    run.run_for(200 * MS)?;
+    run.world.remove_rule(partition);
+    run.wait(read)?;
+    run.check()
+}
+
+fn truncate_and_extend(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    run.write(GATEWAY, FILE, 1022)?;
+    let snapshot = run.snapshot()?;
+    for blocks in [3, cells::END] {
+        run.perform(GATEWAY, AppOp::Truncate { file: FILE, blocks })?;
+    }
+    run.read(READER, FILE, 1022)?;
+    run.read_snapshot(run.clients[READER], snapshot)?;
+    run.check()
+}

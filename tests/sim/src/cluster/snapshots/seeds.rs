@@ -1,0 +1,253 @@
+//! The course of a random run: commands under faults, and then the checks that need a healthy cluster.
+
+use super::calls::Request;
+use super::cells::{self, WINDOWS};
+use super::model::Stage;
+use super::workload::SIZES;
+use super::{ALARM_FAULT, CLIENTS, OPERATOR, Run, STALL_LIMIT, replicas};
+use crate::actor::{AppOp, SlotId};
+use crate::block::Seen;
+use crate::disks::Tear;
+use crate::faults::Fault;
+use crate::network::NetConfig;
+use crate::system::System;
+use crate::world::{MS, S};
+use client::{ClientAnswer, ClientOp, SnapshotOp};
+use types::InodeId;
+use wire::file_snapshots::{Change, SnapshotId};
+
+const FAULT_PHASE: u64 = 20 * S;
+/// Under faults, the operator goes on after this time, so that commands overlap.
+const PATIENCE: u64 = 2 * S;
+/// The operator removes a file instead of making a clone when this many are in use.
+const READY_FILES_MAX: usize = 5;
+
+impl Run {
+    pub(super) fn run_seed(&mut self) -> Result<(), String> {
+        for size in [self.pick(&SIZES).unwrap_or(0), cells::END] {
+            self.create(self.clients[OPERATOR], size, None)?.ok_or("failed to create a file")?;
+        }
+        self.world.network.config = NetConfig::draw(&mut self.rng);
+        (self.is_under_load, self.patience, self.truncates) = (true, PATIENCE, self.rng.percent(60));
+        let now = self.world.now();
+        (0..OPERATOR as u64).for_each(|client| self.world.alarm(now, client));
+        self.world.alarm(now + S, ALARM_FAULT);
+        while self.world.now() < now + FAULT_PHASE {
+            let pause = self.rng.below(500 * MS);
+            self.run_for(pause)?;
+            self.find_snapshots();
+            self.command()?;
+        }
+        self.world.note(|| "FAULTS ENDED".into());
+        (self.is_under_load, self.patience) = (false, STALL_LIMIT);
+        self.world.clear_faults();
+        self.verify()?;
+        self.clean_up()
+    }
+
+    fn any_client(&mut self) -> SlotId {
+        let running =
+            self.clients.iter().copied().filter(|slot| self.world.is_up(*slot) && !self.world.is_frozen(*slot));
+        self.pick(&Vec::from_iter(running)).unwrap_or(self.clients[OPERATOR])
+    }
+
+    fn command(&mut self) -> Result<(), String> {
+        let (slot, files, snapshots) = (self.any_client(), self.model.ready_files(), self.model.live_snapshots());
+        let (Some(file), snapshot) = (self.pick(&files), self.pick(&snapshots)) else { return Ok(()) };
+        if self.rng.percent(50) {
+            self.busy_until = self.world.now() + 30 * MS;
+            (0..OPERATOR).for_each(|client| _ = self.work(client));
+            let lead = self.rng.skewed(5 * MS);
+            self.run_for(lead)?;
+        }
+        match (self.rng.below(20), snapshot) {
+            (0..4, Some(snapshot)) => {
+                if self.rng.percent(70) {
+                    self.read_snapshot(slot, snapshot)?;
+                }
+                self.delete(slot, snapshot)?;
+            }
+            (4..7, Some(snapshot)) if files.len() < READY_FILES_MAX => {
+                let size = self.pick(&SIZES).unwrap_or(0);
+                if let Some(clone) = self.create(slot, size, Some(snapshot))? {
+                    self.favourites[self.rng.below(OPERATOR as u64) as usize] = clone;
+                }
+            }
+            (4..8, _) if files.len() > 2 => _ = self.remove(slot, file)?,
+            (8..11, _) if self.model.files[file as usize].is_clone => _ = self.flatten(file)?,
+            (11, _) => {
+                let size_limit = Some(self.rng.percent(40).then_some(16 << 10));
+                self.change(slot, Change::Configure { ino: self.ino(file), size_limit, when_full: None })?;
+            }
+            _ => {
+                let share = if self.rng.percent(40) { 70 } else { 0 };
+                let group = Vec::from_iter(files.into_iter().filter(|other| *other == file || self.rng.percent(share)));
+                if self.take(slot, &group)? && self.rng.percent(4) {
+                    self.cut_power();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// All servers lose power, and whatever they have not flushed.
+    pub(super) fn cut_power(&mut self) {
+        let hosts = Vec::from_iter(self.world.server_hosts().into_iter().filter(|host| self.world.has_power(*host)));
+        if self.cluster.may_power_off(&mut self.world, &hosts) {
+            *self.faults.counts.entry(Fault::PowerAll).or_default() += 1;
+            let regions = self.cluster.losses(&mut self.world, &hosts);
+            self.model.history.losses.push(crate::history::Loss { at: self.world.now(), regions });
+            self.widen_last_loss();
+            for host in hosts {
+                self.world.power_off(host, Tear::None);
+                self.world.power_on_later(host, 300 * MS);
+            }
+        }
+    }
+
+    /// Repeats a step that may fail while the cluster recovers.
+    pub(super) fn insist(
+        &mut self,
+        what: &str,
+        mut step: impl FnMut(&mut Run) -> Result<bool, String>,
+    ) -> Result<(), String> {
+        let limit = self.world.now() + STALL_LIMIT;
+        while !step(self)? {
+            if self.world.now() > limit {
+                let open = Vec::from_iter(self.pending.iter().map(|(ticket, call)| (ticket, &call.request)).take(3));
+                return Err(format!("stall: failed to {what}; open calls: {open:?}").chars().take(600).collect());
+            }
+            self.run_for(100 * MS)?;
+        }
+        Ok(())
+    }
+
+    fn succeed(&mut self, slot: SlotId, mut request: impl FnMut(&mut Run) -> Request) -> Result<(), String> {
+        self.insist("complete an operation", |run| {
+            let request = request(run);
+            Ok(matches!(run.call(slot, request)?, Some(Ok(_))))
+        })
+    }
+
+    fn read_files(&mut self) -> Result<(), String> {
+        for file in self.model.ready_files() {
+            let slot = self.any_client();
+            for window in WINDOWS {
+                self.succeed(slot, |_| {
+                    Request::File(AppOp::Read { file, block: window.start, count: window.len() as u32 })
+                })?;
+            }
+            self.succeed(slot, |_| Request::Extents(file))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that everything makes progress, and reads all that exists.
+    pub(super) fn verify(&mut self) -> Result<(), String> {
+        let (operator, files) = (self.clients[OPERATOR], self.model.ready_files());
+        for &file in &files {
+            let unlimited = Change::Configure { ino: self.ino(file), size_limit: Some(None), when_full: None };
+            self.insist("lift a limit", |run| Ok(run.change(operator, unlimited.clone())? == Some(Ok(()))))?;
+        }
+        self.insist("complete the open calls", |run| Ok(run.pending.is_empty()))?;
+        for (&file, slot) in files
+            .iter()
+            .flat_map(|file| self.clients[..OPERATOR].iter().map(move |slot| (file, *slot)))
+            .collect::<Vec<_>>()
+        {
+            self.succeed(slot, |_| Request::File(AppOp::Flush { file }))?;
+        }
+        for file in 0..self.model.files.len() {
+            if self.model.files[file].stage != Stage::Ready {
+                self.insist("remove a file", |run| run.remove(operator, file as u32))?;
+            }
+        }
+        self.read_files()?;
+        self.insist("take a snapshot", |run| run.take(operator, &files))?;
+        for client in 0..CLIENTS.len() {
+            let (file, block) = (files[client % files.len()], WINDOWS[client].start);
+            let write = |run: &mut Run| AppOp::Write { file, block, values: run.model.new_values(3), buffered: false };
+            self.succeed(self.clients[client], |run| Request::File(write(run)))?;
+        }
+        self.settle()?;
+        let snapshots = self.model.live_snapshots();
+        for &newer in &snapshots {
+            let slot = self.any_client();
+            self.insist("read a snapshot", |run| run.read_snapshot(slot, newer))?;
+            self.succeed(slot, |_| Request::SnapshotExtents(newer))?;
+            let id = |snapshot: usize| self.model.snapshots[snapshot].id;
+            let earlier =
+                snapshots.iter().copied().filter(|older| id(*older).ino == id(newer).ino && id(*older) < id(newer));
+            if let Some(older) = self.pick(&Vec::from_iter(earlier)) {
+                self.succeed(slot, |_| Request::Changes([older, newer]))?;
+            }
+        }
+        self.read_files()?;
+        self.pick(&snapshots).map_or(Ok(()), |snapshot| self.check_changes_since(snapshot))?;
+        replicas::compare(&mut self.world, &self.cluster.survey)
+    }
+
+    /// Compares a snapshot with the current content, which has just been read.
+    fn check_changes_since(&mut self, snapshot: usize) -> Result<(), String> {
+        let (operator, SnapshotId { ino, id: since }) = (self.clients[OPERATOR], self.model.snapshots[snapshot].id);
+        self.insist("settle a file", |run| Ok(run.change(operator, Change::Settle { ino })? == Some(Ok(()))))?;
+        let (offset, length) = (0, cells::bytes(cells::END));
+        let changes = SnapshotOp::Changes { snapshot: SnapshotId::current(ino), since, offset, length };
+        let reply = self.call(operator, Request::Other(ClientOp::Snapshot(changes)))?;
+        let Some(Ok(ClientAnswer::Extents(extents))) = reply else {
+            return Err(format!("changes ended with {reply:?}"));
+        };
+        let snapshot = &self.model.snapshots[snapshot];
+        let differs = |cell: &u32| snapshot.content[cell] != Seen::Value(self.model.latest[&(snapshot.file, *cell)]);
+        let missed = cells::holes(&extents).find(differs);
+        missed.map_or(Ok(()), |cell| Err(format!("cell {cell} has changed since {:?}, but is not listed", snapshot.id)))
+    }
+
+    /// Waits until repairs and trims have finished.
+    pub(super) fn settle(&mut self) -> Result<(), String> {
+        let mut obstacle = Ok(());
+        let is_settled = self.run_until(2 * STALL_LIMIT, |run| {
+            let trimming = super::newest_state(&mut run.world)
+                .and_then(|s| s.file_snapshots().trimming_after(InodeId::NONE).next());
+            obstacle = match trimming {
+                Some(ino) => Err(format!("stall: inode {ino} is still being trimmed")),
+                None => run.cluster.settled(&mut run.world).map_err(|why| format!("stall: {why}")),
+            };
+            obstacle.is_ok()
+        })?;
+        self.find_snapshots();
+        if is_settled { self.cluster.survey.inspect(&mut self.world, &[], 1) } else { obstacle }
+    }
+
+    /// Deletes all snapshots and then all files, and checks that their space returns.
+    fn clean_up(&mut self) -> Result<(), String> {
+        let operator = self.clients[OPERATOR];
+        for snapshot in self.shuffled(self.model.snapshots.len()) {
+            self.insist("delete a snapshot", |run| run.delete(operator, snapshot))?;
+        }
+        for file in self.model.ready_files() {
+            if self.model.files[file as usize].is_clone && self.rng.percent(30) {
+                self.insist("flatten a clone", |run| run.flatten(file))?;
+            }
+        }
+        self.settle()?;
+        replicas::check_trimmed(&mut self.world, &self.cluster.survey)?;
+        self.read_files()?;
+        for file in self.shuffled(self.model.files.len()) {
+            self.insist("remove a file", |run| run.remove(operator, file as u32))?;
+        }
+        self.insist("free all chunks", |run| {
+            let is_empty = |state: &meta_state::State| {
+                state.counts().chunks == 0 && state.file_snapshots().after(InodeId::NONE).next().is_none()
+            };
+            Ok(super::newest_state(&mut run.world).is_some_and(is_empty))
+        })?;
+        self.cluster.survey.inspect(&mut self.world, &[], 1)
+    }
+
+    fn shuffled(&mut self, count: usize) -> Vec<usize> {
+        let mut all = Vec::from_iter(0..count);
+        all.sort_by_cached_key(|_| self.rng.next());
+        all
+    }
+}
