@@ -16,7 +16,6 @@ use crate::system::System;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
 use client::{ClientAnswer, ClientError, ClientOp};
-pub(super) use faults::leader;
 use gateway::{Gateway, HOSTS};
 use history::{CONTESTED, EXITED, Interval, Shared, Tick, VOLUMES};
 use operator::Operator;

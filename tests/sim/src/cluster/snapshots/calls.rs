@@ -43,7 +43,7 @@ impl Run {
         self.world.wake(slot);
         self.world.note(|| format!("CALL #{ticket} of slot {}: {request:?}", slot.0).chars().take(300).collect());
         let (generation, start, records) =
-            (self.world.slot(slot).generation, self.world.now(), &mut self.model.history.records);
+            (self.world.slot(slot).generation, self.start_time(), &mut self.model.history.records);
         let record = if let Request::File(op) = &request {
             records.push(Record { slot, generation, op: op.clone(), start, end: None });
             Some(records.len() - 1)
@@ -53,6 +53,11 @@ impl Run {
         self.pending.insert(ticket, Pending { slot, generation, start, request, record });
         self.last_ticket = ticket;
         Some(ticket)
+    }
+
+    /// An operation that is submitted now starts after those that have just ended.
+    pub(super) fn start_time(&self) -> u64 {
+        self.world.now() + 1
     }
 
     fn translate(&self, request: &Request) -> ClientOp {

@@ -60,6 +60,8 @@ const START: u64 = 1500 * MS;
 const STALL_LIMIT: u64 = 60 * S;
 /// Lower alarms are the turns of the clients.
 const ALARM_FAULT: u64 = CLIENTS.len() as u64;
+/// A fault outside the regular series.
+const ALARM_EXTRA_FAULT: u64 = ALARM_FAULT + 1;
 
 struct Run {
     world: World,
@@ -175,11 +177,15 @@ impl Run {
     fn on_alarm(&mut self, alarm: u64) {
         let next = match alarm {
             _ if !self.is_under_load => return,
-            ALARM_FAULT => self.faults.inject_next(&mut self.world, &mut self.cluster, &mut self.model.history),
+            ALARM_FAULT | ALARM_EXTRA_FAULT => {
+                self.faults.inject_next(&mut self.world, &mut self.cluster, &mut self.model.history)
+            }
             client => self.world.now() + self.work(client as usize),
         };
         self.widen_last_loss();
-        self.world.alarm(next, alarm);
+        if alarm != ALARM_EXTRA_FAULT {
+            self.world.alarm(next, alarm);
+        }
     }
 
     /// The cluster reports a loss in blocks of its own chunk size, so it counts for the whole of each file.

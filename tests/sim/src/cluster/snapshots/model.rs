@@ -22,6 +22,8 @@ pub enum Stage {
 
 pub struct File {
     pub ino: InodeId,
+    /// Its session keeps the file while that has no name.
+    pub creator: SlotId,
     pub stage: Stage,
     /// It was made as a clone, and no flattening is known to have succeeded.
     pub is_clone: bool,

@@ -15,7 +15,7 @@ use wire::file_snapshots::{Change, NewSnapshot, Refusal, SnapshotId};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
 
 /// The bytes that a flattening compares at once. No chunk boundary lies within them.
-const FLATTEN_STEP: u64 = 64 << 10;
+const FLATTEN_STEP: u64 = 32 << 10;
 
 pub fn meta(op: MetaOp) -> Request {
     Request::Other(ClientOp::Meta { op, want: LeaseKind::None })
@@ -36,15 +36,21 @@ impl Run {
         if file == FILES_MAX || !base.map_or(Ok(true), |base| self.read_snapshot(slot, base))? {
             return Ok(None);
         }
-        self.model.files.push(File { ino: InodeId::NONE, stage: Stage::New, is_clone: base.is_some() });
+        self.model.files.push(File { ino: InodeId::NONE, creator: slot, stage: Stage::New, is_clone: base.is_some() });
         let (usual, chunk_log2) = (self.cluster.layout(), self.cluster.layout().chunk_log2 + u8::from(file % 4 == 3));
-        let create = MetaOp::Create {
-            parent: ROOT,
-            name: file_name(file),
-            new: NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true },
-            body: (size <= 1 && base.is_none()).then(Vec::new),
-            layout: Some(Layout { chunk_log2, stripe_log2: chunk_log2, ..usual }),
-            exclusive: true,
+        let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
+        let (parent, name, layout) =
+            (ROOT, file_name(file), Some(Layout { chunk_log2, stripe_log2: chunk_log2, ..usual }));
+        let create = match base {
+            Some(_) => MetaOp::Tmpfile { parent, new, layout },
+            None => MetaOp::Create {
+                parent,
+                name: name.clone(),
+                new,
+                body: (size <= 1).then(Vec::new),
+                layout,
+                exclusive: true,
+            },
         };
         let Some(Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) = self.call(slot, meta(create))? else {
             return Ok(None);
@@ -55,9 +61,13 @@ impl Run {
             return Ok(None);
         }
         if let Some(base) = base {
-            if self.change(slot, Change::SetBase { ino: attr.ino, base: self.model.snapshots[base].id })?
-                != Some(Ok(()))
-            {
+            let ino = attr.ino;
+            match self.change(slot, Change::SetBase { ino, base: self.model.snapshots[base].id })? {
+                Some(Ok(())) => {}
+                None | Some(Err(Refusal::Busy(_) | Refusal::NoFile)) => return Ok(None),
+                Some(Err(refusal)) => return Err(format!("file {file} did not become a clone: {refusal}")),
+            }
+            if !matches!(self.call(slot, meta(MetaOp::Link { ino, parent, name }))?, Some(Ok(_))) {
                 return Ok(None);
             }
             self.model.inherit(file, base);
@@ -79,7 +89,7 @@ impl Run {
     /// Returns the command that takes snapshots of these files. Their name is the command's number.
     pub(super) fn begin_take(&mut self, files: &[u32]) -> Change {
         let take = self.model.takes.len();
-        self.model.takes.push(self.world.now()..u64::MAX);
+        self.model.takes.push(self.start_time()..u64::MAX);
         let new = |file: &u32| NewSnapshot {
             ino: self.ino(*file),
             name: take.to_string(),
@@ -126,6 +136,12 @@ impl Run {
     }
 
     pub(super) fn remove(&mut self, slot: SlotId, file: u32) -> Result<bool, String> {
+        let File { ino, creator, stage, .. } = self.model.files[file as usize];
+        if stage == Stage::New
+            && !matches!(self.call(creator, meta(MetaOp::Forget { ino }))?, Some(Ok(_) | Err(ClientError::Meta(_))))
+        {
+            return Ok(false);
+        }
         self.model.files[file as usize].stage = Stage::Removed;
         let reply = self.call(slot, meta(MetaOp::Unlink { parent: ROOT, name: file_name(file), keep: false }))?;
         Ok(matches!(reply, Some(Ok(_) | Err(ClientError::Meta(MetaError::NotFound)))))

@@ -2,19 +2,22 @@
 
 use super::calls::Request;
 use super::operator::meta;
+
 use super::{OPERATOR, Run, cells, checker, replicas};
 use crate::actor::{AppOp, Role, SlotId};
 use crate::catalog::Script;
 use crate::cluster::scenarios::format_with_backup;
-use crate::cluster::{ClusterConfig, Switches, attachment};
+use crate::cluster::{ClusterConfig, Switches};
 use crate::system::System;
 use crate::world::{Envelope, MS, S, Verdict};
+
 use wire::names::MetaOp;
 use wire::versions::VersionMsg;
 use wire::{MdsToCs, Msg, ToMds};
 
 /// Indexes of clients.
-const READER: usize = 0;
+const SHARERS: [usize; 2] = [0, 1];
+const READER: usize = OPERATOR;
 const GATEWAY: usize = 2;
 const MOUNT: usize = 3;
 /// The file that every scenario starts with, and its first clone.
@@ -26,11 +29,9 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         ("buffered-write", "a snapshot holds a write that was only in a mount's buffer", buffered_write as Script),
         ("power-loss", "all servers lose power just after a snapshot of unflushed writes", power_loss),
-        ("partial-record", "a new leader does not know that only one member has a revoked lease's record", |m| {
-            forgotten_record(m, 1)
-        }),
+        ("partial-record", "a new leader does not know that only one member has a record", |m| revoked_record(m, 1)),
         ("late-record", "the record of a revoked lease arrives after a new leader's snapshot", |m| {
-            forgotten_record(m, 0)
+            revoked_record(m, 0)
         }),
         ("read-after-trim", "a client that knows a snapshot's chunks reads it after its deletion", read_after_trim),
         ("write-before-trim", "a block is overwritten before the replicas know of a deletion", write_before_trim),
@@ -130,7 +131,10 @@ fn buffered_write(mutant: Option<&str>) -> Result<(), String> {
 
 fn power_loss(mutant: Option<&str>) -> Result<(), String> {
     let mut run = Run::with_file(mutant)?;
+    // A client makes its first writes durable, because it expects a flush.
     run.write(MOUNT, FILE, 0)?;
+    run.world.slots_of(Role::Cs).into_iter().for_each(|slot| run.world.slow_disk(slot, 50, S));
+    (0..20).try_for_each(|_| run.write(MOUNT, FILE, 0))?;
     let snapshot = run.snapshot()?;
     run.cut_power();
     run.look_at(snapshot)?;
@@ -138,42 +142,47 @@ fn power_loss(mutant: Option<&str>) -> Result<(), String> {
     run.check()
 }
 
-/// A record reaches so many members. Its lease is revoked, but the leader dies before it has fenced the chunk.
-fn forgotten_record(mutant: Option<&str>, reached: usize) -> Result<(), String> {
+/// A write proxy's record reaches so many members. Its lease is revoked, but the leader dies before it has fenced the chunk,
+/// and a proxy does not declare a revoked lease to the next one.
+fn revoked_record(mutant: Option<&str>, reached: usize) -> Result<(), String> {
     let mut run = Run::with_file(mutant)?;
+    SHARERS.repeat(20).into_iter().try_for_each(|client| run.write(client, FILE, 0))?;
     run.cluster.observe(&mut run.world);
-    let (writer, survey) = (run.clients[GATEWAY], &run.cluster.survey);
+    let (proxies, survey) = (run.world.slots_of(Role::WriteProxy), &run.cluster.survey);
     let members = survey.chunks().iter().flat_map(|chunk| &chunk.members).filter_map(|member| survey.slot(*member));
     let (reached, servers): (Vec<SlotId>, _) = (members.take(reached).collect(), run.world.slots_of(Role::Cs));
+    let writers = [&proxies[..], &SHARERS.map(|client| run.clients[client])].concat();
     let records = run.hold(move |m| {
-        m.from == writer && servers.contains(&m.to) && !(reached.contains(&m.to) && matches!(m.msg, Msg::Write(_)))
+        let may_pass = reached.contains(&m.to) && matches!(m.msg, Msg::Write(_));
+        proxies.contains(&m.from) && servers.contains(&m.to) && !may_pass
     });
-    let requests = run.hold(move |m| {
-        m.from == writer
-            && matches!(m.msg, Msg::ToMds(message) if !matches!(message, ToMds::Attach { .. } | ToMds::Renew { .. }))
+    let requests = run.hold(move |m| match m.msg {
+        Msg::ToMds(ToMds::Attach { .. } | ToMds::Renew { .. } | ToMds::RevokeAck { .. }) => false,
+        other => writers.contains(&m.from) && matches!(other, Msg::ToMds(_)),
     });
-    run.begin_write(GATEWAY, FILE)?;
+    run.begin_write(SHARERS[0], FILE)?;
     let fences = run.hold(|m| matches!(m.msg, Msg::MdsToCs(MdsToCs::FenceChunk { .. })));
-    let take = run.begin_take(&[FILE]);
-    let take = run.submit(run.clients[OPERATOR], meta(MetaOp::ChangeSnapshots(Box::new(take)))).ok_or("no operator")?;
-    let is_revoked = |run: &mut Run| run.world.release(false, |_, _, msg| matches!(msg, Msg::MdsToCs(_))) > 0;
-    run.run_until(20 * S, is_revoked)?.then_some(()).ok_or("the lease was not revoked")?;
+    let take = meta(MetaOp::ChangeSnapshots(Box::new(run.begin_take(&[FILE]))));
+    let take = run.submit(run.clients[OPERATOR], take).ok_or("the operator is down")?;
+    let is_fencing = |run: &mut Run| run.world.release(false, |_, _, msg| matches!(msg, Msg::MdsToCs(_))) > 0;
+    run.run_until(20 * S, is_fencing)?.then_some(()).ok_or("the lease was not revoked")?;
     run.run_for(50 * MS)?;
-    let leader = attachment::leader(&mut run.world).ok_or("there is no leader")?;
-    run.world.kill(leader);
-    run.world.start_later(leader, S);
+    for slot in run.world.slots_of(Role::Mds) {
+        run.world.kill(slot);
+        run.world.start_later(slot, MS);
+    }
     run.world.remove_rule(fences);
     run.wait(take)?;
     run.find_snapshots();
-    run.model.snapshots.first().ok_or("no snapshot was taken")?;
-    run.look_at(0)?;
+    let snapshot = run.model.live_snapshots().pop().ok_or("no snapshot was taken")?;
+    run.look_at(snapshot)?;
     replicas::compare(&mut run.world, &run.cluster.survey)?;
     run.world.release(true, |_, _, msg| matches!(msg, Msg::Write(_)));
     run.run_for(100 * MS)?;
-    run.look_at(0)?;
+    run.look_at(snapshot)?;
     [records, requests].into_iter().for_each(|rule| run.world.remove_rule(rule));
     run.read(READER, FILE, 0)?;
-    run.look_at(0)?;
+    run.look_at(snapshot)?;
     run.check()
 }
 

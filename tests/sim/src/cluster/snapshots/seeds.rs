@@ -4,7 +4,7 @@ use super::calls::Request;
 use super::cells::{self, WINDOWS};
 use super::model::Stage;
 use super::workload::SIZES;
-use super::{ALARM_FAULT, CLIENTS, OPERATOR, Run, STALL_LIMIT, replicas};
+use super::{ALARM_EXTRA_FAULT, ALARM_FAULT, CLIENTS, OPERATOR, Run, STALL_LIMIT, replicas};
 use crate::actor::{AppOp, SlotId};
 use crate::block::Seen;
 use crate::disks::Tear;
@@ -16,7 +16,7 @@ use client::{ClientAnswer, ClientOp, SnapshotOp};
 use types::InodeId;
 use wire::file_snapshots::{Change, SnapshotId};
 
-const FAULT_PHASE: u64 = 20 * S;
+const FAULT_PHASE: u64 = 14 * S;
 /// Under faults, the operator goes on after this time, so that commands overlap.
 const PATIENCE: u64 = 2 * S;
 /// The operator removes a file instead of making a clone when this many are in use.
@@ -55,13 +55,16 @@ impl Run {
         let (slot, files, snapshots) = (self.any_client(), self.model.ready_files(), self.model.live_snapshots());
         let (Some(file), snapshot) = (self.pick(&files), self.pick(&snapshots)) else { return Ok(()) };
         if self.rng.percent(50) {
-            self.busy_until = self.world.now() + 30 * MS;
+            self.busy_until = self.world.now() + 15 * MS;
             (0..OPERATOR).for_each(|client| _ = self.work(client));
-            let lead = self.rng.skewed(5 * MS);
+            if self.rng.percent(30) {
+                self.world.alarm(self.world.now() + self.rng.below(8 * MS), ALARM_EXTRA_FAULT);
+            }
+            let lead = self.rng.below(4 * MS);
             self.run_for(lead)?;
         }
         match (self.rng.below(20), snapshot) {
-            (0..4, Some(snapshot)) => {
+            (0..4 | 12, Some(snapshot)) => {
                 if self.rng.percent(70) {
                     self.read_snapshot(slot, snapshot)?;
                 }
@@ -111,13 +114,14 @@ impl Run {
         what: &str,
         mut step: impl FnMut(&mut Run) -> Result<bool, String>,
     ) -> Result<(), String> {
-        let limit = self.world.now() + STALL_LIMIT;
+        let (limit, mut pause) = (self.world.now() + STALL_LIMIT, 50 * MS);
         while !step(self)? {
             if self.world.now() > limit {
                 let open = Vec::from_iter(self.pending.iter().map(|(ticket, call)| (ticket, &call.request)).take(3));
                 return Err(format!("stall: failed to {what}; open calls: {open:?}").chars().take(600).collect());
             }
-            self.run_for(100 * MS)?;
+            pause = (2 * pause).min(5 * S);
+            self.run_for(pause)?;
         }
         Ok(())
     }

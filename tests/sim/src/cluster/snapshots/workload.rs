@@ -31,7 +31,7 @@ impl Run {
         }
         match self.world.now() < self.busy_until || self.rng.percent(40) {
             true => self.rng.skewed(6 * MS) + MS / 4,
-            false => self.rng.below(400 * MS),
+            false => self.rng.below(600 * MS),
         }
     }
 
@@ -77,8 +77,8 @@ impl Run {
             }
             36..44 => AppOp::Zero { file, block, count, discard: self.rng.percent(60) },
             44..52 => {
-                // It must lie within one chunk.
-                let cells = block..cells.end.min((block + 1).next_multiple_of(512));
+                // It must lie within one chunk and one record.
+                let cells = block..cells.end.min((block + 1).next_multiple_of(512)).min(block + 16);
                 let expected = cells.clone().map(|cell| self.model.latest.get(&(file, cell)).copied().unwrap_or(0));
                 AppOp::CompareWrite {
                     file,
