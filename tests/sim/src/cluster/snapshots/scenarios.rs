@@ -132,8 +132,7 @@ fn buffered_write(mutant: Option<&str>) -> Result<(), String> {
 fn power_loss(mutant: Option<&str>) -> Result<(), String> {
     let mut run = Run::with_file(mutant)?;
     // A client makes its first writes durable, because it expects a flush.
-    run.write(MOUNT, FILE, 0)?;
-    run.world.slots_of(Role::Cs).into_iter().for_each(|slot| run.world.slow_disk(slot, 50, S));
+    run.world.slots_of(Role::Cs).into_iter().for_each(|slot| run.world.slow_disk(slot, 20, S));
     (0..20).try_for_each(|_| run.write(MOUNT, FILE, 0))?;
     let snapshot = run.snapshot()?;
     run.cut_power();

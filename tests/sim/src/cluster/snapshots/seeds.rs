@@ -9,6 +9,7 @@ use crate::actor::{AppOp, SlotId};
 use crate::block::Seen;
 use crate::disks::Tear;
 use crate::faults::Fault;
+use crate::history::Loss;
 use crate::network::NetConfig;
 use crate::system::System;
 use crate::world::{MS, S};
@@ -99,7 +100,7 @@ impl Run {
         if self.cluster.may_power_off(&mut self.world, &hosts) {
             *self.faults.counts.entry(Fault::PowerAll).or_default() += 1;
             let regions = self.cluster.losses(&mut self.world, &hosts);
-            self.model.history.losses.push(crate::history::Loss { at: self.world.now(), regions });
+            self.model.history.losses.push(Loss { at: self.start_time(), regions });
             self.widen_last_loss();
             for host in hosts {
                 self.world.power_off(host, Tear::None);
