@@ -97,7 +97,10 @@ impl History {
     ) -> Result<()> {
         let Some((admin, Status { chunk_size, .. })) = &mut self.store else {
             let ino = self.file.ino;
-            if to.is_none() {
+            // The record of changes was lost with the chunk.
+            if self.damaged.contains(&from.id) {
+                return if range.is_empty() { Ok(()) } else { visit(Changed { bytes: range, was_zero: false }) };
+            } else if to.is_none() {
                 native::change(link, &Change::Settle { ino })?;
             }
             let later = SnapshotId { ino, id: to.map_or(SnapshotId::CURRENT, |to| to.id) };

@@ -56,6 +56,14 @@ pub struct RebuiltView {
     pub highest_ver: ViewVer,
 }
 
+impl RebuiltView {
+    /// Returns true if all members had already been dropped from the recorded view.
+    pub fn is_outdated(&self, record: &crate::ChunkRecord) -> bool {
+        let newest_member = record.view.members.iter().map(|m| m.replica()).max();
+        self.members.iter().all(|m| !record.view.has(*m) && Some(m.replica()) < newest_member)
+    }
+}
+
 /// A step in reconciling the metadata with the chunk servers, after a restore or the loss of a chunk's servers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SalvageStep {

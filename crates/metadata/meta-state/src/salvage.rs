@@ -109,8 +109,14 @@ impl<K: Kv> State<K> {
                 is_new
             }
             SalvageStep::RebuildView { chunk, ref view } => {
-                let file = chunks::get(kv, chunk).and_then(|c| namespace::get(kv, c.ino));
-                file.is_some_and(|file| self.chunks.rebuild_view(kv, chunk, view, file.layout.min, index))
+                let Some(record) = chunks::get(kv, chunk) else { return false };
+                let file = namespace::get(kv, record.ino);
+                let is_done =
+                    file.is_some_and(|file| self.chunks.rebuild_view(kv, chunk, view, file.layout.min, index));
+                if is_done && view.is_outdated(&record) {
+                    self.snapshots.mark_damaged(kv, record.ino, chunk);
+                }
+                is_done
             }
             SalvageStep::SetLost { chunk, is_lost } => self.chunks.set_lost(kv, chunk, is_lost).is_some(),
             SalvageStep::Unmap { chunk } => {

@@ -19,6 +19,8 @@ use wire::meta::ChunkGrant;
 use wire::names::MetaError;
 use wire::{FromMds, LeaseKind};
 
+const NEIGHBOURS: u32 = 64;
+
 /// Serves `Map` requests. It has no state of its own.
 pub(crate) struct MapHandler<'a> {
     pub cx: &'a Context,
@@ -43,7 +45,7 @@ impl MapHandler<'_> {
         }
         let missing: Vec<u32> = request.range().filter(|i| self.cx.state.chunk_at(request.ino, *i).is_none()).collect();
         if missing.is_empty() {
-            return self.send_map(&request, fx);
+            return self.send_map(&self.with_neighbours(request), fx);
         }
         let Some(layout) = self.cx.state.inode(request.ino).map(|i| i.layout).filter(|_| !self.hold.is_active(self.cx))
         else {
@@ -90,6 +92,14 @@ impl MapHandler<'_> {
             return self.send_map_result(&request, Err(e), fx);
         }
         self.log.propose(self.cx, &Command::AllocChunks { ino: request.ino, chunks }, OnApply::Alloc(request));
+    }
+
+    /// Each snapshot makes the file's writer fetch the map again, and a writer asks for one chunk at a time.
+    fn with_neighbours(&self, request: MapRequest) -> MapRequest {
+        if request.count > 1 || self.cx.state.file_snapshots().terms(request.ino).newest == 0 {
+            return request;
+        }
+        MapRequest { first: request.first - request.first % NEIGHBOURS, count: NEIGHBOURS, ..request }
     }
 
     /// Replies to a `Map` request whose read index has been reached.

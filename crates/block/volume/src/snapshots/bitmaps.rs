@@ -119,6 +119,13 @@ impl Snapshots {
     pub(super) fn resume_query(&mut self, mut query: BitmapQuery, result: Result<ClientAnswer, ClientError>) {
         let found = match &result {
             Ok(ClientAnswer::Meta(MetaOutcome::Snapshots(reply))) => match &**reply {
+                // The record of changes was lost with a chunk, so everything counts as changed.
+                file_snapshots::Reply::Find(found) if found.is_damaged && found.id < query.snapshot.id => {
+                    let all = Extent { offset: query.offset, length: query.length, allocated: true };
+                    return self
+                        .events
+                        .push(Event::Completed { tag: query.tag, result: Ok(Reply::Extents(vec![all])) });
+                }
                 file_snapshots::Reply::Find(found) => Some(found.id).filter(|id| *id < query.snapshot.id),
                 _ => None,
             },

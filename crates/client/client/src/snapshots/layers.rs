@@ -8,6 +8,8 @@ use wire::file_snapshots::{Base, MAP_INDEXES, MappedChunk, SnapshotId, SnapshotM
 
 /// A snapshot that has not been read for this long is forgotten.
 const IDLE_TIME: Nanos = Nanos::from_secs(300);
+/// A map that shows a lost chunk is requested again after this long, because the chunk may have been found.
+const LOST_TIME: Nanos = Nanos::from_secs(1);
 /// Beyond this many bytes, all bitmaps are forgotten.
 const BITMAP_BYTES_MAX: usize = 128 << 20;
 
@@ -77,6 +79,8 @@ pub(super) struct Layers {
     layers: BTreeMap<SnapshotId, Layer>,
     /// At least the memory of all bitmaps.
     bitmap_bytes: usize,
+    /// When each map with a lost chunk was received.
+    lost: BTreeMap<(SnapshotId, u32), Nanos>,
 }
 
 impl Layers {
@@ -86,6 +90,9 @@ impl Layers {
 
     pub fn touch(&mut self, snapshot: SnapshotId, now: Nanos) {
         self.layers.entry(snapshot).and_modify(|layer| layer.used_at = now);
+        for ((snapshot, first), _) in self.lost.extract_if(.., |_, received| now.since(*received) >= LOST_TIME) {
+            self.layers.entry(snapshot).and_modify(|layer| _ = layer.mapped.remove(&first));
+        }
     }
 
     pub fn chunk_mut(&mut self, snapshot: SnapshotId, index: u32) -> Option<&mut Chunk> {
@@ -100,6 +107,9 @@ impl Layers {
         });
         layer.chunks.extract_if(first..end.max(first), |_, _| true).for_each(drop);
         for MappedChunk { index, chunk: id, members } in chunks {
+            if members.is_empty() {
+                self.lost.insert((snapshot, first), now);
+            }
             layer.chunks.insert(index, Chunk { id, is_lost: members.is_empty(), members });
         }
         layer.mapped.insert(first, end);

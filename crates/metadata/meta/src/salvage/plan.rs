@@ -55,13 +55,7 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
 
 /// Returns the view of a known chunk, or `None` if it is lost.
 pub(super) fn usable_view(record: &ChunkRecord, found: &[Found]) -> Option<RebuiltView> {
-    choose_view(found).filter(|view| !is_outdated(record, view))
-}
-
-/// Returns true if all chosen replicas had already been dropped in the restored metadata.
-fn is_outdated(record: &ChunkRecord, view: &RebuiltView) -> bool {
-    let newest_member = record.view.members.iter().map(|m| m.replica()).max();
-    view.members.iter().all(|m| !record.view.has(*m) && Some(m.replica()) < newest_member)
+    choose_view(found).filter(|view| !view.is_outdated(record))
 }
 
 /// Returns true if the replica's newest record was written after the restored metadata was saved.

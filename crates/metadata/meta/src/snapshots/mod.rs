@@ -226,7 +226,9 @@ impl SnapshotHandler<'_> {
             VersionMsg::Trimmed { chunk, replica, round } => {
                 trimmer.on_trimmed(self.cx, self.servers, chunk, (types::Member::new(cs, replica), round), fx)
             }
-            VersionMsg::Measured { id, bytes } => meter.on_measured(self.cx, self.servers, cs, id, bytes),
+            VersionMsg::Measured { id, bytes } => meter
+                .on_measured(self.cx, self.servers, cs, id, bytes)
+                .or_else(|| meter.sweep(self.cx, self.servers, self.leases, |ino| freezes.has_own_job(ino), fx)),
             _ => return,
         };
         self.submit(changes, fx);

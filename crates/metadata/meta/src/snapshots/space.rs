@@ -21,9 +21,10 @@ struct Measurement {
     id: u64,
     started: Nanos,
     awaited: BTreeSet<CsId>,
-    /// All servers that have a member of the file.
-    servers: BTreeSet<CsId>,
     bytes: u64,
+    has_writer: bool,
+    /// Some of the old content is on a server that is out of space.
+    fills_server: bool,
 }
 
 #[derive(Default)]
@@ -99,8 +100,8 @@ impl SpaceMeter {
             None => self.stamps.remove(&ino),
         };
         (self.cursor, self.last_id) = (ino, self.last_id + 1);
-        self.running = Some(Measurement::start(cx, servers, ino, self.last_id, fx));
-        self.conclude(cx, servers)
+        self.running = Some(Measurement::start(cx, servers, leases, ino, self.last_id, fx));
+        self.conclude(cx)
     }
 
     pub fn on_measured(
@@ -112,15 +113,19 @@ impl SpaceMeter {
         bytes: u64,
     ) -> Option<Change> {
         let running = self.running.as_mut().filter(|running| running.id == id)?;
-        running.bytes += if running.awaited.remove(&cs) { bytes } else { 0 };
-        self.conclude(cx, servers)
+        if running.awaited.remove(&cs) {
+            running.bytes += bytes;
+            running.fills_server |= bytes > 0 && servers.is_out_of_space(cs);
+        }
+        self.conclude(cx)
     }
 
-    fn conclude(&mut self, cx: &Context, all: &ChunkServers) -> Option<Change> {
-        let Measurement { ino, servers, bytes, .. } = self.running.take_if(|running| running.awaited.is_empty())?;
+    fn conclude(&mut self, cx: &Context) -> Option<Change> {
+        let Measurement { ino, bytes, has_writer, fills_server, .. } =
+            self.running.take_if(|running| running.awaited.is_empty())?;
         let file = cx.state.file_snapshots().get(ino)?;
         let is_over = file.settings.size_limit.is_some_and(|limit| bytes > limit) | self.exceeds_quota(cx, ino, bytes);
-        let lacks_space = bytes > 0 && servers.iter().any(|cs| all.is_out_of_space(*cs));
+        let lacks_space = has_writer && fills_server;
         let may_drop = file.settings.when_full == FullPolicy::DropSnapshot && (is_over || lacks_space);
         match may_drop.then(|| victim(cx, ino)).flatten() {
             // The last deletion may free enough.
@@ -139,12 +144,19 @@ impl SpaceMeter {
 }
 
 impl Measurement {
-    /// Asks one running member of each chunk.
-    fn start(cx: &Context, all: &ChunkServers, ino: InodeId, id: u64, fx: &mut Effects) -> Measurement {
-        let (mut requests, mut servers) = (BTreeMap::<CsId, Vec<ChunkId>>::new(), BTreeSet::new());
+    /// Asks one running member of each chunk, if possible one that is out of space.
+    fn start(
+        cx: &Context,
+        all: &ChunkServers,
+        leases: &Leases,
+        ino: InodeId,
+        id: u64,
+        fx: &mut Effects,
+    ) -> Measurement {
+        let mut requests = BTreeMap::<CsId, Vec<ChunkId>>::new();
         for (_, chunk, record) in cx.state.all_chunks(ino) {
-            servers.extend(record.view.members.iter().map(|member| member.cs));
-            if let Some(member) = record.view.members.iter().find(|member| all.is_running(cx, member.cs)) {
+            let running = record.view.members.iter().filter(|member| all.is_running(cx, member.cs));
+            if let Some(member) = running.min_by_key(|member| !all.is_out_of_space(member.cs)) {
                 requests.entry(member.cs).or_default().push(chunk);
             }
         }
@@ -152,12 +164,16 @@ impl Measurement {
         fx.send.extend(
             requests.into_iter().map(|(cs, chunks)| (NodeId::Cs(cs), VersionMsg::Measure { id, chunks }.into())),
         );
-        Measurement { ino, id, started: cx.now, awaited, servers, bytes: 0 }
+        let has_writer = leases.writer(ino).is_some();
+        Measurement { ino, id, started: cx.now, awaited, bytes: 0, has_writer, fills_server: false }
     }
 }
 
-/// Returns the oldest snapshot of the lowest priority that is not in use.
+/// Returns the oldest snapshot of the lowest priority that is not in use. An unfinished rollback or stream may need any of them.
 fn victim(cx: &Context, ino: InodeId) -> Option<SnapshotId> {
+    if volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some()) {
+        return None;
+    }
     let all = cx.state.snapshots_of(ino).map(|snapshot| (snapshot.priority, SnapshotId { ino, id: snapshot.id }));
     all.filter(|(_, snapshot)| !cx.state.is_snapshot_in_use(*snapshot)).min().map(|(_, snapshot)| snapshot)
 }
