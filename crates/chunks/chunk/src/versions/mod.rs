@@ -40,7 +40,7 @@ impl Versions {
     }
 
     pub fn on_query(&mut self, cx: &mut Context, request: Request) {
-        match answer(cx, &request) {
+        match answer(cx, &self.trims, &request) {
             Ok(false) if self.waiting.len() < WAITING_MAX => self.waiting.push_back(request),
             Ok(_) => {}
             Err(refusal) => refuse(cx, request.from, request.chunk, request.id, refusal),
@@ -57,7 +57,7 @@ impl Versions {
 }
 
 /// Returns false if the index has to be read first.
-fn answer(cx: &mut Context, request: &Request) -> Result<bool, Refusal> {
+fn answer(cx: &mut Context, trims: &Trims, request: &Request) -> Result<bool, Refusal> {
     let &Request { from, chunk, replica, id, ref query } = request;
     cx.check_available()?;
     cx.member(chunk).admit_version_query(replica)?;
@@ -68,11 +68,12 @@ fn answer(cx: &mut Context, request: &Request) -> Result<bool, Refusal> {
     }
     let (index, stored) = cx.store().versions(chunk).zip(cx.store().replica(chunk)).ok_or(Refusal::NoReplica)?;
     let runs = |runs| VersionMsg::Runs { chunk, id, runs };
+    let is_deleted = |snapshot| index.is_deleted(snapshot) || trims.has_deleted(chunk, snapshot);
     let reply = match query {
-        Query::Blocks { snapshot, .. } | Query::Allocated { snapshot, .. } if index.is_deleted(*snapshot) => {
+        Query::Blocks { snapshot, .. } | Query::Allocated { snapshot, .. } if is_deleted(*snapshot) => {
             VersionMsg::Deleted { chunk, id }
         }
-        Query::Changed { snapshots, .. } if index.is_deleted(snapshots.start) || index.is_deleted(snapshots.end) => {
+        Query::Changed { snapshots, .. } if is_deleted(snapshots.start) || is_deleted(snapshots.end) => {
             VersionMsg::Deleted { chunk, id }
         }
         Query::Read(wanted) => return start_read(cx, request, wanted),

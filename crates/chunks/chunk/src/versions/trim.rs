@@ -28,6 +28,8 @@ enum Step {
     /// A full store has space for the record only now.
     RecordAgain,
     Confirm,
+    /// The space for the record is not free yet. The leader repeats a trim that is not confirmed.
+    Abandon,
 }
 
 struct Trim {
@@ -37,23 +39,58 @@ struct Trim {
 }
 
 #[derive(Default)]
-pub(crate) struct Trims(BTreeMap<ChunkId, Trim>);
+pub(crate) struct Trims {
+    waiting: BTreeMap<ChunkId, Trim>,
+    unrecorded: Unrecorded,
+}
+
+/// The trims that a full store has not recorded, each as the live ids and the highest id.
+#[derive(Default)]
+struct Unrecorded(BTreeMap<ChunkId, (Vec<u32>, u32)>);
+
+impl Unrecorded {
+    /// Trims may arrive out of order, so a snapshot stays deleted.
+    fn add(&mut self, chunk: ChunkId, live: &[u32], highest: u32) {
+        let (known, end) = self.0.entry(chunk).or_default();
+        known.retain(|id| *id > highest || live.binary_search(id).is_ok());
+        known.extend(live.iter().filter(|id| **id > *end && **id <= highest));
+        *end = highest.max(*end);
+    }
+
+    /// Forgets what the record of this trim covers.
+    fn on_recorded(&mut self, chunk: ChunkId, live: &[u32], highest: u32) {
+        if self.0.get(&chunk).is_some_and(|(_, end)| *end <= highest)
+            && !live.iter().any(|id| self.is_deleted(chunk, *id))
+        {
+            self.0.remove(&chunk);
+        }
+    }
+
+    fn is_deleted(&self, chunk: ChunkId, snapshot: u32) -> bool {
+        self.0.get(&chunk).is_some_and(|(live, highest)| snapshot <= *highest && live.binary_search(&snapshot).is_err())
+    }
+}
 
 impl Trims {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.waiting.is_empty()
+    }
+
+    /// Whether a trim has found the snapshot deleted, although the replica's index does not say so.
+    pub fn has_deleted(&self, chunk: ChunkId, snapshot: u32) -> bool {
+        self.unrecorded.is_deleted(chunk, snapshot)
     }
 
     pub fn add(&mut self, chunk: ChunkId, request: TrimRequest) {
-        if self.0.len() < WAITING_MAX && request.live.is_sorted() && !request.live.contains(&0) {
-            self.0.entry(chunk).or_insert(Trim { request, step: Step::Record, removal: None });
+        if self.waiting.len() < WAITING_MAX && request.live.is_sorted() && !request.live.contains(&0) {
+            self.waiting.entry(chunk).or_insert(Trim { request, step: Step::Record, removal: None });
         }
     }
 
     pub fn step(&mut self, cx: &mut Context) {
-        while let Some(mut first) = self.0.first_entry() {
+        while let Some(mut first) = self.waiting.first_entry() {
             let chunk = *first.key();
-            match first.get_mut().run(cx, chunk) {
+            match first.get_mut().run(cx, chunk, &mut self.unrecorded) {
                 Ok(false) => return,
                 Ok(true) => {}
                 Err(error) => _ = cx.on_store_error(&error),
@@ -65,7 +102,7 @@ impl Trims {
 
 impl Trim {
     /// Returns true once it has ended.
-    fn run(&mut self, cx: &mut Context, chunk: ChunkId) -> Result<bool, StoreError> {
+    fn run(&mut self, cx: &mut Context, chunk: ChunkId, unrecorded: &mut Unrecorded) -> Result<bool, StoreError> {
         let TrimRequest { reply, replica, round, .. } = self.request;
         match cx.check_available().and_then(|()| cx.member(chunk).admit_version_query(replica)) {
             Ok(()) => {}
@@ -74,22 +111,32 @@ impl Trim {
             // One that is being resynced lacks versions, and cannot tell which are needed.
             Err(_) => return Ok(true),
         }
-        while self.step != Step::Confirm {
-            if !cx.load_versions(chunk)? || !self.take_step(cx, chunk)? {
+        while !matches!(self.step, Step::Confirm | Step::Abandon) {
+            if !cx.load_versions(chunk)? || !self.take_step(cx, chunk, unrecorded)? {
                 return Ok(false);
             }
         }
-        let reply = Some((reply, VersionMsg::Trimmed { chunk, replica, round }));
+        let reply = (self.step == Step::Confirm).then_some((reply, VersionMsg::Trimmed { chunk, replica, round }));
         cx.storage.start(Work::ChangeVersions { reply }, |store, ticket, fx| store.flush(ticket, fx)).map(|()| true)
     }
 
     /// Returns false if the step has to continue in a later turn.
-    fn take_step(&mut self, cx: &mut Context, chunk: ChunkId) -> Result<bool, StoreError> {
+    fn take_step(&mut self, cx: &mut Context, chunk: ChunkId, unrecorded: &mut Unrecorded) -> Result<bool, StoreError> {
         let (live, highest) = (&self.request.live[..], self.request.highest);
         let is_done = match (self.step, cx.store().versions(chunk)) {
             (Step::Record | Step::RecordAgain, _) if !cx.cfg.rules.trims_recorded => true,
             (Step::Record | Step::RecordAgain, _) => match cx.record_trim(chunk, live, highest) {
-                Err(StoreError::NoSpace { .. }) => true,
+                Err(StoreError::NoSpace { coming, .. }) => {
+                    unrecorded.add(chunk, live, highest);
+                    if self.step == Step::RecordAgain && coming > 0 {
+                        self.step = Step::Abandon;
+                    }
+                    true
+                }
+                Ok(true) if self.step == Step::RecordAgain => {
+                    unrecorded.on_recorded(chunk, live, highest);
+                    true
+                }
                 result => result?,
             },
             (Step::RemoveRecords, Some(index)) => {
@@ -108,7 +155,8 @@ impl Trim {
                 Step::Record => Step::RemoveRecords,
                 Step::RemoveRecords => Step::RemoveVersions,
                 Step::RemoveVersions => Step::RecordAgain,
-                Step::RecordAgain | Step::Confirm => Step::Confirm,
+                Step::RecordAgain => Step::Confirm,
+                last @ (Step::Confirm | Step::Abandon) => last,
             };
         }
         Ok(is_done)

@@ -34,6 +34,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             revoked_record(m, 0)
         }),
         ("read-after-trim", "a client that knows a snapshot's chunks reads it after its deletion", read_after_trim),
+        ("trim-on-full-disks", "the replicas have no space to record a deletion", trim_on_full_disks),
         ("write-before-trim", "a block is overwritten before the replicas know of a deletion", write_before_trim),
         ("restore-after-deletion", "restored metadata lists a snapshot that has been trimmed", restore_after_deletion),
         ("lost-bitmap", "a clone's writer dies when only the data of its write has arrived", |m| lost_bitmap(m, false)),
@@ -194,6 +195,22 @@ fn read_after_trim(mutant: Option<&str>) -> Result<(), String> {
     run.settle()?;
     replicas::check_trimmed(&mut run.world, &run.cluster.survey)?;
     run.look_at(snapshot)?;
+    run.check()
+}
+
+fn trim_on_full_disks(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let deleted = run.snapshot()?;
+    run.write(GATEWAY, FILE, 0)?;
+    let kept = run.snapshot()?;
+    run.look_at(deleted)?;
+    run.world.slots_of(Role::Cs).into_iter().for_each(|slot| run.world.slot_mut(slot).disk.full_until = u64::MAX);
+    run.delete(run.clients[OPERATOR], deleted)?;
+    run.run_for(3 * S)?;
+    [deleted, kept].into_iter().try_for_each(|snapshot| run.look_at(snapshot))?;
+    run.world.clear_faults();
+    run.settle()?;
+    [deleted, kept].into_iter().try_for_each(|snapshot| run.look_at(snapshot))?;
     run.check()
 }
 
