@@ -22,6 +22,13 @@ impl Leases {
         self.frozen.contains(&ino)
     }
 
+    /// Whether the last writer has lost its lease and is asking for another, as it does if it has buffered writes.
+    pub fn is_revoked_writer_waiting(&self, ino: InodeId) -> bool {
+        self.is(ino, |file| {
+            file.last_writer.is_some_and(|writer| file.queue.iter().any(|waiter| waiter.session == writer.session))
+        })
+    }
+
     /// Recalls all leases on a frozen file. Returns true once no holder can use it.
     pub fn vacate(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) -> bool {
         if self.is_unheld(ino) || !cx.rules.snapshots_wait_for_holders {

@@ -21,6 +21,8 @@ const FIRST_ATTEMPT: Nanos = Nanos::from_secs(1);
 const ATTEMPTS_MAX: u32 = 4;
 /// The time between two attempts, in which the users continue.
 const THAW_TIME: Nanos = Nanos::from_secs(1);
+/// How long the files are thawed so that a revoked writer gets its lease back.
+const YIELD_TIME: Nanos = Nanos::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub(super) struct Job {
@@ -48,6 +50,8 @@ struct Entry {
     files: Vec<InodeId>,
     phase: Phase,
     attempts: u32,
+    /// It has let a revoked writer go first, which it does only once.
+    has_yielded: bool,
     /// What it has last waited for.
     obstacle: &'static str,
 }
@@ -96,7 +100,7 @@ impl Freezes {
         let files = if changes_terms(&cx.state, &job.change) { job.change.files() } else { Vec::new() };
         let (phase, obstacle) = (Phase::Waiting { until: cx.now }, "other snapshots were being taken");
         self.last_id += 1;
-        self.entries.insert(self.last_id, Entry { job, files, phase, attempts: 0, obstacle });
+        self.entries.insert(self.last_id, Entry { job, files, phase, attempts: 0, has_yielded: false, obstacle });
     }
 
     /// Begins and ends attempts. Returns the jobs that have failed, each with what it has waited for.
@@ -147,6 +151,13 @@ impl Freezes {
         if let Some(obstacle) = obstacle {
             entry.obstacle = obstacle;
             settling.interrupt();
+            return Progress::Waiting;
+        }
+        // The snapshot would otherwise lack the writes that are still in that client's buffer.
+        let is_take = matches!(entry.job.change, Change::Take(_));
+        if is_take && !entry.has_yielded && entry.files.iter().any(|ino| leases.is_revoked_writer_waiting(*ino)) {
+            entry.files.iter().for_each(|ino| leases.thaw(*ino));
+            (entry.phase, entry.has_yielded) = (Phase::Waiting { until: cx.now + YIELD_TIME }, true);
             return Progress::Waiting;
         }
         let files = if needs_settling(&entry.job.change) { &entry.files[..] } else { &[] };
