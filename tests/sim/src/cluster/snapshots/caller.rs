@@ -7,9 +7,9 @@ use host::node::{Effects, Input, Node};
 use std::any::Any;
 use std::cell::RefCell;
 use std::rc::Rc;
-use types::{BLOCK, MdsId, Nanos, NodeId};
-use wire::LeaseKind;
+use types::{BLOCK, InodeId, MdsId, Nanos, NodeId};
 use wire::names::MetaOp;
+use wire::{FromMds, LeaseKind, Msg};
 
 /// The tickets of the client's own operations are above all others.
 const FIRST_OWN_TICKET: u64 = 1 << 48;
@@ -17,6 +17,8 @@ const FIRST_OWN_TICKET: u64 = 1 << 48;
 pub type Reply = Result<ClientAnswer, ClientError>;
 /// The replies of all clients, each with its ticket.
 pub type Replies = Rc<RefCell<Vec<(u64, Reply)>>>;
+/// The files whose lease the mount has found to be revoked.
+pub type Revocations = Rc<RefCell<Vec<InodeId>>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -32,6 +34,7 @@ pub struct Caller {
     client: Client,
     pub calls: Vec<(u64, ClientOp)>,
     replies: Replies,
+    pub revocations: Option<Revocations>,
     last_ticket: u64,
 }
 
@@ -50,7 +53,7 @@ impl Caller {
         if let Kind::Gateway { .. } = kind {
             volume::configure(&mut client);
         }
-        Caller { client, calls: Vec::new(), replies, last_ticket: FIRST_OWN_TICKET }
+        Caller { client, calls: Vec::new(), replies, revocations: None, last_ticket: FIRST_OWN_TICKET }
     }
 }
 
@@ -62,6 +65,15 @@ impl Node for Caller {
         self.client.connected(peer, features);
     }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
+        if let (Some(revocations), Input::Message(_, Msg::FromMds(message))) = (&self.revocations, &input) {
+            match message {
+                FromMds::Revoke { ino, .. } => revocations.borrow_mut().push(*ino),
+                FromMds::AttachOk { revoked, .. } => {
+                    revocations.borrow_mut().extend(revoked.iter().map(|lease| lease.ino))
+                }
+                _ => {}
+            }
+        }
         self.client.input(now, input, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {

@@ -129,6 +129,7 @@ impl Run {
                 self.on_alarm(alarm);
             }
         }
+        self.revocations.take().into_iter().for_each(|ino| self.model.note_revocation(ino));
         for (ticket, reply) in self.replies.take() {
             let Some(pending) = self.pending.remove(&ticket) else { continue };
             self.world.note(|| format!("REPLY #{ticket}: {}", describe(&reply)));

@@ -21,7 +21,7 @@ use crate::run::{Failure, Outcome, Stats};
 use crate::system::System;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
-use caller::{Caller, Kind, Replies, Reply};
+use caller::{Caller, Kind, Replies, Reply, Revocations};
 use calls::Pending;
 use meta_state::State;
 use model::Model;
@@ -72,6 +72,7 @@ struct Run {
     stats: Stats,
     clients: Vec<SlotId>,
     replies: Replies,
+    revocations: Revocations,
     pending: BTreeMap<u64, Pending>,
     last_ticket: u64,
     /// The ticket for which the operator waits, its reply, and how long it waits.
@@ -106,6 +107,7 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     if result.as_ref().is_err_and(|why| why.starts_with("stall")) && run.cluster.needs_operator(&mut run.world) {
         (run.stats.needs_operator, result) = (true, Ok(()));
     }
+    run.model.disregard_delayed_writes();
     let Run { world, model, faults, mut stats, .. } = run;
     stats
         .counts
@@ -136,11 +138,13 @@ impl Run {
         let mut cluster = Cluster::new(ClusterConfig { clients: 0, files: FILES_MAX, ..config });
         cluster.build(&mut world);
         cluster.config.clients = CLIENTS.len() as u32;
-        let mut clients = Vec::new();
+        let (mut clients, revocations) = (Vec::new(), Revocations::default());
         for (i, kind) in CLIENTS.into_iter().enumerate() {
             let (host, roster, replies) = (world.add_host(), Rc::clone(&cluster.survey.roster), Rc::clone(&replies));
+            let revocations = (kind == Kind::Mount).then(|| Rc::clone(&revocations));
             let start = move |ctx| {
-                let caller = Caller::start(&ctx, roster.borrow().mds.clone(), kind, &config, Rc::clone(&replies));
+                let mut caller = Caller::start(&ctx, roster.borrow().mds.clone(), kind, &config, Rc::clone(&replies));
+                caller.revocations.clone_from(&revocations);
                 Ok(Box::new(caller) as Box<dyn Actor>)
             };
             clients.push(world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(start)));
@@ -158,6 +162,7 @@ impl Run {
             stats: Stats::default(),
             clients,
             replies,
+            revocations,
             pending: BTreeMap::new(),
             last_ticket: 0,
             awaited: 0,

@@ -60,6 +60,8 @@ pub struct Model {
     /// For each file and cell, the value that was last read or written.
     pub latest: BTreeMap<(u32, u32), u64>,
     last_value: u64,
+    /// The records of the writes that may have been in the mount's buffer when its lease was revoked.
+    delayed: Vec<usize>,
 }
 
 impl Model {
@@ -111,6 +113,25 @@ impl Model {
             }
         }
         self.add_record(AppOp::Flush { file }, 3..4, AppResult::Done);
+    }
+
+    pub fn note_revocation(&mut self, ino: InodeId) {
+        let is_in_file = |record: &Record| record.op.file().is_some_and(|file| self.files[file as usize].ino == ino);
+        let records = || self.history.records.iter().enumerate().filter(|(_, record)| is_in_file(record));
+        for (index, write) in records().filter(|(_, r)| matches!(r.op, AppOp::Write { buffered: true, .. })) {
+            let acknowledged = write.end.as_ref().map_or(u64::MAX, |(end, _)| *end);
+            let covers = |r: &Record| {
+                r.slot == write.slot && r.start >= acknowledged && matches!(r.end, Some((_, AppResult::Done)))
+            };
+            if !records().any(|(_, record)| matches!(record.op, AppOp::Flush { .. }) && covers(record)) {
+                self.delayed.push(index);
+            }
+        }
+    }
+
+    /// The leader cannot wait for a mount that does not respond, so its buffered writes may take effect after a snapshot.
+    pub fn disregard_delayed_writes(&mut self) {
+        self.delayed.iter().for_each(|index| self.history.records[*index].end = None);
     }
 
     fn add_record(&mut self, op: AppOp, time: Range<u64>, result: AppResult) {

@@ -13,7 +13,7 @@ use crate::world::{Envelope, MS, S, Verdict};
 
 use wire::names::MetaOp;
 use wire::versions::VersionMsg;
-use wire::{MdsToCs, Msg, ToMds};
+use wire::{FromMds, MdsToCs, Msg, ToMds};
 
 /// Indexes of clients.
 const SHARERS: [usize; 2] = [0, 1];
@@ -28,6 +28,7 @@ const CLONE: u32 = 1;
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         ("buffered-write", "a snapshot holds a write that was only in a mount's buffer", buffered_write as Script),
+        ("revoked-buffer", "that mount loses its lease during the recall, and asks for another", revoked_buffer),
         ("power-loss", "all servers lose power just after a snapshot of unflushed writes", power_loss),
         ("partial-record", "a new leader does not know that only one member has a record", |m| revoked_record(m, 1)),
         ("late-record", "the record of a revoked lease arrives after a new leader's snapshot", |m| {
@@ -126,6 +127,25 @@ fn buffered_write(mutant: Option<&str>) -> Result<(), String> {
     run.perform(MOUNT, AppOp::Write { file: FILE, block: 0, values, buffered: true })?;
     let snapshot = run.snapshot()?;
     run.look_at(snapshot)?;
+    run.perform(MOUNT, AppOp::Flush { file: FILE })?;
+    run.check()
+}
+
+fn revoked_buffer(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let (values, mount) = (run.model.new_values(2), run.clients[MOUNT]);
+    run.perform(MOUNT, AppOp::Write { file: FILE, block: 0, values, buffered: true })?;
+    let recalls = run.hold(move |m| m.to == mount && matches!(m.msg, Msg::FromMds(FromMds::Recall { .. })));
+    let take = meta(MetaOp::ChangeSnapshots(Box::new(run.begin_take(&[FILE]))));
+    let take = run.submit(run.clients[OPERATOR], take).ok_or("the operator is down")?;
+    let revocations = run.hold(|m| matches!(m.msg, Msg::FromMds(FromMds::Revoke { .. })));
+    let is_revoked =
+        |run: &mut Run| run.world.release(true, |_, _, msg| matches!(msg, Msg::FromMds(FromMds::Revoke { .. }))) > 0;
+    run.run_until(20 * S, is_revoked)?.then_some(()).ok_or("the lease was not revoked")?;
+    [recalls, revocations].into_iter().for_each(|rule| run.world.remove_rule(rule));
+    run.wait(take)?;
+    run.find_snapshots();
+    run.look_at(run.model.live_snapshots().pop().ok_or("no snapshot was taken")?)?;
     run.perform(MOUNT, AppOp::Flush { file: FILE })?;
     run.check()
 }
