@@ -17,7 +17,7 @@ const SIM_STEPS: [(&str, &str); 10] = [
     ("ha", "seeds --system ha --count 8"),
     ("attachment", "seeds --system attachment --count 20"),
     ("multipath", "seeds --system multipath --count 8"),
-    ("snapshots", "seeds --system snapshots --count 20"),
+    ("snapshots", "seeds --system snapshots --count 10"),
     ("writeback", "seeds --system writeback --count 40"),
     ("images", "images --count 3000"),
 ];
