@@ -42,7 +42,8 @@ impl ChunkChecks<'_> {
             }
             return true;
         }
-        let mut due = self.leases.take_suspects(&cx.state, ino, self.budget.left());
+        let limit = self.chunk_limit(ino);
+        let mut due = self.leases.take_suspects(&cx.state, ino, limit);
         self.budget.charge(due.len());
         let is_for_reader = want == Some(LeaseKind::Read) && !self.leases.has_revocations(ino);
         let is_complete = !self.leases.has_suspects(ino) && self.scan_for_fences(ino, &mut due);
@@ -67,6 +68,11 @@ impl ChunkChecks<'_> {
             || self.views.changing_in(ino).any(|chunk| self.takeovers.has_running() || is_joining(chunk))
     }
 
+    /// Frozen files are served last. Each still makes progress, because waking them may use up the budget.
+    fn chunk_limit(&self, ino: InodeId) -> usize {
+        self.budget.left().max(self.leases.is_frozen(ino).into())
+    }
+
     /// Adds the chunks that a fenced session may still read on a server that has not received the fence. They have to be
     /// fenced individually. Returns false if the scan continues in the next turn.
     fn scan_for_fences(&mut self, ino: InodeId, due: &mut Vec<ChunkId>) -> bool {
@@ -80,7 +86,7 @@ impl ChunkChecks<'_> {
         let resumed = self.leases.fence_scan(ino).filter(|scan| scan.fences_started == fences_started);
         let Some(first) = resumed.map_or(Some(0), |scan| scan.next) else { return true };
         let mut chunks = self.cx.state.file_chunks(ino, first, usize::MAX);
-        for (_, chunk, record) in chunks.by_ref().take(self.budget.left()) {
+        for (_, chunk, record) in chunks.by_ref().take(self.chunk_limit(ino)) {
             self.budget.charge(1);
             let lacks_fence = |cs: CsId| self.fences.values().any(|fence| !fence.acked_by.contains(&cs));
             if !self.leases.is_last_known(ino, chunk) && record.view.members.iter().any(|member| lacks_fence(member.cs))
@@ -89,7 +95,8 @@ impl ChunkChecks<'_> {
             }
         }
         let next = chunks.next().map(|(index, ..)| index);
-        let is_kept = resumed.is_some() || next.is_some();
+        // A frozen file is checked in every turn, and must leave the budget to the others of its group.
+        let is_kept = resumed.is_some() || next.is_some() || self.leases.is_frozen(ino);
         self.leases.set_fence_scan(ino, is_kept.then_some(FenceScan { fences_started, next }));
         next.is_none()
     }

@@ -9,7 +9,7 @@ use types::InodeId;
 impl Leases {
     /// Stops the grants on a file. The caller recalls its leases.
     pub fn freeze(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) {
-        self.frozen.insert(ino);
+        self.frozen.insert(ino, None);
         self.end_share(cx, sessions, ino, fx);
     }
 
@@ -19,7 +19,7 @@ impl Leases {
     }
 
     pub fn is_frozen(&self, ino: InodeId) -> bool {
-        self.frozen.contains(&ino)
+        self.frozen.contains_key(&ino)
     }
 
     /// Whether the last writer has lost its lease and is asking for another, as it does if it has buffered writes.
@@ -37,6 +37,11 @@ impl Leases {
         let Some(file) = self.files.get_mut(&ino) else { return true };
         let holders = Vec::from_iter(file.holders.keys().copied());
         holders.iter().for_each(|session| file.recall(cx, sessions, ino, *session, fx));
-        holders.is_empty() && !file.has_unfenced_revocations()
+        let is_vacant = holders.is_empty() && !file.has_unfenced_revocations();
+        if !is_vacant {
+            // A holder may write chunks that the scan has passed.
+            self.set_fence_scan(ino, None);
+        }
+        is_vacant
     }
 }

@@ -56,7 +56,8 @@ pub(crate) struct Leases {
     /// For each file, the number of unapplied proposals that a grant must wait for: size updates, truncations and
     /// unlinks.
     pending_updates: BTreeMap<InodeId, u32>,
-    frozen: BTreeSet<InodeId>,
+    /// Each with its scan for fences, because it may have no waiter and thus no other state.
+    frozen: BTreeMap<InodeId, Option<FenceScan>>,
     /// The number of files with suspects, as counted by the last sweep, plus those marked in the background since.
     suspect_files: usize,
     /// Number of size queries sent to write proxies so far.

@@ -122,11 +122,12 @@ impl Leases {
     }
 
     pub fn fence_scan(&self, ino: InodeId) -> Option<FenceScan> {
-        self.files.get(&ino)?.fence_scan
+        self.frozen.get(&ino).copied().unwrap_or_else(|| self.files.get(&ino)?.fence_scan)
     }
 
     /// Stores the progress of a scan, until the file gets a new holder.
     pub fn set_fence_scan(&mut self, ino: InodeId, scan: Option<FenceScan>) {
+        self.frozen.entry(ino).and_modify(|frozen| *frozen = scan);
         if let Some(file) = self.files.get_mut(&ino) {
             file.fence_scan = scan;
         }
