@@ -80,6 +80,8 @@ the full list.";
 
 #[derive(Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Hosts(host_cli::Command),
     /// Create a metadata server repository, and with -I a new cluster.
     MakeMds(make::MakeMds),
     /// Create a chunk server repository.
@@ -184,6 +186,7 @@ fn main() -> ExitCode {
         default_name: defaults::cluster,
     };
     let result = match args.command {
+        Command::Hosts(a) => a.run(&host_cli::Context { at: &at, new_observer: observer::shared }),
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
         Command::ConfigureCs(a) => ssd::configure_cs(a),

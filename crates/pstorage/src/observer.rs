@@ -37,6 +37,10 @@ pub fn cluster(at: &ClusterSpec) -> Cluster {
     Terminal::default().manage(at)
 }
 
+pub fn shared(assumes_yes: bool) -> Arc<dyn Observer> {
+    Arc::new(Terminal::default().assuming_yes(assumes_yes))
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,10 +3,9 @@
 use crate::observer::cluster;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use manage::jobs::{Job, JobReport, parse_job};
-use overview::jobs::{line, lines, to_json};
-use std::io::IsTerminal;
-use std::time::{Duration, Instant};
+use host_cli::show_progress;
+use manage::jobs::{Job, parse_job};
+use overview::jobs::{lines, to_json};
 
 /// Show the progress of background jobs, or pause, resume or wait for them.
 #[derive(clap::Args)]
@@ -46,9 +45,6 @@ enum Action {
     Wait,
 }
 
-/// Interval between progress lines when standard error is not a terminal.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
 pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {
     let (cluster, which) = (cluster(at), if a.which.is_empty() { &Job::ALL[..] } else { &a.which });
     let status = match a.action {
@@ -61,21 +57,4 @@ pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {
         false => lines(&status).iter().for_each(|line| println!("{line}")),
     }
     Ok(())
-}
-
-/// Shows the progress that `wait` reports.
-pub fn show_progress<T>(wait: impl FnOnce(&mut dyn FnMut(&JobReport)) -> manage::Result<T>) -> Result<T> {
-    let (is_terminal, mut last_printed) = (std::io::stderr().is_terminal(), None::<Instant>);
-    let result = wait(&mut |job| {
-        if is_terminal {
-            eprint!("\r{}\x1b[K", line(job));
-        } else if last_printed.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
-            eprintln!("{}", line(job));
-            last_printed = Some(Instant::now());
-        }
-    })?;
-    if is_terminal {
-        eprint!("\r\x1b[K");
-    }
-    Ok(result)
 }

@@ -1,6 +1,5 @@
 //! `rm-cs`: drains chunk servers and removes them from the cluster, or cancels their removal.
 
-use crate::admin::jobs;
 use crate::observer::cluster;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
@@ -40,7 +39,7 @@ pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
         return Ok(());
     }
     if a.wait {
-        jobs::show_progress(|show| cluster.servers().remove(&ids, a.force, show))?;
+        host_cli::show_progress(|show| cluster.servers().remove(&ids, a.force, show))?;
         println!("Removed chunk servers: {}. Their repositories can be deleted.", format_ids(&ids));
     } else {
         cluster.servers().drain(&ids, a.force)?;

@@ -1,0 +1,23 @@
+//! The commands that manage hosts, their disks and their keys. Each module parses one command and prints its result.
+#![forbid(unsafe_code)]
+// Help texts put optional parts in brackets, which rustdoc would mistake for links.
+#![allow(rustdoc::broken_intra_doc_links)]
+
+#[macro_use]
+extern crate terminal;
+
+mod context;
+mod progress;
+
+pub use context::Context;
+pub use progress::show_progress;
+
+/// The program lists these among its own commands.
+#[derive(clap::Subcommand)]
+pub enum Command {}
+
+impl Command {
+    pub fn run(&self, _context: &Context<'_>) -> anyhow::Result<()> {
+        match *self {}
+    }
+}
