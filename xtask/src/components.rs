@@ -17,14 +17,14 @@ const COMPONENTS: &[(&str, &str)] = &[
     ),
     (
         "crates/client/client",
-        "window config op event env operations session calls queries attr_cache inspections locks quota servers detours \
-         lease page_cache durability chunks fetch size buffer proxy write read share files flush writeback dispatch",
+        "bitmap window config op event env operations session calls queries attr_cache inspections locks quota servers detours \
+         lease page_cache durability chunks snapshots fetch size buffer proxy write read share files flush writeback dispatch",
     ),
     (
         "crates/metadata/meta",
         "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
          servers sessions volumes details attr_caches leases fences displaced views joins takeovers suspects maps grants \
-         directories namespace clients recovery salvage ha nodes relays permissions census risks reporting dispatcher",
+         directories namespace snapshots clients recovery salvage ha nodes relays permissions census risks reporting dispatcher",
     ),
 ];
 

@@ -12,7 +12,6 @@ use crate::members::Members;
 use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
-use crate::snapshots;
 use crate::volumes;
 use host::node::Effects;
 use types::NodeId;
@@ -108,7 +107,7 @@ fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
         MetaOp::ChangeSnapshots(_) if cx.state.feature_level() < SNAPSHOT_LEVEL => Some(MetaError::LevelTooLow),
         MetaOp::ChangeSnapshots(change) => change.is_from_leader().then_some(MetaError::Invalid),
         MetaOp::Setxattr { ino, name, .. } if name == MARKS_XATTR.as_bytes() => {
-            snapshots::is_hidden_from(cx, request.client, *ino, LeaseKind::Write).then_some(MetaError::Unsupported)
+            volumes::is_hidden_from(cx, request.client, *ino, LeaseKind::Write).then_some(MetaError::Unsupported)
         }
         _ => None,
     }

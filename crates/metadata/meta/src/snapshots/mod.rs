@@ -23,8 +23,7 @@ use meta_state::{Command, EventRecord, State, messages};
 use schedules::Scheduler;
 use space::SpaceMeter;
 use trims::Trimmer;
-use types::{ChunkId, CsId, Incarnation, InodeId, OpId, SessionId};
-use wire::LeaseKind;
+use types::{ChunkId, CsId, InodeId, OpId, SessionId};
 use wire::file_snapshots::{Change, Changed, FileSummary, Refusal};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
@@ -67,13 +66,6 @@ impl Snapshots {
         });
         summaries.collect()
     }
-}
-
-/// Whether a lease would let an older client overwrite what a snapshot needs, or misread a clone.
-pub(crate) fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId, want: LeaseKind) -> bool {
-    let terms = cx.state.file_snapshots().terms(ino);
-    (terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read)
-        && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
 }
 
 /// Returns the name of a volume, or the path of another file.

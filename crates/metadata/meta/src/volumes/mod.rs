@@ -14,6 +14,8 @@ use meta_state::{EventRecord, ROOT, State, messages};
 use std::collections::BTreeSet;
 use types::rate_limit::FixedWindow;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
+use wire::LeaseKind;
+use wire::hello::Features;
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
 use wire::volume::{
@@ -90,6 +92,13 @@ pub(crate) fn attached_sessions(state: &State, ino: InodeId) -> impl Iterator<It
 pub(crate) fn is_gateway_of(state: &State, ino: InodeId, session: SessionId) -> bool {
     let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
     held.iter().any(|lock| (lock.owner.session, lock.start, lock.kind) == (session, ATTACHED_BYTE, LockKind::Read))
+}
+
+/// Whether a lease would let an older client overwrite what a snapshot needs, or misread a clone.
+pub(crate) fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId, want: LeaseKind) -> bool {
+    let terms = cx.state.file_snapshots().terms(ino);
+    (terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read)
+        && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
 }
 
 fn is_responding(client: &Attached, now: Nanos) -> bool {
