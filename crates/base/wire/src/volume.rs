@@ -25,6 +25,8 @@ pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
 /// The extended attribute of a file that has replaced a volume's earlier file. It is set before the file gets its name.
 pub const IDENTITY_XATTR: &str = "trusted.pstorage.identity";
+/// The directory below the root with one file per storage host. Only a cluster that `pstorage init` has created has it.
+pub const HOSTS_DIRECTORY: &str = ".hosts";
 /// The directory below the root that holds one file per snapshot store, named by the store's id.
 pub const STORES_DIRECTORY: &str = ".snapshots";
 /// The directory below the root with an empty file for each store whose servers the agents run.

@@ -4,9 +4,9 @@ use meta_state::{ROOT, State};
 use std::collections::BTreeSet;
 use types::InodeId;
 use wire::names::{Attr, MetaOp, MetaOutcome};
-use wire::volume::{DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
+use wire::volume::{DIRECTORY, HOSTS_DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
-const NAMES: [&str; 4] = [DIRECTORY, TARGETS_DIRECTORY, STORES_DIRECTORY, SERVICES_DIRECTORY];
+const NAMES: [&str; 5] = [DIRECTORY, HOSTS_DIRECTORY, TARGETS_DIRECTORY, STORES_DIRECTORY, SERVICES_DIRECTORY];
 
 #[derive(Debug)]
 struct Listing {
