@@ -32,7 +32,7 @@ tests:
           - exp_labels: {cluster: c, cs: "1025", host: h1, severity: critical}
             exp_annotations:
               summary: The disk of chunk server 1025 on h1 has failed.
-              description: "`pstorage status` shows the error. If the disk is lost, run `pstorage rm-cs 1025`."
+              description: "`pstorage status` shows the error. If the disk is lost, run `pstorage disk replace 1025 PATH`."
       - {alertname: PstorageChunkServerDown, eval_time: 2m, exp_alerts: []}
       - alertname: PstorageChunkServerDown
         eval_time: 5m
@@ -41,6 +41,19 @@ tests:
             exp_annotations:
               summary: Chunk server 1026 on h2 does not respond.
               description: Run `pstorage service csd status` on its host.
+
+  - name: a disk that predicts its failure raises one alert
+    interval: 1m
+    input_series:
+      - {series: 'pstorage_disk_health{cluster="c",cs="1025",host="h1",health="failing"}', values: 1x30}
+      - {series: 'pstorage_disk_health{cluster="c",cs="1026",host="h2",health="failing"}', values: 0x30}
+      - {series: 'pstorage_disk_health{cluster="c",cs="1026",host="h2",health="unknown"}', values: 1x30}
+      - {series: 'pstorage_warning{cluster="c",code="disk-failing"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, cs) (ALERTS)
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="PstorageDiskFailing",cs="1025"}', value: 1}
 
   - name: the quorum is lost only if no exporter sees a leader
     interval: 1m

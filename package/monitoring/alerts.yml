@@ -54,7 +54,15 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of chunk server {{ $labels.cs }} on {{ $labels.host }} has failed."
-          description: "`pstorage status` shows the error. If the disk is lost, run `pstorage rm-cs {{ $labels.cs }}`."
+          description: "`pstorage status` shows the error. If the disk is lost, run `pstorage disk replace {{ $labels.cs }} PATH`."
+
+      - alert: PstorageDiskFailing
+        expr: max by (cluster, cs, host) (pstorage_disk_health{health="failing"}) == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "SMART predicts that the disk of chunk server {{ $labels.cs }} on {{ $labels.host }} will fail."
+          description: "`pstorage disk list` shows its serial number. Run `pstorage disk replace {{ $labels.cs }} PATH` on its host."
 
       - alert: PstorageChunkServerDown
         expr: >-
@@ -160,7 +168,7 @@ groups:
         expr: >-
           max by (cluster, code) (pstorage_warning{
             code!~"lost|lost-chunks|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
-            code!~"cs-unreachable|mds-unreachable|cs-slow|node-down|ha-down|maintenance|cleanup"
+            code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup"
           })
         for: 15m
         labels:

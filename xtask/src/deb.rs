@@ -20,6 +20,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/systemd/pstorage-mounts.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-agent.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-ha.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-disks.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-nbd@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-vhost-user@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-iscsi@.service", "lib/systemd/system/", 0o644),

@@ -38,7 +38,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("ha-cli", "cib connect ha-control ha-exec terminal"),
     ("transfer", "connect"),
     ("host-cli", "connect daemon host-setup manage overview terminal"),
-    ("host-setup", "connect daemon fuse terminal"),
+    ("host-setup", "connect daemon fuse manage terminal"),
     ("diagnostics", "connect daemon terminal"),
     ("iscsi-cluster", "agentd connect iscsi terminal"),
     ("ha-control", "cib connect"),

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 9] = [
         "Host setup",
         "discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
     ),
-    ("Maintenance", "maintenance rm-cs rm-mds upgrade shutdown startup"),
+    ("Maintenance", "disk maintenance rm-cs rm-mds upgrade shutdown startup"),
     ("Repair and recovery", "scrub revoke metadata trash"),
     ("Daemons, usually started as services", "mdsd csd agent ha-manager"),
 ];

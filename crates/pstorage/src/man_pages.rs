@@ -21,6 +21,7 @@ const SEE_ALSO: &[(&str, &str)] = &[
     ("pstorage", "pstorage-overview(7), pstorage-discovery(7), pstorage-config-files(7)"),
     ("pstorage-make-mds", "mdsd(1), pstorage-service(1), pstorage-auth-node(1), pstorage-discovery(7)"),
     ("pstorage-make-cs", "csd(1), pstorage-service(1), pstorage-rm-cs(1), pstorage-ssd(7)"),
+    ("pstorage-disk", "pstorage-status(1), pstorage-rm-cs(1), smartctl(8), fstab(5)"),
     ("pstorage-configure-cs", "pstorage-make-cs(1), pstorage-service(1), pstorage-ssd(7)"),
     ("pstorage-advise-configuration", "pstorage-configure-cs(1), pstorage-ssd(7)"),
     ("pstorage-mount", "mount(8), umount(8), fstab(5), pstorage-service(1), pstorage-ssd(7)"),

@@ -9,6 +9,7 @@ extern crate terminal;
 mod backups;
 mod cs;
 pub mod disk_id;
+pub mod disk_registry;
 mod file_limit;
 mod file_watch;
 mod hardware;

@@ -2,6 +2,7 @@
 
 import { get, path } from "./api.js";
 import { action } from "./dialogs.js";
+import { devices, replaceButton, smartHealth } from "./disks.js";
 import { UNKNOWN, badge, bar, button, bytes, card, compareNames, count, duration, empty, filter, h, latency, matches, message, note, number, rates, sentence, table, usageTone, utc } from "./ui.js";
 
 const DISK_STATES = {
@@ -53,24 +54,22 @@ function maintenanceButton(host, servers) {
 }
 
 /** A server that does not respond has only old figures. */
-const loadColumns = isCurrent => {
-  const figure = format => row => (isCurrent(row) ? format(rates(row.load)) : UNKNOWN);
-  return [
-    ["IOPS", figure(load => number(load.iops)), ".number"],
-    ["Throughput", figure(load => `${bytes(load.throughput)}/s`), ".number"],
-    ["Latency", figure(load => (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
-  ];
-};
+function diskLoad({ alive, load }) {
+  if (!alive) return UNKNOWN;
+  const { iops, throughput, latency: mean } = rates(load);
+  return [mean === null ? UNKNOWN : latency(mean), note(`${number(iops)} IOPS`), note(`${bytes(throughput)}/s`)];
+}
 
 function hostCard([host, servers]) {
   const location = servers[0].site.location.filter(Boolean).join(".");
   const columns = [
     ["Chunk server", server => [h("b", server.id), note(`${server.addr}, tier ${server.site.tier}`)]],
+    ["Device", server => devices(server.disk)],
     ["State", diskState],
-    ["Space", diskUsage, ".wide"],
-    ["Replicas", server => number(server.replicas), ".number"],
-    ...loadColumns(server => server.alive),
-    ["", drainButton, ".actions"],
+    ["SMART", server => smartHealth(server.disk)],
+    ["Space", server => [diskUsage(server), note(count(server.replicas, "replica"))], ".wide"],
+    ["Latency", diskLoad, ".number"],
+    ["", server => [replaceButton(server), drainButton(server)], ".actions"],
   ];
   const tools = [location && note(`location ${location}`), host && maintenanceButton(host, servers)];
   return h("div.disks", card(host || "Never started", tools, table(columns, servers)));
@@ -105,10 +104,13 @@ function nodes({ nodes }) {
 }
 
 function clients(all) {
+  const figure = format => client => format(rates(client.load));
   const columns = [
     ["Client", client => [h("b", client.description || "unknown"), note(`session ${client.session}`)]],
     ["Leases", client => number(client.leases), ".number"],
-    ...loadColumns(() => true),
+    ["IOPS", figure(load => number(load.iops)), ".number"],
+    ["Throughput", figure(load => `${bytes(load.throughput)}/s`), ".number"],
+    ["Latency", figure(load => (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
   ];
   const busiest = all.toSorted((a, b) => rates(b.load).iops - rates(a.load).iops);
   return card("Clients", null, table(columns, busiest, "No client has a session."));
@@ -119,13 +121,17 @@ export const hosts = {
   label: "Hosts",
   draw(status) {
     if (!status.quorum) return [metadataServers(status), card("Chunk servers", null, empty(NO_LEADER))];
-    const byHost = [...Map.groupBy(status.report.cs, server => server.host)];
-    const hasProblem = ([, servers]) => servers.some(server => server.state !== "active");
+    const disks = new Map(status.disks.map(disk => [disk.id, disk]));
+    const all = status.report.cs.map(server => ({ ...server, disk: disks.get(server.id), host: disks.get(server.id).host }));
+    const byHost = [...Map.groupBy(all, server => server.host)];
+    const hasProblem = ([, servers]) => servers.some(server => server.state !== "active" || server.disk.health === "failing");
+    const removal = status.report.jobs.find(job => job.job === "release" && isOpen(job));
     const shown = byHost.filter(([host]) => matches(host, hostFilter.host));
     shown.sort((a, b) => hasProblem(b) - hasProblem(a) || compareNames(a[0], b[0]));
     return [
       h("div.heading", h("h2", `${count(status.report.cs.length, "disk")} on ${count(byHost.length, "host")}`), filter("Find a host", hostFilter, "host")),
-      h("div.page", byHost.length ? shown.map(hostCard) : empty("There are no chunk servers. Create one with `pstorage make-cs`.")),
+      removal && card("Moving data off the disks that are being removed", null, jobProgress(removal)),
+      h("div.page", byHost.length ? shown.map(hostCard) : empty("There are no chunk servers. Add one with `pstorage disk add PATH`.")),
       metadataServers(status),
       status.coordination && nodes(status.coordination),
       clients(status.report.clients),

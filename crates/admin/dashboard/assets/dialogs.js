@@ -20,7 +20,7 @@ function field({ name, label, hint, choices, ...attributes }) {
 }
 
 /** Shows a form until `submit` has succeeded or the user cancels. Resolves to whether it has succeeded. */
-function ask({ title, text, fields = [], verb, isDangerous, submit }) {
+export function ask({ title, text, content, fields = [], verb, isDangerous, submit }) {
   const problem = h("div", { role: "alert" });
   const confirm = h(isDangerous ? "button.danger" : "button.primary", { type: "submit" }, verb);
   const cancel = button("Cancel", null, () => dialog.close());
@@ -42,7 +42,7 @@ function ask({ title, text, fields = [], verb, isDangerous, submit }) {
     reload();
   };
   const heading = h("h2", title);
-  const form = h("form", { onsubmit }, heading, text && h("p", message(text)), fields.map(field), problem, h("footer", cancel, confirm));
+  const form = h("form", { onsubmit }, heading, text && h("p", message(text)), content, fields.map(field), problem, h("footer", cancel, confirm));
   const dialog = h("dialog", { "aria-label": title }, form);
   document.body.append(dialog);
   dialog.showModal();
@@ -75,18 +75,22 @@ export async function logIn() {
   });
 }
 
-/** Returns a click handler that asks for a login and a confirmation, and sends the fields to `route`. */
-export const action = ({ method = "POST", route, done, ...dialog }) => async () => {
+/** Returns a click handler that asks for a login and a confirmation, and sends the fields and `body` to `route`.
+ * With `next`, that gets the result and the fields once the dialog has closed, instead of a notice. */
+export const action = ({ method = "POST", route, body, done, next, ...dialog }) => async () => {
   if (!api.isLoggedIn() && !(await logIn())) return;
-  const submit = async values => {
+  let outcome;
+  const submit = async fields => {
+    const values = { ...fields, ...body };
     const result = await api.call(method, route, values).catch(async error => {
       if (error.status !== 401) throw error;
       if (!(await logIn())) throw new Error("The session has ended, and nothing was changed. Log in again.");
       return api.call(method, route, values);
     });
+    outcome = [result, values];
     // Further lines suggest commands.
-    notify("good", done ?? result.message.split("\n")[0]);
+    if (!next) notify("good", done ?? result.message.split("\n")[0]);
     result.warnings.forEach(warning => notify("warn", warning));
   };
-  await ask({ ...dialog, submit });
+  if ((await ask({ ...dialog, submit })) && outcome) await next?.(...outcome);
 };

@@ -2,6 +2,7 @@
 
 use crate::api::{check_text, invalid_value};
 use crate::error::Error;
+use crate::http::Failure;
 use manage::ha::NodeMode;
 use manage::jobs::parse_job;
 use manage::layout::Change;
@@ -12,6 +13,7 @@ use overview::changes::{
     describe_cancelled, describe_created, describe_draining, describe_maintenance, describe_maintenance_ended,
     describe_resized, describe_taken,
 };
+use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
 
@@ -27,6 +29,17 @@ pub enum Action {
     Drain {
         id: String,
         is_on: bool,
+    },
+    /// The first step of a replacement. It changes nothing.
+    CheckDisk {
+        id: String,
+        path: String,
+    },
+    /// `disk` is the description that the check has returned, and serves as the confirmation.
+    ReplaceDisk {
+        id: String,
+        path: String,
+        disk: String,
     },
     CreateVolume {
         name: String,
@@ -63,6 +76,8 @@ impl fmt::Display for Action {
             Action::Maintenance { target, is_on: false } => write!(f, "maintenance --end -- {target}"),
             Action::Drain { id, is_on: true } => write!(f, "rm-cs -- {id}"),
             Action::Drain { id, is_on: false } => write!(f, "rm-cs --undo -- {id}"),
+            Action::CheckDisk { id, path } => write!(f, "disk replace -- {id} {path} # only its checks"),
+            Action::ReplaceDisk { id, path, disk } => write!(f, "disk replace --yes -- {id} {path} # {disk}"),
             Action::CreateVolume { name, size, replicas } => {
                 write!(f, "volume create --size={size}{} -- {name}", optional(" --replicas=", replicas))
             }
@@ -79,11 +94,24 @@ impl fmt::Display for Action {
     }
 }
 
+/// The result of an action.
+pub struct Outcome {
+    /// The lines of the message.
+    pub lines: Vec<String>,
+    /// An object with further keys for the response.
+    pub details: Value,
+}
+
+fn parse_id(id: &str, option: &str) -> Result<CsId, Failure> {
+    id.parse::<u32>().map(CsId).map_err(|e| invalid_value(id, option, &e.to_string()))
+}
+
 impl Action {
-    /// Returns the lines of the message. `observer` is that of `cluster`.
-    pub fn run(&self, cluster: &Cluster, observer: &dyn Observer) -> Result<Vec<String>, Error> {
+    /// `observer` is that of `cluster`.
+    pub fn run(&self, cluster: &Cluster, observer: &dyn Observer) -> Result<Outcome, Error> {
         check_text(&self.to_string())?;
-        Ok(match self {
+        let mut details = json!({});
+        let lines = match self {
             Action::Maintenance { target, is_on: true } => {
                 let started = cluster.servers().start_maintenance(&[target])?;
                 let (lines, warning) =
@@ -95,13 +123,25 @@ impl Action {
                 vec![describe_maintenance_ended(&cluster.servers().end_maintenance(&[target])?)]
             }
             Action::Drain { id, is_on } => {
-                let ids = [CsId(id.parse::<u32>().map_err(|e| invalid_value(id, "<ID>...", &e.to_string()))?)];
+                let ids = [parse_id(id, "<ID>...")?];
                 if *is_on {
                     cluster.servers().drain(&ids, false)?;
                     describe_draining(cluster.name()?, &ids)
                 } else {
                     describe_cancelled(&cluster.servers().cancel_drain(&ids)?)
                 }
+            }
+            Action::CheckDisk { id, path } => {
+                let candidate = cluster.disks().check_on_host(parse_id(id, "<DISK>")?, path)?;
+                details = json!(candidate);
+                vec![format!("{} on {} can replace the disk of chunk server {id}.", candidate.disk, candidate.host)]
+            }
+            Action::ReplaceDisk { id, path, disk } => {
+                let new = cluster.disks().replace_on_host(parse_id(id, "<DISK>")?, path, disk)?;
+                details = json!({ "id": new });
+                vec![format!(
+                    "Added {path} as chunk server {new}. Chunk server {id} is removed once its data has moved."
+                )]
             }
             Action::CreateVolume { name, size, replicas } => {
                 let size = parse_size(size).map_err(|why| invalid_value(size, "--size <SIZE>", &why))?;
@@ -129,6 +169,7 @@ impl Action {
                 let job = parse_job(job).map_err(|why| invalid_value(job, "[JOB]...", &why))?;
                 overview::jobs::lines(&cluster.jobs().set_paused(&[job], *is_on)?)
             }
-        })
+        };
+        Ok(Outcome { lines, details })
     }
 }

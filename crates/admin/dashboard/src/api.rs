@@ -39,6 +39,19 @@ struct Move {
     node: Option<String>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewDisk {
+    path: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConfirmedDisk {
+    path: String,
+    disk: String,
+}
+
 /// Sizes and counts may be JSON strings or numbers.
 fn as_typed(value: Value) -> String {
     if let Value::String(text) = value { text } else { value.to_string() }
@@ -95,6 +108,7 @@ pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
         ["ha"] => Query::Ha,
         ["ha", "resources", name, "placement"] => Query::Placement(name.into()),
         ["jobs"] => Query::Jobs,
+        ["disks"] => Query::Disks,
         ["events"] => Query::Events(request.parameters().map(event_parameter).collect::<Result<_, _>>()?),
         _ => return Err(not_found(request)),
     })
@@ -111,6 +125,12 @@ pub fn action(path: &[&str], request: &Request) -> Result<Action, Failure> {
             without_body(Action::Standby { node: node.into(), is_on })
         }
         ("POST" | "DELETE", &["jobs", job, "pause"]) => without_body(Action::Pause { job: job.into(), is_on }),
+        ("POST", &["disks", id, "check"]) => {
+            request.json().map(|NewDisk { path }| Action::CheckDisk { id: id.into(), path })
+        }
+        ("POST", &["disks", id, "replace"]) => {
+            request.json().map(|ConfirmedDisk { path, disk }| Action::ReplaceDisk { id: id.into(), path, disk })
+        }
         ("POST", ["volumes"]) => request.json().and_then(|NewVolume { name, size, replicas }| {
             Ok(Action::CreateVolume { name, size: volume_size(size)?, replicas: replicas.map(as_typed) })
         }),

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::http::Failure;
 use manage::Cluster;
 use manage::events::{Filter, Kind, Severity, parse_kind, parse_severity};
-use overview::{jobs, snapshots, targets, volumes};
+use overview::{disks, jobs, snapshots, targets, volumes};
 use serde_json::{Value, json};
 use terminal::compat::{self, EVENT_KINDS};
 use terminal::units;
@@ -19,6 +19,7 @@ pub enum Query {
     Ha,
     Placement(String),
     Jobs,
+    Disks,
     /// The parameters stay as they were sent, because a time may be relative.
     Events(Vec<(EventParameter, String)>),
 }
@@ -52,6 +53,7 @@ impl Query {
             Query::Ha => ha_cli::status_json(&cluster.ha().status()?),
             Query::Placement(name) => ha_cli::placement_json(name, &cluster.ha().explain(check_text(name)?)?),
             Query::Jobs => jobs::to_json(&cluster.jobs().status()?),
+            Query::Disks => json!({ "disks": disks::to_json(&cluster.disks().list()?) }),
             Query::Events(parameters) => {
                 let events = cluster.events().list(&event_filter(parameters)?)?;
                 json!({ "events": events.iter().map(|event| compat::json("events", event)).collect::<Value>() })

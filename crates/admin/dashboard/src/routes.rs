@@ -19,7 +19,7 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const INDEX: &str = include_str!("../assets/index.html");
 /// The place in [`INDEX`] for the summary that needs no JavaScript.
 const SUMMARY: &str = "<!-- summary -->";
-const ASSETS: [(&str, &str, &str); 11] = [
+const ASSETS: [(&str, &str, &str); 12] = [
     ("style.css", "text/css; charset=utf-8", include_str!("../assets/style.css")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
     ("app.js", SCRIPT, include_str!("../assets/app.js")),
@@ -29,6 +29,7 @@ const ASSETS: [(&str, &str, &str); 11] = [
     ("ui.js", SCRIPT, include_str!("../assets/ui.js")),
     ("overview.js", SCRIPT, include_str!("../assets/overview.js")),
     ("cluster.js", SCRIPT, include_str!("../assets/cluster.js")),
+    ("disks.js", SCRIPT, include_str!("../assets/disks.js")),
     ("storage.js", SCRIPT, include_str!("../assets/storage.js")),
     ("ha.js", SCRIPT, include_str!("../assets/ha.js")),
 ];

@@ -1,6 +1,6 @@
 //! Runs the API's queries and actions, a few at a time and each within a time limit.
 
-use crate::actions::Action;
+use crate::actions::{Action, Outcome};
 use crate::http::Failure;
 use crate::lock;
 use crate::queries::Query;
@@ -130,9 +130,11 @@ impl Runner {
         let (warnings, action) = (Arc::new(Warnings::default()), action.clone());
         let cluster = self.cluster_for(ACTION_TIMEOUT, warnings.clone());
         let work = move || {
-            let lines = action.run(&cluster, &*warnings)?;
+            let Outcome { lines, mut details } = action.run(&cluster, &*warnings)?;
             let message = Vec::from_iter(lines.iter().map(|line| escape::text(line))).join("\n");
-            Ok(json!({ "message": message.trim_end(), "warnings": *lock(&warnings.0) }))
+            details["message"] = json!(message.trim_end());
+            details["warnings"] = json!(*lock(&warnings.0));
+            Ok(details)
         };
         let result = Slot::acquire(&self.actions).and_then(|slot| slot.run(ACTION_TIMEOUT, work));
         let mut cache = lock(&self.cache);

@@ -7,6 +7,7 @@
 extern crate terminal;
 
 mod context;
+mod disk;
 mod progress;
 
 pub use context::Context;
@@ -14,10 +15,14 @@ pub use progress::show_progress;
 
 /// The program lists these among its own commands.
 #[derive(clap::Subcommand)]
-pub enum Command {}
+pub enum Command {
+    Disk(disk::Disk),
+}
 
 impl Command {
-    pub fn run(&self, _context: &Context<'_>) -> anyhow::Result<()> {
-        match *self {}
+    pub fn run(&self, context: &Context<'_>) -> anyhow::Result<()> {
+        match self {
+            Command::Disk(command) => command.run(context),
+        }
     }
 }

@@ -135,7 +135,11 @@ pub(crate) fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
 
 /// Requests a new chunk server id from the metadata servers.
 pub(crate) fn new_cs_id(link: &mut Link) -> Result<CsId> {
-    let nonce = host::random::nonzero_u64()?;
+    id_for_nonce(link, host::random::nonzero_u64()?)
+}
+
+/// The same nonce always yields the same id.
+fn id_for_nonce(link: &mut Link, nonce: u64) -> Result<CsId> {
     match link.meta(MetaOp::NewCs { nonce })? {
         Ok(MetaOutcome::Cs(id, _)) => Ok(id),
         Ok(other) => bail!("unexpected reply from the cluster: expected a server id, got {other:?}"),
@@ -145,6 +149,11 @@ pub(crate) fn new_cs_id(link: &mut Link) -> Result<CsId> {
 
 /// Allocates an id in the running cluster and formats the repository. A failure leaves the directory empty.
 pub fn create(at: &ClusterSpec, a: &CsOptions) -> Result<Created> {
+    create_with_nonce(at, a, host::random::nonzero_u64()?)
+}
+
+/// Like [`create`]. A repetition with the same `nonce` reuses the id, so the earlier server must never have run.
+pub(crate) fn create_with_nonce(at: &ClusterSpec, a: &CsOptions, nonce: u64) -> Result<Created> {
     let name = at.name()?;
     check_name(name)?;
     let journal = journal::size(a.journal_size)?;
@@ -171,7 +180,7 @@ pub fn create(at: &ClusterSpec, a: &CsOptions) -> Result<Created> {
         check_extra_addresses(addr, &a.extra_addresses)?;
         let secured = link.key().is_some();
         check_exposure(name, secured, a.no_password, addr, &link.group)?;
-        let id = new_cs_id(&mut link)?;
+        let id = id_for_nonce(&mut link, nonce)?;
         let (host, tier) = (a.host.clone().unwrap_or_default(), a.tier);
         let (journal_dir, segment) = (device.as_deref(), a.segment << 20);
         let (ring, cache) = (a.ring << 20, a.cache << 20);

@@ -23,6 +23,7 @@ pub mod auth;
 pub mod cs;
 pub mod dev;
 pub mod discover;
+pub mod disk;
 pub mod mds;
 pub mod service;
 pub mod ssd;

@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 pub mod config;
+pub mod disks;
 mod error;
 pub mod events;
 pub mod files;
@@ -95,6 +96,10 @@ impl Cluster {
 
     pub fn servers(&self) -> servers::Servers<'_> {
         servers::Servers(self)
+    }
+
+    pub fn disks(&self) -> disks::Disks<'_> {
+        disks::Disks(self)
     }
 
     pub fn jobs(&self) -> jobs::Jobs<'_> {

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod changes;
+pub mod disks;
 pub mod file_snapshots;
 pub mod jobs;
 pub mod metadata;

@@ -4,7 +4,7 @@ use crate::native_snapshots::NativeSnapshots;
 use crate::servers::has_disk_failed;
 use crate::stores::Stores;
 use crate::volumes::Totals;
-use crate::{Verdict, nodes, resources, risks, view};
+use crate::{Verdict, disks, nodes, resources, risks, view};
 use connect::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::prometheus::{Metrics, label};
@@ -125,6 +125,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     current.iter().for_each(|snapshot| Stores::of(snapshot).add_metrics(&mut m));
     current.and_then(NativeSnapshots::of).iter().for_each(|all| all.add_metrics(&mut m));
     current.iter().for_each(|snapshot| risks::add_metrics(&mut m, snapshot));
+    current.iter().for_each(|snapshot| disks::add_metrics(&mut m, &disks::of(snapshot)));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);

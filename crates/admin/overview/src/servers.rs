@@ -154,7 +154,11 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
     for c in r.cs.iter().filter(|c| !c.trouble.is_empty() && !reports_no_space(c)) {
         healthy = false;
         let remedy = if has_disk_failed(c) {
-            format!("check its disk on {}, and if it is lost, run `pstorage -c {name} rm-cs {}`", c.host, c.id)
+            format!(
+                "check its disk on {}, and if it is lost, run `pstorage -c {name} disk replace {1} PATH` there, or `pstorage -c \
+                 {name} rm-cs {1}`",
+                c.host, c.id
+            )
         } else {
             format!("see `pstorage -c {name} get-event`")
         };

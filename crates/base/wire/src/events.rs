@@ -115,6 +115,8 @@ kinds! {
     CsSlow = "cs-slow", Cs, Warn;
     /// The disk of a chunk server is no longer slow.
     CsNoLongerSlow = "cs-swift", Cs, Info;
+    /// SMART predicts the failure of a chunk server's disk.
+    DiskFailing = "disk-failing", Cs, Warn;
     /// A chunk server has no free space for new replicas.
     CsFull = "cs-full", Cs, Warn;
     /// A full chunk server has free space again.

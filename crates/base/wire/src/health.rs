@@ -7,6 +7,14 @@ use crate::risks::{Hardware, Risks};
 use serde::{Deserialize, Serialize};
 use types::{CsId, Incarnation};
 
+/// The directory below the root in which the hosts describe their disks, with one file per chunk server.
+pub const DISKS_DIRECTORY: &str = ".disks";
+/// The directory below the root with the requests that hosts replace or release a disk.
+pub const DISK_REQUESTS_DIRECTORY: &str = ".disk-requests";
+/// The leader logs an event when a file in [`DISKS_DIRECTORY`] gets this extended attribute. Its value is the id of the chunk
+/// server, a space and a description.
+pub const DISK_FAILING_XATTR: &str = "trusted.pstorage.failing";
+
 /// A health query, reply or report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum HealthMsg {

@@ -17,6 +17,7 @@
 
 mod addressing;
 pub mod agent;
+pub mod disks;
 pub mod error;
 pub mod link;
 mod local;

@@ -35,6 +35,7 @@ pub struct Options {
     pub metrics: Option<Ports>,
     /// The HA manager is not started.
     pub no_ha: bool,
+    pub no_disk_monitor: bool,
     /// SIGINT leaves the HA resources running for the next agent.
     pub restart_on_interrupt: bool,
     pub exit_with_parent: bool,
@@ -77,7 +78,12 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
     let Some(found) = find_cluster(at, incarnation, &stop)? else { return Ok(()) };
     let identity = identity(cluster, name, &a.addresses, &found)?;
     let manager = ["ha-manager"].into_iter().chain(a.simulated.then_some("--simulated")).map(Into::into);
-    let services = NodeServices::start(at, &identity.name, (!a.no_ha).then(|| manager.collect()))?;
+    let services = NodeServices::start(
+        at,
+        &identity.name,
+        (!a.no_ha).then(|| manager.collect()),
+        !a.no_disk_monitor && !a.simulated,
+    )?;
     let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
     let handover = ha_exec::Handover::new(cluster, &identity.name, incarnation)?;
     let mds = found.mds.iter().map(|(id, _)| *id).collect();

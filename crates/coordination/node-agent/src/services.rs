@@ -42,15 +42,22 @@ type Update = Option<Services>;
 pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
-    /// `ha_manager` is the command to run once the cluster has an HA configuration.
-    pub fn start(at: &ClusterSpec, node: &str, ha_manager: Option<Vec<OsString>>) -> Result<NodeServices> {
+    /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
+    /// once this host has a disk.
+    pub fn start(
+        at: &ClusterSpec,
+        node: &str,
+        ha_manager: Option<Vec<OsString>>,
+        monitors_disks: bool,
+    ) -> Result<NodeServices> {
         let (sender, updates) = channel();
         let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
         let (own, node, updater) = (at.clone(), node.to_owned(), sender.clone());
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
         let started = thread("supervisor").spawn(move || supervise(own, &updates));
-        let started =
-            started.and_then(|_| thread("configuration").spawn(move || follow(&at, &node, ha_manager, &updater)));
+        let started = started.and_then(|_| {
+            thread("configuration").spawn(move || follow(&at, &node, ha_manager, monitors_disks, &updater))
+        });
         started.context("failed to start a thread")?;
         Ok(NodeServices(sender))
     }
@@ -96,7 +103,13 @@ fn supervise(at: ClusterSpec, updates: &Receiver<Update>) {
     }
 }
 
-fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, updates: &Sender<Update>) {
+fn follow(
+    at: &ClusterSpec,
+    node: &str,
+    mut ha_manager: Option<Vec<OsString>>,
+    mut monitors_disks: bool,
+    updates: &Sender<Update>,
+) {
     let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
     let (mut leader, mut has_failed) = (None, false);
     let (mut placement, mut wanted) = (Placement::default(), Services::new());
@@ -125,6 +138,10 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
         let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| needs_ha_manager(at, leader));
         let manager = ha_manager.take_if(is_wanted);
         known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
+        if monitors_disks && has_added_disks(at) {
+            monitors_disks = false;
+            known.push((None, Services::from([("disk monitor".into(), vec!["disk".into(), "monitor".into()])])));
+        }
         let mut services: Services = known.iter().flat_map(|(_, services)| services.clone()).collect();
         if leader.as_mut().is_none_or(|leader| placement.select(leader, node, &mut services).is_err()) {
             // The snapshot servers stay where they are until the leader answers.
@@ -140,6 +157,10 @@ fn follow(at: &ClusterSpec, node: &str, mut ha_manager: Option<Vec<OsString>>, u
         has_failed = result.is_err();
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn has_added_disks(at: &ClusterSpec) -> bool {
+    daemon::disk_registry::read().is_ok_and(|all| all.iter().any(|disk| at.name.as_ref() == Some(&disk.cluster)))
 }
 
 /// Whether this host is to run a manager. A configuration is never deleted, so the answer stays true.

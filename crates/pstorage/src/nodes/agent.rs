@@ -33,6 +33,9 @@ pub struct AgentArgs {
     /// Do not start the HA manager. The node runs no HA resources, unless `ha-manager` is started separately.
     #[arg(long)]
     no_ha: bool,
+    /// Do not start `disk monitor`, because it runs separately.
+    #[arg(long)]
+    no_disk_monitor: bool,
     /// Take SIGINT for the start of a restart: exit, and leave the HA resources running for the next agent.
     #[arg(long)]
     restart_on_interrupt: bool,
@@ -45,12 +48,14 @@ pub struct AgentArgs {
 }
 
 pub fn agent(at: &ClusterSpec, a: AgentArgs) -> Result<()> {
-    let AgentArgs { address, log, metrics, no_ha, restart_on_interrupt, exit_with_parent, simulated } = a;
+    let AgentArgs { address, log, metrics, no_ha, no_disk_monitor, restart_on_interrupt, exit_with_parent, simulated } =
+        a;
     let options = node_agent::Options {
         addresses: address,
         log,
         metrics,
         no_ha,
+        no_disk_monitor,
         restart_on_interrupt,
         exit_with_parent,
         simulated,

@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod broken_paths;
+mod disks;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;

@@ -1,10 +1,10 @@
-//! Polls the metadata servers for the cluster's state. It uses no session and has bounded timeouts, so it also works
-//! without a quorum or with all servers down.
+//! Polls the metadata servers for the cluster's state. It has bounded timeouts, and needs a session only to read disk records
+//! that have changed, so it also works without a quorum or with all servers down.
 
 use crate::cluster::{ClusterSpec, parse_bootstrap};
 use crate::link::Link;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
-use crate::{find, keys, known};
+use crate::{disks, find, keys, known};
 use anyhow::{Result, bail, ensure};
 use net::{AddressBook, BlockingConnection};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, Overview, Query};
 use wire::file_snapshots::FileSummary;
 use wire::ha::{HaMsg, Revision, Update};
-use wire::health::{Health, HealthMsg};
+use wire::health::{DISKS_DIRECTORY, Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
@@ -52,6 +52,8 @@ pub struct Snapshot {
     pub ha: Option<Update>,
     /// `None` without a leader, or if its release does not assess them.
     pub risks: Option<Risks>,
+    /// What the hosts have published about their disks. Filled in by [`Monitor::poll_with_space`].
+    pub disks: BTreeMap<CsId, disks::Record>,
 }
 
 /// A connection to one metadata server.
@@ -271,6 +273,7 @@ pub struct Monitor {
     leader: Option<Connection>,
     /// A background search for the cluster by name, which runs while no known address responds.
     search: Option<Receiver<Result<ClusterInfo>>>,
+    disks: disks::Cache,
 }
 
 impl Monitor {
@@ -289,7 +292,15 @@ impl Monitor {
                     _ => parse_bootstrap(&at.bootstrap)?,
                 };
                 let (cluster, address_book) = known.map(|k| (Some(k.id), k.address_book)).unwrap_or_default();
-                Ok(Monitor { at: at.clone(), cluster, addresses, address_book, leader: None, search: None })
+                Ok(Monitor {
+                    at: at.clone(),
+                    cluster,
+                    addresses,
+                    address_book,
+                    leader: None,
+                    search: None,
+                    disks: Default::default(),
+                })
             }
             opened => opened,
         }
@@ -299,7 +310,15 @@ impl Monitor {
     pub fn of(at: &ClusterSpec, group: &ClusterInfo) -> Monitor {
         let addresses = group.peer_addresses().into_iter().map(|(_, address)| address).collect();
         let address_book = group.address_book.clone();
-        Monitor { at: at.clone(), cluster: Some(group.cluster), addresses, address_book, leader: None, search: None }
+        Monitor {
+            at: at.clone(),
+            cluster: Some(group.cluster),
+            addresses,
+            address_book,
+            leader: None,
+            search: None,
+            disks: Default::default(),
+        }
     }
 
     /// Returns the current state. Fails with [`Unreachable`] if no metadata server responds.
@@ -344,8 +363,8 @@ impl Monitor {
         self.leader = None;
     }
 
-    /// Like [`Self::poll`], but also lists the volumes and reads the HA store, and fills in the allocatable space if the
-    /// leader runs a release without health reports.
+    /// Like [`Self::poll`], but also lists the volumes and disks and reads the HA store, and fills in the allocatable space
+    /// if the leader runs a release without health reports.
     pub fn poll_with_space(&mut self) -> Result<Snapshot> {
         let mut snapshot = self.poll()?;
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_volumes()) {
@@ -370,6 +389,14 @@ impl Monitor {
             self.leader.take_if(|_| read.is_err());
             snapshot.ha = read.ok().flatten().filter(|update| update.configuration.is_some());
         }
+        if let Some(leader) = self.leader.as_mut() {
+            let answer = leader.query_nodes(Query::DirectoryVersion { name: DISKS_DIRECTORY.into() });
+            self.leader.take_if(|_| answer.is_err());
+            if let Ok(Some(Answer::Version(version))) = answer {
+                self.disks.refresh(&self.at, version, TIMEOUT);
+            }
+        }
+        snapshot.disks = self.disks.records();
         if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
             && let Ok(mut link) = Link::open_for_queries(&self.at, Duration::ZERO)
             && let Ok(Some(Ok(MetaOutcome::Statfs { total, free, .. }))) =

@@ -129,6 +129,8 @@ messages! {
         "chunk server {cs} ({location}) is slow: disk requests take {ms} ms, many times longer than on other servers. It \
          receives no new replicas, and writes avoid it; check the disk";
     cs_speed_ok(cs, location): CsNoLongerSlow, "chunk server {cs} ({location}) is no longer slow";
+    disk_failing(cs, detail): DiskFailing,
+        "the disk of chunk server {cs} is failing: {detail}; replace it with `pstorage disk replace {cs} PATH`";
     cs_full(cs, host): CsFull, "chunk server {cs} (host {host}) is full and accepts no new replicas";
     cs_space_ok(cs, host): CsSpaceAvailable, "chunk server {cs} (host {host}) has free space again";
     cs_duplicate(cs, address, host, first_address, first_host): CsDuplicate,

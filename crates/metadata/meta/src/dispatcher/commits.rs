@@ -196,6 +196,9 @@ impl MetaServer {
             self.salvage().on_removal(*cs, *force);
         }
         self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
+        if let Outcome::Op { result: Ok(_), .. } = &outcome {
+            crate::reporting::log_failing_disk(&self.cx, &mut self.log, &done.op);
+        }
         match done.op {
             MetaOp::ChangeAttachment { ino, .. } => self.writer_fencing().on_changed(ino, fx),
             MetaOp::ChangeSnapshots(_) => self.snapshots().on_op_applied(done.id),

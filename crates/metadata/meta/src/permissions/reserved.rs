@@ -3,10 +3,19 @@
 use meta_state::{ROOT, State};
 use std::collections::BTreeSet;
 use types::InodeId;
+use wire::health::{DISK_REQUESTS_DIRECTORY, DISKS_DIRECTORY};
 use wire::names::{Attr, MetaOp, MetaOutcome};
 use wire::volume::{DIRECTORY, HOSTS_DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
-const NAMES: [&str; 5] = [DIRECTORY, HOSTS_DIRECTORY, TARGETS_DIRECTORY, STORES_DIRECTORY, SERVICES_DIRECTORY];
+const NAMES: [&str; 7] = [
+    DIRECTORY,
+    HOSTS_DIRECTORY,
+    TARGETS_DIRECTORY,
+    STORES_DIRECTORY,
+    SERVICES_DIRECTORY,
+    DISKS_DIRECTORY,
+    DISK_REQUESTS_DIRECTORY,
+];
 
 #[derive(Debug)]
 struct Listing {

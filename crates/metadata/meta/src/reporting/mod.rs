@@ -1,6 +1,7 @@
 //! What operators see: the status and health reports, lists of affected files, and the monitor's events. Nothing here
 //! affects the cluster's behaviour.
 
+mod disks;
 mod event_history;
 mod files;
 mod health;
@@ -8,6 +9,7 @@ mod metadata;
 mod monitor;
 mod status;
 
+pub(crate) use disks::log_failing_disk;
 pub(crate) use files::{reported_files, unreadable_files};
 pub(crate) use metadata::MetadataReporter;
 pub(crate) use monitor::Monitor;

@@ -1,0 +1,29 @@
+//! Turns directories and block devices into chunk servers, replaces them, and watches their health.
+//!
+//! [`check`] changes nothing, [`confirm`] asks before devices are formatted, and [`add`] does the work. After an interruption,
+//! the same calls complete it.
+
+mod add;
+mod block_device;
+mod check;
+mod fstab;
+mod inventory;
+pub mod monitor;
+mod mount_table;
+mod release;
+mod replace;
+mod smart;
+mod tool;
+
+pub use add::{AddOptions, Added, add};
+pub use check::{Disk, check, confirm};
+pub use release::{find_local, release};
+pub use replace::Replacement;
+
+use anyhow::Result;
+use daemon::registry::{self, Entry, Kind};
+
+/// Returns the chunk servers of a cluster that are registered on this host.
+pub fn local_servers(cluster: &str) -> Result<Vec<Entry>> {
+    Ok(registry::read()?.into_iter().filter(|entry| entry.kind == Kind::Cs && entry.cluster == cluster).collect())
+}

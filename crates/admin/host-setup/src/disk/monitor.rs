@@ -1,0 +1,88 @@
+//! The disk monitor: it publishes the health of this host's disks, and carries out the requests of other hosts.
+//!
+//! It is a process of its own because it needs root and may wait for a disk that hangs, unlike the servers and the agent.
+
+mod requests;
+
+use super::{inventory, local_servers};
+use anyhow::{Context, Result};
+use connect::cluster::ClusterSpec;
+use connect::disks::{self, REFRESH_INTERVAL, Record};
+use connect::link::{CONNECT_TIMEOUT, Link};
+use daemon::registry::Entry;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use types::CsId;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before an attempt that has failed is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+const SESSION_LIMIT: Duration = Duration::from_secs(60);
+
+/// Runs until the process ends. Every step can be interrupted. `interval` is the time between SMART checks.
+pub fn run(at: &ClusterSpec, interval: Duration, program: &Path) -> Result<()> {
+    let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
+    let mut server = requests::Server::new(at.clone(), program.into());
+    let serve = move || repeat("serve requests", || server.poll());
+    std::thread::Builder::new().name("requests".into()).spawn(serve).context("failed to start a thread")?;
+    let mut publisher = Publisher { at, interval, examined: None, published: BTreeMap::new() };
+    repeat("publish the state of the disks", || publisher.poll())
+}
+
+fn repeat(task: &str, mut step: impl FnMut() -> Result<()>) -> ! {
+    let mut last_error = None;
+    loop {
+        let error = step().err().map(|e| format!("{e:#}"));
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!("cannot {task}, and will keep trying: {error}");
+        }
+        std::thread::sleep(if error.is_some() { RETRY_DELAY } else { POLL_INTERVAL });
+        last_error = error;
+    }
+}
+
+fn with_session<T>(at: &ClusterSpec, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    link.set_deadline(Some(Instant::now() + SESSION_LIMIT));
+    let result = work(&mut link)?;
+    link.close().map(|()| result)
+}
+
+struct Publisher {
+    at: ClusterSpec,
+    interval: Duration,
+    /// The servers of the last complete round, and its time.
+    examined: Option<(Vec<Entry>, Instant)>,
+    /// The findings that the cluster has, before their history was added.
+    published: BTreeMap<CsId, Record>,
+}
+
+impl Publisher {
+    fn poll(&mut self) -> Result<()> {
+        let servers = local_servers(self.at.name()?)?;
+        if self.examined.as_ref().is_some_and(|(known, at)| *known == servers && at.elapsed() < self.interval) {
+            return Ok(());
+        }
+        let records = inventory::examine(servers.clone())?;
+        let is_published = |(cs, record): (&CsId, &Record)| {
+            let is_same = |old: &Record| *old == Record { checked: old.checked, ..record.clone() };
+            self.published.get(cs).is_some_and(|old| is_same(old) && old.age() < REFRESH_INTERVAL)
+        };
+        if !records.iter().all(is_published) {
+            with_session(&self.at, |link| publish(link, &records))?;
+            self.published = records;
+        }
+        self.examined = Some((servers, Instant::now()));
+        Ok(())
+    }
+}
+
+fn publish(link: &mut Link, records: &BTreeMap<CsId, Record>) -> Result<()> {
+    for (cs, record) in records {
+        let mut record = record.clone();
+        disks::read(link, *cs)?.inspect(|previous| inventory::keep_history(&mut record, previous));
+        disks::publish(link, *cs, &record)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! The disks of the chunk servers: their health, their removal and their replacement.
+
+mod removal;
+
+use crate::jobs::JobReport;
+use crate::servers::CsId;
+use crate::{Cluster, ErrorKind, Result};
+use connect::disks::requests::{Action, Reply, Request};
+use connect::disks::{self, Cache};
+use connect::link::Link;
+use connect::{bail_as, volumes};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use wire::status::{CsReport, CsState};
+
+pub use connect::disks::requests::Candidate;
+pub use connect::disks::{Device, Health, Record};
+pub use removal::NewDisk;
+
+/// How long a host may take to begin a request, and to finish it.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The disk of one chunk server.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    pub server: CsReport,
+    /// `None` if its host has published nothing.
+    pub record: Option<Record>,
+}
+
+impl Disk {
+    /// Pairs servers with their records, sorted by host and id.
+    pub fn join(servers: &[CsReport], records: &BTreeMap<CsId, Record>) -> Vec<Disk> {
+        let disk = |server: &CsReport| Disk { server: server.clone(), record: records.get(&server.id).cloned() };
+        let mut all = Vec::from_iter(servers.iter().map(disk));
+        all.sort_by(|a, b| (a.host(), a.server.id).cmp(&(b.host(), b.server.id)));
+        all
+    }
+
+    /// A new leader does not know the host of a server that is down.
+    pub fn host(&self) -> &str {
+        self.record.as_ref().filter(|_| self.server.host.is_empty()).map_or(&self.server.host, |record| &record.host)
+    }
+
+    pub fn devices(&self) -> &[Device] {
+        self.record.as_ref().map_or(&[], |record| &record.devices)
+    }
+
+    /// Returns the worst health of its devices, and the reason unless that is [`Health::Ok`].
+    pub fn health(&self) -> (Health, Option<&str>) {
+        let unknown = |reason| (Health::Unknown, Some(reason));
+        match (&self.record, self.devices().iter().max_by_key(|device| device.health)) {
+            (None, _) => unknown("its host does not run `pstorage disk monitor`"),
+            (_, None) => unknown("no block device was found for its directory"),
+            (_, Some(worst)) if worst.health != Health::Ok => (worst.health, worst.reason.as_deref()),
+            (Some(record), _) if record.is_stale() => unknown("its host has stopped reporting"),
+            _ if !self.server.alive || self.server.state == CsState::Failed => {
+                unknown("its chunk server is down or has failed")
+            }
+            _ => (Health::Ok, None),
+        }
+    }
+}
+
+/// See [`Cluster::disks`].
+pub struct Disks<'a>(pub(crate) &'a Cluster);
+
+fn list(link: &mut Link) -> anyhow::Result<Vec<Disk>> {
+    let mut cache = Cache::default();
+    cache.update(link)?;
+    Ok(Disk::join(&link.status()?.cs, &cache.records()))
+}
+
+impl Disks<'_> {
+    pub fn list(&self) -> Result<Vec<Disk>> {
+        self.0.with_link(list)
+    }
+
+    /// Fails if the removal of these servers could lose data or reduce its redundancy.
+    pub fn check_removal(&self, ids: &[CsId]) -> Result<()> {
+        self.0.with_link(|link| check(link, ids, None).map(drop))
+    }
+
+    /// Like [`Self::check_removal`], as if `new` had been added.
+    pub fn check_replacement(&self, old: CsId, new: &NewDisk) -> Result<()> {
+        self.0.with_link(|link| check(link, &[old], Some(new)).map(drop))
+    }
+
+    /// Starts to drain the servers, dead or alive, or changes nothing if one cannot be removed. Ids that the cluster does not
+    /// have are skipped. The disk monitors of their hosts unregister them afterwards.
+    pub fn start_removal(&self, ids: &[CsId]) -> Result<()> {
+        let leaving = self.0.with_link(|link| check(link, ids, None))?;
+        let serving = leaving.iter().map(|disk| &disk.server).filter(|server| server.state != CsState::Releasing);
+        let serving = Vec::from_iter(serving.map(|server| server.id));
+        for (count, id) in serving.iter().enumerate() {
+            // The leader also considers tiers and failure domains above the host.
+            if let Err(refusal) = self.0.servers().drain(&[*id], false) {
+                self.0.servers().cancel_drain(&serving[..count])?;
+                return Err(refusal);
+            }
+        }
+        let mut monitored = leaving.iter().filter(|disk| disk.record.is_some());
+        self.0.with_link(|link| {
+            monitored.try_for_each(|disk| Request::submit(link, disk.server.id, Action::Release).map(drop))
+        })
+    }
+
+    /// Like [`Self::start_removal`], and waits until the servers are gone. It can be repeated after an interruption.
+    pub fn remove(&self, ids: &[CsId], on_progress: impl FnMut(&JobReport)) -> Result<()> {
+        self.start_removal(ids)?;
+        self.0.servers().wait_until_removed(ids, on_progress)?;
+        self.0.with_link(disks::forget_removed)
+    }
+
+    /// Has the host of the server `old` check whether its device or mount point `path` can replace that disk.
+    pub fn check_on_host(&self, old: CsId, path: &str) -> Result<Candidate> {
+        match self.ask_host(old, Action::Check { path: path.into() })? {
+            Reply::Checked(candidate) => Ok(candidate),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Has the host of the server `old` add `path` and start the removal, and returns the id of the new server. `disk` is the
+    /// [`Candidate::disk`] that the user has confirmed. A device with a signature is always refused.
+    pub fn replace_on_host(&self, old: CsId, path: &str, disk: &str) -> Result<CsId> {
+        match self.ask_host(old, Action::Replace { path: path.into(), disk: disk.into() })? {
+            Reply::Added(new) => Ok(new),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    fn ask_host(&self, cs: CsId, action: Action) -> Result<Reply> {
+        self.0.require_server_key()?;
+        self.0.with_link(|link| {
+            let Some(disk) = list(link)?.into_iter().find(|disk| disk.server.id == cs) else {
+                bail_as!(NotFound, "there is no chunk server {cs}; `pstorage disk list` shows the ids");
+            };
+            let (request, started) = (Request::submit(link, cs, action)?, Instant::now());
+            let result = loop {
+                match request.reply(link)? {
+                    None if started.elapsed() > CLAIM_TIMEOUT && request.claim(link)? => {
+                        break Err(ErrorKind::Other.error(format!(
+                            "the disk monitor on host {} does not respond, so nothing was changed; run `pstorage disk \
+                             replace {cs} PATH` on that host",
+                            disk.host()
+                        )));
+                    }
+                    None | Some(Reply::Running) if started.elapsed() > REPLY_TIMEOUT => {
+                        bail_as!(TimedOut, "host {} has not finished; see `pstorage disk list`", disk.host())
+                    }
+                    None | Some(Reply::Running) => link.sleep(POLL_INTERVAL)?,
+                    Some(Reply::Failed(why)) => break Err(anyhow::anyhow!("host {}: {why}", disk.host())),
+                    Some(reply) => break Ok(reply),
+                }
+            };
+            request.delete(link).and(result)
+        })
+    }
+}
+
+fn unexpected(reply: &Reply) -> crate::Error {
+    anyhow::anyhow!("unexpected reply from the disk monitor: {reply:?}").into()
+}
+
+/// Returns those of the disks that the cluster has.
+fn check(link: &mut Link, ids: &[CsId], new: Option<&NewDisk>) -> anyhow::Result<Vec<Disk>> {
+    let layout = volumes::by_inode(link, volume::ROOT)?.layout;
+    let (all, offline_chunks) = (list(link)?, link.status()?.offline);
+    removal::check(&all, ids, new, &layout, offline_chunks)?;
+    Ok(all.into_iter().filter(|disk| ids.contains(&disk.server.id)).collect())
+}

@@ -1,0 +1,125 @@
+//! Decides whether a set of chunk servers can be removed. The leader checks only one at a time, and allows the removal of a dead
+//! one even if its replicas then have to share hosts.
+
+use super::Disk;
+use crate::servers::{CsId, format_ids};
+use anyhow::Result;
+use connect::ensure_as;
+use std::collections::{BTreeMap, BTreeSet};
+use terminal::units;
+use types::Layout;
+use wire::status::CsState;
+
+/// A disk that is about to be added.
+#[derive(Clone, Debug)]
+pub struct NewDisk {
+    pub host: String,
+    pub bytes: u64,
+}
+
+fn is_readable(disk: &Disk) -> bool {
+    disk.server.alive && disk.server.state != CsState::Failed
+}
+
+pub fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, offline_chunks: u64) -> Result<()> {
+    let (leaving, others): (Vec<&Disk>, Vec<&Disk>) = all.iter().partition(|disk| ids.contains(&disk.server.id));
+    let plural = if leaving.len() == 1 { "" } else { "s" };
+    let ids = format_ids(&Vec::from_iter(leaving.iter().map(|disk| disk.server.id)));
+    let refusal = format!("cannot remove chunk server{plural} {ids}");
+    ensure_as!(
+        InUse,
+        offline_chunks == 0 || leaving.iter().all(|disk| is_readable(disk) || disk.server.copies == 0),
+        "{refusal}: {offline_chunks} chunks have no reachable replica, and this disk may hold their only one. Bring the servers \
+         back that are down, or list the affected files with `pstorage metadata lost` and give them up with `rm-cs --force`"
+    );
+    // A removal that has begun was checked then, and part of its data has moved since.
+    if leaving.iter().all(|disk| disk.server.state == CsState::Releasing) {
+        return Ok(());
+    }
+
+    let is_usable = |disk: &&&Disk| is_readable(disk) && disk.server.state != CsState::Releasing;
+    let staying = others.iter().filter(is_usable).map(|disk| (disk.host(), disk.server.free));
+    let staying = Vec::from_iter(staying.chain(new.map(|new| (new.host.as_str(), new.bytes))));
+    let mut free_by_host = BTreeMap::<&str, u64>::new();
+    staying.iter().for_each(|(host, free)| *free_by_host.entry(host).or_default() += free);
+
+    let (replicas, is_spread_over_hosts) = (usize::from(layout.norm), layout.domain > 0);
+    let remedy = "Start the chunk servers that are down, or add the new disk or host first; `pstorage disk replace ID PATH` adds \
+                  a disk and then removes the old one";
+    ensure_as!(
+        NoSpace,
+        staying.len() >= replicas,
+        "{refusal}: files have {replicas} replicas, but only {} running chunk servers would remain. {remedy}",
+        staying.len()
+    );
+    let hosts = BTreeSet::from_iter(leaving.iter().map(|disk| disk.host()).chain(free_by_host.keys().copied()));
+    ensure_as!(
+        NoSpace,
+        !is_spread_over_hosts || free_by_host.len() >= hosts.len().min(replicas),
+        "{refusal}: files have {replicas} replicas on separate hosts, but only {} hosts with running chunk servers would \
+         remain. {remedy}",
+        free_by_host.len()
+    );
+
+    let held = |host: Option<&str>| -> u64 {
+        leaving.iter().filter(|disk| host.is_none_or(|host| disk.host() == host)).map(|d| d.server.allocated).sum()
+    };
+    // Without a spare host, replicas can only move to other disks of the same one.
+    let confined = free_by_host.iter().filter(|_| is_spread_over_hosts && free_by_host.len() <= replicas);
+    let places = confined.map(|(host, free)| (format!("on host {host}"), held(Some(host)), *free));
+    for (place, needed, free) in places.chain([("in the cluster".into(), held(None), free_by_host.values().sum())]) {
+        ensure_as!(
+            NoSpace,
+            needed <= free,
+            "{refusal}: {} must move to other disks {place}, which have only {} free. Add a disk, or delete files",
+            units::bytes(needed),
+            units::bytes(free)
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::status::CsReport;
+
+    /// Each word is a host, in upper case for a dead server. The ids count from 0, and each server holds 6 of its 10 bytes.
+    fn disks(hosts: &str) -> Vec<Disk> {
+        let server = |(id, host): (u32, &str)| CsReport {
+            id: CsId(id),
+            host: host.to_lowercase(),
+            alive: host == host.to_lowercase(),
+            allocated: 6,
+            free: 4,
+            copies: 1,
+            ..CsReport::default()
+        };
+        (0..).zip(hosts.split(' ')).map(|pair| Disk { server: server(pair), record: None }).collect()
+    }
+
+    #[test]
+    fn a_removal_needs_the_hosts_and_the_space_for_all_replicas() {
+        let on = |host: &str, bytes| Some(NewDisk { host: host.into(), bytes });
+        for (hosts, ids, new, offline, refusal) in [
+            ("a b c", &[2][..], None, 0, "only 2 running chunk servers"),
+            ("a b C", &[2], None, 0, "only 2 running chunk servers"),
+            ("a b C", &[2], on("c", 6), 0, ""),
+            ("a b C", &[2], on("d", 6), 0, ""),
+            ("a b C", &[2], on("a", 6), 0, "only 2 hosts"),
+            ("a b c", &[2], on("c", 5), 0, "6 B must move to other disks on host c, which have only 5 B"),
+            ("a B C", &[2], on("c", 6), 0, "only 2 running chunk servers"),
+            ("a a b b C C", &[4, 5], None, 0, "only 2 hosts"),
+            ("a b c d e", &[3, 4], None, 0, ""),
+            ("a b c d e f", &[3, 4, 5], None, 0, "18 B must move to other disks in the cluster"),
+            ("a b c D", &[3], None, 1, "no reachable replica"),
+            ("a b c d E", &[3], None, 1, ""),
+            ("a b", &[7], None, 1, ""),
+        ] {
+            let (ids, layout) = (Vec::from_iter(ids.iter().copied().map(CsId)), Layout::default());
+            let result = check(&disks(hosts), &ids, new.as_ref(), &Layout { norm: 3, domain: 1, ..layout }, offline);
+            let message = result.map_or_else(|e| e.to_string(), |()| String::new());
+            assert!(message.contains(refusal) && message.is_empty() == refusal.is_empty(), "{hosts}: {message}");
+        }
+    }
+}

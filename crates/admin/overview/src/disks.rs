@@ -1,0 +1,113 @@
+//! The disks of the chunk servers, and their SMART health.
+
+use crate::Verdict;
+use crate::servers::has_disk_failed;
+use crate::view::state_of;
+use connect::monitor::Snapshot;
+use manage::disks::{Device, Disk, Health};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use terminal::prometheus::{Metrics, label};
+use terminal::table::{Cell, Table};
+use terminal::units;
+use wire::status::{CsReport, CsState};
+
+const UNKNOWN: &str = "-";
+
+pub fn of(snapshot: &Snapshot) -> Vec<Disk> {
+    Disk::join(&snapshot.report.cs, &snapshot.disks)
+}
+
+fn state(server: &CsReport) -> &'static str {
+    if has_disk_failed(server) && server.state != CsState::Releasing { "failed" } else { state_of(server) }
+}
+
+/// The mean in microseconds, if the server runs and has had requests.
+fn latency(server: &CsReport) -> Option<u64> {
+    let load = &server.load;
+    (server.alive && load.reads + load.writes + load.flushes > 0).then(|| load.average())
+}
+
+/// The output of `disk list --json`.
+pub fn to_json(disks: &[Disk]) -> Value {
+    let one = |disk: &Disk| {
+        let (server, (health, reason)) = (&disk.server, disk.health());
+        let current = |value: u64| server.alive.then_some(value);
+        json!({
+            "id": server.id, "host": disk.host(), "state": state(server), "tier": server.site.tier,
+            "repository": disk.record.as_ref().map(|record| &record.repository), "devices": disk.devices(),
+            "used_bytes": current(server.allocated), "free_bytes": current(server.free), "replicas": server.copies,
+            "latency_us": latency(server), "health": health, "reason": reason,
+            "checked_seconds_ago": disk.record.as_ref().map(|record| record.age().as_secs()),
+        })
+    };
+    disks.iter().map(one).collect()
+}
+
+/// The output of `disk list`: a table, and the reasons for each health other than `ok`.
+pub fn lines(disks: &[Disk]) -> Vec<String> {
+    let row = |disk: &Disk| {
+        let server = &disk.server;
+        let each = |field: fn(&Device) -> Option<&str>| match disk.devices() {
+            [] => UNKNOWN.into(),
+            devices => Vec::from_iter(devices.iter().map(|device| field(device).unwrap_or(UNKNOWN))).join(","),
+        };
+        let size = server.allocated + server.free;
+        let used = format!("{} of {}", units::bytes(server.allocated), units::bytes(size));
+        [
+            server.id.to_string(),
+            disk.host().into(),
+            each(|device| Some(&device.path)),
+            each(|device| device.model.as_deref()),
+            each(|device| device.serial.as_deref()),
+            state(server).into(),
+            if server.alive { used } else { UNKNOWN.into() },
+            latency(server).map_or(UNKNOWN.into(), |micros| format!("{:.1} ms", micros as f64 / 1e3)),
+            disk.health().0.name().into(),
+        ]
+        .map(Cell::text)
+        .into()
+    };
+    let columns = &["ID", "HOST", "DEVICE", "MODEL", "SERIAL", "STATE", "USED", "LATENCY", "SMART"];
+    let mut lines = Table { columns, rows: disks.iter().map(row).collect() }.lines("  ");
+    let mut by_reason = BTreeMap::<_, Vec<String>>::new();
+    for disk in disks {
+        if let (health, Some(reason)) = disk.health() {
+            by_reason.entry((health, reason)).or_default().push(disk.server.id.to_string());
+        }
+    }
+    lines.extend((!by_reason.is_empty()).then(String::new));
+    let explain = |((health, reason), ids): ((Health, &str), Vec<String>)| {
+        format!("{}: {}: {reason}", ids.join(", "), health.name())
+    };
+    lines.extend(by_reason.into_iter().rev().map(explain));
+    lines
+}
+
+/// Warns of failing disks. The cluster stays healthy, because their replicas are still intact.
+pub(crate) fn evaluate(cluster: &str, disks: &[Disk], verdict: &mut Verdict) {
+    for disk in disks.iter().filter(|disk| disk.server.state != CsState::Releasing) {
+        for device in disk.devices().iter().filter(|device| device.health == Health::Failing) {
+            let (id, host, reason) = (disk.server.id, disk.host(), device.reason.as_deref().unwrap_or_default());
+            verdict.next.push(format!(
+                "[disk-failing] {device} of chunk server {id} on {host} is failing: {reason}. Run `pstorage -c {cluster} disk \
+                 replace {id} PATH` on that host"
+            ));
+        }
+    }
+}
+
+pub(crate) fn add_metrics(m: &mut Metrics, disks: &[Disk]) {
+    let server = |disk: &Disk| label("cs", &disk.server.id.to_string()) + &label("host", disk.host());
+    let health = disks.iter().flat_map(|disk| {
+        [Health::Ok, Health::Unknown, Health::Warning, Health::Failing]
+            .map(|health| (server(disk) + &label("health", health.name()), f64::from(disk.health().0 == health)))
+    });
+    m.gauge("disk_health", "1 for the SMART health that the chunk server's disk has, and 0 for the others.", health);
+    let describe = |disk: &Disk, device: &Device| {
+        let [model, serial] = [&device.model, &device.serial].map(|text| text.as_deref().unwrap_or_default());
+        (server(disk) + &label("device", &device.path) + &label("model", model) + &label("serial", serial), 1.0)
+    };
+    let devices = disks.iter().flat_map(|disk| disk.devices().iter().map(move |device| describe(disk, device)));
+    m.gauge("disk_info", "Always 1. The labels describe a device that the chunk server uses.", devices);
+}
