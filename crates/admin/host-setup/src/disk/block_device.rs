@@ -153,7 +153,9 @@ impl BlockDevice {
             fs::read_link(&descriptor).is_ok_and(|target| leads_here(&target))
                 && fs::symlink_metadata(&descriptor).is_ok_and(|link| link.mode() & 0o200 != 0)
         };
-        if let Some(process) = entries("/proc").find(|process| entries(process.join("fd")).any(is_writer)) {
+        if let Some(process) =
+            entries("/proc").filter(|dir| !dir.is_symlink()).find(|process| entries(process.join("fd")).any(is_writer))
+        {
             let pid = process.file_name().unwrap_or_default().display();
             return Ok(Some(format!("process {pid} has it open for writing")));
         }

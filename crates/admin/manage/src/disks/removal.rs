@@ -49,7 +49,7 @@ pub fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout,
     ensure_as!(
         NoSpace,
         staying.len() >= replicas,
-        "{refusal}: files have {replicas} replicas, but only {} running chunk servers would remain. {remedy}",
+        "{refusal}: the number of replicas is {replicas}, but only {} running chunk servers would remain. {remedy}",
         staying.len()
     );
     let hosts = BTreeSet::from_iter(leaving.iter().map(|disk| disk.host()).chain(free_by_host.keys().copied()));

@@ -12,7 +12,7 @@ refused 'minimum is 1.0 GiB' on a disk add --yes $small
 refused 'same disk' on a disk add --yes $disk $disk
 refused 'one contains the other' on a disk add new new/inner
 refused 'add --yes' on a disk add $disk
-refused 'in use: process .* writing' on a disk add --wipe --yes $disk 4<>$disk
+refused 'in use: process [0-9]* has it open' on a disk add --wipe --yes $disk 4<>$disk
 printf '%32sPSCSNAP\0' '' | dd of=$disk conv=fsync
 refused 'not empty (pstorage snapshot store)' on a disk add --yes $disk
 # An MBR with one partition of 64 MiB.
@@ -47,8 +47,11 @@ killed_after mkfs.ext4 largefile
 killed_after mount ext4
 point=$(findmnt -no TARGET $disk)
 touch $point/marker
+# What a kill may leave of a repository.
+mkdir -p $point/cs/store
+touch $point/cs/store/super $point/cs/lock $point/cs/cs.json.1.0
 PSTORAGE_CONFIG=$PWD/a "$P" disk add $disk &
-await test -e $point/cs/store/super -o -e $point/cs/cs.json
+await test -s $point/cs/store/super
 kill -KILL $! || true
 on a disk add --wipe $disk
 test -e $point/marker
@@ -59,7 +62,8 @@ grep "^UUID=$(blkid -p -o value -s UUID $disk) $point ext4 .*nofail" a/fstab
 refused 'belongs to cluster `host`' on a -c other disk add --wipe --yes $disk
 
 # As after a reboot.
-echo data | on a fs put - /file
+head -c 1M /dev/urandom >file
+on a fs put file /file
 on a service csd stop
 umount $point
 mount --all --fstab a/fstab
@@ -73,6 +77,7 @@ await disks '.[0].state == "active"'
 on a disk replace $disk directory --json | jq -e '.added[0].id == 1026 and .removed == [1025]'
 test "$(cat a/fstab)" = '# kept'
 test ! -e $point
+on a fs cat /file | cmp - file
 on a disk replace 1025 directory | grep 'nothing to remove'
 on a disk list | grep 'unknown: its host does not run'
 refused 'not empty (ext4)' on a disk add --yes $disk

@@ -28,6 +28,8 @@ on a nbd --socket nbd.sock >nbd.log 2>&1 &
 await grep -q Serving nbd.log
 io() { qemu-io -f raw "nbd+unix:///vm?socket=nbd.sock" "$@" >>io.log; }
 io -c 'write -P 1 0 32M'
+# As with a guest, the volume stays open.
+io -c 'sleep 1000000' &
 # Each round verifies the previous one, and the half of the volume that is never written again.
 (
 	set +x
