@@ -4,7 +4,7 @@ use super::check::Disk;
 use super::{fstab, local_servers};
 use crate::cs::{self, CsOptions};
 use crate::service::{self, Server, Verb};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::ClusterSpec;
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::Observer;
@@ -72,7 +72,7 @@ pub(super) fn add_on_host(
     })?;
 
     let lock = Lock::acquire()?;
-    let mut entry = prepare(&lock, cluster, &disk.check_again(cluster)?, observer)?;
+    let entry = prepare(&lock, cluster, &disk.check_again(cluster)?, observer)?;
     let repository = entry.repository.clone();
     let is_new = !repository.join(Kind::Cs.config_file()).exists();
     if is_new {
@@ -85,10 +85,11 @@ pub(super) fn add_on_host(
         let (tier, no_password, defaults) = (options.tier, options.no_password, CsOptions::new(repository.clone()));
         cs::create_with_nonce(at, &CsOptions { address, extra_addresses, tier, no_password, host, ..defaults }, nonce)?;
     }
-    entry.stage = Stage::Ready;
+    let (owner, id) = service::identify(Kind::Cs, &repository).map(|(owner, id)| (owner, CsId(id)))?;
+    let entry = Entry { cluster: owner, stage: Stage::Ready, ..entry };
     lock.store(&entry)?;
+    ensure!(entry.cluster == cluster, "{disk} belongs to cluster `{}`", entry.cluster);
 
-    let id = CsId(service::identify(Kind::Cs, &repository)?.1);
     let was_registered = local_servers(cluster)?.iter().any(|server| server.repository == repository);
     service::register(Kind::Cs, cluster, id.0, &repository, observer)?;
     let started = control(&repository, Verb::Start, program).and_then(|()| wait_until_running(at, id, &repository));
@@ -184,8 +185,8 @@ fn wait_until_running(at: &ClusterSpec, id: CsId, repository: &Path) -> Result<(
         let dir = repository.display();
         if !select(repository)?.servers.iter().any(Server::is_healthy) {
             bail!(
-                "chunk server {id} in `{dir}` has exited; see its log. If it was removed from the cluster, empty that directory \
-                 first"
+                "chunk server {id} in `{dir}` has exited; see its log. If it was removed from the cluster, run `pstorage disk \
+                 remove {id}`, and then empty the directory or add the device with --wipe"
             );
         } else if started.elapsed() > REGISTRATION_TIMEOUT {
             bail!("chunk server {id} in `{dir}` runs, but has not reached the metadata servers; see its log");

@@ -81,3 +81,10 @@ on a fs cat /file | cmp - file
 on a disk replace 1025 directory | grep 'nothing to remove'
 on a disk list | grep 'unknown: its host does not run'
 refused 'not empty (ext4)' on a disk add --yes $disk
+
+# A removed server does not come back.
+on a disk add other
+on a disk remove directory
+refused 'chunk server 1026 .*removed' on a disk add directory
+test "$(jq -c '[.services[] | select(.kind == "cs") | .id]' a/services.json)" = '[1027]'
+on a fs cat /file | cmp - file
