@@ -11,6 +11,8 @@ use std::process::Stdio;
 const BASELINE: &str = "bench/instructions/baseline.json";
 /// How far a count may exceed its baseline.
 const MAX_INCREASE_PERCENT: f64 = 3.0;
+/// What the checks of a scoped key may add to a request.
+const MAX_SCOPE_PERCENT: f64 = 2.0;
 
 type Counts = BTreeMap<String, u64>;
 
@@ -34,7 +36,8 @@ fn compare(root: &Path, record: bool) -> Result<Vec<String>, String> {
     let text = std::fs::read_to_string(&path).map_err(|e| format!("{BASELINE}: {e}"))?;
     let baseline: Value = serde_json::from_str(&text).map_err(|e| format!("{BASELINE}: {e}"))?;
     let before = serde_json::from_value(baseline["instructions"].clone()).map_err(|e| format!("{BASELINE}: {e}"))?;
-    let problems = find_regressions(&before, &now);
+    let mut problems = find_regressions(&before, &now);
+    problems.extend(check_scopes(&now));
     if baseline["compiler"] != compiler {
         println!("comparison skipped: {BASELINE} was recorded with {}, but this is {compiler}", baseline["compiler"]);
         return Ok(Vec::new());
@@ -62,6 +65,16 @@ fn parse(stdout: &str) -> Result<Counts, String> {
         .lines()
         .map(|line| parse_line(line).ok_or_else(|| format!("no instruction count in gungraun output: {line}")))
         .collect()
+}
+
+/// Prints what a scoped key adds to each path that has such a variant, and returns a message for each that is too costly.
+fn check_scopes(counts: &Counts) -> impl Iterator<Item = String> {
+    counts.iter().filter_map(|(name, scoped)| {
+        let plain = counts.get(name.strip_suffix("_scoped")?)?;
+        let cost = (*scoped as f64 / *plain as f64 - 1.0) * 100.0;
+        println!("compared: {name} {cost:+.1} %");
+        (cost > MAX_SCOPE_PERCENT).then(|| format!("{name} takes {cost:.1} % more instructions than without a scope"))
+    })
 }
 
 /// Prints each benchmark's count and returns a message for each regression.

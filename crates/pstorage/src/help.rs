@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Settings", "get-attr set-attr get-config set-config"),
     (
         "Host setup",
-        "discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
+        "token key discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
     ),
     ("Maintenance", "disk maintenance rm-cs rm-mds upgrade shutdown startup"),
     ("Repair and recovery", "scrub revoke metadata trash"),

@@ -185,6 +185,20 @@ fn main() -> ExitCode {
         node: args.node.filter(|name| !name.is_empty()),
         default_name: defaults::cluster,
     };
+    let needs_more_than_volumes = matches!(
+        args.command,
+        Command::Mount(_)
+            | Command::Fs(_)
+            | Command::Locks(_)
+            | Command::Bench(_)
+            | Command::Iscsi(_)
+            | Command::Agent(_)
+            | Command::Group(_)
+            | Command::Lock(_)
+    );
+    if needs_more_than_volumes && let Ok(Err(refusal)) = at.name().map(connect::keys::check_unscoped) {
+        return invocation.finish(Err(refusal));
+    }
     let result = match args.command {
         Command::Hosts(a) => a.run(&host_cli::Context { at: &at, new_observer: observer::shared }),
         Command::MakeMds(a) => make::make_mds(&at, a),

@@ -22,8 +22,8 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // Connection-level messages, which nodes never see.
-    Msg::Hello(_) | Msg::Trust(_) | Msg::Path(_) => "Hello",
+    // Messages about connections and keys, which the simulator does not have.
+    Msg::Hello(_) | Msg::Trust(_) | Msg::Path(_) | Msg::Access(_) => "Hello",
     Msg::Write(_) => "Write",
     Msg::Relay(_) => "Relay",
     Msg::Reach(_) => "Reach",

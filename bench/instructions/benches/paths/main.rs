@@ -2,6 +2,7 @@
 //! are negligible, and returns its input, so that dropping it is not counted.
 
 mod fixture;
+mod server;
 
 use bytes::Bytes;
 use chunk_store::{ChunkStore, Effects, Ticket};
@@ -12,6 +13,7 @@ use fuse::request::{Op, ParseOptions, Request};
 use gungraun::{library_benchmark, library_benchmark_group, main};
 use host::disk::DiskDone;
 use meta_state::{Command, MemoryKv, State};
+use server::Server;
 use std::hint::black_box;
 use types::BLOCK;
 use wire::{Msg, WriteMsg};
@@ -103,8 +105,48 @@ fn raft_apply(given: (State<MemoryKv>, Vec<Vec<u8>>)) -> State<MemoryKv> {
     state
 }
 
+// Serves a 4 KiB read on a chunk server.
+#[library_benchmark]
+#[bench::all(Server::new(false, true))]
+fn server_read(server: Server) -> Server {
+    server.serve()
+}
+
+// The same for a scoped key.
+#[library_benchmark]
+#[bench::all(Server::new(true, true))]
+fn server_read_scoped(server: Server) -> Server {
+    server.serve()
+}
+
+// Serves a 4 KiB write on a chunk server.
+#[library_benchmark]
+#[bench::all(Server::new(false, false))]
+fn server_write(server: Server) -> Server {
+    server.serve()
+}
+
+// The same for a scoped key.
+#[library_benchmark]
+#[bench::all(Server::new(true, false))]
+fn server_write_scoped(server: Server) -> Server {
+    server.serve()
+}
+
 library_benchmark_group!(
     name = paths,
-    benchmarks = [codec, crc, journal_append, page_map, fuse_request, raft_append, raft_apply]
+    benchmarks = [
+        codec,
+        crc,
+        journal_append,
+        page_map,
+        fuse_request,
+        raft_append,
+        raft_apply,
+        server_read,
+        server_read_scoped,
+        server_write,
+        server_write_scoped
+    ]
 );
 main!(library_benchmark_groups = paths);

@@ -7,18 +7,21 @@ use connect::host_name;
 use connect::keys;
 use meta::MetaServer;
 use meta_state::{Command, State};
-use net::Loop;
+use net::{KeyNews, Loop};
 use std::path::Path;
 use trust::change::PasswordChange;
 use trust::password::Record;
 use trust::{Authority, AuthorityState, Identity, Key, ReplicatedTrust, Role, TrustManager};
-use types::ClusterId;
+use types::{ClusterId, Nanos};
+use wire::access::Reply;
 use wire::events::Kind;
 use wire::trust::Secret;
 
 /// Holds the certificate authority and the password record until a snapshot of the replicated state contains them.
 /// Before that, a server that must reissue its host key at startup has no other source for them.
 const FILE: &str = "founding.json";
+
+const KEY_SURVEY_INTERVAL: Nanos = Nanos::from_secs(60);
 
 /// The secrets of a new cluster.
 pub struct InitialSecrets {
@@ -155,6 +158,7 @@ pub struct TrustWatcher {
     change: PasswordChange,
     /// Whether the event that the state is older than the host key has been logged.
     stale_state_reported: bool,
+    next_key_survey: Nanos,
 }
 impl TrustWatcher {
     pub fn new(name: &str) -> TrustWatcher {
@@ -163,6 +167,7 @@ impl TrustWatcher {
             versions: (0, 0, 0),
             change: PasswordChange::default(),
             stale_state_reported: false,
+            next_key_survey: Nanos::ZERO,
         }
     }
     pub fn poll(&mut self, event_loop: &mut Loop<MetaServer>) {
@@ -178,8 +183,38 @@ impl TrustWatcher {
             }
         }
         self.poll_as_leader(event_loop);
+        self.poll_keys(event_loop);
         for text in event_loop.notices() {
             log_event(event_loop, kind_of_notice(&text), &text);
+        }
+    }
+    /// Redeems tokens, and lists the keys that are in use.
+    fn poll_keys(&mut self, event_loop: &mut Loop<MetaServer>) {
+        let KeyNews { redemptions, mut used } = event_loop.key_news();
+        for (applicant, redemption) in redemptions {
+            let reply = match event_loop.node_mut().redeem(&redemption) {
+                Ok(role) => {
+                    let issue = |trust: &TrustManager| {
+                        trust.issue(&redemption.name, role, &redemption.public, keys::unix_time())
+                    };
+                    let issued = event_loop.keeper().and_then(issue);
+                    issued.map_or(Reply::Pending, |(certificate, authority)| Reply::Issued { certificate, authority })
+                }
+                Err(reply) => reply,
+            };
+            event_loop.reply_to_applicant(applicant, reply);
+        }
+        // A peer may have connected while there was no leader, or before the upgrade.
+        if event_loop.keeper().is_some() && event_loop.node().is_leader() && event_loop.now() >= self.next_key_survey {
+            self.next_key_survey = event_loop.now() + KEY_SURVEY_INTERVAL;
+            used.extend(event_loop.peer_keys().chain(event_loop.keeper().map(|trust| &trust.key().facts)).cloned());
+            used.sort_by(|a, b| a.host.cmp(&b.host));
+            used.dedup();
+        }
+        if !used.is_empty() {
+            let mut fx = host::node::Effects::default();
+            used.iter().for_each(|key| event_loop.node_mut().record_key_use(key, &mut fx));
+            event_loop.apply(fx);
         }
     }
     /// Performs the checks that only the leader can make, because only its state is known to be current.

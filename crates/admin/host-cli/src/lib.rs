@@ -8,7 +8,9 @@ extern crate terminal;
 
 mod context;
 mod disk;
+mod key;
 mod progress;
+mod token;
 
 pub use context::Context;
 pub use progress::show_progress;
@@ -17,12 +19,16 @@ pub use progress::show_progress;
 #[derive(clap::Subcommand)]
 pub enum Command {
     Disk(disk::Disk),
+    Token(token::Token),
+    Key(key::Key),
 }
 
 impl Command {
     pub fn run(&self, context: &Context<'_>) -> anyhow::Result<()> {
         match self {
             Command::Disk(command) => command.run(context),
+            Command::Token(command) => command.run(context),
+            Command::Key(command) => command.run(context),
         }
     }
 }

@@ -310,13 +310,20 @@ pub fn change_password(
     link.close()
 }
 
-/// The cluster has no list of the keys that it has issued, so these are the hosts that run something.
+/// The listed keys, and the hosts that run something, because an older cluster has no list.
 fn known_hosts(at: &ClusterSpec) -> Result<BTreeSet<String>> {
     let cluster = Leader::open(at)?.monitor().poll()?;
     let clients = cluster.report.clients.iter().filter_map(|client| client.about.split(' ').next());
     let servers = cluster.report.cs.iter().map(|server| server.host.as_str());
     let nodes = cluster.nodes.iter().flat_map(|overview| &overview.nodes).map(|node| node.name.as_str());
-    Ok(clients.chain(servers).chain(nodes).filter(|name| !name.is_empty()).map(String::from).collect())
+    let listed = connect::access::Access::open(at).and_then(|mut access| access.keys()).unwrap_or_default();
+    Ok(clients
+        .chain(servers)
+        .chain(nodes)
+        .chain(listed.iter().map(|key| key.name.as_str()))
+        .filter(|name| !name.is_empty())
+        .map(String::from)
+        .collect())
 }
 
 /// Revokes the key of `host`. Any name is accepted, so this returns the hosts in use, against which to check its spelling.

@@ -27,3 +27,4 @@ pub mod disk;
 pub mod mds;
 pub mod service;
 pub mod ssd;
+pub mod token;

@@ -19,6 +19,7 @@
 //! warnings and cancellation go through an [`Observer`], and notices about slow connections go to `tracing`.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod config;
 pub mod disks;
 mod error;
@@ -128,6 +129,14 @@ impl Cluster {
 
     pub fn files(&self) -> files::Files<'_> {
         files::Files(self)
+    }
+
+    pub fn tokens(&self) -> access::Tokens<'_> {
+        access::Tokens(self)
+    }
+
+    pub fn keys(&self) -> access::Keys<'_> {
+        access::Keys(self)
     }
 
     pub fn events(&self) -> events::Events<'_> {

@@ -2,6 +2,7 @@
 //! dashboard all use it, so they agree. Only [`top`] writes to the terminal.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod changes;
 pub mod disks;
 pub mod file_snapshots;

@@ -4,7 +4,7 @@
 //! simulator drives the same code on a single thread.
 
 use crate::disk::{DiskDone, DiskOp, Tag};
-use types::{Nanos, NodeId};
+use types::{Incarnation, Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Features;
 
@@ -52,6 +52,8 @@ pub trait Node {
     fn client_only_message(&mut self, now: Nanos, from: NodeId, message: Msg, fx: &mut Effects) {
         self.input(now, Input::Message(from, message), fx);
     }
+    /// Handles a message from a client whose key, named `key`, is scoped. Only a node that checks the scope serves it.
+    fn scoped_message(&mut self, _now: Nanos, _from: Incarnation, _key: &str, _message: Msg, _fx: &mut Effects) {}
     /// Called once after each batch of inputs, so that the node can coalesce work such as log writes and
     /// acknowledgements.
     fn settle(&mut self, now: Nanos, fx: &mut Effects);

@@ -7,10 +7,12 @@ use rustix::io::{Errno, read, readv};
 use std::io::IoSliceMut;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use trust::password::Challenged;
 use trust::{Handshake, Identity, PeerAuth, Role};
 use types::{Nanos, NodeId};
 use wire::Msg;
+use wire::access::Rights;
 use wire::hello::Hello;
 
 /// The approximate number of bytes read from one connection per iteration, so that others are not starved.
@@ -42,6 +44,8 @@ pub(crate) struct AuthState {
     pub(crate) handshake_done: bool,
     /// The identities that both sides have proved.
     pub(crate) proved: Option<PeerAuth>,
+    /// The name and the rights of the peer's key, if it is scoped.
+    pub(crate) scope: Option<(Arc<str>, Rights)>,
     /// The number of messages received from an unauthenticated peer.
     pub(crate) unauthenticated_messages: u8,
     /// The unauthenticated peer has started a password login.
@@ -142,7 +146,10 @@ impl Conn {
     }
     /// Whether the peer's key is valid only for clients.
     pub(crate) fn is_client_only(&self) -> bool {
-        self.facts().is_some_and(|f| f.role == Role::Client)
+        self.facts().is_some_and(|f| f.role != Role::Server)
+    }
+    pub(crate) fn scope(&self) -> Option<&(Arc<str>, Rights)> {
+        self.auth.as_ref()?.scope.as_ref()
     }
     /// Whether the peer's key allows it to act as, or report on, `node`.
     pub(crate) fn may_speak_for(&self, node: NodeId) -> bool {

@@ -265,6 +265,18 @@ impl<N: Node> Loop<N> {
     pub fn notices(&mut self) -> Vec<String> {
         self.links.notices.take()
     }
+    /// Returns the requests for keys and the uses of keys since the last call.
+    pub fn key_news(&mut self) -> crate::KeyNews {
+        std::mem::take(&mut self.links.key_news)
+    }
+    /// The keys of the connected peers.
+    pub fn peer_keys(&self) -> impl Iterator<Item = &trust::Identity> {
+        self.links.peer_keys()
+    }
+    pub fn reply_to_applicant(&mut self, to: crate::Applicant, reply: wire::access::Reply) {
+        self.links.reply_to_applicant(to, reply);
+        self.apply(Effects::default());
+    }
     /// Returns a handle with which other threads and signal handlers can wake or stop this loop.
     pub fn stop_handle(&self) -> Stop {
         self.stop.clone()

@@ -11,6 +11,7 @@ pub(crate) use dial::STAGGER;
 use crate::address::{Address, Resolver};
 use crate::conn::{CloseReason, Conn, Received, SCRATCH_LEN, Stage};
 use crate::io_threads::IoThreads;
+use crate::key_news::KeyNews;
 use crate::log_limit::RateLimitedLog;
 use crate::notices::Notices;
 use crate::peers::{Dialling, Peers};
@@ -78,6 +79,7 @@ pub(crate) struct Event {
 pub(crate) enum Report {
     Input(Input),
     ClientOnlyMessage(NodeId, Msg),
+    ScopedMessage(types::Incarnation, std::sync::Arc<str>, Msg),
     Connected(NodeId, Features),
     SameHost(NodeId),
 }
@@ -86,6 +88,7 @@ impl Report {
         match self {
             Report::Input(input) => node.input(now, input, fx),
             Report::ClientOnlyMessage(peer, message) => node.client_only_message(now, peer, message, fx),
+            Report::ScopedMessage(client, key, message) => node.scoped_message(now, client, &key, message, fx),
             Report::Connected(peer, features) => node.connected(peer, features),
             Report::SameHost(peer) => node.found_on_same_host(peer),
         }
@@ -123,6 +126,7 @@ pub(crate) struct Links {
     pub(crate) io_threads: IoThreads,
     pub(crate) paths: paths::Paths,
     pub(crate) notices: Notices,
+    pub(crate) key_news: KeyNews,
     pub(crate) log: RateLimitedLog,
     pub(crate) stats: Stats,
 }
@@ -167,6 +171,7 @@ impl Links {
             io_threads: IoThreads::from_environment()?,
             paths: paths::Paths::new(own),
             notices: Notices::default(),
+            key_news: KeyNews::default(),
             log,
             stats: Stats::default(),
         };
@@ -406,8 +411,8 @@ impl Links {
                 self.on_unauthenticated_message(conn, m, now)
             }
             (None, Received::Msg(Msg::Hello(h))) => self.on_hello(conn, h, now, sink),
-            (Some(_), Received::Msg(m)) if conn.is_client_only() && m.is_admin() => {
-                Err(CloseReason::Rejected("administrative request from a host whose key is for clients only".into()))
+            (Some(_), Received::Msg(m)) if conn.is_client_only() && !auth::is_allowed(conn, &m) => {
+                Err(auth::forbidden(conn))
             }
             (from, Received::Msg(Msg::Trust(m))) => self.on_trust_message(conn, from, m),
             (None, _) => Err(CloseReason::Rejected("received a message before the peer's Hello".into())),
@@ -421,9 +426,10 @@ impl Links {
             }
             (Some(node), Received::Msg(msg)) => {
                 self.stats.frames_in += 1;
-                sink(match conn.is_client_only() {
-                    true => Report::ClientOnlyMessage(node, msg),
-                    false => Report::Input(Input::Message(node, msg)),
+                sink(match (conn.is_client_only(), conn.scope(), node) {
+                    (false, ..) => Report::Input(Input::Message(node, msg)),
+                    (true, Some((key, _)), NodeId::Client(client)) => Report::ScopedMessage(client, key.clone(), msg),
+                    (true, ..) => Report::ClientOnlyMessage(node, msg),
                 });
                 Ok(())
             }

@@ -81,9 +81,9 @@ pub fn is_same_host(a: Incarnation, b: Incarnation) -> bool {
 pub fn authorize_node(facts: &Identity, node: NodeId) -> Result<(), Refusal> {
     match (facts.role, node) {
         (Role::Server, _) => Ok(()),
-        (Role::Client, NodeId::Client(id)) if id == client_id(&facts.host, id) => Ok(()),
-        (Role::Client, NodeId::Client(_)) => Err(Refusal::OtherHost(facts.host.clone(), node)),
-        (Role::Client, _) => Err(Refusal::ClientOnly(facts.host.clone(), node)),
+        (_, NodeId::Client(id)) if id == client_id(&facts.host, id) => Ok(()),
+        (_, NodeId::Client(_)) => Err(Refusal::OtherHost(facts.host.clone(), node)),
+        _ => Err(Refusal::ClientOnly(facts.host.clone(), node)),
     }
 }
 

@@ -123,7 +123,7 @@ impl Authority {
         p.extended_key_usages = match facts.role {
             Role::Server => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             // Without ServerAuth, no dialling peer accepts this host as a server, whatever id it claims.
-            Role::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Role::Client | Role::Scoped(_) => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         let issuer = Issuer::new(own_params(self.cluster), &self.key);
         Ok(p.signed_by(&PublicKey(public), &issuer)?.der().to_vec())

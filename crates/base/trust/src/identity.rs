@@ -2,6 +2,7 @@
 
 use crate::admission::Refusal;
 use types::ClusterId;
+use wire::access::{KeyKind, Rights};
 
 /// The kinds of node that a host may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -10,6 +11,18 @@ pub enum Role {
     Server,
     /// Clients only.
     Client,
+    /// Clients that reach only the volumes that the metadata lists for the key's name.
+    Scoped(Rights),
+}
+
+impl From<&KeyKind> for Role {
+    fn from(kind: &KeyKind) -> Role {
+        match kind {
+            KeyKind::Server => Role::Server,
+            KeyKind::Client => Role::Client,
+            KeyKind::Scoped(scope) => Role::Scoped(scope.rights),
+        }
+    }
 }
 
 /// The identity that a certificate asserts.
@@ -42,8 +55,9 @@ impl Identity {
     /// The URI as it appears in the certificate.
     pub fn uri(&self) -> String {
         let role = match self.role {
-            Role::Server => "server",
-            Role::Client => "client",
+            Role::Server => "server".into(),
+            Role::Client => "client".into(),
+            Role::Scoped(rights) => format!("scoped-{}", rights.0),
         };
         format!("pstorage://{:032x}/{}/{role}/{}/{}", self.cluster.0, self.host, self.number, self.until)
     }
@@ -57,7 +71,7 @@ impl Identity {
             role: match next()? {
                 "server" => Role::Server,
                 "client" => Role::Client,
-                _ => return None,
+                other => Role::Scoped(Rights(other.strip_prefix("scoped-")?.parse().ok()?)),
             },
             number: next()?.parse().ok()?,
             until: next()?.parse().ok()?,

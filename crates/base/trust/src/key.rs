@@ -65,6 +65,15 @@ impl NewKey {
     pub fn generate() -> NewKey {
         NewKey(KeyPair::generate_for(&PKCS_ED25519).expect("failed to get random bytes from the system"))
     }
+    /// Parses the output of [`Self::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<NewKey, KeyError> {
+        let pair = KeyPair::from_pkcs8_der_and_sign_algo(&bytes.into(), &PKCS_ED25519);
+        pair.map(NewKey).map_err(|_| KeyError::Corrupt("private key"))
+    }
+    /// The private key in PKCS #8 format.
+    pub fn encode(&self) -> Vec<u8> {
+        self.0.serialize_der()
+    }
     /// The 32-byte public key.
     pub fn public(&self) -> &[u8] {
         self.0.public_key_raw()
@@ -106,6 +115,7 @@ impl Key {
         let role = match self.facts.role {
             Role::Server => "servers and clients",
             Role::Client => "clients only",
+            Role::Scoped(_) => "some volumes only",
         };
         let mut text = format!(
             "# Key of host {} for cluster {cluster} ({role}). Keep it secret: it allows impersonating that host.\n{HEADER_LINE}\n",

@@ -17,6 +17,7 @@ pub mod manager;
 pub mod password;
 pub mod sealed;
 pub mod throttle;
+pub mod token;
 
 pub use admission::Refusal;
 pub use authority::Authority;
@@ -25,6 +26,7 @@ pub use identity::{Identity, Role};
 pub use key::{Key, KeyError};
 pub use manager::{AuthorityState, PeerAuth, ReplicatedTrust, TrustManager};
 pub use sealed::{Opener, Sealer};
+pub use token::Token;
 
 /// Returns `N` random bytes. Panics if the system cannot provide any.
 fn random<const N: usize>() -> [u8; N] {

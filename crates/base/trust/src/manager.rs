@@ -316,6 +316,18 @@ impl TrustManager {
         }
     }
 
+    /// Whether this is a metadata server that can issue keys.
+    pub fn is_authority(&self) -> bool {
+        self.authority_state.is_some()
+    }
+    /// Certifies a public key for which a token has been redeemed. Returns its certificate and the authority's.
+    pub fn issue(&self, host: &str, role: Role, public: &[u8], wall: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+        let AuthorityState { authority, policy, .. } = self.authority_state.as_ref()?;
+        let (cluster, until) = (self.cluster(), wall + CERT_LIFETIME_SECS);
+        let facts = Identity { cluster, host: host.into(), role, number: policy.number, until };
+        Some((authority.sign(&facts, public).ok()?, authority.certificate().to_vec()))
+    }
+
     /// Handles a password login message from a peer without a key. `challenged` holds the login state of its
     /// connection.
     pub fn on_login_message(

@@ -203,6 +203,7 @@ impl MetaError {
             MetaError::QuotaExceeded => MetaError::NoSpace,
             MetaError::NotPermitted
             | MetaError::ClientOnlyKey
+            | MetaError::OutOfScope
             | MetaError::Exclusive
             | MetaError::CrossQuota
             | MetaError::LevelTooLow => MetaError::Unsupported,

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 10;
+pub const FEATURE_LEVEL: u8 = 11;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -108,6 +108,8 @@ impl Features {
     pub const BLOCK_VERSIONS: Features = Features(1 << 27);
     /// The operations, replies and grants of [`crate::file_snapshots`].
     pub const FILE_SNAPSHOTS: Features = Features(1 << 28);
+    /// The messages of [`crate::access`], and [`crate::names::MetaError::OutOfScope`].
+    pub const ACCESS: Features = Features(1 << 29);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -135,6 +137,7 @@ impl Features {
         .union(Features::ATTACHMENTS)
         .union(Features::BLOCK_VERSIONS)
         .union(Features::FILE_SNAPSHOTS)
+        .union(Features::ACCESS)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

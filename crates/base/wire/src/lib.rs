@@ -3,6 +3,7 @@
 //! This crate only encodes and validates. The protocol logic is in the crates of each subsystem.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod admin;
 mod changes;
 pub mod coordination;

@@ -1,5 +1,6 @@
 //! The top-level message type, and its encoding into frames.
 
+use crate::access::AccessMsg;
 use crate::admin::AdminMsg;
 use crate::coordination::CoordinationMsg;
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
@@ -84,6 +85,8 @@ pub enum Msg {
     NodeRelay(NodeRelay),
     /// The versions of blocks that snapshots need.
     Version(Box<VersionMsg>),
+    /// Tokens, keys and permits.
+    Access(Box<AccessMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -124,6 +127,7 @@ mod opcode {
     pub const FORWARDED: u16 = 28;
     pub const NODE_RELAY: u16 = 29;
     pub const VERSION: u16 = 30;
+    pub const ACCESS: u16 = 31;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 10] =
         [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP, FORWARDED, VERSION];
@@ -186,6 +190,7 @@ impl Msg {
             Msg::Csnap(payload) => encode_postcard(opcode::CSNAP, &(), payload.clone()),
             Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
             Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
+            Msg::Access(m) => encode_postcard(opcode::ACCESS, m, Bytes::new()),
             Msg::Ha(m) => encode_postcard(opcode::HA, m, Bytes::new()),
             Msg::Directory(m) => encode_postcard(opcode::DIRECTORY, m, Bytes::new()),
             Msg::Reach(m) => encode_postcard(opcode::REACH, m, Bytes::new()),
@@ -242,6 +247,7 @@ impl Msg {
             }),
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
             opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
+            opcode::ACCESS => Msg::Access(Box::new(decode_postcard(body)?)),
             opcode::HA => Msg::Ha(Box::new(decode_postcard(body)?)),
             opcode::DIRECTORY => Msg::Directory(Box::new(decode_postcard(body)?)),
             opcode::REACH => Msg::Reach(decode_postcard(body)?),
@@ -276,6 +282,9 @@ impl Msg {
             Msg::Health(m) => m.required_features(),
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(_) => Features::ADMIN,
+            Msg::Access(_) | Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::OutOfScope), .. }) => {
+                Features::ACCESS
+            }
             Msg::Ha(m) => m.required_features(),
             Msg::Directory(m) => m.required_features(),
             Msg::Volume(m) => m.required_features(),

@@ -762,4 +762,10 @@ pub enum MetaError {
     /// The operation would bypass the owner of an exclusive volume. It is never the result of a logged operation.
     #[error("the volume is exclusive, so only its owner's gateway can change it; see `pstorage volume info`")]
     Exclusive,
+    /// The key is scoped, and does not allow the operation. It is never the result of a logged operation.
+    #[error(
+        "permission denied: this key does not have that right, or the volume is outside its scope or uses csnap; `pstorage key \
+         list` on a storage host shows what it allows"
+    )]
+    OutOfScope,
 }

@@ -5,6 +5,8 @@
 //! the message passes, and `meta::permissions` decides.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+mod scoped;
+
 use crate::admin::{AdminMsg, Request};
 use crate::coordination::groups::GroupOp;
 use crate::coordination::locks::LockOp;
@@ -50,6 +52,7 @@ impl Msg {
             | Self::Raft(..)
             | Self::Repair(..)
             | Self::Snapshot(..)
+            | Self::Access(..)
             | Self::Ha(..) => true,
             Self::Hello(..) | Self::Write(..) | Self::Relay(..) | Self::Csnap(..) => false,
         }

@@ -20,6 +20,7 @@ mod fences;
 mod link;
 mod pace;
 mod paths;
+mod permits;
 mod replicas;
 mod requests;
 mod resync;

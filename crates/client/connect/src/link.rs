@@ -14,7 +14,7 @@ use net::{Loop, LoopConfig, SignalFlag};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use trust::{Key, Role, TrustManager};
+use trust::{Key, TrustManager};
 use types::{ClusterId, Incarnation, MdsId, NodeId, SessionId};
 use wire::LeaseKind;
 use wire::coordination::SessionDenial;
@@ -332,14 +332,7 @@ impl Link {
         Ok(None)
     }
     fn check_permission(&self, op: &MetaOp) -> Result<()> {
-        if op.is_for_operators() && self.key().is_some_and(|k| k.facts.role == Role::Client) {
-            bail_as!(
-                PermissionDenied,
-                "permission denied: this host has a client-only key; run the command on another host, or get \
-                 a server key with `auth-node`"
-            );
-        }
-        Ok(())
+        if op.is_for_operators() { keys::check_administrator(self.key()) } else { Ok(()) }
     }
     /// Keeps the event loop running for `time`.
     pub fn sleep(&mut self, time: Duration) -> Result<()> {
@@ -374,6 +367,7 @@ impl Link {
     }
     /// Fetches the retained events with sequence numbers above `after`.
     pub fn events(&mut self, after: u64) -> Result<Vec<EventReport>> {
+        crate::monitor::check_monitor(self.at.name()?)?;
         match self.run(ClientOp::Events { after, most: u32::MAX })?? {
             ClientAnswer::Events(events) => Ok(events),
             _ => bail!("unexpected reply from the cluster: expected events"),

@@ -1,5 +1,6 @@
 //! Requests to the metadata servers that need no session.
 
+pub mod access;
 pub mod leader;
 pub mod monitor;
 pub mod quorum;

@@ -23,7 +23,7 @@ const COMMAND: [&str; 2] = ["csnap", "server"];
 
 /// Returns the servers that an agent may run. A host with a client-only key cannot accept their connections.
 pub fn services(link: &mut Link, _node: &str) -> Result<Services> {
-    if connect::keys::find(link.at.name()?)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
+    if connect::keys::find(link.at.name()?)?.is_some_and(|key| key.facts.role != trust::Role::Server) {
         return Ok(Services::new());
     }
     let server = |store: StoreId| {

@@ -17,7 +17,7 @@ pub(crate) fn of_meta(e: MetaError) -> Errno {
         MetaError::NoSpace | MetaError::AttrsFull => Errno::NOSPC,
         MetaError::Unsupported | MetaError::LevelTooLow => Errno::OPNOTSUPP,
         MetaError::NotPermitted => Errno::PERM,
-        MetaError::ClientOnlyKey => Errno::ACCESS,
+        MetaError::ClientOnlyKey | MetaError::OutOfScope => Errno::ACCESS,
         MetaError::Exclusive => Errno::BUSY,
         MetaError::QuotaExceeded => Errno::DQUOT,
         MetaError::CrossQuota => Errno::XDEV,

@@ -443,6 +443,13 @@ pub enum Command {
         /// Nanoseconds since 1970.
         time: i64,
     },
+    /// A change of the tokens or the list of keys. Feature level 11.
+    Access {
+        /// The change.
+        change: crate::AccessChange,
+        /// Nanoseconds since 1970.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -499,6 +506,7 @@ impl Command {
             Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
                 wire::file_snapshots::SNAPSHOT_LEVEL
             }
+            Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
         }
@@ -525,6 +533,7 @@ impl Command {
             | Command::Coordination { time, .. }
             | Command::Ha { time, .. }
             | Command::ChangeSnapshots { time, .. }
+            | Command::Access { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

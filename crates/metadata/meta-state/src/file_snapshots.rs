@@ -115,6 +115,20 @@ impl FileSnapshots {
         self.users.range((first, SnapshotId { ino: InodeId(0), id: 0 })..).copied()
     }
 
+    /// Whether one of the files that read from a snapshot, directly or through other snapshots, satisfies `is_wanted`.
+    pub fn has_descendant(&self, base: SnapshotId, is_wanted: impl Fn(InodeId) -> bool) -> bool {
+        let mut pending = vec![base];
+        while let Some(snapshot) = pending.pop() {
+            for (_, user) in self.users_from(snapshot).take_while(|(base, _)| *base == snapshot) {
+                if is_wanted(user.ino) {
+                    return true;
+                }
+                pending.push(user);
+            }
+        }
+        false
+    }
+
     /// Changes the row of a file, and creates it if necessary.
     fn update<K: Kv>(&mut self, kv: &mut K, ino: InodeId, change: impl FnOnce(&mut SnapshottedFile)) {
         let file = self.files.entry(ino).or_default();

@@ -8,6 +8,7 @@
 //! random numbers or perform I/O; commands carry their own timestamps.
 #![forbid(unsafe_code)]
 
+mod access;
 mod attachments;
 mod batches;
 mod check;
@@ -34,6 +35,7 @@ mod snapshot;
 mod table;
 mod trust;
 
+pub use access::{AccessChange, AccessProgress};
 pub use attachments::{AttachmentRules, Attachments};
 pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Overlap, Redundancy, ReplicaIndex, Server};
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};

@@ -306,6 +306,9 @@ impl<K: Kv> State<K> {
     pub fn orphans(&self, session: SessionId) -> Vec<InodeId> {
         namespace::orphans(&self.kv, session).collect()
     }
+    pub fn is_orphan_of(&self, session: SessionId, ino: InodeId) -> bool {
+        namespace::is_orphan_of(&self.kv, session, ino)
+    }
     /// Returns true if this operation was already applied, so that a retry is served from the reply cache.
     pub fn has_cached_reply(&self, id: OpId) -> bool {
         matches!(sessions::admit(&self.kv, id), Admission::Replay(_))

@@ -79,6 +79,7 @@ impl<K: Kv> State<K> {
         settings::open(&kv)?;
         members::open(&kv)?;
         trust::open(&kv)?;
+        crate::access::open(&kv)?;
         events::open(&kv)?;
         restores::open(&kv)?;
         let namespace = Namespace::open(&kv)?;
@@ -342,6 +343,10 @@ impl<K: Kv> State<K> {
                 self.attachments.end_fencing(kv, *ino, *session);
                 Outcome::Done
             }
+            Command::Access { change, time } => {
+                self.change_access(change, *time);
+                Outcome::Done
+            }
             Command::ChangeSnapshots { change, time } => {
                 Outcome::Snapshots(self.change_snapshots(change, SessionId::NONE, (index, *time), None))
             }
@@ -435,11 +440,13 @@ impl<K: Kv> State<K> {
             }
             MetaOp::ChangePassword { authority, password } => {
                 trust::change(&mut self.kv, authority, password)?;
+                crate::access::forget_tokens(&mut self.kv);
                 events::record(&mut self.kv, r.time, messages::password_changed());
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::Revoke { host } => {
                 trust::revoke(&mut self.kv, host)?;
+                crate::access::forget_key(&mut self.kv, host);
                 events::record(&mut self.kv, r.time, messages::host_revoked(host));
                 return Ok(MetaOutcome::Done);
             }

@@ -97,6 +97,10 @@ pub const FORMER_VOLUME_NAME: u8 = 40;
 pub const SNAPSHOTTED_FILE: u8 = 41;
 /// A native snapshot: [ino, id]. Feature level 10.
 pub const FILE_SNAPSHOT: u8 = 42;
+/// A join token: [id]. Feature level 11.
+pub const TOKEN: u8 = 43;
+/// A key that has been issued and not revoked: [name]. Feature level 11.
+pub const KEY: u8 = 44;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

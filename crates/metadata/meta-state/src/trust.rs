@@ -12,7 +12,7 @@ pub const REVOKED_MAX: usize = 1024;
 /// Maximum length of a secret, in bytes.
 const SECRET_MAX: usize = 4096;
 /// Maximum length of a host name, in bytes.
-const HOST_MAX: usize = 64;
+pub(crate) const HOST_MAX: usize = 64;
 
 /// The current authentication state of a password-protected cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

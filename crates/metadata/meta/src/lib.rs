@@ -65,6 +65,7 @@ mod sessions;
 mod snapshots;
 mod suspects;
 mod takeovers;
+mod tokens;
 mod views;
 mod volumes;
 

@@ -2,6 +2,7 @@
 
 use types::{ChunkId, Incarnation, InodeId, LeaseEpoch, OpId, Seq, SessionId};
 use wire::LeaseKind;
+use wire::access::Scope;
 use wire::meta::HeldLease;
 use wire::names::{MetaError, MetaOp, MetaOutcome, Remover};
 use wire::share::Sharing;
@@ -19,8 +20,16 @@ pub(crate) struct OpRequest {
     pub op: MetaOp,
     pub want: LeaseKind,
     pub remover: Option<Remover>,
-    /// The client's host has a client-only key, so a query must not reveal secrets.
-    pub is_client_only: bool,
+    pub restriction: Restriction,
+}
+
+/// What the reply to a query must not reveal, because of the client's key.
+#[derive(Clone, Debug)]
+pub(crate) enum Restriction {
+    None,
+    Secrets,
+    /// The volumes outside this scope.
+    Scope(Box<Scope>),
 }
 
 impl OpRequest {
@@ -59,7 +68,7 @@ impl InFlightOp {
             op: self.op.clone(),
             want,
             remover: self.remover.clone(),
-            is_client_only: false,
+            restriction: Restriction::None,
         }
     }
 

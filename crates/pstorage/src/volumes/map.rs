@@ -98,7 +98,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
         return print_device(cluster, a);
     }
     let (cluster, volume) = (cluster.to_owned(), a.name.clone());
-    let read_only = a.read_only || csnap::split_name(&a.name).is_some();
+    let read_only = a.read_only || csnap::split_name(&a.name).is_some() || connect::keys::is_read_only(at.name()?);
     let config = Config { runtime_dir: runtime_dir(), cluster, volume, driver: a.driver, read_only };
     let mapper = match blockdev::map(config)? {
         Mapped::Serve(mapper) => *mapper,

@@ -62,6 +62,7 @@ fn publish(record: GatewayRecord, socket: &Path) -> Option<Published> {
 }
 
 pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
+    let is_read_only = at.name().is_ok_and(connect::keys::is_read_only);
     let clients = if a.no_client_certificates { ClientCertificates::Ignore } else { ClientCertificates::Verify };
     let tls = a.tls.as_deref().map(|dir| Tls::load(dir, clients)).transpose()?;
     ensure!(
@@ -69,8 +70,12 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         "the directory of --tls has no ca-cert.pem, so clients cannot be verified; add it, or accept every client with \
          --no-client-certificates"
     );
-    let config =
-        Config { exports: a.export.iter().cloned().collect(), read_only: a.read_only, tls, ..Config::default() };
+    let config = Config {
+        exports: a.export.iter().cloned().collect(),
+        read_only: a.read_only || is_read_only,
+        tls,
+        ..Config::default()
+    };
     let parse = |text: &String| input::address::listen(text, nbd::DEFAULT_PORT).map_err(anyhow::Error::msg);
     let (name, addresses) = (at.name()?, a.listen.iter().map(parse).collect::<Result<Vec<_>>>()?);
     addresses.iter().try_for_each(|address| config.check_listen_address(*address, a.insecure))?;

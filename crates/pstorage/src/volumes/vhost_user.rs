@@ -39,7 +39,9 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
     let options = a.gateway.options();
     let mut link = own.connect(&options, &format!("vhost-user {}", a.name))?;
     manage::get_device(&mut link, &a.name)?;
-    let config = Config { name: a.name.clone(), read_only: a.read_only || csnap::split_name(&a.name).is_some() };
+    let read_only =
+        a.read_only || csnap::split_name(&a.name).is_some() || at.name().is_ok_and(connect::keys::is_read_only);
+    let config = Config { name: a.name.clone(), read_only };
     // A gateway that returns after a fence waits until it owns the volume again.
     if !config.read_only && !own.is_returning() {
         options.check_owner(&mut link, &a.name)?;

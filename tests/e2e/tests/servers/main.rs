@@ -1,6 +1,7 @@
 //! Tests servers and the commands that operate them. The modules share one program, because each program compiles the
 //! fixture and links the test kit again.
 
+mod access;
 mod bad_input;
 mod broken_paths;
 mod disks;

@@ -6,10 +6,10 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use testkit::process::wait_until;
 
-const NAME: &str = "guarded";
+pub(crate) const NAME: &str = "guarded";
 
 /// Runs a command with `input` as its standard input.
-fn run_with_input(fx: &Fixture, args: &[&str], input: &str) -> CommandOutput {
+pub(crate) fn run_with_input(fx: &Fixture, args: &[&str], input: &str) -> CommandOutput {
     fs::write(fx.path("input"), input).unwrap();
     let out = fx.command(args).stdin(File::open(fx.path("input")).unwrap()).output().unwrap();
     let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
@@ -100,7 +100,7 @@ fn password_admits_hosts_and_changing_it_invalidates_old_keys() {
 }
 
 /// Creates a cluster with one metadata server on host `first`. Returns the fixture and the server's address.
-fn single_server_cluster(name: &str) -> (Fixture, String) {
+pub(crate) fn single_server_cluster(name: &str) -> (Fixture, String) {
     let mut fx = Fixture::new(name);
     let a = fx.address(0).to_string();
     switch_host(&mut fx, "first");

@@ -5,12 +5,14 @@ use super::Report;
 use super::{Links, Timer};
 use crate::conn::{AuthState, CloseReason, Conn, Stage};
 use crate::incoming::Incoming;
+use crate::key_news::Applicant;
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 use trust::{
     AuthorityState, Identity, Key, Opener, PeerAuth, Refusal, Role, Sealer, Step, TrustManager, handshake, sealed,
 };
 use types::{Incarnation, MdsId, Nanos, NodeId};
+use wire::access::{AccessMsg, Reply};
 use wire::hello::{Hello, Security};
 use wire::trust::RejectReason;
 use wire::{Msg, TrustMsg};
@@ -34,7 +36,29 @@ fn refused(e: Refusal) -> CloseReason {
     CloseReason::Rejected(e.to_string())
 }
 
+/// Whether a peer without a server key may send the message.
+pub(super) fn is_allowed(conn: &Conn, message: &Msg) -> bool {
+    conn.scope().map_or_else(|| !message.is_admin(), |(_, rights)| message.is_allowed_with(*rights))
+}
+pub(super) fn forbidden(conn: &Conn) -> CloseReason {
+    CloseReason::Rejected(match conn.scope() {
+        Some((key, _)) => format!("request that the scoped key {key} does not allow"),
+        None => "administrative request from a host whose key is for clients only".into(),
+    })
+}
+
 impl Links {
+    pub(crate) fn reply_to_applicant(&mut self, Applicant(token): Applicant, reply: Reply) {
+        if let Some(conn) = self.conn_mut(token) {
+            conn.queue.push(Msg::from(AccessMsg::Reply(reply)).encode());
+            self.mark_dirty(token);
+        }
+    }
+    /// The keys of the connected peers.
+    pub(crate) fn peer_keys(&self) -> impl Iterator<Item = &Identity> {
+        self.conns.iter().flatten().filter_map(|conn| conn.facts())
+    }
+
     pub(super) fn set_hello_security(&mut self) {
         if self.trust.is_some() {
             self.hello.security = Security::Sealed;
@@ -129,6 +153,11 @@ impl Links {
             }
             return Err(refused(why));
         }
+        match facts.role {
+            Role::Scoped(rights) => guard.scope = Some((facts.host.as_str().into(), rights)),
+            _ if trust.is_authority() => self.key_news.add_used(&facts),
+            _ => {}
+        }
         guard.proved = Some(PeerAuth { theirs: facts, mine: trust.key().facts.number });
         conn.queue.push(Msg::Hello(Box::new(self.hello.clone())).encode());
         if !std::mem::replace(&mut conn.dirty, true) {
@@ -177,6 +206,19 @@ impl Links {
                     Ok(_) => {}
                 }
                 Msg::Trust(answer.unwrap_or_else(TrustMsg::Refused))
+            }
+            Msg::Access(m) => {
+                guard.login_requested = true;
+                match *m {
+                    AccessMsg::Redeem(redemption) if trust.is_authority() => {
+                        self.key_news.add_redemption(Applicant(conn.token), redemption);
+                        return Ok(());
+                    }
+                    AccessMsg::Redeem(_) => AccessMsg::Reply(Reply::NotLeader(None)).into(),
+                    _ => {
+                        return Err(CloseReason::Rejected("request from a peer without a key for this cluster".into()));
+                    }
+                }
             }
             _ => return Err(CloseReason::Rejected("request from a peer without a key for this cluster".into())),
         };
@@ -290,7 +332,11 @@ impl Links {
         };
         let unnamed = |f: &&Identity| !why.contains(&f.host);
         let who = conn.facts().filter(unnamed).map(|f| {
-            let kind = if f.role == Role::Client { "client-only host" } else { "host" };
+            let kind = match f.role {
+                Role::Server => "host",
+                Role::Client => "client-only host",
+                Role::Scoped(_) => "scoped key",
+            };
             format!("{kind} {}: {why}", f.host)
         });
         self.notices.record(now, conn.remote, &format!("refused: {}", who.as_deref().unwrap_or(why)));

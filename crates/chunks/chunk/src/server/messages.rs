@@ -11,6 +11,7 @@ use crate::versions::{Request, TrimRequest};
 use crate::work::{PullKind, Read, Requester, VerifyJob};
 use replica::member::Access;
 use types::{MdsId, NodeId};
+use wire::access::AccessMsg;
 use wire::admin::AdminMsg;
 use wire::directories::DirectoryMsg;
 use wire::events::Kind;
@@ -63,6 +64,13 @@ impl Router {
                     self.link.reservation.on_request(cx, bytes);
                 }
             }
+            (Msg::Access(message), NodeId::Mds(_)) => {
+                if let AccessMsg::Permits { id, client, permits } = *message {
+                    for request in self.permits.on_permits(cx, id, client, permits) {
+                        self.on_message(cx, NodeId::Client(client), request);
+                    }
+                }
+            }
             (Msg::Admin(message), NodeId::Mds(_)) => {
                 if let AdminMsg::ListReplicas { survey, after } = *message {
                     let replicas = listing::page(cx.store(), after);
@@ -108,6 +116,9 @@ impl Router {
     pub(super) fn on_reset(&mut self, cx: &mut Context, node: NodeId) {
         self.link.on_reset(node);
         self.requests.on_reset(node);
+        if let NodeId::Client(client) = node {
+            self.permits.on_reset(client);
+        }
         if let NodeId::Cs(cs) = node {
             self.resync.on_reset(cx, cs);
             self.scrubber.on_reset(cx.now, cs);

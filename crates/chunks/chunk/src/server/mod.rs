@@ -8,6 +8,7 @@ use crate::fences::Fences;
 use crate::link::{self, MdsLink};
 use crate::pace::Pace;
 use crate::paths::Paths;
+use crate::permits::Permits;
 use crate::replicas::{Context, Replicas};
 use crate::requests::Requests;
 use crate::resync::Resync;
@@ -19,7 +20,8 @@ use chunk_store::{ChunkStore, OpenOptions, StoreError};
 use host::disk::{Directory, Ring};
 use host::node::{Effects, Input, Node};
 use replica::state::ReplicaState;
-use types::{ChunkId, MdsId, Nanos, NodeId, Seq};
+use types::{ChunkId, Incarnation, MdsId, Nanos, NodeId, Seq};
+use wire::Msg;
 use wire::events::Kind;
 use wire::health::DiskId;
 use wire::integrity::ScrubStats;
@@ -51,6 +53,7 @@ struct Router {
     resync: Resync,
     fences: Fences,
     paths: Paths,
+    permits: Permits,
     link: MdsLink,
     scrubber: Scrubber,
     /// The store has completed its shutdown.
@@ -87,6 +90,7 @@ impl ChunkServer {
                 resync: Resync::default(),
                 fences: Fences::default(),
                 paths: Paths::default(),
+                permits: Permits::default(),
                 link: MdsLink::new(&cfg, report.memory_lost || report.replicas_lost),
                 scrubber,
                 stopped: false,
@@ -218,6 +222,14 @@ impl Node for ChunkServer {
         self.router.paths.reroute(cx, first_sent);
     }
 
+    fn scoped_message(&mut self, now: Nanos, from: Incarnation, key: &str, message: Msg, fx: &mut Effects) {
+        if self.router.permits.allows(now, from, &message) {
+            self.input(now, Input::Message(NodeId::Client(from), message), fx);
+        } else {
+            self.router.permits.hold(from, key, message);
+        }
+    }
+
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         fx.log.append(&mut self.startup_log);
         let cx = &mut Context { now, cfg: &self.cfg, storage: &mut self.storage, replicas: &mut self.replicas, fx };
@@ -257,6 +269,7 @@ impl Node for ChunkServer {
         if requests.has_queued_writes() || !self.router.versions.is_idle() {
             deadline = deadline.min(now + RETRY_INTERVAL);
         }
+        deadline = deadline.min(self.router.permits.deadline(now));
         if self.is_ready() {
             deadline = deadline.min(postpone(scrubber.deadline(now)));
         }
@@ -278,6 +291,7 @@ impl Router {
         self.requests.end_turn(cx);
         self.route_completions(cx);
         self.fences.step(cx);
+        self.permits.step(cx, self.link.leader());
         cx.send_due_acks();
         if is_running {
             self.link.step(cx, &self.resync);

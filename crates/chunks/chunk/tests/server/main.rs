@@ -2,6 +2,7 @@
 
 mod harness;
 mod holder;
+mod permits;
 mod rejoin;
 mod scrub;
 mod sequencer;

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 use trust::manager::KeyStore;
-use trust::{Key, Role, TrustManager};
+use trust::{Identity, Key, Role, TrustManager};
 use types::Incarnation;
+use wire::Msg;
+use wire::access::Rights;
 
 const FILE: &str = "auth_digest.key";
 
@@ -114,7 +116,7 @@ pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
             key_path(name)?.display()
         );
     }
-    if key.facts.role == Role::Client {
+    if key.facts.role != Role::Server {
         bail!(
             "this host has a client-only key for cluster `{name}`; run `pstorage -c {name} auth-node` to get \
              a server key"
@@ -122,6 +124,50 @@ pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
     }
     Ok(key)
 }
+/// Fails if the key does not allow administration.
+pub(crate) fn check_administrator(key: Option<&Key>) -> Result<()> {
+    match key.map(|key| &key.facts) {
+        Some(Identity { role: Role::Client, .. }) => Err(error_as!(
+            PermissionDenied,
+            "permission denied: this host has a client-only key; run the command on another host, or get a server key with \
+             `auth-node`"
+        )),
+        Some(&Identity { role: Role::Scoped(rights), ref host, .. }) => Err(scope_error(host, rights)),
+        Some(Identity { role: Role::Server, .. }) | None => Ok(()),
+    }
+}
+
+/// Fails if this host's key is scoped and may not send the message, on which a server would close the connection.
+pub fn check_message(name: &str, message: &Msg) -> Result<()> {
+    match find(name)?.map(|key| key.facts) {
+        Some(Identity { role: Role::Scoped(rights), host, .. }) if !message.is_allowed_with(rights) => {
+            Err(scope_error(&host, rights))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if this host's key is scoped, because the caller needs more than volumes. A key that cannot be read passes.
+pub fn check_unscoped(name: &str) -> Result<()> {
+    match find(name).ok().flatten().map(|key| key.facts) {
+        Some(Identity { role: Role::Scoped(rights), host, .. }) => Err(scope_error(&host, rights)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether this host's key cannot write any volume.
+pub fn is_read_only(name: &str) -> bool {
+    matches!(find(name), Ok(Some(key)) if matches!(key.facts.role, Role::Scoped(rights) if !rights.contains(Rights::WRITE)))
+}
+
+fn scope_error(key: &str, rights: Rights) -> anyhow::Error {
+    error_as!(
+        PermissionDenied,
+        "permission denied: the key `{key}` is limited to the rights {} in its scope; use another key",
+        rights.names().join(", ")
+    )
+}
+
 /// Returns the error for a host that has not been authenticated.
 pub fn missing_key_error(name: &str) -> anyhow::Error {
     error_as!(

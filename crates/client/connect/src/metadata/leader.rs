@@ -33,6 +33,7 @@ impl Leader {
     }
     /// Sends a request, and follows the leadership until there is a reply. A refusal is an error.
     pub fn request(&mut self, request: &Request) -> Result<Reply> {
+        crate::keys::check_message(&self.name, &wire::admin::AdminMsg::Request(request.clone()).into())?;
         let ask = |c: &mut Connection| Ok(Some(c.request(request.clone())?).filter(|reply| *reply != Reply::NotLeader));
         match self.call(Connection::serves_admin_requests, ask)? {
             Reply::Refused(why) => bail!("{why}"),
@@ -41,6 +42,7 @@ impl Leader {
     }
     /// Like [`Self::request`], for nodes, groups and locks.
     pub fn query(&mut self, query: &Query) -> Result<Answer> {
+        crate::keys::check_message(&self.name, &wire::coordination::CoordinationMsg::Query(query.clone()).into())?;
         match self.call(Connection::serves_nodes, |c| c.query_nodes(query.clone()))? {
             Answer::Refused(why) => bail!("{why}"),
             answer => Ok(answer),
@@ -82,7 +84,7 @@ impl Leader {
     ) -> Result<T> {
         let started = Instant::now();
         loop {
-            let report = if self.monitor.leader().is_none() { Some(self.monitor.poll()?.report) } else { None };
+            let report = if self.monitor.leader().is_none() { Some(self.monitor.poll_servers()?.report) } else { None };
             if let Some(leader) = self.monitor.leader().filter(|c| !is_supported(c)) {
                 bail_as!(
                     Unsupported,
@@ -128,14 +130,7 @@ impl Leader {
 
 /// Fails if this host's key does not allow administration.
 pub fn require_server_key(name: &str) -> Result<()> {
-    if crate::keys::find(name)?.is_some_and(|key| key.facts.role == trust::Role::Client) {
-        bail_as!(
-            PermissionDenied,
-            "permission denied: this host has a client-only key; run the command on another host, or get a server key \
-             with `auth-node`"
-        );
-    }
-    Ok(())
+    crate::keys::check_administrator(crate::keys::find(name)?.as_ref())
 }
 
 /// Says why a fence is waiting, with the remedy if there is one.

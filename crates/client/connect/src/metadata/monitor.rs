@@ -56,10 +56,16 @@ pub struct Snapshot {
     pub disks: BTreeMap<CsId, disks::Record>,
 }
 
+/// Fails if this host's key may not read the state of the whole cluster.
+pub fn check_monitor(name: &str) -> Result<()> {
+    keys::check_message(name, &Msg::Health(HealthMsg::Query))
+}
+
 /// A connection to one metadata server.
 pub struct Connection {
     line: BlockingConnection,
     features: Features,
+    may_monitor: bool,
 }
 
 impl Connection {
@@ -71,7 +77,7 @@ impl Connection {
             cluster.is_none_or(|id| id == hello.cluster),
             "the server belongs to a different cluster with the same name"
         );
-        Ok(Connection { line, features: hello.features() })
+        Ok(Connection { line, features: hello.features(), may_monitor: check_monitor(name).is_ok() })
     }
 
     fn query(&mut self) -> Result<Snapshot> {
@@ -79,7 +85,7 @@ impl Connection {
             Msg::FromMds(FromMds::Status { report, .. }) => Some(report),
             _ => None,
         })?;
-        if !report.current || !self.features.contains(Features::HEALTH) {
+        if !report.current || !self.features.contains(Features::HEALTH) || !self.may_monitor {
             return Ok(Snapshot { report, ..Snapshot::default() });
         }
         let health = self.call(Msg::Health(HealthMsg::Query), |reply| match reply {
@@ -119,6 +125,10 @@ impl Connection {
 
     pub fn serves_nodes(&self) -> bool {
         self.features.contains(Features::COORDINATION)
+    }
+
+    pub fn serves_tokens(&self) -> bool {
+        self.features.contains(Features::ACCESS)
     }
 
     pub fn serves_ha(&self) -> bool {
@@ -236,7 +246,7 @@ impl Connection {
         let identity = ProbeIdentity::with_key(keys::client_id(name)?);
         let (line, ours, theirs) = probe::exchange_hellos(name, addresses, cluster, identity, TIMEOUT)?;
         ensure!(theirs.node == NodeId::Cs(id) && theirs.check_compatible(&ours).is_ok(), "another server answered");
-        Ok(Connection { line, features: theirs.features() })
+        Ok(Connection { line, features: theirs.features(), may_monitor: false })
     }
 
     /// Sends an administrative request and waits for its reply.
@@ -323,6 +333,14 @@ impl Monitor {
 
     /// Returns the current state. Fails with [`Unreachable`] if no metadata server responds.
     pub fn poll(&mut self) -> Result<Snapshot> {
+        if !self.leader.as_ref().is_some_and(|leader| leader.may_monitor) {
+            check_monitor(self.at.name()?)?;
+        }
+        self.poll_servers()
+    }
+
+    /// Like [`Self::poll`], but with a key that may not monitor the cluster it succeeds, and reports only the servers.
+    pub fn poll_servers(&mut self) -> Result<Snapshot> {
         let from_leader = self.leader.as_mut().and_then(|c| c.query().ok()).filter(|s| s.report.current);
         let snapshot = match from_leader {
             Some(snapshot) => snapshot,

@@ -30,7 +30,7 @@ impl Inventory {
     pub fn open(at: &ClusterSpec) -> Result<Inventory> {
         let mut leader = Leader::open(at)?;
         leader.call(Connection::serves_volumes, |_| Ok(Some(())))?;
-        let running = leader.monitor().poll()?.report.cs.into_iter().filter(|server| server.alive);
+        let running = leader.monitor().poll_servers()?.report.cs.into_iter().filter(|server| server.alive);
         let addresses = running.filter_map(|server| Some((server.id, server.addr.parse().ok()?))).collect();
         let cluster = leader.monitor().cluster().context("the cluster's id is unknown")?;
         Ok(Inventory { name: at.name()?.to_owned(), cluster, leader, addresses, servers: BTreeMap::new() })

@@ -1,7 +1,7 @@
 //! Makes a native clone independent of its base while it may be in use.
 //!
-//! Each block with data is compared and written onto itself. A block that differs by then has been written by the guest, and so
-//! no longer comes from the base.
+//! Each block with data is compared and written onto itself. A block that differs by then has been written by the guest. It is
+//! read and rewritten again, because a power loss could still undo the guest's write without this session being told.
 
 use anyhow::Result;
 use block::{COMPARE_REGION, Reply, Request};
@@ -12,10 +12,15 @@ use std::collections::BTreeMap;
 use types::BLOCK;
 use volume_copy::pipeline::Pipeline;
 
+/// A block that differs this often is one that the guest keeps writing.
+const ROUNDS: usize = 4;
+
 struct Rewriter<'a> {
     writes: Pipeline<'a>,
     /// The data of the requests in flight, by offset.
     pending: BTreeMap<u64, Bytes>,
+    /// The blocks that have differed, as offset and length.
+    changed: Vec<(u64, u32)>,
 }
 
 impl Rewriter<'_> {
@@ -37,21 +42,36 @@ impl Rewriter<'_> {
             (Reply::Miscompare(_), Some(data)) if data.len() > BLOCK as usize => {
                 self.rewrite(offset, data, BLOCK.into())
             }
+            (Reply::Miscompare(_), Some(data)) => {
+                self.changed.push((offset, data.len() as u32));
+                Ok(())
+            }
             _ => Ok(()),
         }
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        while let Some(reply) = self.writes.pop()? {
+            self.on_reply(reply)?;
+        }
+        Ok(())
     }
 }
 
 /// Writes every block with data in the first `size` bytes of a clone.
 pub(crate) fn copy_inherited(volume: &Volume, size: u64, observer: &dyn Observer) -> Result<()> {
-    let mut rewriter = Rewriter { writes: Pipeline::new(volume, observer), pending: BTreeMap::new() };
+    let mut rewriter =
+        Rewriter { writes: Pipeline::new(volume, observer), pending: BTreeMap::new(), changed: Vec::new() };
     let bar = Progress::start(observer, "flattening", size);
     Pipeline::new(volume, observer).read_allocated(0..size, |offset, data| {
         bar.set_position(offset);
         rewriter.rewrite(offset, data, COMPARE_REGION)
     })?;
-    while let Some(reply) = rewriter.writes.pop()? {
-        rewriter.on_reply(reply)?;
+    for _ in 0..ROUNDS {
+        rewriter.finish()?;
+        for (offset, length) in std::mem::take(&mut rewriter.changed) {
+            rewriter.rewrite(offset, volume.read_at(offset, length)?, BLOCK.into())?;
+        }
     }
-    Ok(())
+    rewriter.finish()
 }

@@ -69,6 +69,9 @@ messages! {
         was "the password was changed: hosts that are connected get new keys";
     password_change_finished(): Password, "the password change is complete; older keys are no longer valid",
         was "the change of the password has ended: older keys are worth nothing";
+    token_created(id, role): Token, "token {id} was created for the role {role}";
+    token_revoked(id): Token, "token {id} was revoked";
+    token_redeemed(name, role, id): KeyIssued, "{name} was issued a key with the role {role} for token {id}";
     host_revoked(host): HostRevoked, "the key of host {host} was revoked",
         was "host {host} was shut out";
     setting_reset(name): Setting, "setting {name} was reset to its default",

@@ -23,7 +23,7 @@ mod xattr;
 pub use acl::has_acl;
 pub use content::ChunkInfo;
 pub use ops::{OpContext, layout_error};
-pub use orphan::{orphans, sessions_with_orphans};
+pub use orphan::{is_orphan_of, orphans, sessions_with_orphans};
 pub use path::path_of;
 pub use query::{query, view};
 pub use record::{Inode, Namespace, get, live};

@@ -440,3 +440,45 @@ fn level_10_format_is_stable() {
     let s = load_golden("snapshot-level-10.bin", &w);
     assert!(s.file_snapshots().get(template).unwrap().is_removed && s.file_snapshots().terms(ino).is_full);
 }
+
+/// A state with tokens and keys of each kind, and the encoding of each change.
+#[test]
+fn level_11_format_is_stable() {
+    use meta_state::AccessChange;
+    use wire::access::{KeyKind, NewToken, Rights, Scope, TokenId};
+    use wire::trust::Secret;
+    let mut w = build();
+    w.apply(Command::InitTrust { authority: Secret(vec![1]), password: Secret(vec![2]) });
+    w.apply(Command::FeatureLevel { level: 11 });
+    let scope = Scope { volumes: vec!["a-*".into()], rights: Rights::SNAPSHOT };
+    let create =
+        |n, kind| AccessChange::CreateToken(NewToken { public: [n; 32], kind, lifetime: Some(60), uses: Some(1) });
+    let redeem =
+        |n, name: &str| AccessChange::Redeem { token: TokenId::of(&[n; 32]), name: name.into(), public: [9; 32] };
+    let changes = [
+        create(1, KeyKind::Server),
+        create(2, KeyKind::Client),
+        create(3, KeyKind::Scoped(scope.clone())),
+        AccessChange::RevokeToken(TokenId::of(&[2; 32])),
+        redeem(1, "first"),
+        redeem(1, "too-late"),
+        redeem(2, "revoked"),
+        redeem(3, "scoped"),
+        AccessChange::RecordKey { name: "scoped".into(), is_server: true, number: 99 },
+        AccessChange::RecordKey { name: "with-password".into(), is_server: false, number: 99 },
+    ];
+    let mut encoded = Vec::new();
+    for change in changes {
+        let command = Command::Access { change, time: 9_000_000_000 };
+        encoded.extend(command.encode());
+        w.apply(command);
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-11.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, &encoded).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == encoded, "the encoding of a command changed");
+    let keys = Vec::from_iter(load_golden("snapshot-level-11.bin", &w).keys().map(|key| (key.name, key.kind)));
+    let expected = [("first", KeyKind::Server), ("scoped", KeyKind::Scoped(scope)), ("with-password", KeyKind::Client)];
+    assert_eq!(keys, expected.map(|(name, kind)| (name.to_owned(), kind)));
+}

@@ -2,7 +2,7 @@
 
 use super::MetaServer;
 use crate::permissions::Permissions;
-use crate::requests::OpRequest;
+use crate::requests::{OpRequest, Restriction};
 use host::node::Effects;
 use types::NodeId;
 use wire::coordination::CoordinationMsg;
@@ -16,14 +16,14 @@ impl MetaServer {
         if !self.is_leader() {
             return self.receive(from, message, fx);
         }
-        let is_client_only = true;
+        let restriction = Restriction::Secrets;
         let (mut request, incarnation) = match message {
             Msg::ToMds(ToMds::Meta { session, incarnation, slot, seq, op, want }) => {
-                (OpRequest { client, session, slot, seq, op, want, remover: None, is_client_only }, incarnation)
+                (OpRequest { client, session, slot, seq, op, want, remover: None, restriction }, incarnation)
             }
             Msg::ToMds(ToMds::Remove { session, incarnation, slot, seq, op, remover }) => {
                 let (want, remover) = (LeaseKind::None, Some(remover));
-                (OpRequest { client, session, slot, seq, op, want, remover, is_client_only }, incarnation)
+                (OpRequest { client, session, slot, seq, op, want, remover, restriction }, incarnation)
             }
             Msg::Directory(ref mut holder) => {
                 if let DirectoryMsg::Batch { session, batch, .. } = &mut **holder {

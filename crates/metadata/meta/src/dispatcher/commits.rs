@@ -228,9 +228,7 @@ impl MetaServer {
 
     fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
         let mut result = namespace::evaluate(&self.cx, &self.servers, &self.leader.sessions, &self.sizes(), query);
-        if query.is_client_only {
-            permissions::hide_secrets(&self.cx, &self.leader.sessions, query, &mut result);
-        }
+        permissions::restrict_reply(&self.cx, &self.leader.sessions, query, &mut result);
         let Leader { sessions, leases, directories, namespace, .. } = &mut self.leader;
         if !directories.hold_query(&self.cx, sessions, query, &result, fx)
             && !namespace.defer_if_unlinking(&self.log, leases, query, &result)

@@ -3,7 +3,7 @@
 use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
 use crate::reporting;
-use crate::requests::{Attaching, MapRequest, OpRequest, ReturnedLease};
+use crate::requests::{Attaching, MapRequest, OpRequest, Restriction, ReturnedLease};
 use crate::risks::Cluster;
 use crate::servers;
 use crate::servers::{Heartbeat, Registration};
@@ -64,12 +64,14 @@ impl MetaServer {
                 }
             }
             (_, Msg::Ha(message)) => leader.watchers.handle(cx, log, members, from, *message, fx),
+            (_, Msg::Access(message)) => self.route_access(from, *message, fx),
             (_, Msg::Admin(message)) => self.route_admin(from, *message, fx),
             (_, Msg::ToMds(ToMds::Death { node, incarnation })) => self.route_death(node, incarnation, fx),
 
             (NodeId::Client(client), Msg::Volume(message)) => match *message {
                 VolumeMsg::ListSnapshotted { after } if cx.is_leader() => {
-                    fx.send.push((from, VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after)).into()));
+                    let page = leader.snapshots.summaries(&cx.state, after, |_| true);
+                    fx.send.push((from, VolumeMsg::Snapshotted(page).into()));
                 }
                 message => volumes::handle(cx, log, &leader.sessions, &mut self.volume_events, client, message, fx),
             },
@@ -208,13 +210,16 @@ impl MetaServer {
             ToMds::Detach { .. } => self.session_endings().detach(session, fx),
             ToMds::Meta { slot, seq, op, want, .. } => {
                 self.route_op(
-                    OpRequest { client, session, slot, seq, op, want, remover: None, is_client_only: false },
+                    OpRequest { client, session, slot, seq, op, want, remover: None, restriction: Restriction::None },
                     fx,
                 );
             }
             ToMds::Remove { slot, seq, op, remover, .. } => {
                 let (want, remover) = (LeaseKind::None, Some(remover));
-                self.route_op(OpRequest { client, session, slot, seq, op, want, remover, is_client_only: false }, fx);
+                self.route_op(
+                    OpRequest { client, session, slot, seq, op, want, remover, restriction: Restriction::None },
+                    fx,
+                );
             }
             ToMds::InvalidateAck { term, number, .. } => {
                 self.namespace().handle_invalidate_ack(session, term, number, fx);

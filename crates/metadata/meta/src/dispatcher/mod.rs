@@ -1,5 +1,6 @@
 //! [`MetaServer`] owns the components, routes inputs and commits to them, and calls their timers.
 
+mod access;
 mod client_only;
 mod commits;
 mod handlers;
@@ -384,6 +385,11 @@ impl Node for MetaServer {
     fn client_only_message(&mut self, now: Nanos, from: NodeId, message: Msg, fx: &mut Effects) {
         self.cx.now = self.cx.now.max(now);
         self.receive_from_client_only(from, message, fx);
+    }
+
+    fn scoped_message(&mut self, now: Nanos, from: types::Incarnation, key: &str, message: Msg, fx: &mut Effects) {
+        self.cx.now = self.cx.now.max(now);
+        self.receive_from_scoped(from, key, message, fx);
     }
 
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {

@@ -111,6 +111,11 @@ impl Leases {
         self.files.get(&ino)?.holders.get(&session).filter(|held| held.epoch == epoch).map(|held| held.kind)
     }
 
+    /// Returns the session's lease on the file.
+    pub fn lease_of(&self, ino: InodeId, session: SessionId) -> Option<(LeaseKind, LeaseEpoch)> {
+        self.files.get(&ino)?.holders.get(&session).map(|held| (held.kind, held.epoch))
+    }
+
     pub fn is_recalled(&self, ino: InodeId, session: SessionId) -> bool {
         self.is(ino, |file| file.holders.get(&session).is_some_and(|held| held.recalled.is_some()))
     }

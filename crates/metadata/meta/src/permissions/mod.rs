@@ -1,15 +1,19 @@
 //! Keeps hosts with a client-only key from changing the configuration that is stored in files, from reading its secrets, and
-//! from fencing the clients of other hosts. See `docs/internals/decisions/0088-client-only-keys.md`.
+//! from fencing the clients of other hosts. See `docs/internals/decisions/0088-client-only-keys.md`. [`ScopedClient`] keeps a
+//! scoped key to its volumes.
 
+mod permits;
 mod reserved;
+mod scoped;
 mod targets;
 
 pub(crate) use reserved::Reserved;
-pub(crate) use targets::hide_secrets;
+pub(crate) use scoped::ScopedClient;
 
 use crate::context::Context;
 use crate::details;
-use crate::requests::OpRequest;
+use crate::requests::{OpRequest, OpResult, Restriction};
+use crate::sessions::Sessions;
 use crate::volumes;
 use host::node::Effects;
 use meta_state::ROOT;
@@ -23,6 +27,18 @@ use wire::names::{MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::volume::{
     DIRECTORY, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
 };
+
+/// Removes from the result of a query what the client's key must not see.
+pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpRequest, result: &mut OpResult) {
+    match (&query.restriction, &query.op) {
+        (Restriction::Secrets, _) => targets::hide_secrets(cx, sessions, query, result),
+        (Restriction::Scope(scope), MetaOp::Readdir { ino, after, limit }) => {
+            let (entries, end) = volumes::entries_in_scope(&cx.state, *ino, scope, after, *limit);
+            *result = Ok(MetaOutcome::Names { entries, end });
+        }
+        (Restriction::None | Restriction::Scope(_), _) => {}
+    }
+}
 
 /// Checks the requests of a client that has a client-only key.
 pub(crate) struct Permissions<'a> {

@@ -1,7 +1,7 @@
 //! The directories that hold the cluster's configuration, and the files in them.
 
 use meta_state::{ROOT, State};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use types::InodeId;
 use wire::health::{DISK_REQUESTS_DIRECTORY, DISKS_DIRECTORY};
 use wire::names::{Attr, MetaOp, MetaOutcome};
@@ -21,7 +21,8 @@ const NAMES: [&str; 7] = [
 struct Listing {
     /// The directory's attributes when it was listed.
     attr: Attr,
-    files: BTreeSet<InodeId>,
+    /// Each with one of its names.
+    files: BTreeMap<InodeId, Vec<u8>>,
 }
 
 /// A listing of each reserved directory that exists. An inode records only the directory of its newest link, so a volume with
@@ -59,7 +60,7 @@ impl Reserved {
 
     /// Whether the inode is a reserved directory or has a link in one.
     pub(super) fn contains(&self, ino: InodeId) -> bool {
-        self.listings.iter().flatten().any(|listing| listing.attr.ino == ino || listing.files.contains(&ino))
+        self.listings.iter().flatten().any(|listing| listing.attr.ino == ino || listing.files.contains_key(&ino))
     }
 
     /// Whether the entry is in a reserved directory or names one. It need not exist.
@@ -68,11 +69,19 @@ impl Reserved {
     }
 
     pub(super) fn is_in(&self, directory: &str, ino: InodeId) -> bool {
-        self.listing(directory).is_some_and(|listing| listing.files.contains(&ino))
+        self.listing(directory).is_some_and(|listing| listing.files.contains_key(&ino))
+    }
+
+    pub(super) fn volume_directory(&self) -> Option<InodeId> {
+        self.listing(DIRECTORY).map(|listing| listing.attr.ino)
+    }
+
+    pub(super) fn volume_name(&self, ino: InodeId) -> Option<&[u8]> {
+        self.listing(DIRECTORY)?.files.get(&ino).map(Vec::as_slice)
     }
 
     pub(super) fn files_in(&self, directory: &str) -> impl Iterator<Item = InodeId> {
-        self.listing(directory).into_iter().flat_map(|listing| listing.files.iter().copied())
+        self.listing(directory).into_iter().flat_map(|listing| listing.files.keys().copied())
     }
 
     fn listing(&self, directory: &str) -> Option<&Listing> {
@@ -81,11 +90,11 @@ impl Reserved {
 }
 
 fn list(state: &State, attr: Attr) -> Listing {
-    let (mut files, mut after) = (BTreeSet::new(), Vec::new());
+    let (mut files, mut after) = (BTreeMap::new(), Vec::new());
     while let Ok(MetaOutcome::Names { mut entries, end }) =
         state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: u32::MAX })
     {
-        files.extend(entries.iter().map(|entry| entry.attr.ino));
+        files.extend(entries.iter().map(|entry| (entry.attr.ino, entry.name.clone())));
         let Some(last) = entries.pop().filter(|_| !end) else { break };
         after = last.name;
     }

@@ -57,6 +57,13 @@ impl Reporter<'_> {
         fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::Status { id, report })));
     }
 
+    /// Sends a report with only what a client needs to find the servers.
+    pub fn send_servers(&self, (client, id): StatusRequest, census: Census, fx: &mut Effects) {
+        let ClusterReport { name, id: cluster, answered_by, current, mds, cs, .. } = self.report(census);
+        let report = Box::new(ClusterReport { name, id: cluster, answered_by, current, mds, cs, ..Default::default() });
+        fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::Status { id, report })));
+    }
+
     /// Returns the clients other than write proxies, and their total load. Empty on a follower.
     fn clients(&self) -> (Vec<ClientReport>, Load) {
         let applications = || self.sessions.iter().filter(|(_, client)| client.sharing != Sharing::WriteProxy);

@@ -62,8 +62,8 @@ pub(crate) fn describe(cx: &Context, sessions: &Sessions, ino: InodeId, asker: S
     Ok(MetaOutcome::Attachment(Box::new(AttachmentReply { attachment, refusal: None, responding })))
 }
 
-pub(super) fn list(state: &State, after: InodeId) -> VolumeMsg {
-    let page = state.attachments().after(after).take(ATTACHMENTS_PER_PAGE);
+pub(crate) fn list(state: &State, after: InodeId, is_shown: impl Fn(InodeId) -> bool) -> VolumeMsg {
+    let page = state.attachments().after(after).filter(|(ino, _)| is_shown(*ino)).take(ATTACHMENTS_PER_PAGE);
     VolumeMsg::Attachments(page.map(|(ino, attachment)| (ino, attachment.clone())).collect())
 }
 

@@ -1,10 +1,12 @@
 //! Lists volumes and logs their events, and enforces their snapshots and owners. All else is an ordinary file operation.
 
 pub(crate) mod attachments;
+mod scoped;
 mod stores;
 
 pub(crate) use attachments::may_write;
-pub(crate) use stores::{bypasses_snapshots, check_removal, marks, xattr};
+pub(crate) use scoped::entries_in_scope;
+pub(crate) use stores::{bypasses_snapshots, check_removal, lookup, marks, xattr};
 
 use crate::context::Context;
 use crate::log::RaftLog;
@@ -15,6 +17,7 @@ use std::collections::BTreeSet;
 use types::rate_limit::FixedWindow;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::LeaseKind;
+use wire::access::Scope;
 use wire::hello::Features;
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
@@ -56,10 +59,10 @@ pub(crate) fn handle(
         {
             VolumeMsg::NotLeader
         }
-        VolumeMsg::List { after } => list(&cx.state, sessions, cx.now, after),
-        VolumeMsg::ListIncomplete { after } => list_incomplete(&cx.state, sessions, cx.now, after),
+        VolumeMsg::List { after } => list(cx, sessions, None, after),
+        VolumeMsg::ListIncomplete { after } => list_incomplete(cx, sessions, None, after),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
-        VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after),
+        VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, |_| true),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
             Some(reply) => VolumeMsg::Store(reply),
             None => return,
@@ -117,8 +120,11 @@ pub(crate) fn files_in(state: &State, directory: &str) -> Vec<(Vec<u8>, InodeId)
 }
 
 /// Returns a page of the volumes' files, and the name after which the listing continues.
-fn page(state: &State, after: Vec<u8>) -> (Vec<DirEntry>, Option<Vec<u8>>) {
-    page_of(state, DIRECTORY, after)
+fn page(state: &State, scope: Option<&Scope>, after: Vec<u8>) -> (Vec<DirEntry>, Option<Vec<u8>>) {
+    let Some((scope, directory)) = scope.zip(directory(state)) else { return page_of(state, DIRECTORY, after) };
+    let (entries, end) = entries_in_scope(state, directory, scope, &after, VOLUMES_PER_PAGE);
+    let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
+    (entries, next)
 }
 
 fn page_of(state: &State, directory: &str, after: Vec<u8>) -> (Vec<DirEntry>, Option<Vec<u8>>) {
@@ -134,14 +140,15 @@ fn page_of(state: &State, directory: &str, after: Vec<u8>) -> (Vec<DirEntry>, Op
     (entries, next)
 }
 
-fn list_incomplete(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> VolumeMsg {
+pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
+    let (state, now) = (&cx.state, cx.now);
     // A command holds the change lock while it works. The lock of one that has died stays until its session ends.
     let is_being_changed = |ino: InodeId| {
         let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
         let changers = held.iter().filter(|lock| (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)));
         changers.filter_map(|lock| sessions.get(lock.owner.session)).any(|client| is_responding(client, now))
     };
-    let (entries, next) = page(state, after);
+    let (entries, next) = page(state, scope, after);
     let volumes = entries.into_iter().filter_map(|entry| {
         let operation =
             stores::marks(state, entry.attr.ino)?.incomplete.filter(|_| !is_being_changed(entry.attr.ino))?;
@@ -150,8 +157,9 @@ fn list_incomplete(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8
     VolumeMsg::Incomplete { volumes: volumes.collect(), next }
 }
 
-fn list(state: &State, sessions: &Sessions, now: Nanos, after: Vec<u8>) -> VolumeMsg {
-    let (entries, next) = page(state, after);
+pub(crate) fn list(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
+    let (state, now) = (&cx.state, cx.now);
+    let (entries, next) = page(state, scope, after);
     let user = |session: SessionId| {
         let client = sessions.get(session);
         VolumeUser {

@@ -27,7 +27,7 @@ pub(crate) fn marks(state: &State, ino: InodeId) -> Option<Marks> {
     xattr(state, ino, MARKS_XATTR).map(|value| Marks::decode(&value))
 }
 
-pub(super) fn lookup(state: &State, parent: InodeId, name: Vec<u8>) -> Option<InodeId> {
+pub(crate) fn lookup(state: &State, parent: InodeId, name: Vec<u8>) -> Option<InodeId> {
     match state.query(&MetaOp::Lookup { parent, name }) {
         Ok(MetaOutcome::Attr { attr, .. }) => Some(attr.ino),
         _ => None,

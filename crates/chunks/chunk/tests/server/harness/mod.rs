@@ -179,7 +179,7 @@ impl World {
         self.deliver(LEADER, to, Msg::MdsToCs(m));
     }
 
-    fn apply(&mut self, cs: CsId, fx: Effects) {
+    pub fn apply(&mut self, cs: CsId, fx: Effects) {
         let p = self.procs.get_mut(&cs).unwrap();
         p.ops.extend(fx.disk);
         p.log.extend(fx.log);

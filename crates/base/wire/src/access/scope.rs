@@ -1,0 +1,140 @@
+//! The volumes that a scoped key reaches, and its rights to them.
+
+use serde::{Deserialize, Serialize};
+
+const PATTERNS_MAX: usize = 32;
+const PATTERN_MAX: usize = 128;
+
+/// A set of rights. Each constant includes the rights that it needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Rights(pub u8);
+
+impl Rights {
+    pub const NONE: Rights = Rights(0);
+    /// List volumes, and read them and their snapshots.
+    pub const READ: Rights = Rights(1);
+    pub const WRITE: Rights = Rights(2).with(Rights::READ);
+    /// Take, schedule and delete snapshots.
+    pub const SNAPSHOT: Rights = Rights(4).with(Rights::READ);
+    /// Create, clone, resize, rename, attach and delete volumes.
+    pub const MANAGE: Rights = Rights(8).with(Rights::WRITE);
+    /// Read the status and the events of the whole cluster.
+    pub const MONITOR: Rights = Rights(16);
+    pub const NAMED: [(&str, Rights); 5] = [
+        ("read", Rights::READ),
+        ("write", Rights::WRITE),
+        ("snapshot", Rights::SNAPSHOT),
+        ("manage", Rights::MANAGE),
+        ("monitor", Rights::MONITOR),
+    ];
+
+    pub const fn with(self, other: Rights) -> Rights {
+        Rights(self.0 | other.0)
+    }
+
+    pub const fn contains(self, other: Rights) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    pub fn names(self) -> Vec<&'static str> {
+        Rights::NAMED.into_iter().filter(|(_, right)| self.contains(*right)).map(|(name, _)| name).collect()
+    }
+}
+
+impl core::str::FromStr for Rights {
+    type Err = ScopeError;
+    /// Parses names that are separated by commas.
+    fn from_str(list: &str) -> Result<Rights, ScopeError> {
+        list.split(',').map(str::trim).try_fold(Rights::NONE, |all, name| {
+            let known = Rights::NAMED.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+            known.map(|(_, right)| all.with(right)).ok_or_else(|| ScopeError::Right(name.into()))
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ScopeError {
+    #[error("unknown right `{0}`; the rights are read, write, snapshot, manage and monitor")]
+    Right(String),
+    #[error("invalid pattern `{0}`: use 1 to {PATTERN_MAX} letters, digits, `.`, `-` and `_`, with `*` for any text")]
+    Pattern(String),
+    #[error("a key can have at most {PATTERNS_MAX} patterns")]
+    TooManyPatterns,
+    #[error("these rights need at least one pattern of volume names")]
+    NoVolumes,
+    #[error("these rights give no access to volumes; add `read`, or name no volumes")]
+    NoRights,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Scope {
+    /// Volume names in which `*` stands for any text.
+    pub volumes: Vec<String>,
+    pub rights: Rights,
+}
+
+impl Scope {
+    pub fn check(&self) -> Result<(), ScopeError> {
+        let is_valid = |pattern: &str| {
+            (1..=PATTERN_MAX).contains(&pattern.len())
+                && pattern.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-*".contains(&byte))
+        };
+        if let Some(pattern) = self.volumes.iter().find(|pattern| !is_valid(pattern)) {
+            return Err(ScopeError::Pattern(pattern.clone()));
+        }
+        match (self.volumes.len(), self.rights.contains(Rights::READ)) {
+            (0, true) => Err(ScopeError::NoVolumes),
+            (0, false) if self.rights == Rights::MONITOR => Ok(()),
+            (_, false) => Err(ScopeError::NoRights),
+            (..=PATTERNS_MAX, true) => Ok(()),
+            (_, true) => Err(ScopeError::TooManyPatterns),
+        }
+    }
+
+    /// Whether it includes the volume with this name.
+    pub fn includes(&self, name: &[u8]) -> bool {
+        let is_volume = |name: &&str| name.starts_with(|c: char| c.is_ascii_alphanumeric());
+        let name = str::from_utf8(name).ok().filter(is_volume);
+        name.is_some_and(|name| self.volumes.iter().any(|pattern| matches(pattern, name)))
+    }
+
+    /// The texts that the names in it start with.
+    pub fn prefixes(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|pattern| pattern.split('*').next())
+    }
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
+    between
+        .and_then(|between| middle.split('*').try_fold(between, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_any_text() {
+        for (pattern, yes, no) in [
+            ("vm", "vm", "vm1"),
+            ("vm-*", "vm-", "vm"),
+            ("*-disk", "a-disk", "a-disk2"),
+            ("ab*ba", "abba", "aba"),
+            ("a*b*c*d", "a.bb.c.d", "a.c.b.d"),
+            ("*", "x", ".x.new"),
+        ] {
+            let scope = Scope { volumes: vec![pattern.into()], rights: Rights::READ };
+            assert!(scope.includes(yes.as_bytes()) && !scope.includes(no.as_bytes()), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_right_includes_those_that_it_needs() {
+        assert_eq!("Manage, monitor".parse().map(Rights::names), Ok(vec!["read", "write", "manage", "monitor"]));
+        assert_eq!("read,all".parse::<Rights>(), Err(ScopeError::Right("all".into())));
+    }
+}

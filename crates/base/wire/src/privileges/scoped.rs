@@ -1,0 +1,59 @@
+//! Which messages a scoped key may send. The link layer closes the connection on any other.
+//!
+//! This is an allow-list, so a new message is refused until it is added. A message that passes is checked against the key's
+//! volumes by `meta::permissions` or `chunk::permits`.
+
+use crate::access::Rights;
+use crate::admin::{AdminMsg, Request};
+use crate::coordination::CoordinationMsg;
+use crate::coordination::query::Query;
+use crate::health::HealthMsg;
+use crate::integrity::IntegrityMsg;
+use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
+use crate::{Msg, ToMds};
+
+impl Msg {
+    /// Whether a scoped key with these rights may send the message.
+    pub fn is_allowed_with(&self, rights: Rights) -> bool {
+        self.required_rights().is_some_and(|required| rights.contains(required))
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the default is to refuse")]
+    fn required_rights(&self) -> Option<Rights> {
+        match self {
+            Msg::Write(_) | Msg::Relay(_) => Some(Rights::WRITE),
+            Msg::Forwarded(forwarded) => forwarded.message.required_rights(),
+            Msg::Volume(message) => match **message {
+                VolumeMsg::Report(VolumeEvent::Created { .. } | VolumeEvent::Resized { .. })
+                | VolumeMsg::Report(VolumeEvent::Renamed { .. } | VolumeEvent::Deleted { .. })
+                | VolumeMsg::Report(VolumeEvent::Overwritten { .. }) => Some(Rights::MANAGE),
+                VolumeMsg::Report(VolumeEvent::Snapshot { .. } | VolumeEvent::WriterRefused { .. })
+                | VolumeMsg::Report(VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped)
+                | VolumeMsg::Report(VolumeEvent::GatewayFailed { .. })
+                | VolumeMsg::ListChunks { .. }
+                | VolumeMsg::QueryUsage(_) => Some(Rights::READ),
+                VolumeMsg::List { .. }
+                | VolumeMsg::ListIncomplete { .. }
+                | VolumeMsg::ListAttachments { .. }
+                | VolumeMsg::ListSnapshotted { .. }
+                | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
+                _ => None,
+            },
+            _ if self.is_admin() => None,
+            Msg::Data(_) | Msg::Version(_) | Msg::Reach(_) => Some(Rights::READ),
+            Msg::Integrity(IntegrityMsg::SuspectedCorruption { .. }) => Some(Rights::READ),
+            Msg::ToMds(ToMds::Events { .. }) | Msg::Health(HealthMsg::Query | HealthMsg::QueryRisks) => {
+                Some(Rights::MONITOR)
+            }
+            Msg::Admin(message) => (**message == AdminMsg::Request(Request::Status)).then_some(Rights::MONITOR),
+            Msg::Coordination(message) => match **message {
+                CoordinationMsg::Origin(_) => Some(Rights::NONE),
+                CoordinationMsg::Query(Query::Overview) => Some(Rights::MONITOR),
+                _ => None,
+            },
+            Msg::ToMds(ToMds::Remove { .. }) => None,
+            Msg::ToMds(_) | Msg::Hello(_) | Msg::Trust(_) | Msg::Path(_) => Some(Rights::NONE),
+            _ => None,
+        }
+    }
+}

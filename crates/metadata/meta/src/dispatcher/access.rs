@@ -1,0 +1,98 @@
+//! Routes the messages about tokens and keys, and those of clients with a scoped key.
+
+use super::MetaServer;
+use crate::census::Census;
+use crate::details;
+use crate::permissions::ScopedClient;
+use crate::requests::{OpRequest, Restriction};
+use crate::tokens::Tokens;
+use crate::volumes::{self, attachments};
+use host::node::Effects;
+use meta_state::AccessChange;
+use trust::{Identity, Role};
+use types::{Incarnation, NodeId};
+use wire::access::{AccessMsg, Redemption, Reply, Rights};
+use wire::volume::{StoreMsg, VolumeMsg};
+use wire::{Msg, ToMds};
+
+impl MetaServer {
+    /// Continues the redemption of a token. Returns the role with which the host process is to certify the public key, or else
+    /// the reply.
+    pub fn redeem(&mut self, redemption: &Redemption) -> Result<Role, Reply> {
+        self.tokens().redeem(redemption)
+    }
+
+    /// Adds a key with which a peer has connected to the cluster's list.
+    pub fn record_key_use(&mut self, key: &Identity, fx: &mut Effects) {
+        self.tokens().record_use(key, fx);
+    }
+
+    pub(super) fn route_access(&mut self, from: NodeId, message: AccessMsg, fx: &mut Effects) {
+        match (from, message) {
+            (NodeId::Client(_), AccessMsg::Request(request)) => {
+                fx.send.push((from, AccessMsg::Reply(self.tokens().handle(request)).into()));
+            }
+            (NodeId::Mds(_), AccessMsg::Seen { name, is_server, number }) => {
+                self.tokens().change(AccessChange::RecordKey { name, is_server, number });
+            }
+            (NodeId::Cs(cs), AccessMsg::Check { id, client, key, chunks }) if self.is_leader() => {
+                let scoped = ScopedClient::new(&self.cx, &mut self.leader.reserved, client, &key);
+                let permits = scoped.permits((&self.leader.sessions, &self.leader.leases), cs, &chunks);
+                fx.send.extend(permits.map(|permits| (from, AccessMsg::Permits { id, client, permits }.into())));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn receive_from_scoped(&mut self, client: Incarnation, key: &str, mut message: Msg, fx: &mut Effects) {
+        let (from, is_leader) = (NodeId::Client(client), self.is_leader());
+        let MetaServer { cx, leader, .. } = self;
+        let scoped = ScopedClient::new(cx, &mut leader.reserved, client, key);
+        let is_passed = match message {
+            _ if !message.is_allowed_with(scoped.scope.rights) && !matches!(message, Msg::Volume(_)) => false,
+            Msg::ToMds(ToMds::Status { id }) if !scoped.has(Rights::MONITOR) => {
+                let census = Census::of_views(&cx.state);
+                return self.reporter().send_servers((client, id), census, fx);
+            }
+            Msg::ToMds(ToMds::Meta { session, incarnation, slot, seq, op, want }) if is_leader => {
+                let restriction = Restriction::Scope(Box::new(scoped.scope.clone()));
+                let mut request = OpRequest { client, session, slot, seq, op, want, remover: None, restriction };
+                let verdict = scoped.check(&mut request);
+                return match verdict {
+                    _ if !self.admit(client, session, incarnation, fx) => {}
+                    Ok(()) => self.route_op(request, fx),
+                    Err(error) => details::send_reply(&self.cx, client, request.id(), Err(error), fx),
+                };
+            }
+            // A follower only redirects it.
+            Msg::ToMds(ToMds::Meta { .. }) => true,
+            Msg::ToMds(ref mut message) => scoped.restrict(message),
+            Msg::Volume(ref query) if is_leader => {
+                let (scope, includes) = (Some(&scoped.scope), |ino| scoped.includes(ino));
+                let reply = match (**query).clone() {
+                    VolumeMsg::List { after } => volumes::list(cx, &leader.sessions, scope, after),
+                    VolumeMsg::ListIncomplete { after } => volumes::list_incomplete(cx, &leader.sessions, scope, after),
+                    VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, includes),
+                    VolumeMsg::ListSnapshotted { after } => {
+                        VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after, includes))
+                    }
+                    VolumeMsg::ListChunks { ino, .. } if includes(ino) => return self.receive(from, message, fx),
+                    VolumeMsg::ListChunks { .. } => VolumeMsg::Chunks { chunks: Vec::new(), next: None },
+                    VolumeMsg::Store(StoreMsg::List { .. }) => VolumeMsg::Store(StoreMsg::Stores(Vec::new())),
+                    VolumeMsg::Report(event) if scoped.may_log(&event) => return self.receive(from, message, fx),
+                    _ => return,
+                };
+                return fx.send.push((from, reply.into()));
+            }
+            Msg::Volume(ref query) => !matches!(**query, VolumeMsg::Report(_)),
+            _ => true,
+        };
+        if is_passed {
+            self.receive(from, message, fx);
+        }
+    }
+
+    fn tokens(&mut self) -> Tokens<'_> {
+        Tokens { cx: &self.cx, log: &mut self.log, members: &self.members }
+    }
+}

@@ -1,0 +1,295 @@
+//! Keeps a client with a scoped key to its volumes. See `docs/internals/protocols/access.md`.
+
+use super::Reserved;
+use crate::context::Context;
+use crate::requests::OpRequest;
+use crate::volumes;
+use meta_state::ROOT;
+use types::{Incarnation, InodeId, SessionId};
+use wire::access::{KeyKind, Rights, Scope};
+use wire::file_snapshots::{Change, Query, SnapshotId};
+use wire::locks::LockKind;
+use wire::meta::FileEnd;
+use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
+use wire::share::Sharing;
+use wire::volume::{DIRECTORY, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, VolumeEvent};
+use wire::{LeaseKind, ToMds};
+
+pub(crate) struct ScopedClient<'a> {
+    pub(super) cx: &'a Context,
+    reserved: &'a Reserved,
+    pub scope: Scope,
+    pub(super) session: Option<SessionId>,
+}
+
+fn uses_csnap(marks: &Marks) -> bool {
+    marks.origin.is_some() || marks.clone.is_some()
+}
+
+impl<'a> ScopedClient<'a> {
+    /// A key that is not listed as scoped may do nothing.
+    pub fn new(cx: &'a Context, reserved: &'a mut Reserved, client: Incarnation, key: &str) -> ScopedClient<'a> {
+        reserved.refresh(&cx.state);
+        let scope = match cx.state.key(key).map(|key| key.kind) {
+            Some(KeyKind::Scoped(scope)) => scope,
+            Some(KeyKind::Server | KeyKind::Client) | None => Scope::default(),
+        };
+        ScopedClient { cx, reserved, scope, session: cx.state.session_of(client) }
+    }
+
+    pub fn has(&self, rights: Rights) -> bool {
+        self.scope.rights.contains(rights)
+    }
+
+    /// A volume's replacement has a temporary name, which belongs to the volume.
+    fn includes_name(&self, name: &[u8]) -> bool {
+        self.scope.includes(name.strip_prefix(b".").and_then(|name| name.strip_suffix(b".new")).unwrap_or(name))
+    }
+
+    fn includes_entry(&self, parent: InodeId, name: &[u8]) -> bool {
+        self.is_directory(parent) && self.includes_name(name)
+    }
+
+    fn is_directory(&self, ino: InodeId) -> bool {
+        self.reserved.volume_directory() == Some(ino)
+    }
+
+    /// Whether the session has created the file, or had it open when it was deleted.
+    fn is_unnamed(&self, ino: InodeId) -> bool {
+        self.session.is_some_and(|session| self.cx.state.is_orphan_of(session, ino))
+    }
+
+    /// Whether the file is a volume in the scope, or is about to become one.
+    pub fn includes(&self, ino: InodeId) -> bool {
+        self.reserved.volume_name(ino).map_or_else(|| self.is_unnamed(ino), |name| self.includes_name(name))
+    }
+
+    /// A csnap store has no scope, and a write that bypasses it would change its snapshots.
+    pub(super) fn may(&self, rights: Rights, ino: InodeId) -> bool {
+        self.has(rights) && self.includes(ino) && !volumes::marks(&self.cx.state, ino).is_some_and(|m| uses_csnap(&m))
+    }
+
+    /// Whether a volume in the scope reads from the snapshot.
+    pub(super) fn is_base(&self, snapshot: SnapshotId) -> bool {
+        self.cx.state.file_snapshots().has_descendant(snapshot, |ino| self.includes(ino))
+    }
+
+    fn may_lease(&self, kind: LeaseKind, ino: InodeId) -> bool {
+        match kind {
+            LeaseKind::None => true,
+            LeaseKind::Read => self.may(Rights::READ, ino),
+            LeaseKind::Write | LeaseKind::Shared => self.may(Rights::WRITE, ino),
+        }
+    }
+
+    /// The largest size that the client may give a volume.
+    pub(super) fn size_limit(&self, ino: InodeId) -> u64 {
+        if self.has(Rights::MANAGE) { u64::MAX } else { self.cx.state.inode(ino).map_or(0, |inode| inode.attr.size) }
+    }
+
+    fn may_report(&self, end: &FileEnd) -> bool {
+        self.may(Rights::WRITE, end.ino) && end.size <= self.size_limit(end.ino)
+    }
+
+    /// Removes from a message what the client may not claim. Returns false if it must be ignored. The handlers check that a
+    /// session belongs to its sender, and holds the lease that it names.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn restrict(&self, message: &mut ToMds) -> bool {
+        match message {
+            ToMds::Attach { held, ends, sharing, .. } => {
+                held.retain(|lease| self.may_lease(lease.kind, lease.ino));
+                ends.retain(|end| self.may_report(end));
+                // A write proxy does not check scopes.
+                *sharing = Sharing::No;
+            }
+            ToMds::Renew { ends, .. } => ends.retain(|end| self.may_report(end)),
+            ToMds::Return { ino, end, lasts, .. } => {
+                end.take_if(|end| !self.may_report(end));
+                lasts.retain(|(chunk, _)| self.cx.state.chunk(*chunk).is_some_and(|record| record.ino == *ino));
+            }
+            ToMds::RevokeAck { end, .. } => drop(end.take_if(|end| !self.may_report(end))),
+            ToMds::Map { ino, first, count, allocate: allocate @ true, .. } => {
+                let chunk_bytes = self.cx.state.inode(*ino).map_or(1, |inode| inode.layout.chunk_bytes());
+                let left = self.size_limit(*ino).div_ceil(chunk_bytes).saturating_sub((*first).into());
+                *allocate = left > 0 && self.has(Rights::WRITE);
+                *count = u32::try_from(left).map_or(*count, |left| left.min(*count));
+            }
+            ToMds::Unsettled { ino, chunk, .. } => return self.cx.state.chunk(*chunk).is_some_and(|c| c.ino == *ino),
+            ToMds::Map { .. }
+            | ToMds::Detach { .. }
+            | ToMds::ViewChange { .. }
+            | ToMds::RecallProgress { .. }
+            | ToMds::InvalidateAck { .. }
+            | ToMds::Death { .. } => {}
+            ToMds::Status { .. } | ToMds::Events { .. } => return self.has(Rights::MONITOR),
+            ToMds::Meta { .. } | ToMds::Remove { .. } | ToMds::Scrub { .. } | ToMds::FileEndReply { .. } => {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether the event is about the client's gateway or its volumes.
+    pub fn may_log(&self, event: &VolumeEvent) -> bool {
+        let includes = |name: &String| self.scope.includes(name.as_bytes());
+        match event {
+            VolumeEvent::Created { volume, .. }
+            | VolumeEvent::Resized { volume, .. }
+            | VolumeEvent::Overwritten { volume }
+            | VolumeEvent::Deleted { volume }
+            | VolumeEvent::WriterRefused { volume, .. } => includes(volume),
+            VolumeEvent::Renamed { volume, new_name } => includes(volume) && includes(new_name),
+            VolumeEvent::Snapshot { volume, event: SnapshotEvent::Cloned { .. } | SnapshotEvent::Flattened } => {
+                includes(volume) && self.has(Rights::MANAGE)
+            }
+            VolumeEvent::Snapshot { volume, .. } => includes(volume) && self.has(Rights::SNAPSHOT),
+            VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped | VolumeEvent::GatewayFailed { .. } => true,
+            VolumeEvent::TargetCreated { .. }
+            | VolumeEvent::TargetChanged { .. }
+            | VolumeEvent::TargetDeleted { .. }
+            | VolumeEvent::Lun { .. } => false,
+        }
+    }
+
+    /// Decides on an operation. The error does not depend on whether something outside the scope exists.
+    pub fn check(&self, request: &mut OpRequest) -> Result<(), MetaError> {
+        let leased = match &request.op {
+            MetaOp::Lookup { parent: ROOT, name } if name == STORES_DIRECTORY.as_bytes() => {
+                return Err(MetaError::NotFound);
+            }
+            // Its file is leased when it is opened.
+            MetaOp::Lookup { .. } => {
+                request.want = LeaseKind::None;
+                None
+            }
+            MetaOp::Tmpfile { .. } => None,
+            op => op.named_inodes().first().copied(),
+        };
+        let is_allowed = leased.is_none_or(|ino| self.may_lease(request.want, ino)) && self.allows(&request.op);
+        // The retry of an applied operation is served from the reply cache.
+        let is_retry = || request.op.is_write() && self.cx.state.has_cached_reply(request.id());
+        if !is_allowed && is_retry() {
+            request.want = LeaseKind::None;
+        } else if !is_allowed {
+            return Err(MetaError::OutOfScope);
+        }
+        Ok(())
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn allows(&self, op: &MetaOp) -> bool {
+        let manages = self.has(Rights::MANAGE);
+        let may_size = |ino: &InodeId, size: u64| {
+            self.may(Rights::WRITE, *ino) && (manages || self.cx.state.inode(*ino).is_some_and(|i| i.attr.size == size))
+        };
+        let may_remove = |parent: &InodeId, name: &[u8]| {
+            let existing = volumes::lookup(&self.cx.state, *parent, name.into());
+            manages && self.includes_entry(*parent, name) && existing.is_none_or(|ino| self.may(Rights::MANAGE, ino))
+        };
+        match op {
+            MetaOp::Statfs | MetaOp::Settings | MetaOp::Forget { .. } => true,
+            MetaOp::Lookup { parent, name } => {
+                *parent == ROOT && name == DIRECTORY.as_bytes() || self.includes_entry(*parent, name)
+            }
+            MetaOp::Readdir { ino, .. } => self.is_directory(*ino),
+            MetaOp::Getattr { ino } => *ino == ROOT || self.is_directory(*ino) || self.includes(*ino),
+            MetaOp::Attachment { ino } | MetaOp::Space { ino } | MetaOp::Info { ino } => self.includes(*ino),
+            MetaOp::Lockers { inos } => inos.iter().all(|ino| self.includes(*ino)),
+            // They give up or ask for what the session has.
+            MetaOp::Unlock { .. } | MetaOp::Unwait { .. } | MetaOp::Waiting { .. } => true,
+            MetaOp::Open { ino }
+            | MetaOp::ReadBody { ino }
+            | MetaOp::Getxattr { ino, .. }
+            | MetaOp::Listxattr { ino }
+            | MetaOp::TestLock { ino, .. } => self.may(Rights::READ, *ino),
+            MetaOp::Lock { ino, lock, .. } => {
+                let may_change = self.has(Rights::WRITE) || self.has(Rights::SNAPSHOT);
+                self.may(Rights::READ, *ino) && (lock.kind == LockKind::Read || may_change)
+            }
+            MetaOp::Snapshots(query) => {
+                self.includes(query.file()) || matches!(**query, Query::Map { snapshot, .. } if self.is_base(snapshot))
+            }
+            MetaOp::ChangeSnapshots(change) => self.allows_change(change),
+            MetaOp::ChangeAttachment { ino, volume, change } => {
+                self.scope.includes(volume.as_bytes())
+                    && self.may(if change.is_from_gateway() { Rights::WRITE } else { Rights::MANAGE }, *ino)
+            }
+            MetaOp::Unbody { ino, .. } => self.may(Rights::WRITE, *ino),
+            MetaOp::Truncate { ino, size, .. } => may_size(ino, *size),
+            MetaOp::SetBody { ino, body, .. } => may_size(ino, body.len() as u64),
+            MetaOp::ReportSizes { ino, ends } => self.includes(*ino) && ends.iter().all(|end| self.may_report(end)),
+            MetaOp::Setattr { ino, set } => {
+                let times = SetAttr { atime: set.atime, mtime: set.mtime, ..SetAttr::default() };
+                self.may(Rights::WRITE, *ino)
+                    && (*set == times || manages && *set == SetAttr { size: set.size, ..times })
+            }
+            MetaOp::Setxattr { ino, name, value, .. } => self.may_set(*ino, name, value),
+            MetaOp::Removexattr { ino, name } => self.may_set(*ino, name, &[]),
+            MetaOp::SetLayout { ino, .. } | MetaOp::SetTier { ino, .. } => self.may(Rights::MANAGE, *ino),
+            MetaOp::Mkdir { parent, name, new } => {
+                manages && *parent == ROOT && name == DIRECTORY.as_bytes() && (new.uid, new.mode) == (0, 0o700)
+            }
+            // A mount would honour a set-user-ID bit.
+            MetaOp::Tmpfile { parent, new, .. } => manages && self.is_directory(*parent) && new.mode & !0o666 == 0,
+            MetaOp::Link { ino, parent, name } => {
+                manages && self.is_unnamed(*ino) && self.includes_entry(*parent, name)
+            }
+            MetaOp::Unlink { parent, name, .. } => may_remove(parent, name),
+            MetaOp::Rename { parent, name, to_parent, to_name, mode, .. } => {
+                matches!(mode, RenameMode::Replace | RenameMode::NoReplace)
+                    && may_remove(parent, name)
+                    && may_remove(to_parent, to_name)
+            }
+            MetaOp::Parent { .. }
+            | MetaOp::Create { .. }
+            | MetaOp::Symlink { .. }
+            | MetaOp::Mknod { .. }
+            | MetaOp::MakeNode { .. }
+            | MetaOp::MakeTmpfile { .. }
+            | MetaOp::Rmdir { .. }
+            | MetaOp::SetAcl { .. }
+            | MetaOp::SetFlags { .. }
+            | MetaOp::SetQuota { .. }
+            | MetaOp::NewCs { .. }
+            | MetaOp::NewMds { .. }
+            | MetaOp::RmMds { .. }
+            | MetaOp::ReleaseCs { .. }
+            | MetaOp::KeepCs { .. }
+            | MetaOp::MaintainCs { .. }
+            | MetaOp::ChangePassword { .. }
+            | MetaOp::Revoke { .. }
+            | MetaOp::Configure { .. }
+            | MetaOp::EndSession { .. } => false,
+        }
+    }
+
+    fn allows_change(&self, change: &Change) -> bool {
+        let rights = match change {
+            Change::Settle { .. } => Rights::READ,
+            // A volume's replacement takes over its settings.
+            Change::Configure { ino, .. } if self.is_unnamed(*ino) => Rights::MANAGE,
+            Change::Take(_)
+            | Change::Delete(_)
+            | Change::SetSchedule { .. }
+            | Change::SetPriority(..)
+            | Change::Configure { .. } => Rights::SNAPSHOT,
+            Change::SetBase { base, .. } if !self.may(Rights::READ, base.ino) => return false,
+            Change::SetBase { .. } | Change::RemoveBase { .. } => Rights::MANAGE,
+            Change::SetFull { .. } | Change::FinishTrim { .. } => return false,
+        };
+        change.files().into_iter().all(|ino| self.may(rights, ino))
+    }
+
+    fn may_set(&self, ino: InodeId, name: &[u8], value: &[u8]) -> bool {
+        match str::from_utf8(name) {
+            Ok(OPENER_XATTR) => self.may(Rights::WRITE, ino),
+            // Other gateways would follow these marks into a store outside the scope.
+            Ok(MARKS_XATTR) if uses_csnap(&Marks::decode(value)) => false,
+            Ok(MARKS_XATTR) if self.has(Rights::SNAPSHOT) => self.may(Rights::WRITE, ino),
+            Ok(name) if name.starts_with("trusted.pstorage.") || name.starts_with("user.") => {
+                self.may(Rights::MANAGE, ino)
+            }
+            _ => false,
+        }
+    }
+}
