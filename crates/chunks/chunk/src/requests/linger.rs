@@ -22,6 +22,10 @@ impl Linger {
     /// Records a write.
     pub fn note_write(&mut self, now: Nanos) {
         self.unflushed = self.unflushed.saturating_add(1);
+        self.open_batch(now);
+    }
+    /// Starts the time limit of a batch, unless it runs already.
+    pub fn open_batch(&mut self, now: Nanos) {
         self.until.get_or_insert(now + LINGER_MAX);
     }
     /// Records a flush.

@@ -58,6 +58,9 @@ impl Requests {
     /// Retries queued writes in order while the store has space.
     pub fn retry_writes(&mut self, cx: &mut Context) {
         if !self.held.is_empty() && !cx.store().is_nearly_full() {
+            // Their reads complete one by one, and each write would otherwise get a batch of its own.
+            self.linger.open_batch(cx.now);
+            cx.storage.store_mut().hold_batches(true);
             for (from, write) in self.held.take() {
                 self.try_write(cx, from, write).into_iter().for_each(|write| self.held.push(from, write));
             }
