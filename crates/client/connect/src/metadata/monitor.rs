@@ -4,7 +4,7 @@
 use crate::cluster::{ClusterSpec, parse_bootstrap};
 use crate::link::Link;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
-use crate::{disks, find, keys, known};
+use crate::{disks, ensure_as, find, keys, known};
 use anyhow::{Result, bail, ensure};
 use net::{AddressBook, BlockingConnection};
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
 use wire::status::ClusterReport;
+use wire::trust::RejectReason;
 use wire::volume::attachment::Attachment;
 use wire::volume::{IncompleteVolume, StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
 use wire::{FromMds, Msg, ToMds};
@@ -54,6 +55,8 @@ pub struct Snapshot {
     pub risks: Option<Risks>,
     /// What the hosts have published about their disks. Filled in by [`Monitor::poll_with_space`].
     pub disks: BTreeMap<CsId, disks::Record>,
+    /// Whether `pstorage init` has created the cluster. Filled in by [`Monitor::poll_with_space`].
+    pub has_host_records: bool,
 }
 
 /// Fails if this host's key may not read the state of the whole cluster.
@@ -400,6 +403,11 @@ impl Monitor {
             snapshot.snapshotted = leader.snapshotted().ok();
             self.leader.take_if(|_| snapshot.snapshotted.is_none());
         }
+        if let Some(leader) = self.leader.as_mut() {
+            let answer = leader.query_nodes(Query::DirectoryVersion { name: wire::volume::HOSTS_DIRECTORY.into() });
+            self.leader.take_if(|_| answer.is_err());
+            snapshot.has_host_records = matches!(answer, Ok(Some(Answer::Version(Some(_)))));
+        }
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_ha())
             && crate::leader::require_server_key(self.at.name()?).is_ok()
         {
@@ -450,6 +458,9 @@ impl Monitor {
                 Err(e) => errors.push(format!("{address}: {e:#}")),
             }
         }
+        // The server of a host that was removed while it was down would report that the others have failed.
+        let revoked = RejectReason::Revoked.to_string();
+        ensure_as!(PermissionDenied, followers.is_empty() || !errors.iter().any(|e| e.contains(&revoked)), "{revoked}");
         let answered: Vec<MdsId> = followers.iter().map(|s| MdsId(s.report.answered_by)).collect();
         let Some(mut newest) = followers.into_iter().max_by_key(|s| s.report.applied) else {
             errors.sort();
