@@ -26,6 +26,7 @@ mod error;
 pub mod events;
 pub mod files;
 pub mod ha;
+pub mod hosts;
 pub mod jobs;
 pub mod layout;
 pub mod nodes;
@@ -101,6 +102,10 @@ impl Cluster {
 
     pub fn disks(&self) -> disks::Disks<'_> {
         disks::Disks(self)
+    }
+
+    pub fn hosts(&self) -> hosts::Hosts<'_> {
+        hosts::Hosts(self)
     }
 
     pub fn jobs(&self) -> jobs::Jobs<'_> {

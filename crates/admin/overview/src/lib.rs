@@ -6,6 +6,7 @@ pub mod access;
 pub mod changes;
 pub mod disks;
 pub mod file_snapshots;
+pub mod hosts;
 pub mod jobs;
 pub mod metadata;
 pub mod metrics;

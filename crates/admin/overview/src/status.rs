@@ -22,6 +22,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
     }
     snapshot.risks.iter().for_each(|all| risks::evaluate(name, &snapshot.report, all, &mut verdict));
+    crate::hosts::evaluate(name, snapshot, &mut verdict);
     verdict
 }
 

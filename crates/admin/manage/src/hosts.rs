@@ -1,0 +1,97 @@
+//! Hosts: what runs on each, their removal, and the numbers of metadata servers and replicas that follow from them.
+//!
+//! Any cluster can list and remove hosts. Only one that `pstorage init` has created has a [`Policy`] and [`Record`]s, and only
+//! such a cluster is reconfigured automatically; see `docs/internals/protocols/metadata-group.md`.
+
+mod inventory;
+pub mod membership;
+mod records;
+mod removal;
+pub mod replicas;
+mod topology;
+
+pub use inventory::{Host, HostState, assemble};
+pub use records::{FailureDomains, Policy, Record, RecordState};
+pub use topology::{Topology, Watcher};
+
+use crate::jobs::JobReport;
+use crate::{Cluster, Result};
+use connect::link::{CONNECT_TIMEOUT, Link};
+use types::MdsId;
+use wire::names::MetaOp;
+use wire::settings::VOLUME_ACCESS;
+use wire::volume::attachment::AccessMode;
+
+/// See [`Cluster::hosts`].
+pub struct Hosts<'a>(pub(crate) &'a Cluster);
+
+impl Hosts<'_> {
+    /// Lists the hosts that have a server or have run an agent, by name.
+    pub fn list(&self) -> Result<Vec<Host>> {
+        Ok(self.watch()?.poll()?.hosts)
+    }
+
+    pub fn watch(&self) -> Result<Watcher> {
+        Ok(Watcher::open(self.0)?)
+    }
+
+    /// Fails, without changing anything, if [`Self::remove`] would refuse.
+    pub fn check_removal(&self, name: &str) -> Result<Host> {
+        removal::check(self.0, name)
+    }
+
+    /// Removes a host's servers and its node, and revokes its key. The host may be dead. After an interruption, a second call
+    /// continues the removal.
+    pub fn remove(&self, name: &str, on_progress: impl FnMut(&JobReport)) -> Result<Host> {
+        removal::remove(self.0, name, on_progress)
+    }
+
+    /// Gives a new cluster its policy, and makes its volumes exclusive. Does nothing if the cluster has a policy.
+    pub fn create_policy(&self) -> Result<()> {
+        self.0.with_link(|link| {
+            if records::read_policy(link)?.is_some() {
+                return Ok(());
+            }
+            let exclusive = (VOLUME_ACCESS.name.into(), (AccessMode::Exclusive as u8).to_string());
+            link.meta(MetaOp::Configure { changes: vec![exclusive], version: None })??;
+            records::write_policy(link, &Policy { replicas: replicas::FIRST })
+        })
+    }
+
+    /// Excludes other changes of the records and of the metadata servers. Fails if the cluster has no policy.
+    pub fn lock(&self) -> Result<Locked> {
+        let mut link = self.0.link(CONNECT_TIMEOUT)?;
+        records::lock(&mut link)?;
+        Ok(Locked(link))
+    }
+
+    /// Takes the step that [`Topology::next_replicas`] names. Returns false if there is none, or another host is taking it.
+    pub fn raise_replicas(&self) -> Result<bool> {
+        self.0.with_link(|link| replicas::raise(link, self.0.observer()))
+    }
+}
+
+/// See [`Hosts::lock`]. Dropping it releases the lock.
+pub struct Locked(Link);
+
+impl Locked {
+    pub fn record(&mut self, host: &str) -> Result<Option<Record>> {
+        Ok(records::read(&mut self.0, host)?)
+    }
+
+    pub fn set_record(&mut self, host: &str, record: &Record) -> Result<()> {
+        Ok(records::write(&mut self.0, host, record)?)
+    }
+
+    /// Does nothing if the host has no record.
+    pub fn update_record(&mut self, host: &str, change: impl FnOnce(&mut Record)) -> Result<()> {
+        let Some(mut record) = self.record(host)? else { return Ok(()) };
+        change(&mut record);
+        self.set_record(host, &record)
+    }
+
+    /// Waits until the server has left. The leader refuses a removal that would lose the quorum.
+    pub fn remove_metadata_server(&mut self, id: MdsId) -> Result<()> {
+        Ok(removal::remove_metadata_server(&mut self.0, id)?)
+    }
+}

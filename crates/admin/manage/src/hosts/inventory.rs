@@ -1,0 +1,123 @@
+//! Groups a cluster's servers and nodes by host.
+
+use super::{Record, RecordState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use wire::coordination::query::{NodeInfo, NodeState};
+use wire::status::{ClusterReport, CsReport, CsState, MdsReport};
+
+#[derive(Clone, Debug, Default)]
+pub struct Host {
+    /// Its address, if it has only a metadata server.
+    pub name: String,
+    pub addresses: BTreeSet<IpAddr>,
+    pub node: Option<NodeInfo>,
+    pub mds: Vec<MdsReport>,
+    pub cs: Vec<CsReport>,
+    pub record: Option<Record>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HostState {
+    Up,
+    /// Some of its servers or its agent do not respond.
+    Degraded,
+    Down,
+    Maintenance,
+    Removing,
+}
+
+impl HostState {
+    pub fn name(self) -> &'static str {
+        match self {
+            HostState::Up => "up",
+            HostState::Degraded => "degraded",
+            HostState::Down => "down",
+            HostState::Maintenance => "maintenance",
+            HostState::Removing => "removing",
+        }
+    }
+}
+
+impl Host {
+    pub fn is_online(&self) -> bool {
+        self.node.as_ref().is_some_and(|node| node.state == NodeState::Online)
+    }
+
+    fn responses(&self) -> impl Iterator<Item = bool> {
+        let servers = self.mds.iter().map(|mds| mds.alive).chain(self.cs.iter().map(|cs| cs.alive));
+        servers.chain(self.node.as_ref().map(|_| self.is_online()))
+    }
+
+    /// Whether its agent or any of its servers responds.
+    pub fn is_running(&self) -> bool {
+        self.responses().any(|responds| responds)
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.state != RecordState::Active)
+    }
+
+    pub fn is_storage_host(&self) -> bool {
+        self.record.is_some() || !self.mds.is_empty() || !self.cs.is_empty()
+    }
+
+    /// Its room, row and rack. Each is empty if it is not configured.
+    pub fn location(&self) -> &[String] {
+        let recorded = self.record.as_ref().map(|record| &record.domains[..3]);
+        recorded.or(self.cs.first().map(|cs| &cs.site.location[..])).unwrap_or_default()
+    }
+
+    pub fn state(&self) -> HostState {
+        if self.is_leaving() {
+            HostState::Removing
+        } else if self.cs.iter().any(|cs| cs.state == CsState::Maintenance) {
+            HostState::Maintenance
+        } else if !self.is_running() {
+            HostState::Down
+        } else if self.responses().all(|responds| responds) {
+            HostState::Up
+        } else {
+            HostState::Degraded
+        }
+    }
+}
+
+fn ip_of(address: &str) -> Option<IpAddr> {
+    address.parse::<SocketAddr>().ok().map(|address| address.ip())
+}
+
+fn entry<'a>(hosts: &'a mut BTreeMap<String, Host>, name: &str) -> &'a mut Host {
+    hosts.entry(name.into()).or_insert_with(|| Host { name: name.into(), ..Host::default() })
+}
+
+/// Returns the hosts by name. A metadata server reports no host name, so without a record it is matched by its address.
+pub fn assemble(report: &ClusterReport, nodes: &[NodeInfo], records: &BTreeMap<String, Record>) -> Vec<Host> {
+    let mut hosts = BTreeMap::new();
+    for (name, record) in records {
+        let host = entry(&mut hosts, name);
+        host.addresses.insert(record.address);
+        host.record = Some(record.clone());
+    }
+    for cs in report.cs.iter().filter(|cs| !cs.host.is_empty()) {
+        let host = entry(&mut hosts, &cs.host);
+        host.addresses.extend(ip_of(&cs.addr));
+        host.cs.push(cs.clone());
+    }
+    for node in nodes {
+        let host = entry(&mut hosts, &node.name);
+        host.addresses.extend(&node.addresses);
+        host.node = Some(node.clone());
+    }
+    for mds in &report.mds {
+        let ip = ip_of(&mds.addr);
+        let recorded = records.iter().find(|(_, record)| record.mds == Some(mds.id)).map(|(name, _)| name.clone());
+        let mut at_address = hosts.values().filter(|host| ip.is_some_and(|ip| host.addresses.contains(&ip)));
+        let only = at_address.next().filter(|_| at_address.next().is_none()).map(|host| host.name.clone());
+        let name = recorded.or(only).unwrap_or_else(|| ip.map_or_else(|| mds.addr.clone(), |ip| ip.to_string()));
+        let host = entry(&mut hosts, &name);
+        host.addresses.extend(ip);
+        host.mds.push(mds.clone());
+    }
+    hosts.into_values().collect()
+}

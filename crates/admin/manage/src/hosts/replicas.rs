@@ -1,0 +1,153 @@
+//! Raises the replicas of a cluster's files as hosts join. It never lowers them.
+
+use super::{Policy, records};
+use crate::Observer;
+use anyhow::{Context, Result};
+use client::{ClientAnswer, ClientError, ClientOp};
+use connect::link::Link;
+use connect::monitor::Monitor;
+use std::collections::BTreeSet;
+use transfer::path::DirReader;
+use types::{InodeId, LayoutChange};
+use volume::ROOT;
+use wire::LeaseKind;
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::status::{ClusterReport, CsState};
+
+/// The replicas and their minimum, in the order in which a cluster gets them. The minimum rises last, because writes to a chunk
+/// would wait until it has a second replica.
+const STAGES: [(u8, u8); 4] = [FIRST, (2, 1), (3, 1), LAST];
+pub const FIRST: (u8, u8) = (1, 1);
+pub const LAST: (u8, u8) = (3, 2);
+/// Maximum number of requests in flight.
+const BATCH: usize = 64;
+/// A file can be moved from a directory that a pass has yet to visit to one that it has visited.
+const PASSES_MAX: usize = 4;
+
+/// Whether a cluster with this default has yet to reach [`LAST`] by itself.
+pub fn is_provisional(replicas: (u8, u8)) -> bool {
+    STAGES.contains(&replicas) && replicas != LAST
+}
+
+/// Counts the machines whose chunk servers accept replicas.
+pub fn usable_hosts(report: &ClusterReport) -> usize {
+    let usable = report.cs.iter().filter(|cs| cs.alive && matches!(cs.state, CsState::Active | CsState::Slow));
+    BTreeSet::from_iter(usable.map(|cs| if cs.site.host_id.is_empty() { &cs.host } else { &cs.site.host_id })).len()
+}
+
+pub(super) fn next(policy: Policy, report: &ClusterReport) -> Option<(u8, u8)> {
+    next_stage(policy.replicas, (report.norm, report.min), usable_hosts(report))
+}
+
+/// `root` is ahead of `completed` during a step. Any other difference is an operator's choice, which ends the steps.
+fn next_stage(completed: (u8, u8), root: (u8, u8), hosts: usize) -> Option<(u8, u8)> {
+    let next = match hosts {
+        3.. if completed == STAGES[2] => LAST,
+        _ => STAGES[hosts.clamp(1, 3) - 1],
+    };
+    (STAGES.contains(&root) && root >= completed && next > completed).then_some(next)
+}
+
+/// Whether a step can be taken without making writes wait.
+pub fn is_due(next: (u8, u8), report: &ClusterReport) -> bool {
+    next != LAST || report.urgent + report.blocked + report.standby == 0
+}
+
+pub(super) fn raise(link: &mut Link, observer: &dyn Observer) -> Result<bool> {
+    if !records::try_lock_replicas(link)? {
+        return Ok(false);
+    }
+    let (Some(policy), report) = (records::read_policy(link)?, link.status()?) else { return Ok(false) };
+    let Some(to) = next(policy, &report).filter(|to| report.current && is_due(*to, &report)) else { return Ok(false) };
+    observer
+        .status(&format!("raising the replicas from {}:{} to {}:{}", policy.replicas.0, policy.replicas.1, to.0, to.1));
+    let mut pass = Pass { link, from: policy.replicas, to, has_changed: false };
+    for _ in 0..PASSES_MAX {
+        pass.run()?;
+        if !std::mem::take(&mut pass.has_changed) {
+            break;
+        }
+    }
+    records::write_policy(link, &Policy { replicas: to })?;
+    Ok(true)
+}
+
+/// Changes all files and directories whose replicas are a stage from `from` up to `to`.
+struct Pass<'a> {
+    link: &'a mut Link,
+    from: (u8, u8),
+    to: (u8, u8),
+    has_changed: bool,
+}
+
+impl Pass<'_> {
+    /// A directory is changed before it is listed, so that a file which is created meanwhile inherits the new layout.
+    fn run(&mut self) -> Result<()> {
+        self.change(&[ROOT])?;
+        let mut directories = vec![ROOT];
+        while let Some(directory) = directories.pop() {
+            let mut pages = DirReader::of(directory);
+            while let Some(entries) = pages.next(self.link).or_else(|e| self.unless_deleted(directory, e))? {
+                let of_kind = |kind| entries.iter().filter(move |e| e.attr.kind == kind).map(|e| e.attr.ino);
+                let inodes: Vec<InodeId> = of_kind(FileKind::Dir).chain(of_kind(FileKind::File)).collect();
+                inodes.chunks(BATCH).try_for_each(|batch| self.change(batch))?;
+                directories.extend(of_kind(FileKind::Dir));
+            }
+        }
+        // A deleted file whose snapshots remain for clones is in no directory.
+        let snapshotted = Monitor::of(&self.link.at, &self.link.group).poll_with_space()?.snapshotted;
+        let files = snapshotted.context("failed to list the files that have snapshots")?;
+        let retained = Vec::from_iter(files.iter().filter(|file| file.retained > 0).map(|file| file.ino));
+        retained.chunks(BATCH).try_for_each(|batch| self.change(batch))
+    }
+
+    fn unless_deleted<T>(&mut self, ino: InodeId, error: anyhow::Error) -> Result<Option<T>> {
+        if self.link.meta(MetaOp::Getattr { ino })? == Err(MetaError::NotFound) { Ok(None) } else { Err(error) }
+    }
+
+    fn submit(&mut self, op: MetaOp) -> u64 {
+        self.link.submit(ClientOp::Meta { op, want: LeaseKind::None })
+    }
+
+    fn change(&mut self, inodes: &[InodeId]) -> Result<()> {
+        let tickets: Vec<u64> = inodes.iter().map(|ino| self.submit(MetaOp::Getattr { ino: *ino })).collect();
+        for (ticket, ino) in tickets.into_iter().zip(inodes) {
+            let replicas = match self.link.wait(ticket)? {
+                Ok(ClientAnswer::Meta(MetaOutcome::Attr { layout, .. })) => (layout.norm, layout.min),
+                Ok(_) | Err(ClientError::Meta(MetaError::NotFound)) => continue,
+                Err(e) => return Err(e.into()),
+            };
+            if STAGES.contains(&replicas) && (self.from..self.to).contains(&replicas) {
+                let change = LayoutChange { replicas: Some(self.to), ..LayoutChange::default() };
+                self.submit(MetaOp::SetLayout { ino: *ino, change });
+                self.has_changed = true;
+            }
+        }
+        self.link.drain(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_only_rise_and_an_operators_default_stays() {
+        for (completed, root, hosts, next) in [
+            ((1, 1), (1, 1), 0, None),
+            ((1, 1), (1, 1), 1, None),
+            ((1, 1), (1, 1), 2, Some((2, 1))),
+            ((1, 1), (1, 1), 5, Some((3, 1))),
+            ((1, 1), (2, 1), 3, Some((3, 1))),
+            ((2, 1), (3, 1), 3, Some((3, 1))),
+            ((3, 1), (3, 1), 2, None),
+            ((3, 1), (3, 1), 3, Some((3, 2))),
+            ((3, 2), (3, 2), 1, None),
+            ((3, 2), (1, 1), 3, None),
+            ((2, 1), (1, 1), 3, None),
+            ((2, 1), (2, 2), 3, None),
+        ] {
+            assert_eq!(next_stage(completed, root, hosts), next, "{completed:?} {root:?} {hosts}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Observes a cluster's hosts, and prepares the input for the decisions about metadata servers and replicas.
+
+use super::membership::{self, Candidate, Condition, Member, Step};
+use super::{Host, HostState, Policy, Record, assemble, records, replicas};
+use crate::{Cluster, Result};
+use connect::leader::Leader;
+use connect::quorum::NoQuorum;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use types::MdsId;
+use wire::admin::MetadataStatus;
+use wire::coordination::query::{Answer, Query};
+use wire::status::{ClusterReport, MdsReport};
+use wire::volume::HOSTS_DIRECTORY;
+
+/// A metadata server that has not responded for this long is replaced. It allows for a reboot.
+const LOST_AFTER: Duration = Duration::from_secs(300);
+/// The lag, in log entries, up to which a server counts as caught up.
+const CAUGHT_UP_LAG_MAX: u64 = 256;
+
+/// The leader's view of the hosts at one moment.
+pub struct Topology {
+    pub report: Box<ClusterReport>,
+    pub hosts: Vec<Host>,
+    /// `None` if the cluster is never reconfigured automatically.
+    pub policy: Option<Policy>,
+    metadata: Option<MetadataStatus>,
+    lost: Vec<MdsId>,
+}
+
+impl Topology {
+    pub fn host(&self, name: &str) -> Option<&Host> {
+        self.hosts.iter().find(|host| host.name == name)
+    }
+
+    /// Whether the metadata may be outdated, so that nothing must be concluded from it.
+    pub fn is_restoring(&self) -> bool {
+        self.metadata.as_ref().is_none_or(|status| {
+            !status.servers_ahead.is_empty() || status.restore.as_ref().is_some_and(|restore| !restore.is_finished)
+        })
+    }
+
+    pub fn has_caught_up(&self, server: &MdsReport) -> bool {
+        let status = self.metadata.iter().flat_map(|status| &status.members).find(|member| member.id == server.id);
+        let is_close = status.is_some_and(|s| !s.needs_snapshot && s.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_MAX));
+        server.alive && (server.leader || is_close)
+    }
+
+    fn member<'a>(&self, host: &'a Host, server: &MdsReport) -> Member<'a> {
+        let condition = if server.leaving || host.is_leaving() {
+            Condition::Leaving
+        } else if self.has_caught_up(server) {
+            Condition::Ready
+        } else if self.lost.contains(&server.id) && host.state() != HostState::Maintenance {
+            Condition::Lost
+        } else {
+            Condition::Unready
+        };
+        Member {
+            id: server.id,
+            domains: host.record.as_ref().map(|record| &record.domains),
+            is_managed: host.record.as_ref().is_some_and(|record| record.mds == Some(server.id)),
+            is_voter: server.voter,
+            is_leader: server.leader,
+            condition,
+        }
+    }
+
+    /// The hosts that could create a metadata server now.
+    pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
+        let is_free = |host: &&Host| {
+            host.mds.is_empty() && host.is_online() && matches!(host.state(), HostState::Up | HostState::Degraded)
+        };
+        let free = self.hosts.iter().filter(is_free);
+        free.filter_map(|host| Some(Candidate { name: &host.name, domains: &host.record.as_ref()?.domains })).collect()
+    }
+
+    /// Returns the next change of the metadata servers.
+    pub fn next_step(&self) -> Option<Step> {
+        self.policy.filter(|_| !self.is_restoring())?;
+        let hosts = self.hosts.iter().filter(|host| host.record.is_some() && !host.is_leaving()).count();
+        let members = self.hosts.iter().flat_map(|host| host.mds.iter().map(|server| self.member(host, server)));
+        membership::plan(hosts, &Vec::from_iter(members), &self.candidates())
+    }
+
+    /// Returns the replicas, and their minimum, that files are to get next. The step may still have to wait for replication.
+    pub fn next_replicas(&self) -> Option<(u8, u8)> {
+        replicas::next(self.policy.filter(|_| !self.is_restoring())?, &self.report)
+    }
+}
+
+/// Polls the leader. It needs a session only to read records that have changed.
+pub struct Watcher {
+    cluster: Cluster,
+    leader: Leader,
+    version: Option<u64>,
+    policy: Option<Policy>,
+    records: BTreeMap<String, Record>,
+    silent_since: BTreeMap<MdsId, Instant>,
+}
+
+impl Watcher {
+    pub(super) fn open(cluster: &Cluster) -> anyhow::Result<Watcher> {
+        let (version, policy, records, silent_since) = Default::default();
+        Ok(Watcher {
+            cluster: cluster.clone(),
+            leader: Leader::open(&cluster.at)?,
+            version,
+            policy,
+            records,
+            silent_since,
+        })
+    }
+
+    /// A leader that refuses the query is too old to have records.
+    fn current_version(&mut self) -> anyhow::Result<Option<u64>> {
+        let query = Query::DirectoryVersion { name: HOSTS_DIRECTORY.into() };
+        let answer = self.leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
+        Ok(if let Answer::Version(version) = answer { version } else { None })
+    }
+
+    /// Whether a record or the policy has changed since the last poll. It costs the leader much less than a poll.
+    pub fn has_changed(&mut self) -> Result<bool> {
+        Ok(self.current_version()? != self.version)
+    }
+
+    pub fn poll(&mut self) -> Result<Topology> {
+        // Silence counts only while it is observed.
+        let mut silent_before = std::mem::take(&mut self.silent_since);
+        let version = self.current_version()?;
+        if version != self.version {
+            (self.policy, self.records) =
+                self.cluster.with_link(|link| Ok((records::read_policy(link)?, records::read_all(link)?)))?;
+            self.version = version;
+        }
+        let snapshot = self.leader.monitor().poll()?;
+        let report = snapshot.report;
+        if !report.current {
+            return Err(anyhow::Error::from(NoQuorum::from_report(self.cluster.name()?, &report)).into());
+        }
+        let silent = report.mds.iter().filter(|server| !server.alive).map(|server| server.id);
+        self.silent_since = silent.map(|id| (id, silent_before.remove(&id).unwrap_or_else(Instant::now))).collect();
+        let lost = self.silent_since.iter().filter(|(_, since)| since.elapsed() >= LOST_AFTER).map(|(id, _)| *id);
+        let nodes = snapshot.nodes.map(|overview| overview.nodes).unwrap_or_default();
+        let hosts = assemble(&report, &nodes, &self.records);
+        Ok(Topology { report, hosts, policy: self.policy, metadata: snapshot.metadata, lost: lost.collect() })
+    }
+}

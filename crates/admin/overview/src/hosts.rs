@@ -1,0 +1,128 @@
+//! Presents hosts in `host list`, `status` and the metrics.
+
+use crate::Verdict;
+use connect::monitor::Snapshot;
+use manage::hosts::{Host, HostState, assemble, replicas};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use terminal::prometheus::{Metrics, label};
+use terminal::table::{Cell, Table};
+use terminal::{escape, units};
+use wire::status::{ClusterReport, MdsReport};
+
+const COLUMNS: &[&str] = &["HOST", "STATE", "ROLE", "METADATA", "DISKS", "USED", "CAPACITY", "LOCATION", "ADDRESSES"];
+/// The warnings of a cluster with too few hosts. Their remedies are for a cluster that is configured by hand.
+const SUPERSEDED: [&str; 2] = ["single-replica", "no-witness"];
+
+fn role(host: &Host) -> &'static str {
+    if host.is_storage_host() { "storage" } else { "client" }
+}
+
+fn mds_state(server: &MdsReport) -> &'static str {
+    match server {
+        MdsReport { leaving: true, .. } => "leaving",
+        MdsReport { alive: false, .. } => "down",
+        MdsReport { leader: true, .. } => "leader",
+        MdsReport { voter: true, .. } => "follower",
+        _ => "non-voter",
+    }
+}
+
+fn location(host: &Host) -> String {
+    host.location().join(".").trim_matches('.').into()
+}
+
+/// Returns the allocated bytes and the capacity.
+fn space(host: &Host) -> (u64, u64) {
+    (host.cs.iter().map(|cs| cs.allocated).sum(), host.cs.iter().map(|cs| cs.capacity).sum())
+}
+
+pub fn table(hosts: &[Host]) -> Table {
+    let list = |items: Vec<String>| Cell::text(if items.is_empty() { "-".into() } else { items.join(", ") });
+    let row = |host: &Host| {
+        let ((used, capacity), disks) = (space(host), host.cs.len());
+        let running = host.cs.iter().filter(|cs| cs.alive).count();
+        let bytes = |n: u64| Cell::number(units::bytes(n), n as f64);
+        vec![
+            Cell::text(&host.name),
+            Cell::text(host.state().name()),
+            Cell::text(role(host)),
+            list(host.mds.iter().map(|server| format!("{} ({})", server.id, mds_state(server))).collect()),
+            Cell::number(
+                if running == disks { disks.to_string() } else { format!("{running} of {disks}") },
+                disks as f64,
+            ),
+            bytes(used),
+            bytes(capacity),
+            list(Some(location(host)).into_iter().filter(|text| !text.is_empty()).collect()),
+            list(host.addresses.iter().map(ToString::to_string).collect()),
+        ]
+    };
+    Table { columns: COLUMNS, rows: hosts.iter().map(row).collect() }
+}
+
+pub fn to_json(host: &Host) -> Value {
+    let (used, capacity) = space(host);
+    let mds =
+        host.mds.iter().map(|server| json!({ "id": server.id, "state": mds_state(server), "voter": server.voter }));
+    json!({
+        "name": host.name, "state": host.state().name(), "role": role(host), "addresses": host.addresses,
+        "location": location(host), "node": host.node.as_ref().map(|node| node.state),
+        "metadata_servers": mds.collect::<Value>(), "chunk_servers": host.cs.iter().map(|cs| cs.id.0).collect::<Value>(),
+        "used": used, "capacity": capacity,
+    })
+}
+
+fn hosts_of(snapshot: &Snapshot) -> Vec<Host> {
+    assemble(&snapshot.report, snapshot.nodes.as_ref().map_or(&[], |overview| &overview.nodes), &BTreeMap::new())
+}
+
+/// Says what is at risk in a cluster that `init` has created, until it has three replicas.
+pub fn describe_risk(report: &ClusterReport) -> Option<String> {
+    if !replicas::is_provisional((report.norm, report.min)) {
+        return None;
+    }
+    let join = |hosts| {
+        format!("Add {hosts} with `pstorage token create` and `pstorage join`, and all data gets three replicas")
+    };
+    let has_quorum_of_three = report.mds.iter().filter(|server| server.voter).count() >= 3;
+    Some(match (report.norm, replicas::usable_hosts(report)) {
+        (1, ..=1) => format!("data has one replica, so the failure of a disk or of its host loses it. {}", join("two hosts")),
+        (1, _) => return None,
+        (2, _) if has_quorum_of_three => {
+            format!("data has two replicas, and only one while a host is down. {}", join("a host with a disk"))
+        }
+        (2, _) => format!(
+            "data has two replicas, but the cluster stops if the host of the voting metadata server fails. {}",
+            join("a third host")
+        ),
+        _ => "the data is being copied to three hosts, and until then a write needs only one replica; see `pstorage jobs`".into(),
+    })
+}
+
+pub(crate) fn evaluate(cluster: &str, snapshot: &Snapshot, verdict: &mut Verdict) {
+    if !snapshot.has_host_records {
+        return;
+    }
+    if let Some(risk) = describe_risk(&snapshot.report) {
+        let has_code = |line: &str, code: &str| line.starts_with(&format!("[{code}] "));
+        let is_about_metadata = |line: &str| has_code(line, "single-point-of-failure") && line.contains("make-mds");
+        verdict.next.retain(|line| !SUPERSEDED.iter().any(|code| has_code(line, code)) && !is_about_metadata(line));
+        verdict.next.insert(0, format!("[too-few-hosts] {risk}"));
+    }
+    for host in hosts_of(snapshot).iter().filter(|host| host.is_storage_host() && host.state() == HostState::Down) {
+        let name = escape::text(&host.name);
+        let step = format!(
+            "[host-down] host {name} is down: start it or, if it is lost, let another host join and run `pstorage -c {cluster} \
+             host remove {name}`"
+        );
+        verdict.next.insert(0, step);
+    }
+}
+
+pub(crate) fn add_metrics(m: &mut Metrics, snapshot: &Snapshot) {
+    let hosts = hosts_of(snapshot);
+    let each =
+        hosts.iter().map(|host| (label("host", &host.name) + &label("role", role(host)), f64::from(host.is_running())));
+    m.gauge("host_up", "1 if the host's agent or any of its servers responds.", each);
+}
