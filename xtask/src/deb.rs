@@ -19,6 +19,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/systemd/pstorage-csd.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-mounts.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-agent.service", "lib/systemd/system/", 0o644),
+    ("package/systemd/pstorage-host-manager.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-ha.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-disks.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-nbd@.service", "lib/systemd/system/", 0o644),

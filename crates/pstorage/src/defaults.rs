@@ -5,6 +5,7 @@ use clap::ValueEnum;
 use connect::cluster::{config_dirs, read_config};
 use connect::find::DiscoveryMethod;
 use daemon::registry;
+use host_setup::host_config::HostConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
@@ -100,13 +101,15 @@ pub fn display_value<T>(name: &str, parse: impl FnOnce(&str) -> Result<T, String
     display_option(name).map(parse).transpose()
 }
 
-/// Returns the cluster to use without `-c`: the one in `pstorage.conf`, or else the only one that this host knows.
+/// Returns the cluster to use without `-c`: the one in `pstorage.conf`, the one that the host is set up for, or else the only
+/// one that it knows.
 pub fn cluster() -> Result<&'static str> {
     static KNOWN: OnceLock<BTreeSet<String>> = OnceLock::new();
     if let Some(name) = &load().cluster {
         return Ok(name);
     }
-    let known = KNOWN.get_or_init(known_clusters);
+    let own = || HostConfig::read().ok().flatten().map(|config| BTreeSet::from([config.cluster]));
+    let known = KNOWN.get_or_init(|| own().unwrap_or_else(known_clusters));
     let mut names = known.iter();
     match (names.next(), names.next()) {
         (Some(only), None) => Ok(only),

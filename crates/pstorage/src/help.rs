@@ -13,11 +13,11 @@ const GROUPS: [(&str, &str); 9] = [
     ("Settings", "get-attr set-attr get-config set-config"),
     (
         "Host setup",
-        "token key discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
+        "init join host token key discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
     ),
     ("Maintenance", "disk maintenance rm-cs rm-mds upgrade shutdown startup"),
     ("Repair and recovery", "scrub revoke metadata trash"),
-    ("Daemons, usually started as services", "mdsd csd agent ha-manager"),
+    ("Daemons, usually started as services", "mdsd csd agent ha-manager host-manager"),
 ];
 
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}";

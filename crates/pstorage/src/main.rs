@@ -69,10 +69,9 @@ const EXAMPLES: &str = "Examples:
   pstorage -c dev get-event --since 12h          show recent events
   pstorage -c dev scrub --now --wait             verify every block and repair corruption
   pstorage -c dev scrub /share                   scrub one directory
-  pstorage -c mycl make-mds -I -p -a 10.0.0.1 -r /var/lib/pstorage/mds
-  pstorage -c mycl -b 10.0.0.1 auth-node         authenticate another host with the password
-  pstorage -c mycl make-cs -r /var/lib/pstorage/cs
-  pstorage service csd status                    check this host's chunk servers
+  pstorage init mycl --disk /dev/sdb             create a cluster on its first host
+  pstorage join TOKEN --disk /dev/sdb            add this host, with the token that `init` has printed
+  pstorage service host status                   check this host's services
   pstorage ha what-if --cib cib.xml              find the node failures that services survive
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 the cluster responds but is not healthy (status, scrub). See pstorage(1) for
@@ -200,7 +199,9 @@ fn main() -> ExitCode {
         return invocation.finish(Err(refusal));
     }
     let result = match args.command {
-        Command::Hosts(a) => a.run(&host_cli::Context { at: &at, new_observer: observer::shared }),
+        Command::Hosts(a) => {
+            a.run(&host_cli::Context { at: &at, new_observer: observer::shared, read_password: auth::read_password })
+        }
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
         Command::ConfigureCs(a) => ssd::configure_cs(a),

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Environment variable that marks a server started in the background.
-const BACKGROUND: &str = "PSTORAGE_SERVER_BACKGROUND";
+pub const BACKGROUND: &str = "PSTORAGE_SERVER_BACKGROUND";
 /// The line that a background server prints to standard output when it is ready.
 const READY: &str = "ready";
 

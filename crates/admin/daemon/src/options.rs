@@ -8,6 +8,7 @@ use crate::observe::Ports;
 use crate::registry::Kind;
 use connect::cluster::{config_dirs, read_config};
 use input::address::PortRange;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// The socket on which journald and syslog daemons listen.
@@ -19,6 +20,13 @@ pub fn file_name(kind: Kind) -> &'static str {
         Kind::Mds => "mds.config",
         Kind::Cs => "cs.config",
     }
+}
+
+/// Checks that this many more chunk servers would find free ports at `address`.
+pub fn check_chunk_server_ports(address: IpAddr, servers: usize) -> anyhow::Result<()> {
+    let range = HostOptions::from_files(Kind::Cs, true).ports;
+    let mut reservations = ports::Reservations::new(range, (address, 0).into(), false);
+    (0..2 * servers).try_for_each(|_| reservations.take().map(drop))
 }
 
 /// The effective options of a server.
@@ -38,7 +46,12 @@ impl HostOptions {
     /// from starting.
     pub fn read(kind: Kind, a: &Daemon) -> HostOptions {
         // Servers started by `dev` are not host services, so they ignore the host's files.
-        let service = !a.exit_with_parent;
+        let mut o = HostOptions::from_files(kind, !a.exit_with_parent);
+        o.level = a.log_level.unwrap_or(o.level).saturating_add(a.verbose).min(MAX_LEVEL);
+        o.metrics = a.metrics.or(o.metrics);
+        o
+    }
+    fn from_files(kind: Kind, service: bool) -> HostOptions {
         let mut o = HostOptions {
             level: DEFAULT_LEVEL,
             metrics: None,
@@ -51,8 +64,6 @@ impl HostOptions {
                 eprintln!("pstorage: ignoring `{}` {why}", path.display());
             }
         }
-        o.level = a.log_level.unwrap_or(o.level).saturating_add(a.verbose).min(MAX_LEVEL);
-        o.metrics = a.metrics.or(o.metrics);
         o
     }
     fn set(&mut self, kind: Kind, name: &str, value: &str) -> Result<(), String> {

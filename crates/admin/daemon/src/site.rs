@@ -13,17 +13,17 @@ const NAME_MAX: usize = 64;
 /// Returns the host name and site of a chunk server. Fails if a configuration file exists but is invalid.
 pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
     ensure!(desc.tier < types::TIERS, "invalid `tier` in `cs.json`: {}; expected 0 to 3", desc.tier);
-    let mut site = Site { tier: desc.tier, ..Site::default() };
-    if let Some((path, text)) = read_value("location")? {
-        let wrong =
-            || format!("invalid location `{text}` in `{}`: expected ROOM.ROW.RACK, for example 0.0.1", path.display());
-        site.location = parse_location(&text).with_context(wrong)?;
-    }
-    // An explicitly configured host name applies wherever the server runs.
     let own = connect::host_name();
+    // An explicitly configured host name applies wherever the server runs.
     if !desc.host.is_empty() && desc.host != own {
-        return Ok((desc.host.clone(), site));
+        return Ok((desc.host.clone(), Site { tier: desc.tier, location: location()?, ..Site::default() }));
     }
+    Ok((own, Site { tier: desc.tier, ..of_this_host()? }))
+}
+
+/// Returns this host's location and id.
+pub fn of_this_host() -> Result<Site> {
+    let mut site = Site { location: location()?, ..Site::default() };
     if let Some((path, text)) = read_value("host_id")? {
         ensure!(
             is_name(&text),
@@ -32,7 +32,14 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
         );
         site.host_id = text;
     }
-    Ok((own, site))
+    Ok(site)
+}
+
+fn location() -> Result<[String; 3]> {
+    let Some((path, text)) = read_value("location")? else { return Ok(Default::default()) };
+    let wrong =
+        || format!("invalid location `{text}` in `{}`: expected ROOM.ROW.RACK, for example 0.0.1", path.display());
+    parse_location(&text).with_context(wrong)
 }
 
 /// Returns the id of this host, or an empty text if it has no valid one.

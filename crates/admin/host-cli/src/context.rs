@@ -10,6 +10,8 @@ pub struct Context<'a> {
     pub at: &'a ClusterSpec,
     /// Creates an observer that writes to the terminal. With `assumes_yes`, it confirms every step without a prompt.
     pub new_observer: fn(assumes_yes: bool) -> Arc<dyn Observer>,
+    /// Reads a password from standard input, or prompts for it, twice if it `is_new`.
+    pub read_password: fn(from_stdin: bool, prompt: &str, is_new: bool) -> Result<Vec<u8>>,
 }
 
 impl Context<'_> {

@@ -8,8 +8,10 @@ extern crate terminal;
 
 mod context;
 mod disk;
+mod host;
 mod key;
 mod progress;
+mod setup;
 mod token;
 
 pub use context::Context;
@@ -18,6 +20,9 @@ pub use progress::show_progress;
 /// The program lists these among its own commands.
 #[derive(clap::Subcommand)]
 pub enum Command {
+    Init(setup::Init),
+    Host(host::Host),
+    HostManager(host::HostManager),
     Disk(disk::Disk),
     Token(token::Token),
     Key(key::Key),
@@ -26,6 +31,9 @@ pub enum Command {
 impl Command {
     pub fn run(&self, context: &Context<'_>) -> anyhow::Result<()> {
         match self {
+            Command::Init(command) => command.run(context),
+            Command::Host(command) => command.run(context),
+            Command::HostManager(command) => command.run(context),
             Command::Disk(command) => command.run(context),
             Command::Token(command) => command.run(context),
             Command::Key(command) => command.run(context),

@@ -1,5 +1,5 @@
 //! Sets up a host: it creates the repositories of [metadata servers](mds) and [chunk servers](cs), [authenticates](auth) the
-//! host, and registers and controls its [services](service).
+//! host, and registers and controls its [services](service). [`bootstrap`] does all of that in one call.
 //!
 //! This adds a chunk server to a cluster without a password, and starts it:
 //!
@@ -20,10 +20,13 @@
 
 mod addresses;
 pub mod auth;
+pub mod bootstrap;
 pub mod cs;
 pub mod dev;
 pub mod discover;
 pub mod disk;
+pub mod host_config;
+pub mod manager;
 pub mod mds;
 pub mod service;
 pub mod ssd;

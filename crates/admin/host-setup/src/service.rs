@@ -1,9 +1,13 @@
 //! Registers, starts, stops and checks the servers of this host, through systemd where it runs and directly elsewhere.
 
+mod boot;
 mod direct;
 mod holder;
+pub mod host;
 pub mod mounts;
+mod process;
 mod state;
+pub(crate) mod supervisor;
 mod systemd;
 
 pub use state::{Fault, Server};

@@ -13,7 +13,7 @@ pub const NOT_CONFIGURED: u8 = 6;
 /// An HA configuration has errors or warnings. The value is `EX_CONFIG`, as in Pacemaker.
 pub const INVALID_CONFIGURATION: u8 = 78;
 /// A gateway's node is fenced. The systemd units do not restart it, because its guests would repeat their writes.
-const FENCED: u8 = 77;
+pub const FENCED: u8 = 77;
 /// The code that mount(8) expects from a helper after a usage error.
 const HELPER_USAGE: u8 = 1;
 /// The code that mount(8) expects from a helper after a mount failure.

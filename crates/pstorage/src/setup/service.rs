@@ -1,6 +1,7 @@
 //! `service`: starts, stops and checks the servers configured on this host, through systemd where it runs and directly
 //! elsewhere.
 
+mod host;
 mod list;
 
 pub use list::{ListServices, list_services};
@@ -22,6 +23,7 @@ use terminal::exit::{NOT_CONFIGURED, NOT_RUNNING};
   pstorage service csd status /disk1/cs     check the server of one repository
   pstorage service csd add /disk2/cs        register a disk moved from another host
   pstorage service mounts stop              unmount all clusters and wait until all data is written
+  pstorage service host status              check the servers, the agent, the NBD gateway and the dashboard
 
 `make-mds` and `make-cs` register the servers that they create. `service pstorage-mdsd start` and `service pstorage-csd start`
 are equivalent to the form in the first example. Under systemd they always act on all servers, because service(8) does not pass
@@ -29,7 +31,7 @@ on further arguments.
 
 Exit codes: 0 success, or all servers are running; 3 a server is not running, or its disk has failed; 6 no server is configured.")]
 pub struct Service {
-    /// The kind of server to act on, or this host's mounts.
+    /// The kind of server to act on, this host's mounts, or all its services.
     #[arg(value_name = "SERVICE")]
     what: Target,
     /// Action to take.
@@ -53,6 +55,8 @@ enum Target {
     /// The clusters mounted on this host.
     #[value(alias = "pstorage-mounts")]
     Mounts,
+    /// Everything that `init` or `join` has set up.
+    Host,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -80,6 +84,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     let kind = match a.what {
         Target::Mdsd => Kind::Mds,
         Target::Csd => Kind::Cs,
+        Target::Host => return host::control(a),
         Target::Mounts => return control_mounts(a),
     };
     let verb = match a.action {

@@ -1,7 +1,7 @@
 //! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
 
 use super::mounts::FS_TYPE;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::{BOOTSTRAP_LIST, check_name, config_dir_override, config_dirs};
 use connect::observer::Observer;
 use daemon::registry::{self, Entry, Kind};
@@ -20,13 +20,36 @@ const SANDBOXED: [&str; 7] = ["agent", "csd@", "iscsi@", "mdsd@", "nbd@", "vhost
 const READ_ONLY: [&str; 2] = [BOOTSTRAP_LIST, "web-tokens.json"];
 
 fn template(kind: Kind) -> Option<PathBuf> {
-    let name = format!("{}@.service", kind.service());
-    UNITS.iter().map(|d| Path::new(d).join(&name)).find(|p| p.exists())
+    find_unit(&format!("{}@.service", kind.service()))
+}
+
+fn find_unit(name: &str) -> Option<PathBuf> {
+    UNITS.iter().map(|d| Path::new(d).join(name)).find(|p| p.exists())
+}
+
+pub fn is_installed(unit: &str) -> bool {
+    find_unit(unit).is_some()
+}
+
+pub fn is_running() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+pub fn run(arguments: &[&str]) -> Result<()> {
+    let status = Command::new("systemctl").args(arguments).status().context("failed to run `systemctl`")?;
+    ensure!(status.success(), "`systemctl {}` failed ({status}); see `journalctl -e`", arguments.join(" "));
+    Ok(())
+}
+
+/// Returns `None` if the unit is not running.
+pub fn main_pid(unit: &str) -> Option<u32> {
+    let output = Command::new("systemctl").args(["show", "--property=MainPID", "--value", unit]).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok().filter(|pid| *pid != 0)
 }
 
 /// Whether systemd manages this kind of server.
 pub fn is_managed(kind: Kind) -> bool {
-    config_dir_override().is_none() && Path::new("/run/systemd/system").is_dir() && template(kind).is_some()
+    config_dir_override().is_none() && is_running() && template(kind).is_some()
 }
 
 /// Returns the unit name for a repository.
@@ -124,7 +147,7 @@ fn protect_cluster_configuration(normal: &Path) -> Result<()> {
 }
 
 /// Escapes a path for a quoted value in a unit.
-fn quote(path: &Path) -> String {
+pub fn quote(path: &Path) -> String {
     path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%")
 }
 

@@ -1,0 +1,107 @@
+//! `host`: lists and removes hosts. `host-manager`: runs this host's manager.
+
+use crate::{Context, show_progress};
+use anyhow::{Context as _, Result, ensure};
+use host_setup::host_config::HostConfig;
+use serde_json::{Value, json};
+
+/// List and remove hosts.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage host list
+  pstorage host remove host3
+
+`pstorage join` adds a host.")]
+pub struct Host {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// List the hosts with their servers.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Example:
+  pstorage host list
+
+A host is `degraded` if its agent or some of its servers do not respond, and `removing` until `host remove` has completed."
+    )]
+    List,
+    /// Remove a host, running or dead, with its servers, its node and its key.
+    #[command(
+        visible_alias = "rm",
+        after_help = "Example:
+  pstorage host remove host3
+
+Run it on another storage host. It moves the host's replicas and its metadata server to other hosts, and shows the progress. If it
+is interrupted, repeat it. The host's name can then join again, with empty disks.
+
+It refuses if data or the quorum would be lost, if the other hosts cannot hold all replicas, or if the host still uses volumes or
+mounts. To replace one of three hosts, therefore let the new one join first."
+    )]
+    Remove {
+        #[arg(value_name = "HOST")]
+        name: String,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+impl Host {
+    pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        match &self.command {
+            Command::List => {
+                let hosts = context.cluster().hosts().list()?;
+                match self.json {
+                    true => println!(
+                        "{}",
+                        json!({ "hosts": hosts.iter().map(overview::hosts::to_json).collect::<Value>() })
+                    ),
+                    false => overview::hosts::table(&hosts).print(),
+                }
+            }
+            Command::Remove { name, yes } => {
+                let cluster = context.cluster_assuming_yes(*yes);
+                let mut host = overview::hosts::to_json(&show_progress(|show| cluster.hosts().remove(name, show))?);
+                host["state"] = json!("removed");
+                match self.json {
+                    true => println!("{host}"),
+                    false => println!("Host `{name}` is removed."),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Run this host's manager, which creates a metadata server here when the cluster needs one.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage host-manager
+
+`init` and `join` start it as a service. In a cluster that `init` has created, it also raises the replicas as hosts join, replaces
+a metadata server that has been down for five minutes, and stops this host's services when the host is removed.")]
+pub struct HostManager {
+    /// Also run the agent, the NBD gateway and the dashboard, and start them again when they fail.
+    #[arg(long)]
+    supervise: bool,
+}
+
+impl HostManager {
+    pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        let Some(config) = HostConfig::read()? else {
+            return context
+                .at
+                .name()
+                .and(None.context("this host is not set up; run `pstorage init` or `pstorage join`"));
+        };
+        let is_same = context.at.name.as_ref().is_none_or(|name| *name == config.cluster);
+        ensure!(is_same, "this host is set up for cluster `{}`; omit -c", config.cluster);
+        host_setup::manager::run(context.at, &config, &context.program()?, self.supervise)
+    }
+}

@@ -1,0 +1,126 @@
+//! `init` and `join`: set up a host with one command.
+
+use crate::Context;
+use anyhow::Result;
+use host_setup::bootstrap::{self, HostOptions, Password, Ready};
+use host_setup::host_config::DASHBOARD_ADDRESS;
+use manage::ClusterSpec;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+#[derive(clap::Args)]
+struct HostArgs {
+    /// The address at which other hosts reach this one.
+    #[arg(short, long, value_name = "ADDR", value_parser = input::address::ip)]
+    address: Option<IpAddr>,
+    /// Store data in these empty directories, or format these block devices for it.
+    #[arg(long = "disk", value_name = "PATH", num_args = 1..)]
+    disks: Vec<PathBuf>,
+    /// Format a device although it has a file system, partitions or another signature.
+    #[arg(long)]
+    wipe: bool,
+    /// Format devices without asking.
+    #[arg(short, long)]
+    yes: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl HostArgs {
+    fn options(&self) -> HostOptions {
+        HostOptions { address: self.address, disks: self.disks.clone(), wipe: self.wipe, assumes_yes: self.yes }
+    }
+}
+
+/// Create a cluster on this host, and print the command for the other hosts.
+#[derive(clap::Args)]
+#[command(mut_arg("disks", |disks| disks.required(true)), after_help = "Examples:
+  pstorage init mycl --disk /dev/sdb /dev/sdc
+  pstorage init mycl --address 10.0.0.1 --disk /disk1/pstorage -p
+
+It starts a metadata server, a chunk server for each disk, the agent, an NBD gateway on a Unix socket and the dashboard on
+localhost, now and at every boot. The address defaults to that of the default route. Nothing is changed unless the clock, the
+address, the ports and the disks pass their checks. After an interruption, repeat the command.
+
+Traffic is encrypted, and new volumes are exclusive. All data gets two replicas on two hosts, and three from three hosts on,
+unless you have changed the replicas of `/`. The cluster keeps three metadata servers, or five from seven hosts on.
+
+The password is needed only for `auth-node` and the dashboard. By default it is random, and stored in /etc/pstorage/NAME.password.")]
+pub struct Init {
+    /// The name of the new cluster.
+    name: String,
+    #[command(flatten)]
+    host: HostArgs,
+    /// Prompt for the cluster password, and do not store it.
+    #[arg(short, long, conflicts_with = "password_stdin")]
+    password: bool,
+    /// Read the cluster password from the first line of standard input, and do not store it.
+    #[arg(short = 'P', long)]
+    password_stdin: bool,
+}
+
+impl Init {
+    pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        let at = ClusterSpec { name: Some(self.name.clone()), ..context.at.clone() };
+        let read =
+            || (context.read_password)(self.password_stdin, &format!("Password for cluster {}", self.name), true);
+        let password = if self.password || self.password_stdin { Password::Read(&read) } else { Password::Random };
+        let ready = bootstrap::init(&at, &self.host.options(), password, &context.program()?, &*context.observer())?;
+        let password_file = Some(ready.config.password_file()).filter(|path| path.exists());
+        if self.host.json {
+            let mut out = to_json(&ready);
+            out["password_file"] = json!(password_file);
+            println!("{out}");
+            return Ok(());
+        }
+        println!("Cluster `{}` is running.", self.name);
+        print_services(&ready);
+        password_file.iter().for_each(|path| println!("  password:    in {}, for root only", path.display()));
+        print_risks(&ready);
+        Ok(())
+    }
+}
+
+fn metadata_servers(ready: &Ready) -> Vec<u32> {
+    ready.topology.host(&ready.config.name).iter().flat_map(|host| &host.mds).map(|server| server.id.0).collect()
+}
+
+fn to_json(ready: &Ready) -> Value {
+    let (config, report) = (&ready.config, &ready.topology.report);
+    let disks = ready.disks.iter().map(|disk| json!({ "id": disk.id, "repository": disk.repository }));
+    json!({
+        "cluster": config.cluster, "host": config.name, "address": config.address,
+        "role": if config.is_storage_host() { "storage" } else { "client" },
+        "metadata_servers": metadata_servers(ready), "chunk_servers": disks.collect::<Value>(),
+        "nbd_socket": config.nbd_socket(), "starts_at_boot": ready.starts_at_boot,
+        "replicas": format!("{}:{}", report.norm, report.min),
+    })
+}
+
+fn print_services(ready: &Ready) {
+    let (config, report) = (&ready.config, &ready.topology.report);
+    println!("  this host:   {} at {}", config.name, config.address);
+    metadata_servers(ready).iter().for_each(|id| println!("  metadata:    server {id}"));
+    ready
+        .disks
+        .iter()
+        .for_each(|disk| println!("  disk:        chunk server {} in {}", disk.id, disk.repository.display()));
+    println!("  volumes:     over NBD at {}", config.nbd_socket().display());
+    if config.is_storage_host() {
+        println!("  dashboard:   http://{DASHBOARD_ADDRESS}");
+    }
+    println!(
+        "  at boot:     {}",
+        if ready.starts_at_boot { "all of this starts" } else { "run `pstorage service host start`" }
+    );
+    println!("  replicas:    {}:{}", report.norm, report.min);
+}
+
+fn print_risks(ready: &Ready) {
+    let topology = &ready.topology;
+    if let Some(risk) = topology.policy.and_then(|_| overview::hosts::describe_risk(&topology.report)) {
+        println!("\nWarning: {risk}.");
+    }
+}

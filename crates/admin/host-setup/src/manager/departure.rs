@@ -1,0 +1,36 @@
+//! Undoes `init` or `join` on a host whose servers the cluster has removed.
+
+use super::metadata::retire_server;
+use crate::disk;
+use crate::host_config::{HostConfig, config_dir, remove_dir, remove_file};
+use crate::service::host::{self, HostService};
+use anyhow::Result;
+use connect::observer::Observer;
+use std::path::Path;
+use types::CsId;
+
+/// Releases this host's chunk servers, apart from those that the cluster still has.
+pub(crate) fn release_removed_disks(
+    cluster: &str,
+    kept: &[CsId],
+    program: &Path,
+    observer: &dyn Observer,
+) -> Result<()> {
+    let own = disk::local_servers(cluster)?.into_iter();
+    own.map(|entry| CsId(entry.id))
+        .filter(|id| !kept.contains(id))
+        .try_for_each(|id| disk::release(cluster, id, program, observer).map(drop))
+}
+
+/// The agent stops late, because the host's key is revoked as soon as it has.
+pub(super) fn leave(config: &HostConfig, program: &Path, observer: &dyn Observer) -> Result<()> {
+    observer.status("this host is being removed from the cluster");
+    retire_server(config, program, observer)?;
+    release_removed_disks(&config.cluster, &[], program, observer)?;
+    remove_file(&config.password_file())?;
+    host::disable(config)?;
+    let others = HostService::all(config).into_iter().filter(|service| *service != HostService::Manager);
+    others.into_iter().try_for_each(|service| service.stop(config))?;
+    remove_dir(&config_dir().join("clusters").join(&config.cluster))?;
+    HostConfig::delete()
+}

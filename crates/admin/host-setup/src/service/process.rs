@@ -1,0 +1,62 @@
+//! Finds a service that runs without systemd by its command line. Unlike a pid file, that cannot be stale or missing.
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
+
+/// The agent waits this long for its HA resources to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub struct Process {
+    pub pid: u32,
+    arguments: Vec<OsString>,
+}
+
+impl Process {
+    /// Finds a process of this host and configuration whose arguments begin with these.
+    pub fn find(arguments: &[OsString]) -> Option<Process> {
+        let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let mut all = pids.map(|pid| Process { pid, arguments: arguments.into() });
+        all.find(|process| process.is_running() && process.shares_our_configuration())
+    }
+
+    pub fn is_running(&self) -> bool {
+        let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        let mut words = line.split(|byte| *byte == 0);
+        let program = words.next().and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+        program.is_some_and(|name| name.starts_with(b"pstorage"))
+            && self.arguments.iter().all(|argument| words.next() == Some(argument.as_bytes()))
+    }
+
+    fn shares_our_configuration(&self) -> bool {
+        let setting = |process: &str| {
+            let environment = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
+            environment.split(|byte| *byte == 0).find(|entry| entry.starts_with(b"PSTORAGE_CONFIG=")).map(Vec::from)
+        };
+        let place =
+            |process: &str| ["ns/mnt", "root"].map(|name| fs::read_link(format!("/proc/{process}/{name}")).ok());
+        let other = self.pid.to_string();
+        place(&other) == place("self") && setting(&other) == setting("self")
+    }
+
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        let Some(pid) = Pid::from_raw(self.pid.cast_signed()) else { return Ok(()) };
+        let sent = kill_process(pid, signal).or_else(|e| if e == rustix::io::Errno::SRCH { Ok(()) } else { Err(e) });
+        sent.with_context(|| format!("failed to signal process {}", self.pid))
+    }
+
+    /// Waits until it has exited.
+    pub fn terminate(&self) -> Result<()> {
+        self.signal(Signal::TERM)?;
+        let started = Instant::now();
+        while self.is_running() {
+            ensure!(started.elapsed() < STOP_TIMEOUT, "process {} is still running", self.pid);
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+}
