@@ -125,6 +125,7 @@ const TESTS: &[(&str, Run)] = &[
     ("event-durability", EndToEnd("event-durability")),
     ("event-log", EndToEnd("event-log")),
     ("first-use", EndToEnd("first-use")),
+    ("host-changes", EndToEnd("host-changes")),
     ("hwflush-check", EndToEnd("hwflush-check")),
     ("manual-examples", EndToEnd("manual-examples")),
     ("mds-membership", EndToEnd("mds-membership --rounds 10")),

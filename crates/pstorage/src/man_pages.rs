@@ -19,6 +19,9 @@ pub struct Pages {
 /// The SEE ALSO entries of each page.
 const SEE_ALSO: &[(&str, &str)] = &[
     ("pstorage", "pstorage-overview(7), pstorage-discovery(7), pstorage-config-files(7)"),
+    ("pstorage-init", "pstorage-join(1), pstorage-host(1), pstorage-service(1), pstorage-config-files(7)"),
+    ("pstorage-join", "pstorage-init(1), pstorage-host(1), pstorage-service(1), pstorage-config-files(7)"),
+    ("pstorage-host", "pstorage-join(1), pstorage-node(1), pstorage-host-manager(1)"),
     ("pstorage-make-mds", "mdsd(1), pstorage-service(1), pstorage-auth-node(1), pstorage-discovery(7)"),
     ("pstorage-make-cs", "csd(1), pstorage-service(1), pstorage-rm-cs(1), pstorage-ssd(7)"),
     ("pstorage-disk", "pstorage-status(1), pstorage-rm-cs(1), smartctl(8), fstab(5)"),

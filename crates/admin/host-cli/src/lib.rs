@@ -21,6 +21,7 @@ pub use progress::show_progress;
 #[derive(clap::Subcommand)]
 pub enum Command {
     Init(setup::Init),
+    Join(setup::Join),
     Host(host::Host),
     HostManager(host::HostManager),
     Disk(disk::Disk),
@@ -32,6 +33,7 @@ impl Command {
     pub fn run(&self, context: &Context<'_>) -> anyhow::Result<()> {
         match self {
             Command::Init(command) => command.run(context),
+            Command::Join(command) => command.run(context),
             Command::Host(command) => command.run(context),
             Command::HostManager(command) => command.run(context),
             Command::Disk(command) => command.run(context),

@@ -1,10 +1,11 @@
 //! `init` and `join`: set up a host with one command.
 
 use crate::Context;
-use anyhow::Result;
+use anyhow::{Result, anyhow, ensure};
 use host_setup::bootstrap::{self, HostOptions, Password, Ready};
 use host_setup::host_config::DASHBOARD_ADDRESS;
-use manage::ClusterSpec;
+use manage::access::{Token, TokenOptions};
+use manage::{Cluster, ClusterSpec};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -61,6 +62,25 @@ pub struct Init {
     password_stdin: bool,
 }
 
+/// Add this host to a cluster, with a token from `init` or `token create`.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage join TOKEN --disk /dev/sdb
+  pstorage join TOKEN --address 10.0.0.2 --disk /disk1/pstorage /disk2/pstorage
+  pstorage join TOKEN                    without disks: a witness, or with a client's token a hypervisor
+
+With a storage token, the host gets the same services as from `init`, and a metadata server whenever the cluster needs one there.
+With a client's token, it gets only the agent and the NBD gateway. The address defaults to the one that leads to the cluster.
+Nothing is changed unless the checks pass. After an interruption, repeat the command.
+
+In a cluster that `make-mds -I` has created, the metadata servers and the replicas stay as they are.")]
+pub struct Join {
+    /// The token. It names the cluster and its addresses, and fixes this host's role.
+    token: String,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
 impl Init {
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
         let at = ClusterSpec { name: Some(self.name.clone()), ..context.at.clone() };
@@ -68,10 +88,11 @@ impl Init {
             || (context.read_password)(self.password_stdin, &format!("Password for cluster {}", self.name), true);
         let password = if self.password || self.password_stdin { Password::Read(&read) } else { Password::Random };
         let ready = bootstrap::init(&at, &self.host.options(), password, &context.program()?, &*context.observer())?;
+        let token = Cluster::new(at).tokens().create(&TokenOptions::default())?;
         let password_file = Some(ready.config.password_file()).filter(|path| path.exists());
         if self.host.json {
             let mut out = to_json(&ready);
-            out["password_file"] = json!(password_file);
+            (out["token"], out["password_file"]) = (json!(token.to_string()), json!(password_file));
             println!("{out}");
             return Ok(());
         }
@@ -79,6 +100,30 @@ impl Init {
         print_services(&ready);
         password_file.iter().for_each(|path| println!("  password:    in {}, for root only", path.display()));
         print_risks(&ready);
+        println!("\nOn each further host, run:\n  pstorage join {token} --disk PATH");
+        println!("Keep the token secret. It is valid for an hour; `pstorage token create` makes another.");
+        Ok(())
+    }
+}
+
+impl Join {
+    pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        // clap would repeat an invalid token, which may be nearly a valid one, in its message.
+        let token: Token = self.token.trim().parse().map_err(|e| anyhow!("{e}"))?;
+        let name = &token.cluster_name;
+        ensure!(
+            context.at.name.as_ref().is_none_or(|given| given == name),
+            "the token is for cluster `{name}`; omit -c and unset PSTORAGE_NAME"
+        );
+        let ready =
+            bootstrap::join(context.at, &token, &self.host.options(), &context.program()?, &*context.observer())?;
+        if self.host.json {
+            println!("{}", to_json(&ready));
+        } else {
+            println!("Host `{}` has joined cluster `{name}`.", ready.config.name);
+            print_services(&ready);
+            print_risks(&ready);
+        }
         Ok(())
     }
 }

@@ -100,7 +100,7 @@ fn connect_unauthenticated(name: &str, at: SocketAddr) -> Result<EnrolConnection
 }
 
 /// Compares this host's clock with that of the server that has just issued `key`, and describes a large difference.
-fn clock_difference(key: &Key, server: SocketAddr) -> Option<String> {
+pub(crate) fn clock_difference(key: &Key, server: SocketAddr) -> Option<String> {
     let (ours, theirs) = (keys::unix_time(), key.facts.until.saturating_sub(CERT_LIFETIME_SECS));
     let show = |seconds: u64| units::time(seconds.cast_signed().saturating_mul(1_000_000_000));
     (ours.abs_diff(theirs) > CLOCK_TOLERANCE_SECS).then(|| {

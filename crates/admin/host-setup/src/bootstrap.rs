@@ -5,7 +5,7 @@ mod init;
 mod join;
 
 pub use init::{Password, init};
-pub use join::{Invitation, join};
+pub use join::join;
 
 use crate::disk::{self, AddOptions, Added};
 use crate::host_config::{DASHBOARD_ADDRESS, HostConfig};

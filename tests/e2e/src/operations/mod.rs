@@ -9,6 +9,7 @@ pub mod drain;
 pub mod event_durability;
 pub mod event_log;
 pub mod first_use;
+pub mod host_changes;
 pub mod hwflush_check;
 pub mod manual_examples;
 pub mod mds_membership;

@@ -9,6 +9,7 @@ mod disks;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod host_services;
+mod hosts;
 mod operator;
 mod security;
 mod server_faults;

@@ -16,10 +16,14 @@ pub const PASSWORD: &str = "correct-horse-battery";
 const TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// What `init` and `join` write, apart from `/etc/pstorage` and `/run`.
+const SYSTEM_DIRECTORIES: &str = "/var/lib /var/log /srv /etc/init.d /etc/rc?.d /etc/runlevels /etc/systemd/system";
+
 /// A root shell on every host, with `pstorage` on its path.
 pub struct Operator {
     pub hosts: Hosts,
     path: String,
+    has_system_directories: bool,
 }
 
 impl Operator {
@@ -31,7 +35,29 @@ impl Operator {
             std::os::unix::fs::symlink(product.exe(), dir.join(link))?;
         }
         let path = format!("{}:{}", dir.display(), std::env::var("PATH").context("PATH is not set")?);
-        Ok(Operator { hosts: Hosts::new(&dir.join("hosts"), count, options)?, path })
+        Ok(Operator { hosts: Hosts::new(&dir.join("hosts"), count, options)?, path, has_system_directories: false })
+    }
+    /// Like [`Self::new`], for `init` and `join`: the commands run without `PSTORAGE_CONFIG`, and each host has its own
+    /// `/var/lib`, `/srv` and init scripts on its disk.
+    pub fn with_system_directories(program: &Path, dir: &Path, count: usize) -> Result<Operator> {
+        std::fs::create_dir_all(dir)?;
+        Product::install_from(program, dir)?;
+        let path = format!("{}:{}", dir.display(), std::env::var("PATH").context("PATH is not set")?);
+        let hosts = Hosts::new(&dir.join("hosts"), count, &HostOptions::default())?;
+        let mut operator = Operator { hosts, path, has_system_directories: true };
+        (1..=count).try_for_each(|host| operator.mount_system_directories(host))?;
+        Ok(operator)
+    }
+    fn mount_system_directories(&mut self, host: usize) -> Result<()> {
+        let bind = r#"if [ -d $dir ]; then mkdir -p system$dir; mount --bind system$dir $dir; fi"#;
+        self.run_ok(host, &format!("mount -t tmpfs tmpfs /run; for dir in {SYSTEM_DIRECTORIES}; do {bind}; done"))
+            .map(drop)
+    }
+    /// Starts a host with system directories, and runs its init scripts. Like init, it ignores their failures.
+    pub fn boot(&mut self, host: usize) -> Result<()> {
+        self.hosts.start(host)?;
+        self.mount_system_directories(host)?;
+        self.run_ok(host, "for script in /etc/rc2.d/S*; do env -i PATH=$PATH $script start || :; done").map(drop)
     }
     /// Builds a command that runs `script` on a host, in its disk directory, and stops at the first error.
     pub fn command(&mut self, host: usize, script: &str) -> Result<Command> {
@@ -43,6 +69,9 @@ impl Operator {
             .env("PATH", &self.path)
             .env("PSTORAGE_CONFIG", CONFIG_DIR)
             .current_dir(host.disk());
+        if self.has_system_directories {
+            command.env_remove("PSTORAGE_CONFIG");
+        }
         Ok(command)
     }
     /// Runs a script and returns its output, whatever the exit status.

@@ -11,6 +11,7 @@ use connect::{bail_as, ensure_as, keys};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use types::{CsId, MdsId};
+use wire::access::{KeyKind, KeyRecord};
 use wire::coordination::query::NodeState;
 use wire::names::{MetaError, MetaOp};
 
@@ -25,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn check(cluster: &Cluster, name: &str) -> Result<Host> {
     cluster.require_server_key()?;
     let topology = cluster.hosts().watch()?.poll()?;
-    let host = find(&topology, name)?;
+    let host = &find(cluster, &topology, name)?;
     let checks = || -> anyhow::Result<()> {
         ensure_as!(
             InvalidInput,
@@ -42,10 +43,19 @@ pub(super) fn check(cluster: &Cluster, name: &str) -> Result<Host> {
     Ok(host.clone())
 }
 
-fn find<'a>(topology: &'a Topology, name: &str) -> anyhow::Result<&'a Host> {
-    let unknown =
-        || format!("cluster `{}` has no host `{name}`; `pstorage host list` shows its hosts", topology.report.name);
-    topology.host(name).ok_or_else(|| ErrorKind::NotFound.error(unknown()))
+/// A host whose `join` or removal was interrupted may have only a key.
+fn find(cluster: &Cluster, topology: &Topology, name: &str) -> anyhow::Result<Host> {
+    if let Some(host) = topology.host(name) {
+        return Ok(host.clone());
+    }
+    let is_its_key = |key: &KeyRecord| key.name == name && !matches!(key.kind, KeyKind::Scoped(_));
+    ensure_as!(
+        NotFound,
+        cluster.keys().list().is_ok_and(|all| all.iter().any(is_its_key)),
+        "cluster `{}` has no host `{name}`; `pstorage host list` shows its hosts",
+        topology.report.name
+    );
+    Ok(Host { name: name.into(), ..Host::default() })
 }
 
 fn chunk_servers(host: &Host) -> Vec<CsId> {

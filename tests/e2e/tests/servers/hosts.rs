@@ -1,0 +1,192 @@
+//! Tests `init`, `join` and `host` on hosts in namespaces, which have their own system directories and boot scripts.
+
+use crate::fixture::{Fixture, TIMEOUT, program};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::hosts::Operator;
+use testkit::prerequisite::has_root;
+
+const PAGE: &str = include_str!("../../../../docs/guide/getting-started.md");
+const BLOCK: usize = 4096;
+const BLOCKS: usize = 512;
+/// The blocks are spread over two chunks.
+const STRIDE: u64 = 256 << 10;
+
+fn token_in(output: &str) -> Result<String> {
+    let line = output.lines().find_map(|line| line.trim().strip_prefix("pstorage join "));
+    Ok(line.and_then(|rest| rest.split(' ').next()).with_context(|| format!("no token in: {output}"))?.into())
+}
+
+/// Returns the name, the state and the number of voters of each host.
+fn hosts(o: &mut Operator) -> Result<String> {
+    let describe = |host: &Value| {
+        let voters = host["metadata_servers"].as_array().into_iter().flatten().filter(|mds| mds["voter"] == true);
+        format!("{} {} {}", host["name"], host["state"], voters.count()).replace('"', "")
+    };
+    let list = o.json(1, "pstorage host list --json")?;
+    Ok(Vec::from_iter(list["hosts"].as_array().into_iter().flatten().map(describe)).join(", "))
+}
+
+/// Waits until the cluster has no warning, and checks that all data has three replicas.
+fn expect_healthy(o: &mut Operator) -> Result<()> {
+    o.retry(1, "pstorage status >status.txt || :; cat status.txt; grep -q 'nothing to do' status.txt")?;
+    let status = o.json(1, "pstorage status --json")?;
+    let report = &status["report"];
+    ensure!(json!([report["norm"], report["min"], status["security"]]) == json!([3, 2, "encrypted"]), "{status}");
+    let replicas: u64 = report["cs"].as_array().into_iter().flatten().filter_map(|cs| cs["copies"].as_u64()).sum();
+    ensure!(Some(replicas) >= report["chunks"].as_u64().map(|chunks| 3 * chunks), "{status}");
+    Ok(())
+}
+
+fn print_diagnosis(o: &mut Operator) {
+    let logs = (1..=o.hosts.count()).map(|host| (host, "tail -n 12 /var/log/pstorage/[ahn]*.log"));
+    for (host, script) in logs.chain([(1, "pstorage host list; pstorage status")]) {
+        o.run(host, script).iter().for_each(|output| println!("host{host}: {}{}", output.stdout, output.stderr));
+    }
+}
+
+#[test]
+fn the_getting_started_page_builds_a_cluster_that_returns_after_a_reboot() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("getting-started");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 3)?;
+    let section = PAGE.split("\n## ").find(|section| section.starts_with("A cluster on three hosts")).unwrap();
+    let blocks = section.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap());
+    let (mut token, started) = (String::new(), Instant::now());
+    for (number, line) in blocks.flat_map(str::lines).enumerate() {
+        let host = line.split_once("# on host").map_or(Ok(1), |(_, number)| number.parse())?;
+        let output = o.run_ok(host, &line.replace("TOKEN", &token))?;
+        println!("{:.1} s, host{host}: {line}\n{output}", started.elapsed().as_secs_f64());
+        if number == 0 {
+            token = token_in(&output)?;
+        }
+    }
+    expect_healthy(&mut o)?;
+    assert_eq!(hosts(&mut o)?, "host1 up 1, host2 up 1, host3 up 1");
+    o.expect_output(1, "pstorage volume info vm1", 0, "exclusive")?;
+    assert_eq!(o.run_ok(1, "stat -c %U:%a /etc/pstorage/mycl.password")?, "root:600\n");
+    o.run_ok(2, "test ! -e /etc/pstorage/mycl.password")?;
+    // Only the servers, which authenticate their peers, can be reached from the network.
+    for line in o.run_ok(3, "ss -Hltn")?.lines() {
+        let (ip, port) = line.split_whitespace().nth(3).and_then(|address| address.rsplit_once(':')).unwrap();
+        assert!(ip == "127.0.0.1" || matches!(port.parse()?, 2510 | 2511 | 2700..=2999), "{line}");
+    }
+
+    (1..=3).try_for_each(|host| o.hosts.kill(host))?;
+    (1..=3).try_for_each(|host| o.boot(host))?;
+    for host in 1..=3 {
+        o.retry(
+            host,
+            "pstorage service host status; ss -Hltn | grep 127.0.0.1:2520; test -S /run/pstorage/nbd/mycl.sock",
+        )?;
+    }
+    expect_healthy(&mut o)?;
+    o.run_ok(2, "pstorage service host stop")?;
+    o.expect_output(2, "pstorage service host status", 3, "The agent is not running")?;
+    Ok(())
+}
+
+/// Reads, writes and flushes until `stop` is set, and verifies every read. Returns the number of writes.
+fn load(mut disk: NbdClient, stop: &AtomicBool) -> Result<usize> {
+    let content = |write: usize| (write as u32 + 1).to_le_bytes().repeat(BLOCK / 4);
+    let offset = |write: usize| (write * 37 % BLOCKS) as u64 * STRIDE;
+    let verify = |disk: &mut NbdClient, write: usize| {
+        let data = disk.run(Request::Read { offset: offset(write), length: BLOCK as u32 })?;
+        ensure!(data == content(write), "write {write} is lost");
+        Ok(())
+    };
+    let mut writes: usize = 0;
+    while !stop.load(Ordering::Relaxed) {
+        writes.checked_sub(BLOCKS).map_or(Ok(()), |old| verify(&mut disk, old))?;
+        disk.run(Request::Write { offset: offset(writes), data: &content(writes), fua: writes.is_multiple_of(8) })?;
+        writes += 1;
+        std::thread::sleep(TIMEOUT / 6000);
+    }
+    (writes.saturating_sub(BLOCKS)..writes).try_for_each(|write| verify(&mut disk, write))?;
+    disk.disconnect().map(|()| writes)
+}
+
+#[test]
+fn a_cluster_grows_and_replaces_hosts_under_load() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("hosts");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 4)?;
+    let mistakes =
+        "mkdir -p full/data; echo nonsense >/etc/pstorage/location; pstorage init mycl -a 10.9.9.9 --disk full";
+    let output = o.expect_output(1, mistakes, 1, "found 3 problems; nothing was changed")?;
+    assert!(["10.9.9.9", "full", "nonsense"].iter().all(|word| output.contains(word)), "{output}");
+    assert_eq!(o.run_ok(1, "rm /etc/pstorage/location; find /etc/pstorage /var/lib -mindepth 1")?, "");
+
+    let token = token_in(&o.run_ok(1, "pstorage init mycl --disk /srv/a")?)?;
+    o.expect_output(1, "pstorage status", 0, "[too-few-hosts] data has one replica")?;
+    let early_data = "head -c 1M /dev/urandom >data; pstorage fs mkdir /old; pstorage fs put data /old/file
+        pstorage volume create vm1 --size 128M
+        pstorage volume import template data; pstorage volume snapshot template@a; pstorage volume clone template@a clone
+        pstorage volume delete template --with-snapshots";
+    o.run_ok(1, early_data)?;
+    let init = o.hosts.host(1).namespaces()?.init_pid();
+    let disk = NbdClient::connect(format!("/proc/{init}/root/run/pstorage/nbd/mycl.sock").as_ref(), "vm1")?;
+    let stop = AtomicBool::new(false);
+    let (changed, writes) = std::thread::scope(|scope| {
+        let load = scope.spawn(|| load(disk, &stop));
+        let changed = grow_and_replace(&mut o, &format!("pstorage join {token} --disk /srv/a"));
+        stop.store(true, Ordering::Relaxed);
+        if changed.is_err() {
+            print_diagnosis(&mut o);
+            _ = o.hosts.kill(1);
+        }
+        (changed, load.join().unwrap())
+    });
+    changed?;
+    println!("{} writes", writes?);
+    o.run_ok(1, "pstorage fs cat /old/file | cmp - data; pstorage volume export clone copy.raw; cmp copy.raw data")
+        .map(drop)
+}
+
+fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
+    o.expect_output(2, "pstorage init mycl --disk /srv/a", 1, "is running at 192.168.0.1")?;
+    o.expect_output(2, join, 0, "the cluster stops if the host of the voting metadata server fails")?;
+    ensure!(hosts(o)? == "host1 up 1, host2 up 0", "two hosts must have one voter");
+    o.run_ok(1, "pstorage volume snapshot vm1@early")?;
+    o.run_ok(3, join)?;
+    o.retry(1, "pstorage get-attr -p /old/file | grep replicas=3:2; pstorage volume info vm1 | grep 3:2")?;
+    expect_healthy(o)?;
+    o.expect_output(2, "pstorage host remove host1", 1, "cannot remove host `host1`")?;
+    o.expect_output(1, "pstorage host remove host1", 1, "it is this host")?;
+
+    o.hosts.power_cut(3)?;
+    o.retry(1, "pstorage status | grep -F '[host-down] host host3'")?;
+    o.expect_output(1, "pstorage host remove host2", 1, "would not form a quorum")?;
+    o.expect_output(1, "pstorage host remove host3", 1, "cannot remove host `host3`")?;
+    o.run_ok(4, join)?;
+    o.expect_output(1, "pstorage host remove host3", 0, "Host `host3` is removed.")?;
+    expect_healthy(o)?;
+    ensure!(hosts(o)? == "host1 up 1, host2 up 1, host4 up 1", "{}", hosts(o)?);
+
+    // The removed host returns with its old key and servers, and joins again under its name.
+    o.boot(3)?;
+    o.expect_output(3, "pstorage status", 1, "revoked")?;
+    o.run_ok(3, &join.replace("/srv/a", "/srv/b"))?;
+    o.expect_output(2, "pstorage host remove host1", 1, "it still uses volume `vm1`")?;
+    o.run_ok(1, "pstorage host remove host2")?;
+    o.retry(2, "test ! -e /etc/pstorage/host.json")?;
+    ensure!(
+        o.run_ok(2, "ls /etc/init.d /etc/rc2.d | grep pstorage || :; pstorage list-services | tail -n +2")?.is_empty()
+    );
+    expect_healthy(o)?;
+    ensure!(hosts(o)? == "host1 up 1, host3 up 1, host4 up 1", "{}", hosts(o)?);
+
+    let token =
+        o.json(1, "pstorage token create --role client --json")?["token"].as_str().context("no token")?.to_owned();
+    o.expect_output(2, &format!("pstorage join {token} --disk /srv/b"), 1, "cannot have disks")?;
+    let client = o.json(2, &format!("pstorage join {token} --json"))?;
+    ensure!(client["role"] == "client" && client["metadata_servers"] == json!([]), "{client}");
+    o.expect_output(2, "pstorage host remove host3", 1, "permission denied").map(drop)
+}
