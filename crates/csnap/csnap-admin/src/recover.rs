@@ -1,11 +1,11 @@
 //! Makes volumes usable again that a restore of the metadata has left in doubt.
 
+mod bases;
 mod clones;
 mod holes;
 mod snapshots;
 mod stale;
 
-use crate::native;
 use anyhow::{Context, Result, ensure};
 use clones::Relinked;
 use connect::cluster::ClusterSpec;
@@ -15,7 +15,6 @@ use connect::observer::Observer;
 use connect::snapshots::native::list;
 use connect::snapshots::{manage, registry};
 use connect::volumes;
-use wire::file_snapshots::Change;
 use wire::volume::SnapshotEvent;
 
 #[derive(Clone, Debug, Default)]
@@ -83,22 +82,10 @@ impl Recovery<'_> {
         clone.zip(damaged_chunk_size).map_or(Ok(()), |(clone, chunk_size)| self.salvage(name, clone, chunk_size))
     }
 
-    /// Separates a native clone that was flattened after the backup from its base, which may have been deleted since.
-    fn remove_base(&mut self, name: &str) -> Result<()> {
-        let mut link = Link::open(self.at, CONNECT_TIMEOUT)?;
-        let file = volumes::get_for_change(&mut link, name)?;
-        if list(&mut link, file.ino)?.base.is_some() {
-            native::change(&mut link, &Change::RemoveBase { ino: file.ino })?;
-            self.note(&mut link, name, "it is no longer a clone".into());
-        }
-        link.close()
-    }
-
     fn recover(&mut self, name: &str) -> Result<()> {
-        let result = if self.options.flattened { self.remove_base(name) } else { Ok(()) };
-        let result = result.and_then(|()| self.accept_stale_stores(name));
+        let result = self.accept_stale_stores(name);
         let result = result.and_then(|()| self.clear_fault(name, self.options.base.as_deref()));
-        let result = result.and_then(|()| self.check_snapshots(name));
+        let result = result.and_then(|()| self.check_snapshots(name)).and_then(|()| self.check_base(name));
         result.with_context(|| format!("cannot recover volume `{name}`"))
     }
 }
@@ -111,7 +98,11 @@ fn candidates(at: &ClusterSpec) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for volume in all {
             let marks = registry::marks(link, volume.ino)?;
-            if marks.restore_fault().is_some() || marks.origin.is_some() || marks.clone.is_some() {
+            if marks.restore_fault().is_some()
+                || marks.origin.is_some()
+                || marks.clone.is_some()
+                || list(link, volume.ino)?.base.is_some()
+            {
                 names.extend(String::from_utf8(volume.name).ok());
             }
         }

@@ -254,7 +254,7 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     observer.enable_cancellation()?;
     ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");
     match base {
-        Some(base) => native::flatten::copy_inherited(&volume, base.size, observer),
+        Some(base) => native::flatten::copy_inherited(&volume, 0..base.size, observer),
         None => {
             let bar = Progress::start(observer, "flattening", file.size);
             Pipeline::new(&volume, observer).read_allocated(0..file.size, |offset, _| {

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 43] = [
+    const KNOWN: [u8; 45] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -301,6 +301,8 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::FORMER_VOLUME_NAME,
         table::SNAPSHOTTED_FILE,
         table::FILE_SNAPSHOT,
+        table::TOKEN,
+        table::KEY,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -79,7 +79,7 @@ as reader volume export -q a-one@first one.img
 as reader volume send a-one@first >stream
 as tenant volume receive a-received <stream
 as tenant volume import -q a-imported one.img
-as tenant volume import -q --force a-imported one.img
+as tenant volume import -q a-imported one.img
 as tenant volume clone a-one@first a-copy
 as tenant volume flatten a-copy
 as tenant volume rename a-copy a-renamed
@@ -87,10 +87,10 @@ io reader a-renamed:ro -r -c 'read -P 1 190M 1M'
 as tenant volume rollback --yes a-one@first
 as tenant volume schedule a-one --every 1h --keep 1
 as tenant volume set a-one --access exclusive
-as tenant volume attach a-one
+as tenant volume attach a-one --to host1
 as tenant volume detach a-one
-as tenant volume delete --yes a-one@second
-as tenant volume delete --yes a-renamed
+as tenant volume delete a-one@second
+as tenant volume delete a-renamed
 io writer a-clone -c 'write -P 3 0 4k' -c 'read -P 7 4k 1M' -c flush
 as writer volume info a-clone
 as watcher status
@@ -104,7 +104,7 @@ if grep 'a-imported\|b-template' out; then exit 1; fi
 before=$(as admin volume list --json | sed 's/"used[a-z_]*":[0-9]*//g')
 while read -r key command; do fails 'permission denied\|does not exist' as $key $command; done <<-END
 	tenant volume create b-new --size 1M
-	tenant volume delete --yes b-template
+	tenant volume delete b-template
 	tenant volume info b-template
 	tenant volume export b-template@gold stolen.img
 	tenant volume clone b-template@gold a-stolen
@@ -127,7 +127,7 @@ while read -r key command; do fails 'permission denied\|does not exist' as $key 
 	tenant set-config mds.failover.budget=6s
 	writer volume resize a-one --size 1G
 	writer volume snapshot a-one@new
-	writer volume delete --yes a-clone
+	writer volume delete a-clone
 	reader volume rollback --yes a-one@first
 	watcher volume export a-one stolen.img
 	watcher node fence x

@@ -4,6 +4,7 @@
 //! further passes follow for those snapshots. During the last one, its writes wait.
 
 use crate::replicas::{Context, ResyncProgress, VersionMode};
+use crate::validation::matches_crcs;
 use chunk_store::{Removal, StoreError, Version};
 use std::collections::BTreeSet;
 use types::{BLOCK, ChunkId, Member, Nanos, NodeId, Seq};
@@ -15,6 +16,9 @@ const SOURCE_TIMEOUT: Nanos = Nanos::from_secs(2);
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(10);
 /// After this many passes, writes wait even if the next pass may be long.
 const OPEN_PASSES_MAX: u32 = 3;
+/// Versions that fail their checksums are requested this often from a source, and in all, before they are recorded as lost.
+const ATTEMPTS_PER_SOURCE: u32 = 2;
+const ATTEMPTS_MAX: u32 = 3 * ATTEMPTS_PER_SOURCE;
 
 pub(super) enum Progress {
     Waiting,
@@ -48,6 +52,8 @@ pub(super) struct VersionFetch {
     request: Option<u64>,
     /// The content of the first versions in `todo`.
     data: Option<VersionData>,
+    /// The consecutive replies whose data has failed its checksums.
+    mismatches: u32,
     removal: Option<Removal>,
     next_try: Nanos,
     gives_up_at: Nanos,
@@ -81,6 +87,7 @@ impl VersionFetch {
             todo: Vec::new(),
             request: None,
             data: None,
+            mismatches: 0,
             removal: None,
             next_try: cx.now,
             gives_up_at: Nanos::NEVER,
@@ -105,7 +112,15 @@ impl VersionFetch {
             VersionMsg::Data(data)
                 if self.request == Some(data.id) && data.crcs.len() == self.todo.len().min(READ_MAX) =>
             {
-                self.data = Some(data);
+                // The damage may have happened in transit, or affect only this source.
+                let is_intact = matches_crcs(&data.payload, &data.crcs);
+                self.mismatches += u32::from(!is_intact);
+                if is_intact || self.mismatches >= ATTEMPTS_MAX {
+                    self.mismatches = 0;
+                } else if self.mismatches.is_multiple_of(ATTEMPTS_PER_SOURCE) {
+                    return self.gives_up_at = now;
+                }
+                self.data = Some(data).filter(|_| self.mismatches == 0);
             }
             VersionMsg::Refused { id, .. } if self.request == Some(id) => return self.gives_up_at = now,
             _ => return,

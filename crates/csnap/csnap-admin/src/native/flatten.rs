@@ -9,6 +9,7 @@ use bytes::Bytes;
 use connect::Volume;
 use connect::observer::{Observer, Progress};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use types::BLOCK;
 use volume_copy::pipeline::Pipeline;
 
@@ -58,12 +59,12 @@ impl Rewriter<'_> {
     }
 }
 
-/// Writes every block with data in the first `size` bytes of a clone.
-pub(crate) fn copy_inherited(volume: &Volume, size: u64, observer: &dyn Observer) -> Result<()> {
+/// Writes every block with data in a range of a clone.
+pub(crate) fn copy_inherited(volume: &Volume, range: Range<u64>, observer: &dyn Observer) -> Result<()> {
     let mut rewriter =
         Rewriter { writes: Pipeline::new(volume, observer), pending: BTreeMap::new(), changed: Vec::new() };
-    let bar = Progress::start(observer, "flattening", size);
-    Pipeline::new(volume, observer).read_allocated(0..size, |offset, data| {
+    let bar = Progress::start(observer, "flattening", range.end);
+    Pipeline::new(volume, observer).read_allocated(range, |offset, data| {
         bar.set_position(offset);
         rewriter.rewrite(offset, data, COMPARE_REGION)
     })?;

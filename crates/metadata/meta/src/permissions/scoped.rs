@@ -12,8 +12,13 @@ use wire::locks::LockKind;
 use wire::meta::FileEnd;
 use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
 use wire::share::Sharing;
-use wire::volume::{DIRECTORY, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, VolumeEvent};
+use wire::volume::{
+    DIRECTORY, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY, VolumeEvent,
+};
 use wire::{LeaseKind, ToMds};
+
+/// The commands on volumes look into these, and go on if they do not exist.
+const HIDDEN_DIRECTORIES: [&str; 2] = [STORES_DIRECTORY, TARGETS_DIRECTORY];
 
 pub(crate) struct ScopedClient<'a> {
     pub(super) cx: &'a Context,
@@ -154,7 +159,9 @@ impl<'a> ScopedClient<'a> {
     /// Decides on an operation. The error does not depend on whether something outside the scope exists.
     pub fn check(&self, request: &mut OpRequest) -> Result<(), MetaError> {
         let leased = match &request.op {
-            MetaOp::Lookup { parent: ROOT, name } if name == STORES_DIRECTORY.as_bytes() => {
+            MetaOp::Lookup { parent: ROOT, name }
+                if HIDDEN_DIRECTORIES.iter().any(|hidden| hidden.as_bytes() == name) =>
+            {
                 return Err(MetaError::NotFound);
             }
             // Its file is leased when it is opened.

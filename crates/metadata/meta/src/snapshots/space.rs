@@ -15,6 +15,14 @@ use wire::versions::VersionMsg;
 /// The least time between two measurements of one file.
 const INTERVAL: Nanos = Nanos::from_secs(1);
 const REPLY_TIMEOUT: Nanos = Nanos::from_secs(2);
+/// The time for which the servers' reports may not show the space that a deletion has freed.
+const REPORT_DELAY: Nanos = Nanos::from_secs(3);
+/// A server with less free space than this, and than a tenth of its capacity, could be full before a deletion takes effect.
+const HEADROOM: u64 = 2 << 30;
+
+fn is_nearly_full(servers: &ChunkServers, cs: CsId) -> bool {
+    servers.is_out_of_space(cs) || servers.get(cs).is_some_and(|s| s.free() < HEADROOM.min(s.space.capacity / 10))
+}
 
 struct Measurement {
     ino: InodeId,
@@ -22,8 +30,9 @@ struct Measurement {
     started: Nanos,
     awaited: BTreeSet<CsId>,
     bytes: u64,
+    /// The file has a writer, or has had one since it was last measured.
     has_writer: bool,
-    /// Some of the old content is on a server that is out of space.
+    /// Some of the old content is on a server that is nearly full.
     fills_server: bool,
 }
 
@@ -34,6 +43,8 @@ pub(super) struct SpaceMeter {
     /// The file that was measured last in this cycle.
     cursor: InodeId,
     next_cycle: Nanos,
+    /// No snapshot is dropped for a full server before this time.
+    next_drop: Nanos,
     /// The last result for each file under a quota, with the quota's directory.
     under_quotas: BTreeMap<InodeId, (InodeId, u64)>,
     /// The files whose last result holds until they have a writer or another stamp.
@@ -94,13 +105,15 @@ impl SpaceMeter {
             self.cursor = InodeId(0);
             return None;
         };
+        let times = cx.state.inode(ino).map(|inode| (inode.attr.mtime, inode.attr.ctime));
+        let has_writer = leases.writer(ino).is_some() || self.stamps.get(&ino).is_some_and(|old| old.times != times);
         // One that is being written is measured once more afterwards.
         match files.get(ino).filter(|file| leases.writer(ino).is_none() && !file.needs_trim) {
             Some(file) => self.stamps.insert(ino, Stamp::of(cx, ino, file)),
             None => self.stamps.remove(&ino),
         };
         (self.cursor, self.last_id) = (ino, self.last_id + 1);
-        self.running = Some(Measurement::start(cx, servers, leases, ino, self.last_id, fx));
+        self.running = Some(Measurement::start(cx, servers, has_writer, ino, self.last_id, fx));
         self.conclude(cx)
     }
 
@@ -115,7 +128,7 @@ impl SpaceMeter {
         let running = self.running.as_mut().filter(|running| running.id == id)?;
         if running.awaited.remove(&cs) {
             running.bytes += bytes;
-            running.fills_server |= bytes > 0 && servers.is_out_of_space(cs);
+            running.fills_server |= bytes > 0 && is_nearly_full(servers, cs);
         }
         self.conclude(cx)
     }
@@ -125,12 +138,18 @@ impl SpaceMeter {
             self.running.take_if(|running| running.awaited.is_empty())?;
         let file = cx.state.file_snapshots().get(ino)?;
         let is_over = file.settings.size_limit.is_some_and(|limit| bytes > limit) | self.exceeds_quota(cx, ino, bytes);
-        let lacks_space = has_writer && fills_server;
+        let lacks_space = has_writer && fills_server && cx.now >= self.next_drop;
+        if fills_server && file.needs_trim {
+            self.next_drop = cx.now + REPORT_DELAY;
+        }
         let may_drop = file.settings.when_full == FullPolicy::DropSnapshot && (is_over || lacks_space);
         match may_drop.then(|| victim(cx, ino)).flatten() {
             // The last deletion may free enough.
             Some(_) if file.needs_trim => None,
-            Some(victim) => Some(Change::Delete(victim)),
+            Some(victim) => {
+                self.next_drop = if lacks_space { cx.now + REPORT_DELAY } else { self.next_drop };
+                Some(Change::Delete(victim))
+            }
             None => (is_over != file.terms.is_full).then_some(Change::SetFull { ino, is_full: is_over }),
         }
     }
@@ -144,11 +163,11 @@ impl SpaceMeter {
 }
 
 impl Measurement {
-    /// Asks one running member of each chunk, if possible one that is out of space.
+    /// Asks one running member of each chunk, if possible one that is nearly full.
     fn start(
         cx: &Context,
         all: &ChunkServers,
-        leases: &Leases,
+        has_writer: bool,
         ino: InodeId,
         id: u64,
         fx: &mut Effects,
@@ -156,7 +175,7 @@ impl Measurement {
         let mut requests = BTreeMap::<CsId, Vec<ChunkId>>::new();
         for (_, chunk, record) in cx.state.all_chunks(ino) {
             let running = record.view.members.iter().filter(|member| all.is_running(cx, member.cs));
-            if let Some(member) = running.min_by_key(|member| !all.is_out_of_space(member.cs)) {
+            if let Some(member) = running.min_by_key(|member| !is_nearly_full(all, member.cs)) {
                 requests.entry(member.cs).or_default().push(chunk);
             }
         }
@@ -164,7 +183,6 @@ impl Measurement {
         fx.send.extend(
             requests.into_iter().map(|(cs, chunks)| (NodeId::Cs(cs), VersionMsg::Measure { id, chunks }.into())),
         );
-        let has_writer = leases.writer(ino).is_some();
         Measurement { ino, id, started: cx.now, awaited, bytes: 0, has_writer, fills_server: false }
     }
 }

@@ -125,10 +125,10 @@ pub struct Convert {
 
 pub fn convert(at: &ClusterSpec, a: &Convert) -> Result<Outcome> {
     let all = Terminal::default().quiet(a.quiet).manage(at).snapshots().convert(&a.name)?;
-    let lines = all.iter().map(|c| format!("Converted volume `{}` with {} snapshots.", c.volume.name, c.snapshots));
+    let parts = all.iter().map(|c| format!("Converted volume `{}` with {} snapshots.", c.volume.name, c.snapshots));
     let text = match all.is_empty() {
         true => format!("Volume `{}` does not use csnap, so there is nothing to convert.", a.name),
-        false => Vec::from_iter(lines).join("\n"),
+        false => Vec::from_iter(parts).join(" "),
     };
     let volumes = all.iter().map(|c| json!({ "name": c.volume.name, "size": c.volume.size, "snapshots": c.snapshots }));
     Ok(Outcome { text, json: json!({ "converted": volumes.collect::<Value>() }) })

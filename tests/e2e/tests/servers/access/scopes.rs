@@ -136,7 +136,7 @@ fn operations(parent: InodeId, ino: InodeId, name: &str) -> Vec<(&'static str, M
         ("", MetaOp::Symlink { parent, name: to_name, new: new.clone(), target: name.clone() }),
         ("", MetaOp::Create { parent, name, new, body: None, layout: None, exclusive: false }),
         ("", MetaOp::Readdir { ino: ROOT, after: vec![], limit: 10 }),
-        ("", MetaOp::Lookup { parent: ROOT, name: b".iscsi".into() }),
+        ("", MetaOp::Lookup { parent: ROOT, name: b"home".into() }),
     ];
     let leases = [(READ, LeaseKind::Read), ("write manage", LeaseKind::Write)];
     let plain = plain.into_iter().map(|(rights, op)| (rights, op, LeaseKind::None));

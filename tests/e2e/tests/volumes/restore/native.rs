@@ -61,3 +61,38 @@ fn a_snapshot_that_was_deleted_after_the_backup_fails_instead_of_changing() -> R
     io(&c, "v", &["write -P 4 0 4M"])?;
     io(&c, "v@gone", &["read -P 3 0 4M"]).map(drop)
 }
+
+#[test]
+fn a_clone_is_separated_only_from_a_base_that_it_cannot_read_and_only_with_consent() -> Result<()> {
+    let mut c = with_volume("restore-native-bases")?;
+    c.ok("volume resize v --size 70M")?;
+    io(&c, "v", &["write -P 1 64M 1M"])?;
+    c.sh("for s in kept gone; do pstorage volume snapshot v@$s; pstorage volume clone v@$s $s; done")?;
+    c.sh("pstorage metadata backup backup; for v in kept gone; do pstorage volume flatten -q $v; done")?;
+    c.ok("volume delete v@gone")?;
+    let is_trimmed = || c.json("volume snapshots v").is_ok_and(|all| all["space"]["reclaiming"] == 0);
+    wait_until("the space of the snapshot", TIMEOUT, is_trimmed)?;
+    restore(&mut c)?;
+
+    c.ok("volume recover kept --flattened")?;
+    io(&c, "kept", &["read -P 1 0 4M", "read -P 1 64M 1M"])?;
+    c.refused("volume recover --all", "volume recover gone --accept-loss")?;
+    c.refused("volume recover gone --flattened", "cannot read its base")?;
+    c.ok("volume recover gone --accept-loss --yes")?;
+    io(&c, "gone", &["read -P 1 0 4M", "read -P 0 64M 1M"]).map(drop)
+}
+
+#[test]
+fn a_deleted_template_keeps_only_what_its_clones_need() -> Result<()> {
+    let c = with_volume("native-template-space")?;
+    c.sh("pstorage volume snapshot v@a; pstorage volume clone v@a c; pstorage volume resize v --size 40M")?;
+    io(&c, "v", &["write -P 2 2M 30M"])?;
+    let is_below = |mib: u64| {
+        c.json("status")
+            .is_ok_and(|status| status["report"]["cs"][0]["allocated"].as_u64().is_some_and(|n| n < mib << 20))
+    };
+    wait_until("the server to report the writes", TIMEOUT, || !is_below(30))?;
+    c.ok("volume delete v --with-snapshots")?;
+    wait_until("the space of the template", TIMEOUT, || is_below(8))?;
+    io(&c, "c", &["read -P 1 0 4M"]).map(drop)
+}

@@ -40,8 +40,7 @@ pub fn compare(world: &mut World, survey: &Survey) -> Result<(), String> {
             };
             let data = read(store, disk, chunk.id, &wanted).map_err(|e| format!("{member:?}: {e}"))?;
             let (other, expected) = first.get_or_insert((*member, data.clone()));
-            if let Some(at) = data.chunks(BLOCK as usize).zip(expected.chunks(BLOCK as usize)).position(|(a, b)| a != b)
-            {
+            if let Some(at) = data.iter().zip(expected.iter()).position(|(a, b)| a.is_some() && b.is_some() && a != b) {
                 return Err(format!("{:?}: replicas {other:?} and {member:?} differ in {:?}", chunk.id, wanted[at]));
             }
         }
@@ -68,9 +67,15 @@ pub fn check_trimmed(world: &mut World, survey: &Survey) -> Result<(), String> {
     Ok(())
 }
 
-fn read(store: &mut ChunkStore, disk: &MemoryDisk, chunk: ChunkId, wanted: &[Version]) -> Result<Bytes, StoreError> {
+/// Returns `None` for a block with a flipped bit, which only the next scrub repairs. A version that is recorded as lost has zeros.
+fn read(
+    store: &mut ChunkStore,
+    disk: &MemoryDisk,
+    chunk: ChunkId,
+    wanted: &[Version],
+) -> Result<Vec<Option<Bytes>>, StoreError> {
     if store.replica(chunk).is_none() {
-        return Ok(vec![0; wanted.len() * BLOCK as usize].into());
+        return Ok(vec![Some(vec![0; BLOCK as usize].into()); wanted.len()]);
     }
     let mut fx = Effects::default();
     let run = |store: &mut ChunkStore, fx: &mut Effects| {
@@ -83,7 +88,11 @@ fn read(store: &mut ChunkStore, disk: &MemoryDisk, chunk: ChunkId, wanted: &[Ver
     store.read_versions(Ticket(2), chunk, wanted, &mut fx)?;
     run(store, &mut fx);
     match fx.done.pop() {
-        Some((_, Done::Read { data, .. })) => Ok(data),
+        Some((_, Done::Read { data, crcs })) => {
+            let is_intact = |block: &[u8], crc| checksum::crc32c(block) == crc || block.iter().all(|byte| *byte == 0);
+            let blocks = data.chunks(BLOCK as usize).zip(crcs);
+            Ok(blocks.map(|(block, crc)| is_intact(block, crc).then(|| data.slice_ref(block))).collect())
+        }
         other => Err(StoreError::Failed(format!("a read of versions ended with {other:?}"))),
     }
 }

@@ -150,11 +150,12 @@ impl Run {
     /// Checks that everything makes progress, and reads all that exists.
     pub(super) fn verify(&mut self) -> Result<(), String> {
         let (operator, files) = (self.clients[OPERATOR], self.model.ready_files());
+        // One of them may set a limit.
+        self.insist("complete the open calls", |run| Ok(run.pending.is_empty()))?;
         for &file in &files {
             let unlimited = Change::Configure { ino: self.ino(file), size_limit: Some(None), when_full: None };
             self.insist("lift a limit", |run| Ok(run.change(operator, unlimited.clone())? == Some(Ok(()))))?;
         }
-        self.insist("complete the open calls", |run| Ok(run.pending.is_empty()))?;
         for (&file, slot) in files
             .iter()
             .flat_map(|file| self.clients[..OPERATOR].iter().map(move |slot| (file, *slot)))
@@ -189,6 +190,8 @@ impl Run {
         }
         self.read_files()?;
         self.pick(&snapshots).map_or(Ok(()), |snapshot| self.check_changes_since(snapshot))?;
+        // Rebalancing may have moved replicas since the last survey.
+        self.settle()?;
         replicas::compare(&mut self.world, &self.cluster.survey)
     }
 
