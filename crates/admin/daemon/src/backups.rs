@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use wire::admin::BackupToken;
 use wire::settings::{BACKUP_COUNT, BACKUP_INTERVAL, Setting};
 
-const DIRECTORY: &str = "backups";
+pub const DIRECTORY: &str = "backups";
 const PREFIX: &str = "metadata-";
 /// Seconds after the start before the first backup, unless the interval is shorter, and between retries.
 const DELAY: u64 = 60;

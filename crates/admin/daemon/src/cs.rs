@@ -36,7 +36,7 @@ use wire::risks::Hardware;
 use wire::settings::SCRUB_DAYS;
 
 pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
-    if apply_process_options(a)? {
+    if apply_process_options(Kind::Cs, a)? {
         return Ok(());
     }
     stop_with_parent(a.exit_with_parent)?;

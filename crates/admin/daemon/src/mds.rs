@@ -43,7 +43,7 @@ fn available_memory() -> u64 {
 }
 
 pub fn mdsd(a: &Daemon) -> Result<()> {
-    if apply_process_options(a)? {
+    if apply_process_options(Kind::Mds, a)? {
         return Ok(());
     }
     stop_with_parent(a.exit_with_parent)?;

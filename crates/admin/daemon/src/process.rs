@@ -1,6 +1,7 @@
 //! What the servers share: their options, and how their processes start, run and stop.
 
 use crate::observe::Ports;
+use crate::registry::Kind;
 use crate::repo;
 use crate::user;
 use crate::{logging, notify};
@@ -44,7 +45,8 @@ pub struct Daemon {
     /// Raise the log level by one. Can be repeated.
     #[arg(short = 'v', long, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
-    /// Run as USER, who must own the repository and /etc/pstorage/clusters/NAME.
+    /// Run as USER, who must own the repository and /etc/pstorage/clusters/NAME. Without this option, a registered
+    /// server that root starts runs as `_pstorage` if that user exists.
     #[arg(short = 'u', long, value_name = "USER")]
     pub(crate) user: Option<String>,
     /// Serve Prometheus metrics on the first free port of this range.
@@ -102,7 +104,7 @@ pub(crate) fn run<N: Node>(event_loop: &mut Loop<N>, banner: &str, mut after: im
 
 /// Handles `-D`, `-l` and `-u`. Returns true if the server was started in a background process, in which case the
 /// caller is done.
-pub(crate) fn apply_process_options(a: &Daemon) -> Result<bool> {
+pub(crate) fn apply_process_options(kind: Kind, a: &Daemon) -> Result<bool> {
     if let Some(log) = a.log.as_ref().filter(|_| !user::has_switched()) {
         if a.daemonize && !notify::is_in_background() {
             notify::start(notify::same_command()?, log)?;
@@ -113,6 +115,7 @@ pub(crate) fn apply_process_options(a: &Daemon) -> Result<bool> {
     if let Some(name) = &a.user {
         user::switch_to(name, &a.repository)?;
     }
+    user::switch_server(kind, a)?;
     Ok(false)
 }
 

@@ -119,6 +119,10 @@ fn update<T>(how: impl FnOnce(&mut Vec<Entry>, &Path) -> Result<T>) -> Result<T>
     let mut services = read_at(&dir)?;
     let result = how(&mut services, &dir)?;
     repo::write(&dir, FILE, &Registry { version: REGISTRY_VERSION, services })?;
+    // Servers read it as the service user, whatever root's umask is.
+    if rustix::process::geteuid().is_root() {
+        _ = std::fs::set_permissions(dir.join(FILE), std::os::unix::fs::PermissionsExt::from_mode(0o644));
+    }
     Ok(result)
 }
 

@@ -13,7 +13,7 @@ const RESERVE: u64 = 256 << 20;
 /// Upper bound on the free space threshold below which writes are refused on a copy-on-write file system.
 const COW_MIN_FREE_MAX: u64 = 4 << 30;
 /// A ballast file in the repository, which is deleted when the server needs free space in order to start.
-const BALLAST: &str = "ballast";
+pub const BALLAST: &str = "ballast";
 const BALLAST_MAX: u64 = 64 << 20;
 
 /// The file system of a repository.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use wire::events::{self, Severity};
 
 /// File that holds the sequence number of the last forwarded event. It is not synced: losing it only causes duplicates.
-const POSITION_FILE: &str = "forwarded";
+pub const POSITION_FILE: &str = "forwarded";
 /// Maximum number of events queued for the thread. Later events are picked up from the state, provided it still retains
 /// them.
 const QUEUE_CAPACITY: usize = 256;

@@ -19,7 +19,7 @@ use wire::trust::Secret;
 
 /// Holds the certificate authority and the password record until a snapshot of the replicated state contains them.
 /// Before that, a server that must reissue its host key at startup has no other source for them.
-const FILE: &str = "founding.json";
+pub(crate) const FILE: &str = "founding.json";
 
 const KEY_SURVEY_INTERVAL: Nanos = Nanos::from_secs(60);
 

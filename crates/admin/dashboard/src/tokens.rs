@@ -82,7 +82,7 @@ impl TokenFile {
         let mut tokens = self.list()?;
         let result = change(&mut tokens)?;
         let text = serde_json::to_string_pretty(&Stored { version: VERSION, tokens })? + "\n";
-        trust::key::write_secret(&self.dir.join(FILE), text.as_bytes()).with_context(failed)?;
+        connect::service_user::replace_file(&self.dir.join(FILE), text.as_bytes(), 0o600).with_context(failed)?;
         Ok(result)
     }
 }

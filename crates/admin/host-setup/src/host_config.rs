@@ -90,6 +90,11 @@ pub(crate) fn system_path(path: &str) -> PathBuf {
     config_dir_override().map_or_else(|| path.into(), |dir| dir.join(path.trim_start_matches('/')))
 }
 
+/// Lets the service user reach the directories and files that this process creates. Secrets have modes of their own.
+pub(crate) fn set_default_umask() {
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+}
+
 /// Removes a file, if it exists.
 pub(crate) fn remove_file(path: &Path) -> Result<()> {
     ignore_missing(std::fs::remove_file(path), path)

@@ -7,7 +7,7 @@ mod metadata;
 pub(crate) use departure::release_removed_disks;
 pub(crate) use metadata::{MetadataKeeper, start_server};
 
-use crate::host_config::HostConfig;
+use crate::host_config::{HostConfig, set_default_umask};
 use crate::service::supervisor::Supervisor;
 use anyhow::{Context, Result};
 use connect::cluster::ClusterSpec;
@@ -37,7 +37,7 @@ pub fn run(at: &ClusterSpec, config: &HostConfig, program: &Path, supervises: bo
     logging::log_as_server("host manager".into());
     let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
     // The gateway's socket admits every user who may write to it.
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    set_default_umask();
     notify::ready(&format!("managing host {} of cluster {}", config.name, config.cluster));
     let (mut supervisor, (stop, stopped)) = (supervises.then(|| Supervisor::new(config)), channel::<()>());
     let supervise = move || {

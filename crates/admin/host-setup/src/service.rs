@@ -160,8 +160,11 @@ pub fn register(kind: Kind, cluster: &str, id: u32, dir: &Path, observer: &dyn O
     let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
     registry::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::external_dirs(dir) })?;
     systemd::daemon_reload(observer);
-    let packaged = rustix::process::geteuid().is_root() && direct::init_script(kind).exists();
-    Ok(if packaged { format!("service {} start", kind.service()) } else { direct })
+    Ok(match rustix::process::geteuid().is_root() {
+        true if direct::init_script(kind).exists() => format!("service {} start", kind.service()),
+        true if systemd::is_managed(kind) => format!("pstorage service {} start", kind.daemon()),
+        _ => direct,
+    })
 }
 
 /// Updates the registry with the current journal directories of the repository `dir`, if it is registered.

@@ -27,7 +27,7 @@ pub mod snapshots;
 pub mod volumes;
 
 pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
-pub use local::{json_file, keys, node, timed_read};
+pub use local::{json_file, keys, node, service_user, timed_read};
 pub use metadata::{access, leader, monitor, quorum};
 pub use volumes::blocking::{Completion, Volume};
 pub use volumes::storage::ClusterStorage;

@@ -3,4 +3,5 @@
 pub mod json_file;
 pub mod keys;
 pub mod node;
+pub mod service_user;
 pub mod timed_read;

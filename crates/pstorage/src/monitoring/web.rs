@@ -119,6 +119,8 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     }
     let Listen { address: listen, name: host } = a.listen.clone();
     let (name, is_exposed) = (at.name()?, !listen.ip().to_canonical().is_loopback());
+    let tls_files: Vec<&Path> = a.tls_cert.iter().chain(&a.tls_key).map(PathBuf::as_path).collect();
+    daemon::switch_dashboard(name, a.state_dir.as_deref(), listen.port(), &tls_files)?;
     let tls = a
         .tls_cert
         .as_ref()

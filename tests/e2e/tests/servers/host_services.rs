@@ -32,6 +32,13 @@ fn purging_keeps_the_key_while_data_may_need_it() {
 }
 
 #[test]
+fn servers_migrate_to_the_service_user() {
+    if has_root() {
+        run("service-user", include_str!("service_user.sh"));
+    }
+}
+
+#[test]
 fn sandboxed_services_cannot_write_their_configuration() -> anyhow::Result<()> {
     let fx = Fixture::new("units");
     let cluster = fx.path("etc/clusters/mycl");

@@ -23,6 +23,11 @@ pub struct Ports {
     first: SocketAddr,
     range: PortRange,
 }
+impl Ports {
+    pub fn first(&self) -> SocketAddr {
+        self.first
+    }
+}
 impl FromStr for Ports {
     type Err = String;
     fn from_str(text: &str) -> Result<Ports, String> {

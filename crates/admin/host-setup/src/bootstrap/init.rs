@@ -2,7 +2,7 @@
 
 use super::checks::{self, Problems};
 use super::{HostOptions, Ready, finish};
-use crate::host_config::{HostConfig, HostRole, remove_dir, remove_file};
+use crate::host_config::{HostConfig, HostRole, remove_dir, remove_file, set_default_umask};
 use crate::mds::{self, MdsOptions};
 use crate::{disk, manager, service};
 use anyhow::{Context, Result, bail, ensure};
@@ -33,6 +33,7 @@ pub fn init(
     program: &Path,
     observer: &dyn Observer,
 ) -> Result<Ready> {
+    set_default_umask();
     let (name, mut problems) = (at.name()?, Problems::default());
     let checked = checks::host(at, HostRole::First, &[], options, &mut problems);
     let is_repeated = HostConfig::read().is_ok_and(|earlier| earlier.is_some());

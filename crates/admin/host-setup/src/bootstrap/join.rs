@@ -2,7 +2,7 @@
 
 use super::checks::{self, Problems};
 use super::{HostOptions, Ready, finish};
-use crate::host_config::{HostConfig, HostRole};
+use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host::{self, HostService};
 use crate::{auth, disk, manager, token};
 use anyhow::{Context, Result, bail};
@@ -22,6 +22,7 @@ pub fn join(
     program: &Path,
     observer: &dyn Observer,
 ) -> Result<Ready> {
+    set_default_umask();
     let (name, mut problems) = (&token.cluster_name, Problems::default());
     let at = &ClusterSpec { name: Some(name.clone()), ..at.clone() };
     let role = if token.role == Role::Server { HostRole::Storage } else { HostRole::Client };

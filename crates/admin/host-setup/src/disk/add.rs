@@ -3,6 +3,7 @@
 use super::check::Disk;
 use super::{fstab, local_servers};
 use crate::cs::{self, CsOptions};
+use crate::host_config::set_default_umask;
 use crate::service::{self, Server, Verb};
 use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::ClusterSpec;
@@ -71,6 +72,7 @@ pub(super) fn add_on_host(
         crate::addresses::check_exposure(cluster, secured, options.no_password, SocketAddr::new(ip, 0), &link.group)
     })?;
 
+    set_default_umask();
     let lock = Lock::acquire()?;
     let entry = prepare(&lock, cluster, &disk.check_again(cluster)?, observer)?;
     let repository = entry.repository.clone();

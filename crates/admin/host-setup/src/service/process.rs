@@ -1,10 +1,12 @@
 //! Finds a service that runs without systemd by its command line. Unlike a pid file, that cannot be stale or missing.
 
 use anyhow::{Context, Result, ensure};
+use connect::service_user::Account;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 /// The agent waits this long for its HA resources to stop.
@@ -39,8 +41,19 @@ impl Process {
         };
         let place =
             |process: &str| ["ns/mnt", "root"].map(|name| fs::read_link(format!("/proc/{process}/{name}")).ok());
+        let mounts = |process: &str| fs::read(format!("/proc/{process}/mountinfo")).ok();
         let other = self.pid.to_string();
-        place(&other) == place("self") && setting(&other) == setting("self")
+        let is_here = match place(&other) {
+            // Without CAP_SYS_PTRACE, as in a container, root cannot read the links of the service user's processes.
+            [None, None] if self.belongs_to_service_user() => mounts(&other) == mounts("self"),
+            links => links == place("self"),
+        };
+        is_here && setting(&other) == setting("self")
+    }
+
+    fn belongs_to_service_user(&self) -> bool {
+        let owner = fs::metadata(format!("/proc/{}", self.pid)).ok().map(|dir| dir.uid());
+        Account::service().is_some_and(|user| Some(user.uid) == owner)
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {

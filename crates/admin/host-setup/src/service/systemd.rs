@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Directories in which packages and administrators install units.
-const UNITS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+const UNITS: [&str; 4] =
+    ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 const FSTAB: &str = "/etc/fstab";
 /// The units that have a mount namespace of their own.
 const SANDBOXED: [&str; 7] = ["agent", "csd@", "iscsi@", "mdsd@", "nbd@", "vhost-user@", "web@"];

@@ -3,6 +3,7 @@
 
 use crate::cluster::config_dirs;
 use crate::error_as;
+use crate::service_user::replace_file;
 use anyhow::{Context, Result, anyhow, bail};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use types::Incarnation;
 use wire::Msg;
 use wire::access::Rights;
 
-const FILE: &str = "auth_digest.key";
+/// File name within a cluster's configuration directory.
+pub const FILE: &str = "auth_digest.key";
 
 fn search_paths(name: &str) -> Vec<PathBuf> {
     match std::env::var_os("PSTORAGE_KEY") {
@@ -91,7 +93,9 @@ pub fn write_newer(name: &str, key: &Key) -> Result<()> {
 /// Writes a key and returns its path.
 pub fn write(name: &str, key: &Key) -> Result<PathBuf> {
     let path = key_path(name)?;
-    key.write(&path, name).with_context(|| format!("failed to write key file `{}`", path.display()))?;
+    let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let written = created.and_then(|()| replace_file(&path, key.to_text(name).as_bytes(), 0o600));
+    written.with_context(|| format!("failed to write key file `{}`", path.display()))?;
     Ok(path)
 }
 
