@@ -4,7 +4,7 @@
 mod ci;
 mod components;
 mod counts;
-mod deb;
+mod dist;
 mod docs;
 mod fuzz;
 mod launch;
@@ -60,11 +60,9 @@ enum Task {
     /// Fuzz the decoders with libFuzzer; failing inputs are saved in fuzz/corpus
     Fuzz(fuzz::Options),
     /// Build the Debian packages in target/deb
-    Deb {
-        /// Package this pstorage binary instead of building one
-        #[arg(long, value_name = "FILE")]
-        program: Option<PathBuf>,
-    },
+    Deb(dist::Options),
+    /// Build the Debian packages, an RPM, a tarball and their checksums in target/dist
+    Dist(dist::Options),
 }
 
 #[derive(Args, Debug)]
@@ -103,9 +101,13 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
         Task::HaCheck(Forwarded { args }) => return Err(launch::exec(root, &["--package", "ha-check"], None, &args)),
         Task::Counts { record } => report.check("counts", || counts::run(root, record)),
         Task::Fuzz(options) => return fuzz::run(root, &options),
-        Task::Deb { program } => {
+        Task::Deb(options) => {
             // The `debian-package` test reads the path from the last line of output.
-            deb::build(root, program)?.iter().for_each(|package| println!("{}", package.display()));
+            dist::build_deb(root, &options)?.iter().for_each(|package| println!("{}", package.display()));
+            return Ok(Report::default());
+        }
+        Task::Dist(options) => {
+            dist::build_all(root, &options)?.iter().for_each(|file| println!("{}", file.display()));
             return Ok(Report::default());
         }
     }

@@ -55,6 +55,7 @@ const END_TO_END: &[Requirement] = &[
     ("debootstrap", "debootstrap", "Debian package tests"),
     ("systemd-nspawn", "systemd-container", "Debian package tests"),
     ("lintian", "lintian", "Debian package tests"),
+    ("rpm", "rpm", "RPM tests"),
     ("fence_apc_snmp", "fence-agents", "HA tests"),
     ("snmpd", "snmpd", "HA tests"),
     ("snmpset", "snmp", "HA tests"),
@@ -89,6 +90,14 @@ pub fn for_tests() -> Vec<String> {
 /// Prepares the machine for the long end-to-end tests and the benchmarks.
 pub fn for_end_to_end() -> Vec<String> {
     [for_tests(), install_packages(END_TO_END)].concat()
+}
+
+/// Installs the tools that build the Debian packages, and with `has_rpm` also the RPM.
+pub fn for_packages(has_rpm: bool) -> Vec<String> {
+    let purpose = "building packages";
+    let rpm = has_rpm.then_some(("rpmbuild", "rpm", purpose));
+    let all = [("strip", "binutils", purpose), ("dpkg-shlibdeps", "dpkg-dev", purpose), ("git", "git", purpose)];
+    install_packages(&Vec::from_iter(all.into_iter().chain(rpm)))
 }
 
 /// Installs cargo-deny, which Debian does not package.

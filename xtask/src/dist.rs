@@ -1,0 +1,63 @@
+//! `cargo xtask dist` and `cargo xtask deb`: build the files of a release.
+
+mod contents;
+mod deb;
+mod files;
+mod licenses;
+mod rpm;
+mod tarball;
+
+use crate::setup;
+use crate::step::{self, cargo};
+use contents::Contents;
+use files::{recreate_dir, run_tool, write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Package this pstorage binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Compress as fast as possible, for tests
+    #[arg(long)]
+    quick: bool,
+}
+
+/// Builds the Debian packages and returns their paths, the main package last.
+pub fn build_deb(root: &Path, options: &Options) -> Result<[PathBuf; 2], String> {
+    let out = root.join("target/deb");
+    deb::build(&prepare(root, options, &out, false)?, &out)
+}
+
+/// Builds all packages and their checksum file, and returns their paths.
+pub fn build_all(root: &Path, options: &Options) -> Result<Vec<PathBuf>, String> {
+    let out = root.join("target/dist");
+    let contents = prepare(root, options, &out, true)?;
+    let mut files = Vec::from(deb::build(&contents, &out)?);
+    files.extend([rpm::build(&contents, &out)?, tarball::build(&contents, &out)?]);
+    let names = files.iter().filter_map(|file| file.file_name());
+    let sums = out.join("SHA256SUMS");
+    write(&sums, run_tool(Command::new("sha256sum").args(names).current_dir(&out))?, 0o644)?;
+    files.push(sums);
+    Ok(files)
+}
+
+/// Installs missing tools, builds the binary unless one is given, and empties `out`.
+fn prepare(root: &Path, options: &Options, out: &Path, has_rpm: bool) -> Result<Contents, String> {
+    let missing = setup::for_packages(has_rpm);
+    if !missing.is_empty() {
+        return Err(missing.join("\n"));
+    }
+    let program = match &options.program {
+        Some(path) => path.clone(),
+        None => {
+            run_tool(step::command(&cargo()).args(["build", "--release", "-p", "pstorage"]).current_dir(root))?;
+            root.join("target/release/pstorage")
+        }
+    };
+    let contents = Contents::prepare(root, &program, &out.with_extension("work"), options.quick)?;
+    recreate_dir(out).map(|()| contents)
+}
