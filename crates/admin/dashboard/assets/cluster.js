@@ -2,7 +2,7 @@
 
 import { get, path } from "./api.js";
 import { action } from "./dialogs.js";
-import { devices, replaceButton, smartHealth } from "./disks.js";
+import { addHostButton, devices, replaceButton, smartHealth } from "./disks.js";
 import { UNKNOWN, badge, bar, button, bytes, card, compareNames, count, duration, empty, filter, h, latency, matches, message, note, number, rates, sentence, table, usageTone, utc } from "./ui.js";
 
 const DISK_STATES = {
@@ -129,7 +129,7 @@ export const hosts = {
     const shown = byHost.filter(([host]) => matches(host, hostFilter.host));
     shown.sort((a, b) => hasProblem(b) - hasProblem(a) || compareNames(a[0], b[0]));
     return [
-      h("div.heading", h("h2", `${count(status.report.cs.length, "disk")} on ${count(byHost.length, "host")}`), filter("Find a host", hostFilter, "host")),
+      h("div.heading", h("h2", `${count(status.report.cs.length, "disk")} on ${count(byHost.length, "host")}`), h("div.tools", filter("Find a host", hostFilter, "host"), addHostButton())),
       removal && card("Moving data off the disks that are being removed", null, jobProgress(removal)),
       h("div.page", byHost.length ? shown.map(hostCard) : empty("There are no chunk servers. Add one with `pstorage disk add PATH`.")),
       metadataServers(status),

@@ -1,7 +1,7 @@
 // A disk's devices and health, and the dialogs that replace a disk and add a host.
 
 import { path } from "./api.js";
-import { action } from "./dialogs.js";
+import { action, ask } from "./dialogs.js";
 import { UNKNOWN, badge, button, h, note } from "./ui.js";
 
 const HEALTH = { ok: ["good", "OK"], warning: ["warn", "Warning"], failing: ["bad", "Failing"], unknown: ["idle", "Unknown"] };
@@ -26,4 +26,18 @@ export function replaceButton({ id, host, state }) {
   const hint = "An empty block device, or the mount point of an empty file system. Nothing is changed yet.";
   const fields = [{ name: "path", label: `New disk on ${host}`, placeholder: "/dev/sdb", hint }];
   return button("Replace", `chunk server ${id}`, action({ route: path`disks/${id}/check`, title, fields, verb: "Check", next: confirm }));
+}
+
+export function addHostButton() {
+  const title = "Add a host";
+  const show = ({ command }, { role }) => {
+    const disk = role === "storage" ? " PATH is an empty disk or directory." : "";
+    const text = `Install pstorage on the new host, and run this there as root.${disk} The token is a secret, works once, and expires in an hour.`;
+    // Browsers offer the clipboard only over TLS and on loopback.
+    const copy = async () => navigator.clipboard?.writeText(command);
+    return ask({ title, text, content: h("code.command", command), verb: navigator.clipboard ? "Copy" : "Done", submit: copy });
+  };
+  const choices = [["storage", "Storage: has disks, and administers the cluster"], ["client", "Client: only uses files and volumes"]];
+  const fields = [{ name: "role", label: "Role", choices }];
+  return button(title, null, action({ route: "join-tokens", title, fields, verb: "Create token", next: show }), ".primary");
 }

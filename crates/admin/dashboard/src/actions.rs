@@ -3,6 +3,8 @@
 use crate::api::{check_text, invalid_value};
 use crate::error::Error;
 use crate::http::Failure;
+use input::duration::HOUR;
+use manage::access::{Role, TokenOptions};
 use manage::ha::NodeMode;
 use manage::jobs::parse_job;
 use manage::layout::Change;
@@ -41,6 +43,9 @@ pub enum Action {
         path: String,
         disk: String,
     },
+    CreateToken {
+        role: String,
+    },
     CreateVolume {
         name: String,
         size: String,
@@ -78,6 +83,7 @@ impl fmt::Display for Action {
             Action::Drain { id, is_on: false } => write!(f, "rm-cs --undo -- {id}"),
             Action::CheckDisk { id, path } => write!(f, "disk replace -- {id} {path} # only its checks"),
             Action::ReplaceDisk { id, path, disk } => write!(f, "disk replace --yes -- {id} {path} # {disk}"),
+            Action::CreateToken { role } => write!(f, "token create --expires=1h --uses=1 --role={role}"),
             Action::CreateVolume { name, size, replicas } => {
                 write!(f, "volume create --size={size}{} -- {name}", optional(" --replicas=", replicas))
             }
@@ -142,6 +148,16 @@ impl Action {
                 vec![format!(
                     "Added {path} as chunk server {new}. Chunk server {id} is removed once its data has moved."
                 )]
+            }
+            Action::CreateToken { role } => {
+                let (role, disk) = match role.as_str() {
+                    "storage" => (Role::Server, " --disk PATH"),
+                    "client" => (Role::Client, ""),
+                    _ => Err(invalid_value(role, "--role <ROLE>", "[possible values: storage, client]"))?,
+                };
+                let token = cluster.tokens().create(&TokenOptions { role, expires: Some(HOUR), uses: Some(1) })?;
+                details = json!({ "token": token.to_string(), "command": format!("pstorage join {token}{disk}") });
+                vec![format!("Created token {}, with which one host can join within an hour.", token.id())]
             }
             Action::CreateVolume { name, size, replicas } => {
                 let size = parse_size(size).map_err(|why| invalid_value(size, "--size <SIZE>", &why))?;

@@ -52,6 +52,12 @@ struct ConfirmedDisk {
     disk: String,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewToken {
+    role: String,
+}
+
 /// Sizes and counts may be JSON strings or numbers.
 fn as_typed(value: Value) -> String {
     if let Value::String(text) = value { text } else { value.to_string() }
@@ -131,6 +137,7 @@ pub fn action(path: &[&str], request: &Request) -> Result<Action, Failure> {
         ("POST", &["disks", id, "replace"]) => {
             request.json().map(|ConfirmedDisk { path, disk }| Action::ReplaceDisk { id: id.into(), path, disk })
         }
+        ("POST", ["join-tokens"]) => request.json().map(|NewToken { role }| Action::CreateToken { role }),
         ("POST", ["volumes"]) => request.json().and_then(|NewVolume { name, size, replicas }| {
             Ok(Action::CreateVolume { name, size: volume_size(size)?, replicas: replicas.map(as_typed) })
         }),

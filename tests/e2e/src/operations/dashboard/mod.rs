@@ -59,6 +59,8 @@ pub fn run(a: &Arguments) -> Result<String> {
         stop.store(true, Ordering::Relaxed);
         result.and(load.join().expect("the load has panicked"))
     })?;
+    test.disks_are_checked_and_confirmed()?;
+    test.a_join_command_is_shown()?;
     test.markup_stays_text()?;
     test.with_two_disks_down()?;
     test.actions_are_refused()?;
@@ -195,6 +197,34 @@ impl Test {
         self.browser.type_text("DEBIAN@installed")?;
         self.browser.wait("(rows => rows.length > 0 && rows.every(row => row.innerText.includes('debian@installed')))([...document.querySelectorAll('tbody tr')])")?;
         self.browser.evaluate("location.reload()").map(drop)
+    }
+
+    /// The device gets a signature before the confirmation, so nothing is formatted.
+    fn disks_are_checked_and_confirmed(&mut self) -> Result<()> {
+        self.set_scene("disk", DESKTOP)?;
+        self.cluster.spawn_command("monitor", self.cluster.command("disk monitor"))?;
+        let device = self.cluster.sh("truncate -s 2G spare.img; /sbin/losetup --find --show spare.img")?;
+        // The device is detached when it is closed.
+        let (device, _open) = (device.trim(), std::fs::File::open(device.trim())?);
+        self.cluster.sh(&format!("/sbin/losetup --detach {device}"))?;
+        self.browser.click("Hosts")?;
+        self.browser.click("Replace: chunk server 1025")?;
+        self.shows("dialog", &["New disk on host1"])?;
+        self.browser.type_text(&format!("{device}\n"))?;
+        self.shows("dialog", &[device, "spare.img, 2.0 GiB", "destroys all data"])?;
+        self.cluster.sh(&format!("/sbin/mkswap {device}"))?;
+        self.browser.click("Format and replace")?;
+        self.shows("dialog .bad", &["not empty (swap)"])?;
+        self.screenshot("replace")?;
+        self.browser.click("Cancel")
+    }
+
+    fn a_join_command_is_shown(&mut self) -> Result<()> {
+        self.browser.click("Add a host")?;
+        self.browser.click("Create token")?;
+        self.shows("dialog code", &["pstorage join ", "--disk PATH"])?;
+        self.screenshot("join")?;
+        self.browser.click("Cancel")
     }
 
     fn markup_stays_text(&mut self) -> Result<()> {

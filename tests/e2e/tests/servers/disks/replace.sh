@@ -91,6 +91,14 @@ if findmnt $disk_b; then exit 1; fi
 await disks 'map(.health) == ["ok", "ok", "ok"]'
 curl -sf 127.0.0.1:2520/api/v1/disks | jq -e '.disks | length == 3'
 
+# It also adds hosts, and does not log their tokens.
+refused login curl -s --fail-with-body 127.0.0.1:2520/api/v1/join-tokens -d '{"role": "storage"}'
+refused 'possible values' post join-tokens '{"role": "admin"}'
+post join-tokens '{"role": "client"}' >join.json
+jq -e '.command == "pstorage join " + .token' join.json
+on a token list --json | jq -e '.tokens | map([.role, .uses]) == [["client", 1]]'
+if grep -F "$(jq -r .token join.json)" web.log; then exit 1; fi
+
 touch stop
 wait $load
 # The new disks alone have all the data.

@@ -20,7 +20,7 @@ use wire::status::CsState;
 /// The sender of an older request has stopped waiting for it.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 /// The feature level from which every metadata server keeps client-only keys from writing requests.
-const PROTECTED_LEVEL: u8 = 11;
+const PROTECTED_LEVEL: u16 = wire::access::ACCESS_LEVEL;
 
 pub struct Server {
     at: ClusterSpec,
@@ -78,7 +78,7 @@ impl Server {
             keys::find(self.at.name()?)?.is_some(),
             "the cluster has no password, so requests to format a disk cannot be authenticated; {instead}"
         );
-        let level = self.leader()?.monitor().poll()?.metadata.map_or(0, |status| status.level);
+        let level = self.leader()?.monitor().poll()?.metadata.map_or(0, |status| u16::from(status.level));
         ensure!(
             level >= PROTECTED_LEVEL,
             "this needs feature level {PROTECTED_LEVEL}; finalize the upgrade, or {instead}"
