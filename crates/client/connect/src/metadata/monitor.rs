@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
+use trust::Role;
 use types::InodeId;
 use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
@@ -31,6 +32,9 @@ use wire::{FromMds, Msg, ToMds};
 /// A server that does not reply within this time counts as down. A poll takes at most three times as long, which is
 /// within the default scrape timeout of Prometheus.
 const TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// How often a scoped key reads the records of the disks.
+const SCOPED_DISKS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The cluster at one moment. Without a leader (`report.current` is false) only `report.mds` is up to date.
 #[derive(Default)]
@@ -415,7 +419,11 @@ impl Monitor {
             self.leader.take_if(|_| read.is_err());
             snapshot.ha = read.ok().flatten().filter(|update| update.configuration.is_some());
         }
-        if let Some(leader) = self.leader.as_mut() {
+        let is_scoped = keys::find(self.at.name()?)?.is_some_and(|key| matches!(key.facts.role, Role::Scoped(_)));
+        if is_scoped && self.leader.is_some() {
+            // A scoped key may not ask whether a directory has changed.
+            self.disks.refresh(&self.at, Some(disks::unix_seconds() / SCOPED_DISKS_INTERVAL.as_secs()), TIMEOUT);
+        } else if let Some(leader) = self.leader.as_mut() {
             let answer = leader.query_nodes(Query::DirectoryVersion { name: DISKS_DIRECTORY.into() });
             self.leader.take_if(|_| answer.is_err());
             if let Ok(Some(Answer::Version(version))) = answer {

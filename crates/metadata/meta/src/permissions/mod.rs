@@ -28,10 +28,15 @@ use wire::volume::{
     DIRECTORY, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
 };
 
+pub(crate) fn is_disks_directory(state: &meta_state::State, ino: InodeId) -> bool {
+    volumes::lookup(state, ROOT, wire::health::DISKS_DIRECTORY.into()) == Some(ino)
+}
+
 /// Removes from the result of a query what the client's key must not see.
 pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpRequest, result: &mut OpResult) {
     match (&query.restriction, &query.op) {
         (Restriction::Secrets, _) => targets::hide_secrets(cx, sessions, query, result),
+        (Restriction::Scope(_), MetaOp::Readdir { ino, .. }) if is_disks_directory(&cx.state, *ino) => {}
         (Restriction::Scope(scope), MetaOp::Readdir { ino, after, limit }) => {
             let (entries, end) = volumes::entries_in_scope(&cx.state, *ino, scope, after, *limit);
             *result = Ok(MetaOutcome::Names { entries, end });

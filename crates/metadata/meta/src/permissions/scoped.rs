@@ -1,6 +1,6 @@
 //! Keeps a client with a scoped key to its volumes. See `docs/internals/protocols/access.md`.
 
-use super::Reserved;
+use super::{Reserved, is_disks_directory};
 use crate::context::Context;
 use crate::requests::OpRequest;
 use crate::volumes;
@@ -8,6 +8,7 @@ use meta_state::ROOT;
 use types::{Incarnation, InodeId, SessionId};
 use wire::access::{KeyKind, Rights, Scope};
 use wire::file_snapshots::{Change, Query, SnapshotId};
+use wire::health::DISKS_DIRECTORY;
 use wire::locks::LockKind;
 use wire::meta::FileEnd;
 use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
@@ -195,6 +196,10 @@ impl<'a> ScopedClient<'a> {
         };
         match op {
             MetaOp::Statfs | MetaOp::Settings | MetaOp::Forget { .. } => true,
+            // The records of the disks are part of the status.
+            MetaOp::Lookup { parent: ROOT, name } if name == DISKS_DIRECTORY.as_bytes() => self.has(Rights::MONITOR),
+            MetaOp::Readdir { ino, .. } if is_disks_directory(&self.cx.state, *ino) => self.has(Rights::MONITOR),
+            MetaOp::Getxattr { ino, .. } if self.reserved.is_in(DISKS_DIRECTORY, *ino) => self.has(Rights::MONITOR),
             MetaOp::Lookup { parent, name } => {
                 *parent == ROOT && name == DIRECTORY.as_bytes() || self.includes_entry(*parent, name)
             }

@@ -68,6 +68,11 @@ touch ${disk_b##*/}.failing
 await disks '.[1].health == "failing"'
 on a status | grep "\[disk-failing\] $disk_b (ACME HD, serial number S-${disk_b##*/}) of chunk server $old_b on b"
 test "$(on a get-event --kind disk-failing | grep -c "chunk server $old_b is failing")" = 1
+on a key create monitor --allow monitor
+on a key create read --volumes vm --allow read
+(export PSTORAGE_KEY=$PWD/monitor.key && on a status) | grep '.disk-failing] /dev'
+(export PSTORAGE_KEY=$PWD/monitor.key && disks '.[1].health == "failing"')
+(export PSTORAGE_KEY=$PWD/read.key && refused 'permission denied' on a disk list)
 has_metric() { curl -sf 127.0.0.1:2520/metrics | grep -q "$1"; }
 await has_metric "^pstorage_disk_health{.*cs=\"$old_b\",host=\"b\",health=\"failing\"} 1"
 
