@@ -19,6 +19,10 @@ use types::CsId;
 
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// On a device below this size, the default journal and the last, unusable part of a segment would waste much of the space.
+const SMALL_DEVICE_BYTES: u64 = 4 << 30;
+const SMALL_JOURNAL_MIB: u64 = 72;
+const SMALL_SEGMENT_MIB: u64 = 32;
 
 #[derive(Clone, Debug, Default)]
 pub struct AddOptions {
@@ -84,7 +88,10 @@ pub(super) fn add_on_host(
         observer.status(&format!("creating a chunk server in {}", repository.display()));
         discard_unfinished(&repository);
         let address = address.map(|ip| SocketAddr::new(ip, 0));
-        let (tier, no_password, defaults) = (options.tier, options.no_password, CsOptions::new(repository.clone()));
+        let (tier, no_password, mut defaults) = (options.tier, options.no_password, CsOptions::new(repository.clone()));
+        if disk.device.is_some() && disk.bytes() < SMALL_DEVICE_BYTES {
+            (defaults.journal_size, defaults.segment) = (SMALL_JOURNAL_MIB, SMALL_SEGMENT_MIB);
+        }
         cs::create_with_nonce(at, &CsOptions { address, extra_addresses, tier, no_password, host, ..defaults }, nonce)?;
     }
     let (owner, id) = service::identify(Kind::Cs, &repository).map(|(owner, id)| (owner, CsId(id)))?;

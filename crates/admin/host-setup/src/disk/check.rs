@@ -14,7 +14,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use terminal::units;
 
-/// The journal, one segment and the reserve of a chunk server take 768 MiB.
+/// A smaller device is probably a boot partition, or was named by mistake.
 const DEVICE_BYTES_MIN: u64 = 1 << 30;
 
 /// A directory or a block device that has passed [`check`].

@@ -39,6 +39,7 @@ io -c 'sleep 1000000' &
 		io -c "read -P $round 3M 2M" -c "write -P $next 3M 2M" -c flush -c "read -P 1 $((16 + round % 16))M 1M"
 		round=$next
 		echo $round >>rounds
+		sleep 0.05
 	done
 ) &
 load=$!
