@@ -276,8 +276,16 @@ pub fn state_after_merge(
     s.flushed = s.flushed.min(last);
     s.written = epoch;
     s.end_join();
+    let is_merged = |record: &RecordRange| {
+        ranges
+            .iter()
+            .any(|&(offset, length)| offset <= record.offset && record.offset + record.length <= offset + length)
+    };
     if let Some(m) = &mut s.missed {
         ranges.iter().for_each(|&(offset, length)| m.regions.insert(offset, length));
+    } else if !c.tail.iter().all(is_merged) {
+        // A replica that has left the view may lack the records that leave the tail here, and nothing else lists them.
+        s.last_full_ver = UNKNOWN_VERSION;
     }
     let recs = || ranges.iter().map(|&(offset, length)| RecordRange { seq: last, offset, length });
     let tail = last > s.stable && rules.merged_stay_tail;

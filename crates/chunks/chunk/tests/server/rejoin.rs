@@ -88,6 +88,27 @@ fn resync_must_cover_the_old_tail_and_untracked_changes() {
     }
 }
 #[test]
+fn a_merge_does_not_hide_what_a_replica_has_missed() {
+    let mut w = World::new(&[1025, 1026]);
+    [1025, 1026].into_iter().for_each(|cs| send(&mut w, cs, under(1, false, 1, 0), 1, R, 1));
+    // 1026 misses the second record and is dropped. Another member knew that it is stable, so a merge covers only the third.
+    send(&mut w, 1025, under(1, false, 1, 1), 2, 2 * R, 2);
+    let (chunk, epoch, replica, winner) = (CHUNK, ep(2), ReplicaId(1), Member::new(CsId(1025), ReplicaId(1)));
+    send(&mut w, 1025, under(1, false, 1, 1), 3, 3 * R, 3);
+    w.deliver_from_leader(
+        1025,
+        MdsToCs::FenceChunk { chunk, epoch, replica, initial: false, against: SessionId::NONE },
+    );
+    let ranges = vec![wire::RecordRange { seq: Seq(3), offset: 3 * R * 4096, length: 4096 }];
+    w.deliver_from_leader(1025, MdsToCs::Converge { chunk, epoch, replica, winner, last: Seq(3), ranges, ops: vec![] });
+    w.run(ms(100));
+    assert_eq!(w.replica(1025).written, epoch);
+    let request = ReplicaRequest { epoch: ep(3), ..under(3, true, 2, 3) };
+    join(&mut w, request);
+    assert!(same(&mut w, request));
+}
+
+#[test]
 fn an_aborted_join_resumes_from_the_same_base() {
     let mut w = apart(Rules::ALL);
     let joiner = ReplicaRequest { member: false, ..under(3, true, 2, 11) };
