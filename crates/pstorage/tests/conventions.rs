@@ -178,7 +178,7 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             | ["group", "members" | "watch" | "join"]
             | ["lock", "dump" | "purge"] => &["a"],
             ["fs", "put"] => &["file", "/b"],
-            ["fs", "get" | "cp" | "mv"] => &["/a", "/b"],
+            ["fs", "get" | "cp" | "mv" | "clone"] => &["/a", "/b"],
             ["fs", _] => &["/a"],
             _ => &[],
         };

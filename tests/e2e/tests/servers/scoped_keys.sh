@@ -112,7 +112,7 @@ while read -r key command; do fails 'permission denied\|does not exist' as $key 
 	tenant volume rename a-imported b-new
 	tenant volume snapshot b-template@new
 	tenant volume snapshot --engine csnap a-csnap@new
-	tenant volume attach --force b-template
+	tenant volume attach --force b-template --to host1
 	tenant fs ls /
 	tenant fs cat /.volumes/b-template
 	tenant mount .
@@ -120,7 +120,7 @@ while read -r key command; do fails 'permission denied\|does not exist' as $key 
 	tenant iscsi list
 	tenant status
 	tenant get-event
-	tenant top
+	tenant stat
 	tenant node list
 	tenant key list
 	tenant token create
