@@ -170,6 +170,12 @@ enum Command {
     /// The Debian package installs, upgrades and uninstalls cleanly.
     #[command(name = "debian-package")]
     DebianPackage(Flags),
+    /// `init` and `join` make a cluster from the installed package, and systemd brings it back after a reboot.
+    #[command(name = "installed-cluster")]
+    InstalledCluster(Flags),
+    /// The RPM and the tarball are complete, and install.
+    #[command(name = "release-files")]
+    ReleaseFiles(Flags),
     /// Hosts find a cluster through DNS, multicast and bootstrap lists.
     #[command(name = "discovery")]
     Discovery(Flags),
@@ -308,6 +314,8 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Alerts(flags) => run_test(name, flags, operations::alerts::run),
         Command::Dashboard(flags) => run_test(name, flags, operations::dashboard::run),
         Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
+        Command::InstalledCluster(flags) => run_test(name, flags, operations::installed_cluster::run),
+        Command::ReleaseFiles(flags) => run_test(name, flags, operations::release_files::run),
         Command::Discovery(flags) => run_test(name, flags, operations::discovery::run),
         Command::Drain(flags) => run_test(name, flags, operations::drain::run),
         Command::EventDurability(flags) => run_test(name, flags, operations::event_durability::run),

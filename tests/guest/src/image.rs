@@ -15,7 +15,9 @@ const PREPARE: &str = include_str!("scripts/prepare.sh");
 const MULTIPATH: &str = include_str!("scripts/multipath.sh");
 const NFS: &str = include_str!("scripts/nfs.sh");
 const MAKE_DISK: &str = include_str!("scripts/make_disk.sh");
-const INIT: &str = include_str!("scripts/init.sh");
+const MAKE_SYSTEMD_DISK: &str = include_str!("scripts/make_systemd_disk.sh");
+const COMMANDS: &str = include_str!("scripts/commands.sh");
+const INIT: &str = concat!(include_str!("scripts/init.sh"), include_str!("scripts/commands.sh"));
 
 /// The files that a guest boots from.
 #[derive(Debug, Clone)]
@@ -51,6 +53,16 @@ impl Image {
     pub fn with_nfs(dir: &Path, programs: &[&Path]) -> Result<Image> {
         let kernel = "flavor=cloud-amd64 more_modules='nfsd nfsv4 overlay'";
         Image::assemble(dir, &format!("{kernel}\n{PREPARE}{NFS}"), INIT, programs)
+    }
+
+    /// Builds an image of 4 GiB that boots systemd from the Debian system in `tree`, to which it adds a unit. The guest can
+    /// load no modules.
+    pub fn with_systemd(dir: &Path, tree: &Path) -> Result<Image> {
+        let image =
+            Image { cache: prepare_cache(&format!("flavor=cloud-amd64\n{PREPARE}"))?, dir: dir.canonicalize()? };
+        run_script(&image.dir, MAKE_SYSTEMD_DISK, &[tree.canonicalize()?.as_os_str(), COMMANDS.as_ref()])
+            .context("failed to build the guest's disk")?;
+        Ok(image)
     }
 
     fn assemble(dir: &Path, preparation: &str, init: &str, programs: &[&Path]) -> Result<Image> {

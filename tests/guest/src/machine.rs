@@ -145,8 +145,13 @@ impl Machine {
     }
 
     /// Kills the guest's processes, leaves its root file system clean, and waits for QEMU to exit.
-    pub fn power_off(mut self) -> Result<()> {
-        self.shell.send("sync; kill -9 -1 || true; mount -o remount,ro / || true; poweroff -f")?;
+    pub fn power_off(self) -> Result<()> {
+        self.exit_after("sync; kill -9 -1 || true; mount -o remount,ro / || true; poweroff -f")
+    }
+
+    /// Runs a script that powers the guest off or reboots it, and waits for QEMU to exit.
+    pub fn exit_after(mut self, script: &str) -> Result<()> {
+        self.shell.send(script)?;
         self.wait_for_exit()
     }
 

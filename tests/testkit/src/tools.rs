@@ -66,11 +66,11 @@ fn find_or_install((name, version): (&str, &str), program: &str, fits: impl Fn(&
 pub fn debian_rootfs() -> Result<PathBuf> {
     require_program("debootstrap", "debootstrap")?;
     let directory = target_dir()?.join("tools");
-    let (done, partial) = (directory.join("debian"), directory.join(format!("debian-{}", std::process::id())));
+    let (done, partial) = (directory.join("debian-udev"), directory.join(format!("debian-{}", std::process::id())));
     if !done.is_dir() {
         std::fs::create_dir_all(&directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
         let mut c = Command::new("debootstrap");
-        c.args(["--variant=minbase", "--include=systemd,systemd-sysv,iproute2,man-db,psmisc", "bookworm"])
+        c.args(["--variant=minbase", "--include=systemd,systemd-sysv,udev,iproute2,man-db,psmisc", "bookworm"])
             .arg(&partial);
         let output = c.stdin(Stdio::null()).output().context("failed to run debootstrap")?;
         if !output.status.success() {

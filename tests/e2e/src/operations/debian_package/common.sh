@@ -30,6 +30,9 @@ cluster() {
 	must 0 "service pstorage-csd start" pstorage -c testcl make-cs -r /var/lib/pstorage/cs
 	must 0 "" service pstorage-csd start
 	must 0 "active" pstorage status
+	for server in mds cs; do
+		must 0 "_pstorage" stat -c %U "/proc/$(cat /var/lib/pstorage/$server/lock)"
+	done
 	mkdir -p /mnt/testcl
 	echo "pstorage://testcl /mnt/testcl fuse.pstorage nofail,_netdev 0 0" >>/etc/fstab
 }

@@ -62,14 +62,19 @@ pub fn run(a: &Arguments) -> Result<String> {
 
 /// Builds a Debian package from the binary under test and returns its path.
 pub fn build_package(product: &Product, calls: &Path) -> Result<PathBuf> {
+    package_with("deb", product, calls)?.pop().context("`cargo xtask deb` printed no package path")
+}
+
+/// Runs `cargo xtask deb` or `cargo xtask dist` on the binary under test, and returns the files that it has built.
+pub fn package_with(task: &str, product: &Product, calls: &Path) -> Result<Vec<PathBuf>> {
     let mut command = tools::cargo();
-    command.args(["run", "--quiet", "-p", "xtask", "--", "deb", "--program"]).arg(product.exe());
+    command.args(["run", "--quiet", "-p", "xtask", "--", task, "--quick", "--program"]).arg(product.exe());
     command.current_dir(tools::workspace());
-    let output = product::run(command, "cargo xtask deb", calls, TIMEOUT)?;
+    let output = product::run(command, &format!("cargo xtask {task}"), calls, TIMEOUT)?;
     if !output.status.success() {
-        bail!("cargo xtask deb: {}", output.stderr);
+        bail!("cargo xtask {task}: {}", output.stderr);
     }
-    Ok(output.stdout.lines().last().context("`cargo xtask deb` printed no package path")?.into())
+    Ok(output.stdout.lines().filter(|line| line.starts_with('/')).map(PathBuf::from).collect())
 }
 
 /// Installs a script in the root file system and returns its path inside it.
