@@ -41,7 +41,8 @@ Run it on another storage host. It moves the host's replicas and its metadata se
 is interrupted, repeat it. The host's name can then join again, with empty disks.
 
 It refuses if data or the quorum would be lost, if the other hosts cannot hold all replicas, or if the host still uses volumes or
-mounts. To replace one of three hosts, therefore let the new one join first."
+mounts. To replace one of three hosts, therefore let the new one join first. For files with more replicas than `/`, it waits until
+there is a place for them."
     )]
     Remove {
         #[arg(value_name = "HOST")]
@@ -49,6 +50,9 @@ mounts. To replace one of three hosts, therefore let the new one join first."
         /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,
+        /// End a removal that has not finished, and keep the host.
+        #[arg(long)]
+        cancel: bool,
     },
 }
 
@@ -65,7 +69,14 @@ impl Host {
                     false => overview::hosts::table(&hosts).print(),
                 }
             }
-            Command::Remove { name, yes } => {
+            Command::Remove { name, cancel: true, .. } => {
+                context.cluster().hosts().cancel_removal(name)?;
+                match self.json {
+                    true => println!("{}", json!({ "name": name, "state": "kept" })),
+                    false => println!("Host `{name}` stays in the cluster."),
+                }
+            }
+            Command::Remove { name, yes, .. } => {
                 let cluster = context.cluster_assuming_yes(*yes);
                 let mut host = overview::hosts::to_json(&show_progress(|show| cluster.hosts().remove(name, show))?);
                 host["state"] = json!("removed");

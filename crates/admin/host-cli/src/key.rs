@@ -66,7 +66,12 @@ A key that was obtained with the password is listed from its first use. Revoked 
   pstorage key revoke hypervisor1
 
 Its gateways can no longer read or write. For a storage host, use `pstorage host remove`, which first moves its data.")]
-    Revoke { name: String },
+    Revoke {
+        name: String,
+        /// Also revoke a key that is not listed, or that of a host with running servers, which can stop the cluster.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 impl Key {
@@ -85,8 +90,12 @@ impl Key {
                 all if self.json => println!("{}", json!({ "keys": Vec::from_iter(all.iter().map(access::to_json)) })),
                 all => access::table(&all).print(),
             },
-            Command::Revoke { name } => {
-                cluster.keys().revoke(name)?;
+            Command::Revoke { name, force } => {
+                let keys = cluster.keys();
+                match force {
+                    true => keys.revoke_any(name)?,
+                    false => keys.check_revocation(name).and_then(|()| keys.revoke(name))?,
+                }
                 match self.json {
                     true => println!("{}", json!({ "name": name, "state": "revoked" })),
                     false => println!("The key `{name}` is revoked."),

@@ -64,7 +64,9 @@ pub struct Init {
 
 /// Add this host to a cluster, with a token from `init` or `token create`.
 #[derive(clap::Args)]
-#[command(after_help = "Examples:
+#[command(
+    override_usage = "pstorage join [OPTIONS] <TOKEN>",
+    after_help = "Examples:
   pstorage join TOKEN --disk /dev/sdb
   pstorage join TOKEN --address 10.0.0.2 --disk /disk1/pstorage /disk2/pstorage
   pstorage join TOKEN                    without disks: a witness, or with a client's token a hypervisor
@@ -73,10 +75,12 @@ With a storage token, the host gets the same services as from `init`, and a meta
 With a client's token, it gets only the agent and the NBD gateway. The address defaults to the one that leads to the cluster.
 Nothing is changed unless the checks pass. After an interruption, repeat the command.
 
-In a cluster that `make-mds -I` has created, the metadata servers and the replicas stay as they are.")]
+In a cluster that `make-mds -I` has created, the metadata servers and the replicas stay as they are."
+)]
 pub struct Join {
     /// The token. It names the cluster and its addresses, and fixes this host's role.
-    token: String,
+    #[arg(required_unless_present = "disks")]
+    token: Option<String>,
     #[command(flatten)]
     host: HostArgs,
 }
@@ -108,15 +112,17 @@ impl Init {
 
 impl Join {
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        let mut options = self.host.options();
+        // `--disk` takes all arguments that follow it.
+        let text = self.token.clone().or_else(|| Some(options.disks.pop()?.display().to_string())).unwrap_or_default();
         // clap would repeat an invalid token, which may be nearly a valid one, in its message.
-        let token: Token = self.token.trim().parse().map_err(|e| anyhow!("{e}"))?;
+        let token: Token = text.trim().parse().map_err(|e| anyhow!("{e}"))?;
         let name = &token.cluster_name;
         ensure!(
             context.at.name.as_ref().is_none_or(|given| given == name),
             "the token is for cluster `{name}`; omit -c and unset PSTORAGE_NAME"
         );
-        let ready =
-            bootstrap::join(context.at, &token, &self.host.options(), &context.program()?, &*context.observer())?;
+        let ready = bootstrap::join(context.at, &token, &options, &context.program()?, &*context.observer())?;
         if self.host.json {
             println!("{}", to_json(&ready));
         } else {

@@ -15,7 +15,7 @@ use anyhow::{Result, bail};
 use checks::Checked;
 use connect::cluster::ClusterSpec;
 use connect::observer::Observer;
-use manage::hosts::{Host, Record, RecordState, Topology, Watcher, replicas};
+use manage::hosts::{Host, Topology, Watcher, replicas};
 use manage::{Cluster, ErrorKind};
 use std::net::{IpAddr, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -74,7 +74,7 @@ fn finish(
     let starts_at_boot = host::enable(&setup.config, program, observer)?;
     let mut topology = setup.wait_for_services()?;
     if setup.config.is_storage_host() && topology.policy.is_some() {
-        setup.register()?;
+        manager::register(&Cluster::new(at.clone()), &setup.config)?;
         topology = setup.settle()?;
     } else if setup.config.is_storage_host() {
         observer.note("`init` has not created this cluster, so its metadata servers and replicas stay as they are");
@@ -114,15 +114,6 @@ impl Setup<'_> {
                 Some(_) => std::thread::sleep(POLL_INTERVAL),
             }
         }
-    }
-
-    /// From now on, the host counts towards the number of metadata servers, and can be given one.
-    fn register(&self) -> Result<()> {
-        let (config, mut locked) = (&self.config, Cluster::new(self.at.clone()).hosts().lock()?);
-        let (mds, domains) =
-            (locked.record(&config.name)?.and_then(|record| record.mds), manager::failure_domains(config)?);
-        Ok(locked
-            .set_record(&config.name, &Record { address: config.address, domains, mds, state: RecordState::Active })?)
     }
 
     /// The host manager would take the same steps, but their errors would only be in its log.

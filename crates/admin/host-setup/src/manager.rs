@@ -14,7 +14,7 @@ use connect::cluster::ClusterSpec;
 use connect::observer::Unattended;
 use daemon::{logging, notify};
 use manage::Cluster;
-use manage::hosts::{FailureDomains, RecordState, Watcher, replicas};
+use manage::hosts::{FailureDomains, Record, RecordState, Watcher, replicas};
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -26,10 +26,18 @@ const ERROR_DELAY: Duration = Duration::from_secs(3);
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns this host's place, from its files `location` and `host_id`.
-pub(crate) fn failure_domains(config: &HostConfig) -> Result<FailureDomains> {
+fn failure_domains(config: &HostConfig) -> Result<FailureDomains> {
     let site = daemon::site::of_this_host()?;
     let [room, row, rack] = site.location;
     Ok([room, row, rack, if site.host_id.is_empty() { config.name.clone() } else { site.host_id }])
+}
+
+/// From now on, the host counts towards the number of metadata servers, and can be given one.
+pub(crate) fn register(cluster: &Cluster, config: &HostConfig) -> Result<()> {
+    let mut locked = cluster.hosts().lock()?;
+    let (mds, domains) = (locked.record(&config.name)?.and_then(|record| record.mds), failure_domains(config)?);
+    Ok(locked
+        .set_record(&config.name, &Record { address: config.address, domains, mds, state: RecordState::Active })?)
 }
 
 /// Runs until the host has been removed. With `supervises`, it also runs the agent, the NBD gateway and the dashboard.
@@ -111,6 +119,9 @@ impl<'a> Manager<'a> {
         self.next_poll = Instant::now();
         let topology = watcher.poll()?;
         let host = topology.host(&self.config.name).filter(|_| !topology.is_restoring());
+        if host.is_some_and(|host| host.record.is_none()) && topology.policy.is_some() && topology.was_restored() {
+            register(&self.cluster, self.config)?;
+        }
         let Some((host, record)) = host.and_then(|host| Some((host, host.record.as_ref()?))) else {
             self.next_poll += IDLE_INTERVAL;
             return Ok(RecordState::Active);

@@ -41,8 +41,8 @@ pub fn redeem(token: &Token, host: &str) -> Result<()> {
     write_secret(&pending, &new.encode()).with_context(|| format!("failed to write `{}`", pending.display()))?;
     let key = access::redeem(token, host, new).map_err(|e| match ErrorKind::of(&e) {
         ErrorKind::Exists => ErrorKind::Exists.error(format!(
-            "cannot join as `{host}`: {e}. Give this host another name; or, if it replaces that host, run `pstorage host remove \
-             {host}` or `pstorage key revoke {host}` on a storage host first"
+            "cannot join as `{host}`: {e}. If that is this host's earlier key, run `pstorage key revoke {host}` on a storage \
+             host first. Otherwise give this host another name, or remove the other one with `pstorage host remove {host}`"
         )),
         ErrorKind::PermissionDenied => ErrorKind::PermissionDenied
             .error(format!("cannot join cluster `{name}`: {e}. Get a new one with `pstorage token create` on a storage host")),

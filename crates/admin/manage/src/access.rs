@@ -1,5 +1,6 @@
 //! Join tokens, and the keys of hosts and programs.
 
+use crate::hosts::Host;
 use crate::{Cluster, Result};
 use anyhow::Context;
 use connect::access::{Access, redeem};
@@ -77,6 +78,7 @@ impl Keys<'_> {
     }
 
     fn try_create(&self, name: &str, scope: Scope) -> anyhow::Result<Key> {
+        self.0.name()?;
         ensure_as!(InvalidInput, is_valid_host_name(name), "a name has 1 to 64 letters, digits, `.`, `-` and `_`");
         scope.check().map_err(|e| error_as!(InvalidInput, "{e}"))?;
         let mut access = Access::open(&self.0.at)?;
@@ -98,11 +100,35 @@ impl Keys<'_> {
         Ok(Access::open(&self.0.at)?.keys()?)
     }
 
+    /// Fails if the key is that of a host with running servers, which the cluster would lose.
+    pub fn check_revocation(&self, name: &str) -> Result<()> {
+        self.0.require_server_key()?;
+        let hosts = self.0.hosts().list()?;
+        let has_servers = |host: &Host| host.mds.iter().any(|mds| mds.alive) || host.cs.iter().any(|cs| cs.alive);
+        if hosts.iter().any(|host| host.name == name && has_servers(host)) {
+            Err(error_as!(
+                InUse,
+                "host `{name}` runs servers, which would be cut off with their data; use `pstorage host remove {name}`, or add \
+                 --force if its key has leaked"
+            ))?;
+        }
+        Ok(())
+    }
+
     /// Makes a listed key invalid, and closes its connections.
     pub fn revoke(&self, name: &str) -> Result<()> {
-        let is_listed = self.list()?.iter().any(|key| key.name == name);
+        if !self.list()?.iter().any(|key| key.name == name) {
+            Err(error_as!(
+                NotFound,
+                "there is no key `{name}`; `pstorage key list` shows the names, and --force revokes one that is not listed"
+            ))?;
+        }
+        self.revoke_any(name)
+    }
+
+    /// Like [`Self::revoke`], also for a key that has not been used yet, or that is newer than restored metadata.
+    pub fn revoke_any(&self, name: &str) -> Result<()> {
         self.0.with_link(|link| {
-            ensure_as!(NotFound, is_listed, "there is no key `{name}`; `pstorage key list` shows the names");
             let is_own = link.key().is_some_and(|key| key.facts.host == name);
             ensure_as!(InvalidInput, !is_own, "`{name}` is the key of this host; revoke it from another one");
             Ok(link.meta(MetaOp::Revoke { host: name.into() })?.map(drop)?)

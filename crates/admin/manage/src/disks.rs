@@ -10,6 +10,7 @@ use connect::disks::{self, Cache};
 use connect::link::Link;
 use connect::{bail_as, volumes};
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::time::{Duration, Instant};
 use wire::status::{CsReport, CsState};
 
@@ -20,6 +21,8 @@ pub use removal::NewDisk;
 /// How long a host may take to begin a request, and to finish it.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long replicas may be without a place before a removal warns.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The disk of one chunk server.
@@ -108,9 +111,20 @@ impl Disks<'_> {
     }
 
     /// Like [`Self::start_removal`], and waits until the servers are gone. It can be repeated after an interruption.
-    pub fn remove(&self, ids: &[CsId], on_progress: impl FnMut(&JobReport)) -> Result<()> {
+    pub fn remove(&self, ids: &[CsId], mut on_progress: impl FnMut(&JobReport)) -> Result<()> {
         self.start_removal(ids)?;
-        self.0.servers().wait_until_removed(ids, on_progress)?;
+        let (mut stuck_since, mut has_warned) = (None, false);
+        self.0.servers().wait_until_removed(ids, |job| {
+            stuck_since = (job.stuck > 0).then(|| stuck_since.unwrap_or_else(Instant::now));
+            if stuck_since.is_some_and(|since| since.elapsed() > STUCK_AFTER) && !replace(&mut has_warned, true) {
+                self.0.observer().warn(
+                    "no other chunk server can take some replicas. Add a disk or a host, or lower the replicas of files and \
+                     volumes that have more than `/`. To keep the disks instead, press Ctrl-C, and run `pstorage host remove \
+                     --cancel HOST` or `pstorage rm-cs --undo ID`",
+                );
+            }
+            on_progress(job);
+        })?;
         self.0.with_link(disks::forget_removed)
     }
 

@@ -16,7 +16,10 @@ pub use topology::{Topology, Watcher};
 
 use crate::jobs::JobReport;
 use crate::{Cluster, Result};
+use connect::keys;
+use connect::leader::Leader;
 use connect::link::{CONNECT_TIMEOUT, Link};
+use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
 use wire::settings::VOLUME_ACCESS;
@@ -28,7 +31,13 @@ pub struct Hosts<'a>(pub(crate) &'a Cluster);
 impl Hosts<'_> {
     /// Lists the hosts that have a server or have run an agent, by name.
     pub fn list(&self) -> Result<Vec<Host>> {
-        Ok(self.watch()?.poll()?.hosts)
+        if !keys::is_scoped(self.0.name()?) {
+            return Ok(self.watch()?.poll()?.hosts);
+        }
+        // A scoped key cannot read the records.
+        let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
+        let nodes = snapshot.nodes.map(|overview| overview.nodes).unwrap_or_default();
+        Ok(assemble(&snapshot.report, &nodes, &BTreeMap::new()))
     }
 
     pub fn watch(&self) -> Result<Watcher> {
@@ -44,6 +53,11 @@ impl Hosts<'_> {
     /// continues the removal.
     pub fn remove(&self, name: &str, on_progress: impl FnMut(&JobReport)) -> Result<Host> {
         removal::remove(self.0, name, on_progress)
+    }
+
+    /// Ends an unfinished removal. Replicas that have moved stay where they are.
+    pub fn cancel_removal(&self, name: &str) -> Result<()> {
+        removal::cancel(self.0, name)
     }
 
     /// Gives a new cluster its policy, and makes its volumes exclusive. Does nothing if the cluster has a policy.

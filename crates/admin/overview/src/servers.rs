@@ -6,6 +6,8 @@ use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState};
 
+pub(crate) const REPLACE_BY_HAND: &str = "or replace them using `make-mds` and `rm-mds`";
+
 pub use manage::servers::format_ids;
 
 /// Space usage, in percent, at which `status` starts to warn.
@@ -92,14 +94,14 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
                  hosts: start or add chunk servers, or lower the replicas of that file or volume"
             ),
             None => format!(
-                "[full] no space is left for new data: delete files, or add a server with `pstorage -c {name} \
-                 make-cs -r DIR`"
+                "[full] no space is left for new data: delete files, or add a disk with `pstorage -c {name} \
+                 disk add PATH`"
             ),
         });
     } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
         next.push(format!(
-            "[space-low] {percent} % of the space is used: delete files soon, or add a server with `pstorage \
-             -c {name} make-cs -r DIR`"
+            "[space-low] {percent} % of the space is used: delete files soon, or add a disk with `pstorage \
+             -c {name} disk add PATH`"
         ));
     }
     healthy &= !too_few && limits.is_empty();
@@ -118,7 +120,7 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
     if !dead_cs.is_empty() {
         next.push(format!(
             "[cs-unreachable] chunk servers {} are not responding: run `service pstorage-csd start` on their hosts, \
-             or remove them with `pstorage -c {name} rm-cs ID`",
+             replace a dead disk there with `pstorage -c {name} disk replace ID PATH`, or remove them with `rm-cs ID`",
             dead_cs.join(", ")
         ));
     }
@@ -129,8 +131,7 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
         let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
         let spare = run.saturating_sub(voters / 2 + 1);
         next.push(format!(
-            "[mds-unreachable] metadata servers {} are not responding: start them, or replace them using `make-mds` \
-             and `rm-mds`; {}",
+            "[mds-unreachable] metadata servers {} are not responding: start them, {REPLACE_BY_HAND}; {}",
             dead_mds.join(", "),
             if spare == 0 { "one more failure stops the cluster" } else { "the others still form a quorum" }
         ));
@@ -147,7 +148,7 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
         healthy = false;
         next.push(format!(
             "[cs-full] chunk servers {} are full and refuse writes: delete files, free space on their disks, or add a \
-             server with `pstorage -c {name} make-cs -r DIR`",
+             disk with `pstorage -c {name} disk add PATH`",
             full.join(", ")
         ));
     }
@@ -278,7 +279,7 @@ fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
         let start = if r.cs.iter().all(|c| c.alive) { "" } else { "start those that are down, or " };
         next.push(format!(
             "[no-placement] no chunk server can take {stuck} replicas: {start}add one with `pstorage -c {name} \
-             make-cs -r DIR`"
+             disk add PATH`"
         ));
     }
     next

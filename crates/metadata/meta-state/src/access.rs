@@ -66,7 +66,7 @@ pub(crate) fn forget_key<K: Kv>(kv: &mut K, name: &str) {
     }
 }
 
-/// Removes all tokens, because they name the authority that a password change replaces.
+/// Removes all tokens. A password change must, because they name the authority that it replaces.
 pub(crate) fn forget_tokens<K: Kv>(kv: &mut K) {
     table::delete_prefix(kv, &[TOKEN]);
 }
@@ -126,6 +126,8 @@ impl<K: Kv> State<K> {
                 token.check(seconds(time))?;
                 ensure(key.is_none(), Refusal::NameInUse)?;
                 has_room_for(name)?;
+                let can_revoke = || self.revoked().filter(|(host, _)| host != name).count() < trust::REVOKED_MAX;
+                ensure(!self.may_have_lost_key(&token.kind) || can_revoke(), Refusal::TooManyKeys)?;
             }
             AccessChange::RecordKey { name, is_server, number } => match self.key(name) {
                 Some(key) if key.kind != KeyKind::Client || !is_server => return Ok(AccessProgress::Applied),
@@ -158,6 +160,9 @@ impl<K: Kv> State<K> {
             }
             AccessChange::Redeem { token: id, name, public } => {
                 let Some(token) = self.token(id) else { return };
+                if self.may_have_lost_key(&token.kind) && trust::revoke(&mut self.kv, &name).is_err() {
+                    return;
+                }
                 events::record(&mut self.kv, time, messages::token_redeemed(&name, describe(&token.kind), id));
                 let key = KeyRecord { name, kind: token.kind.clone(), since: now, redemption: Some((id, public)) };
                 table::put(&mut self.kv, &key_key(&key.name), &key);
@@ -168,6 +173,11 @@ impl<K: Kv> State<K> {
                 table::put(&mut self.kv, &key_key(&name), &KeyRecord { name, kind, since: now, redemption: None });
             }
         }
+    }
+
+    /// Whether an unlisted key may have the name of a new one. It would get its scope, which is looked up by name.
+    fn may_have_lost_key(&self, kind: &KeyKind) -> bool {
+        matches!(kind, KeyKind::Scoped(_)) && self.restore().is_some()
     }
 
     /// Removes those that are past their retention, and the oldest if the table is full.

@@ -8,6 +8,7 @@ use crate::kv::Kv;
 use crate::restores::{self, Restore};
 use crate::router::State;
 use crate::table::{self, COUNTER_END, system};
+use crate::{access, trust};
 use crate::{members, namespace, settings};
 use types::{ChunkId, CsId, Incarnation, InodeId, MdsId, SessionId, Term};
 use wire::admin::FileProblem;
@@ -89,6 +90,9 @@ impl<K: Kv> State<K> {
             let next = table::counter(kv, counter, first.into()) + SKIPPED_SERVER_IDS_MIN;
             table::set_counter(kv, counter, next.max(minutes));
         }
+        trust::skip_versions(kv, clock_id(time));
+        // They may have been revoked or used up since.
+        access::forget_tokens(kv);
         restores::put(kv, &restore);
         events::record(kv, time, messages::restore_started(mds));
     }

@@ -133,6 +133,13 @@ pub fn revoke<K: Kv>(kv: &mut K, host: &str) -> Result<(), MetaError> {
     Ok(())
 }
 
+/// Raises the version to at least `lowest`, so that later revocations cover the certificates of a lost history.
+pub(crate) fn skip_versions<K: Kv>(kv: &mut K, lowest: u64) {
+    if let Some(t) = get(kv) {
+        put(kv, &Trust { version: lowest.max(t.version + REVOKED_MAX as u64), ..t });
+    }
+}
+
 /// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     let key = system_key(system::TRUST);

@@ -82,7 +82,7 @@ fn automatic(program: &Path, dir: &Path) -> Result<u32> {
     }
     o.boot(5)?;
     o.expect_output(5, &witness, 1, "pstorage key revoke host5")?;
-    o.run_ok(1, "pstorage key revoke host5")?;
+    o.retry(1, "pstorage key revoke host5")?;
     o.run_ok(5, &format!("echo 0.0.b >/etc/pstorage/location; {witness}"))?;
     expect_racks(&mut o, "abc").map(|()| count)
 }

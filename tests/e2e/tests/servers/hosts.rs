@@ -174,6 +174,15 @@ fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
     o.boot(3)?;
     o.expect_output(3, "pstorage status", 1, "revoked")?;
     o.run_ok(3, &join.replace("/srv/a", "/srv/b"))?;
+    o.expect_output(1, "pstorage key revoke host2", 1, "runs servers")?;
+
+    // A file with four replicas keeps every host from leaving.
+    let stuck = "pstorage fs mkdir /wide; pstorage set-attr -p /wide replicas=4:2; pstorage fs put data /wide/file
+        pstorage host remove --yes host3 >removal.log 2>&1 &
+        until pstorage host list | grep 'host3 *removing'; do sleep 0.1; done
+        kill $!; pstorage host remove --cancel host3; pstorage fs rm /wide/file";
+    o.run_ok(1, stuck)?;
+    o.expect_output(1, "pstorage host remove --cancel host3", 1, "is not being removed")?;
     o.expect_output(2, "pstorage host remove host1", 1, "it still uses volume `vm1`")?;
     o.run_ok(1, "pstorage host remove host2")?;
     o.retry(2, "test ! -e /etc/pstorage/host.json")?;
@@ -185,7 +194,7 @@ fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
 
     let token =
         o.json(1, "pstorage token create --role client --json")?["token"].as_str().context("no token")?.to_owned();
-    o.expect_output(2, &format!("pstorage join {token} --disk /srv/b"), 1, "cannot have disks")?;
+    o.expect_output(2, &format!("pstorage join --disk /srv/b {token}"), 1, "cannot have disks")?;
     let client = o.json(2, &format!("pstorage join {token} --json"))?;
     ensure!(client["role"] == "client" && client["metadata_servers"] == json!([]), "{client}");
     o.expect_output(2, "pstorage host remove host3", 1, "permission denied").map(drop)

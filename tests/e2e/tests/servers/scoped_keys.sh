@@ -122,6 +122,7 @@ while read -r key command; do fails 'permission denied\|does not exist' as $key 
 	tenant get-event
 	tenant stat
 	tenant node list
+	tenant host list
 	tenant key list
 	tenant token create
 	tenant set-config mds.failover.budget=6s
@@ -136,6 +137,9 @@ if io reader a-imported -c 'write 0 4k'; then exit 1; fi
 if io tenant b-template -r -c 'read 0 4k'; then exit 1; fi
 test "$(as admin volume list --json | sed 's/"used[a-z_]*":[0-9]*//g')" = "$before"
 
+as tenant volume info a-clone | grep "outside this key's scope"
+as watcher host list | grep "$(uname -n)"
+
 # I/O continues across the loss of the leader and a restart of a chunk server.
 io writer a-clone -c 'write -P 4 0 1M' -c flush -c 'sleep 1500' -c 'write -P 5 1M 1M' -c flush -c 'read -P 4 0 1M' >guest.log &
 guest=$!
@@ -148,6 +152,6 @@ if grep fail guest.log; then exit 1; fi
 
 as admin key revoke writer
 await grep -q revoked writer.log
-fails revoked as writer volume list
+fails 'key was revoked' as writer volume list
 if as admin key list | grep writer; then exit 1; fi
 io tenant a-clone -c 'read -P 5 1M 1M' -c 'write 0 4k'

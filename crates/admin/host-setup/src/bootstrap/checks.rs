@@ -165,7 +165,7 @@ fn earlier_config(cluster: &str, role: HostRole) -> Result<Option<HostConfig>> {
     Ok(Some(earlier))
 }
 
-fn reachable_server(servers: &[SocketAddr]) -> Result<SocketAddr> {
+pub fn reachable_server(servers: &[SocketAddr]) -> Result<SocketAddr> {
     let mut errors = Vec::new();
     for server in servers.iter().copied().map(client_address) {
         match TcpStream::connect_timeout(&server, CONNECT_TIMEOUT) {
@@ -175,7 +175,7 @@ fn reachable_server(servers: &[SocketAddr]) -> Result<SocketAddr> {
     }
     bail!(
         "no metadata server responds ({}); check that the cluster is running, and that its firewall admits the TCP ports 2510, \
-         2511 and 2700 to 2999",
+         2511 and 2700 to 2999. If only those hosts are down, add -b with the address of another",
         errors.join("; ")
     )
 }

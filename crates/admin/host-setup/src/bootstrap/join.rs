@@ -7,12 +7,17 @@ use crate::service::host::{self, HostService};
 use crate::{auth, disk, manager, token};
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
-use connect::keys;
 use connect::observer::Observer;
-use manage::hosts::Topology;
+use connect::probe::ProbeIdentity;
+use connect::{find, keys};
+use manage::hosts::{Host, Topology};
 use manage::{Cluster, ErrorKind};
 use std::path::Path;
+use std::time::Duration;
 use trust::{Key, Role, Token};
+use types::Incarnation;
+
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The token names the cluster, whatever `at` does. `program` is the `pstorage` executable.
 pub fn join(
@@ -23,21 +28,45 @@ pub fn join(
     observer: &dyn Observer,
 ) -> Result<Ready> {
     set_default_umask();
-    let (name, mut problems) = (&token.cluster_name, Problems::default());
+    let name = &token.cluster_name;
     let at = &ClusterSpec { name: Some(name.clone()), ..at.clone() };
+    let token = &with_current_address(at, token);
     let role = if token.role == Role::Server { HostRole::Storage } else { HostRole::Client };
-    let checked = checks::host(at, role, &token.addresses, options, &mut problems);
-    problems.finish(observer)?;
-    let checked = checked.context("the checks have failed")?;
+    let check = || {
+        let mut problems = Problems::default();
+        let checked = checks::host(at, role, &token.addresses, options, &mut problems);
+        problems.finish(observer)?;
+        checked.context("the checks have failed")
+    };
+    let mut checked = check()?;
     disk::confirm(&checked.disks, options.assumes_yes)?;
-    let config = &checked.config;
+    let config = checked.config.clone();
     observer.status(&format!("joining cluster `{name}` as `{}` at {}", config.name, config.address));
     match HostConfig::read()? {
-        Some(earlier) => rejoin(at, token, &earlier, program, observer)?,
+        Some(earlier) => {
+            // A device that was this host's disk until now has to be formatted.
+            if rejoin(at, token, &earlier, program, observer)? {
+                checked.disks = check()?.disks;
+                disk::confirm(&checked.disks, options.assumes_yes)?;
+            }
+        }
         None => redeem(token)?,
     }
     config.write()?;
     finish(at, checked, program, observer)
+}
+
+/// The servers that the token names may have stopped since its creation. Any other address is as safe, because the token
+/// verifies the cluster.
+fn with_current_address(at: &ClusterSpec, token: &Token) -> Token {
+    let mut token = token.clone();
+    if checks::reachable_server(&token.addresses).is_err()
+        && let Ok(id) = ::host::random::nonzero_u64()
+        && let Ok(found) = find::find(at, ProbeIdentity::without_key(Incarnation(id)), SEARCH_TIMEOUT)
+    {
+        token.addresses = vec![found.probed_address];
+    }
+    token
 }
 
 /// The cluster's clock is known only from a key that it has just issued.
@@ -57,14 +86,14 @@ fn topology(at: &ClusterSpec) -> manage::Result<Topology> {
 }
 
 /// Redeems the token on a host that is set up already. One that was removed while it was down still has its old key, its
-/// services and its disks.
+/// services and its disks. Returns whether disks were released.
 fn rejoin(
     at: &ClusterSpec,
     token: &Token,
     earlier: &HostConfig,
     program: &Path,
     observer: &dyn Observer,
-) -> Result<()> {
+) -> Result<bool> {
     // Its own metadata server would accept a revoked key.
     if topology(at).is_err_and(|e| e.kind() == ErrorKind::PermissionDenied) {
         host::stop(earlier, program)?;
@@ -76,9 +105,10 @@ fn rejoin(
         HostService::all(earlier).into_iter().try_for_each(|service| service.stop(earlier))?;
     }
     let now = topology(at)?;
-    if now.host(&earlier.name).is_none() && !now.is_restoring() {
-        let kept: Vec<_> = now.report.cs.iter().map(|cs| cs.id).collect();
-        manager::release_removed_disks(&earlier.cluster, &kept, program, observer)?;
+    // Its old agent may have joined with the new key already.
+    if now.host(&earlier.name).is_some_and(Host::is_storage_host) || now.is_restoring() {
+        return Ok(false);
     }
-    Ok(())
+    let kept: Vec<_> = now.report.cs.iter().map(|cs| cs.id).collect();
+    manager::release_removed_disks(&earlier.cluster, &kept, program, observer)
 }

@@ -12,6 +12,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The label of the file systems that are created for chunk servers.
+pub const LABEL: &str = "pstorage";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// It includes discarding all blocks.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -33,6 +35,7 @@ pub struct Signature {
     #[serde(rename = "type")]
     pub kind: String,
     pub uuid: Option<String>,
+    pub label: Option<String>,
 }
 
 fn entries(dir: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
@@ -127,7 +130,11 @@ impl BlockDevice {
             (start[offset..].starts_with(magic), "pstorage snapshot store"),
             (!self.partitions().is_empty(), "partitions"),
         ];
-        all.extend(others.iter().filter(|(is_found, _)| *is_found).map(|o| Signature { kind: o.1.into(), uuid: None }));
+        all.extend(others.iter().filter(|(is_found, _)| *is_found).map(|o| Signature {
+            kind: o.1.into(),
+            uuid: None,
+            label: None,
+        }));
         all.dedup();
         Ok(all)
     }
@@ -179,7 +186,7 @@ impl BlockDevice {
 
     pub fn format(&self, uuid: &str) -> Result<()> {
         // A chunk store has few, large files, and keeps its own reserve.
-        let options = ["-q", "-F", "-m", "0", "-T", "largefile", "-L", "pstorage", "-U", uuid];
+        let options = ["-q", "-F", "-m", "0", "-T", "largefile", "-L", LABEL, "-U", uuid];
         tool::run(tool::command("mkfs.ext4").args(options).arg(&self.path), FORMAT_TIMEOUT).map(drop)
     }
 }

@@ -177,6 +177,13 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
     }
     ensure_as!(
         Exists,
+        wipe || disk.signatures.iter().all(|signature| signature.label.as_deref() != Some(block_device::LABEL)),
+        "the device is not empty ({}): it has the replicas of a chunk server, perhaps the only ones. To keep them, mount it on a \
+         directory DIR through /etc/fstab, and specify DIR/cs instead. If that server was removed from its cluster, use --wipe",
+        list(&disk.signatures)
+    );
+    ensure_as!(
+        Exists,
         wipe || disk.signatures.is_empty(),
         "the device is not empty ({}); to destroy its data, use --wipe",
         list(&disk.signatures)

@@ -9,17 +9,17 @@ use connect::observer::Observer;
 use std::path::Path;
 use types::CsId;
 
-/// Releases this host's chunk servers, apart from those that the cluster still has.
+/// Releases this host's chunk servers, apart from those that the cluster still has. Returns whether there were any.
 pub(crate) fn release_removed_disks(
     cluster: &str,
     kept: &[CsId],
     program: &Path,
     observer: &dyn Observer,
-) -> Result<()> {
-    let own = disk::local_servers(cluster)?.into_iter();
-    own.map(|entry| CsId(entry.id))
-        .filter(|id| !kept.contains(id))
-        .try_for_each(|id| disk::release(cluster, id, program, observer).map(drop))
+) -> Result<bool> {
+    let own = disk::local_servers(cluster)?.into_iter().map(|entry| CsId(entry.id));
+    let removed = Vec::from_iter(own.filter(|id| !kept.contains(id)));
+    removed.iter().try_for_each(|id| disk::release(cluster, *id, program, observer).map(drop))?;
+    Ok(!removed.is_empty())
 }
 
 /// The agent stops late, because the host's key is revoked as soon as it has.

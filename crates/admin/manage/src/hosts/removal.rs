@@ -7,13 +7,14 @@ use crate::{Cluster, ErrorKind, Result};
 use anyhow::{Context, bail};
 use connect::inventory::Inventory;
 use connect::link::Link;
-use connect::{bail_as, ensure_as, keys};
+use connect::{bail_as, ensure_as, error_as, keys};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use types::{CsId, MdsId};
 use wire::access::{KeyKind, KeyRecord};
 use wire::coordination::query::NodeState;
 use wire::names::{MetaError, MetaOp};
+use wire::status::CsState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the removal waits for another host to create a metadata server, and for that to catch up.
@@ -113,6 +114,25 @@ pub(super) fn remove(cluster: &Cluster, name: &str, on_progress: impl FnMut(&Job
     Ok(host)
 }
 
+pub(super) fn cancel(cluster: &Cluster, name: &str) -> Result<()> {
+    cluster.require_server_key()?;
+    let host = find(cluster, &cluster.hosts().watch()?.poll()?, name)?;
+    let state = host.record.as_ref().map(|record| record.state);
+    let draining = Vec::from_iter(host.cs.iter().filter(|cs| cs.state == CsState::Releasing).map(|cs| cs.id));
+    match state {
+        Some(RecordState::Stopping) => Err(error_as!(
+            InvalidInput,
+            "the servers of host `{name}` are removed already; complete its removal, and let it join again"
+        ))?,
+        Some(RecordState::Leaving) => {
+            cluster.hosts().lock()?.update_record(name, |record| record.state = RecordState::Active)?
+        }
+        _ if draining.is_empty() => Err(error_as!(InvalidInput, "host `{name}` is not being removed"))?,
+        _ => {}
+    }
+    cluster.servers().cancel_drain(&draining).map(drop)
+}
+
 struct Removal<'a> {
     cluster: &'a Cluster,
     watcher: Watcher,
@@ -123,6 +143,10 @@ struct Removal<'a> {
 impl Removal<'_> {
     fn run(&mut self, on_progress: impl FnMut(&JobReport)) -> Result<()> {
         let (cluster, name) = (self.cluster, &self.host.name);
+        // The leader may still refuse, for example for a tier, and a host that is leaving cannot return.
+        if !self.host.cs.is_empty() {
+            cluster.disks().start_removal(&chunk_servers(self.host))?;
+        }
         if !self.host.is_leaving() {
             self.set_state(RecordState::Leaving)?;
         }
@@ -189,6 +213,12 @@ impl Removal<'_> {
     fn stop_services(&mut self) -> Result<()> {
         self.set_state(RecordState::Stopping)?;
         let name = &self.host.name;
+        if self.host.record.is_none() && self.host.is_online() {
+            self.cluster.observer().warn(
+                "its services keep running; stop them there, after `join` with `pstorage service host stop`, and then delete \
+                 /etc/pstorage/host.json",
+            );
+        }
         let has_stopped = |topology: &Topology| !topology.host(name).is_some_and(Host::is_online);
         if self.host.record.is_some() && !has_stopped(&self.watcher.poll()?) {
             self.status("waiting for the host to stop its services");

@@ -40,6 +40,11 @@ impl Topology {
         })
     }
 
+    /// Whether the metadata may lack the records of hosts that joined after its backup.
+    pub fn was_restored(&self) -> bool {
+        self.metadata.as_ref().is_some_and(|status| status.restore.is_some())
+    }
+
     pub fn has_caught_up(&self, server: &MdsReport) -> bool {
         let status = self.metadata.iter().flat_map(|status| &status.members).find(|member| member.id == server.id);
         let is_close = status.is_some_and(|s| !s.needs_snapshot && s.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_MAX));

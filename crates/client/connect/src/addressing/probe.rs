@@ -168,7 +168,12 @@ pub fn probe(
         return Ok(g);
     }
     why.sort();
-    let why = why.join("; ").replace("`auth-node`", &format!("`pstorage -c {name} auth-node`"));
+    let mut why = why.join("; ");
+    if keys::is_scoped(name) {
+        let revoked = wire::trust::RejectReason::Revoked.to_string();
+        why = why.replace(&revoked, "this key was revoked; get a new one with `pstorage key create` on a storage host");
+    }
+    let why = why.replace("`auth-node`", &format!("`pstorage -c {name} auth-node`"));
     if rejections == addresses.len() {
         let why = format!("{why}; correct the cluster name or the addresses");
         return Err(Rejected { why, name: None }.into());

@@ -128,6 +128,11 @@ pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
     }
     Ok(key)
 }
+
+/// Whether this host's key for a cluster is a scoped one.
+pub fn is_scoped(name: &str) -> bool {
+    find(name).ok().flatten().is_some_and(|key| matches!(key.facts.role, trust::Role::Scoped(_)))
+}
 /// Fails if the key does not allow administration.
 pub(crate) fn check_administrator(key: Option<&Key>) -> Result<()> {
     match key.map(|key| &key.facts) {

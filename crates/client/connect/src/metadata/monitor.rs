@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
-use trust::Role;
 use types::InodeId;
 use types::{ClusterId, CsId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
@@ -407,7 +406,9 @@ impl Monitor {
             snapshot.snapshotted = leader.snapshotted().ok();
             self.leader.take_if(|_| snapshot.snapshotted.is_none());
         }
-        if let Some(leader) = self.leader.as_mut() {
+        // A scoped key may not ask whether a directory has changed.
+        let is_scoped = keys::is_scoped(self.at.name()?);
+        if let Some(leader) = self.leader.as_mut().filter(|_| !is_scoped) {
             let answer = leader.query_nodes(Query::DirectoryVersion { name: wire::volume::HOSTS_DIRECTORY.into() });
             self.leader.take_if(|_| answer.is_err());
             snapshot.has_host_records = matches!(answer, Ok(Some(Answer::Version(Some(_)))));
@@ -419,9 +420,7 @@ impl Monitor {
             self.leader.take_if(|_| read.is_err());
             snapshot.ha = read.ok().flatten().filter(|update| update.configuration.is_some());
         }
-        let is_scoped = keys::find(self.at.name()?)?.is_some_and(|key| matches!(key.facts.role, Role::Scoped(_)));
         if is_scoped && self.leader.is_some() {
-            // A scoped key may not ask whether a directory has changed.
             self.disks.refresh(&self.at, Some(disks::unix_seconds() / SCOPED_DISKS_INTERVAL.as_secs()), TIMEOUT);
         } else if let Some(leader) = self.leader.as_mut() {
             let answer = leader.query_nodes(Query::DirectoryVersion { name: DISKS_DIRECTORY.into() });

@@ -92,9 +92,13 @@ pub(crate) fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
 /// Returns the `VOLUME@NAME` from which a native clone reads.
 pub fn base_of(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
     let Some(base) = native::list(link, ino)?.base.map(|base| base.snapshot) else { return Ok(None) };
-    let Some(found) = native::list(link, base.ino)?.snapshots.into_iter().find(|old| old.snapshot.id == base.id) else {
-        return Ok(None);
+    let snapshots = match native::list(link, base.ino) {
+        Err(e) if connect::error::ErrorKind::of(&e) == connect::error::ErrorKind::PermissionDenied => {
+            return Ok(Some("a volume outside this key's scope".into()));
+        }
+        listing => listing?.snapshots,
     };
+    let Some(found) = snapshots.into_iter().find(|old| old.snapshot.id == base.id) else { return Ok(None) };
     let volume = connect::snapshots::registry::volume_name(&mut Leader::open(&link.at)?, base.ino)?;
     let (volume, name) = (volume.unwrap_or(format!("inode {}", base.ino)), found.snapshot.name);
     Ok(Some(format!("{volume}@{name}{}", if found.snapshot.is_deleted { " (deleted)" } else { "" })))

@@ -80,7 +80,7 @@ test ! -e $point
 on a fs cat /file | cmp - file
 on a disk replace 1025 directory | grep 'nothing to remove'
 on a disk list | grep 'unknown: its host does not run'
-refused 'not empty (ext4)' on a disk add --yes $disk
+refused 'not empty (ext4).*replicas of a chunk server.*DIR/cs' on a disk add --yes $disk
 
 # A removed server does not come back.
 on a disk add other
