@@ -126,6 +126,9 @@ impl<'a> Manager<'a> {
             self.next_poll += IDLE_INTERVAL;
             return Ok(RecordState::Active);
         };
+        if record.state == RecordState::Stopping {
+            departure::check_drained(self.config, &topology.report)?;
+        }
         if record.state != RecordState::Active {
             return Ok(record.state);
         }

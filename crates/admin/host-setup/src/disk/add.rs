@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SMALL_DEVICE_BYTES: u64 = 4 << 30;
 const SMALL_JOURNAL_MIB: u64 = 72;
 const SMALL_SEGMENT_MIB: u64 = 32;
+/// What ext4 needs for itself, where that matters.
+const FILE_SYSTEM_MIB: u64 = 128;
 
 #[derive(Clone, Debug, Default)]
 pub struct AddOptions {
@@ -88,10 +90,7 @@ pub(super) fn add_on_host(
         observer.status(&format!("creating a chunk server in {}", repository.display()));
         discard_unfinished(&repository);
         let address = address.map(|ip| SocketAddr::new(ip, 0));
-        let (tier, no_password, mut defaults) = (options.tier, options.no_password, CsOptions::new(repository.clone()));
-        if disk.device.is_some() && disk.bytes() < SMALL_DEVICE_BYTES {
-            (defaults.journal_size, defaults.segment) = (SMALL_JOURNAL_MIB, SMALL_SEGMENT_MIB);
-        }
+        let (tier, no_password, defaults) = (options.tier, options.no_password, sizes(disk, repository.clone()));
         cs::create_with_nonce(at, &CsOptions { address, extra_addresses, tier, no_password, host, ..defaults }, nonce)?;
     }
     let (owner, id) = service::identify(Kind::Cs, &repository).map(|(owner, id)| (owner, CsId(id)))?;
@@ -107,6 +106,23 @@ pub(super) fn add_on_host(
         _ = service::unregister(&repository, observer).and_then(|_| lock.remove(&repository));
     }
     started.map(|()| Added { id, repository, is_new })
+}
+
+/// Returns the default options, with the sizes that suit the disk.
+fn sizes(disk: &Disk, repository: PathBuf) -> CsOptions {
+    let defaults = CsOptions::new(repository);
+    match disk.device.is_some() && disk.bytes() < SMALL_DEVICE_BYTES {
+        true => CsOptions { journal_size: SMALL_JOURNAL_MIB, segment: SMALL_SEGMENT_MIB, ..defaults },
+        false => defaults,
+    }
+}
+
+/// Estimates how much a new server on the disk could store, with the default of `mds.alloc.fill_margin`.
+pub(super) fn usable_bytes(disk: &Disk) -> u64 {
+    let CsOptions { journal_size, segment, ring, .. } = sizes(disk, PathBuf::new());
+    let file_system = if disk.device.is_some() { FILE_SYSTEM_MIB } else { 0 };
+    let capacity = disk.bytes().saturating_sub((journal_size + segment + ring + file_system) << 20);
+    capacity - capacity / 100 * wire::settings::FILL_MARGIN.default
 }
 
 /// Returns the addresses that this host's other servers use.

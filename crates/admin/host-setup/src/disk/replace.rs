@@ -1,6 +1,6 @@
 //! Replaces a disk. The new one is added first, because a cluster with as many hosts as replicas has no other place for the data.
 
-use super::add::{AddOptions, Added, add_on_host};
+use super::add::{AddOptions, Added, add_on_host, usable_bytes};
 use super::check::{Disk, check};
 use super::local_servers;
 use anyhow::Result;
@@ -39,7 +39,7 @@ impl Replacement {
         if all.iter().any(|disk| Some(disk.server.id) == added && disk.server.alive) {
             cluster.disks().check_removal(&[old])?;
         } else {
-            let new = NewDisk { host: host.clone().unwrap_or(own_host), bytes: disk.bytes() };
+            let new = NewDisk { host: host.clone().unwrap_or(own_host), bytes: usable_bytes(&disk) };
             cluster.disks().check_replacement(old, &new)?;
         }
         let tier = old_disk.map_or(0, |disk| disk.server.site.tier);

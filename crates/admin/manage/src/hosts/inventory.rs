@@ -100,7 +100,10 @@ pub fn assemble(report: &ClusterReport, nodes: &[NodeInfo], records: &BTreeMap<S
         host.record = Some(record.clone());
     }
     for cs in report.cs.iter().filter(|cs| !cs.host.is_empty()) {
-        let host = entry(&mut hosts, &cs.host);
+        // A chunk server reports the current host name, which may have changed since the host joined.
+        let mut at_address = records.iter().filter(|(_, record)| Some(record.address) == ip_of(&cs.addr));
+        let only = at_address.next().filter(|_| at_address.next().is_none() && !records.contains_key(&cs.host));
+        let host = entry(&mut hosts, only.map_or(&cs.host, |(name, _)| name));
         host.addresses.extend(ip_of(&cs.addr));
         host.cs.push(cs.clone());
     }
@@ -120,4 +123,19 @@ pub fn assemble(report: &ClusterReport, nodes: &[NodeInfo], records: &BTreeMap<S
         host.mds.push(mds.clone());
     }
     hosts.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_keeps_its_disks_when_its_name_changes() {
+        let address = "10.0.0.2".parse().unwrap();
+        let record = Record { address, domains: Default::default(), mds: None, state: RecordState::Active };
+        let server = |host: &str, addr: &str| CsReport { host: host.into(), addr: addr.into(), ..CsReport::default() };
+        let cs = vec![server("b.example.com", "10.0.0.2:2700"), server("c", "10.0.0.3:2700")];
+        let hosts = assemble(&ClusterReport { cs, ..ClusterReport::default() }, &[], &[("b".into(), record)].into());
+        assert_eq!(Vec::from_iter(hosts.iter().map(|host| (&*host.name, host.cs.len()))), [("b", 1), ("c", 1)]);
+    }
 }

@@ -109,7 +109,9 @@ pub(super) fn remove(cluster: &Cluster, name: &str, on_progress: impl FnMut(&Job
     let question = format!("Remove host `{name}` with {cs} chunk server(s) and {mds} metadata server(s){key}?");
     cluster.observer().confirm(&question)?;
     let mut removal = Removal { cluster, watcher: cluster.hosts().watch()?, host: &host };
-    let unfinished = || format!("the removal of host `{name}` is not complete; repeat the command to continue it");
+    removal.begin().with_context(|| format!("cannot remove host `{name}`"))?;
+    let unfinished =
+        || format!("the removal of host `{name}` is not complete; repeat the command to continue it, or add --cancel");
     removal.run(on_progress).with_context(unfinished)?;
     Ok(host)
 }
@@ -143,13 +145,6 @@ struct Removal<'a> {
 impl Removal<'_> {
     fn run(&mut self, on_progress: impl FnMut(&JobReport)) -> Result<()> {
         let (cluster, name) = (self.cluster, &self.host.name);
-        // The leader may still refuse, for example for a tier, and a host that is leaving cannot return.
-        if !self.host.cs.is_empty() {
-            cluster.disks().start_removal(&chunk_servers(self.host))?;
-        }
-        if !self.host.is_leaving() {
-            self.set_state(RecordState::Leaving)?;
-        }
         self.remove_metadata_servers()?;
         if !self.host.cs.is_empty() {
             self.status("moving the replicas to other hosts");
@@ -159,6 +154,20 @@ impl Removal<'_> {
         let is_revoked = cluster.with_link(|link| revoke(link, name))?;
         self.remove_node(is_revoked)?;
         cluster.with_link(|link| records::delete(link, name))
+    }
+
+    /// Takes the step that can still be refused first. The lock keeps two removals from each counting on the other's host.
+    fn begin(&self) -> Result<()> {
+        let mut locked = self.host.record.as_ref().map(|_| self.cluster.hosts().lock()).transpose()?;
+        if !self.host.cs.is_empty() {
+            self.cluster.disks().start_removal(&chunk_servers(self.host))?;
+        }
+        match &mut locked {
+            Some(locked) if !self.host.is_leaving() => {
+                locked.update_record(&self.host.name, |record| record.state = RecordState::Leaving)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn status(&self, message: &str) {
