@@ -13,7 +13,7 @@ use trust::change::PasswordChange;
 use trust::password::Record;
 use trust::{Authority, AuthorityState, Identity, Key, ReplicatedTrust, Role, TrustManager};
 use types::{ClusterId, Nanos};
-use wire::access::Reply;
+use wire::access::{ACCESS_LEVEL, Reply};
 use wire::events::Kind;
 use wire::trust::Secret;
 
@@ -205,7 +205,10 @@ impl TrustWatcher {
             event_loop.reply_to_applicant(applicant, reply);
         }
         // A peer may have connected while there was no leader, or before the upgrade.
-        if event_loop.keeper().is_some() && event_loop.node().is_leader() && event_loop.now() >= self.next_key_survey {
+        let server = event_loop.node();
+        if event_loop.keeper().is_none() || !server.is_leader() || server.state().feature_level() < ACCESS_LEVEL {
+            self.next_key_survey = Nanos::ZERO;
+        } else if event_loop.now() >= self.next_key_survey {
             self.next_key_survey = event_loop.now() + KEY_SURVEY_INTERVAL;
             used.extend(event_loop.peer_keys().chain(event_loop.keeper().map(|trust| &trust.key().facts)).cloned());
             used.sort_by(|a, b| a.host.cmp(&b.host));

@@ -115,9 +115,10 @@ impl Keys<'_> {
         Ok(())
     }
 
-    /// Makes a listed key invalid, and closes its connections.
+    /// Makes a listed key or that of a known host invalid, and closes its connections.
     pub fn revoke(&self, name: &str) -> Result<()> {
-        if !self.list()?.iter().any(|key| key.name == name) {
+        let is_listed = self.list()?.iter().any(|key| key.name == name);
+        if !is_listed && !self.0.hosts().list()?.iter().any(|host| host.name == name) {
             Err(error_as!(
                 NotFound,
                 "there is no key `{name}`; `pstorage key list` shows the names, and --force revokes one that is not listed"

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::log::{OnApply, RaftLog};
 use crate::members::Members;
 use host::node::Effects;
-use meta_state::{AccessChange, AccessProgress, Command};
+use meta_state::{AccessChange, AccessProgress, AdminState, Command};
 use trust::admission::client_id;
 use trust::identity::is_valid_host_name;
 use trust::{Identity, Role};
@@ -45,10 +45,15 @@ impl Tokens<'_> {
         let record = record.ok_or(Reply::Refused(Refusal::Unknown))?;
         // Client ids are derived from the name, and one key must not be able to claim those of another.
         let tag = |name: &str| client_id(name, Incarnation(1));
+        // The key of a host that has been down since the upgrade is not listed.
+        let has_unlisted_key = || {
+            state.servers().any(|(cs, server)| server.host == name && state.admin_state(cs) != AdminState::Dropped)
+                && !state.revoked().any(|(host, _)| host == name)
+        };
+        let is_taken = || state.keys().any(|key| tag(&key.name) == tag(&name)) || has_unlisted_key();
         if !is_valid_host_name(&name) {
             return Err(Reply::Refused(Refusal::Invalid));
-        } else if state.key(&name).is_none() && state.keys().map(|key| tag(&key.name)).any(|other| other == tag(&name))
-        {
+        } else if state.key(&name).is_none() && is_taken() {
             return Err(Reply::Refused(Refusal::NameInUse));
         }
         match self.change(AccessChange::Redeem { token, name, public }) {

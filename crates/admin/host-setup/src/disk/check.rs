@@ -198,6 +198,7 @@ fn examine_directory(cluster: &str, path: &Path) -> Result<Disk> {
     let existing = ancestor.canonicalize()?;
     let path: PathBuf = existing.components().chain(missing.components()).collect();
     let is_missing = path != existing;
+    ensure_as!(InvalidInput, !(is_missing && path.ends_with("PATH")), "replace `PATH` with a directory or a device");
     let is_in_dev = path.starts_with("/dev") && !path.starts_with("/dev/shm");
     ensure_as!(NotFound, !(is_in_dev && is_missing), "there is no such device; `lsblk` lists the devices");
     ensure_as!(InvalidInput, existing.is_dir() && !is_in_dev, "it is neither a directory nor a block device");
