@@ -117,7 +117,13 @@ impl FileChunks {
 
     /// Returns true if the caller must find out which blocks a snapshot shares.
     pub fn begin_loading_shared(&mut self, index: u32) -> bool {
-        self.blocks_mut(index).is_some_and(|blocks| blocks.shared.begin())
+        // A chunk without records shares nothing, and has no replicas that could say so.
+        let is_new = self.sequencer(index).is_some_and(|sequencer| sequencer.done() == Seq(0));
+        let must_load = self.blocks_mut(index).is_some_and(|blocks| blocks.shared.begin());
+        if must_load && is_new {
+            self.set_shared(index, Ok(Runs::new()));
+        }
+        must_load && !is_new
     }
 
     pub fn set_shared(&mut self, index: u32, runs: Result<Runs, ClientError>) {

@@ -11,6 +11,7 @@ use crate::cluster::{ClusterConfig, Switches};
 use crate::system::System;
 use crate::world::{Envelope, MS, S, Verdict};
 
+use wire::file_snapshots::Change;
 use wire::names::MetaOp;
 use wire::versions::VersionMsg;
 use wire::{FromMds, MdsToCs, Msg, ToMds};
@@ -36,6 +37,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         }),
         ("read-after-trim", "a client that knows a snapshot's chunks reads it after its deletion", read_after_trim),
         ("trim-on-full-disks", "the replicas have no space to record a deletion", trim_on_full_disks),
+        ("new-chunk-at-limit", "a file whose snapshots have reached their limit gets a new chunk", new_chunk_at_limit),
         ("write-before-trim", "a block is overwritten before the replicas know of a deletion", write_before_trim),
         ("restore-after-deletion", "restored metadata lists a snapshot that has been trimmed", restore_after_deletion),
         ("lost-bitmap", "a clone's writer dies when only the data of its write has arrived", |m| lost_bitmap(m, false)),
@@ -231,6 +233,23 @@ fn trim_on_full_disks(mutant: Option<&str>) -> Result<(), String> {
     run.world.clear_faults();
     run.settle()?;
     [deleted, kept].into_iter().try_for_each(|snapshot| run.look_at(snapshot))?;
+    run.check()
+}
+
+fn new_chunk_at_limit(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    run.write(GATEWAY, FILE, 16)?;
+    run.snapshot()?;
+    run.change(
+        run.clients[OPERATOR],
+        Change::Configure { ino: run.ino(FILE), size_limit: Some(Some(1)), when_full: None },
+    )?;
+    run.write(GATEWAY, FILE, 0)?;
+    run.run_for(20 * S)?;
+    if run.write(GATEWAY, FILE, 16).is_ok() {
+        return Err("a shared block was overwritten beyond the limit".into());
+    }
+    run.write(GATEWAY, FILE, 1024)?;
     run.check()
 }
 
