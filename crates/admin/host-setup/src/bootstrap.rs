@@ -64,6 +64,11 @@ fn finish(
     observer: &dyn Observer,
 ) -> Result<Ready> {
     let mut setup = Setup { at, config, program, observer, watcher: Cluster::new(at.clone()).hosts().watch()? };
+    // A restore may be waiting for the chunk servers that this host has.
+    let has_servers = !disk::local_servers(&setup.config.cluster)?.is_empty() || !disks.iter().all(disk::Disk::is_new);
+    if setup.config.is_storage_host() && !has_servers {
+        setup.poll()?.check_not_restoring()?;
+    }
     let options = AddOptions { address: Some(setup.config.address), ..AddOptions::default() };
     let disks = disks.iter().map(|disk| disk::add(at, disk, &options, program, observer)).collect::<Result<_>>()?;
     observer.status("starting the services");

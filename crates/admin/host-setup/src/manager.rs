@@ -36,8 +36,8 @@ fn failure_domains(config: &HostConfig) -> Result<FailureDomains> {
 pub(crate) fn register(cluster: &Cluster, config: &HostConfig) -> Result<()> {
     let mut locked = cluster.hosts().lock()?;
     let (mds, domains) = (locked.record(&config.name)?.and_then(|record| record.mds), failure_domains(config)?);
-    Ok(locked
-        .set_record(&config.name, &Record { address: config.address, domains, mds, state: RecordState::Active })?)
+    let (address, has_password) = (config.address, config.password_file().exists());
+    Ok(locked.set_record(&config.name, &Record { address, domains, mds, state: RecordState::Active, has_password })?)
 }
 
 /// Runs until the host has been removed. With `supervises`, it also runs the agent, the NBD gateway and the dashboard.

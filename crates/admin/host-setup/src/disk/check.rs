@@ -35,6 +35,11 @@ impl Disk {
         &self.path
     }
 
+    /// Whether it has no chunk server yet.
+    pub fn is_new(&self) -> bool {
+        self.repository().is_none_or(|dir| !dir.join(Kind::Cs.config_file()).exists())
+    }
+
     pub fn needs_formatting(&self) -> bool {
         self.device.is_some() && self.entry.as_ref().is_none_or(|entry| entry.stage == Stage::Formatting)
     }

@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn a_host_keeps_its_disks_when_its_name_changes() {
         let address = "10.0.0.2".parse().unwrap();
-        let record = Record { address, domains: Default::default(), mds: None, state: RecordState::Active };
+        let record =
+            Record { address, domains: Default::default(), mds: None, state: RecordState::Active, has_password: false };
         let server = |host: &str, addr: &str| CsReport { host: host.into(), addr: addr.into(), ..CsReport::default() };
         let cs = vec![server("b.example.com", "10.0.0.2:2700"), server("c", "10.0.0.3:2700")];
         let hosts = assemble(&ClusterReport { cs, ..ClusterReport::default() }, &[], &[("b".into(), record)].into());

@@ -37,6 +37,9 @@ pub struct Record {
     /// The metadata server that the host has created. No other one is ever removed automatically.
     pub mds: Option<MdsId>,
     pub state: RecordState,
+    /// It stores the password that `init` has generated.
+    #[serde(default)]
+    pub has_password: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ pub(super) fn check(cluster: &Cluster, name: &str) -> Result<Host> {
             keys::find(cluster.name()?)?.is_none_or(|key| key.facts.host != name),
             "it is this host, whose key would be revoked; run the command on another storage host"
         );
+        topology.check_not_restoring()?;
         check_quorum(&topology, host)?;
         if !host.cs.is_empty() {
             cluster.disks().check_removal(&chunk_servers(host)).map_err(|e| e.kind().error(format!("{e:#}")))?;
@@ -107,6 +108,13 @@ pub(super) fn remove(cluster: &Cluster, name: &str, on_progress: impl FnMut(&Job
     let key = if keys::find(cluster.name()?)?.is_some() { ", and revoke its key" } else { "" };
     let (cs, mds) = (host.cs.len(), host.mds.len());
     let question = format!("Remove host `{name}` with {cs} chunk server(s) and {mds} metadata server(s){key}?");
+    if host.record.as_ref().is_some_and(|record| record.has_password) {
+        cluster.observer().warn(&format!(
+            "the removal deletes /etc/pstorage/{}.password on `{name}`; copy it first, or set a new password with \
+             `pstorage auth-node --change-password`",
+            cluster.name()?
+        ));
+    }
     cluster.observer().confirm(&question)?;
     let mut removal = Removal { cluster, watcher: cluster.hosts().watch()?, host: &host };
     removal.begin().with_context(|| format!("cannot remove host `{name}`"))?;

@@ -3,6 +3,7 @@
 use super::membership::{self, Candidate, Condition, Member, Step};
 use super::{Host, HostState, Policy, Record, assemble, records, replicas};
 use crate::{Cluster, Result};
+use connect::ensure_as;
 use connect::leader::Leader;
 use connect::quorum::NoQuorum;
 use std::collections::BTreeMap;
@@ -38,6 +39,17 @@ impl Topology {
         self.metadata.as_ref().is_none_or(|status| {
             !status.servers_ahead.is_empty() || status.restore.as_ref().is_some_and(|restore| !restore.is_finished)
         })
+    }
+
+    /// Hosts cannot be changed while a restore waits for chunk servers.
+    pub fn check_not_restoring(&self) -> anyhow::Result<()> {
+        ensure_as!(
+            Busy,
+            self.metadata.as_ref().and_then(|status| status.restore.as_ref()).is_none_or(|restore| restore.is_finished),
+            "the restore of the metadata has not finished; start the chunk servers that `pstorage status` names, or give them up \
+             with `pstorage rm-cs --force ID`, and repeat this command"
+        );
+        Ok(())
     }
 
     /// Whether the metadata may lack the records of hosts that joined after its backup.
