@@ -84,6 +84,7 @@ const TESTS: &[(&str, Run)] = &[
     ("ha-databases", EndToEnd("ha-databases")),
     ("ha-disturbances", EndToEnd("ha-disturbances")),
     ("ha-load", EndToEnd("ha-load")),
+    ("ha-stop", Cargo("test --package e2e --test nodes -- --ignored stops_at_once")),
     ("ha-watchdog", EndToEnd("ha-watchdog")),
     // The file system.
     ("databases", EndToEnd("databases")),

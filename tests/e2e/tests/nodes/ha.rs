@@ -280,6 +280,7 @@ fn agents_and_managers_follow_a_restore_to_a_new_address() -> Result<()> {
 }
 
 #[test]
+#[ignore = "asserts a timing; `cargo xtask soak ha-stop` runs it"]
 fn a_manager_that_waits_for_the_cluster_stops_at_once() -> Result<()> {
     let mut c = cluster("ha-waiting", 1, 1, LONG_BUDGET_MS)?;
     start(&mut c, "manager", "ha-manager --simulated --node a", "has no HA configuration")?;
