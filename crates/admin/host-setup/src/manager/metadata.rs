@@ -2,7 +2,7 @@
 
 use crate::host_config::{HostConfig, remove_dir};
 use crate::mds::{self, MdsOptions};
-use crate::service::host::control_servers;
+use crate::service::host::{control_servers, start_group_unit};
 use crate::service::{self, Verb};
 use anyhow::{Context, Result, ensure};
 use connect::cluster::{ClusterSpec, client_address};
@@ -135,7 +135,8 @@ impl<'a> MetadataKeeper<'a> {
 pub(crate) fn start_server(config: &HostConfig, id: MdsId, program: &Path, observer: &dyn Observer) -> Result<()> {
     let dir = config.mds_repository();
     service::register(Kind::Mds, &config.cluster, id.0, &dir, observer)?;
-    control_servers(Kind::Mds, &dir.to_string_lossy(), Verb::Start, program)
+    control_servers(Kind::Mds, &dir.to_string_lossy(), Verb::Start, program)?;
+    start_group_unit(Kind::Mds)
 }
 
 /// Stops and unregisters this host's server. Its repository is kept under another name, because it has backups.

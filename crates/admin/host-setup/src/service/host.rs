@@ -162,9 +162,16 @@ fn control_all_servers(config: &HostConfig, kind: Kind, verb: Verb, program: &Pa
     if has_any { control_servers(kind, &config.cluster, verb, program) } else { Ok(()) }
 }
 
+/// Activates the unit that stands for all servers of a kind, as a boot does. `systemctl reload` fails while it is inactive.
+pub(crate) fn start_group_unit(kind: Kind) -> Result<()> {
+    let unit = if kind == Kind::Mds { "pstorage-mdsd.service" } else { "pstorage-csd.service" };
+    if has_units() { systemd::run(&["start", "--no-block", unit]) } else { Ok(()) }
+}
+
 /// Starts what is not running. A server that fails to start does not hold up the rest.
 pub fn start(config: &HostConfig, program: &Path) -> Result<()> {
     let servers = [Kind::Mds, Kind::Cs].map(|kind| control_all_servers(config, kind, Verb::Start, program));
+    [Kind::Mds, Kind::Cs].into_iter().try_for_each(start_group_unit)?;
     start_services(config, program)?;
     servers.into_iter().collect()
 }
