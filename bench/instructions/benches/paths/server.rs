@@ -22,7 +22,8 @@ const PERMITS: u64 = 500;
 pub struct Server {
     node: ChunkServer,
     disk: MemoryDisk,
-    key: Option<Arc<str>>,
+    key: Arc<str>,
+    is_scoped: bool,
     frames: Vec<Encoded>,
     served: u32,
 }
@@ -81,12 +82,12 @@ impl Server {
             (true, offset) => Msg::Data(DataCtl::Read { req, id: n.into(), offset, length: BLOCK }).encode(),
             (false, offset) => write(16 + n, offset, BLOCK).encode(),
         });
-        let mut server =
-            Server { node, disk, key: is_scoped.then(|| "key".into()), frames: frames.collect(), served: 0 };
+        // Both variants are set up alike, because the allocator's work depends on the state of the heap.
+        let mut server = Server { node, disk, key: "key".into(), is_scoped: true, frames: frames.collect(), served: 0 };
         server.settle(Effects::default(), true);
         (0..16).for_each(|n| server.receive(write(n + 1, n << 20, 1 << 20), true));
         assert_eq!(std::mem::take(&mut server.served), 16);
-        server
+        Server { is_scoped, ..server }
     }
 
     /// Decodes and serves each frame, and encodes its reply. The socket and the encryption are left out.
@@ -100,7 +101,7 @@ impl Server {
 
     fn receive(&mut self, message: Msg, stores: bool) {
         let mut fx = Effects::default();
-        match self.key.clone() {
+        match self.is_scoped.then(|| self.key.clone()) {
             Some(key) if message.is_allowed_with(black_box(Rights::WRITE)) => {
                 self.node.scoped_message(NOW, CLIENT, &key, message, &mut fx);
             }

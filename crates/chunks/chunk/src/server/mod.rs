@@ -223,11 +223,15 @@ impl Node for ChunkServer {
     }
 
     fn scoped_message(&mut self, now: Nanos, from: Incarnation, key: &str, message: Msg, fx: &mut Effects) {
-        if self.router.permits.allows(now, from, &message) {
-            self.input(now, Input::Message(NodeId::Client(from), message), fx);
-        } else {
-            self.router.permits.hold(from, key, message);
+        if !self.router.permits.allows(now, from, &message) {
+            return self.router.permits.hold(from, key, message);
         }
+        // Going through `input` would copy the message twice more, which costs as much as the check.
+        let cx = &mut Context { now, cfg: &self.cfg, storage: &mut self.storage, replicas: &mut self.replicas, fx };
+        let first_sent = cx.fx.send.len();
+        self.router.on_message(cx, NodeId::Client(from), message);
+        self.router.route_completions(cx);
+        self.router.paths.reroute(cx, first_sent);
     }
 
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
