@@ -1,8 +1,9 @@
-//! `cargo xtask dist` and `cargo xtask deb`: build the files of a release.
+//! `cargo xtask dist`, `deb` and `image`: build the files of a release.
 
 mod contents;
 mod deb;
 mod files;
+mod image;
 mod licenses;
 mod rpm;
 mod tarball;
@@ -30,6 +31,15 @@ pub struct Options {
 pub fn build_deb(root: &Path, options: &Options) -> Result<[PathBuf; 2], String> {
     let out = root.join("target/deb");
     deb::build(&prepare(root, options, &out, false)?, &out)
+}
+
+/// Builds the container image and returns its path.
+pub fn build_image(root: &Path, options: &Options) -> Result<PathBuf, String> {
+    let (out, missing) = (root.join("target/image"), setup::for_image());
+    if !missing.is_empty() {
+        return Err(missing.join("\n"));
+    }
+    image::build(&prepare(root, options, &out, false)?, &out)
 }
 
 /// Builds all packages and their checksum file, and returns their paths.

@@ -63,6 +63,8 @@ enum Task {
     Deb(dist::Options),
     /// Build the Debian packages, an RPM, a tarball and their checksums in target/dist
     Dist(dist::Options),
+    /// Build the OCI image of the Kubernetes driver in target/image, without a container engine
+    Image(dist::Options),
 }
 
 #[derive(Args, Debug)]
@@ -104,6 +106,10 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
         Task::Deb(options) => {
             // The `debian-package` test reads the path from the last line of output.
             dist::build_deb(root, &options)?.iter().for_each(|package| println!("{}", package.display()));
+            return Ok(Report::default());
+        }
+        Task::Image(options) => {
+            println!("{}", dist::build_image(root, &options)?.display());
             return Ok(Report::default());
         }
         Task::Dist(options) => {

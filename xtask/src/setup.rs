@@ -21,6 +21,7 @@ const TESTS: &[Requirement] = &[
     ("/sbin/mkfs.btrfs", "btrfs-progs", "testing a chunk server on btrfs"),
     ("iscsi-test-cu", "libiscsi-bin", "iSCSI conformance tests"),
     ("/sbin/mkfs.ext4", "e2fsprogs", "file systems on mapped devices"),
+    ("/sbin/mkfs.xfs", "xfsprogs", "CSI tests"),
     ("perl", "perl-base", "scripts on test hosts"),
     ("nbdcopy", "libnbd-bin", "NBD tests"),
     ("fio", "fio", "I/O load with verification"),
@@ -98,6 +99,16 @@ pub fn for_packages(has_rpm: bool) -> Vec<String> {
     let rpm = has_rpm.then_some(("rpmbuild", "rpm", purpose));
     let all = [("strip", "binutils", purpose), ("dpkg-shlibdeps", "dpkg-dev", purpose), ("git", "git", purpose)];
     install_packages(&Vec::from_iter(all.into_iter().chain(rpm)))
+}
+
+/// Installs the programs that go into the container image.
+pub fn for_image() -> Vec<String> {
+    let purpose = "the container image";
+    install_packages(&[
+        ("mkfs.ext4", "e2fsprogs", purpose),
+        ("mkfs.xfs", "xfsprogs", purpose),
+        ("modprobe", "kmod", purpose),
+    ])
 }
 
 /// Installs cargo-deny, which Debian does not package.

@@ -112,6 +112,7 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-power-loss", EndToEnd("volume-power-loss --rounds 3")),
     ("volume-snapshots", EndToEnd("volume-snapshots")),
     ("restore-seeds", Cargo("test --package e2e --test volumes -- --ignored --nocapture restore")),
+    ("csi", Cargo("test --package e2e --test volumes -- --ignored --nocapture --test-threads 1 --skip iscsi csi::")),
     ("snapshot-hosts", EndToEnd("snapshot-hosts")),
     ("snapshot-upgrade", EndToEnd("snapshot-upgrade")),
     ("snapshot-images", Cargo("test --package csnap-store --lib -- --ignored --nocapture")),

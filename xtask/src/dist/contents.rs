@@ -63,7 +63,7 @@ pub struct Contents {
     pub work: PathBuf,
     /// Whether the time of compression matters more than the size.
     pub is_quick: bool,
-    licenses: String,
+    pub licenses: String,
 }
 
 impl Contents {
@@ -77,7 +77,7 @@ impl Contents {
         Ok(contents)
     }
 
-    fn program(&self) -> PathBuf {
+    pub fn program(&self) -> PathBuf {
         self.work.join("pstorage")
     }
 

@@ -113,6 +113,10 @@ pub fn log_dir() -> Result<PathBuf> {
     crate::repo::create_dirs(&dir)?;
     Ok(dir)
 }
+/// Returns the directory with the records of this host's mapped volumes.
+pub fn mappings_dir() -> PathBuf {
+    connect::cluster::config_dir_override().unwrap_or_else(|| "/run/pstorage".into()).join("map")
+}
 /// Opens a log file for appending.
 pub fn open_log(path: &Path) -> Result<File> {
     File::options()

@@ -1,5 +1,6 @@
 //! The storage attributes and quotas of files and directories, their leases and locks, and the snapshots of files.
 
+mod directories;
 mod quota;
 mod revoke;
 mod snapshots;
@@ -17,6 +18,7 @@ use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOutcome};
 use wire::status::LockReport;
 
+pub use directories::Subdirectory;
 pub use quota::{QuotaChange, QuotaReport};
 pub use revoke::RevokeOptions;
 pub use transfer::snapshots::{Cloned, FileSnapshots, Snapshot, SnapshotInfo, SnapshotName};

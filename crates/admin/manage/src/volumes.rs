@@ -1,6 +1,7 @@
 //! Volumes: thin-provisioned, replicated disks.
 
 mod owners;
+mod provisioning;
 mod size;
 
 use crate::layout::{self, Change};
@@ -24,7 +25,8 @@ pub use connect::volumes::attachment::parse_owner;
 pub use csnap_admin::recover::RecoverOptions;
 pub use disk_image::Format;
 pub use owners::Migration;
-pub use size::{NewSize, parse_new_size, parse_size};
+pub use provisioning::{Content, NativeSnapshot, VolumeState};
+pub use size::{NewSize, parse_bandwidth, parse_new_size, parse_size};
 pub use volume::Limits;
 pub use volume_copy::{ExportOptions, ImportOptions, Imported};
 pub use wire::volume::VolumeSummary;

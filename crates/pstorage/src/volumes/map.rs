@@ -4,12 +4,11 @@ use crate::volumes::serve::GatewayArgs;
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result, bail, ensure};
 use blockdev::{Config, Driver, Mapped, Mapping, State, Target};
-use connect::cluster::{ClusterSpec, config_dir_override};
+use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
 use daemon::notify;
 use rustix::mm::{MlockAllFlags, mlockall};
 use serde_json::json;
-use std::path::PathBuf;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
 use terminal::units;
@@ -69,10 +68,6 @@ pub struct Showmapped {
     json: bool,
 }
 
-pub fn runtime_dir() -> PathBuf {
-    config_dir_override().unwrap_or_else(|| "/run/pstorage".into()).join("map")
-}
-
 fn describe(mapping: &Mapping) -> Outcome {
     Outcome {
         text: mapping.device.as_ref().map_or("-".into(), |path| path.display().to_string()),
@@ -99,7 +94,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
     }
     let (cluster, volume) = (cluster.to_owned(), a.name.clone());
     let read_only = a.read_only || csnap::split_name(&a.name).is_some() || connect::keys::is_read_only(at.name()?);
-    let config = Config { runtime_dir: runtime_dir(), cluster, volume, driver: a.driver, read_only };
+    let config = Config { runtime_dir: notify::mappings_dir(), cluster, volume, driver: a.driver, read_only };
     let mapper = match blockdev::map(config)? {
         Mapped::Serve(mapper) => *mapper,
         Mapped::Already(mapping) if a.foreground => {
@@ -135,7 +130,8 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
 fn print_device(cluster: &str, a: &Map) -> Result<()> {
     let started = std::time::Instant::now();
     loop {
-        let mapping = blockdev::list(&runtime_dir())?.into_iter().find(|m| m.cluster == cluster && m.volume == a.name);
+        let mapping =
+            blockdev::list(&notify::mappings_dir())?.into_iter().find(|m| m.cluster == cluster && m.volume == a.name);
         match mapping.context("the device was removed again at once; see `pstorage showmapped`")? {
             Mapping { state: State::Starting, .. } if started.elapsed() < START_TIMEOUT => {}
             mapping @ Mapping { state: State::Running, .. } => {
@@ -153,19 +149,19 @@ pub fn unmap(at: &ClusterSpec, a: &Unmap) -> Result<()> {
         Target::Device(a.what.clone().into())
     } else {
         let is_meant = |m: &Mapping| m.volume == a.what && at.name.as_ref().is_none_or(|name| *name == m.cluster);
-        match &blockdev::list(&runtime_dir())?.into_iter().filter(is_meant).collect::<Vec<_>>()[..] {
+        match &blockdev::list(&notify::mappings_dir())?.into_iter().filter(is_meant).collect::<Vec<_>>()[..] {
             [] => bail!("volume `{}` is not mapped on this host; `pstorage showmapped` lists those that are", a.what),
             [only] => Target::Volume { cluster: only.cluster.clone(), volume: a.what.clone() },
             _ => bail!("several clusters have a mapped volume `{}`; choose one with -c NAME", a.what),
         }
     };
-    let mapping = blockdev::unmap(&runtime_dir(), &target, a.force, UNMAP_TIMEOUT)?;
+    let mapping = blockdev::unmap(&notify::mappings_dir(), &target, a.force, UNMAP_TIMEOUT)?;
     Outcome { text: format!("Unmapped volume `{}`.", mapping.volume), json: json!(mapping) }.print(a.json);
     Ok(())
 }
 
 pub fn showmapped(a: &Showmapped) -> Result<()> {
-    let mappings = blockdev::list(&runtime_dir())?;
+    let mappings = blockdev::list(&notify::mappings_dir())?;
     if a.json {
         println!("{}", json!({ "mappings": mappings }));
         return Ok(());

@@ -45,12 +45,6 @@ pub struct Endpoint {
 impl Endpoint {
     /// Starts listening for the lifetime of the process. `waker` wakes the event loop when a request arrives.
     pub fn open(ports: &Ports, waker: Stop) -> Result<Endpoint> {
-        let (first, last) = (ports.first, *ports.range.ports().end());
-        let all: Vec<SocketAddr> = ports.range.ports().map(|p| SocketAddr::new(first.ip(), p)).collect();
-        let listener = TcpListener::bind(&all[..]).with_context(|| {
-            format!("failed to listen on {first}-{last}; use an address of this host, with one free port per process")
-        })?;
-        let address = listener.local_addr()?;
         let (request_sender, requests) = sync_channel(1);
         let page = move || {
             let (sender, receiver) = sync_channel(1);
@@ -58,10 +52,7 @@ impl Endpoint {
             waker.wake();
             receiver.recv_timeout(TIMEOUT).ok()
         };
-        let handler = move |request: Result<&Request, Failure>| answer(request, &page);
-        let server = Server { socket: listener, tls: None, limits: LIMITS, headers: "", handler };
-        std::thread::Builder::new().name("metrics".into()).spawn(move || server.serve_serially(REQUEST_INTERVAL))?;
-        Ok(Endpoint { address, requests })
+        Ok(Endpoint { address: serve_metrics(ports, page)?, requests })
     }
     /// Renders the page if a request is waiting for it.
     pub fn respond(&self, page: impl FnOnce() -> String) {
@@ -70,6 +61,20 @@ impl Endpoint {
             let _ = sender.try_send(page());
         }
     }
+}
+
+/// Serves the result of `page` from a thread of its own for the lifetime of the process, and returns the bound address.
+pub fn serve_metrics(ports: &Ports, page: impl Fn() -> Option<String> + Send + Sync + 'static) -> Result<SocketAddr> {
+    let (first, last) = (ports.first, *ports.range.ports().end());
+    let all: Vec<SocketAddr> = ports.range.ports().map(|p| SocketAddr::new(first.ip(), p)).collect();
+    let listener = TcpListener::bind(&all[..]).with_context(|| {
+        format!("failed to listen on {first}-{last}; use an address of this host, with one free port per process")
+    })?;
+    let address = listener.local_addr()?;
+    let handler = move |request: Result<&Request, Failure>| answer(request, &page);
+    let server = Server { socket: listener, tls: None, limits: LIMITS, headers: "", handler };
+    std::thread::Builder::new().name("metrics".into()).spawn(move || server.serve_serially(REQUEST_INTERVAL))?;
+    Ok(address)
 }
 
 fn answer(request: Result<&Request, Failure>, page: impl Fn() -> Option<String>) -> Option<Response> {

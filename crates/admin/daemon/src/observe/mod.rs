@@ -3,7 +3,7 @@
 mod endpoint;
 mod metrics;
 
-pub use endpoint::Ports;
+pub use endpoint::{Ports, serve_metrics};
 pub use metrics::Observed;
 
 use crate::logging;

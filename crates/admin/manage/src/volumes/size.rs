@@ -38,3 +38,11 @@ pub fn parse_new_size(text: &str) -> Result<NewSize, String> {
         None => parse_size(text).map(NewSize::Absolute),
     }
 }
+
+/// Parses a limit in bytes per second, where 0 means none.
+pub fn parse_bandwidth(text: &str) -> Result<u64, String> {
+    match input::size::bytes(text.strip_suffix("/s").unwrap_or(text))? {
+        1..4096 => Err("the limit is in bytes per second and must be at least 4K; for megabytes, add M".into()),
+        bytes => Ok(bytes),
+    }
+}

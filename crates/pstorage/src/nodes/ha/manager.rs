@@ -1,6 +1,5 @@
 //! `ha-manager`: the processes that run this node's HA resources.
 
-use crate::volumes::map;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use daemon::logging;
@@ -52,7 +51,7 @@ pub fn run(at: &ClusterSpec, a: &HaManager) -> Result<ExitCode> {
     if let Some(worker) = a.keeper {
         return keeper::run(worker, Duration::from_millis(a.grace), &a.directory, &a.command).map(ExitCode::from);
     }
-    let site = Site::new(at, map::runtime_dir(), a.simulated, ha_cli::parse)?;
+    let site = Site::new(at, daemon::notify::mappings_dir(), a.simulated, ha_cli::parse)?;
     daemon::stop_with_parent(a.exit_with_parent)?;
     logging::log_as_server("ha".into());
     let default_watchdog = || guard::default_watchdog().filter(|_| !a.no_watchdog && !a.simulated);

@@ -1,7 +1,7 @@
 //! The options that set a volume's access mode, storage attributes and rate limits.
 
 use manage::layout::Change;
-use manage::volumes::AccessMode;
+use manage::volumes::{AccessMode, parse_bandwidth};
 
 #[derive(clap::Args)]
 pub struct Settings {
@@ -30,13 +30,6 @@ pub struct Settings {
 
 fn parse_access(text: &str) -> Result<AccessMode, &'static str> {
     AccessMode::from_name(&text.to_ascii_lowercase()).ok_or("expected exclusive or shared")
-}
-
-fn parse_bandwidth(text: &str) -> Result<u64, String> {
-    match input::size::bytes(text.strip_suffix("/s").unwrap_or(text))? {
-        1..4096 => Err("the limit is in bytes per second and must be at least 4K; for megabytes, add M".into()),
-        bytes => Ok(bytes),
-    }
 }
 
 impl Settings {

@@ -1,0 +1,128 @@
+//! What a program needs that provisions volumes for an orchestrator, and must recognise its own work after a crash.
+//!
+//! The queries ask only the leader. They wait neither for chunk servers nor for a writer that has stalled.
+
+use super::{Settings, VolumeFile, Volumes, size};
+use crate::{Result, layout};
+use anyhow::bail;
+use connect::link::Link;
+use connect::snapshots::{native, registry, rewrite};
+use connect::volumes::{self, attachment};
+use types::InodeId;
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XattrMode};
+use wire::volume::DIRECTORY;
+use wire::volume::attachment::Attachment;
+
+pub use wire::file_snapshots::Snapshot as NativeSnapshot;
+
+const LABEL_XATTR: &str = "trusted.pstorage.label";
+
+/// What a new volume contains.
+#[derive(Clone, Copy, Debug)]
+pub enum Content<'a> {
+    Empty {
+        size: u64,
+    },
+    /// The content and the size of `VOLUME@NAME`.
+    CloneOf(&'a str),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct VolumeState {
+    pub name: String,
+    pub size: u64,
+    /// From [`Volumes::provision`]. It is empty for other volumes.
+    pub label: String,
+    pub attachment: Attachment,
+    /// Whether the gateway of a writer is in contact with the leader.
+    pub has_responding_writer: bool,
+    /// Oldest first, without the deleted ones that remain for clones.
+    pub snapshots: Vec<NativeSnapshot>,
+    /// Writes that need a copy for a snapshot fail.
+    pub is_snapshot_space_full: bool,
+    /// Why the volume cannot be attached, and how to go on.
+    pub incomplete: Option<String>,
+}
+
+impl Volumes<'_> {
+    /// Creates a volume that appears at once with its settings and a label, which pstorage does not interpret.
+    pub fn provision(&self, name: &str, content: Content, settings: &Settings, label: &str) -> Result<VolumeFile> {
+        let observer = self.0.observer();
+        let configure = |link: &mut Link, file: &VolumeFile| {
+            settings.apply(link, file, observer)?;
+            let (ino, name, value) = (file.ino, LABEL_XATTR.into(), label.into());
+            link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
+            Ok(())
+        };
+        self.0.with_link(|link| match content {
+            Content::CloneOf(snapshot) => csnap_admin::snapshots::clone(link, snapshot, name, &configure, observer),
+            Content::Empty { size } => {
+                let file = volumes::prepare(link, name, size::round_up(size))?;
+                configure(link, &file)?;
+                volumes::publish(link, &file).map(|()| file)
+            }
+        })
+    }
+
+    /// Returns `None` if the volume does not exist.
+    pub fn state(&self, name: &str) -> Result<Option<VolumeState>> {
+        self.0.with_link(|link| match volumes::peek(link, name)? {
+            Some((ino, size)) => read_state(link, name.into(), ino, size),
+            None => Ok(None),
+        })
+    }
+
+    /// Returns the volumes whose names start with `prefix` and are longer than it, sorted by name.
+    pub fn states(&self, prefix: &str) -> Result<Vec<VolumeState>> {
+        self.0.with_link(|link| {
+            let Some(directory) = volumes::directory(link, DIRECTORY)? else { return Ok(Vec::new()) };
+            let entries = transfer::path::list_with_prefix(link, directory, prefix.as_bytes())?;
+            let files = entries.into_iter().filter(|entry| entry.attr.kind == FileKind::File);
+            files
+                .filter_map(|entry| {
+                    let name = String::from_utf8_lossy(&entry.name).into();
+                    read_state(link, name, entry.attr.ino, entry.attr.size).transpose()
+                })
+                .collect()
+        })
+    }
+
+    /// Estimates the bytes that can still be written with this many replicas, on the tier of the root directory.
+    pub fn free_space(&self, replicas: Option<u8>) -> Result<u64> {
+        self.0.with_link(|link| {
+            let MetaOutcome::Statfs { free, .. } = link.meta(MetaOp::Statfs)?? else {
+                bail!("unexpected reply from the cluster: expected its free space");
+            };
+            let default = layout::get(link, volume::ROOT)?.1.norm;
+            Ok(free.saturating_mul(default.into()) / u64::from(replicas.unwrap_or(default).max(1)))
+        })
+    }
+}
+
+/// Returns `None` if the volume has just been deleted.
+fn read_state(link: &mut Link, name: String, ino: InodeId, size: u64) -> anyhow::Result<Option<VolumeState>> {
+    let mut read = || {
+        let label = match link.meta(MetaOp::Getxattr { ino, name: LABEL_XATTR.into() })? {
+            Ok(MetaOutcome::Body(value)) => String::from_utf8_lossy(&value).into(),
+            Ok(_) | Err(MetaError::NoAttr) => String::new(),
+            Err(e) => return Err(e.into()),
+        };
+        let (reply, listing) = (attachment::query(link, ino)?, native::list(link, ino)?);
+        let has_responding_writer = reply.attachment.writers().any(|writer| volume::is_served(writer, &reply));
+        anyhow::Ok(VolumeState {
+            name: name.clone(),
+            size,
+            label,
+            attachment: reply.attachment,
+            has_responding_writer,
+            is_snapshot_space_full: listing.is_full,
+            snapshots: listing.snapshots.into_iter().map(|listed| listed.snapshot).filter(|s| !s.is_deleted).collect(),
+            incomplete: registry::marks(link, ino)?.incomplete.map(|operation| rewrite::explain(&name, &operation)),
+        })
+    };
+    match read() {
+        // For a scoped key, the error says that the file is out of its scope.
+        Err(_) if volumes::peek(link, &name)?.is_none_or(|(now, _)| now != ino) => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,192 @@
+//! Takes, lists and deletes snapshots and group snapshots.
+
+use super::{Controller, bytes};
+use crate::error::{Result, required};
+use crate::operations::step;
+use crate::plan::names::{self, SnapshotId, Storage};
+use crate::plan::page;
+use crate::plan::parameters::Parameters;
+use bpfman_csi::v1::*;
+use manage::ErrorKind;
+use manage::snapshots::Engine;
+use manage::volumes::{NativeSnapshot, VolumeState};
+use std::collections::BTreeSet;
+
+pub(super) struct Found {
+    /// The present name of its volume, which may have been deleted.
+    holder: String,
+    pub snapshot: NativeSnapshot,
+}
+
+impl Found {
+    fn all_of(volume: VolumeState) -> impl Iterator<Item = Found> {
+        volume.snapshots.into_iter().map(move |snapshot| Found { holder: volume.name.clone(), snapshot })
+    }
+
+    pub fn full_name(&self) -> String {
+        format!("{}@{}", self.holder, self.snapshot.name)
+    }
+
+    fn id(&self) -> String {
+        format!("{}@{}", names::original(&self.holder), self.snapshot.name)
+    }
+
+    fn describe(&self) -> Snapshot {
+        let NativeSnapshot { name, size, created, .. } = &self.snapshot;
+        Snapshot {
+            size_bytes: bytes(*size),
+            snapshot_id: self.id(),
+            source_volume_id: names::original(&self.holder).into(),
+            creation_time: Some(prost_types::Timestamp { seconds: created.cast_signed(), nanos: 0 }),
+            ready_to_use: true,
+            group_snapshot_id: if names::is_group(name) { name.clone() } else { String::new() },
+        }
+    }
+}
+
+fn describe_group(id: &str, snapshots: Vec<Snapshot>) -> Option<VolumeGroupSnapshot> {
+    let creation_time = snapshots.first()?.creation_time.clone();
+    Some(VolumeGroupSnapshot { group_snapshot_id: id.into(), snapshots, creation_time, ready_to_use: true })
+}
+
+impl Controller {
+    /// Looks in the order in which a deletion renames the volume, so that it cannot miss a snapshot.
+    fn snapshots_of(&self, volume: &str) -> Result<Vec<Found>> {
+        let volumes = self.cluster.volumes();
+        let holders = [volumes.state(volume)?, volumes.state(&names::deleted(volume))?];
+        Ok(holders.into_iter().flatten().flat_map(Found::all_of).collect())
+    }
+
+    fn all_snapshots(&self) -> Result<Vec<Found>> {
+        Ok(self.cluster.volumes().states(&self.prefix.start())?.into_iter().flat_map(Found::all_of).collect())
+    }
+
+    fn snapshots_named(&self, name: &str) -> Result<Vec<Snapshot>> {
+        Ok(self.all_snapshots()?.iter().filter(|found| found.snapshot.name == name).map(Found::describe).collect())
+    }
+
+    pub(super) fn find_snapshot(&self, id: SnapshotId) -> Result<Option<Found>> {
+        Ok(self.snapshots_of(id.volume)?.into_iter().rfind(|found| found.snapshot.name == id.name))
+    }
+
+    /// Takes a snapshot called `name` of each volume at one instant, unless exactly these exist.
+    fn ensure_snapshots(&self, name: &str, ids: &[String]) -> Result<Vec<Snapshot>> {
+        for id in ids {
+            let is_volume = matches!(self.prefix.existing_storage(id)?, Storage::Volume(_));
+            require!(is_volume, InvalidArgument, "a ReadWriteMany directory cannot have snapshots");
+        }
+        let _guard = self.in_progress.begin(&format!("@{name}"))?;
+        let existing = self.snapshots_named(name)?;
+        if !existing.is_empty() {
+            let sources = BTreeSet::from_iter(existing.iter().map(|snapshot| &snapshot.source_volume_id));
+            require!(sources == ids.iter().collect(), AlreadyExists, "snapshot `{name}` exists, and is of {sources:?}");
+            return Ok(existing);
+        }
+        let wanted = Vec::from_iter(ids.iter().map(|volume| format!("{volume}@{name}")));
+        self.cluster
+            .snapshots()
+            .with_engine(Some(Engine::Native))
+            .take(&Vec::from_iter(wanted.iter().map(String::as_str)))?;
+        step(format_args!("took snapshot {}", wanted.join(", ")));
+        let taken = ids.iter().map(|volume| self.find_snapshot(SnapshotId { volume, name }));
+        let taken = taken.collect::<Result<Option<Vec<_>>>>()?;
+        Ok(taken
+            .ok_or_else(|| error!(Aborted, "snapshot `{name}` has just been deleted"))?
+            .iter()
+            .map(Found::describe)
+            .collect())
+    }
+
+    pub(super) fn remove_snapshot(&self, id: SnapshotId) -> Result<()> {
+        if let Some(name) = self.find_snapshot(id)?.as_ref().map(Found::full_name) {
+            match self.cluster.snapshots().delete(&name) {
+                Ok(_) => step(format_args!("deleted snapshot {name}")),
+                // Its volume may have been renamed.
+                Err(e) if e.kind() == ErrorKind::NotFound => return Err(error!(Aborted, "{e:#}")),
+                Err(e) => return Err(e.into()),
+            }
+        }
+        self.purge(id.volume)
+    }
+
+    pub fn create_snapshot(&self, request: CreateSnapshotRequest) -> Result<CreateSnapshotResponse> {
+        let name = names::encode(required(&request.name, "name")?);
+        required(&request.source_volume_id, "source volume id")?;
+        Parameters::new(&request.parameters).check_none_for_snapshot()?;
+        Ok(CreateSnapshotResponse { snapshot: self.ensure_snapshots(&name, &[request.source_volume_id])?.pop() })
+    }
+
+    pub fn delete_snapshot(&self, request: DeleteSnapshotRequest) -> Result<DeleteSnapshotResponse> {
+        if let Some(id) = self.prefix.snapshot(required(&request.snapshot_id, "snapshot id")?) {
+            let _guard = self.in_progress.begin(&format!("@{}", id.name))?;
+            let is_member = names::is_group(id.name) && self.find_snapshot(id)?.is_some();
+            require!(!is_member, InvalidArgument, "the snapshot is part of `{}`; delete that group snapshot", id.name);
+            self.remove_snapshot(id)?;
+        }
+        Ok(DeleteSnapshotResponse {})
+    }
+
+    pub fn list_snapshots(&self, request: ListSnapshotsRequest) -> Result<ListSnapshotsResponse> {
+        let ListSnapshotsRequest { source_volume_id: source, snapshot_id: id, .. } = &request;
+        let volume = id.split_once('@').map_or(source.as_str(), |(volume, _)| volume);
+        let all = match self.prefix.storage(volume) {
+            Some(Storage::Volume(name)) => self.snapshots_of(name)?,
+            _ if source.is_empty() && id.is_empty() => self.all_snapshots()?,
+            _ => Vec::new(),
+        };
+        let visible = all.iter().filter(|found| !names::is_clone_base(&found.snapshot.name)).map(Found::describe);
+        let entries = visible
+            .filter(|snapshot| id.is_empty() || snapshot.snapshot_id == *id)
+            .filter(|snapshot| source.is_empty() || snapshot.source_volume_id == *source)
+            .map(|snapshot| {
+                (snapshot.snapshot_id.clone(), list_snapshots_response::Entry { snapshot: Some(snapshot) })
+            });
+        let (entries, next_token) = page::select(entries.collect(), &request.starting_token, request.max_entries)?;
+        Ok(ListSnapshotsResponse { entries, next_token })
+    }
+
+    pub fn create_volume_group_snapshot(
+        &self,
+        request: CreateVolumeGroupSnapshotRequest,
+    ) -> Result<CreateVolumeGroupSnapshotResponse> {
+        let name = names::group(required(&request.name, "name")?);
+        require!(!request.source_volume_ids.is_empty(), InvalidArgument, "the request has no source volume ids");
+        Parameters::new(&request.parameters).check_none_for_snapshot()?;
+        let snapshots = self.ensure_snapshots(&name, &request.source_volume_ids)?;
+        Ok(CreateVolumeGroupSnapshotResponse { group_snapshot: describe_group(&name, snapshots) })
+    }
+
+    /// Returns the remaining members of a group. It fails if the caller's list lacks one, unless that list is empty.
+    fn members(&self, group: &str, listed: &[String]) -> Result<Vec<Snapshot>> {
+        let members = if names::is_group(group) { self.snapshots_named(group)? } else { Vec::new() };
+        let is_listed = |member: &Snapshot| listed.is_empty() || listed.contains(&member.snapshot_id);
+        let is_member = |id: &String| id.split_once('@').is_some_and(|(_, name)| name == group);
+        let is_match = members.is_empty() || members.iter().all(is_listed) && listed.iter().all(is_member);
+        require!(is_match, InvalidArgument, "the snapshot ids are not those of group snapshot `{group}`");
+        Ok(members)
+    }
+
+    pub fn get_volume_group_snapshot(
+        &self,
+        request: GetVolumeGroupSnapshotRequest,
+    ) -> Result<GetVolumeGroupSnapshotResponse> {
+        let id = required(&request.group_snapshot_id, "group snapshot id")?;
+        let group_snapshot = describe_group(id, self.members(id, &request.snapshot_ids)?);
+        require!(group_snapshot.is_some(), NotFound, "group snapshot `{id}` does not exist");
+        Ok(GetVolumeGroupSnapshotResponse { group_snapshot })
+    }
+
+    pub fn delete_volume_group_snapshot(
+        &self,
+        request: DeleteVolumeGroupSnapshotRequest,
+    ) -> Result<DeleteVolumeGroupSnapshotResponse> {
+        let group = required(&request.group_snapshot_id, "group snapshot id")?;
+        let _guard = self.in_progress.begin(&format!("@{group}"))?;
+        // The request also names the members that an interrupted call has deleted, whose volumes may have to be purged.
+        let remaining = self.members(group, &request.snapshot_ids)?.into_iter().map(|member| member.snapshot_id);
+        let ids = BTreeSet::from_iter(remaining.chain(request.snapshot_ids));
+        let members = ids.iter().filter_map(|id| self.prefix.snapshot(id));
+        members.filter(|id| id.name == group && names::is_group(group)).try_for_each(|id| self.remove_snapshot(id))?;
+        Ok(DeleteVolumeGroupSnapshotResponse {})
+    }
+}

@@ -1,0 +1,107 @@
+//! Makes Kubernetes move the pods of a node that has failed.
+//!
+//! It only edits Kubernetes objects. Kubernetes then unpublishes the volumes, which fences the node, before it publishes them
+//! elsewhere. A wrong verdict therefore restarts a pod, and cannot give a volume two writers. Several controllers can run this
+//! at once, because each change names the version of the object that it is meant for.
+
+mod api;
+
+pub use api::Api;
+
+use crate::plan::attachment::place_of;
+use crate::plan::names::{Prefix, Storage};
+use crate::plan::release::{self, Claims, Heartbeats, items};
+use anyhow::Result;
+use hyper::Method;
+use manage::Cluster;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+pub struct Failover {
+    pub api: Api,
+    pub cluster: Cluster,
+    pub prefix: Prefix,
+    /// How long a kubelet must have been silent.
+    pub delay: Duration,
+}
+
+impl Failover {
+    pub fn run(&self) -> ! {
+        let (mut heartbeats, mut reported) = (Heartbeats::default(), Vec::new());
+        loop {
+            let errors = match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
+                Ok(leases) => {
+                    let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);
+                    silent.iter().filter_map(|node| self.release(node).err()).map(|e| format!("{e:#}")).collect()
+                }
+                Err(e) => {
+                    // The kubelets may have been unable to reach the API server too.
+                    heartbeats = Heartbeats::default();
+                    vec![format!("{e:#}")]
+                }
+            };
+            errors.iter().filter(|e| !reported.contains(*e)).for_each(|e| tracing::warn!("failover: {e}"));
+            reported = errors;
+            std::thread::sleep(INTERVAL);
+        }
+    }
+
+    /// Returns the volumes that the node owns, and whose writers the storage does not hear from either.
+    fn silent_volumes(&self, node: &Value, name: &str) -> Result<BTreeSet<String>> {
+        let (owner, mut silent) = (self.prefix.node_id(name)?, BTreeSet::new());
+        for id in release::volumes_of(node) {
+            if let Some(Storage::Volume(id)) = self.prefix.storage(id)
+                && let Some(volume) = self.cluster.volumes().state(id)?
+                && place_of(&volume.attachment, &owner).is_some()
+                && !volume.has_responding_writer
+            {
+                silent.insert(volume.name);
+            }
+        }
+        Ok(silent)
+    }
+
+    /// Returns false if the node has changed since it was read.
+    fn change_status(&self, node: &Value, name: &str, status: Value) -> Result<bool> {
+        let patch = json!({ "metadata": { "resourceVersion": node["metadata"]["resourceVersion"] }, "status": status });
+        self.api.change(Method::PATCH, &format!("/api/v1/nodes/{name}/status"), &patch)
+    }
+
+    /// Takes the next steps for a node whose kubelet is silent.
+    fn release(&self, name: &str) -> Result<()> {
+        let node = &self.api.get(&format!("/api/v1/nodes/{name}"))?;
+        let silent = self.silent_volumes(node, name)?;
+        if silent.is_empty() {
+            return Ok(());
+        } else if let Some(conditions) = release::conditions_of_unreachable(node) {
+            if self.change_status(node, name, json!({ "conditions": conditions }))? {
+                tracing::warn!(
+                    "node {name} has lost contact with Kubernetes and the storage, and is marked as unreachable"
+                );
+            }
+            return Ok(());
+        } else if !release::is_tainted(node) {
+            return Ok(());
+        }
+        let pods = self.api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}"))?;
+        let volumes = self.api.get("/api/v1/persistentvolumes?resourceVersion=0")?;
+        let release = release::decide(node, items(&pods["items"]), &Claims::new(items(&volumes["items"])), &silent);
+        for metadata in release.pods.iter().map(|pod| &pod["metadata"]) {
+            let [namespace, pod] = ["namespace", "name"].map(|key| metadata[key].as_str().unwrap_or_default());
+            let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": metadata["uid"] } });
+            if self.api.change(Method::DELETE, &format!("/api/v1/namespaces/{namespace}/pods/{pod}"), &options)? {
+                tracing::warn!("deleted pod {namespace}/{pod}, because its node {name} has failed");
+            }
+        }
+        // Kubernetes would otherwise wait six minutes for the kubelet to unmount them.
+        if let Some(in_use) = release.in_use
+            && self.change_status(node, name, json!({ "volumesInUse": in_use }))?
+        {
+            tracing::warn!("released volumes of the failed node {name}");
+        }
+        Ok(())
+    }
+}

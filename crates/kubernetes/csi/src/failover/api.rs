@@ -1,0 +1,82 @@
+//! A blocking client of the Kubernetes API, with the credentials of the pod's service account.
+
+use anyhow::{Context, Result, ensure};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::{Body, Method, Request, StatusCode};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio_rustls::TlsConnector;
+
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+pub struct Api {
+    host: String,
+    port: u16,
+    tls: TlsConnector,
+    runtime: Runtime,
+}
+
+impl Api {
+    pub fn in_cluster() -> Result<Api> {
+        let variable =
+            |name| std::env::var(name).with_context(|| format!("{name} is not set; --failover works only in a pod"));
+        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
+        let (path, mut roots) = (format!("{ACCOUNT}/ca.crt"), rustls::RootCertStore::empty());
+        let pem = std::fs::read(&path).with_context(|| format!("failed to read `{path}`"))?;
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+        #[expect(deprecated, reason = "see docs/internals/decisions/0020-trust.md for why this provider is used")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        config.alpn_protocols = vec![b"h2".into()];
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(Api { host, port, tls: Arc::new(config).into(), runtime })
+    }
+
+    pub fn get(&self, path: &str) -> Result<Value> {
+        let (status, body) = self.request(Method::GET, path, Body::empty())?;
+        ensure!(status.is_success(), "GET {path}: {status}: {}", body["message"]);
+        Ok(body)
+    }
+
+    /// Returns false if the object has changed or is gone.
+    pub fn change(&self, method: Method, path: &str, body: &Value) -> Result<bool> {
+        let (status, body) = self.request(method.clone(), path, body.to_string().into())?;
+        let is_outdated = matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT);
+        ensure!(status.is_success() || is_outdated, "{method} {path}: {status}: {}", body["message"]);
+        Ok(!is_outdated)
+    }
+
+    /// Each request has a connection of its own, so that none waits on an API server that has failed with the node.
+    fn request(&self, method: Method, path: &str, body: Body) -> Result<(StatusCode, Value)> {
+        // The kubelet replaces the token before it expires.
+        let token =
+            std::fs::read_to_string(format!("{ACCOUNT}/token")).context("failed to read the account's token")?;
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("https://{host}:{}{path}", self.port))
+            .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
+            .header(CONTENT_TYPE, content_type)
+            .body(body)?;
+        let exchange = async {
+            let stream = tokio::net::TcpStream::connect((self.host.as_str(), self.port)).await?;
+            let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;
+            let (mut sender, connection) =
+                hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await?;
+            tokio::spawn(connection);
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            anyhow::Ok((head.status, serde_json::from_slice(&hyper::body::to_bytes(body).await?)?))
+        };
+        let result = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await? });
+        result.with_context(|| format!("cannot reach the Kubernetes API at {host}:{}", self.port))
+    }
+}

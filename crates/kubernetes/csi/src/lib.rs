@@ -1,0 +1,26 @@
+//! The Container Storage Interface (CSI) driver, through which Kubernetes provisions, attaches and mounts volumes.
+//!
+//! `plan` decides and performs no I/O. `controller` and `node` read the present state for every call, and take the steps that
+//! are still missing, so they keep no state of their own. Only `grpc` and `failover` are asynchronous. No data passes through
+//! this crate: each staged volume has a `pstorage map` or `pstorage mount` process, which outlives the driver.
+#![deny(unsafe_code)]
+
+#[macro_use]
+extern crate terminal;
+
+#[macro_use]
+mod error;
+
+mod command;
+mod controller;
+mod failover;
+mod grpc;
+mod metrics;
+mod node;
+mod operations;
+mod plan;
+
+pub use command::Csi;
+
+/// The name in `CSIDriver`, `StorageClass` and `PersistentVolume` objects.
+const DRIVER_NAME: &str = "csi.pstorage";

@@ -1,0 +1,35 @@
+//! The node plug-in, which makes devices and mounts. Its state is the kernel's mount table and the records of the mappings.
+
+mod daemons;
+mod devices;
+mod file_systems;
+mod mounts;
+mod publishing;
+mod staging;
+mod usage;
+
+pub use daemons::Daemons;
+
+use crate::error::{Result, required};
+use crate::operations::InProgress;
+use crate::plan::names::Prefix;
+use manage::Cluster;
+use std::path::{Path, PathBuf};
+
+pub struct Node {
+    pub cluster: Cluster,
+    pub prefix: Prefix,
+    /// The id that Kubernetes knows, which is also the owner's name.
+    pub id: String,
+    pub driver: Option<blockdev::Driver>,
+    pub daemons: Daemons,
+    pub in_progress: InProgress,
+}
+
+/// Returns a path as the mount table shows it. Its last component is not accessed, because a mount there may not respond.
+fn resolve(path: &str, field: &str) -> Result<PathBuf> {
+    let path = Path::new(required(path, field)?);
+    let resolved =
+        path.parent().zip(path.file_name()).and_then(|(dir, name)| Some(dir.canonicalize().ok()?.join(name)));
+    Ok(resolved.unwrap_or(path.into()))
+}

@@ -1,0 +1,109 @@
+//! Starts the `map` and `mount` processes so that they outlive the plug-in and its container.
+
+use crate::plan::names;
+use anyhow::{Context, Result, bail};
+use connect::cluster::ClusterSpec;
+use daemon::notify;
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const CGROUP: &str = "pstorage-csi";
+
+pub struct Daemons {
+    at: ClusterSpec,
+    /// A copy of the key, because the kubelet removes a Secret's files with its pod.
+    key: Option<PathBuf>,
+    /// The `cgroup.procs` files to which each process is added. A container runtime kills all that remain in its cgroups.
+    cgroups: Vec<PathBuf>,
+}
+
+impl Daemons {
+    pub fn new(at: &ClusterSpec, cgroup_root: Option<&Path>) -> Result<Daemons> {
+        let (cluster, mut key) = (at.name()?, None);
+        if let Some(own) = std::env::var_os("PSTORAGE_KEY").and(connect::keys::find(cluster)?) {
+            // The processes that were started with an earlier key keep its file.
+            let name = format!("csi/{cluster}/{}.key", names::encode(&own.facts.host));
+            let path = std::path::absolute(notify::mappings_dir().with_file_name(name))?;
+            own.write(&path, cluster).with_context(|| format!("failed to write `{}`", path.display()))?;
+            key = Some(path);
+        }
+        let cgroups = cgroup_root.map(|root| {
+            prepare_cgroups(root)
+                .with_context(|| format!("cannot use the cgroups in `{}`; mount the host's there", root.display()))
+        });
+        Ok(Daemons { at: at.clone(), key, cgroups: cgroups.transpose()?.unwrap_or_default() })
+    }
+
+    /// Returns a `pstorage` command for the plug-in's cluster.
+    pub fn command(&self) -> Result<Command> {
+        let mut command = notify::this_program();
+        command.args(["-c", self.at.name()?]).args(self.at.bootstrap.iter().flat_map(|address| ["-b", address]));
+        let methods = self.at.methods.iter().filter_map(clap::ValueEnum::to_possible_value);
+        command.env("PSTORAGE_FIND_BY", Vec::from_iter(methods.map(|method| method.get_name().to_owned())).join(","));
+        command.envs(self.at.node.iter().map(|node| ("PSTORAGE_NODE", node)));
+        command.envs(self.key.iter().map(|key| ("PSTORAGE_KEY", key)));
+        let config = connect::cluster::config_dir_override().map(std::path::absolute).transpose()?;
+        command.envs(config.map(|dir| ("PSTORAGE_CONFIG", dir))).env_remove("NOTIFY_SOCKET").current_dir("/");
+        Ok(command)
+    }
+
+    fn log(&self, name: &str) -> Result<PathBuf> {
+        Ok(notify::log_dir()?.join(format!("csi-{}-{name}.log", self.at.name()?)))
+    }
+
+    /// Starts the process for a volume or directory, and waits until `ready` returns something. The process gives up by itself
+    /// if it cannot reach the cluster.
+    pub fn start<T>(&self, name: &str, mut command: Command, ready: impl Fn() -> Result<Option<T>>) -> Result<T> {
+        let path = self.log(name)?;
+        let log = notify::open_log(&path)?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        let mut child = command.spawn().context("failed to start a process")?;
+        let pid = child.id();
+        if let Err(e) = self.cgroups.iter().try_for_each(|procs| fs::write(procs, pid.to_string())) {
+            _ = child.kill().and_then(|()| child.wait());
+            bail!(
+                "cannot move a process out of the container's cgroup: {e}; run the plug-in privileged and with hostPID"
+            );
+        }
+        let reaper = std::thread::Builder::new().name("reaper".into()).spawn(move || child.wait())?;
+        loop {
+            if let Some(result) = ready()? {
+                return Ok(result);
+            } else if reaper.is_finished() {
+                let text = fs::read_to_string(&path).unwrap_or_default();
+                let last =
+                    text.lines().next_back().unwrap_or("the process has exited").trim_start_matches("pstorage: ");
+                bail!("{last} (see `{}` on the node)", path.display());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Volumes come and go by the thousand, so their logs go with them.
+    pub fn remove_log(&self, name: &str) {
+        _ = self.log(name).map(fs::remove_file);
+    }
+}
+
+/// Version 2 has one hierarchy, whose root takes no processes if it is that of a namespace. Version 1 has one in each
+/// subdirectory, and there the root is used, because a new cgroup would have to be configured for some controllers.
+fn prepare_cgroups(root: &Path) -> Result<Vec<PathBuf>> {
+    let hierarchies = match root.join("cgroup.procs").exists() {
+        true => vec![root.to_owned()],
+        false => fs::read_dir(root)?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?,
+    };
+    let mut files = Vec::new();
+    for mut cgroup in hierarchies.into_iter().filter(|dir| dir.join("cgroup.procs").exists()) {
+        if cgroup.join("cgroup.controllers").exists() {
+            cgroup.push(CGROUP);
+            fs::create_dir_all(&cgroup)?;
+        }
+        files.push(cgroup.join("cgroup.procs"));
+    }
+    anyhow::ensure!(!files.is_empty(), "it has no cgroup hierarchy");
+    Ok(files)
+}

@@ -1,0 +1,117 @@
+//! Reads the mount table, and makes and removes bind mounts.
+
+use crate::operations::step;
+use anyhow::{Context, Result};
+use rustix::fs::CWD;
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags};
+use std::ffi::OsString;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The type of a mounted directory of the cluster.
+pub const CLUSTER_FILE_SYSTEM: &str = "fuse.pstorage";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mount {
+    /// The file system's device number, as `MAJOR:MINOR`.
+    pub number: String,
+    /// What is mounted, as a path within its file system.
+    root: PathBuf,
+    pub point: PathBuf,
+    pub kind: String,
+    pub source: String,
+    pub is_read_only: bool,
+    /// Whether the file system is read-only under all its mounts, as it is after an error.
+    pub is_all_read_only: bool,
+}
+
+impl Mount {
+    fn parse(line: &[u8]) -> Option<Mount> {
+        let fields = Vec::from_iter(line.split(|byte| *byte == b' '));
+        let separator = fields.iter().position(|field| *field == b"-")?;
+        let path = |n: usize| Some(PathBuf::from(OsString::from_vec(fuse::mountinfo::unescape(fields.get(n)?))));
+        let text = |n: usize| Some(path(n)?.to_string_lossy().into_owned());
+        let is_read_only = |n: usize| Some(text(n)?.split(',').any(|option| option == "ro"));
+        Some(Mount {
+            number: text(2)?,
+            root: path(3)?,
+            point: path(4)?,
+            kind: text(separator + 1)?,
+            source: text(separator + 2)?,
+            is_read_only: is_read_only(5)?,
+            is_all_read_only: is_read_only(separator + 3)?,
+        })
+    }
+
+    /// Whether it shows the file system on this device.
+    pub fn is_of_device(&self, device: &Path) -> bool {
+        let number = |rdev| format!("{}:{}", rustix::fs::major(rdev), rustix::fs::minor(rdev));
+        device.metadata().is_ok_and(|node| number(node.rdev()) == self.number)
+    }
+
+    /// Whether it shows the device's node.
+    pub fn is_node_of(&self, device: &Path) -> bool {
+        self.kind.ends_with("tmpfs") && device.strip_prefix("/dev").ok() == self.root.strip_prefix("/").ok()
+    }
+}
+
+/// Reading it accesses no mounted file system, so it cannot hang.
+pub fn table() -> Result<Vec<Mount>> {
+    let text = std::fs::read("/proc/self/mountinfo").context("failed to read the mount table")?;
+    Ok(text.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect())
+}
+
+/// Returns the topmost mount on a path.
+pub fn at(point: &Path) -> Result<Option<Mount>> {
+    Ok(table()?.into_iter().rfind(|mount| mount.point == point))
+}
+
+/// The mount appears read-only at once. A later remount would not propagate to the host, and a crash could come before it.
+pub fn bind(source: &Path, target: &Path, is_read_only: bool) -> Result<()> {
+    let bind = || {
+        let tree =
+            rustix::mount::open_tree(CWD, source, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+        if is_read_only {
+            set_read_only(&tree)?;
+        }
+        std::io::Result::Ok(rustix::mount::move_mount(&tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    };
+    bind().with_context(|| format!("failed to mount `{}` on `{}`", source.display(), target.display()))?;
+    step(format_args!("mounted {} on {}", source.display(), target.display()));
+    Ok(())
+}
+
+#[allow(unsafe_code)]
+fn set_read_only(tree: &OwnedFd) -> std::io::Result<()> {
+    let change = libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let (fd, size) = (tree.as_raw_fd(), size_of_val(&change));
+    // SAFETY: The kernel reads only the empty string and `size` bytes of `change`, which outlive the call.
+    match unsafe {
+        libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), libc::AT_EMPTY_PATH, &raw const change, size)
+    } {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
+pub fn unmount(point: &Path) -> Result<()> {
+    rustix::mount::unmount(point, UnmountFlags::NOFOLLOW)
+        .with_context(|| format!("failed to unmount `{}`", point.display()))?;
+    step(format_args!("unmounted {}", point.display()));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bound_device_node_is_recognised() {
+        let mount = Mount::parse(b"9 1 0:5 /loop1 /a\\040b ro,relatime shared:2 - devtmpfs udev rw,mode=755").unwrap();
+        assert_eq!((mount.point.to_str(), mount.is_read_only, mount.is_all_read_only), (Some("/a b"), true, false));
+        assert!(mount.is_node_of(Path::new("/dev/loop1")) && !mount.is_node_of(Path::new("/dev/loop10")));
+        assert_eq!(Mount::parse(b""), None);
+    }
+}

@@ -1,0 +1,109 @@
+//! Turns publishing and unpublishing into changes of a volume's exclusive attachment.
+
+use crate::error::Result;
+use manage::volumes::{Attachment, Migration, Owner, VolumeState};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    None,
+    /// Makes the node the owner. It returns only once all former writers are fenced.
+    Attach,
+    /// Removes the owner, and fences its writer if it still has one.
+    Detach,
+    Migrate(Migration),
+}
+
+fn is(place: &Option<Owner>, node: &str) -> bool {
+    place.as_ref().is_some_and(|owner| owner.name == node)
+}
+
+/// Returns the place of a node to which the volume is published for writing.
+pub fn place_of<'a>(attachment: &'a Attachment, node: &str) -> Option<&'a Owner> {
+    attachment.owner.iter().chain(&attachment.target).find(|owner| owner.name == node)
+}
+
+/// A repeated call must not report success while the fence of an interrupted one is still under way.
+fn unless_fencing(volume: &VolumeState) -> Result<Change> {
+    require!(
+        volume.attachment.fencing.is_empty(),
+        Unavailable,
+        "the former writer of volume `{}` is still being fenced; see `pstorage status`",
+        volume.name
+    );
+    Ok(Change::None)
+}
+
+/// It never takes a volume from another node: Kubernetes decides that by unpublishing it there.
+pub fn publish(volume: &VolumeState, node: &str, allows_second_node: bool) -> Result<Change> {
+    let VolumeState { name, attachment, .. } = volume;
+    require!(
+        attachment.is_exclusive(),
+        FailedPrecondition,
+        "volume `{name}` is shared; run `pstorage volume set {name} --access exclusive`"
+    );
+    let Some(Owner { name: owner, writer, .. }) = &attachment.owner else { return Ok(Change::Attach) };
+    match &attachment.target {
+        _ if owner == node && !attachment.is_explicit => Ok(Change::Attach),
+        _ if place_of(attachment, node).is_some() => unless_fencing(volume),
+        Some(Owner { name: second, .. }) => Err(error!(
+            FailedPrecondition,
+            "volume `{name}` is published to {owner} and {second}, and cannot have a third node"
+        )),
+        None if !allows_second_node => Err(error!(FailedPrecondition, "volume `{name}` is published to {owner}")),
+        // Once there is a target, the owner cannot get a new writer.
+        None if writer.is_none() => {
+            Err(error!(Unavailable, "volume `{name}` can have a second node once {owner} has staged it"))
+        }
+        None => Ok(Change::Migrate(Migration::Begin(node.into()))),
+    }
+}
+
+/// Without a node, the volume is unpublished from all.
+pub fn unpublish(volume: &VolumeState, node: Option<&str>) -> Result<Change> {
+    let Attachment { owner, target, .. } = &volume.attachment;
+    match node {
+        None if owner.is_some() => Ok(Change::Detach),
+        Some(node) if is(target, node) => Ok(Change::Migrate(Migration::Abort)),
+        Some(node) if is(owner, node) && target.is_some() => Ok(Change::Migrate(Migration::Finish)),
+        Some(node) if is(owner, node) => Ok(Change::Detach),
+        _ => unless_fencing(volume),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use manage::volumes::AccessMode;
+    use tonic::Code;
+
+    fn volume(owner: Option<&str>, target: Option<&str>) -> VolumeState {
+        let [owner, target] = [owner, target].map(|name| Some(Owner { name: name?.into(), since: 0, writer: None }));
+        let attachment =
+            Attachment { mode: AccessMode::Exclusive, is_explicit: true, owner, target, ..Attachment::default() };
+        VolumeState { attachment, ..VolumeState::default() }
+    }
+
+    #[test]
+    fn publishing_never_displaces_a_node() {
+        let plan = |owner, target, is_shared| publish(&volume(owner, target), "a", is_shared).map_err(|e| e.code);
+        assert_eq!(plan(None, None, false), Ok(Change::Attach));
+        assert_eq!(plan(Some("a"), None, false), Ok(Change::None));
+        assert_eq!(plan(Some("b"), Some("a"), true), Ok(Change::None));
+        assert_eq!(plan(Some("b"), None, false), Err(Code::FailedPrecondition));
+        assert_eq!(plan(Some("b"), None, true), Err(Code::Unavailable));
+        assert_eq!(plan(Some("b"), Some("c"), true), Err(Code::FailedPrecondition));
+        assert_eq!(publish(&VolumeState::default(), "a", false).unwrap_err().code, Code::FailedPrecondition);
+    }
+
+    #[test]
+    fn unpublishing_affects_only_the_named_node() {
+        let plan = |owner, target| unpublish(&volume(owner, target), Some("a"));
+        assert_eq!(plan(Some("a"), None), Ok(Change::Detach));
+        assert_eq!(plan(Some("b"), None), Ok(Change::None));
+        assert_eq!(plan(Some("a"), Some("b")), Ok(Change::Migrate(Migration::Finish)));
+        assert_eq!(plan(Some("b"), Some("a")), Ok(Change::Migrate(Migration::Abort)));
+        let mut fencing = volume(None, None);
+        fencing.attachment.fencing.push(Default::default());
+        assert_eq!(unpublish(&fencing, Some("a")).unwrap_err().code, Code::Unavailable);
+    }
+}

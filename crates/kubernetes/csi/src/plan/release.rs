@@ -1,0 +1,173 @@
+//! Decides which pods and volumes of a failed node Kubernetes should let go of.
+
+use crate::DRIVER_NAME;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+pub fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// When each kubelet was last seen to renew its lease. The times are the observer's, so the nodes' clocks do not matter.
+#[derive(Default)]
+pub struct Heartbeats(BTreeMap<String, (Value, Instant)>);
+
+impl Heartbeats {
+    /// Returns the nodes whose leases have not changed for `limit`.
+    pub fn observe(&mut self, leases: &[Value], now: Instant, limit: Duration) -> Vec<String> {
+        let mut before = std::mem::take(&mut self.0);
+        for lease in leases {
+            let (node, renewed) = (lease["metadata"]["name"].as_str().unwrap_or_default(), &lease["spec"]["renewTime"]);
+            let unchanged = before.remove(node).filter(|(known, _)| known == renewed);
+            self.0.insert(node.into(), unchanged.unwrap_or((renewed.clone(), now)));
+        }
+        self.0.iter().filter(|(_, (_, since))| now - *since >= limit).map(|(node, _)| node.clone()).collect()
+    }
+}
+
+/// Returns the node's conditions with `Ready` set to `Unknown`, unless it is already. Kubernetes does the same after 50 s, and
+/// the kubelet undoes it when it returns.
+pub fn conditions_of_unreachable(node: &Value) -> Option<Vec<Value>> {
+    let mut conditions = items(&node["status"]["conditions"]).to_vec();
+    let ready =
+        conditions.iter_mut().find(|condition| condition["type"] == "Ready" && condition["status"] != "Unknown")?;
+    ready["status"] = "Unknown".into();
+    ready["reason"] = "NodeStatusUnknown".into();
+    ready["message"] = format!("{DRIVER_NAME}: the node has lost contact with both Kubernetes and the storage.").into();
+    Some(conditions)
+}
+
+/// Whether the scheduler avoids the node. Until then, it could put a deleted pod's successor there again.
+pub fn is_tainted(node: &Value) -> bool {
+    items(&node["spec"]["taints"]).iter().any(|taint| taint["key"] == "node.kubernetes.io/unreachable")
+}
+
+/// The name of a volume in a node's `status.volumesInUse`.
+fn unique_name(id: &str) -> String {
+    format!("kubernetes.io/csi/{DRIVER_NAME}^{id}")
+}
+
+/// Returns the ids of the driver's volumes that are attached to a node, or that it has reported as mounted.
+pub fn volumes_of(node: &Value) -> BTreeSet<&str> {
+    let attached = items(&node["status"]["volumesAttached"]).iter().map(|volume| &volume["name"]);
+    let (all, start) = (attached.chain(items(&node["status"]["volumesInUse"])), unique_name(""));
+    all.filter_map(|name| name.as_str()?.strip_prefix(&start)).collect()
+}
+
+/// The id of the volume that each claim is bound to, by namespace and name. It has only this driver's volumes.
+pub struct Claims<'a>(BTreeMap<(&'a str, &'a str), &'a str>);
+
+impl<'a> Claims<'a> {
+    pub fn new(persistent_volumes: &'a [Value]) -> Claims<'a> {
+        let bound = persistent_volumes.iter().filter(|volume| volume["status"]["phase"] == "Bound");
+        let own = bound.map(|volume| &volume["spec"]).filter(|spec| spec["csi"]["driver"] == DRIVER_NAME);
+        let entry = |spec: &'a Value| {
+            let claim = (spec["claimRef"]["namespace"].as_str()?, spec["claimRef"]["name"].as_str()?);
+            Some((claim, spec["csi"]["volumeHandle"].as_str()?))
+        };
+        Claims(own.filter_map(entry).collect())
+    }
+
+    /// Returns the id behind each of a pod's persistent volumes, or `None` for one of another driver.
+    fn of(&self, pod: &Value) -> Vec<Option<&'a str>> {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (namespace, pod_name) = (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
+        let persistent = items(&pod["spec"]["volumes"]).iter().filter(|volume| {
+            !["configMap", "secret", "projected", "downwardAPI", "emptyDir", "image"]
+                .iter()
+                .any(|kind| volume.get(kind).is_some())
+        });
+        let find = |volume: &Value| {
+            let claim = match volume.get("ephemeral") {
+                Some(_) => format!("{pod_name}-{}", text(&volume["name"])),
+                None => text(&volume["persistentVolumeClaim"]["claimName"]),
+            };
+            self.0.get(&(namespace.as_str(), claim.as_str())).copied()
+        };
+        persistent.map(find).collect()
+    }
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub struct Release<'a> {
+    /// The pods to delete without waiting for their kubelet.
+    pub pods: Vec<&'a Value>,
+    /// The new `status.volumesInUse`, if it changes.
+    pub in_use: Option<Vec<&'a Value>>,
+}
+
+/// Whether something creates the pod again on another node.
+fn is_replaced(pod: &Value) -> bool {
+    let owners = items(&pod["metadata"]["ownerReferences"]);
+    owners.iter().any(|owner| owner["controller"] == true && owner["kind"] != "DaemonSet" && owner["kind"] != "Node")
+}
+
+/// `silent` has the volumes that the unreachable node owns, and whose writers have lost contact with the storage too.
+///
+/// A pod is deleted only if all its persistent volumes are silent, because nothing else that it writes would be fenced.
+pub fn decide<'a>(node: &'a Value, pods: &'a [Value], claims: &Claims, silent: &BTreeSet<String>) -> Release<'a> {
+    let running = pods.iter().filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")));
+    let (deleted, staying): (Vec<_>, Vec<_>) = running.partition(|pod| {
+        let volumes = claims.of(pod);
+        is_replaced(pod) && !volumes.is_empty() && volumes.iter().all(|id| id.is_some_and(|id| silent.contains(id)))
+    });
+    let needed = BTreeSet::from_iter(staying.into_iter().flat_map(|pod| claims.of(pod)).flatten());
+    let released = Vec::from_iter(silent.iter().filter(|id| !needed.contains(id.as_str())).map(|id| unique_name(id)));
+    let before = items(&node["status"]["volumesInUse"]);
+    let after = Vec::from_iter(before.iter().filter(|name| !released.iter().any(|gone| *name == gone)));
+    Release { pods: deleted, in_use: (after.len() < before.len()).then_some(after) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn pod(owner: &str, claims: &str) -> Value {
+        let volumes = claims.split(' ').map(|claim| json!({ "persistentVolumeClaim": { "claimName": claim } }));
+        json!({
+            "metadata": { "namespace": "n", "ownerReferences": [{ "kind": owner, "controller": !owner.is_empty() }] },
+            "spec": { "volumes": Vec::from_iter(volumes.chain([json!({ "projected": {} })])) },
+        })
+    }
+
+    #[test]
+    fn only_pods_whose_writes_are_all_fenced_are_released() {
+        let volumes = ["a", "b", "c", "d", "live"].map(|id| {
+            let csi = json!({ "driver": DRIVER_NAME, "volumeHandle": id });
+            json!({ "spec": { "csi": csi, "claimRef": { "namespace": "n", "name": id } }, "status": { "phase": "Bound" } })
+        });
+        let in_use = ["a", "b", "c", "d", "live", "unused"].map(unique_name);
+        let node = json!({ "status": { "volumesInUse": in_use } });
+        let pods = [
+            pod("StatefulSet", "a"),
+            pod("ReplicaSet", "b foreign"),
+            pod("", "c"),
+            pod("DaemonSet", "d"),
+            pod("StatefulSet", "live"),
+        ];
+        let silent = ["a", "b", "c", "d", "unused"].map(String::from).into();
+        let release = decide(&node, &pods, &Claims::new(&volumes), &silent);
+        assert_eq!(release.pods, [&pods[0]]);
+        assert_eq!(json!(release.in_use), json!(in_use[1..5]));
+        assert_eq!(
+            decide(&node, &pods, &Claims::new(&volumes), &BTreeSet::new()),
+            Release { pods: vec![], in_use: None }
+        );
+        assert_eq!(volumes_of(&node).len(), 6);
+    }
+
+    #[test]
+    fn only_a_lease_that_was_seen_unchanged_counts() {
+        let (mut heartbeats, start) = (Heartbeats::default(), Instant::now());
+        let mut observe = |seconds, renewed: [u32; 2]| {
+            let leases =
+                [0, 1].map(|n| json!({ "metadata": { "name": n.to_string() }, "spec": { "renewTime": renewed[n] } }));
+            heartbeats.observe(&leases, start + Duration::from_secs(seconds), Duration::from_secs(25))
+        };
+        assert_eq!([observe(100, [1, 1]), observe(124, [1, 2])].concat(), [""; 0]);
+        assert_eq!(observe(125, [1, 2]), ["0"]);
+        assert_eq!(observe(149, [3, 2]), ["1"]);
+    }
+}

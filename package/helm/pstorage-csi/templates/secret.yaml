@@ -1,0 +1,13 @@
+{{- if and .Values.key (not .Values.existingSecret) }}
+{{- if and .Values.directories (not .Values.nodeKey) }}
+{{- fail "with `directories`, set `nodeKey` to a client-only key, so that the nodes do not get the server key" }}
+{{- end }}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}
+  namespace: {{ .Release.Namespace }}
+data:
+  controller.key: {{ .Values.key | b64enc }}
+  node.key: {{ .Values.nodeKey | default .Values.key | b64enc }}
+{{- end }}

@@ -1,0 +1,70 @@
+# The name of the pstorage cluster, and the addresses of its metadata servers.
+cluster: ""
+bootstrap: []
+# The driver uses only volumes named PREFIX-*. Each Kubernetes cluster needs a prefix of its own, which cannot change.
+prefix: k8s
+
+# The content of a key file, for --set-file. A cluster without a password needs none.
+key: ""
+# A weaker key for the nodes. The default is `key`.
+nodeKey: ""
+# Instead of both: an existing Secret with the entries controller.key and node.key.
+existingSecret: ""
+
+# Provide ReadWriteMany file systems. `key` must then be a server key, and `nodeKey` a client-only key.
+directories: false
+# Move the pods of a node whose kubelet has been silent for this long, if the storage cannot reach it either. For that, the
+# controller may delete any pod and change the status of nodes. An empty value disables it.
+failover: 25s
+# Needs the VolumeGroupSnapshot CRDs, and a snapshot controller with that feature.
+groupSnapshots: false
+
+# The image from `cargo xtask image`. The default tag is the chart's appVersion.
+image:
+  repository: localhost/pstorage
+  tag: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.0.0
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.10.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.0.0
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.4.0
+  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.15.0
+
+controller:
+  # Failover needs a controller on another node than the one that fails.
+  replicas: 2
+  # Where to serve Prometheus metrics, such as 0.0.0.0:2540.
+  metrics: ""
+  nodeSelector: {}
+  tolerations: []
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+node:
+  kubeletDir: /var/lib/kubelet
+  # ublk, nbd or loop. The default is the first that the kernel offers.
+  driver: ""
+  # This port is opened on the host.
+  metrics: ""
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+  # The volumes' processes run outside the pod, and are not counted here.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+storageClass:
+  # An empty name creates none.
+  name: pstorage
+  default: false
+  reclaimPolicy: Delete
+  # replicas, tier, failureDomain, durability, iops, bandwidth and csi.storage.k8s.io/fstype.
+  parameters: {}
+  mountOptions: []
+
+# It is created, and snapshots work, if the VolumeSnapshot CRDs exist when the chart is installed or upgraded.
+snapshotClass:
+  name: pstorage
+  deletionPolicy: Delete

@@ -1,0 +1,234 @@
+//! A cluster with a password, the driver's plug-ins, and a gRPC client that repeats calls as Kubernetes does.
+
+use anyhow::{Result, ensure};
+use nix::mount::{MntFlags, umount2};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use prost::Message;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+use testkit::manual_cluster::{ManualCluster, NAME, TIMEOUT};
+use testkit::process::{Process, wait_until};
+use tonic::{Code, Status};
+
+pub const CONTROLLER: &str = "controller";
+/// The nodes share this machine's kernel. Each has its own configuration directory, and so its own mappings.
+pub const NODES: [&str; 2] = ["a", "b"];
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Crashes {
+    Never,
+    AfterEachStep,
+    /// The plug-in and the programs that it runs are killed during each call, later with each attempt.
+    DuringSteps,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Keys {
+    Scoped,
+    ForDirectories,
+}
+
+pub struct Driver {
+    plugins: Mutex<BTreeMap<String, Process>>,
+    pub cluster: ManualCluster,
+    crashes: Crashes,
+    keys: Keys,
+    pub restarts: AtomicU32,
+}
+
+impl Driver {
+    pub fn start(test: &str, keys: Keys, crashes: Crashes) -> Result<Driver> {
+        let mut cluster = crate::empty_cluster(test)?;
+        cluster
+            .sh(&format!("echo secret | pstorage make-mds -I -P --replicas 1:1 -a {} -r mds1", cluster.address(1)))?;
+        cluster.start("mds1")?;
+        cluster.add_cs(1)?;
+        cluster.wait_healthy(1, 1)?;
+        cluster.sh(match keys {
+            Keys::Scoped => {
+                "pstorage key create controller --volumes 'k8s-*' --allow manage,snapshot
+                pstorage key create node --volumes 'k8s-*'"
+            }
+            Keys::ForDirectories => {
+                "cp etc/clusters/*/auth_digest.key controller.key
+                echo secret | PSTORAGE_KEY=node.key pstorage auth-node -P --client-only --host node"
+            }
+        })?;
+        for plugin in NODES.into_iter().chain([CONTROLLER]) {
+            cluster.sh(&format!(
+                "mkdir -p {plugin}/clusters/{NAME}; cp etc/clusters/*/bs.list {plugin}/clusters/{NAME}"
+            ))?;
+        }
+        Ok(Driver { plugins: Mutex::default(), cluster, crashes, keys, restarts: AtomicU32::new(0) })
+    }
+
+    fn command(&self, plugin: &str, args: &str) -> Command {
+        let mut command = self.cluster.command(args);
+        let key = self.cluster.path(if plugin == CONTROLLER { "controller.key" } else { "node.key" });
+        command.env("PSTORAGE_CONFIG", self.cluster.path(plugin)).env("PSTORAGE_KEY", key);
+        command
+    }
+
+    /// Starts a plug-in unless it runs, and returns its socket.
+    fn ensure_running(&self, plugin: &str) -> PathBuf {
+        let mut plugins = self.plugins.lock().unwrap();
+        if !plugins.contains_key(plugin) {
+            let role = match (plugin, self.keys) {
+                (CONTROLLER, Keys::Scoped) => "controller".into(),
+                (CONTROLLER, Keys::ForDirectories) => "controller --directories".into(),
+                _ => format!("node --name {plugin} --driver loop"),
+            };
+            let metrics = format!("{}:2530-2539", self.cluster.address(1));
+            let mut command = self.command(plugin, &format!("csi {role} --socket {plugin}.sock --metrics {metrics}"));
+            command.envs((self.crashes == Crashes::AfterEachStep).then_some(("PSTORAGE_CSI_EXIT_AFTER_STEP", "1")));
+            let log = self.cluster.path(&format!("{plugin}.log"));
+            let before = fs::read_to_string(&log).unwrap_or_default().matches("Serving").count();
+            let mut process = Process::start(plugin, command, &log).unwrap();
+            process.wait_for("Serving", before, TIMEOUT).unwrap();
+            plugins.insert(plugin.into(), process);
+        }
+        self.cluster.path(&format!("{plugin}.sock"))
+    }
+
+    /// Kills a plug-in with its process group. The next call starts it again.
+    pub fn kill(&self, plugin: &str) {
+        self.restarts.fetch_add(self.plugins.lock().unwrap().remove(plugin).is_some().into(), Ordering::Relaxed);
+    }
+
+    /// Repeats a call until the plug-in gives a final answer. The request's type names the method.
+    pub fn call<Q, R>(&self, plugin: &str, request: Q) -> Result<R, Box<Status>>
+    where
+        Q: Message + Clone + 'static,
+        R: Message + Default + 'static,
+    {
+        let started = Instant::now();
+        let mut limit = Duration::from_micros(2000 + host::random::nonzero_u64().unwrap() % 8000);
+        loop {
+            let socket = self.ensure_running(plugin);
+            let result =
+                exchange(&socket, request.clone(), if self.crashes == Crashes::DuringSteps { limit } else { TIMEOUT });
+            limit = TIMEOUT.min(limit.mul_f32(1.3));
+            let is_early = started.elapsed() < TIMEOUT;
+            match result {
+                None if is_early && self.crashes != Crashes::Never => self.kill(plugin),
+                None => panic!("{plugin} has not answered {request:?}"),
+                Some(Err(e)) if is_early && matches!(e.code(), Code::Aborted | Code::Unavailable) => {
+                    std::thread::sleep(Duration::from_millis(50));
+                }
+                // A program that was killed may hold the device until its system call ends.
+                Some(Err(e)) if is_early && self.crashes == Crashes::DuringSteps && e.code() == Code::Internal => {
+                    println!("repeating a call after: {}", e.message());
+                }
+                Some(result) => return result,
+            }
+        }
+    }
+
+    /// Makes a call that must succeed, and repeats it, which must change nothing.
+    pub fn ok<Q, R>(&self, plugin: &str, request: Q) -> Result<R>
+    where
+        Q: Message + Clone + 'static,
+        R: Message + Default + PartialEq + 'static,
+    {
+        let first = self.call(plugin, request.clone())?;
+        if self.crashes != Crashes::Never {
+            let restarts = self.restarts.load(Ordering::Relaxed);
+            ensure!(self.call::<Q, R>(plugin, request.clone())? == first, "another reply to {request:?}");
+            let has_taken_step =
+                self.crashes == Crashes::AfterEachStep && self.restarts.load(Ordering::Relaxed) > restarts;
+            ensure!(!has_taken_step, "repeating {request:?} has changed something");
+        }
+        Ok(first)
+    }
+
+    #[track_caller]
+    pub fn refused(&self, plugin: &str, request: impl Message + Clone + 'static, code: Code, text: &str) {
+        let status = self.call::<_, ()>(plugin, request).expect_err("the call must fail");
+        assert!(status.code() == code && status.message().contains(text), "{status}");
+    }
+
+    pub fn mappings(&self, node: &str) -> Result<Vec<Value>> {
+        let listing: Value = serde_json::from_slice(&self.command(node, "showmapped --json").output()?.stdout)?;
+        Ok(listing["mappings"].as_array().cloned().unwrap_or_default())
+    }
+
+    /// Signals the processes that serve a node's devices.
+    pub fn signal_devices(&self, node: &str, signal: Signal) -> Result<()> {
+        let mappings = self.mappings(node)?;
+        let mut pids = mappings.iter().filter_map(|mapping| mapping["pid"].as_i64());
+        pids.try_for_each(|pid| Ok(kill(Pid::from_raw(pid.try_into()?), signal)?))
+    }
+
+    fn mount_points(&self) -> Vec<String> {
+        let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
+        let points = table.lines().filter_map(|line| line.split(' ').nth(4));
+        points.filter(|point| Path::new(point).starts_with(self.cluster.path(""))).map(String::from).collect()
+    }
+
+    /// Counts the `map` and `mount` processes, by the variable that names their copy of the key.
+    fn volume_processes(&self) -> usize {
+        let variables = NODES.map(|node| format!("PSTORAGE_KEY={}/", self.cluster.path(node).display()));
+        let environments =
+            fs::read_dir("/proc").unwrap().flatten().filter_map(|p| fs::read(p.path().join("environ")).ok());
+        environments.filter(|all| variables.iter().any(|own| String::from_utf8_lossy(all).contains(own))).count()
+    }
+
+    pub fn check_nothing_left(&self) -> Result<()> {
+        ensure!(self.mount_points().is_empty(), "mounts are left: {:?}", self.mount_points());
+        for node in NODES {
+            ensure!(self.mappings(node)?.is_empty(), "devices are left: {:?}", self.mappings(node)?);
+            let pods = fs::read_dir(self.cluster.path(node).join("pods")).into_iter().flatten();
+            ensure!(pods.count() == 0, "target paths are left");
+        }
+        wait_until("the volumes' processes to exit", TIMEOUT, || self.volume_processes() == 0)?;
+        let left = self.cluster.sh("pstorage volume list; pstorage fs ls /kubernetes || true")?;
+        ensure!(!left.contains("k8s-"), "volumes are left: {left}");
+        Ok(())
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.plugins = Mutex::default();
+        NODES.into_iter().for_each(|node| _ = self.signal_devices(node, Signal::SIGKILL));
+        self.mount_points()
+            .iter()
+            .rev()
+            .for_each(|point| _ = umount2(point.as_str(), MntFlags::MNT_DETACH | MntFlags::MNT_FORCE));
+    }
+}
+
+/// Returns `None` if the connection breaks or the time runs out.
+fn exchange<Q, R>(socket: &Path, request: Q, limit: Duration) -> Option<Result<R, Box<Status>>>
+where
+    Q: Message + 'static,
+    R: Message + Default + 'static,
+{
+    let method = std::any::type_name::<Q>().rsplit(':').next()?.strip_suffix("Request")?;
+    let service = match method {
+        _ if method.starts_with("Node") => "Node",
+        _ if method.contains("Group") => "GroupController",
+        _ => "Controller",
+    };
+    let call = async {
+        let stream = tokio::net::UnixStream::connect(socket).await.ok()?;
+        let (sender, connection) = hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await.ok()?;
+        tokio::spawn(connection);
+        let mut client = tonic::client::Grpc::with_origin(sender, hyper::Uri::from_static("http://localhost"));
+        client.ready().await.ok()?;
+        let path = format!("/csi.v1.{service}/{method}").parse().ok()?;
+        match client.unary(tonic::Request::new(request), path, tonic::codec::ProstCodec::default()).await {
+            Err(status) if std::error::Error::source(&status).is_some() => None,
+            result => Some(result.map(tonic::Response::into_inner).map_err(Box::new)),
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(limit, call).await.ok().flatten() })
+}
