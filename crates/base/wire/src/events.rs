@@ -199,9 +199,9 @@ kinds! {
     VolumeOwner = "volume-owner", Clnt, Info;
     /// An exclusive volume was taken from its writer by force, or a second writer was refused.
     VolumeFenced = "volume-fenced", Clnt, Warn;
-    /// A snapshot was taken, cloned or deleted, or a volume was rolled back or flattened.
+    /// A snapshot was taken, cloned or deleted, or a volume was rolled back, flattened or converted.
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
-    /// A full snapshot store dropped a snapshot, a store is corrupt, a scheduled snapshot failed, or writes to a volume with snapshots fail.
+    /// A snapshot was dropped to free space, a csnap store is corrupt, a scheduled snapshot failed, or writes to a file with snapshots fail.
     SnapshotStore = "snapshot-store", Clnt, Warn;
     /// An iSCSI target was created, changed or deleted.
     Target = "iscsi-target", Clnt, Info;
