@@ -5,9 +5,9 @@ pub use crate::mount_error::{MountCause, MountError};
 use crate::mountinfo;
 use crate::options::Options;
 use crate::unprivileged;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree};
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,8 @@ pub struct Mount {
     dev: (u32, u32),
     connection: WeakDevice,
     by_fusermount: bool,
+    /// Other mounts on the same point are below it. Those that are dead are detached after it.
+    hides_dead_mounts: bool,
     done: bool,
 }
 
@@ -38,7 +40,7 @@ pub enum Unmounted {
 }
 
 /// Mounts a file system on the directory `point`. The kernel's INIT request is then pending on the device. If a killed
-/// process left a dead mount there, it is detached and a message is passed to `log`.
+/// process left a dead mount there, it is replaced and a message is passed to `log`.
 pub fn mount(point: &Path, options: &Options, log: &mut dyn FnMut(&str)) -> Result<(Mount, Device), MountError> {
     mount_by(point, options, log, mount_as_root)
 }
@@ -59,19 +61,39 @@ fn mount_by(
     mount_directly: fn(&Path, &Options) -> Result<Option<OwnedFd>, MountError>,
 ) -> Result<(Mount, Device), MountError> {
     let point = &resolve(point)?;
-    prepare_mount_point(point, log)?;
-    if let Some(m) = find_mount(point)?
-        && m.kind == format!("fuse.{}", options.subtype)
-    {
-        return Err(MountError::new(point, MountCause::Busy(m.source)));
-    }
-    let (fd, by_fusermount) = match mount_directly(point, options)? {
-        Some(fd) => (fd, false),
-        None => (unprivileged::mount(point, options)?, true),
+    // Programs that keep trying a dead mount would write to the directory below it if it were detached first.
+    let has_dead_mount = std::fs::symlink_metadata(point).is_err_and(|e| is_dead(&e));
+    let over_dead_mount = if has_dead_mount { mount_directly(point, options)? } else { None };
+    let mut hides_dead_mounts = false;
+    let (fd, by_fusermount) = if let Some(fd) = over_dead_mount {
+        match remove_hidden_mount(point)? {
+            true => log(&describe_detachment(point)),
+            false => log(&format!("covered a dead mount on `{}`, which is detached with this one", point.display())),
+        }
+        let count = mountinfo::count_at(point);
+        hides_dead_mounts = count.map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))? > 1;
+        (fd, false)
+    } else {
+        prepare_mount_point(point, log)?;
+        if let Some(m) = find_mount(point)?
+            && m.kind == format!("fuse.{}", options.subtype)
+        {
+            return Err(MountError::new(point, MountCause::Busy(m.source)));
+        }
+        match mount_directly(point, options)? {
+            Some(fd) => (fd, false),
+            None => (unprivileged::mount(point, options)?, true),
+        }
     };
     let device = Device::new(fd);
-    let mut mount =
-        Mount { point: point.clone(), dev: (0, 0), connection: device.downgrade(), by_fusermount, done: false };
+    let mut mount = Mount {
+        point: point.clone(),
+        dev: (0, 0),
+        connection: device.downgrade(),
+        by_fusermount,
+        hides_dead_mounts,
+        done: false,
+    };
     match find_mount(point)? {
         Some(m) => mount.dev = m.dev,
         None => {
@@ -131,16 +153,31 @@ fn prepare_mount_point(point: &Path, log: &mut dyn FnMut(&str)) -> Result<(), Mo
             Ok(_) => return Err(MountError::new(point, MountCause::NotDirectory)),
             Err(e) if is_dead(&e) => {
                 detach(point)?;
-                log(&format!(
-                    "detached a dead mount from `{}` (the process that served it has exited)",
-                    point.display()
-                ));
+                log(&describe_detachment(point));
             }
             Err(e) => return Err(mount_point_error(point, &e)),
         }
     }
     let error = format!("more than {MAX_DEAD_MOUNTS} dead mounts are stacked there; remove them with `umount -l`");
     Err(MountError::system(point, "mount on", error))
+}
+
+fn describe_detachment(point: &Path) -> String {
+    format!("detached a dead mount from `{}` (the process that served it has exited)", point.display())
+}
+
+/// Detaches the second mount from the top of `point`, and keeps the directory covered meanwhile. Returns false if the kernel
+/// cannot do that, as before Linux 6.5.
+fn remove_hidden_mount(point: &Path) -> Result<bool, MountError> {
+    let Ok(top) = open_tree(CWD, point, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC) else {
+        return Ok(false);
+    };
+    let attach = |flags| move_mount(&top, "", CWD, point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | flags);
+    detach(point)?;
+    if attach(MoveMountFlags::MOVE_MOUNT_BENEATH).is_ok() {
+        return detach(point).map(|()| true);
+    }
+    attach(MoveMountFlags::empty()).map(|()| false).map_err(|e| MountError::system(point, "mount on", e))
 }
 
 fn is_dead(e: &std::io::Error) -> bool {
@@ -251,7 +288,7 @@ impl Mount {
         // A forced unmount of a busy mount only aborts it.
         let _busy = rustix::fs::open(&self.point, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty());
         let _ = self.abort();
-        self.done = true;
+        (self.done, self.hides_dead_mounts) = (true, false);
     }
     fn force(&self) -> Result<(), MountError> {
         if !self.is_mounted() {
@@ -269,6 +306,8 @@ impl Drop for Mount {
     fn drop(&mut self) {
         // Errors cannot be reported here. A remaining mount is dead once its descriptor is closed, and the next mount
         // on the same point detaches it.
-        let _ = self.unmount();
+        if self.unmount().is_ok() && self.hides_dead_mounts {
+            let _ = prepare_mount_point(&self.point, &mut |_| ());
+        }
     }
 }

@@ -49,6 +49,11 @@ pub(crate) fn at(point: &Path) -> io::Result<Option<Mounted>> {
     Ok(find(&std::fs::read("/proc/self/mountinfo")?, point))
 }
 
+/// Returns how many mounts are stacked on `point`.
+pub(crate) fn count_at(point: &Path) -> io::Result<usize> {
+    Ok(std::fs::read("/proc/self/mountinfo")?.split(|b| *b == b'\n').filter_map(|line| parse(line, point)).count())
+}
+
 fn find(table: &[u8], point: &Path) -> Option<Mounted> {
     // A later mount on the same point hides an earlier one.
     table.split(|b| *b == b'\n').rev().find_map(|line| parse(line, point))

@@ -21,9 +21,10 @@ use rustix::time::Timespec;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -191,10 +192,35 @@ fn a_killed_process_leaves_a_dead_mount_over(transport: &InitOptions) {
     let mut messages = Vec::new();
     let (m, device) = mount::mount(&point, &Options::default(), &mut |l| messages.push(l.to_string())).unwrap();
     assert_eq!(messages.len(), 1);
-    assert!(messages[0].starts_with("detached a dead mount"), "{messages:?}");
+    // Before Linux 6.5, the dead mount is detached only with the new one.
+    let starts = ["detached a dead mount", "covered a dead mount"];
+    assert!(starts.iter().any(|start| messages[0].starts_with(start)), "{messages:?}");
     drop((device, m));
     assert!(fs::metadata(&point).unwrap().is_dir());
     fs::remove_dir(point).unwrap();
+}
+
+#[test]
+fn replacing_a_dead_mount_never_uncovers_the_directory() {
+    if !has_fuse() || !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let (point, stop) = (temp_dir(), AtomicBool::new(false));
+    let below = fs::metadata(&point).unwrap().dev();
+    let mount = || mount::mount(&point, &Options::default(), &mut |_| ()).unwrap();
+    mount().0.abandon();
+    let was_uncovered = std::thread::scope(|scope| {
+        let program = scope.spawn(|| {
+            let is_below = || fs::metadata(&point).is_ok_and(|found| found.dev() == below);
+            std::iter::repeat_with(is_below).take_while(|_| !stop.load(Ordering::Relaxed)).any(|is_below| is_below)
+        });
+        let replaced = scope.spawn(|| (0..100).for_each(|_| mount().0.abandon())).join();
+        stop.store(true, Ordering::Relaxed);
+        replaced.and(program.join()).unwrap()
+    });
+    while rustix::mount::unmount(&point, UnmountFlags::DETACH).is_ok() {}
+    fs::remove_dir(&point).unwrap();
+    assert!(!was_uncovered);
 }
 
 fn readable(queue: &DeviceQueue, wait: Duration) -> bool {
