@@ -110,10 +110,6 @@ pub(crate) fn evaluate(cluster: &str, snapshot: &Snapshot, verdict: &mut Verdict
         verdict.next.retain(|line| !SUPERSEDED.iter().any(|code| has_code(line, code)) && !is_about_metadata(line));
         verdict.next.insert(0, format!("[too-few-hosts] {risk}"));
     }
-    for line in &mut verdict.next {
-        *line =
-            line.replace(crate::servers::REPLACE_BY_HAND, "or after five minutes they move to hosts that have none");
-    }
     for host in hosts_of(snapshot).iter().filter(|host| host.is_storage_host() && host.state() == HostState::Down) {
         let name = escape::text(&host.name);
         let step = format!(

@@ -6,8 +6,6 @@ use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState};
 
-pub(crate) const REPLACE_BY_HAND: &str = "or replace them using `make-mds` and `rm-mds`";
-
 pub use manage::servers::format_ids;
 
 /// Space usage, in percent, at which `status` starts to warn.
@@ -39,7 +37,7 @@ pub fn full_servers<'a>(r: &'a ClusterReport, health: &'a Health) -> impl Iterat
     r.cs.iter().filter(|c| reports_no_space(c) || health.out_of_space.contains(&c.id))
 }
 
-pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
+pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health, has_host_records: bool) -> Verdict {
     let describe = |c: &CsReport| match c.host.as_str() {
         "" => format!("{} ({})", c.id, c.addr),
         host => format!("{} ({}) on {host}", c.id, c.addr),
@@ -130,8 +128,12 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health) -
         let voters = r.mds.iter().filter(|m| m.voter).count();
         let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
         let spare = run.saturating_sub(voters / 2 + 1);
+        let remedy = match has_host_records {
+            true => "after five minutes they move to hosts that have none",
+            false => "replace them using `make-mds` and `rm-mds`",
+        };
         next.push(format!(
-            "[mds-unreachable] metadata servers {} are not responding: start them, {REPLACE_BY_HAND}; {}",
+            "[mds-unreachable] metadata servers {} are not responding: start them, or {remedy}; {}",
             dead_mds.join(", "),
             if spare == 0 { "one more failure stops the cluster" } else { "the others still form a quorum" }
         ));
@@ -295,7 +297,7 @@ mod tests {
     use wire::status::{CleanupReport, MdsReport};
 
     fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
-        evaluate_servers(name, r, &Health::default())
+        evaluate_servers(name, r, &Health::default(), false)
     }
     fn cs(id: u32, alive: bool) -> CsReport {
         let state = if alive { CsState::Active } else { CsState::Inactive };
@@ -349,9 +351,9 @@ mod tests {
     fn the_health_report_limits_availability() {
         let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), cs(1026, true)], ..ClusterReport::default() };
         let takeover = wire::health::Failing { task: Task::Takeover, detail: "chunk 7".into() };
-        let v = evaluate_servers("x", &r, &Health { failing: vec![takeover], ..Health::default() });
+        let v = evaluate_servers("x", &r, &Health { failing: vec![takeover], ..Health::default() }, false);
         assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
-        let v = evaluate_servers("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
+        let v = evaluate_servers("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() }, false);
         assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
         assert!(v.next[1].starts_with("[cs-full] chunk servers 1026"), "{:?}", v.next);
     }
@@ -380,7 +382,7 @@ mod tests {
         let r = ClusterReport { norm: 2, min: 2, cs: servers.into(), ..ClusterReport::default() };
         for (found, code) in [(2, "[too-few-cs]"), (1, "[full]")] {
             let shortage = Some(Shortage { default_layout: false, tier: 0, needed: 4, found });
-            let verdict = evaluate_servers("x", &r, &Health { shortage, ..Health::default() });
+            let verdict = evaluate_servers("x", &r, &Health { shortage, ..Health::default() }, false);
             assert!(verdict.next[0].starts_with(code), "{:?}", verdict.next);
         }
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use terminal::compat;
 
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
-    let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health);
+    let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health, snapshot.has_host_records);
     disks::evaluate(name, &disks::of(snapshot), &mut verdict);
     snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
     resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
