@@ -164,8 +164,7 @@ fn control_all_servers(config: &HostConfig, kind: Kind, verb: Verb, program: &Pa
 
 /// Activates the unit that stands for all servers of a kind, as a boot does. `systemctl reload` fails while it is inactive.
 pub(crate) fn start_group_unit(kind: Kind) -> Result<()> {
-    let unit = if kind == Kind::Mds { "pstorage-mdsd.service" } else { "pstorage-csd.service" };
-    if has_units() { systemd::run(&["start", "--no-block", unit]) } else { Ok(()) }
+    if has_units() { systemd::run(&["start", "--no-block", &format!("{}.service", kind.service())]) } else { Ok(()) }
 }
 
 /// Starts what is not running. A server that fails to start does not hold up the rest.
