@@ -248,7 +248,7 @@ fn wrong_requests_get_their_status_and_change_nothing() -> Result<()> {
 }
 
 #[test]
-#[ignore = "a soak"]
+#[ignore = "takes long; run by `cargo xtask soak csi`"]
 fn everything_survives_kills_during_the_steps() -> Result<()> {
     with_driver("csi-kills", Keys::ForDirectories, Crashes::DuringSteps, |d| {
         for _ in 0..3 {
@@ -263,7 +263,7 @@ fn everything_survives_kills_during_the_steps() -> Result<()> {
 }
 
 #[test]
-#[ignore = "a soak"]
+#[ignore = "takes long; run by `cargo xtask soak csi`"]
 fn an_outage_of_the_cluster_only_pauses_io() -> Result<()> {
     with_driver("csi-outage", Keys::Scoped, Crashes::Never, |d| {
         let kinds = ["ext4", "xfs"];
@@ -285,7 +285,7 @@ fn an_outage_of_the_cluster_only_pauses_io() -> Result<()> {
 }
 
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "takes long; run by `cargo xtask soak csi`"]
 fn two_hundred_claims_come_and_go_ten_at_a_time() -> Result<()> {
     const CLAIMS: u32 = 200;
     with_driver("csi-claims", Keys::Scoped, Crashes::Never, |d| {
