@@ -16,6 +16,50 @@ pub(crate) struct Mounted {
     pub(crate) source: String,
 }
 
+/// An entry of the mount table, with its paths and options.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mount {
+    /// The file system's device number, as `MAJOR:MINOR`. For btrfs and ZFS it is not that of a block device.
+    pub number: String,
+    /// What is mounted, as a path within its file system.
+    pub root: PathBuf,
+    /// The mount point.
+    pub point: PathBuf,
+    /// The file system type.
+    pub kind: String,
+    /// The mount source.
+    pub source: OsString,
+    /// Whether this mount is read-only.
+    pub is_read_only: bool,
+    /// Whether the file system is read-only under all its mounts, as it is after an error.
+    pub is_all_read_only: bool,
+}
+
+impl Mount {
+    /// Parses one line of the table.
+    pub fn parse(line: &[u8]) -> Option<Mount> {
+        let fields = Vec::from_iter(line.split(|byte| *byte == b' '));
+        let separator = fields.iter().position(|field| *field == b"-")?;
+        let path = |n: usize| Some(PathBuf::from(OsString::from_vec(unescape(fields.get(n)?))));
+        let text = |n: usize| Some(path(n)?.to_string_lossy().into_owned());
+        let is_read_only = |n: usize| Some(text(n)?.split(',').any(|option| option == "ro"));
+        Some(Mount {
+            number: text(2)?,
+            root: path(3)?,
+            point: path(4)?,
+            kind: text(separator + 1)?,
+            source: path(separator + 2)?.into(),
+            is_read_only: is_read_only(5)?,
+            is_all_read_only: is_read_only(separator + 3)?,
+        })
+    }
+}
+
+/// Returns all mounts, oldest first.
+pub fn table() -> io::Result<Vec<Mount>> {
+    Ok(std::fs::read("/proc/self/mountinfo")?.split(|b| *b == b'\n').filter_map(Mount::parse).collect())
+}
+
 /// Returns the mount source of the file system with device number `dev`, as reported by stat(2).
 pub fn source_of(dev: u64) -> io::Result<Option<String>> {
     let dev = (rustix::fs::major(dev), rustix::fs::minor(dev));
@@ -51,7 +95,7 @@ pub(crate) fn at(point: &Path) -> io::Result<Option<Mounted>> {
 
 /// Returns how many mounts are stacked on `point`.
 pub(crate) fn count_at(point: &Path) -> io::Result<usize> {
-    Ok(std::fs::read("/proc/self/mountinfo")?.split(|b| *b == b'\n').filter_map(|line| parse(line, point)).count())
+    Ok(table()?.iter().filter(|mount| mount.point == point).count())
 }
 
 fn find(table: &[u8], point: &Path) -> Option<Mounted> {

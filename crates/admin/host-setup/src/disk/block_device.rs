@@ -54,7 +54,7 @@ impl BlockDevice {
     }
 
     pub fn of_mount(mount: &Mount) -> Option<BlockDevice> {
-        let by_source = || BlockDevice::at(Some(&mount.source).filter(|source| source.starts_with("/dev"))?);
+        let by_source = || BlockDevice::at(Some(Path::new(&mount.source)).filter(|source| source.starts_with("/dev"))?);
         if mount.number.starts_with("0:") { by_source() } else { BlockDevice::numbered(&mount.number) }
     }
 
@@ -145,7 +145,9 @@ impl BlockDevice {
         let is_ours = |number: &String| all.iter().any(|device| device.number == *number);
         let leads_here =
             |path: &Path| path.starts_with("/dev") && number_of(path).is_some_and(|number| is_ours(&number));
-        if let Some(mount) = mounts.0.iter().find(|mount| is_ours(&mount.number) || leads_here(&mount.source)) {
+        if let Some(mount) =
+            mounts.0.iter().find(|mount| is_ours(&mount.number) || leads_here(Path::new(&mount.source)))
+        {
             return Ok(Some(format!("it is mounted on `{}`", mount.point.display())));
         }
         let is_loop_on_it = |dir: &PathBuf| {

@@ -1,37 +1,15 @@
 //! Looks up mounts without accessing them, because their disks may hang.
 
 use anyhow::{Context, Result};
-use fuse::mountinfo::unescape;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Mount {
-    /// `MAJOR:MINOR`. For btrfs and ZFS it is not that of a block device.
-    pub number: String,
-    pub point: PathBuf,
-    pub kind: String,
-    pub source: PathBuf,
-}
+pub use fuse::mountinfo::Mount;
 
 pub struct MountTable(pub Vec<Mount>);
 
 impl MountTable {
     pub fn read() -> Result<MountTable> {
-        Ok(MountTable::parse(&std::fs::read("/proc/self/mountinfo").context("failed to read the mount table")?))
-    }
-
-    fn parse(text: &[u8]) -> MountTable {
-        let mount = |line: &[u8]| {
-            let path = |field| PathBuf::from(OsString::from_vec(unescape(field)));
-            let mut fields = line.split(|byte| *byte == b' ');
-            let (number, point) = (String::from_utf8_lossy(fields.nth(2)?).into(), path(fields.nth(1)?));
-            let mut rest = fields.skip_while(|field| *field != b"-");
-            let kind = String::from_utf8_lossy(rest.nth(1)?).into();
-            Some(Mount { number, point, kind, source: path(rest.next()?) })
-        };
-        MountTable(text.split(|byte| *byte == b'\n').filter_map(mount).collect())
+        fuse::mountinfo::table().map(MountTable).context("failed to read the mount table")
     }
 
     /// Returns the mount that holds a path without symbolic links.
@@ -50,10 +28,9 @@ mod tests {
 
     #[test]
     fn a_path_belongs_to_the_deepest_and_newest_mount() {
-        let table = MountTable::parse(
-            b"2 1 8:16 / /my\\040disk rw - ext4 /dev/sdb rw\n1 0 8:1 / / rw shared:1 - xfs /dev/sda1 rw\n\
-              3 2 0:41 /a /my\\040disk rw - btrfs /dev/sdc rw\n",
-        );
+        let text = b"2 1 8:16 / /my\\040disk rw - ext4 /dev/sdb rw\n1 0 8:1 / / rw shared:1 - xfs /dev/sda1 rw\n\
+              3 2 0:41 /a /my\\040disk rw - btrfs /dev/sdc rw\n";
+        let table = MountTable(text.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect());
         let source = |path| table.holding(Path::new(path)).unwrap().source.to_str().unwrap();
         assert_eq!(["/my disk/cs", "/my disk2"].map(source), ["/dev/sdc", "/dev/sda1"]);
         assert!(table.at(Path::new("/my disk/cs")).is_none());

@@ -4,63 +4,34 @@ use crate::operations::step;
 use anyhow::{Context, Result};
 use rustix::fs::CWD;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags};
-use std::ffi::OsString;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+pub use fuse::mountinfo::Mount;
 
 /// The type of a mounted directory of the cluster.
 pub const CLUSTER_FILE_SYSTEM: &str = "fuse.pstorage";
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Mount {
-    /// The file system's device number, as `MAJOR:MINOR`.
-    pub number: String,
-    /// What is mounted, as a path within its file system.
-    root: PathBuf,
-    pub point: PathBuf,
-    pub kind: String,
-    pub source: String,
-    pub is_read_only: bool,
-    /// Whether the file system is read-only under all its mounts, as it is after an error.
-    pub is_all_read_only: bool,
+/// Whether the mount shows the file system on this device.
+pub fn is_of_device(mount: &Mount, device: &Path) -> bool {
+    let number = |rdev| format!("{}:{}", rustix::fs::major(rdev), rustix::fs::minor(rdev));
+    device.metadata().is_ok_and(|node| number(node.rdev()) == mount.number)
 }
 
-impl Mount {
-    fn parse(line: &[u8]) -> Option<Mount> {
-        let fields = Vec::from_iter(line.split(|byte| *byte == b' '));
-        let separator = fields.iter().position(|field| *field == b"-")?;
-        let path = |n: usize| Some(PathBuf::from(OsString::from_vec(fuse::mountinfo::unescape(fields.get(n)?))));
-        let text = |n: usize| Some(path(n)?.to_string_lossy().into_owned());
-        let is_read_only = |n: usize| Some(text(n)?.split(',').any(|option| option == "ro"));
-        Some(Mount {
-            number: text(2)?,
-            root: path(3)?,
-            point: path(4)?,
-            kind: text(separator + 1)?,
-            source: text(separator + 2)?,
-            is_read_only: is_read_only(5)?,
-            is_all_read_only: is_read_only(separator + 3)?,
-        })
-    }
+/// Whether the mount shows the device's node.
+fn is_node_of(mount: &Mount, device: &Path) -> bool {
+    mount.kind.ends_with("tmpfs") && device.strip_prefix("/dev").ok() == mount.root.strip_prefix("/").ok()
+}
 
-    /// Whether it shows the file system on this device.
-    pub fn is_of_device(&self, device: &Path) -> bool {
-        let number = |rdev| format!("{}:{}", rustix::fs::major(rdev), rustix::fs::minor(rdev));
-        device.metadata().is_ok_and(|node| number(node.rdev()) == self.number)
-    }
-
-    /// Whether it shows the device's node.
-    pub fn is_node_of(&self, device: &Path) -> bool {
-        self.kind.ends_with("tmpfs") && device.strip_prefix("/dev").ok() == self.root.strip_prefix("/").ok()
-    }
+/// Whether the mount shows the device's file system or its node.
+pub fn shows_device(mount: &Mount, device: &Path) -> bool {
+    is_of_device(mount, device) || is_node_of(mount, device)
 }
 
 /// Reading it accesses no mounted file system, so it cannot hang.
 pub fn table() -> Result<Vec<Mount>> {
-    let text = std::fs::read("/proc/self/mountinfo").context("failed to read the mount table")?;
-    Ok(text.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect())
+    fuse::mountinfo::table().context("failed to read the mount table")
 }
 
 /// Returns the topmost mount on a path.
@@ -111,7 +82,7 @@ mod tests {
     fn a_bound_device_node_is_recognised() {
         let mount = Mount::parse(b"9 1 0:5 /loop1 /a\\040b ro,relatime shared:2 - devtmpfs udev rw,mode=755").unwrap();
         assert_eq!((mount.point.to_str(), mount.is_read_only, mount.is_all_read_only), (Some("/a b"), true, false));
-        assert!(mount.is_node_of(Path::new("/dev/loop1")) && !mount.is_node_of(Path::new("/dev/loop10")));
+        assert!(is_node_of(&mount, Path::new("/dev/loop1")) && !is_node_of(&mount, Path::new("/dev/loop10")));
         assert_eq!(Mount::parse(b""), None);
     }
 }

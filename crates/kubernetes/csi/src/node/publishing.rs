@@ -22,8 +22,8 @@ pub(super) enum Origin {
 impl Origin {
     pub fn is_shown_by(&self, mount: &Mount) -> bool {
         match self {
-            Origin::Device { path, .. } => mount.is_of_device(path) || mount.is_node_of(path),
-            Origin::Directory { source } => mount.source == *source,
+            Origin::Device { path, .. } => mounts::shows_device(mount, path),
+            Origin::Directory { source } => mount.source == **source,
         }
     }
 }

@@ -36,8 +36,7 @@ impl Node {
     /// The kubelet does not unstage a volume after a final error. So either the device is removed, or the error is not final.
     fn undo_staging(&self, name: &str, device: &Path, error: Error) -> Error {
         let undo = || {
-            let is_mounted =
-                mounts::table()?.iter().any(|mount| mount.is_of_device(device) || mount.is_node_of(device));
+            let is_mounted = mounts::table()?.iter().any(|mount| mounts::shows_device(mount, device));
             require!(!is_mounted, Aborted, "the volume is mounted");
             self.mapping(name)?.map_or(Ok(()), |mapping| self.unmap(&mapping))
         };
@@ -77,7 +76,7 @@ impl Node {
     /// lead to the next volume that gets its number.
     fn remove_device(&self, mapping: &Mapping, point: &Path) -> Result<()> {
         if let Some(device) = &mapping.device {
-            let shows_device = |mount: &Mount| mount.is_of_device(device) || mount.is_node_of(device);
+            let shows_device = |mount: &Mount| mounts::shows_device(mount, device);
             unmount_last(point, Vec::from_iter(mounts::table()?.into_iter().filter(shows_device)))?;
         }
         self.unmap(mapping)
@@ -90,7 +89,7 @@ impl Node {
     fn stage_directory(&self, name: &str, point: &Path, capability: &Capability) -> Result<()> {
         let source = self.directory_source(name)?;
         if let Some(mount) = mounts::at(point)? {
-            let is_same = mount.source == source && mount.is_read_only == capability.is_read_only();
+            let is_same = mount.source == *source && mount.is_read_only == capability.is_read_only();
             require!(is_same, AlreadyExists, "`{}` has another mount", point.display());
             if !matches!(rustix::fs::statvfs(point), Err(rustix::io::Errno::NOTCONN)) {
                 return Ok(());
@@ -126,7 +125,7 @@ impl Node {
                 let source = self.directory_source(name)?;
                 // The process of an interrupted call may have added a second mount.
                 while let Some(staged) =
-                    mounts::at(&point)?.filter(|m| m.kind == CLUSTER_FILE_SYSTEM && m.source == source)
+                    mounts::at(&point)?.filter(|m| m.kind == CLUSTER_FILE_SYSTEM && m.source == *source)
                 {
                     unmount_last(&point, mounts::table()?.into_iter().filter(|m| m.number == staged.number).collect())?;
                 }
@@ -152,7 +151,9 @@ pub(super) fn create_directory(path: &Path) -> anyhow::Result<()> {
 fn stage_file_system(device: &Path, point: &Path, capability: &Capability) -> Result<()> {
     let kind = match mounts::at(point)? {
         Some(mount) => FileSystem::from_name(&mount.kind)
-            .filter(|kind| mount.is_of_device(device) && [Form::Mounted, Form::Local(*kind)].contains(&capability.form))
+            .filter(|kind| {
+                mounts::is_of_device(&mount, device) && [Form::Mounted, Form::Local(*kind)].contains(&capability.form)
+            })
             .ok_or_else(|| error!(AlreadyExists, "`{}` has another mount", point.display()))?,
         None => {
             create_directory(point)?;

@@ -67,7 +67,7 @@ impl Node {
         let (usage, problem) = match &origin {
             Origin::Directory { .. } => (file_system_usage(&path), None),
             Origin::Device { path: device, mapping } => {
-                let usage = match mount.as_ref().is_some_and(|mount| mount.is_of_device(device)) {
+                let usage = match mount.as_ref().is_some_and(|mount| mounts::is_of_device(mount, device)) {
                     true => file_system_usage(&path),
                     false => Ok(vec![usage(Unit::Bytes, [mapping.size.unwrap_or(0), 0, 0])]),
                 };
@@ -104,7 +104,8 @@ impl Node {
             std::thread::sleep(POLL_INTERVAL);
         }
         // The pod's own mount may be read-only.
-        let writable = mounts::table()?.into_iter().find(|mount| mount.is_of_device(&device) && !mount.is_read_only);
+        let writable =
+            mounts::table()?.into_iter().find(|mount| mounts::is_of_device(mount, &device) && !mount.is_read_only);
         if let Some(mount) = writable.filter(|_| !mapping.read_only)
             && let Some(kind) = FileSystem::from_name(&mount.kind)
         {

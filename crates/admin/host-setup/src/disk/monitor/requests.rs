@@ -88,7 +88,7 @@ impl Server {
         // This also keeps a request from listing or creating files elsewhere.
         let is_device = path.canonicalize().is_ok_and(|path| path.starts_with("/dev") && !path.is_dir());
         ensure!(
-            is_device || MountTable::read()?.at(path).is_some_and(|mount| mount.source.starts_with("/dev")),
+            is_device || MountTable::read()?.at(path).is_some_and(|mount| Path::new(&mount.source).starts_with("/dev")),
             "`{}` is neither a block device nor the mount point of one; for another directory, {instead}",
             path.display()
         );
