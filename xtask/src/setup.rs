@@ -30,6 +30,7 @@ const TESTS: &[Requirement] = &[
     ("zstd", "zstd", "import tests"),
     ("bzip2", "bzip2", "import tests"),
     ("zip", "zip", "import tests"),
+    ("curl", "curl", "HTTP tests"),
     ("openssl", "openssl", "certificates for NBD tests"),
     ("certtool", "gnutls-bin", "certificates for NBD tests"),
     ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
@@ -66,7 +67,7 @@ const END_TO_END: &[Requirement] = &[
     ("pacemakerd", "pacemaker", "comparing HA outages"),
     ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),
     ("tmux", "tmux", "terminal tests"),
-    ("curl", "curl", "fetching metrics"),
+    ("/usr/share/doc/python3-venv", "python3-venv", "REST API tests"),
     ("promtool", "prometheus", "alert tests"),
     ("chromium", "chromium", "dashboard tests"),
 ];

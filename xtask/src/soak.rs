@@ -134,6 +134,7 @@ const TESTS: &[(&str, Run)] = &[
     ("mds-membership", EndToEnd("mds-membership --rounds 10")),
     ("metadata-scale", EndToEnd("metadata-scale")),
     ("release-files", EndToEnd("release-files")),
+    ("rest-api", EndToEnd("rest-api")),
     ("security", EndToEnd("security")),
     ("ssd", EndToEnd("ssd")),
     ("upgrade", EndToEnd("upgrade")),

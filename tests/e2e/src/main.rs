@@ -167,6 +167,9 @@ enum Command {
     /// Chromium drives every page and action of the dashboard. With --keep, the screenshots stay.
     #[command(name = "dashboard")]
     Dashboard(Flags),
+    /// schemathesis and a generated client accept the REST API, and it copes with many volumes and with faults.
+    #[command(name = "rest-api")]
+    RestApi(Flags),
     /// The Debian package installs, upgrades and uninstalls cleanly.
     #[command(name = "debian-package")]
     DebianPackage(Flags),
@@ -313,6 +316,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),
         Command::Alerts(flags) => run_test(name, flags, operations::alerts::run),
         Command::Dashboard(flags) => run_test(name, flags, operations::dashboard::run),
+        Command::RestApi(flags) => run_test(name, flags, operations::rest_api::run),
         Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
         Command::InstalledCluster(flags) => run_test(name, flags, operations::installed_cluster::run),
         Command::ReleaseFiles(flags) => run_test(name, flags, operations::release_files::run),

@@ -61,6 +61,20 @@ fn find_or_install((name, version): (&str, &str), program: &str, fits: impl Fn(&
     Ok(built)
 }
 
+/// Returns the directory with the programs of a virtual environment that has these Python packages. It is in the target
+/// directory, where later runs reuse it.
+pub fn python_environment(packages: &[&str]) -> Result<PathBuf> {
+    let root = target_dir()?.join("tools/python");
+    let mut create = Command::new("python3");
+    let mut install = Command::new(root.join("bin/pip"));
+    for command in [create.args(["-m", "venv"]).arg(&root), install.args(["install", "--quiet"]).args(packages)] {
+        if !command.stdin(Stdio::null()).status().is_ok_and(|status| status.success()) {
+            bail!("{command:?} has failed; it needs the package python3-venv");
+        }
+    }
+    Ok(root.join("bin"))
+}
+
 /// Returns a minimal Debian root file system with systemd, which is bootstrapped once into the target directory. Later
 /// runs reuse it, so mount an overlay on it instead of modifying it.
 pub fn debian_rootfs() -> Result<PathBuf> {

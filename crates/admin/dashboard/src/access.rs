@@ -7,6 +7,7 @@ use crate::http::{Failure, Request};
 use crate::tokens::{self, Token, TokenFile};
 use crate::{Cluster, PasswordFailure, lock};
 use input::address::Address;
+use manage::access::{Rights, Scope};
 use serde::Deserialize;
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,6 +25,29 @@ pub enum User {
     /// The password with this [id](Cluster::password_id).
     Password(Vec<u8>),
     Token(Token),
+}
+
+impl User {
+    /// `None` allows everything.
+    pub fn scope(&self) -> Option<&Scope> {
+        match self {
+            User::Password(_) => None,
+            User::Token(token) => token.scope.as_ref(),
+        }
+    }
+
+    /// For the routes that do not look at scopes.
+    pub fn require_no_scope(&self) -> Result<(), Failure> {
+        let message = "this needs a token without a scope; a scoped token reaches its volumes below /api/v2/";
+        self.scope().map_or(Ok(()), |_| Err(Failure::new(403, message)))
+    }
+
+    /// For the status and the events, which name all volumes.
+    pub fn require_monitor(&self) -> Result<(), Failure> {
+        let is_allowed = self.scope().is_none_or(|scope| scope.rights.contains(Rights::MONITOR));
+        let message = "this needs the right `monitor`; see `pstorage web token create --help`";
+        if is_allowed { Ok(()) } else { Err(Failure::new(403, message)) }
+    }
 }
 
 impl fmt::Display for User {
@@ -104,24 +128,20 @@ impl Access {
 
     /// For `/`, `/metrics` and `/status.json`, which have always answered under any host name.
     pub fn allow_status_page(&self, request: &Request) -> Result<(), Failure> {
-        if self.readers == Readers::None { self.require_user(request).map(drop) } else { Ok(()) }
+        if self.readers == Readers::None { self.require_user(request)?.require_monitor() } else { Ok(()) }
     }
 
     pub fn requires_login_for_api(&self, request: &Request) -> bool {
         self.readers == Readers::None || self.readers == Readers::ThisHost && !names_loopback(request)
     }
 
-    pub fn allow_reading(&self, request: &Request) -> Result<(), Failure> {
-        if self.requires_login_for_api(request) {
-            self.require_user(request).map(drop)
-        } else {
-            self.user(request).map(drop)
-        }
+    pub fn allow_reading(&self, request: &Request) -> Result<Option<User>, Failure> {
+        if self.requires_login_for_api(request) { self.require_user(request).map(Some) } else { self.user(request) }
     }
 
     /// For data that helps to get at volumes, such as the initiator names of an ACL.
     pub fn allow_reading_sensitive(&self, request: &Request) -> Result<(), Failure> {
-        if is_local(request) { self.allow_reading(request) } else { self.require_user(request).map(drop) }
+        if is_local(request) { self.allow_reading(request).map(drop) } else { self.require_user(request).map(drop) }
     }
 
     /// Returns the secret of a new session.

@@ -13,6 +13,7 @@ const LIMITS: Limits = Limits {
     body_bytes: 16 << 10,
     transfer: Duration::from_secs(15),
     linger: Duration::from_millis(500),
+    is_upload: rest_api::is_upload,
 };
 
 /// Sent with every response. Trusted Types without a policy turn any use of `innerHTML` into an error.
@@ -23,7 +24,11 @@ const SECURITY_HEADERS: &str = "Content-Security-Policy: default-src 'none'; scr
     Cross-Origin-Opener-Policy: same-origin\r\nCache-Control: no-store\r\n";
 
 pub fn serve(socket: TcpListener, tls: Option<Tls>, respond: impl Fn(&Request) -> Response + Sync) {
-    let handler = |request: Result<&Request, Failure>| Some(request.map_or_else(Response::from, &respond));
+    let refuse = |failure: Failure| match rest_api::is_api_path(&failure.path) {
+        true => rest_api::Error::from(failure).into(),
+        false => failure.into(),
+    };
+    let handler = |request: Result<&Request, Failure>| Some(request.map_or_else(refuse, &respond));
     let server = Server { socket, tls, limits: LIMITS, headers: SECURITY_HEADERS, handler };
     server.serve_concurrently(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX);
 }

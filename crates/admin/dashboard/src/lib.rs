@@ -13,12 +13,14 @@ mod history;
 mod http;
 mod observer;
 mod queries;
+mod rest;
 mod routes;
 mod runner;
 pub mod tokens;
 
 pub use cluster::Cluster;
 pub use http_server::Tls;
+pub use rest_api::document as openapi_document;
 
 use access::{Access, Readers};
 use anyhow::{Context, Result};
@@ -61,6 +63,7 @@ impl Dashboard {
         let site = Arc::new(Site {
             observer: Observer::new(cluster.clone(), state_dir)?,
             access: Access::new(cluster.clone(), tokens, readers),
+            rest: rest_api::Api::default(),
             runner: Runner::new(cluster.management()),
             cluster,
         });

@@ -5,6 +5,7 @@ use crate::{Cluster, Observation, lock, unix_seconds};
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,8 @@ pub struct Observer {
     cluster: Arc<Cluster>,
     /// Locked during a poll, whose result all waiting requests then share.
     latest: Mutex<Option<(Instant, Arc<Observation>)>>,
+    /// An action has run since the last poll began.
+    is_outdated: AtomicBool,
     history: Mutex<History>,
     history_file: Option<PathBuf>,
 }
@@ -36,15 +39,27 @@ impl Observer {
         Ok(Observer {
             cluster,
             latest: Mutex::default(),
+            is_outdated: AtomicBool::new(false),
             history: Mutex::new(stored.unwrap_or_default()),
             history_file,
         })
     }
 
     pub fn current(&self) -> Arc<Observation> {
+        self.recent(true)
+    }
+
+    /// Says why the cluster cannot serve requests. Actions do not change that, so many of them cause no more polls.
+    pub fn outage(&self) -> Option<String> {
+        self.recent(false).outage()
+    }
+
+    fn recent(&self, must_show_actions: bool) -> Arc<Observation> {
         let mut latest = lock(&self.latest);
-        latest.take_if(|(at, _)| at.elapsed() >= MAX_AGE);
+        latest
+            .take_if(|(at, _)| at.elapsed() >= MAX_AGE || must_show_actions && self.is_outdated.load(Ordering::SeqCst));
         let poll = || {
+            self.is_outdated.store(false, Ordering::SeqCst);
             let observation = self.cluster.observe();
             (Instant::now(), observation)
         };
@@ -53,7 +68,7 @@ impl Observer {
 
     /// Makes the next request see the effect of an action.
     pub fn invalidate(&self) {
-        *lock(&self.latest) = None;
+        self.is_outdated.store(true, Ordering::SeqCst);
     }
 
     pub fn history(&self, range: u64) -> Value {

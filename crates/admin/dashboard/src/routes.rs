@@ -1,7 +1,7 @@
 //! Maps a request to a file, to the cluster's state or to a management operation.
 
 use crate::Cluster;
-use crate::access::{self, Access, SESSION_LIFETIME};
+use crate::access::{self, Access, SESSION_LIFETIME, User};
 use crate::api;
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
 use crate::observer::Observer;
@@ -39,10 +39,14 @@ pub struct Site {
     pub observer: Observer,
     pub access: Access,
     pub runner: Runner,
+    pub rest: rest_api::Api,
 }
 
 impl Site {
     pub fn respond(&self, request: &Request) -> Response {
+        if rest_api::is_api_path(&request.path) {
+            return crate::rest::respond(self, request).unwrap_or_else(Response::from);
+        }
         let response = match request.path.strip_prefix(API) {
             Some(_) if !API_METHODS.split(", ").any(|method| method == request.method) => {
                 Ok(Response::from(Failure::new(405, format!("use one of {API_METHODS}"))).allowing(API_METHODS))
@@ -105,7 +109,11 @@ impl Site {
     }
 
     fn read(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
-        self.access.allow_reading(request)?;
+        let user = self.access.allow_reading(request)?;
+        if matches!(path, ["volumes" | "iscsi", ..]) {
+            user.as_ref().map_or(Ok(()), User::require_no_scope)?;
+        }
+        user.as_ref().map_or(Ok(()), User::require_monitor)?;
         match path {
             ["status"] => Ok(self.observer.current().status()),
             ["history"] => Ok(self.observer.history(api::history_range(request)?.as_secs())),
@@ -126,7 +134,8 @@ impl Site {
     }
 
     fn act(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
-        let (user, action) = (self.access.require_user(request)?, api::action(path, request)?);
+        let user = self.access.require_user(request)?;
+        let action = user.require_no_scope().and_then(|()| api::action(path, request))?;
         let result = self.require_leader().and_then(|()| self.runner.act(&action));
         self.observer.invalidate();
         let outcome = result.as_ref().map_or_else(|failure| format!("failed: {}", failure.message), |_| "done".into());

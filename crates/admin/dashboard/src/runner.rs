@@ -117,7 +117,7 @@ impl Runner {
         }
         let before = cache.finished_actions;
         drop(cache);
-        let (cluster, own) = (self.cluster_for(QUERY_TIMEOUT, Arc::default()), query.clone());
+        let (cluster, own) = (self.cluster_for(QUERY_TIMEOUT), query.clone());
         let result = slot.run(QUERY_TIMEOUT, move || Ok(own.run(&cluster)?))?;
         let mut cache = lock(&self.cache);
         if cache.finished_actions == before {
@@ -128,22 +128,37 @@ impl Runner {
 
     pub fn act(&self, action: &Action) -> Result<Value, Failure> {
         let (warnings, action) = (Arc::new(Warnings::default()), action.clone());
-        let cluster = self.cluster_for(ACTION_TIMEOUT, warnings.clone());
-        let work = move || {
-            let Outcome { lines, mut details } = action.run(&cluster, &*warnings)?;
+        self.run_action(move |cluster| {
+            let Outcome { lines, mut details } = action.run(&cluster.with_observer(warnings.clone()), &*warnings)?;
             let message = Vec::from_iter(lines.iter().map(|line| escape::text(line))).join("\n");
             details["message"] = json!(message.trim_end());
             details["warnings"] = json!(*lock(&warnings.0));
             Ok(details)
-        };
-        let result = Slot::acquire(&self.actions).and_then(|slot| slot.run(ACTION_TIMEOUT, work));
+        })
+    }
+
+    /// Its result is not cached.
+    pub fn run_query<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Cluster) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let cluster = self.cluster_for(QUERY_TIMEOUT);
+        Slot::acquire(&self.queries)?.run(QUERY_TIMEOUT, move || work(cluster))
+    }
+
+    pub fn run_action<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Cluster) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let cluster = self.cluster_for(ACTION_TIMEOUT);
+        let result = Slot::acquire(&self.actions).and_then(|slot| slot.run(ACTION_TIMEOUT, move || work(cluster)));
         let mut cache = lock(&self.cache);
         *cache = Cache { results: BTreeMap::new(), finished_actions: cache.finished_actions + 1 };
         result
     }
 
-    fn cluster_for(&self, limit: Duration, warnings: Arc<Warnings>) -> Cluster {
-        self.cluster.clone().with_timeout(limit + ABORT_DELAY).with_observer(warnings)
+    fn cluster_for(&self, limit: Duration) -> Cluster {
+        self.cluster.clone().with_timeout(limit + ABORT_DELAY).with_observer(Arc::new(Warnings::default()))
     }
 }
 

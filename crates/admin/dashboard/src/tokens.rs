@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use data_encoding::HEXLOWER;
+use manage::access::Scope;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -19,12 +20,18 @@ pub struct Token {
     /// Seconds since the Unix epoch.
     pub created: u64,
     pub(crate) sha256: String,
+    /// `None` allows everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
     tokens: Vec<Token>,
+    /// An earlier release would take these for tokens without a scope if they were among the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    scoped_tokens: Vec<Token>,
 }
 
 /// The tokens of one cluster on this host. The file is read for every request, so a revocation applies at once.
@@ -45,25 +52,30 @@ impl TokenFile {
             read => read.with_context(|| format!("failed to read `{}`; run as its owner", path.display()))?,
         };
         match serde_json::from_slice(&bytes) {
-            Ok(Stored { version: VERSION, tokens }) => Ok(tokens),
+            Ok(Stored { version: VERSION, tokens, scoped_tokens })
+                if scoped_tokens.iter().all(|t| t.scope.is_some()) =>
+            {
+                Ok([tokens, scoped_tokens].concat())
+            }
             _ => bail!("`{}` is corrupt or from a newer release; removing it revokes all tokens", path.display()),
         }
     }
 
     /// Returns the secret, which cannot be recovered later.
-    pub fn create(&self, name: &str) -> Result<String> {
+    pub fn create(&self, name: &str, scope: Option<Scope>) -> Result<String> {
         let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-@".contains(&b);
         ensure!(
             (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_allowed),
             "invalid token name `{name}`: use 1 to {NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_`, `-` and `@`"
         );
+        scope.iter().try_for_each(Scope::check)?;
         let secret = new_secret()?;
         self.update(|tokens| {
             ensure!(
                 tokens.iter().all(|t| t.name != name),
                 "token `{name}` already exists; revoke it, or choose another name"
             );
-            tokens.push(Token { name: name.into(), created: crate::unix_seconds(), sha256: hash(&secret) });
+            tokens.push(Token { name: name.into(), created: crate::unix_seconds(), sha256: hash(&secret), scope });
             Ok(secret)
         })
     }
@@ -81,7 +93,8 @@ impl TokenFile {
         directory.lock().with_context(failed)?;
         let mut tokens = self.list()?;
         let result = change(&mut tokens)?;
-        let text = serde_json::to_string_pretty(&Stored { version: VERSION, tokens })? + "\n";
+        let (tokens, scoped_tokens) = tokens.into_iter().partition(|token| token.scope.is_none());
+        let text = serde_json::to_string_pretty(&Stored { version: VERSION, tokens, scoped_tokens })? + "\n";
         connect::service_user::replace_file(&self.dir.join(FILE), text.as_bytes(), 0o600).with_context(failed)?;
         Ok(result)
     }

@@ -6,9 +6,10 @@
 mod listener;
 mod message;
 mod tls;
+mod transfer;
 
 pub use listener::{Limits, Server};
-pub use message::{Failure, JSON, Peer, Request, Response, TEXT, percent_decode};
+pub use message::{BINARY, Failure, JSON, Peer, Request, Response, TEXT, percent_decode};
 pub use tls::Tls;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

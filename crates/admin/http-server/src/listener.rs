@@ -1,7 +1,9 @@
 //! Accepts and serves connections, within limits on their number and their time.
 
 use crate::message::{Failure, Peer, Request, Response, TEXT};
+use crate::transfer::{Body, Chunks, Transfer};
 use crate::{Tls, lock};
+use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::sync::Mutex;
@@ -9,6 +11,8 @@ use std::time::{Duration, Instant};
 
 /// How long to stop accepting after an error such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long the peer of an upload or a download may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -23,6 +27,8 @@ pub struct Limits {
     /// How long to discard input after the response. Closing with unread input resets the connection, and the client could
     /// lose the response.
     pub linger: Duration,
+    /// Selects the requests whose bodies may have any size, and are left to [`Response::upload`].
+    pub is_upload: fn(&Request) -> bool,
 }
 
 pub struct Server<H> {
@@ -76,37 +82,52 @@ impl<H: Fn(Result<&Request, Failure>) -> Option<Response>> Server<H> {
         stream.set_read_timeout(Some(transfer))?;
         let is_this_host = ip.is_loopback() || ip == stream.local_addr()?.ip().to_canonical();
         let (peer, mut first) = (Peer { ip, is_private: is_this_host || tls.is_some() }, [0]);
-        let mut timed = Timed::new(stream, transfer);
+        let patience = Cell::new(Patience::total(transfer));
+        let mut timed = Timed { stream, patience: &patience };
         stream.peek(&mut first)?;
         match tls {
             Some(tls) if first == [TLS_HANDSHAKE] => {
                 let mut session = tls.accept()?;
-                let (response, with_body) = self.answer(&mut rustls::Stream::new(&mut session, &mut timed), peer)?;
-                let mut timed = Timed::new(stream, transfer);
                 let mut encrypted = rustls::Stream::new(&mut session, &mut timed);
-                response.write(&mut encrypted, self.headers, with_body)?;
+                self.answer(&mut encrypted, &patience, peer)?;
                 encrypted.conn.send_close_notify();
                 encrypted.flush()?;
             }
             Some(_) => {
                 Response::new(400, TEXT, "this port uses TLS; use https://\n").write(&mut timed, self.headers, true)?
             }
-            None => {
-                let (response, with_body) = self.answer(&mut timed, peer)?;
-                response.write(&mut Timed::new(stream, transfer), self.headers, with_body)?;
-            }
+            None => self.answer(&mut timed, &patience, peer)?,
         }
         stream.shutdown(Shutdown::Write)?;
-        io::copy(&mut Timed::new(stream, linger), &mut io::sink()).map(drop)
+        patience.set(Patience::total(linger));
+        io::copy(&mut timed, &mut io::sink()).map(drop)
     }
 
-    /// Returns the response, and whether the client wants its body.
-    fn answer(&self, stream: &mut (impl Read + Write), peer: Peer) -> io::Result<(Response, bool)> {
-        let (response, with_body) = match Request::read(stream, peer, &self.limits)? {
-            Ok(request) => ((self.handler)(Ok(&request)), request.method != "HEAD"),
-            Err(failure) => ((self.handler)(Err(failure)), true),
-        };
-        Ok((response.ok_or(io::ErrorKind::InvalidData)?, with_body))
+    /// Reads a request and sends its response. `patience` is that of the stream.
+    fn answer(&self, stream: &mut (impl Read + Write), patience: &Cell<Patience>, peer: Peer) -> io::Result<()> {
+        let request = Request::read(stream, peer, &self.limits)?;
+        let with_body = !request.as_ref().is_ok_and(|request| request.method == "HEAD");
+        let mut response =
+            (self.handler)(request.as_ref().map_err(Failure::clone)).ok_or(io::ErrorKind::InvalidData)?;
+        patience.set(Patience::EachCall(STALL_TIMEOUT));
+        match (response.transfer.take(), &request) {
+            (Some(Transfer::Upload(receive)), Ok(request)) => {
+                request.invite_body(stream)?;
+                response = receive(&mut Body::new(request.body.chain(&mut *stream), request.upload));
+            }
+            (Some(Transfer::Download(send)), _) => {
+                let head = response.head(self.headers, "Transfer-Encoding: chunked");
+                let mut chunks = Chunks::new(&mut *stream, head);
+                match send(&mut chunks) {
+                    Ok(()) => return chunks.finish(),
+                    Err(_) if chunks.has_started() => return Err(io::ErrorKind::Interrupted.into()),
+                    Err(refusal) => response = refusal,
+                }
+            }
+            _ => {}
+        }
+        patience.set(Patience::total(self.limits.transfer));
+        response.write(stream, self.headers, with_body)
     }
 }
 
@@ -136,20 +157,32 @@ impl Drop for Place<'_> {
     }
 }
 
-/// A stream with one deadline for all its operations, so that a peer cannot hold it by trickling bytes.
+/// How long a peer may take.
+#[derive(Clone, Copy)]
+enum Patience {
+    /// One deadline for all calls, so that a peer cannot hold the connection by trickling bytes.
+    Until(Instant),
+    EachCall(Duration),
+}
+
+impl Patience {
+    fn total(limit: Duration) -> Patience {
+        Patience::Until(Instant::now() + limit)
+    }
+}
+
 struct Timed<'a> {
     stream: &'a TcpStream,
-    until: Instant,
+    patience: &'a Cell<Patience>,
 }
 
 impl Timed<'_> {
-    fn new(stream: &TcpStream, limit: Duration) -> Timed<'_> {
-        Timed { stream, until: Instant::now() + limit }
-    }
-
     /// Setting a timeout of zero fails, which ends the connection.
     fn time_left(&self) -> Option<Duration> {
-        Some(self.until.saturating_duration_since(Instant::now()))
+        Some(match self.patience.get() {
+            Patience::Until(deadline) => deadline.saturating_duration_since(Instant::now()),
+            Patience::EachCall(limit) => limit,
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! HTTP/1.1 requests and responses, one of each per connection.
 
 use crate::Limits;
+use crate::transfer::{Framing, Transfer};
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
@@ -8,6 +9,7 @@ use std::time::SystemTime;
 
 const HEADERS_MAX: usize = 100;
 
+pub const BINARY: &str = "application/octet-stream";
 pub const JSON: &str = "application/json";
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -27,7 +29,12 @@ pub struct Request {
     pub path: String,
     pub query: String,
     headers: Vec<(String, String)>,
+    /// Of an upload, only the bytes that have arrived with the headers, still encoded.
     pub body: Vec<u8>,
+    /// How the body of an upload ends.
+    pub(crate) upload: Option<Framing>,
+    /// Such a client cannot take a [download](Response::download).
+    pub is_http_1_0: bool,
 }
 
 impl Request {
@@ -48,25 +55,49 @@ impl Request {
                 count => length += count,
             }
         };
-        let is_repeated =
-            |name: &&str| request.headers.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name)).count() > 1;
-        if let Some(name) = ["Host", "Content-Length", "Authorization"].into_iter().find(is_repeated) {
-            return Ok(Err(Failure::new(400, format!("the request has more than one {name} header"))));
-        }
-        match request.header("content-length").map_or(Ok(0), str::parse) {
-            _ if request.header("transfer-encoding").is_some() => Ok(Err(Failure::new(411, "send a Content-Length"))),
-            Ok(size) if size <= limits.body_bytes => {
-                if request.header("expect").is_some_and(|value| value.eq_ignore_ascii_case("100-continue")) {
-                    stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
-                    stream.flush()?;
-                }
-                request.body = vec![0; size];
-                buffer[head_length..length].chain(stream).read_exact(&mut request.body)?;
-                Ok(Ok(request))
+        let (early, is_upload) = (&buffer[head_length..length], (limits.is_upload)(&request));
+        let refuse = |failure| Ok(Err(Failure { path: request.path.clone(), ..failure }));
+        match request.framing(is_upload) {
+            Err(failure) => return refuse(failure),
+            Ok(framing) if is_upload => (request.upload, request.body) = (Some(framing), early.into()),
+            Ok(Framing::Length(size)) if size <= limits.body_bytes as u64 => {
+                request.invite_body(stream)?;
+                request.body = vec![0; size as usize];
+                early.chain(stream).read_exact(&mut request.body)?;
             }
-            Ok(_) => Ok(Err(Failure::new(413, format!("the request's body exceeds {} KiB", limits.body_bytes >> 10)))),
-            Err(_) => Ok(Err(Failure::new(400, "invalid Content-Length"))),
+            Ok(_) => {
+                return refuse(Failure::new(
+                    413,
+                    format!("the request's body exceeds {} KiB", limits.body_bytes >> 10),
+                ));
+            }
         }
+        Ok(Ok(request))
+    }
+
+    fn framing(&self, may_be_chunked: bool) -> Result<Framing, Failure> {
+        let is_repeated =
+            |name: &&str| self.headers.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name)).count() > 1;
+        if let Some(name) = ["Host", "Content-Length", "Authorization"].into_iter().find(is_repeated) {
+            return Err(Failure::new(400, format!("the request has more than one {name} header")));
+        }
+        match (self.header("transfer-encoding"), self.header("content-length")) {
+            (Some(coding), None) if may_be_chunked && coding.eq_ignore_ascii_case("chunked") => Ok(Framing::Chunked),
+            (Some(_), _) => Err(Failure::new(411, "send a Content-Length")),
+            (None, length) => length
+                .map_or(Ok(0), str::parse)
+                .map(Framing::Length)
+                .or(Err(Failure::new(400, "invalid Content-Length"))),
+        }
+    }
+
+    /// Answers a client that waits before it sends its body.
+    pub(crate) fn invite_body(&self, stream: &mut impl Write) -> io::Result<()> {
+        if self.header("expect").is_some_and(|value| value.eq_ignore_ascii_case("100-continue")) {
+            stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+            stream.flush()?;
+        }
+        Ok(())
     }
 
     fn parse_head(bytes: &[u8], peer: Peer) -> Result<Option<(Request, usize)>, httparse::Error> {
@@ -80,7 +111,8 @@ impl Request {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let headers = head.headers.iter().map(|h| (h.name.into(), String::from_utf8_lossy(h.value).into())).collect();
         let method = head.method.unwrap_or_default().into();
-        Ok(Some((Request { peer, method, path: path.into(), query: query.into(), headers, body: Vec::new() }, length)))
+        let (path, query, is_http_1_0) = (path.into(), query.into(), head.version == Some(0));
+        Ok(Some((Request { peer, method, path, query, headers, body: Vec::new(), upload: None, is_http_1_0 }, length)))
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -127,11 +159,13 @@ pub struct Failure {
     pub message: String,
     /// In seconds.
     pub retry_after: Option<u64>,
+    /// The path of a request that was refused before it reached the handler, if it is known.
+    pub path: String,
 }
 
 impl Failure {
     pub fn new(status: u16, message: impl Into<String>) -> Failure {
-        Failure { status, message: message.into(), retry_after: None }
+        Failure { status, message: message.into(), retry_after: None, path: String::new() }
     }
 }
 
@@ -141,38 +175,61 @@ pub struct Response {
     /// Complete lines.
     headers: String,
     body: String,
+    pub(crate) transfer: Option<Transfer>,
 }
 
 impl Response {
     pub fn new(status: u16, content_type: &'static str, body: impl Into<String>) -> Response {
-        Response { status, content_type, headers: String::new(), body: body.into() }
+        Response { status, content_type, headers: String::new(), body: body.into(), transfer: None }
     }
 
     /// Adds the methods that a response with the status 405 must list.
     pub fn allowing(self, methods: &str) -> Response {
-        Response { headers: format!("Allow: {methods}\r\n"), ..self }
+        self.with_header("Allow", methods)
+    }
+
+    /// The value must not contain a line break.
+    pub fn with_header(self, name: &str, value: &str) -> Response {
+        Response { headers: format!("{}{name}: {value}\r\n", self.headers), ..self }
+    }
+
+    /// Lets `receive` read the body of an [upload](Limits::is_upload), and sends its result. Reading fails if the body is
+    /// incomplete.
+    pub fn upload(receive: impl FnOnce(&mut dyn Read) -> Response + Send + 'static) -> Response {
+        Response { transfer: Some(Transfer::Upload(Box::new(receive))), ..Response::new(200, BINARY, "") }
+    }
+
+    /// Sends what `send` writes. Its error is the response if it has written nothing. Otherwise the client sees that the
+    /// body is incomplete.
+    pub fn download(send: impl FnOnce(&mut dyn Write) -> Result<(), Response> + Send + 'static) -> Response {
+        Response { transfer: Some(Transfer::Download(Box::new(send))), ..Response::new(200, BINARY, "") }
     }
 
     pub fn json(value: &Value) -> Response {
         Response::new(200, JSON, format!("{value}\n"))
     }
 
-    pub(crate) fn write(&self, stream: &mut dyn Write, common_headers: &str, with_body: bool) -> io::Result<()> {
-        let Response { status, content_type, headers, body } = self;
-        let head = format!(
-            "HTTP/1.1 {status} {}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\
-             Date: {}\r\n{common_headers}{headers}\r\n",
+    /// `framing` is the header line that says where the body ends.
+    pub(crate) fn head(&self, common_headers: &str, framing: &str) -> String {
+        let Response { status, content_type, headers, .. } = self;
+        let content =
+            if *status == 204 { String::new() } else { format!("Content-Type: {content_type}\r\n{framing}\r\n") };
+        format!(
+            "HTTP/1.1 {status} {}\r\n{content}Connection: close\r\nDate: {}\r\n{common_headers}{headers}\r\n",
             describe(*status).0,
-            body.len(),
             httpdate::fmt_http_date(SystemTime::now())
-        );
-        stream.write_all((head + if with_body { body } else { "" }).as_bytes())?;
+        )
+    }
+
+    pub(crate) fn write(&self, stream: &mut dyn Write, common_headers: &str, with_body: bool) -> io::Result<()> {
+        let head = self.head(common_headers, &format!("Content-Length: {}", self.body.len()));
+        stream.write_all((head + if with_body { &self.body } else { "" }).as_bytes())?;
         stream.flush()
     }
 }
 
 impl From<Failure> for Response {
-    fn from(Failure { status, message, retry_after }: Failure) -> Response {
+    fn from(Failure { status, message, retry_after, .. }: Failure) -> Response {
         let body = json!({ "error": { "kind": describe(status).1, "message": message } });
         let headers = match retry_after {
             Some(seconds) => format!("Retry-After: {seconds}\r\n"),
@@ -187,18 +244,24 @@ impl From<Failure> for Response {
 fn describe(status: u16) -> (&'static str, &'static str) {
     match status {
         200 => ("OK", ""),
+        201 => ("Created", ""),
+        202 => ("Accepted", ""),
+        204 => ("No Content", ""),
         400 => ("Bad Request", "usage"),
         401 => ("Unauthorized", "login"),
         403 => ("Forbidden", "forbidden"),
         404 => ("Not Found", "usage"),
         405 => ("Method Not Allowed", "usage"),
+        409 => ("Conflict", "failure"),
         411 => ("Length Required", "usage"),
         413 => ("Content Too Large", "usage"),
         422 => ("Unprocessable Content", "failure"),
         429 => ("Too Many Requests", "rate-limit"),
         431 => ("Request Header Fields Too Large", "usage"),
+        501 => ("Not Implemented", "failure"),
         503 => ("Service Unavailable", "unavailable"),
         504 => ("Gateway Timeout", "timeout"),
+        507 => ("Insufficient Storage", "failure"),
         _ => ("Internal Server Error", "failure"),
     }
 }
@@ -208,8 +271,13 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const LIMITS: Limits =
-        Limits { head_bytes: 16 << 10, body_bytes: 16 << 10, transfer: Duration::ZERO, linger: Duration::ZERO };
+    const LIMITS: Limits = Limits {
+        head_bytes: 16 << 10,
+        body_bytes: 16 << 10,
+        transfer: Duration::ZERO,
+        linger: Duration::ZERO,
+        is_upload: |_| false,
+    };
     const LOCAL: Peer = Peer { ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_private: true };
 
     /// What the server writes goes after the request.

@@ -76,6 +76,10 @@ impl Cluster {
         Cluster { timeout: Some(timeout), ..self }
     }
 
+    pub fn without_timeout(self) -> Cluster {
+        Cluster { timeout: None, ..self }
+    }
+
     pub fn name(&self) -> Result<&str> {
         Ok(self.at.name()?)
     }

@@ -36,6 +36,12 @@ impl Snapshots<'_> {
         self.0.with_link(|link| snapshots::take(link, names, self.1))
     }
 
+    /// Like [`Self::take`], for a program that must recognise its own snapshots later. `uuid` turns a random number into the
+    /// UUID of each, which must be as good as unique, and not zero.
+    pub fn take_with_uuids(&self, names: &[&str], uuid: impl Fn(u128) -> u128) -> Result<Vec<(String, Snapshot)>> {
+        self.0.with_link(|link| snapshots::take_with_uuids(link, names, self.1, &uuid))
+    }
+
     pub fn list(&self, volume: &str) -> Result<VolumeSnapshots> {
         self.0.with_link(|link| snapshots::list(link, volume))
     }

@@ -13,7 +13,7 @@ use iscsi::config::Target;
 use iscsi_cluster::lockspace;
 use iscsi_cluster::store::{self, StoredTarget};
 
-pub use iscsi::config::{Lun, Port, Secret, TargetView};
+pub use iscsi::config::{IQN_PREFIX, Lun, Port, Secret, TargetView};
 pub use iscsi_cluster::sessions::Sessions;
 pub use iscsi_cluster::store::PortState;
 pub use luns::{LunIdentity, LunSetting, NewLun};
@@ -51,6 +51,14 @@ impl Targets<'_> {
     /// Once a target has a CHAP account, every initiator must authenticate.
     pub fn add_account(&self, target: &str, user: &str, secret: Secret) -> Result<()> {
         self.edit(target, "account-add", |config| config.add_account(user, secret))
+    }
+
+    /// Like [`Self::add_account`], but an existing account gets the new secret.
+    pub fn set_account(&self, target: &str, user: &str, secret: Secret) -> Result<()> {
+        self.edit(target, "account-add", |config| {
+            _ = config.remove_account(user);
+            config.add_account(user, secret)
+        })
     }
 
     /// Also ends the account's sessions.

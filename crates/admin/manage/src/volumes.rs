@@ -161,6 +161,14 @@ impl Volumes<'_> {
         Ok(VolumeDetails { info, clone_of, incomplete })
     }
 
+    /// Like [`Self::list`], but it measures only the first `limit` of the volumes whose names are selected.
+    pub fn list_selected(&self, is_selected: impl Fn(&str) -> bool, limit: usize) -> Result<Vec<VolumeInfo>> {
+        let mut inventory = Inventory::open(&self.0.at)?;
+        let all = inventory.volumes()?.into_iter();
+        let selected = all.filter(|volume| is_selected(&String::from_utf8_lossy(&volume.name))).take(limit);
+        selected.map(|summary| measure(&mut inventory, summary)).collect()
+    }
+
     /// Copies the disk image at `path`, or for `-` standard input, into a volume. A new volume appears, and an existing one
     /// changes, only once the copy is complete. Each file from an archive stays open until then.
     pub fn import(&self, name: &str, path: &Path, options: &ImportOptions, settings: &Settings) -> Result<Imported> {

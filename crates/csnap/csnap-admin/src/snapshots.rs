@@ -43,6 +43,16 @@ pub struct VolumeSnapshots {
 
 /// Takes the snapshots `VOLUME@NAME` at one instant, and returns each with the name of its volume.
 pub fn take(link: &mut Link, wanted: &[&str], engine: Option<Engine>) -> Result<Vec<(String, Snapshot)>> {
+    take_with_uuids(link, wanted, engine, &|random| random)
+}
+
+/// Like [`take`]. `uuid` turns a random number into the UUID of a snapshot.
+pub fn take_with_uuids(
+    link: &mut Link,
+    wanted: &[&str],
+    engine: Option<Engine>,
+    uuid: &dyn Fn(u128) -> u128,
+) -> Result<Vec<(String, Snapshot)>> {
     // The order of the names is also that of the locks, so that two commands cannot wait for each other.
     let names = wanted.iter().map(|text| manage::parse_name(text)).collect::<Result<BTreeMap<_, _>>>()?;
     ensure_as!(InvalidInput, names.len() == wanted.len(), "a volume is named twice; take one snapshot of each");
@@ -51,6 +61,7 @@ pub fn take(link: &mut Link, wanted: &[&str], engine: Option<Engine>) -> Result<
     files.iter().try_for_each(|file| rewrite::check_complete(link, file))?;
     let list = wanted.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     let new = files.iter().zip(names.values()).map(|(file, name)| native::new_snapshot(file.ino, name));
+    let new = new.map(|new| new.map(|new| NewSnapshot { uuid: uuid(new.uuid), ..new }));
     let taken = take_locked(link, &files, new.collect::<Result<_>>()?, engine)
         .with_context(|| format!("cannot take snapshot {list}"))?;
     Ok(files.into_iter().map(|file| file.name).zip(taken).collect())

@@ -8,6 +8,7 @@ use dashboard::tokens::{Token, TokenFile};
 use dashboard::{Cluster, Config, Dashboard, Tls};
 use host_setup::auth;
 use input::address::Address;
+use manage::access::{Rights, Scope};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ const DEV_TOKEN: &str = "pstorage-dev";
   pstorage -c mycl web                             serve on http://localhost:2520
   pstorage -c mycl web token create alice          print a token for logging in
   curl -s localhost:2520/metrics
-  curl -s localhost:2520/api/v1/volumes -H \"Authorization: Bearer $TOKEN\" -d '{\"name\": \"vm1\", \"size\": \"10G\"}'
+  curl -s localhost:2520/api/v2/volumes -H \"Authorization: Bearer $TOKEN\" -d '{\"name\": \"vm1\", \"size\": 1073741824}'
   openssl req -x509 -newkey rsa:3072 -nodes -days 365 -subj /CN=host1 -addext subjectAltName=DNS:host1 -keyout web.key -out web.crt
   pstorage -c mycl web --listen 0.0.0.0 --tls-cert web.crt --tls-key web.key --require-login
 
@@ -37,6 +38,8 @@ server keeps running while the cluster is down. SIGHUP reloads the certificate.
 
 Without --require-login, any client that can reach the server sees host names, mount points, volume names, events and the names
 of unreadable files. Actions always need a login, with the cluster password or a token. Logins from other hosts need TLS.
+
+The REST API below /api/v2/ manages volumes, snapshots, attachments and iSCSI targets. `pstorage web openapi` describes it.
 
 Below /api/v1/, GET serves status, history, events, jobs, volumes, volumes/NAME, volumes/NAME/snapshots, iscsi/targets, ha and
 ha/resources/NAME/placement. POST to volumes, volumes/NAME/resize, volumes/NAME/snapshots or ha/resources/NAME/move runs that
@@ -69,7 +72,7 @@ enum Command {
   pstorage -c mycl web token list
   pstorage -c mycl web token revoke alice
 
-A token allows every action of the dashboard until it is revoked. Run these commands as the user that runs `pstorage web`.")]
+A token is valid until it is revoked. Run these commands as the user that runs `pstorage web`.")]
     Token {
         #[command(subcommand)]
         command: TokenCommand,
@@ -77,14 +80,40 @@ A token allows every action of the dashboard until it is revoked. Run these comm
         #[arg(long, global = true)]
         json: bool,
     },
+    /// Print the OpenAPI document of the REST API. It needs no cluster.
+    #[command(
+        after_help = "Example:\n  pstorage web openapi > pstorage.json\n\nThe server has it at /api/v2/openapi.json."
+    )]
+    Openapi,
 }
 
 #[derive(clap::Subcommand)]
 enum TokenCommand {
     /// Create a token and print it. It cannot be shown again.
-    #[command(after_help = "Example:\n  TOKEN=$(pstorage -c mycl web token create backup-script)")]
-    Create { name: String },
-    /// List the names of the tokens.
+    #[command(after_help = "Examples:
+  TOKEN=$(pstorage -c mycl web token create alice)
+  pstorage -c mycl web token create team-a --volumes 'team-a-*' --allow manage,snapshot
+  pstorage -c mycl web token create prometheus --allow monitor
+
+Without --volumes and --allow, a token allows everything. The rights of a scoped token are:
+  read      List and download the volumes and their snapshots.
+  write     Read, and with snapshot also roll back.
+  snapshot  Read, and take, schedule and delete snapshots.
+  manage    Write, and create, import, clone, resize, rename, attach and delete volumes.
+  monitor   Read the status, the metrics and the events of the whole cluster, which name all its volumes.
+
+A scoped token reaches its volumes below /api/v2/, and no iSCSI target. Unless the server runs with --require-login, clients
+without any token can still list all volumes below /api/v1/.")]
+    Create {
+        name: String,
+        /// Limit it to these volumes, in whose names `*` stands for any text. Repeat the option, or separate patterns with commas.
+        #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+        volumes: Vec<String>,
+        /// Limit it to these rights, separated by commas. With --volumes, the default is read,write.
+        #[arg(long, value_name = "RIGHTS")]
+        allow: Option<Rights>,
+    },
+    /// List the names and scopes of the tokens.
     #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c mycl web token list")]
     List,
     /// Revoke a token, and end the sessions that were opened with it.
@@ -116,6 +145,9 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     if let Some(Command::Token { command, json }) = &a.command {
         return manage_tokens(at, command, *json);
+    } else if let Some(Command::Openapi) = a.command {
+        terminal::output::write_raw(dashboard::openapi_document().as_bytes());
+        return Ok(());
     }
     let Listen { address: listen, name: host } = a.listen.clone();
     let (name, is_exposed) = (at.name()?, !listen.ip().to_canonical().is_loopback());
@@ -167,7 +199,7 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
 pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result<(Dashboard, String)> {
     let tokens = token_file(at.name()?)?;
     tokens.revoke(DEV_TOKEN)?;
-    let secret = tokens.create(DEV_TOKEN)?;
+    let secret = tokens.create(DEV_TOKEN, None)?;
     let config = Config { listen, tls: None, requires_login: false, tokens, state_dir: Some(dir.into()) };
     let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     let url = format!("{}/#token={secret}", dashboard.url(None));
@@ -179,14 +211,24 @@ fn token_file(cluster: &str) -> Result<TokenFile> {
     Ok(TokenFile::new(&dir.join("clusters").join(cluster)))
 }
 
+/// Returns the patterns and the rights.
+fn describe(scope: &Option<Scope>) -> (Option<Vec<&str>>, Option<Vec<&str>>) {
+    scope.as_ref().map(|scope| (scope.volumes.iter().map(String::as_str).collect(), scope.rights.names())).unzip()
+}
+
 fn manage_tokens(at: &ClusterSpec, command: &TokenCommand, as_json: bool) -> Result<()> {
     let tokens = token_file(at.name()?)?;
     match command {
-        TokenCommand::Create { name } => {
+        TokenCommand::Create { name, volumes, allow } => {
             // A misspelt cluster would get a token that works nowhere.
             connect::monitor::Monitor::open_even_if_down(at)?;
-            let secret = tokens.create(name)?;
-            Outcome { json: json!({ "name": name, "token": secret }), text: secret }.print(as_json);
+            let scope = (allow.is_some() || !volumes.is_empty()).then(|| Scope {
+                volumes: volumes.iter().map(|pattern| pattern.trim().into()).collect(),
+                rights: allow.unwrap_or(Rights::WRITE),
+            });
+            let (secret, (volumes, allow)) = (tokens.create(name, scope.clone())?, describe(&scope));
+            let json = json!({ "name": name, "token": secret, "volumes": volumes, "allow": allow });
+            Outcome { json, text: secret }.print(as_json);
         }
         TokenCommand::Revoke { name } => {
             let is_known = tokens.list()?.iter().any(|token| token.name == *name);
@@ -198,14 +240,24 @@ fn manage_tokens(at: &ClusterSpec, command: &TokenCommand, as_json: bool) -> Res
             let created = |token: &Token| units::time(token.created.cast_signed().saturating_mul(1_000_000_000));
             let all = tokens.list()?;
             if as_json {
-                let all: Vec<_> =
-                    all.iter().map(|token| json!({ "name": token.name, "created": created(token) })).collect();
-                println!("{}", json!({ "tokens": all }));
+                let to_json = |token: &Token| {
+                    let (volumes, allow) = describe(&token.scope);
+                    json!({ "name": token.name, "created": created(token), "volumes": volumes, "allow": allow })
+                };
+                println!("{}", json!({ "tokens": Vec::from_iter(all.iter().map(to_json)) }));
             } else if all.is_empty() {
                 println!("No tokens. Create one with `pstorage web token create NAME`.");
             } else {
-                let rows = all.iter().map(|token| vec![Cell::text(&token.name), Cell::text(created(token))]).collect();
-                Table { columns: &["TOKEN", "CREATED"], rows }.print();
+                let list = |items: Option<Vec<&str>>| match items {
+                    Some(items) => Cell::text(if items.is_empty() { "-".into() } else { items.join(",") }),
+                    None => Cell::text("(all)"),
+                };
+                let row = |token: &Token| {
+                    let (volumes, allow) = describe(&token.scope);
+                    vec![Cell::text(&token.name), Cell::text(created(token)), list(volumes), list(allow)]
+                };
+                Table { columns: &["TOKEN", "CREATED", "VOLUMES", "RIGHTS"], rows: all.iter().map(row).collect() }
+                    .print();
             }
         }
     }

@@ -16,6 +16,7 @@ pub mod manual_examples;
 pub mod mds_membership;
 pub mod metadata_scale;
 pub mod release_files;
+pub mod rest_api;
 pub mod security;
 pub mod ssd;
 pub mod upgrade;

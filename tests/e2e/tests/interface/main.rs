@@ -5,7 +5,8 @@
 //! change or remove a line. Names that are hard to provoke, such as most warning codes, have unit tests in the
 //! `overview` package.
 //!
-//! [`typed_input`] checks the forms that options and files accept, and [`web`] the dashboard's API.
+//! [`typed_input`] checks the forms that options and files accept, [`web`] the dashboard's API, and [`rest_api`] the
+//! REST API.
 
 mod cluster;
 mod command_line;
@@ -13,6 +14,7 @@ mod command_line;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod observed;
+mod rest_api;
 mod typed_input;
 mod web;
 mod wire_names;

@@ -8,11 +8,11 @@ use testkit::http::Client;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 
-fn cluster(test: &str) -> Result<ManualCluster> {
+pub fn cluster(test: &str) -> Result<ManualCluster> {
     ManualCluster::new(&std::env::temp_dir().join(format!("pstorage-test-{test}-{}", std::process::id())), program())
 }
 
-fn start_web(c: &mut ManualCluster, options: &str) -> Result<SocketAddr> {
+pub fn start_web(c: &mut ManualCluster, options: &str) -> Result<SocketAddr> {
     c.start_gateway("web", format!("web --listen {} {options}", c.address(1)).trim())?;
     Ok((c.address(1), 2520).into())
 }

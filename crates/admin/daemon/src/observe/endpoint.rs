@@ -15,7 +15,8 @@ use terminal::prometheus;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum delay between requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-const LIMITS: Limits = Limits { head_bytes: 8192, body_bytes: 0, transfer: TIMEOUT, linger: Duration::ZERO };
+const LIMITS: Limits =
+    Limits { head_bytes: 8192, body_bytes: 0, transfer: TIMEOUT, linger: Duration::ZERO, is_upload: |_| false };
 
 /// `ADDR:PORT`, or a range `ADDR:FIRST-LAST` from which each process on a host takes the first free port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use super::Targets;
 use crate::Observer;
-use anyhow::{Result, bail};
+use anyhow::Result;
 use connect::cluster::{ClusterSpec, parse_address};
 use connect::leader::Leader;
 use connect::link::Link;
@@ -154,7 +154,8 @@ fn start(link: &mut Link, name: &str, insecure: bool, observer: &dyn Observer) -
         Ok(true)
     })?;
     if !problems.is_empty() {
-        bail!(
+        bail_as!(
+            Busy,
             "iSCSI target `{name}` is started, and the agents keep trying to run these gateways: {}",
             escape::text(&problems.join("; "))
         );

@@ -54,14 +54,15 @@ impl Volumes<'_> {
             link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
             Ok(())
         };
-        self.0.with_link(|link| match content {
+        let create = |link: &mut Link| match content {
             Content::CloneOf(snapshot) => csnap_admin::snapshots::clone(link, snapshot, name, &configure, observer),
             Content::Empty { size } => {
                 let file = volumes::prepare(link, name, size::round_up(size))?;
                 configure(link, &file)?;
                 volumes::publish(link, &file).map(|()| file)
             }
-        })
+        };
+        self.0.with_link(|link| create(link).inspect(|file| super::warn_if_full(link, file, observer)))
     }
 
     /// Returns `None` if the volume does not exist.

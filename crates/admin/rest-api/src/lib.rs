@@ -1,0 +1,110 @@
+//! The REST API below `/api/v2`, for volumes, snapshots, attachments and iSCSI targets.
+//!
+//! The table in `routes` and the types of its handlers are the only description of the API: they parse the requests, and they
+//! generate the OpenAPI [`document`]. So the comments on those types are written for the API's users. The dashboard's server
+//! authenticates a request, and runs what [`Api::prepare`] returns.
+#![forbid(unsafe_code)]
+
+mod caller;
+mod error;
+mod idempotency;
+mod input;
+mod openapi;
+mod output;
+mod paging;
+mod resources;
+mod route;
+mod routes;
+mod running;
+mod values;
+
+pub use caller::Caller;
+pub use error::Error;
+pub use openapi::document;
+pub use route::Lane;
+
+use http_server::{Request, Response};
+use input::Parts;
+use manage::Cluster;
+use route::{Route, Work};
+use running::{Monitor, Running};
+use std::sync::Arc;
+
+pub const PREFIX: &str = "/api/v2";
+/// The path of the OpenAPI document, which needs no token.
+pub const DOCUMENT_PATH: &str = "/api/v2/openapi.json";
+
+pub fn is_api_path(path: &str) -> bool {
+    path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Whether the body of a request is data for a volume, which may have any size.
+pub fn is_upload(request: &Request) -> bool {
+    is_api_path(&request.path) && find(request).is_ok_and(|found| found.route.lane == Lane::Upload)
+}
+
+/// A route with the values in its path.
+pub struct Found {
+    route: &'static Route,
+    path: Vec<(&'static str, String)>,
+}
+
+pub fn find(request: &Request) -> Result<Found, Error> {
+    let path = request.path.strip_prefix(PREFIX).unwrap_or_default();
+    let mut all: Vec<_> =
+        routes::ALL.iter().filter_map(|route| Some(Found { route, path: route.matches(path)? })).collect();
+    let method = if request.method == "HEAD" { "GET" } else { &request.method };
+    match all.iter().position(|found| found.route.method == method) {
+        Some(index) if request.method != "HEAD" || all[index].route.lane != Lane::Download => {
+            Ok(all.swap_remove(index))
+        }
+        _ if all.is_empty() => {
+            Err(Error::not_found(format!("there is no route {}; see {DOCUMENT_PATH}", request.path)))
+        }
+        _ => Err(Error::wrong_method(&Vec::from_iter(all.iter().map(|found| found.route.method)).join(", "))),
+    }
+}
+
+/// What a handler works with.
+pub(crate) struct Call {
+    /// It reports to `monitor`.
+    cluster: Cluster,
+    caller: Caller,
+    monitor: Arc<Monitor>,
+    running: Arc<Running>,
+    /// The request without its secrets.
+    description: String,
+}
+
+/// A request that is valid, and that its caller may make.
+pub struct Prepared {
+    pub lane: Lane,
+    /// The request without its secrets, for the log.
+    pub description: String,
+    work: Work,
+    caller: Caller,
+    running: Arc<Running>,
+}
+
+impl Prepared {
+    pub fn run(self, cluster: Cluster) -> Result<Response, Error> {
+        let (Prepared { description, work, caller, running, .. }, monitor) = (self, Arc::new(Monitor::default()));
+        work(Call { cluster: cluster.with_observer(monitor.clone()), caller, monitor, running, description })
+    }
+}
+
+/// The state of one server.
+#[derive(Default)]
+pub struct Api {
+    running: Arc<Running>,
+}
+
+impl Api {
+    /// Checks a request without contacting the cluster.
+    pub fn prepare(&self, Found { route, path }: Found, request: &Request, caller: Caller) -> Result<Prepared, Error> {
+        let parts = Parts { request, path };
+        let work = (route.parse)(&parts)?;
+        caller.require(route.needs, parts.volume())?;
+        Ok(Prepared { lane: route.lane, description: parts.describe(), work, caller, running: self.running.clone() })
+    }
+}

@@ -1,0 +1,11 @@
+//! The handlers, with the types of their requests and responses.
+
+pub mod attachments;
+pub mod operations;
+pub mod policies;
+pub mod settings;
+pub mod snapshots;
+pub mod target_state;
+pub mod targets;
+pub mod transfers;
+pub mod volumes;

@@ -1,0 +1,120 @@
+//! The schedules of a volume's snapshots, and the limit on their space.
+
+use super::snapshots::{Engine, Snapshot};
+use super::volumes::InVolume;
+use crate::input::{Body, Path};
+use crate::output::Json;
+use crate::values::{Amount, Int, VolumeName};
+use crate::{Call, Error};
+use manage::ErrorKind;
+use manage::stores::{FullPolicy, UNLIMITED};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Whether writes fail or snapshots are dropped, once these have reached their limit.
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum WhenFull {
+    Fail,
+    Drop,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct SnapshotPolicy {
+    /// Null until something has decided it.
+    engine: Option<Engine>,
+    schedules: Vec<Schedule>,
+    /// The space that the snapshots take in one replica, if that is known.
+    used: Option<u64>,
+    /// 0 means no limit.
+    size_limit: u64,
+    when_full: WhenFull,
+    /// The deleted snapshots that remain for their clones.
+    retained: Vec<Snapshot>,
+    /// The offset at which an interrupted stream continues.
+    resume: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Schedule {
+    /// In seconds.
+    interval: u64,
+    keep: u32,
+}
+
+type Reply = Result<Json<SnapshotPolicy>, Error>;
+
+fn read(call: &Call, volume: &str) -> Reply {
+    let all = call.cluster.snapshots().list(volume)?;
+    let (engine, listing) = (all.engine.map(Engine::from), all.listing);
+    let store = match matches!(engine, Some(Engine::Csnap)).then(|| call.cluster.stores().overview(Some(volume))) {
+        // A clone has no store of its own.
+        Some(Err(e)) if e.kind() == ErrorKind::NotFound => None,
+        overview => overview.transpose()?.and_then(|overview| overview.details),
+    };
+    let (used, size_limit, when_full) = match (listing.native_space, store) {
+        (Some(space), _) => (space.used, space.size_limit, space.when_full),
+        (_, Some((_, status))) => (Some(status.used), status.catalog.size_limit, status.catalog.when_full),
+        _ => (listing.snapshots.is_empty().then_some(0), UNLIMITED, FullPolicy::default()),
+    };
+    Ok(Json(SnapshotPolicy {
+        engine,
+        schedules: listing.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect(),
+        used,
+        size_limit: if size_limit == UNLIMITED { 0 } else { size_limit },
+        when_full: if when_full == FullPolicy::FailWrites { WhenFull::Fail } else { WhenFull::Drop },
+        retained: listing.retained.into_iter().map(|info| Snapshot::new(&call.caller, volume, info)).collect(),
+        resume: all.resume,
+    }))
+}
+
+pub fn get(call: Call, Path(at): Path<InVolume>) -> Reply {
+    read(&call, &at.volume)
+}
+
+/// What is absent stays as it is.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotPolicyChange {
+    /// The most space that the snapshots may take in one replica, or 0 for no limit.
+    size_limit: Option<Amount>,
+    when_full: Option<WhenFull>,
+}
+
+pub fn change(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<SnapshotPolicyChange>)) -> Reply {
+    // A name that is no volume's could be taken for the id of a store.
+    call.cluster.volumes().attachment(&at.volume)?;
+    let limit = to.size_limit.map(Int::get).map(|limit| if limit == 0 { UNLIMITED } else { limit });
+    let policy = to.when_full.map(|policy| match policy {
+        WhenFull::Fail => FullPolicy::FailWrites,
+        WhenFull::Drop => FullPolicy::DropSnapshot,
+    });
+    call.cluster.stores().configure(&at.volume, limit, policy)?;
+    read(&call, &at.volume)
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct InSchedule {
+    volume: VolumeName,
+    /// In seconds.
+    interval: Int<1, { 366 * 86_400 }>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewSchedule {
+    /// How many of its snapshots stay.
+    keep: Int<1, 254>,
+    engine: Option<Engine>,
+}
+
+pub fn set_schedule(call: Call, (Path(at), Body(new)): (Path<InSchedule>, Body<NewSchedule>)) -> Reply {
+    let snapshots = call.cluster.snapshots().with_engine(new.engine.map(Into::into));
+    snapshots.set_schedule(&at.volume, Duration::from_secs(at.interval.get()), new.keep.get())?;
+    read(&call, &at.volume)
+}
+
+pub fn delete_schedule(call: Call, Path(at): Path<InSchedule>) -> Result<(), Error> {
+    Ok(call.cluster.snapshots().remove_schedule(&at.volume, Duration::from_secs(at.interval.get()))?)
+}

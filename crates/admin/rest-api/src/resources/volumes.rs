@@ -1,0 +1,239 @@
+//! Volumes and clones.
+
+use super::attachments::Attachment;
+use super::settings::{Durability, FailureDomain, with_settings};
+use super::snapshots::InSnapshot;
+use crate::input::{Body, Path, Query, Retry};
+use crate::output::{Created, Json};
+use crate::paging::{Page, Paging};
+use crate::values::{Int, Replicas, Size, Time, VolumeName};
+use crate::{Call, Error};
+use manage::ErrorKind;
+use manage::volumes::{Content, NewSize, Settings, VolumeInfo};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Deserialize, JsonSchema)]
+pub struct InVolume {
+    pub volume: VolumeName,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Volume {
+    name: String,
+    size: u64,
+    /// The data in one replica.
+    used: u64,
+    /// False if some chunk servers have not answered, so that `used` is an upper bound.
+    used_is_exact: bool,
+    created: Time,
+    replicas: u8,
+    min_replicas: u8,
+    tier: u8,
+    failure_domain: Option<FailureDomain>,
+    durability: Durability,
+    chunk_size: u64,
+    /// 0 means no limit.
+    iops_limit: u64,
+    /// 0 means no limit.
+    bandwidth_limit: u64,
+    open_by: Vec<Client>,
+    attachment: Attachment,
+}
+
+/// A client that has a volume open.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "VolumeUser")]
+struct Client {
+    /// Its host and purpose.
+    client: String,
+    responding: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct VolumeDetails {
+    #[serde(flatten)]
+    volume: Volume,
+    is_clone: bool,
+    /// The `VOLUME@NAME` from which a clone reads, unless that is outside the token's scope.
+    clone_of: Option<String>,
+    /// Why the volume cannot be attached, and how to go on.
+    incomplete: Option<String>,
+    /// About this request, such as that the cluster is full.
+    warnings: Vec<String>,
+}
+
+impl From<VolumeInfo> for Volume {
+    fn from(VolumeInfo { name, summary, usage, limits, .. }: VolumeInfo) -> Volume {
+        let (layout, users) = (summary.layout, summary.users.into_iter());
+        Volume {
+            name,
+            size: summary.size,
+            used: usage.bytes,
+            used_is_exact: usage.is_exact,
+            created: Time::of_nanoseconds(summary.created),
+            replicas: layout.norm,
+            min_replicas: layout.min,
+            tier: layout.tier,
+            failure_domain: manage::layout::FailureDomain::of(&layout).map(Into::into),
+            durability: layout.durability.into(),
+            chunk_size: layout.chunk_bytes(),
+            iops_limit: limits.iops.map_or(0, Into::into),
+            bandwidth_limit: limits.bandwidth.map_or(0, Into::into),
+            open_by: users.map(|user| Client { client: user.description, responding: user.is_responding }).collect(),
+            attachment: summary.attachment.into(),
+        }
+    }
+}
+
+pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
+    let found = call.cluster.volumes().info(name)?;
+    Ok(VolumeDetails {
+        volume: found.info.into(),
+        is_clone: found.clone_of.is_some(),
+        clone_of: found.clone_of.filter(|base| call.caller.sees(volume_of(base))),
+        incomplete: found.incomplete,
+        warnings: call.monitor.status().warnings,
+    })
+}
+
+/// Returns the first part of `VOLUME@NAME`.
+pub fn volume_of(device: &str) -> &str {
+    device.split_once('@').map_or(device, |(volume, _)| volume)
+}
+
+pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<Volume>>, Error> {
+    let is_selected = |name: &str| paging.includes(name) && call.caller.sees(name);
+    let found = call.cluster.volumes().list_selected(is_selected, paging.items_needed())?;
+    Ok(Json(paging.page(found.into_iter().map(Volume::from), |volume| &volume.name)))
+}
+
+pub fn get(call: Call, Path(at): Path<InVolume>) -> Result<Json<VolumeDetails>, Error> {
+    details(&call, &at.volume).map(Json)
+}
+
+with_settings! {
+    /// The settings that are absent get the cluster's defaults.
+    pub struct NewVolume {
+        name: VolumeName,
+        /// In bytes. It is rounded up to a multiple of 512.
+        size: Size,
+    }
+}
+
+with_settings! {
+    /// The settings that are absent get the cluster's defaults.
+    pub struct NewClone {
+        name: VolumeName,
+    }
+}
+
+with_settings! {
+    /// The settings that are absent stay as they are.
+    pub struct VolumeChange {}
+}
+
+fn provision(
+    call: &Call,
+    name: &str,
+    content: Content,
+    settings: &Settings,
+    Retry(retry): Retry,
+) -> Result<Created<VolumeDetails>, Error> {
+    call.caller.require_volume(name)?;
+    let (volumes, label) = (call.cluster.volumes(), retry.map(|fingerprint| fingerprint.label()));
+    let is_new = match volumes.provision(name, content, settings, label.as_deref().unwrap_or_default()) {
+        Ok(_) => true,
+        // The snapshot of a clone may have been deleted since the first attempt.
+        Err(e) if label.is_some() && matches!(e.kind(), ErrorKind::Exists | ErrorKind::NotFound) => {
+            volumes.state(name)?.filter(|state| Some(&state.label) == label.as_ref()).ok_or(e)?;
+            false
+        }
+        Err(e) => return Err(e.into()),
+    };
+    Ok(Created { value: details(call, name)?, is_new })
+}
+
+pub fn create(call: Call, (Body(new), retry): (Body<NewVolume>, Retry)) -> Result<Created<VolumeDetails>, Error> {
+    provision(&call, &new.name, Content::Empty { size: new.size.get() }, &new.settings()?, retry)
+}
+
+pub fn create_clone(
+    call: Call,
+    (Path(at), Body(new), retry): (Path<InSnapshot>, Body<NewClone>, Retry),
+) -> Result<Created<VolumeDetails>, Error> {
+    provision(&call, &new.name, Content::CloneOf(&at.full_name()), &new.settings()?, retry)
+}
+
+pub fn change(
+    call: Call,
+    (Path(at), Body(change)): (Path<InVolume>, Body<VolumeChange>),
+) -> Result<Json<VolumeDetails>, Error> {
+    let settings = change.settings()?;
+    if settings != Settings::default() {
+        call.cluster.volumes().set(&at.volume, &settings)?;
+    }
+    details(&call, &at.volume).map(Json)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Resize {
+    /// The new size in bytes. It is rounded up to a multiple of 512.
+    size: Size,
+    /// Allows a smaller size, which destroys everything beyond it.
+    #[serde(default)]
+    shrink: bool,
+}
+
+pub fn resize(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Resize>)) -> Result<Json<VolumeDetails>, Error> {
+    call.cluster.volumes().resize(&at.volume, NewSize::Absolute(to.size.get()), to.shrink)?;
+    details(&call, &at.volume).map(Json)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Rename {
+    name: VolumeName,
+}
+
+pub fn rename(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Rename>)) -> Result<Json<VolumeDetails>, Error> {
+    call.caller.require_volume(&to.name)?;
+    call.cluster.volumes().rename(&at.volume, &to.name)?;
+    details(&call, &to.name).map(Json)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Deletion {
+    /// Also deletes the volume's snapshots, which needs the right `snapshot`.
+    #[serde(default)]
+    with_snapshots: bool,
+}
+
+pub fn delete(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Deletion>)) -> Result<(), Error> {
+    if how.with_snapshots {
+        call.caller.require(crate::routes::MANAGE_AND_SNAPSHOT, None)?;
+        call.cluster.volumes().delete_with_snapshots(&at.volume)?;
+    } else {
+        call.cluster.volumes().delete(&at.volume)?;
+    }
+    Ok(())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SpaceQuery {
+    /// By default, that of the cluster's root directory.
+    replicas: Option<Replicas>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Space {
+    /// An estimate of the bytes that can still be written.
+    free: u64,
+}
+
+pub fn space(call: Call, Query(query): Query<SpaceQuery>) -> Result<Json<Space>, Error> {
+    Ok(Json(Space { free: call.cluster.volumes().free_space(query.replicas.map(Int::get))? }))
+}

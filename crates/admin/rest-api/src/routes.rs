@@ -1,0 +1,150 @@
+//! The table of routes.
+
+use crate::caller::Needs;
+use crate::resources::{attachments, operations, policies, snapshots, targets, transfers, volumes};
+use crate::route::Route;
+use manage::access::Rights;
+use std::sync::LazyLock;
+
+const READ: Needs = Needs::Rights(Rights::READ);
+const SNAPSHOT: Needs = Needs::Rights(Rights::SNAPSHOT);
+pub const MANAGE: Needs = Needs::Rights(Rights::MANAGE);
+pub const WRITE_AND_SNAPSHOT: Needs = Needs::Rights(Rights::WRITE.with(Rights::SNAPSHOT));
+pub const MANAGE_AND_SNAPSHOT: Needs = Needs::Rights(Rights::MANAGE.with(Rights::SNAPSHOT));
+const UNSCOPED: Needs = Needs::NoScope;
+
+pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    macro_rules! routes {
+        ($tag:literal: $($line:literal, $id:ident, $needs:ident, $handler:path, $text:literal;)+) => {
+            all.extend([$(Route::new($tag, $line, stringify!($id), $needs, $handler, $text)),+]);
+        };
+    }
+    routes! { "volumes":
+        "GET /volumes", list_volumes, READ, volumes::list,
+            "List the volumes in the token's scope, by name.";
+        "POST /volumes", create_volume, MANAGE, volumes::create,
+            "Create an empty volume. It takes no space yet, so a full cluster accepts it with a warning.";
+        "GET /volumes/{volume}", get_volume, READ, volumes::get,
+            "Show a volume.";
+        "PATCH /volumes/{volume}", change_volume, MANAGE, volumes::change,
+            "Change the settings of a volume.";
+        "DELETE /volumes/{volume}", delete_volume, MANAGE, volumes::delete,
+            "Delete a volume. It must be neither attached nor a LUN.";
+        "POST /volumes/{volume}/resize", resize_volume, MANAGE, volumes::resize,
+            "Resize a volume. It can grow while it is attached or is a LUN.";
+        "POST /volumes/{volume}/rename", rename_volume, MANAGE, volumes::rename,
+            "Rename a volume. It must be neither attached nor a LUN.";
+        "POST /volumes/{volume}/flatten", flatten_volume, MANAGE, operations::flatten,
+            "Copy into a clone what it still reads from its snapshot. The clone may be in use. Any other volume stays as it \
+            is.";
+        "GET /volumes/{volume}/content", export_volume, READ, transfers::export_volume,
+            "Download a volume as a raw image. It may be inconsistent if the volume is in use.";
+        "PUT /volumes/{volume}/content", import_volume, MANAGE, transfers::import,
+            "Upload a raw image. It creates the volume or replaces its content, but only once it is complete.";
+        "POST /recovery", recover_volumes, UNSCOPED, operations::recover,
+            "Make volumes usable again after a restore of the metadata.";
+        "GET /space", get_space, READ, volumes::space,
+            "Show the cluster's free space.";
+    }
+    routes! { "attachments":
+        "GET /volumes/{volume}/attachment", get_attachment, READ, attachments::get,
+            "Show who may write a volume.";
+        "PUT /volumes/{volume}/attachment", attach_volume, MANAGE, attachments::attach,
+            "Give an exclusive volume an owner. After the response, no write of a former owner takes effect. Warning: \
+            repeating it with `force` also fences the new owner's writer, if that has started.";
+        "DELETE /volumes/{volume}/attachment", detach_volume, MANAGE, attachments::detach,
+            "Leave a volume without an owner. Warning: repeating it also detaches an owner that has attached since.";
+        "POST /volumes/{volume}/attachment/readmit", readmit_clients, MANAGE, attachments::readmit,
+            "Lift the fences of an owner's iSCSI targets and remote NBD clients. The fenced guest must have been stopped.";
+        "PUT /volumes/{volume}/migration", begin_migration, MANAGE, attachments::begin_migration,
+            "Admit one writer of another owner, for a live migration.";
+        "POST /volumes/{volume}/migration/finish", finish_migration, MANAGE, attachments::finish_migration,
+            "Make the migration's target the owner, and fence the source's writer.";
+        "POST /volumes/{volume}/migration/abort", abort_migration, MANAGE, attachments::abort_migration,
+            "End a migration, and fence its target's writer.";
+    }
+    routes! { "snapshots":
+        "GET /volumes/{volume}/snapshots", list_snapshots, READ, snapshots::list,
+            "List the snapshots of a volume, by name.";
+        "POST /volumes/{volume}/snapshots", take_snapshot, SNAPSHOT, snapshots::take,
+            "Take a snapshot. The volume may be in use.";
+        "POST /snapshot-groups", take_snapshot_group, SNAPSHOT, snapshots::take_group,
+            "Take snapshots of several volumes at one instant.";
+        "GET /volumes/{volume}/snapshots/{snapshot}", get_snapshot, READ, snapshots::get,
+            "Show a snapshot.";
+        "PATCH /volumes/{volume}/snapshots/{snapshot}", change_snapshot, SNAPSHOT, snapshots::change,
+            "Change the priority of a snapshot.";
+        "DELETE /volumes/{volume}/snapshots/{snapshot}", delete_snapshot, SNAPSHOT, snapshots::delete,
+            "Delete a snapshot. It must be neither open nor a LUN. Native clones keep their content.";
+        "POST /volumes/{volume}/snapshots/{snapshot}/clones", create_clone, MANAGE, volumes::create_clone,
+            "Create a volume that starts with the content of a snapshot.";
+        "POST /volumes/{volume}/snapshots/{snapshot}/rollback", roll_back, WRITE_AND_SNAPSHOT, operations::roll_back,
+            "Return a detached volume to a snapshot. All its snapshots stay. After an interruption, the volume cannot be \
+            attached until this is repeated. Warning: repeating it discards what was written since.";
+        "GET /volumes/{volume}/snapshots/{snapshot}/changes", list_changes, READ, snapshots::changes,
+            "List the ranges in which a snapshot may differ from another, or from its volume.";
+        "GET /volumes/{volume}/snapshots/{snapshot}/content", export_snapshot, READ, transfers::export_snapshot,
+            "Download a snapshot as a raw image.";
+        "GET /volumes/{volume}/snapshots/{snapshot}/stream", send_snapshot, READ, transfers::send,
+            "Download a snapshot, or its differences from an older one, as a stream.";
+        "POST /volumes/{volume}/stream", receive_snapshots, MANAGE_AND_SNAPSHOT, transfers::receive,
+            "Upload streams, and take their snapshots. A full stream creates the volume.";
+        "GET /volumes/{volume}/snapshot-policy", get_snapshot_policy, READ, policies::get,
+            "Show the schedules and the space of a volume's snapshots.";
+        "PATCH /volumes/{volume}/snapshot-policy", change_snapshot_policy, SNAPSHOT, policies::change,
+            "Limit the space of a volume's snapshots.";
+        "PUT /volumes/{volume}/schedules/{interval}", set_schedule, SNAPSHOT, policies::set_schedule,
+            "Take a snapshot once in each interval.";
+        "DELETE /volumes/{volume}/schedules/{interval}", delete_schedule, SNAPSHOT, policies::delete_schedule,
+            "End a schedule. Its snapshots stay.";
+        "POST /volumes/{volume}/convert", convert_snapshots, UNSCOPED, operations::convert,
+            "Move a detached volume and its clones from csnap to native snapshots.";
+    }
+    routes! { "operations":
+        "GET /operations", list_operations, READ, operations::list,
+            "List the operations that the token could have started, by id. The server remembers the last 1000.";
+        "GET /operations/{id}", get_operation, READ, operations::get,
+            "Show an operation.";
+        "POST /operations/{id}/cancel", cancel_operation, READ, operations::cancel,
+            "Ask an operation to stop. The token must be one that could have started it.";
+    }
+    routes! { "targets":
+        "GET /iscsi/targets", list_targets, UNSCOPED, targets::list,
+            "List the iSCSI targets, by name.";
+        "GET /iscsi/targets/{target}", get_target, UNSCOPED, targets::get,
+            "Show a target.";
+        "PUT /iscsi/targets/{target}", create_target, UNSCOPED, targets::create,
+            "Create a target without LUNs.";
+        "DELETE /iscsi/targets/{target}", delete_target, UNSCOPED, targets::delete,
+            "Delete a stopped target. Its volumes are kept.";
+        "POST /iscsi/targets/{target}/start", start_target, UNSCOPED, targets::start,
+            "Let the agents run the gateways, and wait until they accept logins. After the error `busy`, the agents keep \
+            trying.";
+        "POST /iscsi/targets/{target}/stop", stop_target, UNSCOPED, targets::stop,
+            "Stop the gateways that the agents run.";
+        "PUT /iscsi/targets/{target}/luns/{lun}", add_lun, UNSCOPED, targets::add_lun,
+            "Add a LUN. To grow it, resize its volume.";
+        "PATCH /iscsi/targets/{target}/luns/{lun}", change_lun, UNSCOPED, targets::change_lun,
+            "Change the settings of a LUN.";
+        "DELETE /iscsi/targets/{target}/luns/{lun}", delete_lun, UNSCOPED, targets::delete_lun,
+            "Remove a LUN with its reservations. Its volume is kept.";
+        "PUT /iscsi/targets/{target}/accounts/{user}", set_account, UNSCOPED, targets::set_account,
+            "Add a CHAP account, or change its secret. Once a target has one, every initiator must authenticate.";
+        "DELETE /iscsi/targets/{target}/accounts/{user}", delete_account, UNSCOPED, targets::delete_account,
+            "Remove a CHAP account, and end its sessions.";
+        "PUT /iscsi/targets/{target}/mutual-account", set_mutual_account, UNSCOPED, targets::set_mutual_account,
+            "Set the account with which the target authenticates itself.";
+        "DELETE /iscsi/targets/{target}/mutual-account", delete_mutual_account, UNSCOPED, targets::delete_mutual_account,
+            "Remove the account with which the target authenticates itself.";
+        "PUT /iscsi/targets/{target}/initiators/{initiator}", allow_initiator, UNSCOPED, targets::allow_initiator,
+            "Add an initiator to the ACL. Once a target has one, no other can log in.";
+        "DELETE /iscsi/targets/{target}/initiators/{initiator}", delete_initiator, UNSCOPED, targets::delete_initiator,
+            "Remove an initiator from the ACL.";
+        "PUT /iscsi/targets/{target}/portals/{node}/{portal}", add_portal, UNSCOPED, targets::add_portal,
+            "Add a portal on a node that runs an agent.";
+        "DELETE /iscsi/targets/{target}/portals/{node}/{portal}", delete_portal, UNSCOPED, targets::delete_portal,
+            "Remove a portal.";
+    }
+    all
+});

@@ -1,0 +1,175 @@
+//! Texts and numbers whose rule is both checked on input and stated in the document.
+
+use regex_lite::Regex;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::{self, Deserialize, Deserializer};
+use serde::{Serialize, Serializer};
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::LazyLock;
+
+/// The largest integer that all JSON parsers keep exact.
+pub const EXACT_MAX: i64 = (1 << 53) - 1;
+
+macro_rules! texts {
+    ($($name:ident: $lengths:expr, $pattern:expr, $example:literal, $rule:literal;)*) => {$(
+        #[derive(Clone)]
+        pub struct $name(pub String);
+
+        impl std::str::FromStr for $name {
+            type Err = &'static str;
+            fn from_str(text: &str) -> Result<Self, &'static str> {
+                static PATTERN: LazyLock<Regex> = LazyLock::new(|| Regex::new($pattern).expect("the pattern is valid"));
+                let is_valid = $lengths.contains(&text.chars().count()) && PATTERN.is_match(text);
+                if is_valid { Ok($name(text.into())) } else { Err(concat!("expected ", $rule)) }
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+            }
+        }
+
+        impl JsonSchema for $name {
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(_: &mut SchemaGenerator) -> Schema {
+                let (least, most) = $lengths.into_inner();
+                json_schema!({ "type": "string", "minLength": least, "maxLength": most, "pattern": $pattern, "examples": [$example] })
+            }
+        }
+
+        impl std::ops::Deref for $name {
+            type Target = str;
+            fn deref(&self) -> &str {
+                &self.0
+            }
+        }
+    )*};
+}
+
+const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]*$";
+const PRINTABLE: &str = r"^[^\x00-\x1f\x7f-\x9f]+$";
+
+texts! {
+    VolumeName: 1..=128, NAME, "vm1", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
+    SnapshotName: 1..=64, NAME, "monday", "1 to 64 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
+    FullSnapshotName: 3..=193, "^[A-Za-z0-9][A-Za-z0-9._-]{0,127}@[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", "vm1@monday",
+        "VOLUME@NAME";
+    DeviceName: 1..=193, "^[A-Za-z0-9][A-Za-z0-9._-]{0,127}(@[A-Za-z0-9][A-Za-z0-9._-]{0,63})?$", "vm1",
+        "the name of a volume, or VOLUME@NAME";
+    OwnerName: 1..=255, "^[A-Za-z0-9][A-Za-z0-9._:/@-]*$", "host1",
+        "1 to 255 letters, digits and `._-:/@`, starting with a letter or a digit";
+    NodeName: 1..=64, "^[A-Za-z0-9_][A-Za-z0-9._-]*$", "host1", "a name from `pstorage node list`";
+    TargetName: 1..=63, "^[a-z0-9][a-z0-9.-]*$", "disks",
+        "1 to 63 lower-case letters, digits, `.` and `-`, starting with a letter or a digit";
+    IscsiName: 1..=223,
+        r"^([iI][qQ][nN]\.[0-9]{4}-[0-9]{2}\.[A-Za-z0-9][A-Za-z0-9.:_-]*|[eE][uU][iI]\.[0-9A-Fa-f]{16}|[nN][aA][aA]\.([0-9A-Fa-f]{16}){1,2})$",
+        "iqn.2026-01.org.example:host1", "an iSCSI name such as iqn.2026-01.org.example:host1";
+    Portal: 6..=53, r"^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\[[0-9A-Fa-f:.]{2,45}\]):[1-9][0-9]{0,4}$",
+        "127.0.0.1:3260", "an IP address with a port, such as 192.0.2.1:3260 or [2001:db8::1]:3260";
+    ChapUser: 1..=255, PRINTABLE, "host1", "1 to 255 characters, without control characters";
+    ChapSecret: 12..=255, PRINTABLE, "correct-horse-battery", "12 to 255 characters, without control characters";
+    T10DevId: 1..=59, "^[A-Za-z0-9._:+-]+$", "disk0001", "1 to 59 letters, digits and `._-:+`";
+    OperationId: 24..=24, "^[0-9a-f]+$", "6955b9000123456789abcdef", "24 hexadecimal digits";
+    IdempotencyKey: 1..=255, "^[!-~]+$", "9f2c6e1a-5d1b-4c58-8a55-0f4f6f3b7a10", "1 to 255 ASCII characters, without spaces";
+    Cursor: 0..=255, "^[!-~]*$", "vm1", "the `next` of a page";
+}
+
+/// An integer in a range.
+#[derive(Clone, Copy)]
+pub struct Int<const MIN: i64, const MAX: i64>(i64);
+
+/// In bytes, up to 1 PiB.
+pub type Size = Int<1, { 1 << 50 }>;
+pub type Amount = Int<0, EXACT_MAX>;
+pub type Replicas = Int<1, 15>;
+
+impl<const MIN: i64, const MAX: i64> Int<MIN, MAX> {
+    pub fn get<T: TryFrom<i64>>(self) -> T {
+        self.0.try_into().ok().expect("the range fits the type")
+    }
+}
+
+impl<'de, const MIN: i64, const MAX: i64> Deserialize<'de> for Int<MIN, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_i64(Int(MIN))
+    }
+}
+
+impl<const MIN: i64, const MAX: i64> de::Visitor<'_> for Int<MIN, MAX> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "an integer from {MIN} to {MAX}")
+    }
+
+    fn visit_i64<E: de::Error>(self, n: i64) -> Result<Self, E> {
+        if (MIN..=MAX).contains(&n) { Ok(Int(n)) } else { Err(E::invalid_value(de::Unexpected::Signed(n), &self)) }
+    }
+
+    fn visit_u64<E: de::Error>(self, n: u64) -> Result<Self, E> {
+        self.visit_i64(n.try_into().map_err(|_| E::invalid_value(de::Unexpected::Unsigned(n), &self))?)
+    }
+
+    /// JSON Schema counts `1.0` as an integer.
+    fn visit_f64<E: de::Error>(self, n: f64) -> Result<Self, E> {
+        if n.fract() == 0.0 { self.visit_i64(n as i64) } else { Err(E::invalid_value(de::Unexpected::Float(n), &self)) }
+    }
+}
+
+impl<const MIN: i64, const MAX: i64> JsonSchema for Int<MIN, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("Int{MIN}To{MAX}").into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "integer", "format": "int64", "minimum": MIN, "maximum": MAX })
+    }
+}
+
+/// Seconds since 1970, which are sent in the form of RFC 3339.
+#[derive(Clone, Copy)]
+pub struct Time(pub u64);
+
+impl Time {
+    pub fn now() -> Time {
+        Time(std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs()))
+    }
+
+    pub fn of_nanoseconds(nanoseconds: i64) -> Time {
+        Time(u64::try_from(nanoseconds).unwrap_or(0) / 1_000_000_000)
+    }
+}
+
+impl Serialize for Time {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let nanoseconds = i64::try_from(self.0).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
+        serializer.serialize_str(&(terminal::units::time(nanoseconds).replace(' ', "T") + "Z"))
+    }
+}
+
+impl JsonSchema for Time {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Time".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "format": "date-time" })
+    }
+}
