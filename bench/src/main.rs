@@ -9,6 +9,7 @@ mod scrub_overhead;
 mod small_files;
 mod startup_time;
 mod throughput;
+mod volume_list;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -30,6 +31,9 @@ enum Command {
     /// Exclusive volumes: a forced attach after the owner's host has died, and the memory of many on one gateway.
     #[command(name = "attachments")]
     Attachments(Flags),
+    /// Listing 1,000 volumes with data, for an operator and for Proxmox VE.
+    #[command(name = "volume-list")]
+    VolumeList(Flags),
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
@@ -75,6 +79,7 @@ fn main() -> ExitCode {
 
 fn run(name: &str, command: Command) -> Result<ExitCode> {
     match command {
+        Command::VolumeList(flags) => run_test(name, flags, volume_list::run),
         Command::Attachments(flags) => run_test(name, flags, attachments::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),

@@ -28,7 +28,7 @@ pub struct Options {
 }
 
 /// Builds the Debian packages and returns their paths, the main package last.
-pub fn build_deb(root: &Path, options: &Options) -> Result<[PathBuf; 2], String> {
+pub fn build_deb(root: &Path, options: &Options) -> Result<[PathBuf; 3], String> {
     let out = root.join("target/deb");
     deb::build(&prepare(root, options, &out, false)?, &out)
 }

@@ -51,6 +51,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("csnap-admin", "connect gateway terminal volume-copy"),
     ("csnapd", "agentd connect csnap-admin daemon gateway nbd terminal"),
     ("manage", "connect csnap-admin disk-image ha-control iscsi iscsi-cluster terminal transfer volume-copy"),
+    ("proxmox", "blockdev connect daemon manage terminal"),
     ("csi", "blockdev connect daemon fuse manage terminal"),
     ("e2e", "testkit guest"),
     ("bench", "testkit"),

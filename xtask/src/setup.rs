@@ -23,6 +23,7 @@ const TESTS: &[Requirement] = &[
     ("/sbin/mkfs.ext4", "e2fsprogs", "file systems on mapped devices"),
     ("/sbin/mkfs.xfs", "xfsprogs", "CSI tests"),
     ("perl", "perl-base", "scripts on test hosts"),
+    ("perlcritic", "libperl-critic-perl", "checking the plug-in for Proxmox VE"),
     ("nbdcopy", "libnbd-bin", "NBD tests"),
     ("fio", "fio", "I/O load with verification"),
     ("qemu-io", "qemu-utils", "NBD tests"),

@@ -113,6 +113,7 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-snapshots", EndToEnd("volume-snapshots")),
     ("restore-seeds", Cargo("test --package e2e --test volumes -- --ignored --nocapture restore")),
     ("csi", Cargo("test --package e2e --test volumes -- --ignored --nocapture --test-threads 1 --skip iscsi csi::")),
+    ("proxmox", Cargo("test --package e2e --test volumes -- --ignored --nocapture --test-threads 1 proxmox::")),
     ("snapshot-hosts", EndToEnd("snapshot-hosts")),
     ("snapshot-upgrade", EndToEnd("snapshot-upgrade")),
     ("snapshot-images", Cargo("test --package csnap-store --lib -- --ignored --nocapture")),

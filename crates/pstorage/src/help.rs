@@ -8,7 +8,7 @@ use std::fmt::Write;
 const GROUPS: [(&str, &str); 9] = [
     ("Everyday commands", "status mount fs volume ha web dev help"),
     ("Monitoring", "top stat get-event jobs locks make-report bench"),
-    ("Access to volumes", "map unmap showmapped nbd vhost-user iscsi csnap libvirt-hook csi"),
+    ("Access to volumes", "map unmap showmapped nbd vhost-user iscsi csnap libvirt-hook csi proxmox"),
     ("Nodes and coordination", "node group lock"),
     ("Settings", "get-attr set-attr get-config set-config"),
     (

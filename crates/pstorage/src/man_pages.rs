@@ -41,6 +41,7 @@ const SEE_ALSO: &[(&str, &str)] = &[
     ),
     ("pstorage-vhost-user", "pstorage-volume(1), pstorage-nbd(1)"),
     ("pstorage-libvirt-hook", "pstorage-volume-migrate(1), pstorage-nbd(1), virsh(1)"),
+    ("pstorage-proxmox", "pstorage-volume(1), pstorage-map(1), pvesm(1)"),
     ("pstorage-map", "pstorage-unmap(1), pstorage-showmapped(1), pstorage-volume(1)"),
     ("pstorage-unmap", "pstorage-map(1), pstorage-showmapped(1)"),
     ("pstorage-nbd", "pstorage-volume(1), nbdinfo(1), qemu-img(1)"),

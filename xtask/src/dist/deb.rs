@@ -13,6 +13,7 @@ const LAYOUT: Layout = Layout {
     zsh: "vendor-completions",
     qemu_group: "libvirt-qemu",
 };
+const PROXMOX_PACKAGE: &str = "pstorage-proxmox";
 /// The package with the links that are named after Pacemaker's tools. They are separate, so that pstorage itself can be
 /// installed beside Pacemaker.
 const CRM_PACKAGE: &str = "pstorage-crm";
@@ -31,7 +32,7 @@ const CRM_TOOLS: &[&str] = &[
 ];
 
 /// Builds the packages in `out` and returns their paths, the main package last.
-pub fn build(contents: &Contents, out: &Path) -> Result<[PathBuf; 2], String> {
+pub fn build(contents: &Contents, out: &Path) -> Result<[PathBuf; 3], String> {
     let (root, stage) = (&contents.root, contents.work.join("deb"));
     contents.stage(&LAYOUT, &stage)?;
     for name in list(&root.join("package/init.d"))? {
@@ -41,7 +42,7 @@ pub fn build(contents: &Contents, out: &Path) -> Result<[PathBuf; 2], String> {
         write(&stage.join("DEBIAN").join(name), contents.script(&format!("debian/{name}"))?, 0o755)?;
     }
     let main = assemble(contents, out, &stage)?;
-    Ok([build_crm_package(contents, out, &stage)?, main])
+    Ok([build_crm_package(contents, out, &stage)?, build_proxmox_package(contents, out, &stage)?, main])
 }
 
 /// Uses the pages and the documentation that were staged for the main package.
@@ -54,12 +55,33 @@ fn build_crm_package(contents: &Contents, out: &Path, main_stage: &Path) -> Resu
         write(&page, read(&contents.pages().join(format!("crm/{tool}.1")))?, 0o644)?;
         compress(&page)?;
     }
-    for name in ["copyright", "changelog.gz"] {
-        let text = read(&main_stage.join("usr/share/doc/pstorage").join(name))?;
-        write(&stage.join("usr/share/doc").join(CRM_PACKAGE).join(name), text, 0o644)?;
-    }
+    copy_documentation(main_stage, &stage, CRM_PACKAGE)?;
     let control = read_text(&contents.root.join("package/debian/control-crm"))?;
     pack(contents, CRM_PACKAGE, &control, "all", out, &stage)
+}
+
+fn build_proxmox_package(contents: &Contents, out: &Path, main_stage: &Path) -> Result<PathBuf, String> {
+    let (source, stage) = (contents.root.join("package/proxmox"), contents.work.join("deb-proxmox"));
+    recreate_dir(&stage)?;
+    for (name, dir, mode) in [
+        ("PVE/Storage/Custom/PstoragePlugin.pm", "usr/share/perl5", 0o644),
+        ("pstorage-proxmox.service", "lib/systemd/system", 0o644),
+        ("triggers", "DEBIAN", 0o644),
+        ("postinst", "DEBIAN", 0o755),
+        ("prerm", "DEBIAN", 0o755),
+        ("postrm", "DEBIAN", 0o755),
+    ] {
+        write(&stage.join(dir).join(name), read(&source.join(name))?, mode)?;
+    }
+    copy_documentation(main_stage, &stage, PROXMOX_PACKAGE)?;
+    pack(contents, PROXMOX_PACKAGE, &read_text(&source.join("control"))?, "all", out, &stage)
+}
+
+fn copy_documentation(main_stage: &Path, stage: &Path, package: &str) -> Result<(), String> {
+    ["copyright", "changelog.gz"].into_iter().try_for_each(|name| {
+        let text = read(&main_stage.join("usr/share/doc/pstorage").join(name))?;
+        write(&stage.join("usr/share/doc").join(package).join(name), text, 0o644)
+    })
 }
 
 /// Returns the maintainer, from the same environment variables that Debian's tools use.

@@ -26,6 +26,7 @@ pub use mapper::{Config, Mapped, Mapper, map};
 pub use mapping::{Driver, Mapping, State};
 pub use registry::list;
 pub use unmap::{Target, unmap};
+pub use usage::write_back;
 
 /// The logical sector size in bytes.
 const SECTOR: u64 = 512;

@@ -55,6 +55,12 @@ pub(crate) fn claim(device: &Device, io: Io) -> Result<Option<OwnedFd>, Error> {
     Ok(Some(fd))
 }
 
+/// Writes the dirty pages of a device to its volume.
+pub fn write_back(device: &Path) -> Result<(), Error> {
+    let written = fs::File::open(device).and_then(|file| syscalls::write_back(&file.into()));
+    written.during(format_args!("write back the data of {}", device.display()))
+}
+
 /// A disk and its partitions.
 struct Parts {
     /// Their sysfs directories.

@@ -14,6 +14,7 @@ mod libvirt_hook;
 mod management;
 mod multipath;
 mod nbd;
+mod proxmox;
 mod restore;
 mod snapshot_model;
 mod snapshot_standbys;
