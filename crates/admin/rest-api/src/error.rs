@@ -101,8 +101,18 @@ impl Error {
 
 impl From<manage::Error> for Error {
     fn from(error: manage::Error) -> Error {
-        Error::of(error.kind(), format!("{error:#}"))
+        Error::of(error.kind(), name_fields(&format!("{error:#}")))
     }
+}
+
+/// Replaces the options that a message recommends with the fields of the same names. Quoted commands stay as they are.
+fn name_fields(message: &str) -> String {
+    let replace = |text: String, name: &&str| text.replace(&format!("--{name}"), &format!("`{name}`"));
+    let parts = message.split('`').enumerate().map(|(index, part)| match index % 2 {
+        0 => ["force", "from", "insecure", "iqn", "node", "resume"].iter().fold(part.into(), replace),
+        _ => part.into(),
+    });
+    Vec::from_iter(parts).join("`")
 }
 
 impl From<anyhow::Error> for Error {
@@ -143,5 +153,14 @@ impl From<Error> for Response {
             }
             None => response,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn advice_names_fields_instead_of_options() {
+        let advice = super::name_fields("run `pstorage volume detach a--force --force`, or add --force");
+        assert_eq!(advice, "run `pstorage volume detach a--force --force`, or add `force`");
     }
 }

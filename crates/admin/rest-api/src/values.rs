@@ -80,7 +80,7 @@ texts! {
     T10DevId: 1..=59, "^[A-Za-z0-9._:+-]+$", "disk0001", "1 to 59 letters, digits and `._-:+`";
     OperationId: 24..=24, "^[0-9a-f]+$", "6955b9000123456789abcdef", "24 hexadecimal digits";
     IdempotencyKey: 1..=255, "^[!-~]+$", "9f2c6e1a-5d1b-4c58-8a55-0f4f6f3b7a10", "1 to 255 ASCII characters, without spaces";
-    Cursor: 0..=255, "^[!-~]*$", "vm1", "the `next` of a page";
+    Cursor: 0..=255, r"^[^\x00]*$", "vm1", "the `next` of a page";
 }
 
 /// An integer in a range.

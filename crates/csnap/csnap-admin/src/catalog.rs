@@ -15,7 +15,7 @@ use connect::snapshots::manage::{self, Found, Member};
 use connect::snapshots::{registry, rewrite};
 use connect::volumes::{self, VolumeFile};
 use connect::{bail_as, ensure_as};
-use csnap::protocol::{Admin, Status};
+use csnap::protocol::{Admin, Refusal, Status};
 use csnap_store::{FullPolicy, Schedule, Snapshot, StoreId};
 use std::path::Path;
 use terminal::units;
@@ -189,6 +189,9 @@ pub fn configure(
         return native::listing::space(link, ino).map(Configured::Native);
     }
     let mut admin = Opened::new(link, store)?.admin;
-    admin.call(Some(link), Admin::Configure { size_limit, when_full })?;
+    match admin.try_call(Some(link), Admin::Configure { size_limit, when_full })? {
+        Err(Refusal::Failed(why)) if size_limit.is_some() => bail_as!(NoSpace, "{why}"),
+        reply => reply?,
+    };
     Ok(Configured::Store(admin.store, Box::new(admin.status(Some(link))?)))
 }

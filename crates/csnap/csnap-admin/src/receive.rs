@@ -3,7 +3,7 @@
 use crate::history::{Changed, History};
 use crate::rollback::open_for_rewrite;
 use crate::snapshots;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use block::Request;
 use connect::ClusterStorage;
 use connect::cluster::ClusterSpec;
@@ -150,7 +150,8 @@ fn prepare(
         let is_unchanged;
         let untouched = Untouched::watch(&mut link, &file, "change")?;
         (link, is_unchanged) = equals_snapshot(link, &mut history, &base, observer)?;
-        ensure!(
+        ensure_as!(
+            InvalidInput,
             is_unchanged?,
             "it has changed since the stream's base; run `pstorage volume rollback {}@{}` first",
             to.name,

@@ -6,9 +6,10 @@ mod holes;
 mod snapshots;
 mod stale;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clones::Relinked;
 use connect::cluster::ClusterSpec;
+use connect::ensure_as;
 use connect::inventory::Inventory;
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::Observer;
@@ -50,7 +51,11 @@ impl Recovery<'_> {
     }
 
     fn require_consent(&self, volume: &str, problem: &str, loss: &str) -> Result<()> {
-        ensure!(self.options.accept_loss, "{problem}; `pstorage volume recover {volume} --accept-loss` {loss}");
+        ensure_as!(
+            InvalidInput,
+            self.options.accept_loss,
+            "{problem}; `pstorage volume recover {volume} --accept-loss` {loss}"
+        );
         Ok(())
     }
 

@@ -221,6 +221,10 @@ fn data_is_copied_through_connections_and_in_the_background() -> Result<()> {
     curl("api v/snapshots/one/stream | api copy/stream -X POST -T -; api copy/snapshots/one/content | cmp - image")?;
     assert_eq!(call(&admin, "GET volumes/v/snapshots/one/changes", 200)["size"], 4 << 20);
     refused(&admin, "POST volumes/x/stream not a stream", 422, "invalid-input");
+    assert!(curl("api v/snapshots/one/stream -o stream; head -c -9 stream | api half/stream -X POST -T -").is_err());
+    refused(&admin, r#"POST volumes/half/snapshots {"name": "s"}"#, 409, "in-use");
+    assert!(curl("api half/content").is_err_and(|e| format!("{e:#}").contains("409")));
+    refused(&admin, r#"POST volumes/plain/snapshots {"name": "s", "engine": "csnap"}"#, 422, "invalid-input");
     assert!(curl("api v/snapshots/none/content").is_err_and(|e| format!("{e:#}").contains("404")));
 
     call(&admin, r#"POST volumes/v/snapshots/one/clones {"name": "clone"}"#, 201);

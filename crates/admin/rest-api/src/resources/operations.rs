@@ -1,7 +1,7 @@
 //! The requests that copy data in the background, and their operations.
 
 use super::snapshots::InSnapshot;
-use super::volumes::InVolume;
+use super::volumes::{InVolume, require_complete};
 use crate::caller::Needs;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Accepted, Local};
@@ -10,6 +10,7 @@ use crate::routes::{MANAGE, WRITE_AND_SNAPSHOT};
 use crate::running::{Entry, Status};
 use crate::values::{FullSnapshotName, Int, OperationId, Time, VolumeName};
 use crate::{Call, Error};
+use manage::snapshots::VolumeSnapshots;
 use manage::volumes::RecoverOptions;
 use manage::{Cluster, ErrorKind};
 use schemars::JsonSchema;
@@ -98,7 +99,8 @@ fn start(
 pub fn flatten(call: Call, (Path(at), retry): (Path<InVolume>, Retry)) -> Result<Accepted, Error> {
     start(call, (MANAGE, Some(at.volume.clone())), retry, move |cluster| {
         // An earlier attempt may have finished.
-        if cluster.snapshots().list(&at.volume)?.is_clone {
+        if let VolumeSnapshots { is_clone: true, incomplete, .. } = cluster.snapshots().list(&at.volume)? {
+            require_complete(&at.volume, incomplete)?;
             cluster.snapshots().flatten(&at.volume)?;
         }
         Ok(Vec::new())

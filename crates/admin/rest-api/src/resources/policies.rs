@@ -90,7 +90,11 @@ pub fn change(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<SnapshotPo
         WhenFull::Fail => FullPolicy::FailWrites,
         WhenFull::Drop => FullPolicy::DropSnapshot,
     });
-    call.cluster.stores().configure(&at.volume, limit, policy)?;
+    call.cluster.stores().configure(&at.volume, limit, policy).map_err(|e| match e.kind() {
+        // The limit is below what the snapshots use, so the request is at fault and not the cluster.
+        ErrorKind::NoSpace => Error::of(ErrorKind::InvalidInput, format!("{e:#}")),
+        _ => e.into(),
+    })?;
     read(&call, &at.volume)
 }
 

@@ -3,7 +3,7 @@
 //! Images are raw only. Other formats would need scratch space and `qemu-img`, and can name files on the server's host.
 
 use super::snapshots::InSnapshot;
-use super::volumes::{InVolume, VolumeDetails, details};
+use super::volumes::{InVolume, VolumeDetails, details, require_complete};
 use crate::input::{Chunked, Data, Path, Query};
 use crate::output::{Download, Json, Output, Upload};
 use crate::values::{Amount, Int, SnapshotName};
@@ -79,6 +79,7 @@ pub fn import(call: Call, (Path(at), Data): (Path<InVolume>, Data)) -> Result<Up
 
 fn export(call: Call, name: String) -> Result<Download, Error> {
     download(call, move |call, body| {
+        require_complete(&name, call.cluster.volumes().state(&name)?.and_then(|state| state.incomplete))?;
         let (mut reader, writer) = io::pipe()?;
         let run = || {
             let pipe = File::from(OwnedFd::from(writer));
@@ -127,9 +128,24 @@ pub fn send(
     })
 }
 
+/// Tells a failure of the client from one of the cluster.
+struct Watched<'a> {
+    body: &'a mut dyn Read,
+    has_failed: bool,
+}
+
+impl Read for Watched<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.body.read(buffer).inspect_err(|_| self.has_failed = true)
+    }
+}
+
 pub fn receive(call: Call, (Path(at), Data): (Path<InVolume>, Data)) -> Result<Upload<Json<VolumeDetails>>, Error> {
     upload(call, move |call, body| {
-        call.cluster.snapshots().receive(&at.volume, BufReader::new(body), &Settings::default(), drop)?;
+        let mut body = Watched { body, has_failed: false };
+        let result =
+            call.cluster.snapshots().receive(&at.volume, BufReader::new(&mut body), &Settings::default(), drop);
+        result.map_err(Error::from).map_err(|e| if body.has_failed { Error::malformed(e.message()) } else { e })?;
         details(call, &at.volume).map(Json)
     })
 }

@@ -97,6 +97,11 @@ pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
     })
 }
 
+/// Opening an incomplete volume would fail with an error that has no kind.
+pub fn require_complete(name: &str, incomplete: Option<String>) -> Result<(), Error> {
+    incomplete.map_or(Ok(()), |why| Err(Error::of(ErrorKind::InUse, format!("in volume `{name}`, {why}"))))
+}
+
 /// Returns the first part of `VOLUME@NAME`.
 pub fn volume_of(device: &str) -> &str {
     device.split_once('@').map_or(device, |(volume, _)| volume)
@@ -187,7 +192,16 @@ pub struct Resize {
 }
 
 pub fn resize(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Resize>)) -> Result<Json<VolumeDetails>, Error> {
-    call.cluster.volumes().resize(&at.volume, NewSize::Absolute(to.size.get()), to.shrink)?;
+    let (volumes, name, size) = (call.cluster.volumes(), &*at.volume, NewSize::Absolute(to.size.get()));
+    if let Err(e) = volumes.resize(name, size, to.shrink) {
+        // The command's advice is about its own way of writing sizes.
+        let may_be_smaller = !to.shrink && e.kind() == ErrorKind::InvalidInput;
+        let old = if may_be_smaller { volumes.state(name)?.map(|state| state.size) } else { None };
+        return Err(old.filter(|old| size.starting_from(*old) < *old).map_or(e.into(), |old| {
+            let advice = "to destroy the rest, shrink its partitions and file systems first, then add `shrink`";
+            Error::of(ErrorKind::InvalidInput, format!("volume `{name}` has {old} bytes, which is more; {advice}"))
+        }));
+    }
     details(&call, &at.volume).map(Json)
 }
 

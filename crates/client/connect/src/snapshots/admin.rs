@@ -2,6 +2,7 @@
 
 use super::channel::{Channel, Delivery};
 use super::registry::{self, Location};
+use crate::bail_as;
 use crate::cluster::ClusterSpec;
 use crate::keys;
 use crate::leader::Leader;
@@ -84,7 +85,7 @@ impl StoreAdmin {
             }
             link.as_mut().map_or(Ok(()), |link| link.poll(Duration::ZERO))?;
         }
-        bail!("the snapshot store {store} is unavailable: {obstacle}")
+        bail_as!(Busy, "the snapshot store {store} is unavailable: {obstacle}")
     }
 
     /// Like [`Self::try_call`], but a refusal is an error.

@@ -140,7 +140,8 @@ pub fn find_device(link: &mut Link, name: &str) -> Result<Option<([u8; 16], u64)
 pub fn check_servers_can_run(at: &ClusterSpec) -> Result<()> {
     let mut leader = Leader::open(at)?;
     leader.call(crate::monitor::Connection::serves_snapshots, |_| Ok(Some(())))?;
-    ensure!(
+    ensure_as!(
+        InvalidInput,
         leader.overview()?.nodes.iter().any(|node| node.state == NodeState::Online),
         "snapshots are served by the agents, and none is running; start one on at least two hosts with `service \
          pstorage-agent start`"

@@ -3,9 +3,10 @@
 //! The caller holds the change lock of every volume that it passes in.
 
 use super::registry;
+use crate::bail_as;
 use crate::link::Link;
 use crate::volumes::{self, VolumeFile};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use csnap_store::Snapshot;
 use types::InodeId;
 use wire::volume::{ATTACHED_BYTE, OPENER_XATTR, RestoreFault};
@@ -89,7 +90,7 @@ impl Rewrite {
         // Rewriting a volume resolves only an earlier rewrite.
         let fault = registry::marks(link, ino)?.restore_fault();
         if let Some(fault) = fault.filter(|fault| fault.clone_has_gaps || fault.has_reservations) {
-            bail!("{}", fault.explain("VOLUME"));
+            bail_as!(InUse, "{}", fault.explain("VOLUME"));
         }
         registry::change_marks(link, ino, |marks| marks.incomplete = Some(self.text()))
     }
@@ -108,7 +109,7 @@ pub fn finish(link: &mut Link, ino: InodeId) -> Result<()> {
 
 pub fn check_complete(link: &mut Link, file: &VolumeFile) -> Result<()> {
     let mark = registry::marks(link, file.ino)?.incomplete;
-    mark.map_or(Ok(()), |mark| bail!("in volume `{}`, {}", file.name, explain(&file.name, &mark)))
+    mark.map_or(Ok(()), |mark| bail_as!(InUse, "in volume `{}`, {}", file.name, explain(&file.name, &mark)))
 }
 
 /// Says why a volume is incomplete, and how to go on. `mark` is from an operation or from a restore of the metadata.

@@ -1,5 +1,6 @@
 //! Replaces the whole content of a volume in one step, by renaming a new file over its file.
 
+use crate::bail_as;
 use crate::link::Link;
 use crate::snapshots::restore::BASE_XATTR;
 use crate::snapshots::{manage, native, registry};
@@ -27,7 +28,7 @@ pub fn prepare(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
     manage::check_plain(link, old, "overwrite")?;
     // Reservations belong to the identity, so new content does not make them current.
     if let Some(fault) = registry::marks(link, old.ino)?.restore_fault().filter(|fault| fault.has_reservations) {
-        bail!("cannot overwrite volume `{}`: {}", old.name, fault.explain(&old.name));
+        bail_as!(InUse, "cannot overwrite volume `{}`: {}", old.name, fault.explain(&old.name));
     }
     volumes::lock_detached(link, old, "overwrite")?;
     create_successor(link, old)

@@ -16,6 +16,7 @@ use testkit::work_dir::WorkDir;
 
 const PORT: u16 = 2520;
 const PACKAGES: [&str; 2] = ["schemathesis==4.32.5", "openapi-python-client==0.29.1"];
+const PYTHON_TIMEOUT: Duration = Duration::from_secs(3600);
 const VOLUMES: usize = 1000;
 const LIST_LIMIT: Duration = Duration::from_secs(1);
 const PARTS: [(&str, fn(&mut Fixture) -> Result<String>); 5] =
@@ -56,8 +57,11 @@ impl Fixture {
         Ok(response.json())
     }
 
-    fn python(&self, script: &str) -> Result<String> {
-        self.c.sh(&format!("export PATH={:?}:$PATH no_proxy='*'; {script}", python_environment(&PACKAGES)?))
+    fn python(&self, script: &str) -> Result<()> {
+        let script = format!("export PATH={:?}:$PATH no_proxy='*'; {script}", python_environment(&PACKAGES)?);
+        let output = testkit::product::run(self.c.shell(&script), "Python", &self.c.path(""), PYTHON_TIMEOUT)?;
+        ensure!(output.status.success(), "Python has failed: {}{}", output.stdout, output.stderr);
+        Ok(())
     }
 }
 
@@ -86,17 +90,28 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
     // The document's examples name these.
     f.c.sh("pstorage volume create vm1 --size 1M --access exclusive; pstorage volume snapshot vm1@monday")?;
     f.call("PUT", "iscsi/targets/disks", &Value::Null, 201)?;
-    fs::write(f.c.path("schemathesis.toml"), include_str!("schemathesis.toml"))?;
-    let command = format!(
-        "schemathesis run {}/api/v2/openapi.json -H 'Authorization: Bearer {}' --checks all --max-examples 30 \
-         --continue-on-failure --no-color > schemathesis.log 2>&1",
-        f.url, f.token
-    );
-    let (result, log) = (f.python(&command), f.c.path("schemathesis.log"));
-    result.with_context(|| format!("see {}", log.display()))?;
-    let summary =
-        fs::read_to_string(log)?.lines().rfind(|line| line.contains(" generated")).map(|line| line.trim().to_owned());
-    summary.context("schemathesis has printed no summary")
+    let pinned = "[parameters]\nvolume = 'vm1'\nsnapshot = 'monday'\ntarget = 'disks'\n";
+    let keeps_objects = "--exclude-operation-id-regex '^(export|send|rename|delete_(volume|snapshot|target))'";
+    // Downloads come first, because a generated volume can have a petabyte.
+    let runs = [
+        ("downloads", "", "--include-operation-id-regex '^(export|send)'".into()),
+        ("existing", pinned, format!("{keeps_objects} --phases coverage,fuzzing")),
+        ("generated", "", "--exclude-operation-id-regex '^(export|send)'".into()),
+    ];
+    let mut summaries = Vec::new();
+    for (name, configuration, options) in runs {
+        fs::write(f.c.path("schemathesis.toml"), [include_str!("schemathesis.toml"), configuration].concat())?;
+        let (Fixture { url, token, .. }, log) = (&*f, f.c.path(&format!("{name}.log")));
+        f.python(&format!(
+            "exec schemathesis run {url}/api/v2/openapi.json -H 'Authorization: Bearer {token}' --checks all {options} \
+             --max-examples 20 --continue-on-failure --no-color > {log:?} 2>&1"
+        ))
+        .with_context(|| format!("see {}", log.display()))?;
+        let text = fs::read_to_string(log)?;
+        let summary = text.lines().rfind(|line| line.contains(" generated, ")).context("there is no summary")?;
+        summaries.push(format!("{name}: {}", summary.trim()));
+    }
+    Ok(summaries.join("; "))
 }
 
 fn many(f: &mut Fixture) -> Result<String> {
