@@ -107,7 +107,8 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "GET /operations/{id}", get_operation, READ, operations::get,
             "Show an operation.";
         "POST /operations/{id}/cancel", cancel_operation, READ, operations::cancel,
-            "Ask an operation to stop. The token must be one that could have started it.";
+            "Ask an operation to stop. It ends once its reads and writes in flight have completed. The token must be one \
+            that could have started it.";
     }
     routes! { "targets":
         "GET /iscsi/targets", list_targets, UNSCOPED, targets::list,

@@ -68,7 +68,7 @@ impl Observer for Monitor {
     }
 
     fn note(&self, message: &str) {
-        self.warn(message);
+        self.warn(message.trim_end_matches(", or press Ctrl-C twice to abort"));
     }
 
     fn progress(&self, _: &'static str, done: u64, total: u64) {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a request waits for the checks of its operation, so that a refusal can be its response.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

@@ -91,12 +91,13 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
     f.c.sh("pstorage volume create vm1 --size 1M --access exclusive; pstorage volume snapshot vm1@monday")?;
     f.call("PUT", "iscsi/targets/disks", &Value::Null, 201)?;
     let pinned = "[parameters]\nvolume = 'vm1'\nsnapshot = 'monday'\ntarget = 'disks'\n";
-    let keeps_objects = "--exclude-operation-id-regex '^(export|send|rename|delete_(volume|snapshot|target))'";
-    // Downloads come first, because a generated volume can have a petabyte.
+    let keeps_objects = "--exclude-operation-id-regex '^(export|send|resize|rename|delete_(volume|snapshot|target))'";
+    // A generated size can be a petabyte, which would take hours to download or to roll back.
     let runs = [
         ("downloads", "", "--include-operation-id-regex '^(export|send)'".into()),
         ("existing", pinned, format!("{keeps_objects} --phases coverage,fuzzing")),
-        ("generated", "", "--exclude-operation-id-regex '^(export|send)'".into()),
+        ("generated", "", "--exclude-operation-id-regex '^(export|send|resize)'".into()),
+        ("resizing", pinned, "--include-operation-id resize_volume".into()),
     ];
     let mut summaries = Vec::new();
     for (name, configuration, options) in runs {
@@ -104,7 +105,7 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
         let (Fixture { url, token, .. }, log) = (&*f, f.c.path(&format!("{name}.log")));
         f.python(&format!(
             "exec schemathesis run {url}/api/v2/openapi.json -H 'Authorization: Bearer {token}' --checks all {options} \
-             --max-examples 20 --continue-on-failure --no-color > {log:?} 2>&1"
+             --max-examples 20 --request-timeout 130 --continue-on-failure --no-color > {log:?} 2>&1"
         ))
         .with_context(|| format!("see {}", log.display()))?;
         let text = fs::read_to_string(log)?;
