@@ -186,7 +186,8 @@ impl Proxmox {
         match self.command.run(storage, &Images { at, cluster, guests: &guests })? {
             _ if terminal::output::is_used() => {}
             result if self.json => println!("{result}"),
-            result => println!("{result:#}"),
+            result if result == json!({}) => {}
+            result => format!("{result:#}").lines().for_each(|line| println!("{line}")),
         }
         Ok(())
     }
