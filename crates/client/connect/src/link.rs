@@ -105,7 +105,7 @@ impl Link {
                 return Err(denial.clone().into());
             }
             if started.elapsed() > timeout {
-                let report = Monitor::of(at, &link.group).poll()?.report;
+                let report = Monitor::of(at, &link.group).poll_servers()?.report;
                 return Err(NoQuorum::from_report(at.name()?, &report).into());
             }
             link.poll(Duration::from_millis(50))?;
