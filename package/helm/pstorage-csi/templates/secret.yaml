@@ -1,3 +1,6 @@
+{{- if and .Values.nodeKey (not .Values.key) (not .Values.existingSecret) }}
+{{- fail "`nodeKey` needs `key`, which is the controller's" }}
+{{- end }}
 {{- if and .Values.key (not .Values.existingSecret) }}
 {{- if and .Values.directories (not .Values.nodeKey) }}
 {{- fail "with `directories`, set `nodeKey` to a client-only key, so that the nodes do not get the server key" }}
