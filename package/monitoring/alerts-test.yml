@@ -118,6 +118,8 @@ tests:
       - {series: 'pstorage_node_up{cluster="c",node="n1"}', values: 0x40}
       - {series: 'pstorage_ha_resource_down{cluster="c",resource="db"}', values: 1x40}
       - {series: 'pstorage_ha_resource_down{cluster="c",resource="web"}', values: 0x40}
+      - {series: 'pstorage_csi_key_expiry_timestamp_seconds{cluster="c",role="csi-node"}', values: 5000000x40}
+      - {series: 'pstorage_csi_key_expiry_timestamp_seconds{cluster="c",role="csi-controller"}', values: 6000000x40}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 35m
@@ -131,4 +133,5 @@ tests:
           - {labels: '{alertname="PstorageFull"}', value: 1}
           - {labels: '{alertname="PstorageNodeDown"}', value: 1}
           - {labels: '{alertname="PstorageHaResourceDown"}', value: 1}
+          - {labels: '{alertname="PstorageCsiKeyExpires"}', value: 1}
           - {labels: '{alertname="PstorageWarning"}', value: 1}

@@ -164,6 +164,14 @@ groups:
           summary: "HA resource {{ $labels.resource }} is down."
           description: "`pstorage ha status` shows the cause."
 
+      - alert: PstorageCsiKeyExpires
+        expr: min by (cluster, role) (pstorage_csi_key_expiry_timestamp_seconds) - time() < 60 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "The key of {{ $labels.role }} expires within 60 days."
+          description: "Create a key with another name, and put it in the chart's Secret."
+
       - alert: PstorageWarning
         expr: >-
           max by (cluster, code) (pstorage_warning{

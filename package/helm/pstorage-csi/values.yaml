@@ -44,7 +44,7 @@ controller:
 
 node:
   kubeletDir: /var/lib/kubelet
-  # ublk, nbd or loop. The default is the first that the kernel offers.
+  # ublk, nbd or loop. The default is the first that the kernel offers, but nbd if ublk devices cannot grow, as before Linux 6.16.
   driver: ""
   # This port is opened on the host.
   metrics: ""

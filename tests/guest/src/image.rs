@@ -55,6 +55,12 @@ impl Image {
         Image::assemble(dir, &format!("{kernel}\n{PREPARE}{NFS}"), INIT, programs)
     }
 
+    /// Like [`Self::build`], with XFS and the full programs that examine and mount file systems.
+    pub fn with_xfs(dir: &Path, programs: &[&Path]) -> Result<Image> {
+        let more = "for program in blkid mount umount mkfs.xfs xfs_growfs; do add_program $program; done";
+        Image::assemble(dir, &format!("flavor=cloud-amd64 more_modules=xfs\n{PREPARE}{more}"), INIT, programs)
+    }
+
     /// Builds an image of 4 GiB that boots systemd from the Debian system in `tree`, to which it adds a unit. The guest can
     /// load no modules.
     pub fn with_systemd(dir: &Path, tree: &Path) -> Result<Image> {

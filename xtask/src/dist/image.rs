@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PROGRAMS: [&str; 7] = [
+const PROGRAMS: [&str; 8] = [
     "/bin/mount",
+    "/bin/umount",
     "/sbin/blkid",
     "/sbin/mkfs.ext4",
     "/sbin/mkfs.xfs",

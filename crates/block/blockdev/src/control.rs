@@ -112,6 +112,12 @@ impl Controller {
     }
 }
 
+/// Returns the driver to ask for if devices must grow while they are in use, unless the default is the best. It loads kernel
+/// modules to find out.
+pub fn driver_for_growth() -> Option<Driver> {
+    (ublk::has_fixed_size() && kernel_nbd::is_available()).then_some(Driver::Nbd)
+}
+
 fn create(drivers: &[Driver], shape: Shape) -> Result<(Prepared, Vec<(Driver, String)>), Error> {
     let token = RandomState::new().hash_one(std::process::id());
     let mut failures = Vec::new();

@@ -57,6 +57,10 @@ fn open_family() -> io::Result<Family> {
     Family::open("nbd")
 }
 
+pub(crate) fn is_available() -> bool {
+    with_module("nbd", open_family).is_ok()
+}
+
 /// Returns the server's end and the kernel's.
 fn socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
     let (server, kernel) = UnixStream::pair()?;

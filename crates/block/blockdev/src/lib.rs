@@ -21,6 +21,7 @@ mod unmap;
 mod usage;
 mod worker;
 
+pub use control::driver_for_growth;
 pub use error::Error;
 pub use mapper::{Config, Mapped, Mapper, map};
 pub use mapping::{Driver, Mapping, State};

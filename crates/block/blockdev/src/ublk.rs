@@ -59,6 +59,12 @@ pub(crate) fn create(token: u64, shape: Shape) -> Result<Prepared, Error> {
     Ok(Prepared { device, control: Box::new(control), transport })
 }
 
+/// Whether the kernel offers ublk devices, but cannot resize them.
+pub(crate) fn has_fixed_size() -> bool {
+    let features = with_module("ublk_drv", || Commands::open()?.features());
+    features.is_ok_and(|features| features & feature::UPDATE_SIZE == 0)
+}
+
 fn parameters(shape: Shape) -> Parameters {
     let (sectors, physical_shift) = (|bytes: u64| (bytes / SECTOR) as u32, PHYSICAL_SECTOR.ilog2() as u8);
     Parameters {

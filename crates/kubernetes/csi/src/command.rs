@@ -5,7 +5,8 @@ use crate::failover::{Api, Failover};
 use crate::grpc::{self, Plugin};
 use crate::metrics::Calls;
 use crate::node::{Daemons, Node};
-use crate::operations::InProgress;
+use crate::operations::{InProgress, repeat};
+use crate::plan::condition;
 use crate::plan::names::Prefix;
 use anyhow::{Context, Result, ensure};
 use connect::cluster::ClusterSpec;
@@ -63,7 +64,7 @@ of its own, which logs to /var/log/pstorage and keeps running when this one exit
         /// The node's name in Kubernetes. The default is the host name.
         #[arg(long)]
         name: Option<String>,
-        /// The kernel driver for devices. The default is the first that the kernel offers.
+        /// The kernel driver for devices. The default is the first that the kernel offers, but NBD if ublk devices cannot grow.
         #[arg(long, value_name = "ublk|nbd|loop")]
         driver: Option<blockdev::Driver>,
         /// Move the volumes' processes to the top of the cgroup hierarchies in DIR, so that they outlive this container.
@@ -97,6 +98,18 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop).context("failed to start a thread")
 }
 
+/// The kubelet replaces the key's file when its Secret changes. Nothing else can renew it there.
+fn check_key(cluster: &str, plugin: &Plugin) -> Option<String> {
+    let check = || {
+        if let Plugin::Node(node) = plugin {
+            node.daemons.copy_key()?;
+        }
+        let facts = connect::keys::find(cluster)?.map(|key| key.facts);
+        anyhow::Ok(facts.and_then(|key| condition::key_problem(&key.host, key.until, connect::keys::unix_time())))
+    };
+    check().unwrap_or_else(|e| Some(format!("{e:#}")))
+}
+
 impl Csi {
     /// Serves until a signal arrives. It starts even while the cluster is unavailable.
     pub fn run(&self, at: &ClusterSpec) -> Result<()> {
@@ -105,7 +118,9 @@ impl Csi {
         let (cluster, in_progress) = (Cluster::new(at.clone()).with_timeout(CLUSTER_TIMEOUT), InProgress::default());
         let (Command::Controller { endpoint, .. } | Command::Node { endpoint, .. }) = &self.plugin;
         let prefix = endpoint.prefix.clone();
-        let (role, plugin) = match &self.plugin {
+        let role = if matches!(self.plugin, Command::Node { .. }) { "node" } else { "controller" };
+        daemon::logging::log_as_server(format!("csi {role}"));
+        let plugin = match &self.plugin {
             &Command::Controller { directories: has_directories, failover, .. } => {
                 if has_directories {
                     connect::leader::require_server_key(&name).context("--directories needs a server key")?;
@@ -115,10 +130,7 @@ impl Csi {
                         Failover { api: Api::in_cluster()?, cluster: cluster.clone(), prefix: prefix.clone(), delay };
                     spawn("failover", move || failover.run())?;
                 }
-                (
-                    "controller",
-                    Plugin::Controller(Arc::new(Controller { cluster, prefix, has_directories, in_progress })),
-                )
+                Plugin::Controller(Arc::new(Controller { cluster, prefix, has_directories, in_progress }))
             }
             Command::Node { name, driver, cgroups, .. } => {
                 ensure!(
@@ -127,12 +139,16 @@ impl Csi {
                 );
                 let id = prefix.node_id(&name.clone().unwrap_or_else(connect::host_name))?;
                 let daemons = Daemons::new(at, cgroups.as_deref())?;
-                let node = Arc::new(Node { cluster, prefix, id, driver: *driver, daemons, in_progress });
-                let watched = node.clone();
-                spawn("devices", move || watched.resume_paused_devices())?;
-                ("node", Plugin::Node(node))
+                let driver = driver.or_else(blockdev::driver_for_growth);
+                let node = Arc::new(Node { cluster, prefix, id, driver, daemons, in_progress });
+                let [devices, directories] = [node.clone(), node.clone()];
+                spawn("devices", move || repeat("devices", || devices.resume_paused_devices()))?;
+                spawn("directories", move || repeat("directories", || directories.restore_directories()))?;
+                Plugin::Node(node)
             }
         };
+        let (cluster, watched) = (name.clone(), plugin.clone());
+        spawn("key", move || repeat("key", || check_key(&cluster, &watched).into_iter().collect()))?;
         endpoint.serve(name, role, plugin)
     }
 }
@@ -141,7 +157,6 @@ impl Endpoint {
     fn serve(&self, cluster: String, role: &'static str, plugin: Plugin) -> Result<()> {
         let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
         let (listener, calls) = (grpc::listen(&self.socket)?, Arc::new(Calls::default()));
-        daemon::logging::log_as_server(format!("csi {role}"));
         if let Some(ports) = &self.metrics {
             let calls = calls.clone();
             let address = serve_metrics(ports, move || Some(calls.page(&cluster, &format!("csi-{role}"))))?;

@@ -59,7 +59,8 @@ impl From<manage::Error> for Error {
 impl From<blockdev::Error> for Error {
     fn from(error: blockdev::Error) -> Error {
         let code = match error {
-            blockdev::Error::Busy { .. } => Code::FailedPrecondition,
+            // An unmount that an earlier call has begun may still hold the device.
+            blockdev::Error::Busy { .. } => Code::Unavailable,
             blockdev::Error::Timeout { .. } => Code::DeadlineExceeded,
             _ => Code::Internal,
         };

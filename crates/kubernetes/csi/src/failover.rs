@@ -8,6 +8,7 @@ mod api;
 
 pub use api::Api;
 
+use crate::operations::repeat;
 use crate::plan::attachment::place_of;
 use crate::plan::names::{Prefix, Storage};
 use crate::plan::release::{self, Claims, Heartbeats, items};
@@ -17,8 +18,6 @@ use manage::Cluster;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-
-const INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Failover {
     pub api: Api,
@@ -30,23 +29,18 @@ pub struct Failover {
 
 impl Failover {
     pub fn run(&self) -> ! {
-        let (mut heartbeats, mut reported) = (Heartbeats::default(), Vec::new());
-        loop {
-            let errors = match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
-                Ok(leases) => {
-                    let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);
-                    silent.iter().filter_map(|node| self.release(node).err()).map(|e| format!("{e:#}")).collect()
-                }
-                Err(e) => {
-                    // The kubelets may have been unable to reach the API server too.
-                    heartbeats = Heartbeats::default();
-                    vec![format!("{e:#}")]
-                }
-            };
-            errors.iter().filter(|e| !reported.contains(*e)).for_each(|e| tracing::warn!("failover: {e}"));
-            reported = errors;
-            std::thread::sleep(INTERVAL);
-        }
+        let mut heartbeats = Heartbeats::default();
+        repeat("failover", || match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
+            Ok(leases) => {
+                let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);
+                silent.iter().filter_map(|node| self.release(node).err()).map(|e| format!("{e:#}")).collect()
+            }
+            Err(e) => {
+                // The kubelets may have been unable to reach the API server too.
+                heartbeats = Heartbeats::default();
+                vec![format!("{e:#}")]
+            }
+        })
     }
 
     /// Returns the volumes that the node owns, and whose writers the storage does not hear from either.

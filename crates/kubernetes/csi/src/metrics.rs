@@ -1,4 +1,4 @@
-//! Counts the calls.
+//! Counts the calls, and reports when the key expires.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -25,6 +25,9 @@ impl Calls {
         metrics.counters("csi_calls", "Completed calls of the CSI driver.", counts);
         let seconds = all.iter().map(|(labels, (_, total))| (labels.clone(), total.as_secs_f64()));
         metrics.counters("csi_call_seconds", "Time spent in completed calls of the CSI driver.", seconds);
+        let expiry = connect::keys::find(cluster).ok().flatten().map(|key| (String::new(), key.facts.until as f64));
+        let help = "When the CSI plug-in's key expires, in seconds since the Unix epoch.";
+        metrics.gauge("csi_key_expiry_timestamp_seconds", help, expiry);
         metrics.text()
     }
 }

@@ -1,9 +1,12 @@
-//! The node plug-in, which makes devices and mounts. Its state is the kernel's mount table and the records of the mappings.
+//! The node plug-in, which makes devices and mounts. Its state is the kernel's mount table and the records of the mappings and
+//! directories.
 
 mod daemons;
 mod devices;
+mod directories;
 mod file_systems;
 mod mounts;
+mod programs;
 mod publishing;
 mod staging;
 mod usage;
@@ -15,6 +18,10 @@ use crate::operations::InProgress;
 use crate::plan::names::Prefix;
 use manage::Cluster;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// For queries without which a call can go on.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Node {
     pub cluster: Cluster,
@@ -24,6 +31,17 @@ pub struct Node {
     pub driver: Option<blockdev::Driver>,
     pub daemons: Daemons,
     pub in_progress: InProgress,
+}
+
+impl Node {
+    /// Returns the path of a file that describes a volume or directory until this node reboots.
+    fn file_of(&self, name: &str, suffix: &str) -> anyhow::Result<PathBuf> {
+        Ok(self.daemons.runtime_dir()?.join(format!("{name}{suffix}")))
+    }
+
+    fn impatient_cluster(&self) -> Cluster {
+        self.cluster.clone().with_timeout(QUERY_TIMEOUT)
+    }
 }
 
 /// Returns a path as the mount table shows it. Its last component is not accessed, because a mount there may not respond.

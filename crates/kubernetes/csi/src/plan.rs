@@ -3,6 +3,7 @@
 pub mod attachment;
 pub mod capability;
 pub mod capacity;
+pub mod condition;
 pub mod format;
 pub mod names;
 pub mod page;

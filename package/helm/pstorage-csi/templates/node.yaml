@@ -12,9 +12,6 @@ spec:
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}
-      annotations:
-        # The plug-in copies its key when it starts.
-        checksum/key: {{ .Values.nodeKey | default .Values.key | sha256sum }}
     spec:
       automountServiceAccountToken: false
       priorityClassName: system-node-critical

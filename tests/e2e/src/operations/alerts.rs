@@ -17,8 +17,8 @@ use testkit::tools::{require_program, workspace};
 use testkit::work_dir::WorkDir;
 
 const WEB_PORT: u16 = 2520;
-/// Three metadata servers, four chunk servers, an agent and a gateway.
-const PROCESS_PORTS: std::ops::RangeInclusive<u16> = 2530..=2538;
+/// Three metadata servers, four chunk servers, an agent, a gateway and a CSI plug-in.
+const PROCESS_PORTS: std::ops::RangeInclusive<u16> = 2530..=2539;
 const PROMETHEUS_PORT: u16 = 2590;
 /// Prometheus has new data only every few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -90,6 +90,7 @@ fn start_cluster(c: &mut ManualCluster) -> Result<Vec<SocketAddr>> {
     c.ok("ha add service -- sleep 100000")?;
     c.ok("volume create vm1 --size 1G")?;
     c.start_gateway("nbd", &format!("nbd --socket nbd.sock --metrics {metrics}"))?;
+    c.start_gateway("csi", &format!("csi controller --socket csi.sock --metrics {metrics}"))?;
     c.start_gateway("web", &format!("web --listen {host}:{WEB_PORT}"))?;
     Ok(PROCESS_PORTS.chain([WEB_PORT]).map(|port| (host, port).into()).collect())
 }

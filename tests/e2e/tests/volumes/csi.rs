@@ -2,6 +2,8 @@
 
 mod claim;
 mod driver;
+mod kernel_drivers;
+mod repairs;
 
 use anyhow::{Context, Result, ensure};
 use bpfman_csi::v1::volume_capability::access_mode::Mode::{self, *};
@@ -69,6 +71,12 @@ fn file_system_life_cycle(d: &Driver) -> Result<()> {
     let listed: ListSnapshotsResponse = d.ok(CONTROLLER, ListSnapshotsRequest::default())?;
     ensure!(listed.entries.iter().flat_map(|entry| &entry.snapshot).map(|s| &s.snapshot_id).eq([&snapshot_id]));
     ensure!(d.ok::<_, ListVolumesResponse>(CONTROLLER, ListVolumesRequest::default())?.entries.len() == 1);
+    // The file is only in the snapshot's journal.
+    let readers =
+        Claim::create(d, creation("readers", 300, capability("", MultiNodeReaderOnly), from_snapshot(&snapshot_id)))?;
+    let file = readers.start_pod("b")?.join("file");
+    ensure!(fs::read(&file)? == b"old" && write_durably(&file, "none").is_err());
+    readers.stop_pod("b").and_then(|()| readers.delete())?;
     let restored = Claim::create(d, creation("restored", 300, xfs(), from_snapshot(&snapshot_id)))?;
     d.ok::<_, ()>(CONTROLLER, DeleteSnapshotRequest { snapshot_id, ..Default::default() })?;
     ensure!(fs::read(restored.start_pod("a")?.join("file"))? == b"old" && fs::read(clone_pod.join("file"))? == b"new");
@@ -130,6 +138,10 @@ fn directory_life_cycle(d: &Driver) -> Result<()> {
     let snapshot =
         CreateSnapshotRequest { source_volume_id: shared.id.clone(), name: "s".into(), ..Default::default() };
     d.refused(CONTROLLER, snapshot, Code::InvalidArgument, "cannot have snapshots");
+    // A new pod does not get a dead mount.
+    d.kill_volumes("b")?;
+    shared.replace_pod("b")?;
+    ensure!(fs::read(b.join("file"))? == b"text");
     NODES.into_iter().try_for_each(|node| shared.stop_pod(node))?;
     shared.delete()
 }
@@ -150,30 +162,33 @@ fn directories_survive_a_crash_after_each_step() -> Result<()> {
 
 #[test]
 fn a_frozen_node_is_fenced_and_writes_nothing_when_it_thaws() -> Result<()> {
-    with_driver("csi-fence", Keys::Scoped, Crashes::Never, |d| {
-        let claim = new_claim(d, "db", 32, "ext4", SingleNodeWriter)?;
-        let old = claim.start_pod("a")?.join("rows");
-        d.kill("a");
-        write_durably(&old, "committed")?;
-        d.refused(CONTROLLER, claim.attachment("b"), Code::FailedPrecondition, "published to k8s/a");
-        d.refused("b", claim.staging("b"), Code::FailedPrecondition, "not published");
-        let stale = File::options().write(true).open(old)?;
-        d.signal_devices("a", Signal::SIGSTOP)?;
-        let late = std::thread::spawn(move || stale.write_all_at(b"too late!", 0).and_then(|()| stale.sync_all()));
-        claim.detach("a")?;
-        ensure!(fs::read(claim.start_pod("b")?.join("rows"))? == b"committed");
-        d.signal_devices("a", Signal::SIGCONT)?;
-        ensure!(late.join().unwrap().is_err(), "the fenced node's write has succeeded");
-        ensure!(claim.statistics("a")?.1.is_some_and(|problem| problem.contains("fenced")));
-        // A late call for the old node leaves the new one alone.
-        claim.detach("a")?;
-        ensure!(claim.statistics("b")?.1.is_none());
-        claim.stop_pod("b")?;
-        // The pod returns before the kubelet has unstaged the dead device.
-        claim.unpublish("a")?;
-        ensure!(fs::read(claim.start_pod("a")?.join("rows"))? == b"committed");
-        claim.stop_pod("a").and_then(|()| claim.delete())
-    })
+    with_driver("csi-fence", Keys::Scoped, Crashes::Never, |d| frozen_node(d))
+}
+
+fn frozen_node(d: &Driver) -> Result<()> {
+    let claim = new_claim(d, "db", 32, "ext4", SingleNodeWriter)?;
+    let old = claim.start_pod("a")?.join("rows");
+    d.kill("a");
+    write_durably(&old, "committed")?;
+    d.refused(CONTROLLER, claim.attachment("b"), Code::FailedPrecondition, "published to k8s/a");
+    d.refused("b", claim.staging("b"), Code::FailedPrecondition, "not published");
+    let stale = File::options().write(true).open(&old)?;
+    d.signal_volumes("a", Signal::SIGSTOP)?;
+    let late = std::thread::spawn(move || stale.write_all_at(b"too late!", 0).and_then(|()| stale.sync_all()));
+    claim.detach("a")?;
+    ensure!(fs::read(claim.start_pod("b")?.join("rows"))? == b"committed");
+    d.signal_volumes("a", Signal::SIGCONT)?;
+    ensure!(late.join().unwrap().is_err(), "the fenced node's write has succeeded");
+    ensure!(claim.statistics("a")?.1.is_some_and(|problem| problem.contains("fenced")));
+    // A late call for the old node leaves the new one alone.
+    claim.detach("a")?;
+    ensure!(claim.statistics("b")?.1.is_none());
+    claim.stop_pod("b")?;
+    // The pod returns before the kubelet has unstaged the dead device.
+    claim.attach("a").and_then(|()| claim.replace_pod("a"))?;
+    ensure!(fs::read(&old)? == b"committed");
+    write_durably(&old, "back")?;
+    claim.stop_pod("a").and_then(|()| claim.delete())
 }
 
 #[test]
@@ -225,7 +240,9 @@ fn wrong_requests_get_their_status_and_change_nothing() -> Result<()> {
         }
         write_durably(&disk.start_pod("a")?, [0; 4096])?;
         disk.unpublish("a")?;
-        d.refused("a", files.publication("a"), Code::FailedPrecondition, "not staged");
+        let elsewhere =
+            NodePublishVolumeRequest { staging_target_path: "/nonexistent".into(), ..files.publication("a") };
+        d.refused("a", elsewhere, Code::FailedPrecondition, "not staged");
         d.ok::<_, ()>("a", files.staging("a"))?;
         let read_only = NodePublishVolumeRequest { readonly: true, ..files.publication("a") };
         d.ok::<_, ()>("a", read_only.clone())?;
@@ -237,12 +254,13 @@ fn wrong_requests_get_their_status_and_change_nothing() -> Result<()> {
         let second = NodePublishVolumeRequest { target_path: format!("{}2", read_only.target_path), ..read_only };
         d.refused("a", second, Code::FailedPrecondition, "allows one pod");
         // A loop device does not survive its process.
-        d.signal_devices("a", Signal::SIGKILL)?;
+        d.signal_volumes("a", Signal::SIGKILL)?;
         wait_until("the device to be lost", TIMEOUT, || {
             files.statistics("a").is_ok_and(|(_, problem)| problem.is_some())
         })?;
         let metrics = testkit::http::Client::new((d.cluster.address(1), 2530).into()).get("/metrics")?.body;
         ensure!(metrics.contains(r#"method="CreateVolume",code="AlreadyExists"} 1"#), "{metrics}");
+        ensure!(metrics.contains("pstorage_csi_key_expiry_timestamp_seconds{"), "{metrics}");
         files.stop_pod("a").and_then(|()| files.delete())
     })
 }

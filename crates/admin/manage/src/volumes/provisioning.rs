@@ -9,6 +9,7 @@ use connect::link::Link;
 use connect::snapshots::{native, registry, rewrite};
 use connect::volumes::{self, attachment};
 use types::InodeId;
+use wire::details::Space;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XattrMode};
 use wire::volume::DIRECTORY;
 use wire::volume::attachment::Attachment;
@@ -85,6 +86,22 @@ impl Volumes<'_> {
                     read_state(link, name, entry.attr.ino, entry.attr.size).transpose()
                 })
                 .collect()
+        })
+    }
+
+    /// Returns the length of the chain of clones that ends with this volume, or 0 if it is not a native clone.
+    pub fn clone_depth(&self, name: &str) -> Result<usize> {
+        self.0.with_link(|link| volumes::peek(link, name)?.map_or(Ok(0), |(ino, _)| native::depth(link, ino)))
+    }
+
+    /// Returns the space of the running servers that suit the volume's replicas and tier, or `None` if it does not exist.
+    pub fn space(&self, name: &str) -> Result<Option<Space>> {
+        self.0.with_link(|link| {
+            let Some((ino, _)) = volumes::peek(link, name)? else { return Ok(None) };
+            match link.meta(MetaOp::Space { ino })?? {
+                MetaOutcome::Space(space) => Ok(Some(space)),
+                _ => bail!("unexpected reply from the cluster: expected its free space"),
+            }
         })
     }
 

@@ -38,6 +38,18 @@ pub fn find(link: &mut Link, ino: InodeId, name: &str) -> Result<Option<Snapshot
     Ok(if let Some(Reply::Find(snapshot)) = reply { Some(snapshot) } else { None })
 }
 
+/// Counts the files from whose snapshots this one reads, directly or through each other.
+pub fn depth(link: &mut Link, ino: InodeId) -> Result<usize> {
+    let (mut next, mut depth) = (list(link, ino)?.base, 0);
+    while let Some(base) = next {
+        // Unlike a listing, a map is available to a scoped key for a file that has been deleted.
+        let reply = query(link, Query::Map { snapshot: base.snapshot, first: u32::MAX })?;
+        next = if let Some(Reply::Map(map)) = reply { map.base } else { None };
+        depth += 1;
+    }
+    Ok(depth)
+}
+
 /// Returns the files that read from the file's snapshots, each with the snapshot's id.
 pub fn clones(link: &mut Link, ino: InodeId) -> Result<Vec<(u32, InodeId)>> {
     Ok(if let Some(Reply::Clones(clones)) = query(link, Query::Clones { ino })? { clones } else { Vec::new() })

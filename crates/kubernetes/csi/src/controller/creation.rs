@@ -3,6 +3,7 @@
 use super::{Controller, bytes};
 use crate::error::{Result, required};
 use crate::operations::step;
+use crate::plan::attachment;
 use crate::plan::capability::{self, Capability};
 use crate::plan::capacity::Range;
 use crate::plan::names::{self, DIRECTORIES, SnapshotId, Storage};
@@ -13,6 +14,13 @@ use manage::files::{Location, QuotaChange};
 use manage::layout::Change;
 use manage::snapshots::Engine;
 use manage::volumes::{AccessMode, Content, NewSize, Settings};
+use std::sync::mpsc;
+use std::time::Duration;
+
+/// Each restore lengthens a chain of clones, and a snapshot at the cluster's limit of 64 could not be restored.
+const FLATTEN_DEPTH: usize = 16;
+/// A snapshot that is taken before the flattening has ended stays in the chain, so the claim waits for a while.
+const FLATTEN_WAIT: Duration = Duration::from_secs(20);
 
 /// A checked `CreateVolumeRequest`.
 struct Wanted {
@@ -72,7 +80,26 @@ impl Controller {
             step(format_args!("grew volume {name} to {} bytes", label.size));
         }
         self.remove_clone_base(name, label.source.as_ref())?;
+        if label.source.is_some() && self.cluster.volumes().clone_depth(name)? >= FLATTEN_DEPTH {
+            self.flatten(name);
+        }
         Ok(size.max(label.size))
+    }
+
+    /// The clone can be used meanwhile. If this fails or is interrupted, the next clone in the chain is flattened instead.
+    fn flatten(&self, name: &str) {
+        let (cluster, name, (running, ended)) = (self.cluster.clone(), name.to_owned(), mpsc::channel::<()>());
+        let work = move || {
+            match cluster.snapshots().flatten(&name) {
+                Ok(_) => step(format_args!("flattened volume {name}")),
+                Err(e) => tracing::warn!("volume {name} remains at the end of a long chain of clones: {e:#}"),
+            }
+            drop(running);
+        };
+        match std::thread::Builder::new().name("flatten".into()).spawn(work) {
+            Ok(_) => _ = ended.recv_timeout(FLATTEN_WAIT),
+            Err(e) => tracing::warn!("failed to start a thread: {e}"),
+        }
     }
 
     /// Creates a volume, and returns the size that it has so far.
@@ -179,7 +206,7 @@ impl Controller {
         let volumes = self.cluster.volumes();
         if let Some(volume) = volumes.state(name)? {
             if let Some(owner) = &volume.attachment.owner {
-                return Err(error!(FailedPrecondition, "volume `{name}` is published to {}", owner.name));
+                return Err(error!(FailedPrecondition, "{}", attachment::held_by(name, &owner.name)));
             }
             self.remove_clone_base(name, Label::decode(&volume.label).source.as_ref())?;
             if volume.snapshots.is_empty() {

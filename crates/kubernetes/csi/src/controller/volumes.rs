@@ -7,8 +7,8 @@ use crate::plan::attachment::{self, Change};
 use crate::plan::capability::Capability;
 use crate::plan::capacity::{BLOCK, Range};
 use crate::plan::names::{DIRECTORIES, Storage};
-use crate::plan::page;
 use crate::plan::parameters::Parameters;
+use crate::plan::{condition, page};
 use bpfman_csi::v1::*;
 use manage::files::Subdirectory;
 use manage::volumes::{NewSize, Settings, VolumeState};
@@ -23,9 +23,7 @@ struct Description {
 impl Description {
     fn new(storage: Storage, size: u64, nodes: Vec<String>, problem: Option<String>) -> Description {
         let volume = Volume { volume_id: storage.id(), capacity_bytes: bytes(size), ..Volume::default() };
-        let condition =
-            VolumeCondition { abnormal: problem.is_some(), message: problem.unwrap_or("no problem is known".into()) };
-        Description { volume, nodes, condition }
+        Description { volume, nodes, condition: condition::describe(problem) }
     }
 
     fn of_volume(state: VolumeState) -> Description {
@@ -141,7 +139,13 @@ impl Controller {
 
     pub fn controller_get_volume(&self, request: ControllerGetVolumeRequest) -> Result<ControllerGetVolumeResponse> {
         let storage = self.prefix.existing_storage(required(&request.volume_id, "volume id")?)?;
-        let Description { volume, nodes, condition } = self.describe(storage)?;
+        let Description { volume, nodes, mut condition } = self.describe(storage)?;
+        if let Storage::Volume(name) = storage
+            && !condition.abnormal
+            && let Some(space) = self.cluster.volumes().space(name)?
+        {
+            condition = condition::describe(condition::space_problem(space.total, space.free).map(String::from));
+        }
         let status = controller_get_volume_response::VolumeStatus {
             published_node_ids: nodes,
             volume_condition: Some(condition),

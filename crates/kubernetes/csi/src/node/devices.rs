@@ -2,17 +2,18 @@
 
 use super::Node;
 use crate::error::{Error, Result};
-use crate::operations::step;
+use crate::operations::{Guard, step};
 use crate::plan::attachment::place_of;
-use crate::plan::names::Storage;
-use blockdev::{Mapping, State, Target};
+use anyhow::Context;
+use blockdev::{Driver, Mapping, State, Target};
 use daemon::notify::mappings_dir;
 use manage::volumes::VolumeState;
-use std::path::PathBuf;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const UNMAP_TIMEOUT: Duration = Duration::from_secs(60);
-const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Node {
     fn mappings(&self) -> anyhow::Result<Vec<Mapping>> {
@@ -30,11 +31,26 @@ impl Node {
         !mapping.read_only && mapping.state != State::Starting && !has_writer
     }
 
-    /// Creates a device, or resumes a paused one.
-    pub(super) fn map(&self, volume: &str, is_read_only: bool) -> Result<PathBuf> {
+    /// Whether the device's data can never be written.
+    fn is_abandoned(&self, mapping: &Mapping) -> Result<bool> {
+        Ok(self.cluster.volumes().state(&mapping.volume)?.is_none_or(|volume| self.is_fenced(mapping, &volume)))
+    }
+
+    /// The guard is not that of the volume's calls, because a call that waits for a paused device must not keep it from resuming.
+    fn begin_on_device(&self, volume: &str) -> Result<Guard<'_>> {
+        self.in_progress.begin(&format!("the device of {volume}"))
+    }
+
+    /// Creates a device, or resumes a paused one, which needs the driver that it has.
+    pub(super) fn map(&self, volume: &str, is_read_only: bool, driver: Option<Driver>) -> Result<PathBuf> {
+        let _guard = self.begin_on_device(volume)?;
+        self.start_process(volume, is_read_only, driver)
+    }
+
+    fn start_process(&self, volume: &str, is_read_only: bool, driver: Option<Driver>) -> Result<PathBuf> {
         let mut command = self.daemons.command()?;
         command.args(["map", volume, "--foreground", "--owner", &self.id]).args(is_read_only.then_some("--read-only"));
-        command.args(self.driver.into_iter().flat_map(|driver| ["--driver", driver.name()]));
+        command.args(driver.into_iter().flat_map(|driver| ["--driver", driver.name()]));
         let device = || Ok(self.mapping(volume)?.filter(|m| m.state == State::Running).and_then(|m| m.device));
         let device = self.daemons.start(volume, command, device).map_err(Error::pending)?;
         step(format_args!("mapped volume {volume} as {}", device.display()));
@@ -43,21 +59,14 @@ impl Node {
 
     /// Removes a device that nothing uses. Only if its data can never be written is that done by force.
     pub(super) fn unmap(&self, mapping: &Mapping) -> Result<()> {
-        let target = Target::Volume { cluster: mapping.cluster.clone(), volume: mapping.volume.clone() };
-        let unmap = |force| match blockdev::unmap(&mappings_dir(), &target, force, UNMAP_TIMEOUT) {
-            Ok(_) | Err(blockdev::Error::NotMapped(_)) => Ok(()),
-            Err(e) => Err(e),
-        };
-        match unmap(false) {
+        let _guard = self.begin_on_device(&mapping.volume)?;
+        match remove(mapping, false) {
             Err(e @ blockdev::Error::Daemon(_)) => {
-                let volume = self.cluster.volumes().state(&mapping.volume)?;
-                if volume.is_some_and(|volume| !self.is_fenced(mapping, &volume))
-                    && self.mapping(&mapping.volume)?.is_some()
-                {
+                if !self.is_abandoned(mapping)? && self.mapping(&mapping.volume)?.is_some() {
                     return Err(e.into());
                 }
                 tracing::warn!("volume {} could not be flushed: {e}", mapping.volume);
-                unmap(true)?;
+                remove(mapping, true)?;
             }
             result => result?,
         }
@@ -65,21 +74,54 @@ impl Node {
         Ok(())
     }
 
-    /// Restarts the process of each ublk or NBD device that has lost it. The device holds its I/O until then.
-    pub fn resume_paused_devices(&self) -> ! {
-        let is_paused = |mapping: &Mapping| mapping.state == State::Paused;
-        loop {
-            let paused = self.mappings().unwrap_or_default().into_iter().filter(is_paused);
-            for Mapping { volume, read_only, .. } in paused {
-                if let Some(Storage::Volume(_)) = self.prefix.storage(&volume)
-                    && let Ok(_guard) = self.in_progress.begin(&volume)
-                    && self.mapping(&volume).is_ok_and(|now| now.as_ref().is_some_and(is_paused))
-                    && let Err(e) = self.map(&volume, read_only)
-                {
-                    tracing::warn!("cannot resume the device of volume {volume}: {}", e.message);
-                }
+    /// Restarts the process of each ublk or NBD device that has lost it, and returns the failures. The device holds its I/O
+    /// until then.
+    pub fn resume_paused_devices(&self) -> Vec<String> {
+        let is_paused =
+            |mapping: &Mapping| mapping.state == State::Paused && self.prefix.storage(&mapping.volume).is_some();
+        let resume = |volume: &str| {
+            let Ok(_guard) = self.begin_on_device(volume) else { return Ok(()) };
+            let Some(mapping) = self.mapping(volume)?.filter(is_paused) else { return Ok(()) };
+            let Err(e) = self.start_process(volume, mapping.read_only, mapping.driver) else { return Ok(()) };
+            // No process can serve it any more, and its pod could never end while it holds the I/O.
+            if !self.is_abandoned(&mapping)? {
+                return Err(e);
             }
-            std::thread::sleep(RESUME_INTERVAL);
+            remove(&mapping, true)?;
+            step(format_args!("removed the paused device of volume {volume}, from which this node is fenced"));
+            Ok(())
+        };
+        let failure = |Mapping { volume, .. }| {
+            resume(&volume).err().map(|e| format!("cannot resume the device of volume {volume}: {}", e.message))
+        };
+        match self.mappings() {
+            Ok(all) => all.into_iter().filter(is_paused).filter_map(failure).collect(),
+            Err(e) => vec![format!("{e:#}")],
         }
     }
+}
+
+fn remove(mapping: &Mapping, force: bool) -> std::result::Result<(), blockdev::Error> {
+    let target = Target::Volume { cluster: mapping.cluster.clone(), volume: mapping.volume.clone() };
+    match blockdev::unmap(&mappings_dir(), &target, force, UNMAP_TIMEOUT) {
+        Ok(_) | Err(blockdev::Error::NotMapped(_)) => Ok(()),
+        Err(e) => Err(e),
+    }
+}
+
+/// A read-only mount of a device node does not prevent writes, but this does, for all users of the device. It stays with the
+/// device's number, so a new device may have it.
+#[allow(unsafe_code)]
+pub(super) fn set_write_protection(device: &Path, is_protected: bool) -> anyhow::Result<()> {
+    const BLKROSET: libc::Ioctl = 0x125d;
+    let set = |file: File| {
+        // SAFETY: The request only reads an `int`, which outlives the call.
+        match unsafe { libc::ioctl(file.as_raw_fd(), BLKROSET, &libc::c_int::from(is_protected)) } {
+            0 => Ok(()),
+            _ => Err(std::io::Error::last_os_error()),
+        }
+    };
+    File::open(device)
+        .and_then(set)
+        .with_context(|| format!("failed to change the write protection of {}", device.display()))
 }

@@ -1,35 +1,19 @@
 //! Examines, creates, mounts and grows the file system on a device, with the standard programs.
 
+use super::mounts::Mount;
+use super::programs::{check, output, run};
 use crate::error::Result;
 use crate::operations::step;
 use crate::plan::capability::{Capability, FileSystem, Form};
 use crate::plan::format::{self, HEAD, LABEL, Preparation};
-use anyhow::{Context, bail};
+use anyhow::Context;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
 /// The exit code with which blkid reports that it has found nothing.
 const NO_SIGNATURE: i32 = 2;
-
-fn output(command: &mut Command) -> anyhow::Result<Output> {
-    let program = command.get_program().to_owned();
-    command.stdin(Stdio::null()).output().with_context(|| format!("failed to run `{}`", program.display()))
-}
-
-/// The error leaves out the arguments, because mount options may be confidential.
-fn check(command: &Command, output: Output) -> anyhow::Result<String> {
-    if !output.status.success() {
-        let text = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-        bail!("`{}` failed ({}): {text}", command.get_program().display(), output.status);
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into())
-}
-
-fn run(command: &mut Command) -> anyhow::Result<String> {
-    output(command).and_then(|output| check(command, output))
-}
 
 /// blkid fails if it finds several signatures.
 fn signature(device: &Path) -> anyhow::Result<Option<String>> {
@@ -43,8 +27,8 @@ fn signature(device: &Path) -> anyhow::Result<Option<String>> {
     Ok(Some(value("TYPE=").or(value("PTTYPE=")).unwrap_or("an unknown format").into()))
 }
 
-/// Returns the device's file system, which is created if the device is blank.
-pub fn prepare(device: &Path, capability: &Capability) -> Result<FileSystem> {
+/// Returns the device's file system, which is created if the device is blank and `check_space` succeeds.
+pub fn prepare(device: &Path, capability: &Capability, check_space: impl Fn() -> Result<()>) -> Result<FileSystem> {
     let wanted = if let Form::Local(wanted) = capability.form { Some(wanted) } else { None };
     // blkid finds nothing on a device that cannot be read, so that must fail here.
     let mut head = [0; HEAD];
@@ -56,9 +40,11 @@ pub fn prepare(device: &Path, capability: &Capability) -> Result<FileSystem> {
         Preparation::Create(kind) => kind,
     };
     require!(!capability.is_read_only(), FailedPrecondition, "the volume is read-only, and has no file system yet");
-    // A blank volume has nothing to discard. Writes of less than 4 KiB are slow.
+    check_space()?;
+    // Writes of less than 4 KiB are slow. Discarded ranges read as zeros, so ext4 need not write its inode tables, which would
+    // take 1.6% of the volume on an NBD device without write-zeroes.
     let options: &[&str] = match kind {
-        FileSystem::Ext4 => &["-b", "4096", "-m", "0", "-E", "nodiscard"],
+        FileSystem::Ext4 => &["-b", "4096", "-m", "0", "-E", "discard,assume_storage_prezeroed=1"],
         FileSystem::Xfs => &["-f", "-K", "-s", "size=4096"],
     };
     run(Command::new(format!("mkfs.{}", kind.name())).args(["-q", "-L", LABEL]).args(options).arg(device))?;
@@ -72,9 +58,16 @@ pub fn mount(device: &Path, kind: FileSystem, point: &Path, capability: &Capabil
     options.extend((kind == FileSystem::Xfs).then(|| "nouuid".into()));
     options.extend(capability.is_read_only().then(|| "ro".into()));
     let options = options.iter().flat_map(|option| ["-o", option]);
-    run(Command::new("mount").args(["-t", kind.name()]).args(options).args([device, point]))?;
+    run(Command::new("mount").args(["-t", kind.name()]).args(options).args([device, point]))
+        .context("cannot mount the volume; check its mountOptions, and the node's kernel log")?;
     step(format_args!("mounted {} on {}", device.display(), point.display()));
     Ok(())
+}
+
+/// Whether the file system has stopped after an error. ext4 becomes read-only, and XFS fails every call.
+pub fn has_failed(mount: &Mount) -> bool {
+    mount.is_all_read_only && !mount.is_read_only
+        || matches!(rustix::fs::lstat(&mount.point), Err(rustix::io::Errno::IO))
 }
 
 /// Grows a mounted file system to the size of its device.

@@ -1,5 +1,6 @@
 //! Reads the mount table, and makes and removes bind mounts.
 
+use super::programs::run;
 use crate::operations::step;
 use anyhow::{Context, Result};
 use rustix::fs::CWD;
@@ -7,6 +8,7 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Command;
 
 pub use fuse::mountinfo::Mount;
 
@@ -32,6 +34,11 @@ pub fn shows_device(mount: &Mount, device: &Path) -> bool {
 /// Reading it accesses no mounted file system, so it cannot hang.
 pub fn table() -> Result<Vec<Mount>> {
     fuse::mountinfo::table().context("failed to read the mount table")
+}
+
+/// Returns the mounts that show the device's file system or its node.
+pub fn of_device(device: &Path) -> Result<Vec<Mount>> {
+    Ok(table()?.into_iter().filter(|mount| shows_device(mount, device)).collect())
 }
 
 /// Returns the topmost mount on a path.
@@ -67,10 +74,19 @@ fn set_read_only(tree: &OwnedFd) -> std::io::Result<()> {
     }
 }
 
+/// The last unmount waits for the storage and cannot be interrupted. In a thread of the plug-in, it would keep a killed plug-in
+/// from exiting, and so keep out the successor that could resume a paused device.
 pub fn unmount(point: &Path) -> Result<()> {
-    rustix::mount::unmount(point, UnmountFlags::NOFOLLOW)
-        .with_context(|| format!("failed to unmount `{}`", point.display()))?;
+    run(Command::new("umount").args(["--no-canonicalize", "--internal-only", "--"]).arg(point))?;
     step(format_args!("unmounted {}", point.display()));
+    Ok(())
+}
+
+/// Removes a mount of the cluster's file system even if it is in use.
+pub fn detach(point: &Path) -> Result<()> {
+    rustix::mount::unmount(point, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)
+        .with_context(|| format!("failed to unmount `{}`", point.display()))?;
+    step(format_args!("detached {}", point.display()));
     Ok(())
 }
 

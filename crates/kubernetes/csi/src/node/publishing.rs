@@ -2,12 +2,12 @@
 
 use super::mounts::{self, Mount};
 use super::staging::create_directory;
-use super::{Node, resolve};
+use super::{Node, devices, resolve};
 use crate::error::{Result, required};
 use crate::plan::capability::{Capability, Form};
 use crate::plan::names::Storage;
 use anyhow::Context;
-use blockdev::{Mapping, State};
+use blockdev::Mapping;
 use bpfman_csi::v1::*;
 use std::fs;
 use std::io::ErrorKind;
@@ -50,18 +50,17 @@ impl Node {
 
         let _guard = self.in_progress.begin(id)?;
         let not_staged = || error!(FailedPrecondition, "volume `{id}` is not staged on `{}`", staging.display());
+        // The kubelet does not stage a volume again for a pod that replaces another, so what has failed is repaired here.
+        if !matches!(storage, Storage::Volume(name) if self.is_intact(name, &staging, &capability)?) {
+            // The kubelet creates the staging path, and removes it after unstaging.
+            if mounts::at(&staging)?.is_none() && !staging.is_dir() {
+                return Err(not_staged());
+            }
+            self.stage(storage, &staging, &capability)?;
+        }
         let (origin, table) = (self.origin(storage)?.ok_or_else(not_staged)?, mounts::table()?);
         let source = match &origin {
-            Origin::Device { mapping, .. } if mapping.state == State::Lost => return Err(not_staged()),
-            Origin::Device { path, mapping } if capability.form == Form::Block => {
-                // A read-only mount of a device node does not prevent writes.
-                require!(
-                    mapping.read_only || !is_read_only,
-                    FailedPrecondition,
-                    "a block volume can be read-only only with the access mode ReadOnlyMany"
-                );
-                path
-            }
+            Origin::Device { path, .. } if capability.form == Form::Block => path,
             _ if table.iter().any(|mount| mount.point == staging && origin.is_shown_by(mount)) => &staging,
             _ => return Err(not_staged()),
         };
@@ -80,6 +79,17 @@ impl Node {
                 other.point.display()
             ));
         }
+        if let Origin::Device { path, mapping } = &origin
+            && capability.form == Form::Block
+            && !mapping.read_only
+        {
+            require!(
+                other.is_none_or(|other| other.is_read_only == is_read_only),
+                FailedPrecondition,
+                "block volume `{id}` cannot be read-only for one pod of a node and writable for another; stop the other pod"
+            );
+            devices::set_write_protection(path, is_read_only)?;
+        }
         match capability.form {
             Form::Block => drop(
                 fs::File::options()
@@ -90,6 +100,9 @@ impl Node {
             ),
             _ => create_directory(&target)?,
         }
+        if let Storage::Directory(name) = storage {
+            self.record_target(name, &target, Some(is_read_only))?;
+        }
         mounts::bind(source, &target, is_read_only)?;
         Ok(NodePublishVolumeResponse {})
     }
@@ -97,8 +110,19 @@ impl Node {
     pub fn node_unpublish_volume(&self, request: NodeUnpublishVolumeRequest) -> Result<NodeUnpublishVolumeResponse> {
         let (id, target) = (required(&request.volume_id, "volume id")?, resolve(&request.target_path, "target path")?);
         let _guard = self.in_progress.begin(id)?;
+        let storage = self.prefix.storage(id);
+        if let Some(Storage::Directory(name)) = storage {
+            self.record_target(name, &target, None)?;
+        }
         while mounts::at(&target)?.is_some() {
             mounts::unmount(&target)?;
+        }
+        if let Some(storage) = storage
+            && let Some(Origin::Device { path, .. }) = self.origin(storage)?
+            && mounts::of_device(&path)?.is_empty()
+            && let Err(e) = devices::set_write_protection(&path, false)
+        {
+            tracing::warn!("{e:#}");
         }
         let removed = if target.is_dir() { fs::remove_dir(&target) } else { fs::remove_file(&target) };
         match removed {

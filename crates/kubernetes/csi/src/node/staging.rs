@@ -1,17 +1,20 @@
 //! Stages a volume or directory, which makes it available once on this node.
 
-use super::mounts::{self, CLUSTER_FILE_SYSTEM, Mount};
-use super::{Node, file_systems, resolve};
+use super::mounts::{self, Mount};
+use super::{Node, devices, file_systems, resolve};
 use crate::error::{Error, Result, required};
-use crate::operations::step;
-use crate::plan::attachment::place_of;
+use crate::plan::attachment::{self, Access};
 use crate::plan::capability::{Capability, FileSystem, Form};
-use crate::plan::names::{DIRECTORIES, Storage};
+use crate::plan::condition;
+use crate::plan::names::Storage;
 use anyhow::Context;
 use blockdev::{Mapping, State};
 use bpfman_csi::v1::*;
+use std::fs;
 use std::path::{Path, PathBuf};
 use tonic::Code;
+
+const REPLAY_MARKER: &str = ".replay";
 
 impl Node {
     pub fn node_stage_volume(&self, request: NodeStageVolumeRequest) -> Result<NodeStageVolumeResponse> {
@@ -21,24 +24,58 @@ impl Node {
         let storage = self.prefix.existing_storage(id)?;
         capability.check_fits(storage).map_err(|e| error!(FailedPrecondition, "{}", e.message))?;
         let _guard = self.in_progress.begin(id)?;
-        match storage {
-            Storage::Directory(name) => self.stage_directory(name, &point, &capability)?,
-            Storage::Volume(name) => {
-                let device = self.ensure_device(name, &point, capability.is_read_only())?;
-                if capability.form != Form::Block {
-                    stage_file_system(&device, &point, &capability).map_err(|e| self.undo_staging(name, &device, e))?;
-                }
-            }
+        self.stage(storage, &point, &capability).map(|()| NodeStageVolumeResponse {})
+    }
+
+    /// Also replaces a device or mount that has failed.
+    pub(super) fn stage(&self, storage: Storage, point: &Path, capability: &Capability) -> Result<()> {
+        let name = match storage {
+            Storage::Directory(name) => return self.stage_directory(name, point, capability),
+            Storage::Volume(name) => name,
+        };
+        let access = if capability.is_read_only() { Access::Read } else { Access::Write };
+        let attempt = |access| {
+            let device = self.ensure_device(name, point, access)?;
+            let is_block = capability.form == Form::Block;
+            Result::Ok(if is_block { Ok(()) } else { self.stage_file_system(name, &device, point, capability) })
+        };
+        let stage = |access| attempt(access)?.map_err(|e| self.undo_staging(name, e));
+        if access == Access::Write {
+            return stage(access);
         }
-        Ok(NodeStageVolumeResponse {})
+        // A snapshot of a mounted file system has changes in its journal, and the kernel cannot mount it from a read-only device.
+        // The marker lets a repeated call continue with the replay.
+        let marker = self.file_of(name, REPLAY_MARKER)?;
+        if !marker.exists() {
+            match attempt(Access::Read)? {
+                Err(e) if e.code == Code::Internal => {
+                    tracing::info!("replaying the journal of {name}, after: {}", e.message)
+                }
+                result => return result.map_err(|e| self.undo_staging(name, e)),
+            }
+            fs::write(&marker, "").with_context(|| format!("failed to create `{}`", marker.display()))?;
+        }
+        let replayed = attempt(Access::Replay).flatten().map_err(|e| self.undo_staging(name, e));
+        _ = fs::remove_file(marker);
+        replayed.and_then(|()| stage(Access::Read))
+    }
+
+    /// Whether a staged volume needs no repair, as far as that can be known. A pod can start during an outage of the cluster.
+    pub(super) fn is_intact(&self, name: &str, point: &Path, capability: &Capability) -> Result<bool> {
+        let Some(mapping) = self.mapping(name)?.filter(|mapping| mapping.state != State::Lost) else {
+            return Ok(false);
+        };
+        let is_mounted = || Ok::<_, Error>(mounts::at(point)?.is_some_and(|mount| !file_systems::has_failed(&mount)));
+        let is_fenced = || matches!(self.impatient_cluster().volumes().state(name), Ok(Some(volume)) if self.is_fenced(&mapping, &volume));
+        Ok((capability.form == Form::Block || is_mounted()?) && !is_fenced())
     }
 
     /// The kubelet does not unstage a volume after a final error. So either the device is removed, or the error is not final.
-    fn undo_staging(&self, name: &str, device: &Path, error: Error) -> Error {
+    fn undo_staging(&self, name: &str, error: Error) -> Error {
         let undo = || {
-            let is_mounted = mounts::table()?.iter().any(|mount| mounts::shows_device(mount, device));
-            require!(!is_mounted, Aborted, "the volume is mounted");
-            self.mapping(name)?.map_or(Ok(()), |mapping| self.unmap(&mapping))
+            let Some(mapping) = self.mapping(name)? else { return Ok(()) };
+            require!(mounts_of(&mapping)?.is_empty(), Aborted, "the volume is mounted");
+            self.unmap(&mapping)
         };
         match undo() {
             Ok(()) => self.daemons.remove_log(name),
@@ -48,68 +85,48 @@ impl Node {
         error
     }
 
-    fn ensure_device(&self, name: &str, point: &Path, is_read_only: bool) -> Result<PathBuf> {
+    fn ensure_device(&self, name: &str, point: &Path, access: Access) -> Result<PathBuf> {
         // A mapping that runs had its writer before the query.
         let mapping = self.mapping(name)?;
         let volume =
             self.cluster.volumes().state(name)?.ok_or_else(|| error!(NotFound, "volume `{name}` does not exist"))?;
-        // Otherwise a node that has been given up could take the volume before its successor does.
-        let is_published = is_read_only || place_of(&volume.attachment, &self.id).is_some();
-        require!(is_published, FailedPrecondition, "volume `{name}` is not published to {}", self.id);
+        attachment::check_access(&volume, &self.id, access)?;
+        let is_read_only = access == Access::Read;
+        let is_published = attachment::is_published(&volume.attachment, &self.id);
         match mapping {
-            Some(mapping) if mapping.state == State::Lost || self.is_fenced(&mapping, &volume) => {
-                self.remove_device(&mapping, point)?;
-            }
-            Some(mapping) if mapping.read_only != is_read_only => {
-                return Err(error!(AlreadyExists, "volume `{name}` is staged with another access mode"));
-            }
-            Some(Mapping { state: State::Running, device: Some(device), .. }) => return Ok(device),
             Some(Mapping { state: State::Starting, .. }) => {
                 return Err(error!(Aborted, "the device of volume `{name}` is still being created"));
             }
-            _ => {}
+            Some(old) if old.state == State::Lost || self.is_fenced(&old, &volume) => {
+                self.remove_device(&old, point)?
+            }
+            Some(old) if old.read_only != is_read_only => {
+                // A reader changes its device before and after a replay.
+                require!(!is_published, AlreadyExists, "volume `{name}` is staged with another access mode");
+                self.remove_device(&old, point)?;
+            }
+            Some(Mapping { state: State::Running, device: Some(device), .. }) => return Ok(device),
+            Some(paused) => return self.map(name, is_read_only, paused.driver),
+            None => unmount_last(point, &abandoned_mounts(point)?)?,
         }
-        self.map(name, is_read_only)
+        let device = self.map(name, is_read_only, self.driver)?;
+        devices::set_write_protection(&device, false)?;
+        Ok(device)
     }
 
     /// Unmounts the staging path and unmaps the device, unless it is still published. A device node that stayed in a pod would
     /// lead to the next volume that gets its number.
     fn remove_device(&self, mapping: &Mapping, point: &Path) -> Result<()> {
-        if let Some(device) = &mapping.device {
-            let shows_device = |mount: &Mount| mounts::shows_device(mount, device);
-            unmount_last(point, Vec::from_iter(mounts::table()?.into_iter().filter(shows_device)))?;
-        }
+        unmount_last(point, &mounts_of(mapping)?)?;
         self.unmap(mapping)
     }
 
-    pub(super) fn directory_source(&self, name: &str) -> Result<String> {
-        Ok(format!("pstorage://{}/{DIRECTORIES}/{name}", self.cluster.name()?))
-    }
-
-    fn stage_directory(&self, name: &str, point: &Path, capability: &Capability) -> Result<()> {
-        let source = self.directory_source(name)?;
-        if let Some(mount) = mounts::at(point)? {
-            let is_same = mount.source == *source && mount.is_read_only == capability.is_read_only();
-            require!(is_same, AlreadyExists, "`{}` has another mount", point.display());
-            if !matches!(rustix::fs::statvfs(point), Err(rustix::io::Errno::NOTCONN)) {
-                return Ok(());
-            }
-            mounts::unmount(point)?;
+    fn unstage_volume(&self, name: &str, point: &Path) -> Result<()> {
+        _ = fs::remove_file(self.file_of(name, REPLAY_MARKER)?);
+        match self.mapping(name)? {
+            Some(mapping) => self.remove_device(&mapping, point),
+            None => unmount_last(point, &abandoned_mounts(point)?),
         }
-        let exists = self.cluster.files().subdirectory(DIRECTORIES, name)?.is_some();
-        require!(exists, NotFound, "directory `/{DIRECTORIES}/{name}` does not exist");
-        create_directory(point)?;
-        let mut command = self.daemons.command()?;
-        command.args(["mount", "-f", &source]).arg(point);
-        let options =
-            capability.mount_options.iter().map(String::as_str).chain(capability.is_read_only().then_some("ro"));
-        // The source and the type identify the mount, so no option may change them.
-        command.args(
-            options.chain([format!("fsname={source},subtype=pstorage").as_str()]).flat_map(|option| ["-o", option]),
-        );
-        self.daemons.start(name, command, || mounts::at(point)).map_err(Error::pending)?;
-        step(format_args!("mounted directory {name} on {}", point.display()));
-        Ok(())
     }
 
     pub fn node_unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<NodeUnstageVolumeResponse> {
@@ -118,55 +135,83 @@ impl Node {
         let storage = self.prefix.existing_storage(id)?;
         let _guard = self.in_progress.begin(id)?;
         match storage {
-            Storage::Volume(name) => {
-                self.mapping(name)?.map_or(Ok(()), |mapping| self.remove_device(&mapping, &point))?
-            }
-            Storage::Directory(name) => {
-                let source = self.directory_source(name)?;
-                // The process of an interrupted call may have added a second mount.
-                while let Some(staged) =
-                    mounts::at(&point)?.filter(|m| m.kind == CLUSTER_FILE_SYSTEM && m.source == *source)
-                {
-                    unmount_last(&point, mounts::table()?.into_iter().filter(|m| m.number == staged.number).collect())?;
-                }
-            }
+            Storage::Volume(name) => self.unstage_volume(name, &point)?,
+            Storage::Directory(name) => self.unstage_directory(name, &point)?,
         }
         self.daemons.remove_log(storage.name());
         Ok(NodeUnstageVolumeResponse {})
     }
+
+    /// Without space, mkfs would wait until there is some, and keep all other calls for the volume out.
+    fn check_space(&self, name: &str) -> Result<()> {
+        match self.cluster.volumes().space(name)?.and_then(|space| condition::space_problem(space.total, space.free)) {
+            Some(problem) => Err(error!(ResourceExhausted, "cannot format volume `{name}`: {problem}")),
+            None => Ok(()),
+        }
+    }
+
+    fn stage_file_system(&self, name: &str, device: &Path, point: &Path, capability: &Capability) -> Result<()> {
+        if mounts::at(point)?
+            .is_some_and(|mount| mounts::is_of_device(&mount, device) && file_systems::has_failed(&mount))
+        {
+            unmount_last(point, &mounts::of_device(device)?)?;
+        }
+        let kind = match mounts::at(point)? {
+            Some(mount) => FileSystem::from_name(&mount.kind)
+                .filter(|kind| {
+                    mounts::is_of_device(&mount, device)
+                        && [Form::Mounted, Form::Local(*kind)].contains(&capability.form)
+                })
+                .ok_or_else(|| error!(AlreadyExists, "`{}` has another mount", point.display()))?,
+            None => {
+                create_directory(point)?;
+                let kind = file_systems::prepare(device, capability, || self.check_space(name))?;
+                file_systems::mount(device, kind, point, capability)?;
+                kind
+            }
+        };
+        // A clone can be larger than its source. It is usable even if it cannot grow.
+        if !capability.is_read_only()
+            && let Err(e) = file_systems::grow(device, kind, point)
+        {
+            tracing::warn!("the file system on {} may be smaller than its volume: {}", device.display(), e.message);
+        }
+        Ok(())
+    }
+}
+
+fn mounts_of(mapping: &Mapping) -> anyhow::Result<Vec<Mount>> {
+    mapping.device.as_deref().map_or(Ok(Vec::new()), mounts::of_device)
+}
+
+/// Returns all mounts of the file system on a path, if its paused device has been removed by force.
+fn abandoned_mounts(point: &Path) -> Result<Vec<Mount>> {
+    let can_pause = |mount: &Mount| {
+        ["/dev/nbd", "/dev/ublkb"].iter().any(|start| mount.source.to_string_lossy().starts_with(start))
+    };
+    let Some(staged) = mounts::at(point)?.filter(can_pause) else { return Ok(Vec::new()) };
+    let mut devices = blockdev::list(&daemon::notify::mappings_dir())?.into_iter().filter_map(|mapping| mapping.device);
+    let is_abandoned = !devices.any(|device| device == staged.source);
+    Ok(mounts::table()?.into_iter().filter(|mount| is_abandoned && mount.number == staged.number).collect())
 }
 
 /// `all` has the mounts of one volume or directory.
-fn unmount_last(point: &Path, all: Vec<Mount>) -> Result<()> {
-    if let Some(other) = all.iter().find(|mount| mount.point != point) {
-        return Err(error!(FailedPrecondition, "the volume is still mounted on `{}`", other.point.display()));
+pub(super) fn check_unpublished(point: &Path, all: &[Mount]) -> Result<()> {
+    match all.iter().find(|mount| mount.point != point) {
+        Some(other) => Err(error!(
+            FailedPrecondition,
+            "the volume is still mounted on `{}`; delete that pod",
+            other.point.display()
+        )),
+        None => Ok(()),
     }
+}
+
+fn unmount_last(point: &Path, all: &[Mount]) -> Result<()> {
+    check_unpublished(point, all)?;
     Ok(all.iter().try_for_each(|_| mounts::unmount(point))?)
 }
 
 pub(super) fn create_directory(path: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(path).with_context(|| format!("failed to create `{}`", path.display()))
-}
-
-fn stage_file_system(device: &Path, point: &Path, capability: &Capability) -> Result<()> {
-    let kind = match mounts::at(point)? {
-        Some(mount) => FileSystem::from_name(&mount.kind)
-            .filter(|kind| {
-                mounts::is_of_device(&mount, device) && [Form::Mounted, Form::Local(*kind)].contains(&capability.form)
-            })
-            .ok_or_else(|| error!(AlreadyExists, "`{}` has another mount", point.display()))?,
-        None => {
-            create_directory(point)?;
-            let kind = file_systems::prepare(device, capability)?;
-            file_systems::mount(device, kind, point, capability)?;
-            kind
-        }
-    };
-    // A clone can be larger than its source. It is usable even if it cannot grow.
-    if !capability.is_read_only()
-        && let Err(e) = file_systems::grow(device, kind, point)
-    {
-        tracing::warn!("the file system on {} may be smaller than its volume: {}", device.display(), e.message);
-    }
-    Ok(())
+    fs::create_dir_all(path).with_context(|| format!("failed to create `{}`", path.display()))
 }

@@ -6,6 +6,7 @@ use super::{Node, file_systems, resolve};
 use crate::error::{Result, required};
 use crate::plan::capability::FileSystem;
 use crate::plan::capacity::Range;
+use crate::plan::condition;
 use blockdev::Mapping;
 use bpfman_csi::v1::volume_usage::Unit;
 use bpfman_csi::v1::*;
@@ -15,7 +16,6 @@ use std::time::{Duration, Instant};
 /// A device learns of a new size within a second, unless its I/O has stalled.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn usage(unit: Unit, [total, used, available]: [u64; 3]) -> VolumeUsage {
     VolumeUsage {
@@ -49,14 +49,25 @@ impl Node {
         if mapping.state.advice().is_some() {
             return Some(format!("the process that serves the device has exited, and the device is {}", mapping.state));
         }
-        match self.cluster.clone().with_timeout(QUERY_TIMEOUT).volumes().state(&mapping.volume) {
-            Err(e) => Some(format!("I/O may be paused: {e:#}")),
-            Ok(Some(volume)) if !self.is_fenced(mapping, &volume) => {
-                let is_read_only = mount.is_some_and(|mount| mount.is_all_read_only && !mount.is_read_only);
-                is_read_only.then(|| "the file system has become read-only; see the kernel's log".into())
-            }
-            Ok(_) => Some("this node has been fenced from the volume, so all I/O fails; delete the pod".into()),
-        }
+        let cluster = self.impatient_cluster();
+        let examine = || {
+            let volume = cluster.volumes().state(&mapping.volume)?.filter(|volume| !self.is_fenced(mapping, volume));
+            manage::Result::Ok(match volume {
+                None => Some("this node has been fenced from the volume, so all I/O fails; delete the pod"),
+                Some(_) if mount.is_some_and(file_systems::has_failed) => {
+                    Some("the file system has stopped after an error; see the kernel's log, and delete the pod")
+                }
+                Some(_) if mapping.read_only => None,
+                Some(volume) if !volume.has_responding_writer => Some(
+                    "I/O is paused, because the volume's process has lost contact with the cluster; see its log in /var/log/pstorage",
+                ),
+                Some(_) => {
+                    let space = cluster.volumes().space(&mapping.volume)?;
+                    space.and_then(|space| condition::space_problem(space.total, space.free))
+                }
+            })
+        };
+        examine().map_or_else(|e| Some(format!("I/O may be paused: {e:#}")), |problem| problem.map(String::from))
     }
 
     pub fn node_get_volume_stats(&self, request: NodeGetVolumeStatsRequest) -> Result<NodeGetVolumeStatsResponse> {
@@ -75,9 +86,8 @@ impl Node {
             }
         };
         let problem = problem.or(usage.as_ref().err().map(|e| format!("the file system does not respond: {e}")));
-        let condition =
-            VolumeCondition { abnormal: problem.is_some(), message: problem.unwrap_or("no problem is known".into()) };
-        Ok(NodeGetVolumeStatsResponse { usage: usage.unwrap_or_default(), volume_condition: Some(condition) })
+        let volume_condition = Some(condition::describe(problem));
+        Ok(NodeGetVolumeStatsResponse { usage: usage.unwrap_or_default(), volume_condition })
     }
 
     pub fn node_expand_volume(&self, request: NodeExpandVolumeRequest) -> Result<NodeExpandVolumeResponse> {

@@ -22,6 +22,42 @@ pub fn place_of<'a>(attachment: &'a Attachment, node: &str) -> Option<&'a Owner>
     attachment.owner.iter().chain(&attachment.target).find(|owner| owner.name == node)
 }
 
+/// What a node maps a volume for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    Read,
+    Write,
+    /// A reader is the writer for one mount, in which the kernel replays the file system's journal.
+    Replay,
+}
+
+/// An owner that is not explicit is a reader that replays a journal.
+pub fn is_published(attachment: &Attachment, node: &str) -> bool {
+    attachment.is_explicit && place_of(attachment, node).is_some()
+}
+
+pub fn check_access(VolumeState { name, attachment, .. }: &VolumeState, node: &str, access: Access) -> Result<()> {
+    match (access, &attachment.owner) {
+        // Otherwise a node that has been given up could take the volume before its successor does.
+        (Access::Write, _) if !is_published(attachment, node) => Err(error!(
+            FailedPrecondition,
+            "volume `{name}` is not published to {node}; if a VolumeAttachment says that it is, run `pstorage volume attach \
+             {name} --to {node} --force`"
+        )),
+        (Access::Replay, Some(owner)) if attachment.is_explicit || owner.name != node => {
+            Err(error!(Unavailable, "volume `{name}` cannot be mounted read-only while {} writes it", owner.name))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Kubernetes never unpublishes a volume from an owner that it does not know of, such as one from a backup of the metadata.
+pub fn held_by(volume: &str, owner: &str) -> String {
+    format!(
+        "volume `{volume}` is published to {owner}; if no VolumeAttachment says so, run `pstorage volume detach {volume} --force`"
+    )
+}
+
 /// A repeated call must not report success while the fence of an interrupted one is still under way.
 fn unless_fencing(volume: &VolumeState) -> Result<Change> {
     require!(
@@ -49,7 +85,7 @@ pub fn publish(volume: &VolumeState, node: &str, allows_second_node: bool) -> Re
             FailedPrecondition,
             "volume `{name}` is published to {owner} and {second}, and cannot have a third node"
         )),
-        None if !allows_second_node => Err(error!(FailedPrecondition, "volume `{name}` is published to {owner}")),
+        None if !allows_second_node => Err(error!(FailedPrecondition, "{}", held_by(name, owner))),
         // Once there is a target, the owner cannot get a new writer.
         None if writer.is_none() => {
             Err(error!(Unavailable, "volume `{name}` can have a second node once {owner} has staged it"))
@@ -93,6 +129,20 @@ mod tests {
         assert_eq!(plan(Some("b"), None, true), Err(Code::Unavailable));
         assert_eq!(plan(Some("b"), Some("c"), true), Err(Code::FailedPrecondition));
         assert_eq!(publish(&VolumeState::default(), "a", false).unwrap_err().code, Code::FailedPrecondition);
+    }
+
+    #[test]
+    fn a_reader_writes_only_a_volume_without_another_owner() {
+        let allowed =
+            |volume| [Access::Read, Access::Write, Access::Replay].map(|a| check_access(&volume, "a", a).is_ok());
+        let implicit = |owner| {
+            let mut volume = volume(owner, None);
+            volume.attachment.is_explicit = false;
+            volume
+        };
+        assert_eq!([allowed(implicit(None)), allowed(implicit(Some("a")))], [[true, false, true]; 2]);
+        assert_eq!([allowed(implicit(Some("b"))), allowed(volume(Some("b"), None))], [[true, false, false]; 2]);
+        assert_eq!(allowed(volume(Some("a"), None)), [true, true, false]);
     }
 
     #[test]

@@ -6,6 +6,8 @@ use bpfman_csi::v1::volume_capability::{AccessMode, AccessType, BlockVolume, Mou
 use bpfman_csi::v1::volume_content_source::Type;
 use bpfman_csi::v1::*;
 use std::path::PathBuf;
+use testkit::manual_cluster::TIMEOUT;
+use testkit::process::wait_until;
 
 pub const BLOCK: &str = "block";
 
@@ -44,6 +46,10 @@ impl<'a> Claim<'a> {
         let capability = request.volume_capabilities[0].clone();
         let reply: CreateVolumeResponse = driver.ok(CONTROLLER, request)?;
         Ok(Claim { driver, id: reply.volume.context("no volume")?.volume_id, capability })
+    }
+
+    pub fn existing(driver: &'a Driver, id: &str, capability: VolumeCapability) -> Claim<'a> {
+        Claim { driver, id: id.into(), capability }
     }
 
     fn path(&self, node: &str, dir: &str) -> String {
@@ -98,9 +104,20 @@ impl<'a> Claim<'a> {
     /// Returns the path that the pod sees.
     pub fn start_pod(&self, node: &str) -> Result<PathBuf> {
         self.attach(node)?;
+        std::fs::create_dir_all(self.path(node, "staging"))?;
         self.driver.ok::<_, ()>(node, self.staging(node))?;
         self.driver.ok::<_, ()>(node, self.publication(node))?;
         Ok(self.path(node, "pods").into())
+    }
+
+    /// Replaces a pod as the kubelet does, without staging the volume again.
+    pub fn replace_pod(&self, node: &str) -> Result<()> {
+        self.unpublish(node).and_then(|()| self.driver.ok(node, self.publication(node)))
+    }
+
+    pub fn await_problem(&self, node: &str, text: &str) -> Result<()> {
+        let is_reported = || self.statistics(node).is_ok_and(|(_, problem)| problem.is_some_and(|p| p.contains(text)));
+        wait_until(text, TIMEOUT, is_reported).map(drop).with_context(|| format!("{:?}", self.statistics(node)))
     }
 
     pub fn unpublish(&self, node: &str) -> Result<()> {

@@ -41,6 +41,8 @@ pub struct Driver {
     crashes: Crashes,
     keys: Keys,
     pub restarts: AtomicU32,
+    /// For the node plug-ins that are started from now on.
+    pub node_options: String,
 }
 
 impl Driver {
@@ -66,7 +68,8 @@ impl Driver {
                 "mkdir -p {plugin}/clusters/{NAME}; cp etc/clusters/*/bs.list {plugin}/clusters/{NAME}"
             ))?;
         }
-        Ok(Driver { plugins: Mutex::default(), cluster, crashes, keys, restarts: AtomicU32::new(0) })
+        let node_options = "--driver loop".into();
+        Ok(Driver { plugins: Mutex::default(), cluster, crashes, keys, restarts: AtomicU32::new(0), node_options })
     }
 
     fn command(&self, plugin: &str, args: &str) -> Command {
@@ -83,7 +86,7 @@ impl Driver {
             let role = match (plugin, self.keys) {
                 (CONTROLLER, Keys::Scoped) => "controller".into(),
                 (CONTROLLER, Keys::ForDirectories) => "controller --directories".into(),
-                _ => format!("node --name {plugin} --driver loop"),
+                _ => format!("node --name {plugin} {}", self.node_options),
             };
             let metrics = format!("{}:2530-2539", self.cluster.address(1));
             let mut command = self.command(plugin, &format!("csi {role} --socket {plugin}.sock --metrics {metrics}"));
@@ -95,6 +98,12 @@ impl Driver {
             plugins.insert(plugin.into(), process);
         }
         self.cluster.path(&format!("{plugin}.sock"))
+    }
+
+    /// Starts a plug-in unless it runs, and returns its process id.
+    pub fn pid(&self, plugin: &str) -> u32 {
+        self.ensure_running(plugin);
+        self.plugins.lock().unwrap()[plugin].pid()
     }
 
     /// Kills a plug-in with its process group. The next call starts it again.
@@ -159,11 +168,21 @@ impl Driver {
         Ok(listing["mappings"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Signals the processes that serve a node's devices.
-    pub fn signal_devices(&self, node: &str, signal: Signal) -> Result<()> {
-        let mappings = self.mappings(node)?;
-        let mut pids = mappings.iter().filter_map(|mapping| mapping["pid"].as_i64());
-        pids.try_for_each(|pid| Ok(kill(Pid::from_raw(pid.try_into()?), signal)?))
+    /// Signals the processes that serve a node's devices and directories.
+    pub fn signal_volumes(&self, node: &str, signal: Signal) -> Result<()> {
+        self.volume_processes(node).into_iter().try_for_each(|pid| Ok(kill(pid, signal)?))
+    }
+
+    /// Kills these processes, and waits until they have closed their files.
+    pub fn kill_volumes(&self, node: &str) -> Result<()> {
+        let pids = self.volume_processes(node);
+        ensure!(!pids.is_empty(), "node {node} serves nothing");
+        pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGKILL))?;
+        let has_files = |pid: &Pid| {
+            let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+            threads.any(|thread| thread.path().join("fd/0").is_symlink())
+        };
+        Ok(wait_until("the volumes' processes to die", TIMEOUT, || !pids.iter().any(has_files)).map(drop)?)
     }
 
     fn mount_points(&self) -> Vec<String> {
@@ -172,12 +191,14 @@ impl Driver {
         points.filter(|point| Path::new(point).starts_with(self.cluster.path(""))).map(String::from).collect()
     }
 
-    /// Counts the `map` and `mount` processes, by the variable that names their copy of the key.
-    fn volume_processes(&self) -> usize {
-        let variables = NODES.map(|node| format!("PSTORAGE_KEY={}/", self.cluster.path(node).display()));
-        let environments =
-            fs::read_dir("/proc").unwrap().flatten().filter_map(|p| fs::read(p.path().join("environ")).ok());
-        environments.filter(|all| variables.iter().any(|own| String::from_utf8_lossy(all).contains(own))).count()
+    /// Finds a node's `map` and `mount` processes, by the variable that names their copy of the key.
+    pub fn volume_processes(&self, node: &str) -> Vec<Pid> {
+        let variable = format!("PSTORAGE_KEY={}/", self.cluster.path(node).display());
+        let has_variable = |process: &fs::DirEntry| {
+            fs::read(process.path().join("environ")).is_ok_and(|all| String::from_utf8_lossy(&all).contains(&variable))
+        };
+        let own = fs::read_dir("/proc").unwrap().flatten().filter(has_variable);
+        own.filter_map(|process| process.file_name().to_str()?.parse().ok().map(Pid::from_raw)).collect()
     }
 
     pub fn check_nothing_left(&self) -> Result<()> {
@@ -187,7 +208,9 @@ impl Driver {
             let pods = fs::read_dir(self.cluster.path(node).join("pods")).into_iter().flatten();
             ensure!(pods.count() == 0, "target paths are left");
         }
-        wait_until("the volumes' processes to exit", TIMEOUT, || self.volume_processes() == 0)?;
+        wait_until("the volumes' processes to exit", TIMEOUT, || {
+            NODES.iter().all(|node| self.volume_processes(node).is_empty())
+        })?;
         let left = self.cluster.sh("pstorage volume list; pstorage fs ls /kubernetes || true")?;
         ensure!(!left.contains("k8s-"), "volumes are left: {left}");
         Ok(())
@@ -197,7 +220,7 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         self.plugins = Mutex::default();
-        NODES.into_iter().for_each(|node| _ = self.signal_devices(node, Signal::SIGKILL));
+        NODES.into_iter().for_each(|node| _ = self.signal_volumes(node, Signal::SIGKILL));
         self.mount_points()
             .iter()
             .rev()

@@ -1,0 +1,50 @@
+//! Decides what to report about the health of a volume and of the plug-in's key.
+
+use bpfman_csi::v1::VolumeCondition;
+
+const DAY: u64 = 86_400;
+const KEY_WARNING_DAYS: u64 = 90;
+
+pub fn describe(problem: Option<String>) -> VolumeCondition {
+    VolumeCondition { abnormal: problem.is_some(), message: problem.unwrap_or("no problem is known".into()) }
+}
+
+/// Takes the total and the free bytes of the servers that could hold a volume's data.
+pub fn space_problem(total: u64, free: u64) -> Option<&'static str> {
+    match (total, free) {
+        (0, _) => Some(
+            "too few chunk servers are running for the volume's replicas and tier, so writes wait; check its StorageClass and \
+             `pstorage status`",
+        ),
+        (_, 0) => Some(
+            "the cluster is full, so writes of new data wait; delete data or add a disk, and see `pstorage status`",
+        ),
+        _ => None,
+    }
+}
+
+/// The times are seconds since the Unix epoch. The text changes once a day.
+pub fn key_problem(name: &str, expiry: u64, now: u64) -> Option<String> {
+    let state = match expiry.saturating_sub(now).div_ceil(DAY) {
+        0 => "has expired, so no claim can be created or mounted".into(),
+        1 => "expires within a day".into(),
+        days @ ..=KEY_WARNING_DAYS => format!("expires in {days} days"),
+        _ => return None,
+    };
+    Some(format!("`{name}` {state}; create a key with another name, and put it in the chart's Secret"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_reported_before_it_expires() {
+        let problem = |now| key_problem("k8s", 365 * DAY, now);
+        assert_eq!(problem(275 * DAY - 1), None);
+        assert!(problem(275 * DAY).unwrap().starts_with("`k8s` expires in 90 days"));
+        assert_eq!(problem(275 * DAY), problem(276 * DAY - 1));
+        assert!(problem(365 * DAY - 1).unwrap().contains("within a day"));
+        assert!(problem(365 * DAY).unwrap().contains("has expired") && problem(u64::MAX) == problem(365 * DAY));
+    }
+}

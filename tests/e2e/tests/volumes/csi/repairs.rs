@@ -1,0 +1,137 @@
+//! Failures of devices, mounts, keys and the cluster, in the order of calls that the kubelet really uses.
+
+use super::*;
+
+#[test]
+fn a_pod_that_replaces_another_gets_a_working_file_system() -> Result<()> {
+    with_driver("csi-replace", Keys::Scoped, Crashes::Never, |d| {
+        let claim = new_claim(d, "db", 1, "xfs", SingleNodeMultiWriter)?;
+        let pod = claim.start_pod("a")?;
+        write_durably(&pod.join("rows"), "1")?;
+        d.kill_volumes("a")?;
+        let early = claim.publication("a");
+        let early = NodePublishVolumeRequest { target_path: format!("{}2", early.target_path), ..early };
+        d.refused("a", early, Code::FailedPrecondition, "delete that pod");
+        claim.replace_pod("a")?;
+        ensure!(fs::read(pod.join("rows"))? == b"1");
+        write_durably(&pod.join("rows"), "2")?;
+        d.cluster.sh(&format!("xfs_io -x -c shutdown {}", pod.display()))?;
+        claim.await_problem("a", "stopped after an error")?;
+        claim.replace_pod("a")?;
+        ensure!(fs::read(pod.join("rows"))? == b"2" && claim.statistics("a")?.1.is_none());
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
+
+#[test]
+fn a_directory_is_mounted_again_when_its_process_dies() -> Result<()> {
+    with_driver("csi-remount", Keys::ForDirectories, Crashes::Never, |d| {
+        let claim = new_claim(d, "shared", 1, "", MultiNodeMultiWriter)?;
+        let writer = claim.start_pod("a")?.join("file");
+        let target_path = format!("{}2", claim.publication("a").target_path);
+        let reader = Path::new(&target_path).join("file");
+        let request =
+            NodePublishVolumeRequest { target_path: target_path.clone(), readonly: true, ..claim.publication("a") };
+        d.ok::<_, ()>("a", request)?;
+        write_durably(&writer, "old")?;
+        let held = File::open(&writer)?;
+        d.kill_volumes("a")?;
+        let works = |path| fs::read(path).is_ok_and(|text| text == b"old");
+        wait_until("the pods' paths to work again", TIMEOUT, || works(&writer) && works(&reader))?;
+        write_durably(&writer, "new")?;
+        ensure!(fs::read(&reader)? == b"new");
+        ensure!(write_durably(&reader, "not").is_err_and(|e| e.kind() == ErrorKind::ReadOnlyFilesystem));
+        drop(held);
+        d.ok::<_, ()>("a", NodeUnpublishVolumeRequest { volume_id: claim.id.clone(), target_path })?;
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
+
+#[test]
+fn a_block_volume_can_be_read_only_for_its_pod() -> Result<()> {
+    with_driver("csi-protected", Keys::Scoped, Crashes::Never, |d| write_protection(d))
+}
+
+pub fn write_protection(d: &Driver) -> Result<()> {
+    let claim = new_claim(d, "disk", 4, BLOCK, SingleNodeMultiWriter)?;
+    let (device, writable) = (claim.start_pod("a")?, claim.publication("a"));
+    let second = format!("{}2", writable.target_path);
+    let read_only = NodePublishVolumeRequest { readonly: true, ..writable.clone() };
+    write_durably(&device, "kept")?;
+    let beside = NodePublishVolumeRequest { target_path: second, ..read_only.clone() };
+    d.refused("a", beside, Code::FailedPrecondition, "writable for another");
+    claim.unpublish("a")?;
+    d.ok::<_, ()>("a", read_only)?;
+    ensure!(write_durably(&device, "none").is_err() && head(&device)? == *b"kept");
+    claim.replace_pod("a")?;
+    write_durably(&device, "more")?;
+    claim.stop_pod("a").and_then(|()| claim.delete())
+}
+
+#[test]
+fn a_volume_without_space_is_reported_and_not_formatted() -> Result<()> {
+    with_driver("csi-space", Keys::Scoped, Crashes::Never, |d| {
+        let request = creation("wide", 1, capability("", SingleNodeWriter), None);
+        let parameters = [("replicas".into(), "3:2".into())].into();
+        let mut claim = Claim::create(d, CreateVolumeRequest { parameters, ..request })?;
+        claim.attach("a")?;
+        d.refused("a", claim.staging("a"), Code::ResourceExhausted, "too few chunk servers");
+        ensure!(d.mappings("a")?.is_empty(), "a refusal has left a device");
+        let reply: ControllerGetVolumeResponse =
+            d.ok(CONTROLLER, ControllerGetVolumeRequest { volume_id: claim.id.clone() })?;
+        ensure!(reply.status.and_then(|status| status.volume_condition).is_some_and(|condition| condition.abnormal));
+        claim.capability = capability(BLOCK, SingleNodeWriter);
+        claim.start_pod("a")?;
+        claim.await_problem("a", "too few chunk servers")?;
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
+
+#[test]
+fn running_volumes_use_a_key_that_was_created_again() -> Result<()> {
+    with_driver("csi-key", Keys::Scoped, Crashes::Never, |d| {
+        let claim = new_claim(d, "disk", 4, BLOCK, SingleNodeWriter)?;
+        let device = claim.start_pod("a")?;
+        d.cluster.sh(
+            "pstorage key revoke node; pstorage key create node --volumes 'k8s-*' -o new.key; mv new.key node.key",
+        )?;
+        let writer = std::thread::spawn(move || write_durably(&device, "text"));
+        wait_until("the write", TIMEOUT, || writer.is_finished())?;
+        writer.join().unwrap()?;
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
+
+#[test]
+fn a_lost_quorum_is_not_a_final_error() -> Result<()> {
+    with_driver("csi-quorum", Keys::Scoped, Crashes::Never, |d| {
+        (2..=3).try_for_each(|n| d.cluster.add_mds(n, ""))?;
+        d.cluster.wait_healthy(3, 1)?;
+        new_claim(d, "disk", 4, BLOCK, SingleNodeWriter)?.start_pod("a")?;
+        d.cluster.kill("mds2 mds3")?;
+        let claim = Claim::existing(d, "k8s-disk", capability(BLOCK, SingleNodeWriter));
+        claim.await_problem("a", "no quorum")?;
+        d.cluster.start("mds2")?;
+        let claim = Claim::existing(d, "k8s-disk", capability(BLOCK, SingleNodeWriter));
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
+
+#[test]
+#[ignore = "takes long; run by `cargo xtask soak csi`"]
+fn a_claim_can_be_restored_from_its_own_snapshot_for_ever() -> Result<()> {
+    with_driver("csi-chain", Keys::Scoped, Crashes::Never, |d| {
+        let mut claim = new_claim(d, "0", 4, BLOCK, SingleNodeWriter)?;
+        write_durably(&claim.start_pod("a")?, "kept")?;
+        claim.stop_pod("a")?;
+        // A chain of clones ends at 64.
+        for generation in 1..=70 {
+            let snapshot_id = claim.snapshot(&format!("s{generation}"))?;
+            let request = creation(&generation.to_string(), 4, claim.capability.clone(), from_snapshot(&snapshot_id));
+            std::mem::replace(&mut claim, Claim::create(d, request)?).delete()?;
+            d.ok::<_, ()>(CONTROLLER, DeleteSnapshotRequest { snapshot_id, ..Default::default() })?;
+        }
+        ensure!(head(&claim.start_pod("a")?)? == *b"kept");
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
