@@ -66,7 +66,8 @@ impl Node {
             return Ok(false);
         };
         let is_mounted = || Ok::<_, Error>(mounts::at(point)?.is_some_and(|mount| !file_systems::has_failed(&mount)));
-        let is_fenced = || matches!(self.impatient_cluster().volumes().state(name), Ok(Some(volume)) if self.is_fenced(&mapping, &volume));
+        let state = || self.impatient_cluster().volumes().state(name);
+        let is_fenced = || matches!(state(), Ok(Some(volume)) if self.is_fenced(&mapping, &volume));
         Ok((capability.form == Form::Block || is_mounted()?) && !is_fenced())
     }
 
@@ -74,7 +75,8 @@ impl Node {
     fn undo_staging(&self, name: &str, error: Error) -> Error {
         let undo = || {
             let Some(mapping) = self.mapping(name)? else { return Ok(()) };
-            require!(mounts_of(&mapping)?.is_empty(), Aborted, "the volume is mounted");
+            let all = mapping.device.as_deref().map(mounts::of_device).transpose()?;
+            require!(all.is_none_or(|all| all.is_empty()), Aborted, "the volume is mounted");
             self.unmap(&mapping)
         };
         match undo() {
@@ -117,7 +119,8 @@ impl Node {
     /// Unmounts the staging path and unmaps the device, unless it is still published. A device node that stayed in a pod would
     /// lead to the next volume that gets its number.
     fn remove_device(&self, mapping: &Mapping, point: &Path) -> Result<()> {
-        unmount_last(point, &mounts_of(mapping)?)?;
+        let all = mapping.device.as_deref().map_or_else(|| abandoned_mounts(point), |d| Ok(mounts::of_device(d)?))?;
+        unmount_last(point, &all)?;
         self.unmap(mapping)
     }
 
@@ -178,10 +181,6 @@ impl Node {
         }
         Ok(())
     }
-}
-
-fn mounts_of(mapping: &Mapping) -> anyhow::Result<Vec<Mount>> {
-    mapping.device.as_deref().map_or(Ok(Vec::new()), mounts::of_device)
 }
 
 /// Returns all mounts of the file system on a path, if its paused device has been removed by force.
