@@ -1,10 +1,11 @@
 //! The snapshots of one volume and the changes between them, with either engine.
 
-use crate::native;
+use crate::{mapped, native};
 use anyhow::{Result, ensure};
 use block::Access;
 use connect::cluster::ClusterSpec;
 use connect::error::{ErrorKind, OrError};
+use connect::leader::Leader;
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::Observer;
 use connect::snapshots::admin::StoreAdmin;
@@ -19,6 +20,8 @@ use wire::file_snapshots::{Change, SnapshotId};
 
 /// A list of changes that reaches this length is made coarser, which bounds its memory.
 const CHANGES_MAX: usize = 1 << 22;
+/// A query for changes covers this many bytes, so a more precise list of chunks would save none.
+const MAPPED_PRECISION: u64 = 1 << 30;
 
 /// Bytes that may have changed since a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,6 +39,8 @@ pub(crate) struct History {
     pub damaged: Vec<u32>,
     /// `None` unless the volume has a csnap store.
     pub store: Option<(StoreAdmin, Status)>,
+    /// Outside these ranges, the volume is known never to have been written.
+    written: Option<Vec<Range<u64>>>,
 }
 
 impl History {
@@ -45,11 +50,28 @@ impl History {
             let live = Vec::from_iter(all.filter(|snapshot| !snapshot.is_deleted));
             let damaged = live.iter().filter(|snapshot| snapshot.is_damaged).map(|snapshot| snapshot.id).collect();
             let snapshots = live.into_iter().map(native::describe).collect();
-            return Ok(History { file: file.clone(), snapshots, damaged, store: None });
+            return Ok(History { file: file.clone(), snapshots, damaged, store: None, written: None });
         };
         let status = admin.status(Some(link))?;
         let snapshots = status.catalog.live().cloned().collect();
-        Ok(History { file: file.clone(), snapshots, damaged: Vec::new(), store: Some((admin, status)) })
+        Ok(History { file: file.clone(), snapshots, damaged: Vec::new(), store: Some((admin, status)), written: None })
+    }
+
+    /// Makes later searches skip the parts of the volume that have no chunks. It must not be written from now on.
+    pub fn skip_unwritten(&mut self, at: &ClusterSpec) -> Result<()> {
+        let mut ranges = mapped::covering_ranges(&mut Leader::open(at)?, &self.file, MAPPED_PRECISION)?;
+        // The content of a tiny file is in the metadata.
+        if ranges.first().is_none_or(|first| first.start > 0) {
+            ranges.insert(0, 0..self.file.layout.chunk_bytes());
+        }
+        self.written = Some(ranges);
+        Ok(())
+    }
+
+    /// Returns the parts of `range` that may ever have been written.
+    pub fn written_parts(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let all = self.written.as_deref().unwrap_or(std::slice::from_ref(&range));
+        all.iter().map(|written| overlap(written, &range)).filter(|part| !part.is_empty()).collect()
     }
 
     pub fn get(&self, name: &str) -> Result<Snapshot> {
@@ -106,7 +128,9 @@ impl History {
             let later = SnapshotId { ino, id: to.map_or(SnapshotId::CURRENT, |to| to.id) };
             // A file can be truncated on a mount. What it has lost has changed too.
             let end = to.map_or(self.file.size, |to| to.size).clamp(range.start.min(range.end), range.end);
-            each_change(link, (from.id, later), range.start..end, |bytes| visit(Changed { bytes, was_zero: false }))?;
+            for part in self.written_parts(range.start..end) {
+                each_change(link, (from.id, later), part, |bytes| visit(Changed { bytes, was_zero: false }))?;
+            }
             let is_truncated = end < range.end;
             return if is_truncated { visit(Changed { bytes: end..range.end, was_zero: false }) } else { Ok(()) };
         };

@@ -13,7 +13,12 @@ type Page = (Vec<ChunkId>, Option<u32>);
 
 /// Returns the ranges in bytes and in order. The file must not change meanwhile.
 pub fn mapped_ranges(leader: &mut Leader, file: &VolumeFile) -> Result<Vec<Range<u64>>> {
-    let runs = runs(&mut |first| {
+    covering_ranges(leader, file, 1)
+}
+
+/// Like [`mapped_ranges`], with fewer queries. The ranges may include gaps of less than `precision` bytes next to a chunk.
+pub(crate) fn covering_ranges(leader: &mut Leader, file: &VolumeFile, precision: u64) -> Result<Vec<Range<u64>>> {
+    let runs = runs(precision.div_ceil(file.layout.chunk_bytes()) as usize, &mut |first| {
         leader.call(Connection::serves_volumes, |leader| {
             Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: file.ino, first })? {
                 VolumeMsg::Chunks { chunks, next } => Some((chunks.into_iter().map(|(id, _)| id).collect(), next)),
@@ -25,14 +30,15 @@ pub fn mapped_ranges(leader: &mut Leader, file: &VolumeFile) -> Result<Vec<Range
     Ok(runs.into_iter().map(|run| bytes(run.start)..bytes(run.end)).collect())
 }
 
-/// A page does not say which index each chunk has, so its range is halved until each part is empty or full.
-fn runs(list: &mut dyn FnMut(u32) -> Result<Page>) -> Result<Vec<Range<u32>>> {
+/// A page does not say which index each chunk has, so its range is halved until each part is empty, full, or has at
+/// most `precision` indexes.
+fn runs(precision: usize, list: &mut dyn FnMut(u32) -> Result<Page>) -> Result<Vec<Range<u32>>> {
     let (mut runs, mut position) = (Vec::<Range<u32>>::new(), Some(0));
     while let Some(first) = position {
         let (ids, next) = list(first)?;
         let mut pending = vec![(first..next.unwrap_or(u32::MAX), &ids[..])];
         while let Some((range, ids)) = pending.pop() {
-            if ids.len() >= range.len() {
+            if ids.len() >= range.len() || !ids.is_empty() && range.len() <= precision {
                 match runs.last_mut() {
                     Some(last) if last.end == range.start => last.end = range.end,
                     _ => runs.push(range),
@@ -67,7 +73,10 @@ mod tests {
                 let mut indexes = expected.iter().cloned().flatten().filter(|index| *index >= first);
                 Ok((indexes.by_ref().take(4).map(|index| ChunkId(u64::from(!index))).collect(), indexes.next()))
             };
-            assert_eq!(runs(&mut list).unwrap(), expected);
+            assert_eq!(runs(1, &mut list).unwrap(), expected);
+            let coarse = runs(16, &mut list).unwrap();
+            assert!(expected.iter().cloned().flatten().all(|index| coarse.iter().any(|run| run.contains(&index))));
+            assert!(coarse.iter().map(|run| run.len()).sum::<usize>() <= 32 * expected.len());
         }
     }
 

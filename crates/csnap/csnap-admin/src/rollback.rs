@@ -20,6 +20,9 @@ use volume_copy::pipeline::{Pipeline, nonzero_runs};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::SnapshotEvent;
 
+/// A longer discard would delay a cancellation.
+const DISCARD_MAX: u64 = 1 << 30;
+
 /// Opens a volume that may be incomplete, over the link that holds its change lock.
 pub(crate) fn open_for_rewrite(mut storage: ClusterStorage, name: &str) -> Result<Volume> {
     storage.volumes().open_incomplete();
@@ -94,7 +97,9 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
     // Once the snapshot is open, this command would be listed among the users.
     let untouched = Untouched::watch(&mut link, &file, "roll back")?;
     history.warn_if_damaged(&snapshot, observer);
-    let mut changes = check_space(&mut link, &mut history, &snapshot)
+    let mut changes = history
+        .skip_unwritten(at)
+        .and_then(|()| check_space(&mut link, &mut history, &snapshot))
         .and_then(|()| history.changes(&mut link, (&snapshot, None), 0))
         .with_context(|| format!("cannot roll back volume `{volume}`"))?;
     let source = history.open(at, &snapshot)?;
@@ -103,7 +108,8 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
         if file.size < snapshot.size {
             volumes::set_size(&mut link, &mut file, snapshot.size)?;
         }
-        changes.push(Changed { bytes: snapshot.size..file.size, was_zero: true });
+        let added = history.written_parts(snapshot.size..file.size);
+        changes.extend(added.into_iter().map(|bytes| Changed { bytes, was_zero: true }));
         let mut storage = ClusterStorage::new(link);
         storage.keep_snapshots();
         let target = open_for_rewrite(storage, volume)?;
@@ -121,8 +127,13 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
 }
 
 fn discard(writes: &mut Pipeline<'_>, bytes: Range<u64>) -> Result<()> {
-    let request = Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false };
-    if bytes.is_empty() { Ok(()) } else { writes.push(request).map(drop) }
+    let mut offset = bytes.start;
+    while offset < bytes.end {
+        let end = (offset + 1).next_multiple_of(DISCARD_MAX).min(bytes.end);
+        writes.push(Request::Discard { offset, length: end - offset, fua: false })?;
+        offset = end;
+    }
+    Ok(())
 }
 
 /// Writes data, and discards its blocks of zeros.

@@ -69,6 +69,22 @@ fn snapshots_are_cloned_compared_and_rolled_back() -> Result<()> {
     io(&c, "c", clone).map(drop)
 }
 
+/// A rollback that visits the whole size exceeds the time limit of a command.
+#[test]
+fn a_rollback_skips_what_was_never_written() -> Result<()> {
+    let c = with_gateway("native-sparse")?;
+    c.ok("volume create a --size 1K")?;
+    io(&c, "a", "-c 'write -P 1 0 1k'")?;
+    c.sh("pstorage volume snapshot a@tiny; pstorage volume resize a --size 1024T")?;
+    io(&c, "a", "-c 'write -P 2 512 1k' -c 'write -P 2 700T 4k'")?;
+    c.ok("volume snapshot a@huge")?;
+    io(&c, "a", "-c 'write -P 3 700T 8k' -c 'write -P 3 1023T 4k'")?;
+    c.ok("volume rollback a@tiny")?;
+    io(&c, "a", "-c 'read -P 1 0 1k' -c 'read -P 0 1k 1k' -c 'read -P 0 700T 8k' -c 'read -P 0 1023T 4k'")?;
+    c.ok("volume rollback a@huge")?;
+    io(&c, "a", "-c 'read -P 1 0 512' -c 'read -P 2 512 1k' -c 'read -P 2 700T 4k' -c 'read -P 0 1023T 4k'").map(drop)
+}
+
 #[test]
 fn a_template_is_renamed_and_deleted_while_its_clone_is_written_and_flattened() -> Result<()> {
     let c = with_gateway("native-template")?;
