@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+const CONDITIONS: [&str; 3] = ["If-Match", "If-None-Match", "If-Unmodified-Since"];
 const KEY_HEADER: &str = "Idempotency-Key";
 
 pub struct Parts<'a> {
@@ -123,8 +124,19 @@ pub struct Data;
 impl Input for Data {
     const HAS_BODY: bool = true;
 
-    fn parse(_: &Parts) -> Result<Self, Error> {
-        Ok(Data)
+    /// An upload replaces a volume, so a part of an image or its wrapping must not pass for the image (RFC 9110, section 14.5).
+    fn parse(parts: &Parts) -> Result<Self, Error> {
+        let header = |name| parts.request.header(name).map(str::to_ascii_lowercase);
+        let why = if header("content-range").is_some() {
+            "an upload cannot have a `Content-Range`; send all of the data"
+        } else if header("content-encoding").is_some_and(|coding| coding != "identity") {
+            "an upload cannot have a `Content-Encoding`; decompress it first"
+        } else if header("content-type").is_some_and(|kind| kind.starts_with("multipart/")) {
+            "an upload cannot be a form; send the file as the body, as `curl -T` does"
+        } else {
+            return Ok(Data);
+        };
+        Err(Error::malformed(why))
     }
 
     fn describe(description: &mut Description) {
@@ -163,9 +175,12 @@ macro_rules! tuples {
 
 tuples!((A, B)(A, B, C));
 
-/// Parses all of a request. An option in the wrong place, such as `force`, must not be ignored.
+/// Parses all of a request. An option in the wrong place, such as `force`, must not be ignored, nor a condition of a change.
 pub fn parse<I: Input>(parts: &Parts) -> Result<I, Error> {
-    if !I::HAS_QUERY && parts.request.parameters().next().is_some() {
+    let condition = CONDITIONS.into_iter().find(|name| parts.request.header(name).is_some());
+    if let Some(name) = condition.filter(|_| !parts.request.is_read()) {
+        return Err(Error::malformed(format!("changes cannot be conditional; remove the header `{name}`")));
+    } else if !I::HAS_QUERY && parts.request.parameters().next().is_some() {
         return Err(Error::malformed("this route takes no query parameters"));
     } else if !I::HAS_BODY && !parts.object().is_ok_and(|body| body.is_empty()) {
         return Err(Error::malformed("this route takes no body"));

@@ -215,6 +215,15 @@ fn data_is_copied_through_connections_and_in_the_background() -> Result<()> {
     )?;
     cut.write_all(&[7; 8192]).and_then(|()| cut.shutdown(Shutdown::Write))?;
     assert!(std::io::read_to_string(cut)?.contains("nothing was imported"));
+    for header in [
+        "Content-Range: bytes 4-7/8",
+        "Content-Encoding: gzip",
+        "Content-Type: multipart/form-data",
+        "If-None-Match: *",
+    ] {
+        refused(&admin.with(header), "PUT volumes/plain/content data", 400, "invalid-input");
+    }
+    refused(&admin.with("If-Match: \"1\""), "DELETE volumes/plain", 400, "invalid-input");
     curl("api plain/content | cmp - new")?;
 
     call(&admin, r#"POST volumes/v/resize {"size": 4194304}"#, 200);
