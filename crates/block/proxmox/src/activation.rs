@@ -13,6 +13,7 @@ use connect::error::ErrorKind;
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::volumes::attachment::describe;
 use connect::volumes::handover::Handover;
+use manage::Cluster;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use wire::volume::attachment::{Attachment, Owner};
@@ -66,7 +67,15 @@ impl<'a> Activation<'a> {
 
     /// Whether this node's device, if it has one, has lost the volume. It then fails all writes.
     pub fn is_fenced(&self) -> Result<bool> {
-        Ok(self.with_handover(|volume| Ok(!self.has_writer(volume.attachment())))?.unwrap_or(false))
+        match self.with_handover(|volume| Ok(!self.has_writer(volume.attachment())))? {
+            Some(is_fenced) => Ok(is_fenced),
+            None if self.disk.is_read_only() => Ok(false),
+            // The node that has taken the volume may have deleted or renamed it since.
+            None => {
+                let cluster = Cluster::new(self.at.clone()).with_timeout(CLUSTER_TIMEOUT);
+                Ok(cluster.volumes().state(&self.volume)?.is_none())
+            }
+        }
     }
 
     fn unmap(&self, patience: Duration) -> Result<()> {
@@ -96,7 +105,7 @@ impl<'a> Activation<'a> {
             self.obtain(volume, guests, source, has_device)?;
             Ok(self.has_writer(volume.attachment()))
         })?;
-        if mapping.is_some() && (!has_device || is_writer == Some(false)) {
+        if mapping.is_some() && (!has_device || is_writer != Some(true) && self.is_fenced()?) {
             self.unmap(CLOSE_TIMEOUT).context("cannot replace a device that has failed or was fenced")?;
         }
         let running = self.mapping()?.filter(|mapping| mapping.state == State::Running);

@@ -3,6 +3,7 @@
 use crate::activation::Activation;
 use crate::device;
 use crate::guests::Guests;
+use crate::plan::Placement;
 use crate::record::{self, Record, Slot};
 use anyhow::Result;
 use blockdev::{Driver, Mapping, State};
@@ -98,14 +99,15 @@ fn resume(at: &ClusterSpec, disk: &Activation, record: &Record) -> Result<()> {
 }
 
 /// Proxmox VE leaves a disk active after creating or copying it, even if its guest then moves to another node. The device would
-/// keep that node from deleting the volume or rolling it back.
+/// keep that node from deleting the volume or rolling it back. The target of a failed migration would remain a second writer, if
+/// its task was killed or its QEMU was slow to exit.
 fn release_if_left_behind(disk: &Activation, guests: &Guests, record: Record) -> Result<()> {
-    let homes = guests.placement(&record.disk)?.homes;
+    let Placement { homes, is_migrating, .. } = guests.placement(&record.disk)?;
     if homes.contains(&record.disk.storage.node) {
         return if record.is_arriving { disk.slot.save(&Record { is_arriving: false, ..record }) } else { Ok(()) };
     }
     let is_old = disk.slot.age().is_some_and(|age| age >= OPEN_TIMEOUT);
-    if !homes.is_empty() && is_old && (!record.is_arriving || disk.is_fenced()?) {
+    if !homes.is_empty() && is_old && (!record.is_arriving || !is_migrating || disk.is_fenced()?) {
         disk.deactivate(Duration::ZERO)?;
         tracing::info!("deactivated volume {}, whose guest is on another node", record.disk.volume());
     }

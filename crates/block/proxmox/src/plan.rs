@@ -22,10 +22,12 @@ pub fn place_of<'a>(attachment: &'a Attachment, node: &str) -> Option<&'a Owner>
 
 /// Where Proxmox VE has placed the guests of a disk.
 pub struct Placement {
-    /// The nodes whose guests refer to the disk, or if there are none, the node of the guest that it is named after.
+    /// The nodes whose guests have the disk attached, or else refer to it, or else have given it its name.
     pub homes: BTreeSet<String>,
     /// All nodes. Any other belongs to a different cluster of Proxmox VE, whose guests are unknown.
     pub nodes: BTreeSet<String>,
+    /// Proxmox VE has locked a guest of the disk for a migration.
+    pub is_migrating: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,7 +69,7 @@ pub fn take<E>(
     if is_owner && (is_writer || attachment.target.is_none()) {
         return Ok(Step::Proceed);
     }
-    let Placement { homes, nodes } = placement()?;
+    let Placement { homes, nodes, .. } = placement()?;
     let has_lost = |other: &Owner| {
         node_of(other).is_some_and(|other| other == node || nodes.contains(other) && !homes.contains(other))
     };
@@ -128,7 +130,7 @@ mod tests {
             ("pve:a>pve:c", false, "c", Refuse),
         ] {
             let set = |names: &str| names.split_whitespace().map(String::from).collect();
-            let nodes = || Ok::<_, ()>(Placement { homes: set(homes), nodes: set("a b c") });
+            let nodes = || Ok::<_, ()>(Placement { homes: set(homes), nodes: set("a b c"), is_migrating: false });
             assert_eq!(take(&attachment(state), "b", is_writer, nodes), Ok(step), "{state} {is_writer} {homes}");
         }
     }

@@ -45,6 +45,23 @@ fn perlcritic_has_no_complaints() -> Result<()> {
 }
 
 #[test]
+fn a_new_storage_shares_no_disks_by_accident() -> Result<()> {
+    let Some(nodes) = with_guest("pve-storages")? else { return Ok(()) };
+    for (hook, id, key, value, error) in [
+        ("on_add_hook", "new", "pstorage-replicas", "3:2", ""),
+        ("on_add_hook", "new", "pstorage-replicas", "1:5", "invalid pstorage-replicas"),
+        ("on_update_hook", "slow", "pstorage-replicas", "16", "invalid pstorage-replicas"),
+        ("on_add_hook", "new", "pstorage-prefix", "slow", "storage 'slow' has the prefix"),
+        ("on_add_hook", "fast", "content", "images", "another Proxmox VE cluster"),
+        ("on_add_hook", "fast", "pstorage-prefix", "fast", ""),
+    ] {
+        let output = nodes.run(nodes.perl("one", hook, &json!([id, { "cluster": NAME, key: value }])))?;
+        ensure!(output.status.success() == error.is_empty() && output.stderr.contains(error), "{}", output.stderr);
+    }
+    Ok(())
+}
+
+#[test]
 fn disks_of_any_size_are_listed_grown_renamed_and_deleted() -> Result<()> {
     let Some(nodes) = with_guest("pve-disks")? else { return Ok(()) };
     for (host, api) in [("10", 10), ("12", 12), ("99", 15)] {
@@ -178,7 +195,8 @@ fn a_failover_fences_only_the_node_that_has_lost_the_guest() -> Result<()> {
     nodes.place(100, "two", DISK)?;
     nodes.place(101, "one", DISK)?;
     nodes.refused("two", "activate_volume", json!([DISK]), "owned by pve:one")?;
-    nodes.cluster.sh("rm pve/nodes/one/qemu-server/101.conf; chmod a-w pve/local")?;
+    // `qm rescan` adds such lines.
+    nodes.cluster.sh("sed -i s/scsi0/unused0/ pve/nodes/one/qemu-server/101.conf; chmod a-w pve/local")?;
     nodes.refused("two", "activate_volume", json!([DISK]), "has no quorum")?;
     old.write(2)?;
 
@@ -214,6 +232,39 @@ fn the_monitor_releases_the_disks_of_guests_that_have_left() -> Result<()> {
     nodes.wait_unmapped("one")?;
     assert_eq!(names(&nodes, json!([]))?, "");
     Ok(())
+}
+
+#[test]
+fn the_monitor_ends_a_migration_that_proxmox_has_given_up() -> Result<()> {
+    let Some(mut nodes) = with_guest("pve-abandoned")? else { return Ok(()) };
+    let (source, other) = (nodes.start_guest("one", DISK)?, "vm-101-disk-0");
+    nodes.call("one", "alloc_image", json!([101, "raw", other, 8192]))?;
+    nodes.place(101, "one", other)?;
+    nodes.activate("one", json!([other]))?;
+    nodes.cluster.sh("echo lock: migrate >>pve/nodes/one/qemu-server/101.conf")?;
+    for disk in [DISK, other] {
+        nodes.activate("two<one", json!([disk]))?;
+    }
+    nodes.cluster.sh(&format!("touch -d '1 minute ago' two/proxmox/{NAME}/.*.json"))?;
+    let monitor = nodes.on("two", nodes.cluster.command("proxmox monitor"));
+    nodes.cluster.spawn_command("monitor", monitor)?.wait_for("deactivated", 0, testkit::manual_cluster::TIMEOUT)?;
+    nodes.expect(DISK, "one")?;
+    nodes.expect(other, "one>two")?;
+    source.write(1)
+}
+
+#[test]
+fn the_device_of_a_volume_that_no_longer_exists_is_removed() -> Result<()> {
+    let Some(mut nodes) = Nodes::start("pve-restore")? else { return Ok(()) };
+    nodes.cluster.ok("metadata backup backup")?;
+    nodes.call("one", "alloc_image", json!([100, "raw", DISK, 8192]))?;
+    nodes.start_guest("one", DISK)?.write(1)?;
+    nodes.cluster.kill("mds1")?;
+    nodes.cluster.sh("rm -r mds1; pstorage metadata restore backup -r mds1")?;
+    nodes.cluster.start("mds1")?;
+    nodes.cluster.wait_status("the restore to finish", |s| s["metadata"]["restore"]["is_finished"] == true)?;
+    nodes.refused("one", "activate_volume", json!([DISK]), "does not exist")?;
+    nodes.wait_unmapped("one")
 }
 
 #[test]

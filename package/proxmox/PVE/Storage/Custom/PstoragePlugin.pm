@@ -102,6 +102,13 @@ my sub check_stream ($format, $base_snapshot, $with_snapshots) {
     return;
 }
 
+my sub check_replicas ($scfg) {
+    my ($norm, $min) = split /:/x, $scfg->{'pstorage-replicas'} // 1;
+    die "invalid pstorage-replicas: expected NORM[:MIN] with NORM from 1 to 15 and MIN from 1 to NORM\n"
+        if $norm > 15 || ($min // 1) > $norm;
+    return;
+}
+
 my sub list_disks ($storeid, $scfg, $timeout) {
     my $disks = run($storeid, $scfg, 'list', "--timeout=$timeout")->{disks};
     return map {
@@ -157,9 +164,24 @@ sub options (@) {
     };
 }
 
+# Two storages with the same volumes would fence each other's guests, and delete their disks as unreferenced.
 sub on_add_hook ($class, $storeid, $scfg, @) {
-    my $is_used_here = !$scfg->{disable} && (!$scfg->{nodes} || $scfg->{nodes}{ PVE::INotify::nodename() });
-    run($storeid, $scfg, 'status', "--timeout=$QUERY_TIMEOUT") if $is_used_here;
+    check_replicas($scfg);
+    my ($storages, $prefix) = (PVE::Storage::config()->{ids}, $scfg->{'pstorage-prefix'} // $storeid);
+    for my $id (grep { $_ ne $storeid && $storages->{$_}{type} eq 'pstorage' } sort keys %{$storages}) {
+        die "storage '$id' has the prefix '$prefix' already; choose another with --pstorage-prefix\n"
+            if $storages->{$id}{cluster} eq $scfg->{cluster} && ($storages->{$id}{'pstorage-prefix'} // $id) eq $prefix;
+    }
+    return if $scfg->{disable} || $scfg->{nodes} && !$scfg->{nodes}{ PVE::INotify::nodename() };
+    my @disks = list_disks($storeid, $scfg, $QUERY_TIMEOUT);
+    die "there are disks with the prefix '$prefix' already, which may belong to another Proxmox VE cluster; "
+        . "choose another --pstorage-prefix, or take them over with '--pstorage-prefix $prefix'\n"
+        if @disks && !defined $scfg->{'pstorage-prefix'};
+    return;
+}
+
+sub on_update_hook ($class, $storeid, $changes, @) {
+    check_replicas($changes);
     return;
 }
 

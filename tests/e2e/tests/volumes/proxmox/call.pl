@@ -11,6 +11,10 @@ BEGIN { $INC{"PVE/$_.pm"} = 1 for qw(INotify Storage/Plugin) }
 sub PVE::INotify::nodename { return $node }
 sub PVE::Storage::APIVER { return $ENV{APIVER} }
 
+sub PVE::Storage::config {
+    return { ids => { local => { type => 'dir' }, slow => { type => 'pstorage', cluster => $ENV{CLUSTER} } } };
+}
+
 sub PVE::Storage::Plugin::list_volumes ($class, $id, $config, $vmid, @) {
     return $class->list_images($id, $config, $vmid);
 }

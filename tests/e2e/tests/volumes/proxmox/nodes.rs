@@ -18,7 +18,7 @@ const CALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/volumes/proxmox
 const NODES: [&str; 2] = ["one", "two"];
 /// These take the storage's name before its configuration. The other methods take it second.
 const NAME_FIRST: &str = "status list_images list_volumes alloc_image free_image create_base activate_volume \
-                          deactivate_volume map_volume unmap_volume on_add_hook";
+                          deactivate_volume map_volume unmap_volume";
 
 pub struct Nodes {
     pub cluster: ManualCluster,
@@ -54,7 +54,7 @@ impl Nodes {
 
     pub fn perl(&self, node: &str, method: &str, arguments: &Value) -> Command {
         let mut perl = self.on(node, Command::new("perl"));
-        perl.args(["-T", "-I"]).arg(PACKAGE);
+        perl.env("CLUSTER", NAME).args(["-T", "-I"]).arg(PACKAGE);
         perl.arg(CALLER).arg(self.cluster.program());
         perl.args([node, method, &arguments.to_string()]);
         perl
