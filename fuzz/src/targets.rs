@@ -10,6 +10,7 @@ mod iscsi;
 mod messages;
 mod nbd;
 mod requests;
+mod rings;
 mod snapshots;
 mod trust;
 
@@ -39,6 +40,7 @@ pub fn all() -> Vec<Target> {
     all.extend(nbd::all());
     all.extend(snapshots::all());
     all.extend(images::all());
+    all.extend(rings::all());
     all
 }
 

@@ -17,6 +17,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/raft-log.md", "crates/metadata/raft-log/src/block.rs", "FORMAT"),
     ("docs/internals/formats/write-header.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
     ("docs/internals/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
+    ("docs/internals/formats/shared-memory.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/ha.md", "crates/ha/ha/src/documents.rs", "DOCUMENT_VERSION"),
     ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/tokens.rs", "VERSION"),
     ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/history.rs", "VERSION"),

@@ -17,7 +17,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("wire", "types checksum"),
     ("host", "types wire"),
     ("trust", "types wire"),
-    ("net", "types wire host trust"),
+    ("net", "types wire host trust shm-ring"),
     ("discovery", "host input"),
     ("chunk-store", "journal"),
     ("meta", "consensus"),

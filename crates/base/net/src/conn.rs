@@ -1,9 +1,11 @@
-//! A TCP connection: its socket, its undecoded input and its send queue.
+//! A connection: its transport, its undecoded input and its send queue.
 
 use crate::incoming::Incoming;
+use crate::links::Negotiation;
 use crate::path_watch::PathWatch;
 use crate::send::SendQueue;
-use rustix::io::{Errno, read, readv};
+use crate::transport::Transport;
+use rustix::io::{Errno, read, readv, retry_on_intr};
 use std::io::IoSliceMut;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -19,6 +21,8 @@ use wire::hello::Hello;
 const READ_BUDGET: usize = 1 << 20;
 /// The size of the buffer for input whose destination is not known yet.
 pub(crate) const SCRATCH_LEN: usize = 64 << 10;
+/// Reading from a ring needs no system call. Small reads let most of a payload go straight to its own buffer.
+const RING_HEAD_LEN: usize = 256;
 
 /// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +36,8 @@ pub(crate) enum Stage {
     Unauthenticated,
     /// This side has sent its `Hello` and is waiting for the peer's.
     Greeting,
+    /// The two sides are deciding whether to use shared memory.
+    Negotiating,
     /// Both sides have accepted each other.
     Live,
 }
@@ -67,7 +73,7 @@ pub(crate) enum Received<'a, 'b> {
 pub(crate) struct Conn {
     /// Identifies the connection in `Links`, which assigns it on insertion.
     pub(crate) token: u64,
-    pub(crate) fd: OwnedFd,
+    pub(crate) transport: Transport,
     /// The node that this side dialled, or `None` for an accepted connection.
     pub(crate) dialled: Option<NodeId>,
     pub(crate) remote: Option<SocketAddr>,
@@ -75,6 +81,7 @@ pub(crate) struct Conn {
     /// The peer's `Hello`, once the connection is live.
     pub(crate) hello: Option<Box<Hello>>,
     pub(crate) auth: Option<Box<AuthState>>,
+    pub(crate) negotiation: Option<Box<Negotiation>>,
     pub(crate) receiver: Incoming,
     pub(crate) queue: SendQueue,
     /// The queue holds data that no send has been attempted for.
@@ -96,7 +103,7 @@ pub(crate) struct Conn {
     /// The messages and the result for the next [`Self::receive`].
     received_ahead: Option<(Vec<Msg>, Result<usize, CloseReason>)>,
     /// The result for the next [`Self::send`].
-    sent_ahead: Option<Result<usize, Errno>>,
+    sent_ahead: Option<Result<usize, CloseReason>>,
 }
 
 /// Why a connection is closed.
@@ -107,16 +114,32 @@ pub(crate) enum CloseReason {
     Rejected(String),
 }
 
+impl CloseReason {
+    pub(crate) fn rejected(cause: impl ToString) -> CloseReason {
+        CloseReason::Rejected(cause.to_string())
+    }
+}
+
+/// The result of one read from the transport.
+struct Input {
+    n: usize,
+    /// How many of the `n` bytes went to the receiver's window.
+    direct: usize,
+    /// Another read would find nothing.
+    is_last: bool,
+}
+
 impl Conn {
     pub(crate) fn new(fd: OwnedFd, dialled: Option<NodeId>, remote: Option<SocketAddr>, stage: Stage) -> Conn {
         Conn {
             token: 0,
-            fd,
+            transport: Transport::Tcp(fd),
             dialled,
             remote,
             stage,
             hello: None,
             auth: None,
+            negotiation: None,
             receiver: Incoming::default(),
             queue: SendQueue::default(),
             dirty: false,
@@ -157,7 +180,7 @@ impl Conn {
     }
     /// Releases the retained frames that the peer's kernel has acknowledged.
     pub(crate) fn forget_acknowledged(&mut self) {
-        if let Ok(bytes) = host::tcp::unacknowledged_bytes(self.fd.as_fd()) {
+        if let Ok(bytes) = host::tcp::unacknowledged_bytes(self.transport.as_fd()) {
             self.queue.forget_acknowledged(bytes);
         }
     }
@@ -170,9 +193,12 @@ impl Conn {
         }
     }
 
-    /// Sends as much of the queue as the socket accepts, and returns the number of bytes sent.
-    pub(crate) fn send(&mut self) -> Result<usize, Errno> {
-        self.sent_ahead.take().unwrap_or_else(|| self.queue.flush(self.fd.as_fd()))
+    /// Sends as much of the queue as the transport accepts, and returns the number of bytes sent.
+    pub(crate) fn send(&mut self) -> Result<usize, CloseReason> {
+        self.sent_ahead.take().unwrap_or_else(|| match &mut self.transport {
+            Transport::Tcp(socket) => self.queue.flush(socket.as_fd()).map_err(|e| CloseReason::Lost(e.to_string())),
+            Transport::Memory(rings) => self.queue.copy_to(&mut rings.channel).map_err(CloseReason::rejected),
+        })
     }
     /// Does the work of the next [`Self::send`].
     pub(crate) fn send_ahead(&mut self) {
@@ -202,26 +228,9 @@ impl Conn {
         }
         let mut total = 0;
         while total < READ_BUDGET {
-            let (direct, asked) = match self.receiver.window() {
-                Some(w) => (w.len(), w.len() + scratch.len()),
-                None => (0, scratch.len()),
-            };
-            let got = match self.receiver.window() {
-                Some(w) => readv(&self.fd, &mut [IoSliceMut::new(w), IoSliceMut::new(scratch)]),
-                None => read(&self.fd, &mut scratch[..]),
-            };
-            let n = match got {
-                Ok(0) => return Err(self.eof_reason()),
-                Ok(n) => n,
-                Err(Errno::INTR) => continue,
-                Err(Errno::AGAIN) => break,
-                // If the peer closes with unread data, the kernel reports a reset instead of end of file.
-                Err(Errno::CONNRESET) => return Err(self.eof_reason()),
-                Err(e) => return Err(CloseReason::Lost(e.to_string())),
-            };
+            let Some(Input { n, direct, is_last }) = self.read(scratch)? else { break };
             total += n;
             self.has_received = true;
-            let direct = direct.min(n);
             self.receiver.filled(direct);
             let mut rest = &scratch[..n - direct];
             loop {
@@ -232,16 +241,45 @@ impl Conn {
                     take(self, Received::Handshake(&mut rest))?;
                     continue;
                 }
-                let msg = self.receiver.next(&mut rest).map_err(|e| CloseReason::Rejected(e.to_string()))?;
+                let msg = self.receiver.next(&mut rest).map_err(CloseReason::rejected)?;
                 let Some(msg) = msg else { break };
                 take(self, Received::Msg(msg))?;
             }
-            if n < asked {
+            if is_last {
                 break;
             }
         }
+        self.transport.rings().into_iter().for_each(|rings| rings.channel.publish());
         self.last_read = total;
         Ok(total)
+    }
+    /// Reads into the receiver's window, and then into `scratch`. Returns `None` if nothing is available.
+    fn read(&mut self, scratch: &mut [u8]) -> Result<Option<Input>, CloseReason> {
+        let window = self.receiver.window().unwrap_or_default();
+        let socket = match &mut self.transport {
+            Transport::Tcp(socket) => socket,
+            Transport::Memory(rings) => {
+                let is_direct = !window.is_empty();
+                let into = if is_direct { window } else { &mut scratch[..RING_HEAD_LEN] };
+                return match rings.channel.read(into).map_err(CloseReason::rejected)? {
+                    0 if rings.has_ended => Err(self.eof_reason()),
+                    0 => Ok(None),
+                    n => Ok(Some(Input { n, direct: if is_direct { n } else { 0 }, is_last: false })),
+                };
+            }
+        };
+        let (direct, asked) = (window.len(), window.len() + scratch.len());
+        let result = retry_on_intr(|| match direct {
+            0 => read(&*socket, &mut *scratch),
+            _ => readv(&*socket, &mut [IoSliceMut::new(window), IoSliceMut::new(scratch)]),
+        });
+        match result {
+            // If the peer closes with unread data, the kernel reports a reset instead of end of file.
+            Ok(0) | Err(Errno::CONNRESET) => Err(self.eof_reason()),
+            Ok(n) => Ok(Some(Input { n, direct: direct.min(n), is_last: n < asked })),
+            Err(Errno::AGAIN) => Ok(None),
+            Err(e) => Err(CloseReason::Lost(e.to_string())),
+        }
     }
     fn eof_reason(&self) -> CloseReason {
         match self.stage {

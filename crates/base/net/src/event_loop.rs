@@ -182,6 +182,15 @@ impl<N: Node> Loop<N> {
     pub fn set_io_threads(&mut self, count: usize) {
         self.links.io_threads = IoThreads::new(count);
     }
+    /// Sets whether later connections between a client and a chunk server of one host use shared memory. They do by default,
+    /// unless the environment variable `PSTORAGE_SHARED_MEMORY` is 0.
+    pub fn set_shared_memory(&mut self, on: bool) {
+        self.links.uses_shared_memory = on;
+    }
+    /// The number of connections that use shared memory.
+    pub fn shared_memory_connections(&self) -> usize {
+        self.links.shared_memory_connections()
+    }
     pub fn stats(&self) -> Stats {
         self.links.stats
     }

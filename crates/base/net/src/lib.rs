@@ -24,6 +24,7 @@ mod socket;
 mod stats;
 mod stop;
 mod trace;
+mod transport;
 mod wall_clock;
 
 pub use address_book::{AddressBook, check_addresses};

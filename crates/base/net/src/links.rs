@@ -3,10 +3,13 @@
 
 mod auth;
 mod dial;
+mod negotiation;
 mod parallel;
 mod paths;
+mod rings;
 
 pub(crate) use dial::STAGGER;
+pub(crate) use negotiation::Negotiation;
 
 use crate::address::{Address, Resolver};
 use crate::conn::{CloseReason, Conn, Received, SCRATCH_LEN, Stage};
@@ -29,6 +32,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use trust::TrustManager;
 use types::{Nanos, NodeId};
 use wire::hello::{Features, Hello};
+use wire::paths::PathMsg;
 use wire::{Msg, ToMds};
 
 /// A connection must be established and have exchanged `Hello`s within this time.
@@ -64,6 +68,8 @@ enum Timer {
     Drained(u64),
     /// Starts or ends a round of probes of unused addresses.
     Probes,
+    /// Frees the shared memory of idle connections.
+    IdleRings,
 }
 
 /// A readiness event from [`Links::wait`].
@@ -72,6 +78,8 @@ pub(crate) struct Event {
     token: u64,
     read: bool,
     write: bool,
+    /// The peer has closed the connection.
+    is_hung_up: bool,
 }
 
 /// What the links report to the node.
@@ -93,6 +101,13 @@ impl Report {
             Report::SameHost(peer) => node.found_on_same_host(peer),
         }
     }
+}
+
+/// A peer whose `Hello` was accepted.
+struct Greeted {
+    hello: Box<Hello>,
+    /// This side has dialled it at one of its own network addresses.
+    is_on_host: bool,
 }
 
 pub(crate) struct Limits {
@@ -125,6 +140,8 @@ pub(crate) struct Links {
     policy_changed: bool,
     pub(crate) io_threads: IoThreads,
     pub(crate) paths: paths::Paths,
+    pub(crate) rings: rings::RingPoller,
+    pub(crate) uses_shared_memory: bool,
     pub(crate) notices: Notices,
     pub(crate) key_news: KeyNews,
     pub(crate) log: RateLimitedLog,
@@ -170,6 +187,8 @@ impl Links {
             policy_changed: false,
             io_threads: IoThreads::from_environment()?,
             paths: paths::Paths::new(own),
+            rings: rings::RingPoller::default(),
+            uses_shared_memory: negotiation::is_enabled()?,
             notices: Notices::default(),
             key_news: KeyNews::default(),
             log,
@@ -187,7 +206,11 @@ impl Links {
     pub(crate) fn watch(&self, fd: BorrowedFd<'_>, token: u64) -> io::Result<()> {
         Ok(epoll::add(&self.epoll, fd, epoll::EventData::new_u64(token), epoll::EventFlags::IN)?)
     }
+    /// Returns a descriptor that is readable while a connection needs a turn.
     pub(crate) fn epoll(&self) -> BorrowedFd<'_> {
+        if !self.rings.is_nested.replace(true) {
+            self.waker.wake();
+        }
         self.epoll.as_fd()
     }
     /// Reverses [`Self::watch`].
@@ -235,6 +258,8 @@ impl Links {
     }
     /// Waits for up to `limit` (indefinitely if `None`) and appends the events to `out`.
     pub(crate) fn wait(&mut self, limit: Option<Nanos>, out: &mut Vec<Event>) -> io::Result<()> {
+        self.poll_rings(limit != Some(Nanos::ZERO), out);
+        let (limit, polled) = (if out.is_empty() { limit } else { Some(Nanos::ZERO) }, out.len());
         // Round up to whole milliseconds, which older kernels require, so that the wait is never too short.
         let limit = limit
             .map(|n| n.0.div_ceil(1_000_000).min(3_600_000))
@@ -252,8 +277,10 @@ impl Links {
                 token: e.data.u64(),
                 read: flags.intersects(epoll::EventFlags::IN | gone),
                 write: flags.intersects(epoll::EventFlags::OUT | gone),
+                is_hung_up: flags.intersects(gone),
             }
         }));
+        out[polled..].iter_mut().for_each(|event| self.on_wake_up(event));
         Ok(())
     }
 
@@ -274,12 +301,16 @@ impl Links {
         let i = index(conn.token);
         self.conns[i] = Some(conn);
     }
-    fn update_interest(&self, conn: &Conn) -> Result<(), Errno> {
+    fn update_interest(&mut self, conn: &mut Conn) -> Result<(), Errno> {
+        if let Some(rings) = conn.transport.rings() {
+            self.rings.start_polling(conn.token, rings);
+            return Ok(());
+        }
         let mut flags = epoll::EventFlags::IN;
         if conn.wants_write {
             flags |= epoll::EventFlags::OUT;
         }
-        epoll::modify(&self.epoll, &conn.fd, epoll::EventData::new_u64(conn.token), flags)
+        epoll::modify(&self.epoll, &conn.transport, epoll::EventData::new_u64(conn.token), flags)
     }
     fn add(&mut self, mut conn: Conn, now: Nanos) -> Result<u64, Errno> {
         self.generation = self.generation.wrapping_add(1).max(1);
@@ -290,7 +321,7 @@ impl Links {
         if conn.wants_write {
             flags |= epoll::EventFlags::OUT;
         }
-        epoll::add(&self.epoll, &conn.fd, epoll::EventData::new_u64(conn.token), flags)?;
+        epoll::add(&self.epoll, &conn.transport, epoll::EventData::new_u64(conn.token), flags)?;
         let token = conn.token;
         if i == self.conns.len() {
             self.conns.push(None);
@@ -361,10 +392,17 @@ impl Links {
         }
     }
     fn send_hello(&mut self, token: u64) {
-        let hello = Msg::Hello(Box::new(self.hello.clone())).encode();
-        if let Some(c) = self.conn_mut(token) {
-            c.queue.push(hello);
-            self.mark_dirty(token);
+        if let Some(mut conn) = self.take(token) {
+            let hello = self.hello_for(&conn);
+            self.push_frame(&mut conn, &hello);
+            self.put(conn);
+        }
+    }
+    /// Queues a frame that concerns only this connection, which has been removed from its slot.
+    fn push_frame(&mut self, conn: &mut Conn, msg: &Msg) {
+        conn.queue.push(msg.encode());
+        if !std::mem::replace(&mut conn.dirty, true) {
+            self.dirty.push(conn.token);
         }
     }
     fn mark_dirty(&mut self, token: u64) {
@@ -380,7 +418,7 @@ impl Links {
         let guarded = self.trust.is_some();
         let Some(c) = self.conn_mut(token) else { return };
         if c.stage == Stage::Connecting {
-            match socket::check_connected(&c.fd) {
+            match socket::check_connected(&c.transport) {
                 Ok(()) if guarded => self.begin_handshake(token),
                 Ok(()) => {
                     c.stage = Stage::Greeting;
@@ -410,6 +448,10 @@ impl Links {
             (None, Received::Msg(m)) if conn.stage == Stage::Unauthenticated => {
                 self.on_unauthenticated_message(conn, m, now)
             }
+            (None, Received::Msg(m)) if conn.stage == Stage::Negotiating => match m {
+                Msg::Path(PathMsg::Memory(m)) => self.on_memory_message(conn, m, now, sink),
+                _ => Err(negotiation::unexpected()),
+            },
             (None, Received::Msg(Msg::Hello(h))) => self.on_hello(conn, h, now, sink),
             (Some(_), Received::Msg(m)) if conn.is_client_only() && !auth::is_allowed(conn, &m) => {
                 Err(auth::forbidden(conn))
@@ -434,6 +476,7 @@ impl Links {
                 Ok(())
             }
         });
+        let result = result.and_then(|n| self.switch_if_agreed(&mut conn, now, sink).map(|()| n));
         self.scratch = scratch;
         self.put(conn);
         match result {
@@ -445,7 +488,7 @@ impl Links {
         }
     }
 
-    /// Validates the peer's `Hello` and makes the connection live. `conn` has been removed from its slot.
+    /// Validates the peer's `Hello`. `conn` has been removed from its slot.
     fn on_hello(
         &mut self,
         conn: &mut Conn,
@@ -470,6 +513,20 @@ impl Links {
                 "expected {dialled} at this address but reached {node}; the address is wrong"
             )));
         }
+        let is_on_host =
+            conn.dialled.is_some() && conn.remote.is_some_and(|at| socket::is_own_address(&conn.transport, at.ip()));
+        let peer = Greeted { hello, is_on_host };
+        match peer.hello.features().contains(Features::SHARED_MEMORY) && self.offers_shared_memory(conn) {
+            true => self.negotiate(conn, peer, now, sink),
+            false => self.make_live(conn, peer, now, sink),
+        }
+        Ok(())
+    }
+
+    /// Starts using a connection, which has been removed from its slot.
+    fn make_live(&mut self, conn: &mut Conn, peer: Greeted, now: Nanos, sink: &mut impl FnMut(Report)) {
+        let Greeted { hello, is_on_host } = peer;
+        let node = hello.node;
         // Any earlier incarnation of this node has exited, even if its connection still looks open. The local node gets
         // the reset before the first message of the new incarnation.
         let live = self.peers.get(node).map_or_else(Vec::new, |p| p.live.clone());
@@ -502,10 +559,9 @@ impl Links {
             self.reset(node, sink);
         }
         sink(Report::Connected(node, features));
-        if conn.dialled.is_some() && conn.remote.is_some_and(|remote| socket::is_own_address(&conn.fd, remote.ip())) {
+        if is_on_host {
             sink(Report::SameHost(node));
         }
-        Ok(())
     }
 
     fn reset(&mut self, node: NodeId, sink: &mut impl FnMut(Report)) {
@@ -518,7 +574,7 @@ impl Links {
         let Some(mut conn) = self.take(token) else { return };
         self.free.push(index(token));
         if conn.is_replaced {
-            return socket::discard_unsent(&conn.fd);
+            return socket::discard_unsent(&conn.transport);
         }
         // Peers of a multihomed server probe its addresses, and abandon the slower of two attempts to connect.
         let is_probe = conn.dialled.is_none() && !conn.has_received && matches!(why, CloseReason::Lost(_));
@@ -527,7 +583,7 @@ impl Links {
         }
         if !matches!(conn.stage, Stage::Live | Stage::Connecting) {
             // Best effort: send any queued `Hello`, so that the peer can log the reason too.
-            let _ = conn.queue.flush(conn.fd.as_fd());
+            let _ = conn.send();
         }
         self.record_refusal(&conn, &why, now);
         let why = match why {
@@ -638,6 +694,7 @@ impl Links {
                         }
                         Some(Stage::Connecting) => CloseReason::Lost("timed out while connecting".into()),
                         Some(Stage::Greeting) => CloseReason::Rejected("timed out waiting for the peer's Hello".into()),
+                        Some(Stage::Negotiating) => CloseReason::Lost("timed out setting up shared memory".into()),
                         Some(Stage::Handshaking) => CloseReason::Rejected("the TLS handshake timed out".into()),
                         Some(Stage::Unauthenticated) if self.extend_login_deadline(token, now) => continue,
                         Some(Stage::Unauthenticated) => {
@@ -659,6 +716,7 @@ impl Links {
                 }
                 Timer::Drained(token) => self.close(token, CloseReason::Lost("replaced".into()), now, sink),
                 Timer::Probes => self.step_probes(now),
+                Timer::IdleRings => self.release_idle_rings(now),
                 Timer::Trust => self.check_certificates(now, sink),
                 Timer::Accept => {
                     if self.set_accepting(true).is_err() {
@@ -683,17 +741,21 @@ impl Links {
             }
             let wants_write = is_connecting || (!conn.queue.is_empty() && !conn.is_replaced);
             let changed = std::mem::replace(&mut conn.wants_write, wants_write) != wants_write;
-            let result = sent.and_then(|n| if changed { self.update_interest(&conn).map(|()| n) } else { Ok(n) });
+            let updated = if changed { self.update_interest(&mut conn) } else { Ok(()) };
+            if !conn.transport.is_tcp() {
+                self.schedule_ring_release(now);
+            }
             self.put(conn);
-            match result {
+            match sent.and_then(|n| updated.map(|()| n).map_err(|e| CloseReason::Lost(e.to_string()))) {
                 Ok(n) => self.stats.bytes_out += n as u64,
-                Err(e) => self.close(token, CloseReason::Lost(e.to_string()), now, sink),
+                Err(why) => self.close(token, why, now, sink),
             }
         }
         // Closing normally marks nothing dirty: a message to a disconnected peer starts a dial, and a dial is never
         // dirty.
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
+        self.prepare_nested_wait();
     }
     /// Whether [`Self::flush`] has work to do.
     pub(crate) fn has_dirty(&self) -> bool {

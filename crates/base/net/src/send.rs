@@ -4,6 +4,8 @@ use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
+use shm_ring::Channel;
+use shm_ring::ring::Corrupted;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::os::fd::BorrowedFd;
@@ -170,6 +172,18 @@ impl SendQueue {
                 Err(e) => return Err(e),
             }
         }
+        Ok(before - self.bytes)
+    }
+    /// Like [`Self::flush`], for shared memory.
+    pub(crate) fn copy_to(&mut self, channel: &mut Channel) -> Result<usize, Corrupted> {
+        let before = self.bytes;
+        while let Some(piece) = self.pieces.front() {
+            match channel.write(&piece[self.done..])? {
+                0 => break,
+                written => self.advance(written),
+            }
+        }
+        channel.publish();
         Ok(before - self.bytes)
     }
     fn advance(&mut self, mut sent: usize) {

@@ -89,13 +89,16 @@ pub(crate) fn check_connected(fd: impl AsFd) -> Result<(), Errno> {
 
 /// Returns whether a connection to `remote` stays on this host, although that is a network address. A cluster on loopback
 /// addresses has no other hosts to tell apart.
-pub(crate) fn is_own_address(fd: &OwnedFd, remote: IpAddr) -> bool {
-    let local = net::getsockname(fd).ok().and_then(|address| SocketAddr::try_from(address).ok());
-    !remote.is_loopback() && local.is_some_and(|local| local.ip() == remote)
+pub(crate) fn is_own_address(fd: impl AsFd, remote: IpAddr) -> bool {
+    !remote.is_loopback() && local_address(fd).is_some_and(|local| local.ip() == remote)
+}
+
+pub(crate) fn local_address(fd: impl AsFd) -> Option<SocketAddr> {
+    net::getsockname(fd).ok()?.try_into().ok()
 }
 
 /// Makes closing the socket discard its unacknowledged data, which would otherwise arrive whenever the path recovers.
-pub(crate) fn discard_unsent(fd: &OwnedFd) {
+pub(crate) fn discard_unsent(fd: impl AsFd) {
     // On failure the data may arrive late, which peers tolerate.
     let _ = sockopt::set_socket_linger(fd, Some(Duration::ZERO));
 }

@@ -110,6 +110,8 @@ impl Features {
     pub const FILE_SNAPSHOTS: Features = Features(1 << 28);
     /// The messages of [`crate::access`], and [`crate::names::MetaError::OutOfScope`].
     pub const ACCESS: Features = Features(1 << 29);
+    /// The sender would move this connection to shared memory. The link layer adds it where that is possible.
+    pub const SHARED_MEMORY: Features = Features(1 << 30);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)

@@ -59,7 +59,7 @@ pub enum Msg {
     Share(ShareMsg),
     /// Authentication and key management. The link layer handles these itself.
     Trust(TrustMsg),
-    /// The addresses of multihomed servers, and path changes. The link layer handles these itself.
+    /// The addresses of multihomed servers, path changes and shared memory. The link layer handles these itself.
     Path(PathMsg),
     /// Free space and failing tasks.
     Health(HealthMsg),
@@ -272,7 +272,7 @@ impl Msg {
         match self {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
-            Msg::Path(_) => Features::PATHS,
+            Msg::Path(m) => m.required_features(),
             Msg::NodeRelay(_) => Features::NODE_RECOVERY,
             Msg::Reach(_)
             | Msg::Forwarded(_)

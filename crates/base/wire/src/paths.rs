@@ -1,7 +1,6 @@
-//! Messages about the network paths to servers that have several addresses.
-//!
-//! The link layer handles them itself. They belong to [`Features::PATHS`](crate::hello::Features::PATHS).
+//! Messages about the paths to a server: its several addresses, or shared memory. The link layer handles them itself.
 
+use crate::hello::Features;
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use types::NodeId;
@@ -19,6 +18,27 @@ pub enum PathMsg {
     Ping,
     /// This connection replaces the one that the receiver announced under this number.
     Replace { connection: u64 },
+    /// Follows the `Hello`s if both have [`Features::SHARED_MEMORY`].
+    Memory(MemoryMsg),
+}
+
+impl PathMsg {
+    pub(crate) fn required_features(&self) -> Features {
+        if matches!(self, PathMsg::Memory(_)) { Features::SHARED_MEMORY } else { Features::PATHS }
+    }
+}
+
+/// Moves a new connection to shared memory. See `docs/internals/formats/shared-memory.md`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MemoryMsg {
+    /// Client → server: send the descriptors to this socket. `port` is the client's TCP port.
+    Request { mailbox: u128, port: u16 },
+    /// Server → client: they were sent with this secret.
+    Offer { secret: u128 },
+    /// Client → server: all further frames of both sides use the rings.
+    Accept,
+    /// Instead of any of these: the connection stays on TCP.
+    Decline,
 }
 
 /// An IP address.

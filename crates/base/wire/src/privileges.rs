@@ -399,7 +399,7 @@ impl PathMsg {
     fn is_admin(&self) -> bool {
         match self {
             Self::Others(..) => true,
-            Self::Own { .. } | Self::Ping | Self::Replace { .. } => false,
+            Self::Own { .. } | Self::Ping | Self::Replace { .. } | Self::Memory(..) => false,
         }
     }
 }

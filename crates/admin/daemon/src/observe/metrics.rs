@@ -74,6 +74,8 @@ fn of_process<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, labels: &str
     m.single_gauge("process_memory_bytes", "Resident memory.", crate::vitals::memory() as f64);
     m.single_gauge("process_log_level", "Current log level.", level.into());
     m.single_gauge("process_connections", "Open connections.", event_loop.connections() as f64);
+    let shared = event_loop.shared_memory_connections() as f64;
+    m.single_gauge("process_shared_memory_connections", "Open connections that use shared memory.", shared);
     m.counter("process_received_messages", "Messages received.", s.frames_in as f64);
     m.counter("process_sent_messages", "Messages sent.", s.frames_out as f64);
     m.counter("process_received_bytes", "Bytes received.", s.bytes_in as f64);

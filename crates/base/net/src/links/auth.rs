@@ -159,15 +159,13 @@ impl Links {
             _ => {}
         }
         guard.proved = Some(PeerAuth { theirs: facts, mine: trust.key().facts.number });
-        conn.queue.push(Msg::Hello(Box::new(self.hello.clone())).encode());
-        if !std::mem::replace(&mut conn.dirty, true) {
-            self.dirty.push(conn.token);
-        }
         if accepted {
             (guard.handshake, conn.stage) = (None, Stage::Greeting);
         } else {
             guard.handshake_done = true;
         }
+        let hello = self.hello_for(conn);
+        self.push_frame(conn, &hello);
         Ok(())
     }
 
@@ -222,10 +220,7 @@ impl Links {
             }
             _ => return Err(CloseReason::Rejected("request from a peer without a key for this cluster".into())),
         };
-        conn.queue.push(answer.encode());
-        if !std::mem::replace(&mut conn.dirty, true) {
-            self.dirty.push(conn.token);
-        }
+        self.push_frame(conn, &answer);
         Ok(())
     }
     /// Called when the setup timeout of an unauthenticated peer expires. Extends it once if a password login has
@@ -266,10 +261,7 @@ impl Links {
         };
         self.policy_changed |= matches!(m, TrustMsg::Policy(_));
         if let Some(answer) = trust.on_message(from, proved, m, unix_seconds()).map_err(refused)? {
-            conn.queue.push(Msg::Trust(answer).encode());
-            if !std::mem::replace(&mut conn.dirty, true) {
-                self.dirty.push(conn.token);
-            }
+            self.push_frame(conn, &Msg::Trust(answer));
         }
         Ok(())
     }

@@ -57,8 +57,11 @@ impl Paths {
     fn announce(&self, conn: &mut Conn) {
         conn.queue.push(Msg::Path(PathMsg::Own { connection: conn.token, addresses: to_wire(&self.own) }).encode());
     }
-    /// Starts watching a connection that may be replaced.
+    /// Starts watching a connection that may be replaced. Shared memory has no path that could fail.
     fn watch(&mut self, conn: &mut Conn) {
+        if !conn.transport.is_tcp() {
+            return;
+        }
         conn.watch = Some(PathWatch::default());
         conn.queue.start_retaining();
         self.next_check = Nanos::ZERO;
@@ -120,7 +123,7 @@ impl Links {
                 self.schedule_round(now);
             }
             PathMsg::Others(_) => {}
-            PathMsg::Own { .. } | PathMsg::Ping => return,
+            PathMsg::Own { .. } | PathMsg::Ping | PathMsg::Memory(_) => return,
         }
         let news = match &msg {
             PathMsg::Own { addresses, .. } => Some(PathMsg::Others(vec![(from, addresses.clone())])),
@@ -203,7 +206,7 @@ impl Links {
                 NodeId::Mds(_) => Pings::Often,
                 _ => Pings::ByActivity,
             };
-            let tcp = host::tcp::progress(conn.fd.as_fd()).unwrap_or_default();
+            let tcp = host::tcp::progress(conn.transport.as_fd()).unwrap_or_default();
             // The clock is read again, because a stale time would count a pause of this process against the path.
             match watch.check(host::clock::now(), &tcp, pings) {
                 Verdict::Failed if can_move || (can_redial && watch.has_waited(now, REDIAL_AFTER)) => {

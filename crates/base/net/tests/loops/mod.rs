@@ -220,11 +220,13 @@ impl<N: Node + Send + 'static> Server<N> {
     }
 }
 
-/// A client loop that the test drives.
+/// A client loop that the test drives. It uses TCP, like one on another host.
 pub fn client_of(n: u64, server: NodeId, addr: SocketAddr) -> (Loop<Collector>, Lines) {
     let (mut config, lines) = config(hello(client(n), n));
     config.addresses = vec![(server, addr.to_string())];
-    (Loop::new(Collector::new(client(n)), config).unwrap(), lines)
+    let mut it = Loop::new(Collector::new(client(n)), config).unwrap();
+    it.set_shared_memory(false);
+    (it, lines)
 }
 pub fn send(it: &mut Loop<Collector>, to: NodeId, msg: Msg) {
     it.apply(Effects { send: vec![(to, msg)], ..Effects::default() });

@@ -177,6 +177,28 @@ fn client_only_key_cannot_administer_or_act_as_a_server() {
 }
 
 #[test]
+fn a_connection_in_shared_memory_keeps_the_rights_of_its_key() {
+    let (state, me) = (State::new(), NodeId::Client(client_id("guest", Incarnation(1))));
+    let start = |node, key: Key, change: &dyn Fn(&mut net::LoopConfig)| {
+        let (mut c, lines) = config(hello(node, 1));
+        c.trust = Some(keeper(key));
+        change(&mut c);
+        (Loop::new(Collector::new(node), c).unwrap(), lines)
+    };
+    let (mut server, lines) =
+        start(cs(1025), state.key("host", Role::Server), &|c| c.listen = vec!["127.0.0.1:0".parse().unwrap()]);
+    let at = server.local_addrs()[0].to_string();
+    let (mut it, _) = start(me, state.key("guest", Role::Client), &|c| c.addresses = vec![(cs(1025), at.clone())]);
+    send(&mut it, cs(1025), read(1, 1));
+    until_both(&mut server, &mut it, "the request", |server, _| server.node().messages() == 1);
+    assert_eq!((server.shared_memory_connections(), it.shared_memory_connections()), (1, 1));
+    // Only servers exchange the data of replicas.
+    send(&mut it, cs(1025), big(2, 1));
+    until_both(&mut server, &mut it, "the refusal", |_, it| it.node().resets() == 1);
+    assert!(has_line(&lines, "whose key is for clients only") && server.node().messages() == 1);
+}
+
+#[test]
 fn password_change_renews_keys_and_revocation_disconnects() {
     let state = State::new();
     let (mut server, at, lines) = mds(&state);

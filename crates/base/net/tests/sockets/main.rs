@@ -6,3 +6,4 @@ mod links;
 #[path = "../loops/mod.rs"]
 mod loops;
 mod paths;
+mod shared_memory;
