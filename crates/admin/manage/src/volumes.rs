@@ -19,7 +19,7 @@ use wire::details::Space;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 
-pub use connect::inventory::Usage;
+pub use connect::inventory::{Locality, Usage};
 pub use connect::volumes::VolumeFile;
 pub use connect::volumes::attachment::parse_owner;
 pub use csnap_admin::recover::RecoverOptions;
@@ -64,6 +64,8 @@ pub struct VolumeDetails {
     pub clone_of: Option<String>,
     /// Why the volume cannot be attached, and how to go on.
     pub incomplete: Option<String>,
+    /// `None` unless it is exclusive and has a writer.
+    pub locality: Option<Locality>,
 }
 
 #[derive(Clone, Debug)]
@@ -158,7 +160,7 @@ impl Volumes<'_> {
             self.0.observer.warn(&format!("cannot tell whether the volume is a clone or incomplete: {e:#}"));
             (None, None)
         });
-        Ok(VolumeDetails { info, clone_of, incomplete })
+        Ok(VolumeDetails { locality: inventory.locality(&info.summary)?, info, clone_of, incomplete })
     }
 
     /// Like [`Self::list`], but it measures only the first `limit` of the volumes whose names are selected.

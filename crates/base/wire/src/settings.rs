@@ -40,6 +40,15 @@ pub const CLIENT_LOG: Setting = Setting {
     description: "Log level of mounts: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 adds \
          every message. 0 means level 2.",
 };
+/// The default of the mount option `metadata`, as an index into [`METADATA_MODES`].
+pub const MOUNT_METADATA: Setting = Setting {
+    name: "client.mount.metadata",
+    default: 0,
+    range: (0, 1),
+    description: "Default of the option `metadata` for new background mounts: sync commits each change before it returns, \
+         and writeback in batches, so that a host failure can lose the last seconds.",
+};
+pub const METADATA_MODES: [&str; 2] = ["sync", "writeback"];
 /// The space reserved on each chunk server, in percent.
 pub const FILL_MARGIN: Setting = Setting {
     name: "mds.alloc.fill_margin",
@@ -62,6 +71,14 @@ pub const STRICT_TIER: Setting = Setting {
     range: (0, 1),
     description: "1 places replicas only on their file's tier. 0 uses other tiers while that tier is full and moves \
          the replicas back later.",
+};
+/// Whether exclusive volumes keep a replica on their writer's host.
+pub const LOCALITY: Setting = Setting {
+    name: "mds.alloc.locality",
+    default: 1,
+    range: (0, 1),
+    description: "1 keeps one replica of an exclusive volume on the host of its writer, where space, tiers and failure \
+         domains allow. 0 places it like any other.",
 };
 /// Limits the impact of recovery traffic on clients.
 pub const LATENCY_GROWTH: Setting = Setting {
@@ -208,8 +225,9 @@ pub const STORE_UPGRADE: &str = "cs.store.upgrade";
 pub const STORE_UPGRADE_LEVEL: u16 = 4;
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 27] = [
+pub const ALL: [Setting; 29] = [
     CLIENT_LOG,
+    MOUNT_METADATA,
     CS_LOG,
     PAUSED[5],
     SCRUB_DAYS,
@@ -217,6 +235,7 @@ pub const ALL: [Setting; 27] = [
     TRASH_HOURS,
     FILL_MARGIN,
     FREE_MARGIN,
+    LOCALITY,
     STRICT_TIER,
     BACKUP_COUNT,
     BACKUP_INTERVAL,
@@ -245,7 +264,11 @@ impl Setting {
     }
     /// The words that stand for its values, from 0 on. Empty for a number.
     pub fn words(&self) -> &'static [&'static str] {
-        if *self == VOLUME_ACCESS { &AccessMode::NAMES } else { &[] }
+        match *self {
+            VOLUME_ACCESS => &AccessMode::NAMES,
+            MOUNT_METADATA => &METADATA_MODES,
+            _ => &[],
+        }
     }
     /// Formats a value as operators write it.
     pub fn show(&self, value: u64) -> String {

@@ -46,6 +46,8 @@ pub struct HostOptions {
     pub turn_budget: usize,
     /// The bytes that each chunk server reserves for a session with metadata write-back.
     pub writeback_reservation: u64,
+    /// How long a volume has had its owner before replicas move to the writer's host. A short job then moves no data.
+    pub locality_delay: Nanos,
 }
 
 impl Default for HostOptions {
@@ -60,6 +62,7 @@ impl Default for HostOptions {
             session_retention: SESSION_RETENTION,
             turn_budget: TURN_BUDGET,
             writeback_reservation: 32 << 20,
+            locality_delay: Nanos::from_secs(60),
         }
     }
 }

@@ -5,11 +5,12 @@ use meta_state::{AdminState, State};
 use placement::Rule;
 use replica::rules::Rules;
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, Incarnation, Layout, MdsId, Nanos, NodeId, SessionId, Term};
+use types::{ChunkId, CsId, Incarnation, InodeId, Layout, MdsId, Nanos, NodeId, SessionId, Term};
 use wire::admin::BackupToken;
 use wire::hello::Features;
 use wire::jobs::Job;
-use wire::settings::{STRICT_TIER, Setting};
+use wire::settings::{LOCALITY, STRICT_TIER, Setting};
+use wire::volume::attachment::Role;
 
 /// A term in which this server is the leader.
 #[derive(Clone, Copy, Debug)]
@@ -110,6 +111,18 @@ impl Context {
     pub fn rule_of(&self, chunk: ChunkId) -> Rule {
         let file = self.state.chunk(chunk).and_then(|c| self.state.inode(c.ino));
         self.rule(&file.map(|i| i.layout).unwrap_or_default())
+    }
+
+    /// Returns the host that should have a replica of each of the file's chunks: that of an exclusive volume's writer.
+    pub fn home_of(&self, ino: InodeId) -> Option<&str> {
+        let writer = self.state.attachments().get(ino)?.writer(Role::Owner)?;
+        (self.setting(&LOCALITY) == 1).then_some(&writer.host)
+    }
+
+    /// Like [`Self::home_of`], once the owner has stayed long enough for replicas to be moved.
+    pub fn settled_home_of(&self, ino: InodeId) -> Option<&str> {
+        let since = self.state.attachments().get(ino)?.owner.as_ref()?.since;
+        self.home_of(ino).filter(|_| self.wall_time().abs_diff(since) >= self.options.locality_delay.0)
     }
 
     /// Returns the number of the latest manual scrub, or 0 if none was requested.

@@ -61,7 +61,7 @@ impl MapHandler<'_> {
         let mut chunks = vec![];
         for i in missing {
             let (rule, seed) = (self.cx.rule(&layout), request.ino.0.rotate_left(32) ^ u64::from(i));
-            let servers = self.servers.placing(self.cx).choose(usize::from(layout.norm), rule, &[], seed);
+            let servers = self.servers.placing(self.cx).choose_near(self.cx.home_of(request.ino), rule, seed);
             chunks.push((i, servers));
         }
         // In both of the following cases the request is dropped, and the client retries.

@@ -84,19 +84,20 @@ impl Table {
         at.max_by_key(beyond).map(|i| self.server(i).cs)
     }
     /// Picks a move `(from, to)` that improves the balance: from the member furthest above its share to an `open`
-    /// server below its share, in a domain that has no other replica. Returns `None` if no such move is found.
+    /// server below its share, in a domain that has no other replica. `kept` stays. Returns `None` if no such move is found.
     pub fn rebalance(
         &self,
         balance: &Balance,
         domain: Domain,
         members: &[CsId],
+        kept: Option<CsId>,
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Option<(CsId, CsId)> {
         let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let over = |i: &usize| {
             let s = self.server(*i);
-            s.used.saturating_sub(balance.shares[*i]) > s.capacity / SURPLUS_DIVISOR
+            Some(s.cs) != kept && s.used.saturating_sub(balance.shares[*i]) > s.capacity / SURPLUS_DIVISOR
         };
         let surplus = |i: &usize| mul_div(self.server(*i).used - balance.shares[*i], 1 << 32, self.server(*i).capacity);
         let from = at.iter().copied().filter(over).max_by_key(surplus)?;

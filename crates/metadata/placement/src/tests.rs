@@ -122,7 +122,7 @@ fn rebalance(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Do
         for members in chunks.iter_mut() {
             let t = table(all);
             let level = Balance::new(&t, d, replicas);
-            let Some((from, to)) = t.rebalance(&level, d, members, |_| true, rng.scaled_below(u64::MAX)) else {
+            let Some((from, to)) = t.rebalance(&level, d, members, None, |_| true, rng.scaled_below(u64::MAX)) else {
                 continue;
             };
             let kept = members.iter().filter(|cs| **cs != from).copied();

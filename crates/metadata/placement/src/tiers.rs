@@ -6,6 +6,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use types::{CsId, Layout, TIERS};
 
+/// A server gains replicas for the sake of locality while it is less full than this, in percent.
+const LOCAL_GAIN_FILL: u64 = 70;
+/// It keeps them up to this fill. The gap prevents replicas from moving back and forth.
+const LOCAL_KEEP_FILL: u64 = 85;
+
 /// The placement requirements of a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rule {
@@ -115,10 +120,45 @@ impl Tiers {
         };
         members.iter().filter_map(moved).max().filter(|best| best.0 > now).map(|(_, from, to)| (from, to))
     }
+    /// Returns a move `(from, to)` that gives the chunk a replica on an `open` server that `is_local`, if it has none there and
+    /// the placement gets no worse.
+    pub fn localize(
+        &self,
+        rule: Rule,
+        members: &[CsId],
+        is_local: impl Fn(CsId) -> bool,
+        open: impl Fn(CsId) -> bool,
+        seed: u64,
+    ) -> Option<(CsId, CsId)> {
+        if members.iter().any(|cs| is_local(*cs)) {
+            return None;
+        }
+        let is_candidate = |cs| is_local(cs) && open(cs) && self.is_filled_below(cs, LOCAL_GAIN_FILL);
+        let to = *self.choose(1, rule, &[], is_candidate, seed).first()?;
+        let moved = |from: &CsId| (self.score(rule, &[without(members, *from), vec![to]].concat()), *from);
+        let best = members.iter().map(moved).max_by_key(|(score, _)| *score);
+        best.filter(|(score, _)| *score >= self.score(rule, members)).map(|(_, from)| (from, to))
+    }
+    /// Returns the member that balancing and trimming should leave in place, because it `is_local`.
+    pub fn local_member(&self, members: &[CsId], is_local: impl Fn(CsId) -> bool) -> Option<CsId> {
+        members.iter().copied().find(|cs| is_local(*cs) && self.is_filled_below(*cs, LOCAL_KEEP_FILL))
+    }
+    fn is_filled_below(&self, cs: CsId, percent: u64) -> bool {
+        let table = self.tables.iter().find(|(tier, _)| self.tiers.get(&cs) == Some(tier)).map(|(_, table)| table);
+        let server = table.and_then(|table| Some(table.server(table.position(cs)?)));
+        server.is_some_and(|server| server.used < server.capacity / 100 * percent)
+    }
     /// Like [`Table::rebalance`], within a tier. Returns only the destination.
-    pub fn rebalance(&mut self, rule: Rule, members: &[CsId], open: impl Fn(CsId) -> bool, seed: u64) -> Option<CsId> {
+    pub fn rebalance(
+        &mut self,
+        rule: Rule,
+        members: &[CsId],
+        kept: Option<CsId>,
+        open: impl Fn(CsId) -> bool,
+        seed: u64,
+    ) -> Option<CsId> {
         let (table, level) = self.balance(rule);
-        table.rebalance(level, rule.domain, members, open, seed).map(|(_, to)| to)
+        table.rebalance(level, rule.domain, members, kept, open, seed).map(|(_, to)| to)
     }
     /// Returns the total deficit in bytes over all tiers, for files spread as `rule` requires. 0 means sufficiently
     /// balanced.
@@ -126,11 +166,14 @@ impl Tiers {
         let tiers: Vec<u8> = self.tables.iter().map(|t| t.0).collect();
         tiers.into_iter().map(|tier| self.balance(Rule { tier, ..rule }).1.total_deficit()).sum()
     }
-    /// Returns the member whose removal leaves the best placement. Ties go to the fullest server.
-    pub fn worst(&mut self, rule: Rule, members: &[CsId]) -> Option<CsId> {
+    /// Returns the member whose removal leaves the best placement. Ties go to the fullest server other than `kept`.
+    pub fn worst(&mut self, rule: Rule, members: &[CsId], kept: Option<CsId>) -> Option<CsId> {
         let rest = |cs: &CsId| self.score(rule, &without(members, *cs));
         let best = members.iter().map(rest).max()?;
-        let those: Vec<CsId> = members.iter().copied().filter(|cs| rest(cs) == best).collect();
+        let mut those: Vec<CsId> = members.iter().copied().filter(|cs| rest(cs) == best).collect();
+        if those.len() > 1 {
+            those.retain(|cs| Some(*cs) != kept);
+        }
         let (table, level) = self.balance(rule);
         table.fullest(level, &those)
     }
@@ -165,8 +208,23 @@ mod tests {
         }
         assert_eq!(t.choose(2, Rule { strict: true, ..RULE }, &[], |_| true, 1), [CsId(0)]);
         assert_eq!(t.relocate(RULE, &[CsId(1), CsId(2)], |_| true, 1), Some((CsId(2), CsId(0))));
-        assert_eq!(t.worst(RULE, &[CsId(1), CsId(2), CsId(0)]), Some(CsId(2)));
+        assert_eq!(t.worst(RULE, &[CsId(1), CsId(2), CsId(0)], None), Some(CsId(2)));
         assert_eq!(t.relocate(RULE, &[CsId(0), CsId(1)], |_| true, 1), None);
+    }
+
+    #[test]
+    fn a_replica_becomes_local_only_if_racks_tiers_and_space_allow() {
+        let mut t = tiers(&[("1", "a", 2), ("2", "b", 2), ("1", "c", 2), ("3", "d", 0)]);
+        let (rule, members) = (Rule { domain: Domain::Rack, ..RULE }, [CsId(0), CsId(1)]);
+        let localize = |t: &Tiers, local: u32| t.localize(rule, &members, |cs| cs.0 == local, |_| true, 1);
+        assert_eq!([1, 2, 3].map(|local| localize(&t, local)), [None, Some((CsId(0), CsId(2))), None]);
+        let moved = [0, 1, 2].map(CsId);
+        assert_eq!([None, Some(CsId(2))].map(|kept| t.worst(rule, &moved, kept)), [Some(CsId(2)), Some(CsId(0))]);
+
+        t.reserve(CsId(2), 75 << 20);
+        assert_eq!((localize(&t, 2), t.local_member(&moved, |cs| cs.0 == 2)), (None, Some(CsId(2))));
+        t.reserve(CsId(2), 10 << 20);
+        assert_eq!(t.local_member(&moved, |cs| cs.0 == 2), None);
     }
 
     #[test]
@@ -175,7 +233,7 @@ mod tests {
         assert_eq!(t.choose(1, RULE, &[CsId(0)], |_| true, 1), [CsId(2)]);
         assert_eq!(t.relocate(Rule { strict: true, ..RULE }, &[CsId(0), CsId(2)], |_| true, 1), None);
         assert_eq!(
-            t.worst(RULE, &[CsId(0), CsId(1), CsId(2)]),
+            t.worst(RULE, &[CsId(0), CsId(1), CsId(2)], None),
             Some(CsId(1)),
             "the fuller of two servers on one host is the worst"
         );
@@ -186,7 +244,7 @@ mod tests {
         let mut t = tiers(&[("1", "a", 2), ("1", "a", 2), ("1", "b", 2), ("2", "c", 2)]);
         let rule = Rule { domain: Domain::Rack, replicas: 3, ..RULE };
         assert_eq!(t.relocate(rule, &[0, 1, 3].map(CsId), |_| true, 1).map(|m| m.1), Some(CsId(2)));
-        assert_eq!(t.worst(rule, &[0, 1, 2, 3].map(CsId)), Some(CsId(1)));
+        assert_eq!(t.worst(rule, &[0, 1, 2, 3].map(CsId), None), Some(CsId(1)));
         assert_eq!(t.relocate(rule, &[0, 2, 3].map(CsId), |_| true, 1), None);
     }
 }

@@ -122,6 +122,7 @@ pub fn start_metadata_server(
     };
     let mut host = meta::HostOptions { log_bytes_min, session_retention: SESSION_RETENTION, ..Default::default() };
     host.writeback_reservation = cluster_config.sizes.segment / 8;
+    host.locality_delay = Nanos::from_secs(1);
     host.turn_budget = cluster_config.turn_budget.unwrap_or(host.turn_budget);
     let server = MetaServer::with_options(cfg, host, log, state, ctx.now);
     let at = cluster_config.upgrade_at.unwrap_or(0);

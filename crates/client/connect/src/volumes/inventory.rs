@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use types::{ChunkId, ClusterId, CsId, NodeId};
+use wire::volume::attachment::Role;
 use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg, VolumeSummary};
 
 /// The data in one replica of a volume.
@@ -17,6 +18,22 @@ pub struct Usage {
     pub is_exact: bool,
 }
 
+/// How many of a volume's chunks have a replica on a running server of its writer's host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Locality {
+    pub local_chunks: u64,
+    pub chunks: u64,
+}
+
+impl std::fmt::Display for Locality {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (100 * self.local_chunks).checked_div(self.chunks) {
+            Some(percent) => write!(f, "{percent}% ({} of {} chunks)", self.local_chunks, self.chunks),
+            None => f.write_str("none, because the volume is empty"),
+        }
+    }
+}
+
 pub struct Inventory {
     name: String,
     cluster: ClusterId,
@@ -24,16 +41,20 @@ pub struct Inventory {
     /// The running chunk servers that have not been contacted yet.
     addresses: BTreeMap<CsId, SocketAddr>,
     servers: BTreeMap<CsId, Connection>,
+    /// The hosts of all running chunk servers.
+    hosts: BTreeMap<CsId, String>,
 }
 
 impl Inventory {
     pub fn open(at: &ClusterSpec) -> Result<Inventory> {
         let mut leader = Leader::open(at)?;
         leader.call(Connection::serves_volumes, |_| Ok(Some(())))?;
-        let running = leader.monitor().poll_servers()?.report.cs.into_iter().filter(|server| server.alive);
-        let addresses = running.filter_map(|server| Some((server.id, server.addr.parse().ok()?))).collect();
+        let running =
+            Vec::from_iter(leader.monitor().poll_servers()?.report.cs.into_iter().filter(|server| server.alive));
+        let hosts = running.iter().map(|server| (server.id, server.host.clone())).collect();
+        let addresses = running.iter().filter_map(|server| Some((server.id, server.addr.parse().ok()?))).collect();
         let cluster = leader.monitor().cluster().context("the cluster's id is unknown")?;
-        Ok(Inventory { name: at.name()?.to_owned(), cluster, leader, addresses, servers: BTreeMap::new() })
+        Ok(Inventory { name: at.name()?.to_owned(), cluster, leader, addresses, servers: BTreeMap::new(), hosts })
     }
 
     pub fn volumes(&mut self) -> Result<Vec<VolumeSummary>> {
@@ -43,12 +64,7 @@ impl Inventory {
     pub fn usage(&mut self, volume: &VolumeSummary) -> Result<Usage> {
         let (mut usage, mut position) = (Usage { bytes: 0, is_exact: true }, Some(0));
         while let Some(first) = position {
-            let (mut chunks, next) = self.leader.call(Connection::serves_volumes, |leader| {
-                Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: volume.ino, first })? {
-                    VolumeMsg::Chunks { chunks, next } => Some((chunks, next)),
-                    _ => None,
-                })
-            })?;
+            let (mut chunks, next) = self.list_chunks(volume, first)?;
             position = next;
             // Each round asks one more member about the chunks that have no answer yet.
             while !chunks.is_empty() {
@@ -70,6 +86,29 @@ impl Inventory {
             }
         }
         Ok(Usage { bytes: usage.bytes.min(volume.size), ..usage })
+    }
+
+    /// Counts the chunks that the volume's writer can read on its own host. Returns `None` if it has no writer.
+    pub fn locality(&mut self, volume: &VolumeSummary) -> Result<Option<Locality>> {
+        let Some(writer) = volume.attachment.writer(Role::Owner) else { return Ok(None) };
+        let (mut locality, mut position) = (Locality { local_chunks: 0, chunks: 0 }, Some(0));
+        while let Some(first) = position {
+            let (chunks, next) = self.list_chunks(volume, first)?;
+            let is_local = |cs| self.hosts.get(cs) == Some(&writer.host);
+            locality.local_chunks += chunks.iter().filter(|(_, members)| members.iter().any(is_local)).count() as u64;
+            (locality.chunks, position) = (locality.chunks + chunks.len() as u64, next);
+        }
+        Ok(Some(locality))
+    }
+
+    /// Returns some chunks with their members, and the index at which the listing continues.
+    fn list_chunks(&mut self, volume: &VolumeSummary, first: u32) -> Result<(Vec<(ChunkId, Vec<CsId>)>, Option<u32>)> {
+        self.leader.call(Connection::serves_volumes, |leader| {
+            Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: volume.ino, first })? {
+                VolumeMsg::Chunks { chunks, next } => Some((chunks, next)),
+                _ => None,
+            })
+        })
     }
 
     /// Returns the data in a server's replicas of these chunks. A server that fails is not asked again.

@@ -206,17 +206,20 @@ fn count_chunk(cx: &Context, servers: &ChunkServers, chunk: ChunkId, found: &mut
         return;
     }
     while stay.len() > rule.replicas
-        && let Some(worst) = placing.worst(rule, &stay)
+        && let Some(worst) = placing.worst(rule, &stay, cx.home_of(record.ino))
     {
         stay.retain(|cs| *cs != worst);
     }
-    // Each move strictly improves the placement, so the loop terminates.
-    while let Some((from, to)) = placing.relocate(rule, &stay, chunk.0) {
+    // Each move strictly improves the placement or its locality, so the loop terminates.
+    let home = cx.settled_home_of(record.ino);
+    while let Some((from, to)) =
+        placing.relocate(rule, &stay, chunk.0).or_else(|| placing.localize(rule, &stay, home, chunk.0))
+    {
         stay.retain(|cs| *cs != from);
         stay.push(to);
         add(Job::Relocate, false);
     }
-    if placing.rebalance(rule, &stay, chunk.0).is_some() {
+    if placing.rebalance(rule, &stay, cx.home_of(record.ino), chunk.0).is_some() {
         add(Job::Balance, false);
     }
 }

@@ -1,7 +1,8 @@
 //! Decides which chunks gain a replica and which lose a surplus one. In order of priority, it handles degraded chunks,
-//! replicas on leaving or offline servers, replicas that needlessly share a domain or are on the wrong tier, and
-//! unbalanced usage.
+//! replicas on leaving or offline servers, replicas that needlessly share a domain or are on the wrong tier, volumes
+//! without a replica on their writer's host, and unbalanced usage.
 
+mod homes;
 mod jobs;
 mod planner;
 mod throttle;

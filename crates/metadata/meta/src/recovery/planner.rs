@@ -1,5 +1,6 @@
 //! Scans the chunks for missing, misplaced and surplus replicas, and plans the next actions.
 
+use super::homes::Homes;
 use super::jobs::Jobs;
 use super::trim::Surplus;
 use crate::context::Context;
@@ -51,6 +52,7 @@ struct PlacementScan {
     /// When the need for a scan was last checked, and which servers accepted replicas then.
     checked: Nanos,
     eligible: BTreeSet<CsId>,
+    homes: Homes,
 }
 
 /// Pause after a placement scan that found work.
@@ -172,7 +174,7 @@ impl Planner<'_> {
         plan
     }
 
-    /// Scans all chunks for better placements when servers were added or usage is unbalanced.
+    /// Scans all chunks for better placements when servers were added, volumes have moved or usage is unbalanced.
     fn scan_placement(&self, scan: &mut PlacementScan, in_flight: usize, plan: &mut Plan) {
         let placing = self.servers.placing(self.cx);
         if !scan.running {
@@ -184,7 +186,7 @@ impl Planner<'_> {
             let has_new_servers = !open.is_subset(&scan.eligible);
             scan.eligible = open;
             let due = self.cx.now >= scan.next_scan && (scan.found || self.servers.imbalance(self.cx) > 0);
-            if !has_new_servers && !due {
+            if !scan.homes.need_scan(self.cx) && !has_new_servers && !due {
                 return;
             }
             (scan.running, scan.found, scan.at) = (true, false, ChunkId::default());
@@ -282,7 +284,13 @@ impl Planner<'_> {
             coverage_point!("recovery.apart");
             return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));
         }
-        let to = placing.rebalance(rule, &members, self.log.seed(chunk)).filter(|_| self.may_balance())?;
+        if let Some((_, to)) =
+            placing.localize(rule, &members, self.cx.settled_home_of(record.ino), self.log.seed(chunk))
+        {
+            return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));
+        }
+        let to = placing.rebalance(rule, &members, self.cx.home_of(record.ino), self.log.seed(chunk));
+        let to = to.filter(|_| self.may_balance())?;
         coverage_point!("recovery.rebalance");
         Some(to)
     }

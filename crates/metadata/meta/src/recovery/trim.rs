@@ -75,7 +75,8 @@ impl Planner<'_> {
         let leave: Vec<CsId> = servers.iter().copied().filter(|cs| self.servers.is_leaving(*cs)).collect();
         // Among leaving servers, drop one that is down first, since the running ones still provide redundancy.
         let gone = leave.iter().copied().find(|cs| !self.servers.is_running(self.cx, *cs)).or(leave.first().copied());
-        let worst = || self.servers.placing(self.cx).worst(self.cx.rule_of(chunk), &servers);
+        let worst =
+            || self.servers.placing(self.cx).worst(self.cx.rule_of(chunk), &servers, self.cx.home_of(record.ino));
         let victim = gone.or_else(worst)?;
         record.view.members.iter().copied().find(|m| m.cs == victim)
     }

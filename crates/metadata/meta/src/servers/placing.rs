@@ -39,6 +39,14 @@ impl Placing<'_> {
     pub fn choose(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         self.choose_excluding(&[], n, rule, members, seed)
     }
+    /// Chooses the servers for a new chunk, one of them on the host `home` if possible.
+    pub fn choose_near(&self, home: Option<&str>, rule: Rule, seed: u64) -> Vec<CsId> {
+        let mut servers = self.choose(rule.replicas, rule, &[], seed);
+        if let Some((from, to)) = self.localize(rule, &servers, home, seed) {
+            servers.iter_mut().filter(|cs| **cs == from).for_each(|cs| *cs = to);
+        }
+        servers
+    }
     /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
     pub fn choose_excluding(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         self.with(|cached| cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed))
@@ -77,17 +85,31 @@ impl Placing<'_> {
     pub fn relocate(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<(CsId, CsId)> {
         self.with(|cached| cached.table.relocate(rule, members, |cs| self.is_eligible(cs), seed))
     }
-    /// Returns the server to which one of these replicas should move to improve the balance.
-    pub fn rebalance(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<CsId> {
-        self.with(|cached| cached.table.rebalance(rule, members, |cs| self.is_eligible(cs), seed))
+    /// Returns a move `(from, to)` that brings a replica to the host `home`.
+    pub fn localize(&self, rule: Rule, members: &[CsId], home: Option<&str>, seed: u64) -> Option<(CsId, CsId)> {
+        let (home, is_open) = (home?, |cs| self.is_eligible(cs));
+        self.with(|cached| cached.table.localize(rule, members, |cs| self.is_on(cs, home), is_open, seed))
+    }
+    fn local_member(&self, members: &[CsId], home: Option<&str>) -> Option<CsId> {
+        let home = home?;
+        self.with(|cached| cached.table.local_member(members, |cs| self.is_on(cs, home)))
+    }
+    fn is_on(&self, cs: CsId, host: &str) -> bool {
+        self.servers.get(&cs).is_some_and(|server| server.host == host)
+    }
+    /// Returns the server to which one of these replicas should move to improve the balance. One on `home` stays.
+    pub fn rebalance(&self, rule: Rule, members: &[CsId], home: Option<&str>, seed: u64) -> Option<CsId> {
+        let kept = self.local_member(members, home);
+        self.with(|cached| cached.table.rebalance(rule, members, kept, |cs| self.is_eligible(cs), seed))
     }
     /// Returns the servers' total deficit in bytes for files with this rule. 0 means sufficiently balanced.
     pub fn total_deficit(&self, rule: Rule) -> u64 {
         self.with(|cached| cached.table.total_deficit(rule))
     }
-    /// Returns the best member to drop: one that shares a domain, is on the wrong tier, or is the fullest.
-    pub fn worst(&self, rule: Rule, members: &[CsId]) -> Option<CsId> {
-        self.with(|cached| cached.table.worst(rule, members))
+    /// Returns the best member to drop: one that shares a domain, is on the wrong tier, or is the fullest outside `home`.
+    pub fn worst(&self, rule: Rule, members: &[CsId], home: Option<&str>) -> Option<CsId> {
+        let kept = self.local_member(members, home);
+        self.with(|cached| cached.table.worst(rule, members, kept))
     }
     /// Returns all servers that accept new replicas.
     pub fn eligible_servers(&self) -> impl Iterator<Item = CsId> {

@@ -28,7 +28,8 @@ pub fn list(volumes: &[VolumeInfo], as_json: bool) {
 
 pub fn info(details: VolumeDetails, as_json: bool) {
     let json = details_json(&details);
-    let VolumeDetails { info: VolumeInfo { name, summary: volume, usage, limits }, clone_of, incomplete } = details;
+    let VolumeDetails { info: VolumeInfo { name, summary: volume, usage, limits }, clone_of, incomplete, locality } =
+        details;
     if as_json {
         return println!("{json}");
     }
@@ -61,6 +62,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
     let optional = [
         ("owner", owner.as_ref().map(|owner| format!("{}, {until}", since(owner)))),
         ("writer", writer(owner)),
+        ("local replicas", locality.map(|l| l.to_string())),
         ("migrating to", target.as_ref().map(since)),
         ("target's writer", writer(target)),
         ("fencing", (!fencing.is_empty()).then(|| "a former writer is being fenced".into())),

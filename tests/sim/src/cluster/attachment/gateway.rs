@@ -17,7 +17,7 @@ use volume::{Identity, Volumes};
 use wire::volume::attachment::WriterId;
 
 /// The host of each gateway, which is also its owner. Two gateways share a name.
-pub const HOSTS: [&str; 3] = ["a", "a", "b"];
+pub const HOSTS: [&str; 3] = ["host1", "host1", "host2"];
 /// The blocks that guests use, in two chunks.
 const BLOCKS: [u32; 4] = [0, 1, CHUNK_BLOCKS, CHUNK_BLOCKS + 1];
 
@@ -63,7 +63,7 @@ impl Gateway {
     pub fn start(ctx: &StartContext, index: usize, rules: Rules, history: Shared) -> Box<dyn Actor> {
         let (mut client, mut volumes) = (new_client(ctx, rules), Volumes::new(ClusterId::NONE, ctx.incarnation));
         volume::configure(&mut client);
-        let (host, boot) = (HOSTS[index].to_owned(), HOSTS[index].as_bytes()[0].into());
+        let (host, boot) = (HOSTS[index].to_owned(), HOSTS[index].as_bytes()[4].into());
         let (owner, own, format_time) = (host.clone(), WriterId::Unknown, |time: i64| time.to_string());
         let identity =
             Identity { owner, host, client: ctx.incarnation, boot, namespace: 0, own, has_exited, format_time };

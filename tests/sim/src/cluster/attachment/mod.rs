@@ -313,3 +313,38 @@ impl Run {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns, for each chunk of the contested volume, whether it has exactly three replicas, one of them on `host`.
+    fn local_chunks(run: &mut Run, host: &str) -> Vec<bool> {
+        let leader = faults::leader(&mut run.world).and_then(|slot| run.world.node::<MetaActor>(slot));
+        let state = leader.expect("no fault deposes the leader").0.state();
+        let is_local = |member: &types::Member| state.server(member.cs).is_some_and(|server| server.host == host);
+        let views = (0..2).filter_map(|index| Some(state.chunk(state.chunk_at(run.ino, index)?)?.view));
+        views.map(|view| view.members.len() == 3 && view.members.iter().any(is_local)).collect()
+    }
+
+    #[test]
+    fn replicas_are_created_beside_the_writer_and_follow_it() {
+        let mut moved = 0;
+        for seed in 1..=3 {
+            let mut run = Run::new(seed, Switches::ALL, None);
+            run.create_volumes().unwrap();
+            run.start_guest(0, false);
+            run.wait("both chunks to be written", |run| local_chunks(run, HOSTS[0]).len() == 2).unwrap();
+            assert!(local_chunks(&mut run, HOSTS[0])[1], "the second chunk was allocated for the writer");
+            // The first came with the file, which had no writer then.
+            run.wait("the first chunk to follow", |run| local_chunks(run, HOSTS[0]) == [true; 2]).unwrap();
+
+            moved += local_chunks(&mut run, HOSTS[2]).iter().filter(|is_local| !**is_local).count();
+            run.fence(Change::Attach { owner: HOSTS[2].into(), force: true }).unwrap();
+            run.start_guest(2, false);
+            run.wait("the replicas to follow", |run| local_chunks(run, HOSTS[2]) == [true; 2]).unwrap();
+            checker::check(&run.history.borrow()).unwrap();
+        }
+        assert!(moved > 0, "these seeds placed all replicas on the second host by chance");
+    }
+}
