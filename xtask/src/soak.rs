@@ -85,6 +85,7 @@ const TESTS: &[(&str, Run)] = &[
     ("ha-disturbances", EndToEnd("ha-disturbances")),
     ("ha-load", EndToEnd("ha-load")),
     ("ha-stop", Cargo("test --package e2e --test nodes -- --ignored stops_at_once")),
+    ("killed-mount", Cargo("test --package e2e --test mounts -- --ignored killed_mount")),
     ("ha-watchdog", EndToEnd("ha-watchdog")),
     // The file system.
     ("databases", EndToEnd("databases")),

@@ -22,7 +22,7 @@ use connect::link::{CONNECT_TIMEOUT, Link};
 use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
-use wire::settings::VOLUME_ACCESS;
+use wire::settings::{MOUNT_METADATA, VOLUME_ACCESS};
 use wire::volume::attachment::AccessMode;
 
 /// See [`Cluster::hosts`].
@@ -60,14 +60,15 @@ impl Hosts<'_> {
         removal::cancel(self.0, name)
     }
 
-    /// Gives a new cluster its policy, and makes its volumes exclusive. Does nothing if the cluster has a policy.
+    /// Gives a new cluster its policy, exclusive volumes and mounts with write-back. Does nothing if the cluster has a policy.
     pub fn create_policy(&self) -> Result<()> {
         self.0.with_link(|link| {
             if records::read_policy(link)?.is_some() {
                 return Ok(());
             }
             let exclusive = (VOLUME_ACCESS.name.into(), (AccessMode::Exclusive as u8).to_string());
-            link.meta(MetaOp::Configure { changes: vec![exclusive], version: None })??;
+            let writeback = (MOUNT_METADATA.name.into(), "1".into());
+            link.meta(MetaOp::Configure { changes: vec![exclusive, writeback], version: None })??;
             records::write_policy(link, &Policy { replicas: replicas::FIRST })
         })
     }

@@ -15,6 +15,9 @@ pub const REQUESTS_MAX: usize = 64;
 /// The most entries that the directories in one reply may have.
 pub const GRANTED_ENTRIES_MAX: u64 = 8192;
 
+/// See [`Batch::release`]. An older leader releases nothing.
+pub const RELEASE_ALL: [InodeId; 1] = [InodeId::NONE];
+
 /// A change of directory entries.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum NameChange {
@@ -80,6 +83,7 @@ pub struct Batch {
     /// Each with its time in nanoseconds since the Unix epoch.
     pub names: Vec<(i64, NameChange)>,
     pub updates: Vec<InodeUpdate>,
+    /// The leader replaces [`RELEASE_ALL`] with the directories that the session holds before this batch.
     pub release: Vec<InodeId>,
     /// The holder's kernel may still cache attributes from the released directories.
     pub is_cached: bool,

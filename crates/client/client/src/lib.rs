@@ -86,7 +86,7 @@ pub use event::{Event, REVOKE_MAX};
 pub use files::FileView;
 pub use op::{ClientAnswer, ClientError, ClientOp, Extent, LockAction, LockCall, SnapshotOp};
 pub use session::Admission;
-pub use writeback::WritebackStats;
+pub use writeback::{InvalidLog, LogStore, Unfinished, WritebackStats};
 
 /// The former name of [`LockAction`], kept for existing programs.
 #[doc(hidden)]

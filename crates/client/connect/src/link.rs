@@ -117,9 +117,29 @@ impl Link {
         Self::connect(at, timeout, MountOptions::default(), &host_name())
     }
     /// Connects without waiting for a session.
+    /// Connects in place of a mount on `point` that was killed. See [`Client::replay`].
+    pub fn open_for_replay(
+        at: &ClusterSpec,
+        timeout: Duration,
+        point: &Path,
+        work: client::Unfinished,
+    ) -> Result<Link> {
+        let about = format!("{} {}", host_name(), point.display());
+        let mut link = Self::connect_as(at, timeout, MountOptions::default(), &about, work.client())?;
+        link.event_loop().node_mut().replay(work);
+        Ok(link)
+    }
     fn connect(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
+        Self::connect_as(at, timeout, options, about, keys::client_id(at.name()?)?)
+    }
+    fn connect_as(
+        at: &ClusterSpec,
+        timeout: Duration,
+        options: MountOptions,
+        about: &str,
+        me: Incarnation,
+    ) -> Result<Link> {
         let name = at.name()?;
-        let me = keys::client_id(name)?;
         let group = find::find(at, ProbeIdentity::with_key(me), timeout)?;
         if group.needs_auth {
             return Err(keys::missing_key_error(name));
@@ -377,7 +397,8 @@ impl Link {
     pub fn close(mut self) -> Result<()> {
         self.detach(Duration::from_secs(2))
     }
-    fn detach(&mut self, most: Duration) -> Result<()> {
+    /// Like [`Self::close`], but waits for up to `most`.
+    pub fn detach(&mut self, most: Duration) -> Result<()> {
         self.closing = true;
         self.closed = true;
         let t = self.submit(ClientOp::Detach);

@@ -22,7 +22,7 @@ pub fn is_any_server_running() -> bool {
 
 /// Re-runs this command in the background in the role `part` and waits until it reports that the mount is ready.
 /// Returns the child and the rest of its ready line. If the child fails first, this process exits with the same code.
-pub(crate) fn spawn(part: &str, more_options: &str) -> Result<(Child, String)> {
+pub(crate) fn spawn(part: &str, more_options: &str, variable: Option<(&str, String)>) -> Result<(Child, String)> {
     let mut c = notify::same_command()?;
     if !more_options.is_empty() {
         c.args(["-o", more_options]);
@@ -31,7 +31,7 @@ pub(crate) fn spawn(part: &str, more_options: &str) -> Result<(Child, String)> {
     if let Some(directory) = connect::cluster::config_dir_override().and_then(|d| std::path::absolute(d).ok()) {
         c.env("PSTORAGE_CONFIG", directory);
     }
-    c.env(BACKGROUND, part).stdin(Stdio::null()).stdout(Stdio::piped());
+    c.env(BACKGROUND, part).envs(variable).stdin(Stdio::null()).stdout(Stdio::piped());
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
     let mut child = c.spawn().context("failed to start the background mount process")?;
     let mut line = String::new();

@@ -1,11 +1,14 @@
-//! The guard process, which waits for the process that serves a mount. If that process is killed, the guard reports its
-//! death to the cluster at once, so other hosts can take over its leases and locks without waiting for a timeout.
+//! The guard process, which waits for the process that serves a mount. If that process is killed, the guard sends the changes
+//! that it had only in memory. It then reports the death to the cluster, so other hosts can take over the mount's leases and
+//! locks without waiting for a timeout.
 
 use crate::background::{READY, SERVER, detach, spawn};
-use anyhow::{Context, Result};
-use client::ClientOp;
+use crate::change_log::ChangeLog;
+use anyhow::{Context, Result, ensure};
+use client::{ClientOp, Unfinished};
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
+use std::path::Path;
 use std::time::Duration;
 use types::{Incarnation, NodeId};
 
@@ -14,19 +17,39 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the server process, reports that the mount is ready, and waits for the server to exit. Fails if it cannot be
 /// started.
-pub(crate) fn guard(at: &ClusterSpec) -> Result<()> {
-    let (mut server, me) = spawn(SERVER, "")?;
+pub(crate) fn guard(at: &ClusterSpec, point: &Path) -> Result<()> {
+    let (point, log) = (std::path::absolute(point)?, ChangeLog::create().ok());
+    let (mut server, me) = spawn(SERVER, "", log.as_ref().map(ChangeLog::variable))?;
     let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
     detach(READY);
     let status = server.wait()?;
-    if !status.success() {
-        tracing::warn!("the mount process exited with {status}");
-        match report_death(at, me) {
-            Ok(()) => tracing::warn!("reported the failure to the cluster; unmount and mount again"),
-            Err(e) => tracing::warn!("failed to report the failure to the cluster: {e:#}; unmount and mount again"),
-        }
+    if status.success() {
+        return Ok(());
+    }
+    tracing::warn!("the mount process exited with {status}");
+    let replayed = log.map_or(Ok(false), |log| replay(at, &point, &log));
+    if let Err(e) = &replayed {
+        tracing::error!("its newest changes may be lost: {e:#}");
+    }
+    match if matches!(replayed, Ok(true)) { Ok(()) } else { report_death(at, me) } {
+        Ok(()) => tracing::warn!("reported the failure to the cluster; unmount and mount again"),
+        Err(e) => tracing::warn!("failed to report the failure to the cluster: {e:#}; unmount and mount again"),
     }
     Ok(())
+}
+
+/// Finishes the mount's work and ends its session. Returns false if it has logged nothing.
+fn replay(at: &ClusterSpec, point: &Path, log: &ChangeLog) -> Result<bool> {
+    let Some(work) = Unfinished::decode(&log.read()?)? else { return Ok(false) };
+    let (changes, files) = (work.changes(), work.files());
+    let mut link = Link::open_for_replay(at, CONNECT_TIMEOUT, point, work)?;
+    // Like the mount, it waits for as long as the cluster lacks a quorum or chunk servers.
+    link.detach(Duration::MAX)?;
+    let stats = link.event_loop().node().writeback_stats();
+    ensure!(stats.losses == 0 || changes + files == 0, "its directory leases had been revoked");
+    ensure!(stats.lost_files == 0, "{} new files could not be written", stats.lost_files);
+    tracing::warn!("replayed its {changes} unsent changes and {files} unwritten files");
+    Ok(true)
 }
 
 fn report_death(at: &ClusterSpec, node: Incarnation) -> Result<()> {

@@ -6,6 +6,7 @@ extern crate terminal;
 
 mod after_fence;
 mod background;
+mod change_log;
 mod guard;
 mod process;
 

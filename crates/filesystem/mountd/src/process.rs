@@ -1,6 +1,7 @@
 //! The session and the event loop of a mount.
 
 use crate::background::{self, BACKGROUND, GUARD, READY, SERVER, detach};
+use crate::change_log::ChangeLog;
 use crate::{after_fence, guard};
 use anyhow::{Context, Result, anyhow, bail};
 use client::ClientError;
@@ -16,7 +17,8 @@ use mount::{Cache, Settings};
 use std::path::PathBuf;
 use std::time::Duration;
 use types::Incarnation;
-use wire::names::{FileKind, MetaOp, SetAttr};
+use wire::names::{FileKind, MetaOp, MetaOutcome, SetAttr};
+use wire::settings::MOUNT_METADATA;
 
 /// Time limit for finding the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,6 +32,8 @@ pub struct Config {
     pub options: Options,
     pub read_ahead_kib: u32,
     pub settings: Settings,
+    /// No option decides on metadata write-back, so the cluster's setting does.
+    pub follows_cluster_setting: bool,
     pub metrics: Option<Ports>,
     pub wait_for_space: bool,
     pub over_io_uring: bool,
@@ -51,8 +55,8 @@ pub fn run_in_foreground(config: Config) -> Result<()> {
 pub fn run_in_background(config: Config, more_options: &str) -> Result<()> {
     match std::env::var(BACKGROUND).as_deref() {
         Ok(SERVER) => run(config, |me| detach(&format!("{READY} {}", me.0))),
-        Ok(_) => logging::log_to_file(config.log.as_deref()).and_then(|()| guard::guard(&config.at)),
-        Err(_) => background::spawn(GUARD, more_options).map(drop),
+        Ok(_) => logging::log_to_file(config.log.as_deref()).and_then(|()| guard::guard(&config.at, &config.point)),
+        Err(_) => background::spawn(GUARD, more_options, None).map(drop),
     }
 }
 
@@ -67,6 +71,11 @@ fn open_read_cache(config: &Config) -> Option<CacheFile> {
         }
     };
     CacheFile::open(path, *size).inspect_err(warn).ok()
+}
+
+fn is_writeback_default(link: &mut Link) -> Result<bool> {
+    let settings = link.meta(MetaOp::Settings)?;
+    Ok(matches!(settings, Ok(MetaOutcome::Settings { set, .. }) if MOUNT_METADATA.value_in(&set) != 0))
 }
 
 fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
@@ -102,6 +111,13 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
         let set = MetaOp::Setattr { ino: config.settings.root(), set };
         link.meta(set)?
             .map_err(|e| anyhow!("failed to set the attributes of the root directory: {}", ClientError::Meta(e)))?;
+    }
+    if let Some(log) = ChangeLog::inherit() {
+        // Without a guard, write-back could lose changes in a crash of this process, so only an option turns it on there.
+        config.settings.is_writeback |= config.follows_cluster_setting && is_writeback_default(&mut link)?;
+        if config.settings.is_writeback {
+            link.event_loop().node_mut().log_changes_to(Box::new(log));
+        }
     }
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let stop = || stop.is_set();

@@ -41,7 +41,8 @@ cache=/PATH,cachesize=SIZE: use a read cache in that file, like -C and -R. See p
 
 metadata=sync|writeback: with sync, a create, unlink, rename or change of attributes is durable when it returns. With
 writeback, it is durable after fsync or within a few seconds, as on ext4, which makes work on many small files much faster.
-Other hosts see every change at once either way. writeback cannot be combined with cache=none, sync or dirsync.
+Other hosts see every change at once either way. writeback cannot be combined with cache=none, sync or dirsync. Without
+those or --foreground, the default is the cluster setting client.mount.metadata.
 
 soft=TIME: fail an operation with an I/O error after this time, such as 30s, instead of waiting for the cluster.
 
@@ -175,7 +176,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
     let mut options = Options { fsname, allow_other, is_sloppy: a.sloppy, ..Options::default() };
     let (mut soft, mut wait_for_space, mut over_io_uring) = (None, false, true);
     let mut read_cache = a.read_cache.clone();
-    let (mut metrics, mut read_ahead, mut is_writeback) = (None, READ_AHEAD_DEFAULT, false);
+    let (mut metrics, mut read_ahead, mut writeback) = (None, READ_AHEAD_DEFAULT, None);
     for o in a.options() {
         match o.split_once('=') {
             Some(("metrics", ports)) => {
@@ -191,7 +192,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
             }
             Some(("full", mode @ ("wait" | "error"))) => wait_for_space = mode == "wait",
             Some(("full", _)) => bail!("invalid option -o {o}: expected full=error or full=wait"),
-            Some(("metadata", mode @ ("sync" | "writeback"))) => is_writeback = mode == "writeback",
+            Some(("metadata", mode @ ("sync" | "writeback"))) => writeback = Some(mode == "writeback"),
             Some(("metadata", _)) => bail!("invalid option -o {o}: expected metadata=sync or metadata=writeback"),
             Some(("queue", kind @ ("auto" | "device"))) => over_io_uring = kind == "auto",
             Some(("queue", _)) => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
@@ -206,6 +207,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
     };
     read_cache.check(cache)?;
     let synchronous = (cache == Caching::None).then_some("cache=none").or(options.synchronous_option());
+    let is_writeback = writeback == Some(true);
     if let Some(other) = synchronous.filter(|_| is_writeback) {
         bail!("metadata=writeback cannot be combined with {other}; remove one of the two options");
     }
@@ -224,6 +226,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
         options,
         read_ahead_kib: read_ahead.div_ceil(1024),
         settings,
+        follows_cluster_setting: writeback.is_none() && synchronous.is_none(),
         metrics,
         wait_for_space,
         over_io_uring,

@@ -5,6 +5,7 @@
 mod fixture;
 
 mod attributes;
+mod killed_mount;
 mod mount_faults;
 mod mounted;
 mod shared_access;

@@ -19,6 +19,8 @@ const SLOTS: usize = 64;
 /// With metadata write-back, this many are for handovers. The other calls may all be waiting for a directory lease, whose
 /// release waits for a handover.
 const HANDOVER_SLOTS: usize = 24;
+/// The calls that each slot has left in a session that was taken over.
+const INHERITED_CALLS_MAX: u32 = 1 << 20;
 
 /// The purpose of a metadata call, which determines how its reply is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +105,10 @@ impl Calls {
     }
     pub fn reserve_handover_slots(&mut self) {
         self.first_reserved = SLOTS - HANDOVER_SLOTS;
+    }
+    /// Continues above the sequence numbers of an earlier client in this session.
+    pub fn skip_used_numbers(&mut self) {
+        self.slots.iter_mut().for_each(|slot| slot.seq = u32::MAX - INHERITED_CALLS_MAX);
     }
     pub fn open_for_handover(&mut self, ino: InodeId) {
         let (purpose, op) = (CallPurpose::Handover(ino), MetaOp::Open { ino });

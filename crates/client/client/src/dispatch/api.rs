@@ -4,7 +4,7 @@ use super::Client;
 use crate::event::Event;
 use crate::files::FileView;
 use crate::op::{ClientAnswer, ClientError, ClientOp};
-use crate::writeback::WritebackStats;
+use crate::writeback::{LogStore, Unfinished, WritebackStats};
 use host::node::Effects;
 use types::{CsId, InodeId, MdsId, Nanos};
 
@@ -130,6 +130,19 @@ impl Client {
         self.writeback.enable();
         self.calls.reserve_handover_slots();
     }
+    /// Keeps a copy of the changes that metadata write-back has acknowledged, and of the new files that were closed, until
+    /// the cluster has them. Call it before the first operation that writes.
+    pub fn log_changes_to(&mut self, store: Box<dyn LogStore>) {
+        self.writeback.log_to(store);
+    }
+    /// Makes a new client take over the session of one that was killed, whose id it must have. Its only operation must be
+    /// [`ClientOp::Detach`], which ends when the work is done. [`Self::writeback_stats`] then shows any losses.
+    pub fn replay(&mut self, work: Unfinished) {
+        self.enable_metadata_writeback();
+        self.flush_before_returning_leases();
+        self.session.inherit(self.writeback.begin_replay(work));
+        self.calls.skip_used_numbers();
+    }
     /// Returns the counters of metadata write-back.
     pub fn writeback_stats(&self) -> WritebackStats {
         self.writeback.stats()
@@ -142,7 +155,9 @@ impl Client {
     /// Reports the last close of a file. Returns true if it is a new file that has no file lease; the front end must then
     /// treat the content that it has cached as invalid.
     pub fn release_new_file(&mut self, ino: InodeId) -> bool {
-        self.writeback.on_file_closed(ino, self.env.now());
+        let mut writeback = self.writeback_handler();
+        writeback.on_file_closed(ino);
+        writeback.save_log();
         self.writeback.is_new_file(ino)
     }
 

@@ -162,6 +162,7 @@ impl Client {
                 let (grant, terms, snapshots) = *grant;
                 self.on_grant(grant, LeaseTerms { snapshots, ..terms }, fx);
             }
+            FromMds::Recall { ino, .. } | FromMds::Revoke { ino, .. } if self.writeback.is_abandoned(ino) => {}
             FromMds::Recall { ino, epoch, .. } => {
                 self.files_handler().with_opened_file(ino, |file| file.on_recall(epoch, fx));
             }
@@ -201,7 +202,11 @@ impl Client {
     }
     pub(super) fn on_grant(&mut self, grant: Grant, terms: LeaseTerms, fx: &mut Effects) {
         let ino = grant.ino;
+        if self.writeback.is_abandoned(ino) {
+            return;
+        }
         self.files_handler().on_grant(grant, terms, fx);
+        self.writeback_handler().log_lease(ino);
         self.writeback_handler().try_handover(ino);
     }
     fn on_query_reply(&mut self, ticket: u64, is_current: bool, answer: ClientAnswer) {

@@ -106,6 +106,7 @@ impl Client {
         self.data.writes.report_growth(|ino| self.files.growth(ino), &mut self.calls, self.env.now());
         self.send_queued_calls(fx);
         self.detach_if_done(fx);
+        self.writeback_handler().save_log();
     }
 
     fn resume_writeback_waiters(&mut self, fx: &mut Effects) {
@@ -171,6 +172,7 @@ impl Node for Client {
             Input::Reset(node) => self.on_reset(node, fx),
             Input::Disk(..) | Input::Time => {}
         }
+        self.writeback_handler().save_log();
         self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
@@ -194,7 +196,7 @@ impl Node for Client {
         } else if self.env.wake_time() == Nanos::NEVER {
             Nanos::NEVER
         } else {
-            let writeback = self.writeback.deadline(self.session.is_attached()).max(self.env.now());
+            let writeback = self.writeback.deadline(self.session.is_attached(), self.env.now()).max(self.env.now());
             self.env.wake_time().min(self.session.deadline()).min(writeback)
         }
     }

@@ -30,7 +30,8 @@ impl Client {
         }
     }
     pub(super) fn attach(&mut self, fx: &mut Effects) {
-        let held = self.files.declared_leases(self.env.rules());
+        let mut held = self.files.declared_leases(self.env.rules());
+        held.extend(self.writeback.abandoned_leases());
         let ends = self.data.writes.all_size_reports(|ino| self.files.size_reports(ino));
         self.session.attach(held, ends, &self.admission, &self.env, fx);
     }
@@ -53,7 +54,9 @@ impl Client {
     /// Continues with a leader that has just accepted the session, except for the leases in `revoked`.
     pub(super) fn resume_session(&mut self, revoked: Vec<HeldLease>, fx: &mut Effects) {
         for lease in revoked {
-            self.files_handler().on_revoked(lease.ino, lease.epoch, fx);
+            if !self.writeback.is_abandoned(lease.ino) {
+                self.files_handler().on_revoked(lease.ino, lease.epoch, fx);
+            }
         }
         let refusals = self.calls.resend_all(&mut self.session, &self.env, fx);
         self.on_refusals(refusals, fx);

@@ -233,6 +233,9 @@ impl Files {
     pub fn declared_leases(&self, rules: &Rules) -> Vec<HeldLease> {
         self.table.values().filter_map(|file| file.lease.declaration(file.writes.has_unfinished(), rules)).collect()
     }
+    pub fn declared_lease(&self, ino: InodeId, rules: &Rules) -> Option<HeldLease> {
+        self.get(ino).and_then(|file| file.lease.declaration(file.writes.has_unfinished(), rules))
+    }
     /// Returns a file's size reports that the leader may not have yet.
     pub fn size_reports(&self, ino: InodeId) -> impl Iterator<Item = FileEnd> + use<> {
         let reports =

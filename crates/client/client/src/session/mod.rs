@@ -70,6 +70,8 @@ pub(crate) struct Session {
     /// The ticket of the operation that is waiting to end the session.
     detaching: Option<u64>,
     detached: bool,
+    /// It was taken over from a client that was killed, so it ends with a report of that death.
+    is_inherited: bool,
     settings: Vec<(String, String)>,
 }
 
@@ -96,10 +98,14 @@ impl Session {
             awaiting: None,
             detaching: None,
             detached: false,
+            is_inherited: false,
             settings: Vec::new(),
         }
     }
 
+    pub fn inherit(&mut self, id: SessionId) {
+        (self.id, self.is_inherited) = (id, true);
+    }
     pub fn id(&self) -> SessionId {
         self.id
     }
@@ -359,7 +365,10 @@ impl Session {
     }
     pub fn send_detach(&mut self, now: Nanos, fx: &mut Effects) {
         let (session, incarnation) = self.identity();
-        self.send(ToMds::Detach { session, incarnation }, now, fx);
+        match self.is_inherited {
+            true => self.broadcast(&ToMds::Death { node: NodeId::Client(incarnation), incarnation }, fx),
+            false => self.send(ToMds::Detach { session, incarnation }, now, fx),
+        }
     }
     /// Drops an ended session. The timer then opens a new one.
     pub fn on_ended(&mut self) {

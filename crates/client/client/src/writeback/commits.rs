@@ -1,10 +1,12 @@
 //! Sends the batches to the leader, one at a time. They also acquire, renew and release the leases.
 
 use super::acquisition::{UNSUPPORTED_BACKOFF, has_room};
+use super::change_log::Record;
 use super::content::NewFiles;
 use super::credit::Credit;
 use super::journal::Journal;
 use super::losses::Losses;
+use super::replay::Replay;
 use super::tree::Tree;
 use super::{Writeback, WritebackHandler};
 use crate::session::CALL_RETRY_INTERVAL;
@@ -19,29 +21,44 @@ use wire::names::ATTR_CACHE_TTL;
 const RENEW_INTERVAL: Nanos = Nanos::from_millis(700);
 /// The kernel rounds its timeouts up to a clock tick.
 const KERNEL_TICK: Nanos = Nanos::from_millis(50);
+/// A release waits this long for the write-out of a logged file. The leader would revoke all leases after 30 s.
+const LOGGED_CONTENT_WAIT: Nanos = Nanos::from_secs(10);
 
 impl Writeback {
     /// When [`WritebackHandler::advance`] must be called next.
-    pub fn deadline(&self, is_attached: bool) -> Nanos {
+    pub fn deadline(&self, is_attached: bool, now: Nanos) -> Nanos {
         let lapse = if self.files.is_empty() || self.has_lapsed { Nanos::NEVER } else { self.valid_until };
         let send = match self.journal.sent_at {
             _ if !is_attached => Nanos::NEVER,
             Some(sent) => sent + CALL_RETRY_INTERVAL,
-            None => self.next_batch_due(),
+            None => self.next_batch_due(now),
         };
         let report = if is_attached { self.reports.deadline() } else { Nanos::NEVER };
         if self.has_progress { Nanos::ZERO } else { send.min(lapse).min(report).min(self.write_outs.retry_due()) }
     }
-    fn next_batch_due(&self) -> Nanos {
-        let holds = !self.tree.directories.is_empty() || !self.files.is_empty();
-        match self.acquisition.is_wanted() || self.recalled.iter().any(|d| !self.has_sealed_content(*d)) {
+    fn next_batch_due(&self, now: Nanos) -> Nanos {
+        let holds = !self.tree.directories.is_empty()
+            || !self.files.is_empty()
+            || self.replay.as_ref().is_some_and(Replay::is_writing);
+        let has_release = !self.recalled.is_empty() && {
+            // No further batch would hasten these.
+            let sealed = self.files.sealed().filter_map(|ino| self.parent_of(ino));
+            !self.recalled.is_subset(&sealed.chain(self.directories_being_written(now)).collect())
+        };
+        match self.acquisition.is_wanted() || has_release {
             true => Nanos::ZERO,
             false => self.journal.due().min(if holds { self.journal.renew_at } else { Nanos::NEVER }),
         }
     }
-    /// Whether the release of a directory waits for a handover, which no further batch would hasten.
-    fn has_sealed_content(&self, directory: InodeId) -> bool {
-        self.files.sealed().any(|ino| self.tree.nodes.get(&ino).is_some_and(|node| node.parent == directory))
+    fn parent_of(&self, ino: InodeId) -> Option<InodeId> {
+        self.tree.nodes.get(&ino).map(|node| node.parent)
+    }
+    /// The directories whose release waits for the write-out of a logged file, because a replay would need their lease.
+    fn directories_being_written(&self, now: Nanos) -> impl Iterator<Item = InodeId> {
+        let is_awaited = move |ino: &InodeId| {
+            self.write_outs.running_since(*ino).is_some_and(|at| now.since(at) < LOGGED_CONTENT_WAIT)
+        };
+        self.log.contents().filter(is_awaited).filter_map(|ino| self.parent_of(ino))
     }
 }
 
@@ -58,7 +75,7 @@ impl WritebackHandler<'_> {
         self.state.reports.send_due(self.client.session, self.client.env.now(), fx);
         match self.state.journal.sent_at {
             Some(sent) if self.now().since(sent) >= CALL_RETRY_INTERVAL => self.send(fx),
-            None if self.now() >= self.state.next_batch_due() => {
+            None if self.now() >= self.state.next_batch_due(self.now()) => {
                 self.complete_next_batch();
                 self.send(fx);
             }
@@ -74,13 +91,9 @@ impl WritebackHandler<'_> {
 
     pub(super) fn seal(&mut self) {
         let mut contents = self.take_due_content();
-        let Writeback { tree, journal, .. } = &mut *self.state;
-        journal.seal(|ino| {
-            let attr = &tree.nodes.get(&ino)?.attr;
-            let (mode, uid, gid, atime, mtime, ctime) =
-                (attr.mode, attr.uid, attr.gid, attr.atime, attr.mtime, attr.ctime);
-            Some(InodeUpdate { ino, mode, uid, gid, atime, mtime, ctime, content: contents.remove(&ino) })
-        });
+        let Writeback { tree, journal, log, .. } = &mut *self.state;
+        journal.seal(|ino| Some(InodeUpdate { content: contents.remove(&ino), ..tree.nodes.get(&ino)?.update() }));
+        journal.sealed().next_back().into_iter().for_each(|batch| log.push(|| Record::Sealed(batch.clone())));
     }
 
     /// Adds the changes of leases to the batch that is about to be sent for the first time.
@@ -88,6 +101,9 @@ impl WritebackHandler<'_> {
         let now = self.now();
         if self.state.journal.first().is_none() {
             self.seal();
+        }
+        if self.state.replay.is_some() {
+            return;
         }
         self.recall_excess();
         let (release, acquire) = (self.take_releases(), self.take_requests());
@@ -118,9 +134,9 @@ impl WritebackHandler<'_> {
     /// Returns the recalled and the idle directories that the next batch can release, and stops using them.
     fn take_releases(&mut self) -> Vec<InodeId> {
         let (now, rules) = (self.now(), *self.client.env.rules());
-        let Writeback { tree, files, write_outs, journal, recalled, .. } = &mut *self.state;
-        let with_content: BTreeSet<InodeId> =
-            files.inodes().filter_map(|ino| Some(tree.nodes.get(&ino)?.parent)).collect();
+        let with_files = self.state.files.inodes().filter_map(|ino| self.state.parent_of(ino));
+        let with_content: BTreeSet<InodeId> = with_files.chain(self.state.directories_being_written(now)).collect();
+        let Writeback { tree, files, write_outs, journal, recalled, log, .. } = &mut *self.state;
         // If the client fails before its content is written, the revocation of its leases logs an event.
         let is_written = files.is_written_upto(u64::MAX) && !write_outs.has_stalled();
         let is_idle = |(ino, directory): (&InodeId, &super::tree::Directory)| {
@@ -137,6 +153,10 @@ impl WritebackHandler<'_> {
             recalled.remove(ino);
             tree.directories.entry(*ino).and_modify(|directory| directory.is_released = true);
         }
+        if !release.is_empty() {
+            let uncovered = Vec::from_iter(log.contents().filter(|ino| tree.covered_by_name(*ino).is_none()));
+            uncovered.into_iter().for_each(|ino| log.forget_content(ino));
+        }
         release.into_iter().collect()
     }
     fn send(&mut self, fx: &mut Effects) {
@@ -151,7 +171,9 @@ impl WritebackHandler<'_> {
 
     pub fn on_message(&mut self, message: DirectoryMsg) {
         match message {
-            DirectoryMsg::Recall { directories } if self.state.is_enabled => self.state.recalled.extend(directories),
+            DirectoryMsg::Recall { directories } if self.state.is_enabled && self.state.replay.is_none() => {
+                self.state.recalled.extend(directories)
+            }
             DirectoryMsg::LostOk { number } => {
                 self.state.reports.on_confirmed(number, self.client.env.now());
                 self.state.has_progress = true;
@@ -176,6 +198,7 @@ impl WritebackHandler<'_> {
         };
         let (now, state) = (self.now(), &mut *self.state);
         let done = state.journal.on_committed();
+        state.log.push(|| Record::Committed);
         state.valid_until = state.valid_until.max(sent + DIRECTORY_LEASE_TERM);
         state.journal.renew_at = sent + RENEW_INTERVAL;
         state.has_lapsed &= now >= state.valid_until;
@@ -196,7 +219,10 @@ impl WritebackHandler<'_> {
         for ino in done.discards {
             self.client.with_file(ino, |file| file.discard());
         }
-        self.on_granted(granted);
+        // In a replay, this may be the reply to the killed client's request.
+        if self.state.replay.is_none() {
+            self.on_granted(granted);
+        }
         if done.batch.updates.is_empty() {
             self.retry_handovers();
         }
@@ -211,6 +237,7 @@ impl WritebackHandler<'_> {
     }
     pub fn on_session_lost(&mut self) {
         if self.state.is_enabled {
+            self.state.replay.iter_mut().for_each(Replay::on_session_lost);
             // The leader does not know about these if their directories have been released.
             self.collect_written();
             self.state
@@ -234,7 +261,7 @@ impl WritebackHandler<'_> {
         // A file that is being written out may be in a directory that has been released.
         let writing = write_outs.names().map(|(_, ino)| ino);
         let lost: Vec<InodeId> = tree.nodes.keys().copied().filter(is_lost).chain(writing).collect();
-        let has_lost = !lost.is_empty();
+        let has_lost = state.replay.as_mut().is_some_and(Replay::on_leases_lost) || !lost.is_empty();
         if has_lost {
             state.stats.losses += 1;
             state.losses.record_names(tree.names_of(|ino| is_lost(&ino) && !tree.directories.contains_key(&ino)));
@@ -244,6 +271,7 @@ impl WritebackHandler<'_> {
             state.losses.record(lost, Losses::ERROR);
         }
         state.acquisition.reset();
+        state.log.reset();
         (state.journal, state.recalled, state.inodes) = (journal, BTreeSet::new(), Default::default());
         (state.valid_until, state.credit, state.has_progress) = (Nanos::ZERO, Credit::default(), true);
         self.attr_cache.next_generation();

@@ -22,7 +22,7 @@ const BATCH_INLINE_MAX: usize = 512 << 10;
 /// A file that stays open is handed over after this time.
 const OPEN_AGE_MAX: Nanos = Nanos::from_millis(500);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct NewFile {
     data: Vec<u8>,
     /// `None` once it has been removed.
@@ -36,6 +36,8 @@ struct NewFile {
     has_chunk: bool,
     /// An operation waits for it.
     is_forced: bool,
+    /// The content has changed since it was last logged.
+    is_dirty: bool,
     /// The batch after which it is handed over, once that is sealed.
     batch: Option<u64>,
 }
@@ -75,17 +77,22 @@ impl NewFiles {
         self.handovers.front().is_none_or(|(oldest, _)| *oldest > batch)
     }
     pub fn create(&mut self, ino: InodeId, name: EntryName, is_open: bool, now: Nanos) {
-        let (data, name) = (Vec::new(), Some(name));
-        let (was_closed, has_chunk, is_forced) = (false, false, false);
-        self.files
-            .insert(ino, NewFile { data, name, created: now, is_open, was_closed, has_chunk, is_forced, batch: None });
+        self.files.insert(ino, NewFile { name: Some(name), created: now, is_open, ..NewFile::default() });
     }
-    /// Records a `close`. Returns false if it must wait for the servers, because the content cannot use reserved space.
-    pub fn accept_close(&mut self, ino: InodeId) -> bool {
-        let Some(file) = self.files.get_mut(&ino).filter(|file| !file.data.is_empty()) else { return true };
-        let is_safe = file.batch.is_none() || file.has_chunk;
-        file.was_closed |= is_safe;
-        is_safe
+    /// Adds a closed file with a chunk, which is handed over after `batch`.
+    pub fn restore(&mut self, ino: InodeId, data: Vec<u8>, batch: u64) {
+        (self.bytes, self.space) = (self.bytes + data.len() as u64, self.space + space_for(data.len()));
+        // Its name is not known, but a file without one would be lost unnoticed.
+        let name = Some(EntryName::default());
+        self.files.insert(
+            ino,
+            NewFile { data, name, was_closed: true, has_chunk: true, batch: Some(batch), ..NewFile::default() },
+        );
+        self.handovers.push_back((batch, ino));
+    }
+    /// Returns a file's content, and whether a sealed batch allocates its chunk.
+    pub fn content(&self, ino: InodeId) -> Option<(&[u8], bool)> {
+        self.files.get(&ino).map(|file| (&file.data[..], file.has_chunk))
     }
     /// Follows the rename or removal of a file.
     pub fn set_name(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>) {
@@ -105,7 +112,8 @@ impl NewFiles {
     }
     /// Truncates a file or extends it with zeros, and returns its content.
     fn resize(&mut self, ino: InodeId, size: usize) -> Result<&mut [u8], Detour> {
-        let data = &mut self.files.get_mut(&ino).ok_or(Detour::Ordinary)?.data;
+        let NewFile { data, is_dirty, .. } = self.files.get_mut(&ino).ok_or(Detour::Ordinary)?;
+        *is_dirty = true;
         self.bytes = self.bytes - data.len() as u64 + size as u64;
         self.space = self.space - space_for(data.len()) + space_for(size);
         data.resize(size, 0);
@@ -114,6 +122,16 @@ impl NewFiles {
 }
 
 impl WritebackHandler<'_> {
+    /// Records a `close`. Returns false if it must wait for the servers, because the content cannot use reserved space.
+    pub(super) fn accept_content(&mut self, ino: InodeId) -> bool {
+        let Some(file) = self.state.files.files.get_mut(&ino).filter(|file| !file.data.is_empty()) else { return true };
+        let is_safe = file.batch.is_none() || file.has_chunk;
+        file.was_closed |= is_safe;
+        if is_safe && std::mem::take(&mut file.is_dirty) {
+            self.log_content(ino);
+        }
+        is_safe
+    }
     /// Returns the size of a new file that may be changed here now.
     fn check_new_file(&mut self, ino: InodeId) -> Result<u64, Detour> {
         let size = self.state.files.files.get(&ino).ok_or(Detour::Ordinary)?.data.len() as u64;
@@ -157,6 +175,9 @@ impl WritebackHandler<'_> {
         }
         self.state.files.resize(ino, size as usize)?;
         self.note_content_changed(ino, size);
+        if self.state.log.has_content(ino) {
+            self.log_content(ino);
+        }
         answer(self.state.tree.nodes.get(&ino).map_or(MetaOutcome::Done, |node| node.outcome()))
     }
     pub(super) fn read(&mut self, ino: InodeId, offset: u64, length: u32) -> Local {
@@ -214,6 +235,7 @@ impl WritebackHandler<'_> {
             if is_small && !is_open && length <= room {
                 room -= length;
                 contents.extend(files.remove(ino).map(|data| (ino, NewContent::Inline(data))));
+                self.state.log.forget_content(ino);
             } else {
                 // The leader may refuse inline data outside a batch, which only a `close` that is still to come can report.
                 let has_chunk = !is_small || (length > 0 && files.files.get(&ino).is_some_and(|file| file.was_closed));
@@ -245,17 +267,22 @@ impl WritebackHandler<'_> {
     pub fn try_handover(&mut self, ino: InodeId) {
         let state = &mut *self.state;
         let is_committed = |file: &&NewFile| file.batch.is_some_and(|batch| batch <= state.journal.committed());
-        let Some(&NewFile { is_open, has_chunk, .. }) = state.files.files.get(&ino).filter(is_committed) else {
+        let Some(&NewFile { is_open, has_chunk, is_dirty, .. }) = state.files.files.get(&ino).filter(is_committed)
+        else {
             return;
         };
         if !self.client.files.get(ino).is_some_and(|file| file.lease().is_write() && file.lease().held().is_some()) {
             return;
         }
         let name = state.files.take_name(ino);
-        let (data, mtime) =
-            (state.files.remove(ino).unwrap_or_default(), state.tree.nodes.get(&ino).map(|n| n.attr.mtime));
+        let data = state.files.remove(ino).unwrap_or_default();
+        let mtime = state.tree.nodes.get(&ino).map(|n| n.attr.mtime).or_else(|| state.replay.as_ref()?.mtime(ino));
         state.has_progress = true;
         self.begin_write_out(ino, name, data, mtime.unwrap_or_default(), has_chunk);
+        // A `close` no longer waits for this content.
+        if has_chunk && is_dirty {
+            self.log_content(ino);
+        }
         if is_open {
             self.client.mark_cached(ino);
         }
@@ -264,6 +291,7 @@ impl WritebackHandler<'_> {
     /// Drops a new file whose lease cannot be had, because it no longer exists.
     pub fn on_handover_failed(&mut self, ino: InodeId) {
         let name = self.state.files.take_name(ino);
+        self.state.log.forget_content(ino);
         if let Some(data) = self.state.files.remove(ino) {
             if !data.is_empty() {
                 self.record_lost_content(ino, name, Losses::ERROR);

@@ -46,6 +46,21 @@ impl Journal {
     pub fn resume(epoch: u32, committed: u64) -> Journal {
         Journal { epoch, committed, ..Journal::default() }
     }
+    pub fn epoch(&self) -> u32 {
+        self.epoch
+    }
+    pub fn sealed(&self) -> impl DoubleEndedIterator<Item = &Batch> {
+        self.sealed.iter().map(|sealed| &sealed.batch)
+    }
+    pub fn open_names(&self) -> &[(i64, NameChange)] {
+        &self.open.batch.names
+    }
+    pub fn updated(&self) -> impl Iterator<Item = InodeId> {
+        self.updated.iter().copied()
+    }
+    pub fn is_updated(&self, ino: InodeId) -> bool {
+        self.updated.contains(&ino)
+    }
     pub fn committed(&self) -> u64 {
         self.committed
     }
@@ -110,6 +125,12 @@ impl Journal {
         sealed.batch.updates = std::mem::take(&mut self.updated).into_iter().filter_map(update_of).collect();
         self.sealed.push_back(sealed);
         self.opened_at = None;
+    }
+    /// Adds a batch that was not made here, and returns its number.
+    pub fn push_sealed(&mut self, batch: Batch) -> u64 {
+        let (epoch, number) = (self.epoch, self.open_number());
+        self.sealed.push_back(Sealed { batch: Batch { epoch, number, ..batch }, ..Sealed::default() });
+        number
     }
     /// The batch that is committed next.
     pub fn first(&mut self) -> Option<&mut Batch> {

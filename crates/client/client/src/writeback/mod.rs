@@ -4,10 +4,12 @@
 //! Every operation passes through `routing` first. It is served from the `tree` (`queries`, `names`, `attributes`,
 //! `content`), waits, or takes the ordinary path. `commits` takes the `journal` to the leader, and `acquisition` and `walk` decide
 //! which leases to request. `credit` limits the content, and `write_outs` follows it to the chunk servers. `losses` tells the
-//! applications what was lost, and `reports` the leader.
+//! applications what was lost, and `reports` the leader. If the process is killed, `replay` finishes the work from the
+//! `change_log`.
 
 mod acquisition;
 mod attributes;
+mod change_log;
 mod commits;
 mod content;
 mod credit;
@@ -15,20 +17,26 @@ mod journal;
 mod losses;
 mod names;
 mod queries;
+mod replay;
 mod reports;
 mod routing;
 mod tree;
 mod walk;
 mod write_outs;
 
+pub use change_log::LogStore;
+pub use replay::{InvalidLog, Unfinished};
+
 use crate::attr_cache::{AttrCache, DetailsCache};
 use crate::files::FilesHandler;
 use crate::op::ClientOp;
 use acquisition::Acquisition;
+use change_log::ChangeLog;
 use content::NewFiles;
 use credit::Credit;
 use journal::Journal;
 use losses::Losses;
+use replay::Replay;
 use reports::Reports;
 use routing::Waiter;
 use std::collections::BTreeSet;
@@ -68,6 +76,9 @@ pub(crate) struct Writeback {
     acquisition: Acquisition,
     losses: Losses,
     reports: Reports,
+    log: ChangeLog,
+    /// Set if this client finishes the work of another.
+    replay: Option<Replay>,
     /// The operations that can neither be served nor passed on yet, in submission order.
     waiters: Vec<Waiter>,
     /// Something has happened that they may be waiting for.
@@ -86,6 +97,9 @@ pub(crate) struct Writeback {
 impl Writeback {
     pub fn enable(&mut self) {
         self.is_enabled = true;
+    }
+    pub fn log_to(&mut self, store: Box<dyn LogStore>) {
+        self.log.attach(store);
     }
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
@@ -136,13 +150,6 @@ impl Writeback {
             self.acquisition.walk.on_listed(directory, subdirectories.map(|entry| entry.attr.ino), now);
         }
     }
-    /// Records that no application has a new file open, and that the front end no longer caches it.
-    pub fn on_file_closed(&mut self, ino: InodeId, now: Nanos) {
-        if self.files.set_open(ino, false) {
-            self.files.accept_close(ino);
-            self.journal.note_pending(now);
-        }
-    }
 }
 
 /// Handles one input for metadata write-back.
@@ -157,6 +164,13 @@ pub(crate) struct WritebackHandler<'a> {
 pub(crate) type Passed = Vec<(u64, ClientOp)>;
 
 impl WritebackHandler<'_> {
+    /// Records that no application has a new file open, and that the front end no longer caches it.
+    pub fn on_file_closed(&mut self, ino: InodeId) {
+        if self.state.files.set_open(ino, false) {
+            self.accept_content(ino);
+            self.state.journal.note_pending(self.now());
+        }
+    }
     fn now(&self) -> Nanos {
         self.client.env.now()
     }
@@ -171,5 +185,6 @@ impl WritebackHandler<'_> {
         }
         tree.note_change(ino, journal.open_number(), now);
         journal.note_inode(ino, is_updated, now);
+        self.state.log.touch(ino);
     }
 }

@@ -2,6 +2,7 @@
 //! and errors are left to it.
 
 use super::WritebackHandler;
+use super::change_log::Record;
 use super::losses::Losses;
 use super::routing::{Detour, Local, answer, refuse};
 use super::tree::{Cover, Directory, Node};
@@ -105,6 +106,7 @@ impl WritebackHandler<'_> {
         self.state.write_outs.set_name(ino, name);
     }
     fn record(&mut self, time: i64, change: NameChange) {
+        self.state.log.push(|| Record::Name(time, change.clone()));
         self.state.journal.push(time, change);
         self.state.stats.changes += 1;
     }
@@ -178,11 +180,13 @@ impl WritebackHandler<'_> {
         (node.cover, node.attr.nlink, node.attr.ctime) = (Cover::None, 0, time);
         let attr = node.attr.clone();
         self.set_file_name(ino, None);
+        self.state.log.forget_content(ino);
         if keep {
             self.force_content(ino);
         } else {
             self.state.files.remove(ino);
             self.state.journal.forget_update(ino);
+            self.state.log.push(|| Record::Removed(ino));
         }
         Some(attr)
     }

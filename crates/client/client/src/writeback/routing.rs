@@ -126,7 +126,7 @@ impl WritebackHandler<'_> {
     fn accept_close(&mut self, ino: InodeId) -> bool {
         self.state.tree.covered(ino).is_some()
             && !self.state.write_outs.is_awaited_by_close(ino)
-            && self.state.files.accept_close(ino)
+            && self.accept_content(ino)
     }
 
     /// Fails unless changes may be made in the directory now.
@@ -170,7 +170,7 @@ impl WritebackHandler<'_> {
             ClientOp::Detach => {
                 let state = &mut *self.state;
                 state.recalled.extend(state.tree.directories.keys());
-                self.ensure_all_written(after) && self.state.tree.directories.is_empty()
+                self.finish_replay() && self.ensure_all_written(after) && self.state.tree.directories.is_empty()
             }
             _ => true,
         };
@@ -234,6 +234,9 @@ impl WritebackHandler<'_> {
             ClientOp::Meta { op, .. } | ClientOp::Remove { op, .. } => {
                 if self.state.write_outs.is_moved_by(op) {
                     return Ok(Err(NO_SPACE));
+                }
+                for ino in op.named_inodes().into_iter().filter(|_| op.is_write()) {
+                    self.outlast_logged_content(ino)?;
                 }
                 let removes = match op {
                     MetaOp::Rename { mode, .. } => mode.replaces(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use types::{InodeId, Layout, Nanos};
+use wire::directories::InodeUpdate;
 use wire::names::{Attr, FileKind, MetaOutcome};
 
 /// A directory is released when nothing in it has been changed for this long.
@@ -39,6 +40,11 @@ impl Node {
     pub fn directory(&self) -> InodeId {
         if self.attr.kind == FileKind::Dir { self.attr.ino } else { self.parent }
     }
+    /// Its attributes for a batch.
+    pub fn update(&self) -> InodeUpdate {
+        let Attr { ino, mode, uid, gid, atime, mtime, ctime, .. } = self.attr;
+        InodeUpdate { ino, mode, uid, gid, atime, mtime, ctime, content: None }
+    }
     pub fn outcome(&self) -> MetaOutcome {
         let inline = self.attr.kind == FileKind::Symlink;
         MetaOutcome::Attr { attr: self.attr.clone(), layout: self.layout, inline, zero: None }
@@ -69,6 +75,10 @@ impl Tree {
     /// Returns an inode whose attributes are decided here.
     pub fn covered(&self, ino: InodeId) -> Option<&Node> {
         self.nodes.get(&ino).filter(|node| node.cover == Cover::Full && self.readable(node.directory()).is_some())
+    }
+    /// Returns an inode that other sessions can reach only through a directory that is leased here.
+    pub fn covered_by_name(&self, ino: InodeId) -> Option<&Node> {
+        self.nodes.get(&ino).filter(|node| node.attr.nlink == 1 && self.readable(node.parent).is_some())
     }
     pub fn find(&self, parent: InodeId, name: &[u8]) -> Option<(InodeId, FileKind)> {
         self.directories.get(&parent)?.entries.get(name).copied()

@@ -32,6 +32,7 @@ struct WriteOut {
     /// It uses reserved space. Otherwise its `close` waits for the write path, and reports a failure.
     is_reserved: bool,
     is_kept: bool,
+    since: Nanos,
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +53,13 @@ pub(super) struct WriteOuts {
 impl WriteOuts {
     pub fn contains(&self, ino: InodeId) -> bool {
         self.files.contains_key(&ino)
+    }
+    pub fn content(&self, ino: InodeId) -> Option<&[u8]> {
+        self.files.get(&ino).map(|file| &file.data[..])
+    }
+    /// When the write-out began, unless it has stalled.
+    pub fn running_since(&self, ino: InodeId) -> Option<Nanos> {
+        self.files.get(&ino).filter(|_| !self.stalled.contains(&ino)).map(|file| file.since)
     }
     pub fn space(&self) -> u64 {
         self.space
@@ -127,7 +135,10 @@ impl WritebackHandler<'_> {
         });
         if !data.is_empty() {
             self.state.write_outs.space += space_for(data.len());
-            self.state.write_outs.files.insert(ino, WriteOut { data: data.into(), name, is_reserved, is_kept });
+            self.state
+                .write_outs
+                .files
+                .insert(ino, WriteOut { data: data.into(), name, is_reserved, is_kept, since: self.client.env.now() });
         }
     }
 
@@ -167,6 +178,7 @@ impl WritebackHandler<'_> {
     }
     /// Stops following a file, and returns its name.
     fn end_write_out(&mut self, ino: InodeId) -> Option<EntryName> {
+        self.state.log.forget_content(ino);
         self.leave_to_write_path(ino);
         self.state.write_outs.has_progress = true;
         self.state.write_outs.remove(ino)?.name
@@ -267,6 +279,15 @@ impl WritebackHandler<'_> {
             return Err(Detour::Wait);
         }
         self.await_write_out(ino)
+    }
+    /// Fails until an ordinary change of the inode cannot be undone by a replay of its content.
+    pub(super) fn outlast_logged_content(&mut self, ino: InodeId) -> Result<(), Detour> {
+        if self.state.log.has_content(ino) && !self.check_write_out(ino) {
+            self.state.write_outs.watched.insert(ino);
+            return Err(Detour::Wait);
+        }
+        self.state.log.forget_content(ino);
+        Ok(())
     }
     /// Drops the content of a parked file that is about to be truncated to zero.
     pub(super) fn discard_if_parked(&mut self, ino: InodeId) {

@@ -15,7 +15,7 @@ use crate::sessions::Sessions;
 use host::node::Effects;
 use meta_state::Command;
 use types::{CsId, Incarnation, InodeId, Layout, SessionId};
-use wire::directories::{Batch, BatchResult, DIRECTORY_LEASE_LEVEL, NameChange, NewContent, REQUESTS_MAX};
+use wire::directories::{Batch, BatchResult, DIRECTORY_LEASE_LEVEL, NameChange, NewContent, RELEASE_ALL, REQUESTS_MAX};
 
 /// Decides which directories a batch may acquire, and where its new files go.
 pub(crate) struct DirectoryHandler<'a> {
@@ -42,6 +42,9 @@ impl DirectoryHandler<'_> {
         let Directories { busy, cut_off, .. } = &*self.directories;
         if busy.contains(&session) || cut_off.contains_key(&session) || self.hold.is_active(cx) {
             return;
+        }
+        if batch.release == RELEASE_ALL {
+            batch.release = cx.state.directory_leases().held_by(session).collect();
         }
         for directory in batch.acquire.iter().take(REQUESTS_MAX).filter_map(|ino| cx.state.covering_directory(*ino)) {
             request.wanted.extend((!request.wanted.contains(&directory)).then_some(directory));

@@ -3,6 +3,7 @@
 
 mod checker;
 mod content_scenarios;
+mod guard;
 mod lease_scenarios;
 mod model;
 pub mod scenarios;
@@ -18,6 +19,7 @@ use crate::run::{Failure, Outcome, Stats};
 use crate::system::System;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
+use guard::{Guard, Log};
 use std::rc::Rc;
 use user::{Phase, Shared, User};
 
@@ -49,8 +51,11 @@ fn build(seed: u64, config: ClusterConfig, listen: Option<Sink>) -> (World, Shar
     Cluster::new(ClusterConfig { clients: 0, ..config }).build(&mut world);
     let shared = Shared::default();
     for i in 0..CLIENTS {
-        let (host, shared) = (world.add_host(), Rc::clone(&shared));
-        let start = move |ctx| Ok(User::start(ctx, config.switches.rules, i > 0, Rc::clone(&shared)));
+        let (host, shared, log, rules) = (world.add_host(), Rc::clone(&shared), Log::default(), config.switches.rules);
+        let start = move |ctx| match log.take()? {
+            Some(work) => Ok(Guard::start(ctx, rules, work, Rc::clone(&shared))),
+            None => Ok(User::start(ctx, rules, i > 0, &log, Rc::clone(&shared))),
+        };
         world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(start));
     }
     for slot in world.all_slots() {
@@ -65,6 +70,7 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     let mut rng = Rng::new(seed);
     let (mut world, shared) = build(rng.next(), ClusterConfig { switches, ..ClusterConfig::default() }, listen);
     let mut stats = Stats::default();
+    shared.borrow_mut().has_guards = seed.is_multiple_of(2);
     inject_faults(&mut world, &mut rng, &mut stats);
     let result = finish(&mut world, &shared).and_then(|()| check(&shared));
     stats.counts.insert("changes rolled back".into(), *result.as_ref().unwrap_or(&0));
@@ -83,12 +89,23 @@ fn check(shared: &Shared) -> Result<u64, String> {
     checker::check(&shared.borrow().processes)
 }
 
+/// Lets time pass, and mounts again where a guard has finished.
+fn step(world: &mut World) {
+    world.run_until(world.now() + STEP);
+    for slot in world.slots_of(Role::Client) {
+        if world.node::<Guard>(slot).is_some_and(|guard| guard.has_finished) {
+            world.kill(slot);
+            world.start_later(slot, MS);
+        }
+    }
+}
+
 fn inject_faults(world: &mut World, rng: &mut Rng, stats: &mut Stats) {
     world.run_until(START + STEP);
     world.network.config = NetConfig::draw(rng);
     let fault_percent = rng.below(10) as u32;
     while world.now() < START + FAULT_PHASE {
-        world.run_until(world.now() + STEP);
+        step(world);
         if rng.percent(fault_percent) {
             *stats.faults.entry(inject(world, rng)).or_default() += 1;
         }
@@ -108,7 +125,7 @@ fn finish(world: &mut World, shared: &Shared) -> Result<(), String> {
             if world.now() > limit {
                 return Err(format!("stall: a client has not finished {phase:?} after the last fault"));
             }
-            world.run_until(world.now() + STEP);
+            step(world);
         }
     }
     if let Some(violation) = world.violations().first() {

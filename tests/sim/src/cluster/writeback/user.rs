@@ -1,6 +1,7 @@
 //! A client process with one application, which draws its own operations and caches attributes as a kernel does.
 
 use super::checker::{ProcessHistory, Record};
+use super::guard::Log;
 use super::model::{Answer, Name, Op, Tag};
 use crate::actor::{Actor, StartContext};
 use crate::rng::Rng;
@@ -12,7 +13,7 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use types::{InodeId, MdsId, Nanos, NodeId};
+use types::{Incarnation, InodeId, MdsId, Nanos, NodeId};
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr};
 
@@ -45,6 +46,10 @@ pub struct Known {
 pub struct History {
     pub processes: Vec<ProcessHistory>,
     pub phase: Phase,
+    /// The clients log their changes, and a guard replays those of a killed one.
+    pub has_guards: bool,
+    /// For each killed process, the files that it had written and closed since its last loss.
+    closed: BTreeMap<usize, Vec<(Known, u64)>>,
     pub counts: BTreeMap<&'static str, u64>,
     clock: u64,
     last_tag: Tag,
@@ -62,6 +67,18 @@ impl History {
     fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
+    }
+    /// Records the end of a replay. After a complete one, the death of the process has lost nothing.
+    pub fn on_replayed(&mut self, process: usize, is_complete: bool) {
+        *self.counts.entry(if is_complete { "complete replays" } else { "replays after a revocation" }).or_default() +=
+            1;
+        if is_complete {
+            self.processes[process].losses.pop();
+            for (file, written) in self.closed.remove(&process).unwrap_or_default() {
+                self.synced_writes.insert(file.tag, written);
+                self.published.push(file);
+            }
+        }
     }
     /// Checks that a file has all of its content or none, and all from its write on if that was never reported as lost.
     pub fn check_content(&self) -> Result<(), String> {
@@ -85,6 +102,8 @@ fn content(tag: Tag) -> Vec<u8> {
 pub enum Step {
     Names(Op),
     Write(Known),
+    /// The part of `close` that reports errors.
+    WriteOut(Known),
     Close(Known),
     Read(Known),
 }
@@ -101,6 +120,8 @@ pub struct User {
     names: Vec<Name>,
     /// What it has created, and written at which time, since its last sync.
     unsynced: Vec<(Known, Option<u64>)>,
+    /// The files that it has written and closed since its last loss, with the time of the `close`.
+    closed: Vec<(Known, u64)>,
     /// Cached groups with their expiry.
     cache: BTreeMap<InodeId, (Tag, u32, Nanos)>,
     plan: VecDeque<Step>,
@@ -120,16 +141,22 @@ pub struct User {
     changes: u64,
 }
 
+pub fn new_client(ctx: &StartContext, id: Incarnation, rules: Rules, may_cache: bool) -> Client {
+    let mds = (1..=super::super::METADATA_SERVERS).map(MdsId).collect();
+    let config = ClientConfig::new(mds, id, ctx.wall.saturating_sub_unsigned(ctx.now.0));
+    Client::new(ClientConfig { may_cache, rules, ..config }, ctx.now)
+}
+
 impl User {
-    pub fn start(ctx: StartContext, rules: Rules, is_writeback: bool, history: Shared) -> Box<dyn Actor> {
-        let mds = (1..=super::super::METADATA_SERVERS).map(MdsId).collect();
-        let config = ClientConfig::new(mds, ctx.incarnation, ctx.wall.saturating_sub_unsigned(ctx.now.0));
-        let mut client = Client::new(ClientConfig { may_cache: true, rules, ..config }, ctx.now);
-        let mut rng = Rng::new(ctx.seed);
+    pub fn start(ctx: StartContext, rules: Rules, is_writeback: bool, log: &Log, history: Shared) -> Box<dyn Actor> {
+        let (mut client, mut rng) = (new_client(&ctx, ctx.incarnation, rules, true), Rng::new(ctx.seed));
+        let process = history.borrow().processes.len();
         if is_writeback {
             client.enable_metadata_writeback();
         }
-        let process = history.borrow().processes.len();
+        if is_writeback && history.borrow().has_guards {
+            client.log_changes_to(log.open(process));
+        }
         history.borrow_mut().processes.push(ProcessHistory::default());
         Box::new(User {
             client,
@@ -141,6 +168,7 @@ impl User {
             known: vec![Known { tag: 0, ino: meta_state::ROOT, is_directory: true }],
             names: Vec::new(),
             unsynced: Vec::new(),
+            closed: Vec::new(),
             cache: BTreeMap::new(),
             plan: VecDeque::new(),
             running: None,
@@ -281,6 +309,7 @@ impl User {
             Step::Write(file) => {
                 ClientOp::Write { ino: file.ino, offset: 0, data: content(file.tag).into(), buffered: true }
             }
+            Step::WriteOut(file) => ClientOp::WriteOut { ino: file.ino },
             Step::Close(file) => {
                 self.client.release_new_file(file.ino);
                 return;
@@ -322,6 +351,11 @@ impl User {
                 .iter_mut()
                 .filter(|(known, _)| known.tag == file.tag)
                 .for_each(|entry| entry.1 = Some(end)),
+            (Step::WriteOut(file), Ok(_))
+                if self.unsynced.iter().any(|(known, written)| known.tag == file.tag && written.is_some()) =>
+            {
+                self.closed.push((file, end))
+            }
             (Step::Read(file), Ok(ClientAnswer::Data(data))) if data.is_empty() => {
                 history.empty_reads.push((file.tag, begin))
             }
@@ -337,7 +371,7 @@ impl User {
             (_, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => {
                 let known = Known { tag: attr.uid, ino: attr.ino, is_directory: attr.kind == FileKind::Dir };
                 self.cache.insert(attr.ino, (attr.uid, attr.gid, now + self.client.attr_cache_ttl(attr.ino, now)));
-                self.on_inode(op, known, attr.gid)
+                self.on_inode(op, known, attr.gid, history.has_guards)
             }
             (_, Ok(ClientAnswer::Meta(MetaOutcome::Names { entries, .. }))) => {
                 Answer::Names(entries.iter().map(|e| e.name[0]).collect())
@@ -350,7 +384,7 @@ impl User {
             (record.answer, record.end) = (answer, end);
         }
     }
-    fn on_inode(&mut self, op: Op, known: Known, group: u32) -> Answer {
+    fn on_inode(&mut self, op: Op, known: Known, group: u32, has_guards: bool) -> Answer {
         if self.known.iter().all(|other| other.tag != known.tag) {
             self.known.push(known);
         }
@@ -360,7 +394,10 @@ impl User {
                 self.unsynced.push((known, None));
                 if !known.is_directory {
                     self.plan.push_back(Step::Write(known));
-                    self.plan.extend(self.rng.percent(70).then_some(Step::Close(known)));
+                    if self.rng.percent(70) {
+                        self.plan.extend(has_guards.then_some(Step::WriteOut(known)));
+                        self.plan.push_back(Step::Close(known));
+                    }
                 }
                 Answer::Done
             }
@@ -393,6 +430,7 @@ impl User {
             history.processes[self.process].losses.push(learned);
             *history.counts.entry("losses that a client survived").or_default() += 1;
             self.cache.clear();
+            self.closed.clear();
         }
         drop(history);
         for (ticket, result) in self.client.finished() {
@@ -415,7 +453,9 @@ impl User {
 impl Drop for User {
     fn drop(&mut self) {
         if self.is_writeback {
-            self.history.borrow_mut().processes[self.process].losses.push(u64::MAX);
+            let mut history = self.history.borrow_mut();
+            history.processes[self.process].losses.push(u64::MAX);
+            history.closed.insert(self.process, std::mem::take(&mut self.closed));
         }
     }
 }
