@@ -24,8 +24,6 @@ const BANNED_WORDS: [(&str, &str); 5] = [
 ];
 /// Exempt from [`BANNED_WORDS`]: this event text is part of the replicated state, so all versions must produce it.
 const REPLICATED_TEXT: &str = concat!("its copies are made an", "ew on others");
-/// Also exempt: the benchmark runs a program of the first release, whose name cannot change.
-const RELEASED_PROGRAM: &str = concat!("RELEASE_PROGRAM: &str = \"sto", "ries\"");
 /// Path prefixes that are specific to one developer's machine.
 const MACHINE_PATHS: [&str; 3] = [concat!("/wo", "rk/"), concat!("/ho", "me/"), concat!("/ro", "ot/")];
 /// Extensions of the files that are checked.
@@ -82,7 +80,7 @@ fn check(path: &Path, text: &str, is_deciding: bool) -> Vec<String> {
         for word in UNFINISHED_MARKERS.iter().filter(|w| has_word(line, w)) {
             problems.push(format!("{name}:{n}: {word} marker; finish the work, or document the limitation"));
         }
-        let checked = line.replace(REPLICATED_TEXT, "").replace(RELEASED_PROGRAM, "");
+        let checked = line.replace(REPLICATED_TEXT, "");
         for word in split_words(&checked) {
             if let Some((_, advice)) = BANNED_WORDS.iter().find(|(banned, _)| word.eq_ignore_ascii_case(banned)) {
                 problems.push(format!("{name}:{n}: avoid the word `{word}`; {advice}"));

@@ -19,37 +19,34 @@ use types::InodeId;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program that holds the load generator in commit a4571e1.
-pub const RELEASE_PROGRAM: &str = "stories";
-/// The programs that hold the load generator, each with its subcommand. Both take the same arguments, run the same loop
-/// and print the same result.
-const GENERATORS: [(&str, &str); 2] = [("bench", "library-load"), (RELEASE_PROGRAM, "versus-library")];
+/// The program that holds the load generator.
+pub const GENERATOR_PROGRAM: &str = "bench";
 
 /// A program that links a client library and runs [`load`] with it.
 pub struct Generator {
     program: PathBuf,
-    subcommand: &'static str,
 }
 
 impl Generator {
     /// Returns this program.
     pub fn own() -> Result<Generator> {
         let program = std::env::current_exe().context("failed to locate the current executable")?;
-        Ok(Generator { program, subcommand: GENERATORS[0].1 })
+        Ok(Generator { program })
     }
 
     /// Returns the generator in the directory of another `pstorage` binary.
     pub fn beside(binary: &Path) -> Option<Generator> {
-        let binary = std::path::absolute(binary).ok()?;
-        let all = GENERATORS.map(|(name, subcommand)| Generator { program: binary.with_file_name(name), subcommand });
-        let own = Generator::own().ok()?;
-        all.into_iter().find(|other| other.program.is_file() && other.program != own.program)
+        let (program, own) =
+            (std::path::absolute(binary).ok()?.with_file_name(GENERATOR_PROGRAM), Generator::own().ok()?);
+        (program.is_file() && program != own.program).then_some(Generator { program })
     }
 
-    /// Runs the load on inode `ino` of the cluster that has a metadata server in `repository`.
+    /// Runs the load on inode `ino` of the cluster that has a metadata server in `repository`. The words of `prefix`
+    /// precede the command.
     pub fn run(
         &self,
         sandbox: &Sandbox,
+        prefix: &str,
         repository: &str,
         ino: u64,
         b: &BlockLoad,
@@ -57,10 +54,13 @@ impl Generator {
     ) -> Result<LoadResult> {
         let (program, reads) = (self.program.display().to_string(), b.pattern.contains("read").into());
         // With the offsets of the previous workload, reads would hit the servers' caches.
-        let seed = Rng::from_parts(&[e.seed, reads, b.depth.into()]).next();
+        let seed = Rng::from_parts(&[e.seed, reads, b.depth.into(), prefix.len() as u64]).next();
         let numbers = [ino, reads, b.bytes, b.depth.into(), e.mib, e.seconds, seed].map(|n| n.to_string());
-        let words: Vec<&str> =
-            [&program, self.subcommand, repository].into_iter().chain(numbers.iter().map(String::as_str)).collect();
+        let words: Vec<&str> = prefix
+            .split_whitespace()
+            .chain([&program, "library-load", repository])
+            .chain(numbers.iter().map(String::as_str))
+            .collect();
         LoadResult::parse(&sandbox.run_ok(&words)?)
     }
 }

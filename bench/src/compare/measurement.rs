@@ -7,10 +7,12 @@ use super::fixtures::Fixtures;
 use super::options::Options;
 use super::profile::Recording;
 use super::systems::{ReplicaState, System};
+use super::threads::ThreadTimes;
 use super::workloads::{Load, Workload};
 use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 use testkit::process::wait_until;
@@ -87,6 +89,8 @@ pub struct Measurement {
     pub done: LoadResult,
     /// The CPU time per operation of the servers, mount and load generator, in microseconds.
     pub cpu_us: f64,
+    /// The part of it that each thread of pstorage's chunk servers, gateway and mount has used.
+    pub threads: BTreeMap<String, f64>,
     /// The average number of CPUs used by unrelated processes.
     pub others: f64,
     /// The average number of CPUs stolen by the hypervisor.
@@ -150,6 +154,7 @@ fn measure_once(
     nix::unistd::sync();
     cpu_meter::wait_for_idle(options.settle_time(workload))?;
     let recording = options.profile.as_ref().map(|_| Recording::start(scratch)).transpose()?;
+    let threads_before = ThreadTimes::sample(&s.processes());
     let meter = CpuMeter::start(s.processes(), every)?;
     let done = match &workload.load {
         Load::Blocks(b) => s.load(b, &extent, scratch)?,
@@ -175,6 +180,7 @@ fn measure_once(
         round,
         done,
         cpu_us,
+        threads: ThreadTimes::sample(&s.processes()).per_operation(&threads_before, done.count),
         others: spent.others,
         stolen: spent.stolen,
         idle_systems: spent.idle_systems,
@@ -188,7 +194,7 @@ impl Measurement {
         json!({
             "row": self.workload, "system": self.system, "mode": self.mode, "round": self.round, "count": d.count, "per_s": d.per_s,
             "p50_us": d.p50_us, "p99_us": d.p99_us, "max_us": d.max_us, "cpu_us": self.cpu_us, "others": self.others,
-            "stolen": self.stolen, "resting": self.idle_systems, "synced_s": d.synced_s,
+            "stolen": self.stolen, "resting": self.idle_systems, "synced_s": d.synced_s, "threads_us": self.threads,
         })
     }
 }

@@ -29,6 +29,7 @@ mod source_tree;
 mod systems;
 pub mod table;
 mod targets;
+mod threads;
 pub mod transport;
 mod vhost_client;
 mod workloads;

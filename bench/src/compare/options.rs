@@ -33,20 +33,22 @@ Examples:
 
 Run it as root on Debian. It installs the packages of the systems that the workloads need, and enables FUSE over
 io_uring; both remain afterwards. It writes figures.md, figures.svg and figures.jsonl, lists each target as reached or
-missed, and fails if one is missed. Without cargo it builds nothing, and skips commit a4571e1 (release 0.1) if its
+missed, and fails if one is missed. Without cargo it builds nothing, and skips commit 0c78f791 (release 0.2) if its
 programs are missing. --quick uses loads of 2 to 5 s and 500 files, and can miss stalls that a longer load provokes.
 
 Method:
-  Each system runs in its own namespaces. A workload runs on one system after another, in reverse order in alternate
+  Each system runs in its own namespaces, and two of pstorage's three chunk servers in further ones behind a bridge.
+  A workload runs on one system after another, in reverse order in alternate
   rounds. There are three rounds, or five within 20% of a target, which is evaluated on the median of the ratios
   within each round. Reads and writes run for 3 s on a file of 1 GiB. CPU time includes the background work that
   follows. A workload is repeated if a replica was missing or rebuilt, because a degraded cluster has less to write.
   Results are not saved if unrelated processes used more than 0.3 of a CPU.
 
 Groups for --only:
-  library     library-read-qd1, library-read-qd32, library-write-qd32
-  gateways    nbd-qd32 and vhost-qd32, with library-qd32 for comparison
-  block       library, gateways, steady-write
+  library     library-read-qd1, library-read-qd32, library-write-qd1, library-write-qd32
+  gateways    nbd-qd32 and vhost-qd32, with library-read-qd32 for comparison
+  remote      the same six from a host without servers: remote-read-qd1, remote-nbd-qd32 and so on
+  block       library, gateways, remote, steady-write
   everyday    tar, cp, chmod, git-clone, grep, rm
   targets     block, pgbench, everyday
 
@@ -56,8 +58,8 @@ Workloads for --only. Systems are compared where the completion of an operation 
   cached-qd32, large-cached
       The same within 16 MiB, from the memory of the servers.
   library-read-qd1, library-read-qd32
-      Reads of a file through the client library. Commit a4571e1 runs with its own servers and client.
-  library-qd32, nbd-qd32, vhost-qd32, iscsi-qd32
+      Reads of a volume through the client library. Commit 0c78f791 runs with its own servers and client.
+  nbd-qd32, vhost-qd32, iscsi-qd32
       Aligned reads of a volume, with one connection or queue. Each chunk server has a read cache of 128 MiB, which
       tgt lacks; with --size 4096, these caches hold less than a tenth of the volume.
   write-qd1, write-qd32, large-write
@@ -67,7 +69,7 @@ Workloads for --only. Systems are compared where the completion of an operation 
       Writes through the page cache.
   fsync-1, fsync-16, fsync-16-files, large-flushed
       Writes with fsync, complete on all three disks. MooseFS is left out, because it does not flush by default.
-  sync-qd1, sync-qd32, library-write-qd32
+  library-write-qd1, library-write-qd32
       Library writes with durability sync, complete on all three disks, as in Ceph RBD.
   steady-write
       The same for 30 s. The result is the longest wait. The local disk does not flush.
@@ -101,14 +103,14 @@ Systems:
 pub struct CompareFlags {
     /// Measure the group `targets` in about five minutes, with shorter loads, a smaller tree and no extra rounds.
     ///
-    /// --only selects other workloads, or the groups library, gateways, block and everyday.
+    /// --only selects other workloads, or the groups library, gateways, remote, block and everyday.
     #[arg(long = "quick")]
     quick: bool,
     /// The pstorage binary to measure; by default the one next to this program. The library workloads always use the
     /// client that is linked into this program.
     #[arg(long = "pstorage", value_name = "FILE")]
     pstorage: Option<PathBuf>,
-    /// Directory with the binary and the load generator of commit a4571e1; by default target/releases/a4571e1,
+    /// Directory with the binary and the load generator of commit 0c78f791; by default target/releases/0c78f791,
     /// where a run under cargo builds them.
     #[arg(long = "release-dir", value_name = "DIR")]
     release_dir: Option<PathBuf>,
@@ -274,9 +276,9 @@ mod tests {
     fn groups_select_their_workloads() {
         let names = |args: &[&str]| parse(args).unwrap().workloads().iter().map(|r| r.name).collect::<Vec<_>>();
         assert_eq!(names(&["--quick"]), names(&["--only", "block,pgbench,everyday"]));
-        assert_eq!(names(&["--quick"]).len(), 14);
-        assert_eq!(names(&["--quick", "--only", "gateways"]), ["library-qd32", "nbd-qd32", "vhost-qd32"]);
-        assert_eq!(names(&["--peers", "", "--only", "library"]).len(), 3);
+        assert_eq!(names(&["--quick"]).len(), 20);
+        assert_eq!(names(&["--quick", "--only", "gateways"]), ["library-read-qd32", "nbd-qd32", "vhost-qd32"]);
+        assert_eq!(names(&["--peers", "", "--only", "library"]).len(), 4);
         for name in workloads::expand(workloads::QUICK_GROUP) {
             assert!(workloads::ALL.iter().any(|w| w.name == name), "{name}");
         }
@@ -287,8 +289,8 @@ mod tests {
         let names = |args: &[&str]| parse(args).unwrap().workloads().iter().map(|r| r.name).collect::<Vec<_>>();
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--seconds", "1"]), ["stat-1"]);
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--all"]), ["fsync-1", "stat-1"]);
-        assert_eq!(names(&["--baseline", "old", "--only", "fsync-1,sync-qd1,stat-1"]), ["fsync-1", "stat-1"]);
-        assert_eq!(names(&["--peers", "tgt", "--only", "nbd-qd32"]), ["library-qd32", "nbd-qd32"]);
+        assert_eq!(names(&["--baseline", "old", "--only", "fsync-1,iscsi-qd32,stat-1"]), ["fsync-1", "stat-1"]);
+        assert_eq!(names(&["--peers", "tgt", "--only", "nbd-qd32"]), ["library-read-qd32", "nbd-qd32"]);
         assert_eq!(names(&[]).len(), workloads::ALL.len());
         for (bad, why) in [
             (&["--peers", "nfs"][..], "--peers nfs"),

@@ -106,6 +106,7 @@ pub(super) fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> S
         }
     }
     out += &render_commands(lines);
+    out += &render_threads(&outcome.measurements);
     out += "\n## All measurements\n\n";
     out += "Values are medians over the rounds, except for the maximum latency. The ratio compares rates within \
          the same round; above 1, pstorage is faster.\n\n";
@@ -126,6 +127,23 @@ pub(super) fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> S
         );
     }
     out
+}
+
+/// Returns the section with pstorage's CPU time by thread. It omits threads with less than 2% of the busiest one's.
+fn render_threads(measurements: &[Measurement]) -> String {
+    let row = |workload: &Workload| {
+        let rounds = || measurements.iter().filter(|m| m.workload == workload.name && m.system == PSTORAGE);
+        let time = |name| median(rounds().filter_map(|m| m.threads.get(name)).copied().collect());
+        let mut times: Vec<(&String, f64)> = rounds().next()?.threads.keys().map(|name| (name, time(name))).collect();
+        times.sort_by(|a, b| b.1.total_cmp(&a.1));
+        let busiest = times.first()?.1;
+        let shown = times.iter().filter(|(_, us)| *us >= busiest / 50.0);
+        let list: Vec<String> = shown.map(|(name, us)| format!("{name} {}", format_number(*us))).collect();
+        let share = 100.0 * busiest / median(rounds().map(|m| m.cpu_us).collect());
+        Some(format!("| {} | {} | {share:.0}% |\n", workload.title, list.join(", ")))
+    };
+    let rows: String = workloads::ALL.iter().filter_map(row).collect();
+    format!("\n## Threads\n\n| workload | CPU µs/op | share of the busiest |\n|---|---|---:|\n{rows}")
 }
 
 /// Returns the section with the times of the everyday commands, if any were measured.
@@ -186,6 +204,7 @@ pub(super) mod tests {
             round,
             done,
             cpu_us: 7.0,
+            threads: Default::default(),
             others,
             stolen: 0.0,
             idle_systems: 0.0,

@@ -15,6 +15,8 @@ pub enum Target {
     Rate,
     /// At most a third of the CPU time of the most efficient competitor.
     Cpu,
+    /// At most this fraction of the named system's CPU time per operation.
+    CpuShare(f64, &'static str),
     /// At least this fraction of the lowest limit. Each limit is a system's rate divided by the given number.
     Limit(f64, &'static [(&'static str, f64)]),
     /// At least this fraction of pstorage's rate in the named workload.
@@ -65,7 +67,7 @@ pub fn evaluate(measurements: &[Measurement]) -> Vec<TargetResult> {
             let own = measurements.iter().filter(|c| c.workload == workload.name && c.system == PSTORAGE);
             let rounds: Vec<f64> = own.filter_map(|own| target.compute(workload, own, measurements)).collect();
             let (metric, required) = target.requirement(workload);
-            let is_maximum = matches!(target, Target::LongestWait(..));
+            let is_maximum = matches!(target, Target::LongestWait(..) | Target::CpuShare(..));
             (!rounds.is_empty()).then(|| TargetResult {
                 workload,
                 metric,
@@ -94,7 +96,7 @@ impl Target {
     fn needs(&self, system: &str) -> bool {
         match *self {
             Target::Limit(_, of) => of.iter().any(|(other, _)| *other == system),
-            Target::LongestWait(_, other) => other == system,
+            Target::LongestWait(_, other) | Target::CpuShare(_, other) => other == system,
             Target::Writeback(_, other) => [WRITEBACK, other].contains(&system),
             Target::Rate | Target::Cpu | Target::OwnRate(..) | Target::Megabytes(_) => false,
         }
@@ -104,6 +106,7 @@ impl Target {
         match *self {
             Target::Rate => (format!("rate ÷ rate of {rivals}"), 1.0),
             Target::Cpu => (format!("CPU of {rivals} ÷ CPU of pstorage"), 3.0),
+            Target::CpuShare(most, other) => (format!("CPU ÷ CPU of {other}"), most),
             Target::Limit(part, of) => {
                 let each = of.iter().map(|(s, by)| if *by > 1.0 { format!("1/{by} of {s}") } else { (*s).into() });
                 (format!("rate ÷ rate of {}", each.collect::<Vec<_>>().join(" or ")), part)
@@ -124,6 +127,7 @@ impl Target {
         match (*self, &workload.load) {
             (Target::Rate, _) => lowest(workload.competitors.iter().map(|s| Some(rate / of(s)?.done.per_s)).collect()),
             (Target::Cpu, _) => lowest(workload.competitors.iter().map(|s| Some(of(s)?.cpu_us / own.cpu_us)).collect()),
+            (Target::CpuShare(_, other), _) => Some(own.cpu_us / of(other)?.cpu_us),
             (Target::Limit(_, all), _) => {
                 Some(rate / lowest(all.iter().map(|(s, by)| Some(of(s)?.done.per_s / by)).collect())?)
             }
@@ -179,8 +183,12 @@ mod tests {
 
     #[test]
     fn nbd_is_compared_with_the_library_in_the_same_round() {
-        let rates =
-            [("library-qd32", 0, 10.0), ("library-qd32", 1, 100.0), ("nbd-qd32", 1, 70.0), ("nbd-qd32", 2, 9.0)];
+        let rates = [
+            ("library-read-qd32", 0, 10.0),
+            ("library-read-qd32", 1, 100.0),
+            ("nbd-qd32", 1, 70.0),
+            ("nbd-qd32", 2, 9.0),
+        ];
         let measurements =
             rates.map(|(workload, round, rate)| Measurement { workload, ..measurement(PSTORAGE, round, rate, 0.0) });
         let results: Vec<_> =

@@ -23,6 +23,8 @@ pub struct Workload {
     pub targets: &'static [Target],
     /// How the systems are configured.
     pub setup: Setup,
+    /// Whether the client of a volume runs on a host without servers. Otherwise its host has one of the replicas.
+    pub is_remote: bool,
     pub load: Load,
 }
 
@@ -36,8 +38,6 @@ pub enum Setup {
     /// I/O goes to a volume through a client library instead of a mount, and a write completes only when it is durable
     /// on all replicas.
     Library,
-    /// Like [`Setup::Library`], but on an ordinary file, because commit a4571e1 has no volumes.
-    LibraryFile,
     /// I/O goes to the volume through an NBD gateway on a Unix socket.
     Nbd,
     /// I/O goes to the volume through a vhost-user gateway.
@@ -77,7 +77,8 @@ impl Workload {
         self.targets.iter().any(|target| matches!(target, Target::OwnRate(_, name) if *name == other.name))
     }
     const fn new(name: &'static str, title: &'static str, load: Load) -> Workload {
-        Workload { name, title, competitors: &[], references: &[], targets: &[], setup: Setup::Default, load }
+        let (setup, is_remote) = (Setup::Default, false);
+        Workload { name, title, competitors: &[], references: &[], targets: &[], setup, is_remote, load }
     }
     const fn against(self, competitors: Systems, references: Systems) -> Workload {
         Workload { competitors, references, ..self }
@@ -88,6 +89,9 @@ impl Workload {
     const fn with_setup(self, setup: Setup) -> Workload {
         Workload { setup, ..self }
     }
+    const fn remote(self) -> Workload {
+        Workload { is_remote: true, ..self }
+    }
 }
 const fn blocks(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {
     Workload::new(name, title, Load::Blocks(load))
@@ -96,7 +100,10 @@ const fn metadata(name: &'static str, title: &'static str, threads: usize, load:
     Workload::new(name, title, Load::Metadata(MetadataLoad { threads, ..load })).against(&[MOOSEFS], &[])
 }
 const fn library(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {
-    blocks(name, title, load).against(&[], &[RELEASE]).with_setup(Setup::LibraryFile)
+    blocks(name, title, load).against(&[], &[RELEASE, CEPH, LOCAL]).with_setup(Setup::Library)
+}
+const fn remote(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {
+    library(name, title, load).against(&[], &[RELEASE]).remote()
 }
 const fn everyday(name: &'static str, title: &'static str, command: TreeCommand) -> Workload {
     Workload::new(name, title, Load::Everyday(command)).against(&[MOOSEFS], &[WRITEBACK, LOCAL])
@@ -132,7 +139,7 @@ const SMALL_READ: MetadataLoad =
     MetadataLoad { step: file_ops::read, precondition: Precondition::FilledFiles, ..SMALL_WRITE };
 
 const GLUSTER_AND_MOOSEFS: Systems = &[GLUSTER, MOOSEFS];
-const TWICE_THE_RELEASE: Target = Target::Limit(2.0, &[(RELEASE, 1.0)]);
+const TWICE_CEPH: Target = Target::Limit(2.0, &[(CEPH, 1.0)]);
 const WRITEBACK_THRICE_MOOSEFS: Target = Target::Writeback(3.0, MOOSEFS);
 
 /// The group that `--quick` selects.
@@ -140,8 +147,19 @@ pub const QUICK_GROUP: &str = "targets";
 /// The groups that `--only` accepts. Their members are workloads or other groups.
 pub const GROUPS: &[(&str, &[&str])] = &[
     (QUICK_GROUP, &["block", "pgbench", "everyday"]),
-    ("block", &["library", "gateways", "steady-write"]),
-    ("library", &["library-read-qd1", "library-read-qd32", "library-write-qd32"]),
+    ("block", &["library", "gateways", "remote", "steady-write"]),
+    ("library", &["library-read-qd1", "library-read-qd32", "library-write-qd1", "library-write-qd32"]),
+    (
+        "remote",
+        &[
+            "remote-read-qd1",
+            "remote-read-qd32",
+            "remote-nbd-qd32",
+            "remote-vhost-qd32",
+            "remote-write-qd1",
+            "remote-write-qd32",
+        ],
+    ),
     ("gateways", &["nbd-qd32", "vhost-qd32"]),
     ("everyday", &["tar", "cp", "chmod", "git-clone", "grep", "rm"]),
 ];
@@ -163,18 +181,30 @@ pub const ALL: &[Workload] = &[
         .against(GLUSTER_AND_MOOSEFS, &[CLASSIC, SEALED, LOCAL, NBDKIT, TGT])
         .with_targets(&[Target::Cpu, Target::Limit(0.6, &[(LOCAL, 1.0)])]),
     library("library-read-qd1", "4K random read, library, QD1", READ)
-        .with_targets(&[Target::Limit(1.4, &[(RELEASE, 1.0)])]),
-    library("library-read-qd32", "4K random read, library, QD32", READ_32).with_targets(&[TWICE_THE_RELEASE]),
-    blocks("library-qd32", "4K random read of a volume, library, QD32", READ_32)
-        .against(&[], &[LOCAL])
-        .with_targets(&[Target::Limit(0.6, &[(LOCAL, 1.0)])])
-        .with_setup(Setup::Library),
+        .with_targets(&[Target::Limit(0.7, &[(LOCAL, 1.0)]), TWICE_CEPH]),
+    library("library-read-qd32", "4K random read, library, QD32", READ_32).with_targets(&[
+        Target::Limit(1.7, &[(RELEASE, 1.0)]),
+        Target::Limit(0.8, &[(LOCAL, 1.0)]),
+        Target::CpuShare(0.5, RELEASE),
+        TWICE_CEPH,
+    ]),
     blocks("nbd-qd32", "4K random read over NBD, QD32", READ_32)
-        .with_targets(&[Target::OwnRate(0.85, "library-qd32")])
+        .with_targets(&[Target::OwnRate(0.8, "library-read-qd32")])
         .with_setup(Setup::Nbd),
     blocks("vhost-qd32", "4K random read over vhost-user, QD32", READ_32)
-        .with_targets(&[Target::OwnRate(0.85, "library-qd32")])
+        .with_targets(&[Target::OwnRate(0.9, "library-read-qd32")])
         .with_setup(Setup::VhostUser),
+    remote("remote-read-qd1", "4K random read, remote library, QD1", READ),
+    remote("remote-read-qd32", "4K random read, remote library, QD32", READ_32)
+        .with_targets(&[Target::CpuShare(0.8, RELEASE)]),
+    blocks("remote-nbd-qd32", "4K random read over NBD, remote gateway, QD32", READ_32)
+        .with_targets(&[Target::OwnRate(0.8, "remote-read-qd32")])
+        .with_setup(Setup::Nbd)
+        .remote(),
+    blocks("remote-vhost-qd32", "4K random read over vhost-user, remote gateway, QD32", READ_32)
+        .with_targets(&[Target::OwnRate(0.9, "remote-read-qd32")])
+        .with_setup(Setup::VhostUser)
+        .remote(),
     blocks("iscsi-qd32", "4K random read over iSCSI, QD32", READ_32)
         .against(&[], &[TGT])
         .with_targets(&[Target::Limit(1.5, &[(TGT, 1.0)])])
@@ -204,13 +234,15 @@ pub const ALL: &[Workload] = &[
     )
     .against(&[GLUSTER], &[LOCAL]),
     blocks("buffered", "4K random write, buffered", BlockLoad { direct: false, ..WRITE }).against(&[MOOSEFS], &[]),
-    blocks("sync-qd1", "4K sync write through the library, QD1", WRITE)
-        .against(&[CEPH], &[])
-        .with_setup(Setup::Library),
-    blocks("sync-qd32", "4K sync write through the library, QD32", WRITE_32)
-        .against(&[CEPH], &[])
-        .with_setup(Setup::Library),
-    library("library-write-qd32", "4K random write, library, QD32", WRITE_32).with_targets(&[TWICE_THE_RELEASE]),
+    library("library-write-qd1", "4K durable write, library, QD1", WRITE)
+        .against(&[], &[RELEASE, CEPH])
+        .with_targets(&[TWICE_CEPH]),
+    library("library-write-qd32", "4K durable write, library, QD32", WRITE_32)
+        .against(&[], &[RELEASE, CEPH])
+        .with_targets(&[Target::CpuShare(0.7, RELEASE), TWICE_CEPH]),
+    remote("remote-write-qd1", "4K durable write, remote library, QD1", WRITE),
+    remote("remote-write-qd32", "4K durable write, remote library, QD32", WRITE_32)
+        .with_targets(&[Target::CpuShare(0.7, RELEASE)]),
     library("steady-write", "steady 4K random writes, library, QD32", WRITE_32)
         .against(&[], &[LOCAL])
         .with_targets(&[Target::LongestWait(2.0, LOCAL)]),
@@ -251,7 +283,7 @@ pub const ALL: &[Workload] = &[
     Workload::new("pgbench", "pgbench, 8 clients", Load::Pgbench)
         .against(&[], &[GLUSTER, LOCAL])
         .with_targets(&[Target::Limit(0.6, &[(LOCAL, 1.0)]), Target::Limit(2.5, &[(GLUSTER, 1.0)])]),
-    everyday("tar", "tar x", TreeCommand::Tar).with_targets(&[WRITEBACK_THRICE_MOOSEFS, Target::Writeback(0.1, LOCAL)]),
+    everyday("tar", "tar x", TreeCommand::Tar).with_targets(&[WRITEBACK_THRICE_MOOSEFS, Target::Writeback(0.2, LOCAL)]),
     everyday("cp", "cp -a", TreeCommand::Copy).with_targets(&[WRITEBACK_THRICE_MOOSEFS]),
     everyday("chmod", "chmod -R", TreeCommand::Chmod)
         .against(&[], &[WRITEBACK, MOOSEFS, LOCAL])

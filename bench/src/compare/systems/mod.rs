@@ -4,6 +4,7 @@ mod block_servers;
 pub mod ceph;
 mod gigabit;
 mod gluster;
+mod hosts;
 mod local;
 mod memory;
 mod moosefs;
@@ -12,7 +13,7 @@ mod pstorage;
 mod volume;
 
 use super::blocks::{self, BlockLoad, FILE, FileAccess, RunParams};
-use super::library::{Generator, RELEASE_PROGRAM};
+use super::library::{GENERATOR_PROGRAM, Generator};
 use super::measurement::LoadResult;
 use super::options::Options;
 use super::sandbox::Sandbox;
@@ -20,7 +21,7 @@ use super::workloads::{Load, Setup, Workload};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
-use testkit::released::{self, FIRST_RELEASE};
+use testkit::released;
 use testkit::work_dir::WorkDir;
 
 /// The system that all others are compared with.
@@ -31,8 +32,8 @@ pub const CLASSIC: &str = "classic";
 pub const SEALED: &str = "sealed";
 /// pstorage mounted with `metadata=writeback`.
 pub const WRITEBACK: &str = "writeback";
-/// The first release of pstorage, with its own client library.
-pub const RELEASE: &str = FIRST_RELEASE;
+/// The commit of release 0.2, with its own client library.
+pub const RELEASE: &str = "0c78f791";
 /// Another build of pstorage, given with `--baseline`.
 pub const BASELINE: &str = "baseline";
 pub const GLUSTER: &str = "gluster";
@@ -56,8 +57,7 @@ pub fn supports(system: &str, workload: &Workload) -> bool {
     match (system, &workload.load, workload.setup) {
         (_, _, Setup::Gigabit | Setup::Nbd | Setup::VhostUser) => false,
         (NBDKIT | TGT | MEMORY, Load::Metadata(_) | Load::Pgbench | Load::Everyday(_), _) => false,
-        (_, _, Setup::LibraryFile) => [RELEASE, BASELINE, LOCAL].contains(&system),
-        (_, _, Setup::Library) => system == CEPH,
+        (_, _, Setup::Library) => [RELEASE, BASELINE, CEPH, LOCAL].contains(&system),
         (_, _, Setup::Iscsi) => system == TGT,
         (TGT, Load::Blocks(b), _) => b.pattern.contains("read") && !b.cached,
         (NBDKIT, Load::Blocks(b), _) => b.direct,
@@ -191,7 +191,7 @@ fn start_one(name: &'static str, dir: &Path, options: &Options) -> Result<Box<dy
 
 /// Returns the binary of [`RELEASE`]. It is built only if cargo has started this program.
 fn release_binary(options: &Options) -> Result<PathBuf> {
-    let programs = [PSTORAGE, RELEASE_PROGRAM];
+    let programs = [PSTORAGE, GENERATOR_PROGRAM];
     let dir = match &options.release_dir {
         Some(dir) => dir.clone(),
         None if std::env::var_os("CARGO").is_some() => released::build(RELEASE, &programs)?,

@@ -1,10 +1,12 @@
-//! pstorage set up as in the manual, with default sizes: three metadata servers, three chunk servers and a mount.
+//! pstorage set up as in the manual, with default sizes: three metadata servers, three chunk servers and a mount. Two of
+//! the chunk servers are on other hosts than the mount.
 
 use super::gigabit::Gigabit;
+use super::hosts::Host;
 use super::volume::Volume;
 use super::{
-    BlockLoad, CLASSIC, FILE, LoadResult, ReplicaState, RunParams, SEALED, Setup, System, Unavailable, WRITEBACK,
-    Workload, fill_directory, mounted_access,
+    BlockLoad, CLASSIC, LoadResult, ReplicaState, RunParams, SEALED, Setup, System, Unavailable, WRITEBACK, Workload,
+    fill_directory, mounted_access,
 };
 use crate::compare::library::Generator;
 use crate::compare::sandbox::{ADDRESS, Sandbox};
@@ -22,8 +24,6 @@ use testkit::product::Product;
 pub(super) const CLUSTER: &str = "versus";
 /// The directory in which pstorage registers clusters.
 const CONFIG_DIR: &str = "/etc/pstorage";
-/// The directory of the file for [`Setup::LibraryFile`], with durability `sync`.
-const SYNC_DIR: &str = "sync";
 const WRITEBACK_OPTION: &str = "metadata=writeback";
 /// The number of metadata servers and of chunk servers.
 const SERVERS: usize = 3;
@@ -42,6 +42,8 @@ pub struct Pstorage {
     queue: &'static str,
     protection: String,
     setup: Setup,
+    /// Where the volume's client runs.
+    client_host: Host,
     /// The durability of the directory in use, as reported by the cluster.
     durability: String,
     /// A second cluster, started for the first workload that needs it.
@@ -79,11 +81,13 @@ impl Pstorage {
             queue: "",
             protection,
             setup,
+            client_host: Host::FIRST,
             durability,
             gigabit: None,
             volume,
             generator,
         };
+        Host::create_all(&own.sandbox)?;
         own.make_servers()?;
         let servers = own.sandbox.processes();
         own.mount()?;
@@ -106,16 +110,12 @@ impl Pstorage {
     }
     /// Returns the path that the current workload uses, relative to the cluster's root.
     fn path(&self) -> String {
-        match self.setup {
-            Setup::LibraryFile => SYNC_DIR.into(),
-            setup if setup.uses_volume() => Volume::path(),
-            _ => String::new(),
-        }
+        if self.setup.uses_volume() { Volume::path() } else { String::new() }
     }
     fn run_library(&self, file: &Path, b: &BlockLoad, e: &RunParams) -> Result<LoadResult> {
         let ino = file.metadata().with_context(|| format!("failed to stat `{}`", file.display()))?.ino();
         let generator = self.generator.as_ref().context("this build has no load generator")?;
-        generator.run(&self.sandbox, &format!("{}/mds1", self.dir), ino, b, e)
+        generator.run(&self.sandbox, &self.client_host.prefix(), &format!("{}/mds1", self.dir), ino, b, e)
     }
     fn make_servers(&self) -> Result<()> {
         let trust = if self.name == SEALED { "-P" } else { "--no-password" };
@@ -123,20 +123,19 @@ impl Pstorage {
             let first = if n == 1 { format!("-I --replicas 3:2 {trust}") } else { String::new() };
             self.run(&format!("make-mds {first} --no-announce -a {ADDRESS}:{} -r data/mds{n}", 2500 + 10 * n))?;
             self.run(&format!("mdsd -D -l data/mds{n}.log -r data/mds{n}"))?;
-            self.run(&format!("make-cs --host host{n} -r data/cs{n}"))?;
-            self.run(&format!("csd -D -l data/cs{n}.log -r data/cs{n}"))?;
+            self.run_on(Host(n), &format!("make-cs --host host{n} -r data/cs{n}"))?;
+            self.run_on(Host(n), &format!("csd -D -l data/cs{n}.log -r data/cs{n}"))?;
         }
         wait_healthy(START_TIMEOUT, || self.status())?;
         wait_voters(SERVERS, START_TIMEOUT, || self.status())
     }
     /// Runs a `pstorage` command with the password on its standard input.
     fn run(&self, words: &str) -> Result<String> {
-        self.sandbox.run_ok(&[
-            "sh",
-            "-c",
-            &format!("echo {PASSWORD} | \"$0\" -c {CLUSTER} -b {ADDRESS} {words}"),
-            &self.exe,
-        ])
+        self.run_on(Host::FIRST, words)
+    }
+    fn run_on(&self, host: Host, words: &str) -> Result<String> {
+        let script = format!("echo {PASSWORD} | {} \"$0\" -c {CLUSTER} -b {ADDRESS} {words}", host.prefix());
+        self.sandbox.run_ok(&["sh", "-c", &script, &self.exe])
     }
     fn active_gigabit(&self) -> Option<&Gigabit> {
         self.gigabit.as_ref().filter(|_| self.setup == Setup::Gigabit)
@@ -179,7 +178,7 @@ impl System for Pstorage {
     }
     fn mode(&self) -> String {
         let way = match self.setup {
-            Setup::Library | Setup::LibraryFile => "library",
+            Setup::Library => "library",
             Setup::VhostUser => "vhost-user",
             Setup::Nbd => "NBD",
             Setup::Iscsi => "iSCSI",
@@ -192,12 +191,9 @@ impl System for Pstorage {
         &self.sandbox
     }
     fn can_run(&self, workload: &Workload) -> bool {
-        workload.setup != Setup::LibraryFile || self.generator.is_some()
+        workload.setup != Setup::Library || self.generator.is_some()
     }
     fn directory(&self) -> PathBuf {
-        if self.setup == Setup::LibraryFile {
-            return self.sandbox.mount_dir().join(SYNC_DIR);
-        }
         self.active_gigabit().map_or_else(|| self.sandbox.mount_dir(), |g| g.mount_dir.clone())
     }
     fn processes(&self) -> Vec<Pid> {
@@ -208,11 +204,8 @@ impl System for Pstorage {
         if workload.setup == Setup::Gigabit && self.gigabit.is_none() {
             self.gigabit = Some(Gigabit::start(&Path::new(&self.dir).with_file_name("hosts"), &self.product)?);
         }
-        if self.setup == Setup::LibraryFile && !self.directory().exists() {
-            std::fs::create_dir(self.directory()).context("failed to create a directory on the mount")?;
-            self.run(&format!("set-attr -p /{SYNC_DIR} durability=sync"))?;
-        }
-        self.volume.configure(&self.sandbox, self.setup)?;
+        self.client_host = if workload.is_remote { Host::REMOTE } else { Host::FIRST };
+        self.volume.configure(&self.sandbox, self.setup, self.client_host)?;
         self.durability = self.query_durability()?;
         Ok(())
     }
@@ -233,7 +226,6 @@ impl System for Pstorage {
     }
     fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
         match self.setup {
-            Setup::LibraryFile => self.run_library(&self.directory().join(FILE), b, e),
             Setup::Library => self.run_library(&self.directory().join(Volume::path()), b, e),
             Setup::Nbd | Setup::VhostUser | Setup::Iscsi => self.volume.load(&self.sandbox, self.setup, b, e),
             _ => b.run(&mounted_access(self.directory()), e, scratch),

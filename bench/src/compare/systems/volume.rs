@@ -1,5 +1,6 @@
 //! pstorage's test volume. The library and all gateways use it, so that they read the same replicas.
 
+use super::hosts::Host;
 use super::pstorage::CLUSTER;
 use super::{BlockLoad, FILE, LoadResult, RunParams, Setup};
 use crate::compare::protocols::{self, Disk, IQN, LUN, PORTAL};
@@ -48,8 +49,8 @@ impl Volume {
         format!("{}/gateway.sock", self.dir)
     }
 
-    /// Stops the previous gateway. Then fills the volume and starts a gateway, if `setup` needs them.
-    pub fn configure(&mut self, sandbox: &Sandbox, setup: Setup) -> Result<()> {
+    /// Stops the previous gateway. Then fills the volume and starts a gateway on `host`, if `setup` needs them.
+    pub fn configure(&mut self, sandbox: &Sandbox, setup: Setup, host: Host) -> Result<()> {
         if let Some(mut gateway) = self.gateway.take() {
             gateway.terminate(TIMEOUT)?;
         }
@@ -77,7 +78,8 @@ impl Volume {
             }
             _ => return Ok(()),
         };
-        let mut gateway = sandbox.spawn("sh", &["-c", &format!("exec {pstorage} {command}"), &self.exe])?;
+        let mut gateway =
+            sandbox.spawn("sh", &["-c", &format!("exec {} {pstorage} {command}", host.prefix()), &self.exe])?;
         // All gateways write to the same log.
         gateway.wait_for("Serving", self.gateways_started, TIMEOUT)?;
         self.gateways_started += 1;
