@@ -155,7 +155,10 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
         host.assert_output(&[&args[..], &["--nonsense"]].concat(), 2, &["--nonsense", "--help"]);
         let needed: &[&str] = match args[..] {
             [first, ..] if LOCAL.contains(&first) => continue,
-            ["metadata", "verify" | "rebuild" | "recover" | "restore"] => continue,
+            ["metadata", "verify" | "rebuild" | "recover" | "restore"] | ["web", "openapi"] => continue,
+            // It serves whichever clusters the devices of this host belong to.
+            ["proxmox", "monitor"] => continue,
+            ["proxmox", "status" | "list"] => &["--storage", "a"],
             ["metadata", "backup" | "accept-loss"] => &["/a"],
             ["make-mds" | "make-cs"] => &["-a", &host.address, "-r", "new"],
             ["rm-mds" | "rm-cs"] => &["1025"],
