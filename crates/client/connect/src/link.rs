@@ -116,7 +116,6 @@ impl Link {
     pub fn open_for_queries(at: &ClusterSpec, timeout: Duration) -> Result<Link> {
         Self::connect(at, timeout, MountOptions::default(), &host_name())
     }
-    /// Connects without waiting for a session.
     /// Connects in place of a mount on `point` that was killed. See [`Client::replay`].
     pub fn open_for_replay(
         at: &ClusterSpec,
@@ -129,6 +128,7 @@ impl Link {
         link.event_loop().node_mut().replay(work);
         Ok(link)
     }
+    /// Connects without waiting for a session.
     fn connect(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
         Self::connect_as(at, timeout, options, about, keys::client_id(at.name()?)?)
     }
