@@ -40,6 +40,8 @@ impl Endpoint {
             Protocol::Iscsi => {
                 fx.pstorage(&format!("iscsi create -n {volume}"))?;
                 fx.pstorage(&format!("iscsi lun-add -t {volume} -l 0 --volume {volume}"))?;
+                // These hosts run no agents, which cluster mode needs.
+                fx.pstorage(&format!("iscsi lun-set -t {volume} -l 0 cluster_mode=0"))?;
                 Endpoint::Iscsi(free_port(Ipv4Addr::LOCALHOST)?)
             }
             Protocol::VhostUser => Endpoint::VhostUser(fx.dir.join("vhost-user.sock")),
