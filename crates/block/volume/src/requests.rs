@@ -40,7 +40,7 @@ enum Stage {
     Repeated,
     /// A repeated compare-and-write has found this mismatch. Reads the range to see whether its first attempt is the cause.
     Checking(u64),
-    /// Makes a FUA request durable.
+    /// Makes a FUA request durable, unless its acknowledgement has shown that it is.
     Flushing,
 }
 
@@ -251,6 +251,7 @@ impl Requests {
                 Err(convert(ClientError::WritesLost))
             }
             (Err(error), ..) => Err(convert(error)),
+            (Ok(ClientAnswer::Durable), ..) => return self.complete(id, Ok(Reply::Done), out),
             (Ok(_), Stage::TakingLease, _) => {
                 (pending.stage, self.has_taken_lease) = (Stage::First, true);
                 return self.runnable.push_back(id);
@@ -323,6 +324,7 @@ impl Pending {
                 ClientOp::CompareWrite { ino, offset, expected, data }
             }
             (_, Request::Read { offset, length }) => ClientOp::Read { ino, offset, length },
+            (_, Request::Write { offset, data, fua: true }) => ClientOp::WriteDurably { ino, offset, data },
             (_, Request::Write { offset, data, .. }) => ClientOp::Write { ino, offset, data, buffered: false },
             (_, Request::Discard { offset, length, .. }) => zero(offset, length, true),
             (_, Request::WriteZeroes { offset, length, .. }) => zero(offset, length, false),

@@ -42,6 +42,16 @@ pub enum ClientOp {
         /// Acknowledge the write from memory.
         buffered: bool,
     },
+    /// Like an unbuffered `Write`, but asks the members to make it durable before they acknowledge it. Returns
+    /// [`ClientAnswer::Durable`] if all have done so. After [`ClientAnswer::Done`], it still needs a flush.
+    WriteDurably {
+        /// The file to write.
+        ino: InodeId,
+        /// Byte offset.
+        offset: u64,
+        /// The bytes to write.
+        data: Bytes,
+    },
     /// Write a dirty page that the front end is about to drop. It acts like a buffered `Write`, but is also executed
     /// while the lease is being returned, and the return waits for it.
     WritePage {
@@ -305,6 +315,8 @@ pub enum ClientAnswer {
     Synced(Vec<(InodeId, ClientError)>),
     /// The usage of each snapshot, in the order of the request.
     Usage(Vec<SnapshotUsage>),
+    /// The write is on the disks of all members.
+    Durable,
 }
 
 /// A range of a file that is either data or a hole.

@@ -35,11 +35,12 @@ struct Gateway {
     client: Client,
     volumes: Volumes,
     size: u64,
+    fua: bool,
     disks: BTreeMap<u32, Disk>,
     finished: Vec<(u64, AppResult)>,
 }
 
-pub fn open(ctx: StartContext, mds: Vec<MdsId>, rules: Rules, sizes: Sizes) -> Box<dyn Actor> {
+pub fn open(ctx: StartContext, mds: Vec<MdsId>, rules: Rules, sizes: Sizes, fua: bool) -> Box<dyn Actor> {
     let defaults = ClientConfig::new(mds, ctx.incarnation, ctx.wall.saturating_sub_unsigned(ctx.now.0));
     let mut client = Client::new(ClientConfig { rules, record_max: sizes.record, shares: true, ..defaults }, ctx.now);
     volume::configure(&mut client);
@@ -47,6 +48,7 @@ pub fn open(ctx: StartContext, mds: Vec<MdsId>, rules: Rules, sizes: Sizes) -> B
         client,
         volumes: Volumes::new(ClusterId::NONE, ctx.incarnation),
         size: bytes(VOLUME_CHUNKS * sizes.chunk_blocks()),
+        fua,
         disks: BTreeMap::new(),
         finished: Vec::new(),
     })
@@ -140,7 +142,7 @@ impl App for Gateway {
         let request = match op {
             AppOp::Read { block, count, .. } => Request::Read { offset: bytes(block), length: count * BLOCK },
             AppOp::Write { block, values, .. } => {
-                Request::Write { offset: bytes(block), data: filled(&values), fua: false }
+                Request::Write { offset: bytes(block), data: filled(&values), fua: self.fua }
             }
             AppOp::CompareWrite { block, expected, values, .. } => Request::CompareAndWrite {
                 offset: bytes(block),

@@ -63,6 +63,8 @@ pub struct ClusterConfig {
     pub pages: bool,
     /// The clients are gateways, and the files are volumes. Only scenarios support this.
     pub gateways: bool,
+    /// The writes of the gateways' guests have force unit access.
+    pub fua: bool,
     /// Wait for an offline server to restart before re-replicating its chunks elsewhere.
     pub waits_for_restarts: bool,
     /// Metadata servers are replaced, the last chunk server is in tier 1, and files move between tiers.
@@ -92,6 +94,7 @@ impl Default for ClusterConfig {
             caches_attrs: true,
             pages: false,
             gateways: false,
+            fua: false,
             waits_for_restarts: false,
             membership_changes: false,
             relays: false,
@@ -227,9 +230,9 @@ impl System for Cluster {
             let (host, roster) = (world.add_host(), shared_roster.clone());
             let (relays, sizes) = (self.config.relays, self.config.sizes);
             let caching = (self.config.caches_attrs, self.config.pages && i % 2 == 1);
-            let is_gateway = self.config.gateways;
+            let (is_gateway, fua) = (self.config.gateways, self.config.fua);
             let maker = move |ctx| match is_gateway {
-                true => Ok(gateway::open(ctx, roster.borrow().mds.clone(), rules, sizes)),
+                true => Ok(gateway::open(ctx, roster.borrow().mds.clone(), rules, sizes, fua)),
                 false => application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes),
             };
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));

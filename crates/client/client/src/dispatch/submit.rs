@@ -21,6 +21,10 @@ impl Client {
                 let change = Change::Write { at: Some(offset), data, buffered };
                 self.submit_change(ino, OpKind::Write { ino }, queued(change));
             }
+            ClientOp::WriteDurably { ino, offset, data } => {
+                let kind = OpKind::DurableWrite { ino, durable_parts: 0, finished_parts: 0 };
+                self.submit_change(ino, kind, queued(Change::Write { at: Some(offset), data, buffered: false }));
+            }
             ClientOp::WritePage { ino, offset, data } => {
                 let change = Change::Write { at: Some(offset), data, buffered: true };
                 self.submit_change(ino, OpKind::Write { ino }, QueuedChange { page: true, ..queued(change) });

@@ -31,13 +31,20 @@ impl FlushPredictor {
 
     /// Records that a record is being issued, and returns whether a flush is likely to follow.
     pub fn on_record(&mut self, token: u64, now: Nanos) -> bool {
-        self.check_sample(now);
-        let expects_flush = self.score >= SCORE_TO_PREDICT && now >= self.suspended_until;
+        let expects_flush = self.score >= SCORE_TO_PREDICT;
         self.score = self.score.saturating_sub(RECORD_COST);
-        if expects_flush {
+        self.check_sample(now);
+        expects_flush && self.on_durable_record(token, now)
+    }
+
+    /// Records that a record is being issued which has to become durable. Returns false if that is left to a flush.
+    pub fn on_durable_record(&mut self, token: u64, now: Nanos) -> bool {
+        self.check_sample(now);
+        let is_allowed = now >= self.suspended_until;
+        if is_allowed {
             self.sample.get_or_insert((token, now));
         }
-        expects_flush
+        is_allowed
     }
 
     pub fn on_acknowledged(&mut self, token: u64, now: Nanos) {

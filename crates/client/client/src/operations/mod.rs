@@ -32,6 +32,12 @@ pub(crate) enum OpKind {
     Write {
         ino: InodeId,
     },
+    DurableWrite {
+        ino: InodeId,
+        /// The finished parts that are on the disks of all members.
+        durable_parts: usize,
+        finished_parts: usize,
+    },
     Append {
         ino: InodeId,
         at: Option<u64>,
@@ -81,6 +87,7 @@ impl OpKind {
     fn modified_file(&self) -> Option<InodeId> {
         match self {
             OpKind::Write { ino }
+            | OpKind::DurableWrite { ino, .. }
             | OpKind::Append { ino, .. }
             | OpKind::Zero { ino }
             | OpKind::Truncate { ino }
@@ -152,6 +159,9 @@ impl Operations {
     pub fn is_stage_step(&self, ticket: u64) -> bool {
         is_internal(ticket) && matches!(self.kind(ticket), Some(OpKind::Internal(_, Task::Stage(..))))
     }
+    pub fn is_durable_write(&self, ticket: u64) -> bool {
+        matches!(self.kind(ticket), Some(OpKind::DurableWrite { .. }))
+    }
     pub fn is_write_out(&self, ticket: u64) -> bool {
         matches!(self.kind(ticket), Some(OpKind::Internal(_, Task::WriteOut { .. })))
     }
@@ -209,6 +219,12 @@ impl Operations {
             *is_unissued = false;
         }
     }
+    /// Records that the part of a durable write that finishes next is on the disks of all members.
+    pub fn confirm_durable(&mut self, ticket: u64) {
+        if let Some(OpKind::DurableWrite { durable_parts, .. }) = self.kind_mut(ticket) {
+            *durable_parts += 1;
+        }
+    }
     /// Takes back the offset and the parts of an append, and returns its data. Returns `None` if it has no offset.
     pub fn restart_append(&mut self, ticket: u64) -> Option<Bytes> {
         let op = self.in_flight.get_mut(&ticket)?;
@@ -259,6 +275,9 @@ impl Operations {
         let op = self.in_flight.get_mut(&ticket)?;
         op.unfinished_parts = op.unfinished_parts.saturating_sub(1);
         op.error = op.error.or(error);
+        if let OpKind::DurableWrite { finished_parts, .. } = &mut op.kind {
+            *finished_parts += 1;
+        }
         if op.unfinished_parts == 0 { self.finish(ticket, None, now) } else { None }
     }
     /// Ends an operation unless it has unfinished parts.
@@ -285,6 +304,12 @@ impl Operations {
                 self.writes += 1;
                 self.has_served = true;
                 Ok(ClientAnswer::Done)
+            }
+            (None, OpKind::DurableWrite { durable_parts, finished_parts, .. }) => {
+                self.writes += 1;
+                self.has_served = true;
+                let is_durable = durable_parts > 0 && durable_parts == finished_parts;
+                Ok(if is_durable { ClientAnswer::Durable } else { ClientAnswer::Done })
             }
             (None, OpKind::Append { at, .. }) => {
                 self.writes += 1;

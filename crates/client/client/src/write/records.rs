@@ -183,7 +183,10 @@ impl Writer<'_> {
             size.touch(self.env.wall());
         }
         let is_durable = self.chunks.layout().durability == Durability::Sync
-            || self.unflushed.predictor().on_record(token, self.env.now());
+            || match self.ops.is_durable_write(ticket) {
+                true => self.unflushed.predictor().on_durable_record(token, self.env.now()),
+                false => self.unflushed.predictor().on_record(token, self.env.now()),
+            };
         let blocks = ChunkRange { index, offset, length: content.length() };
         let (record, marked) = match self.bitmap_record(blocks) {
             None => (self.send_record(index, offset, content, token, op, is_durable, fx), None),
@@ -246,6 +249,10 @@ impl Writer<'_> {
         self.unflushed.predictor().on_acknowledged(token, self.env.now());
         if let (Some(epoch), Some(chunk), Some(record)) = (self.lease.epoch(), self.chunks.get(index), record) {
             self.note_written(ticket, RecordLocation { chunk: chunk.id(), index, epoch, record });
+            // A loss of earlier writes is left to a flush to report.
+            if self.chunks.sequencer(index).is_some_and(|s| s.flushed() >= record) && !self.unflushed.has_error() {
+                self.ops.confirm_durable(ticket);
+            }
         }
         self.resume();
         self.finish_part(ticket, None);

@@ -150,6 +150,7 @@ impl WritebackHandler<'_> {
             ClientOp::Meta { op, want } => self.prepare_call(*ticket, op, *want, after),
             ClientOp::Remove { op, .. } => self.prepare_call(*ticket, op, LeaseKind::None, after),
             ClientOp::Write { ino, .. }
+            | ClientOp::WriteDurably { ino, .. }
             | ClientOp::WritePage { ino, .. }
             | ClientOp::Append { ino, .. }
             | ClientOp::CompareWrite { ino, .. }
@@ -201,6 +202,7 @@ impl WritebackHandler<'_> {
         let retries = !std::mem::replace(has_retried, true);
         match op {
             ClientOp::Write { ino, .. }
+            | ClientOp::WriteDurably { ino, .. }
             | ClientOp::WritePage { ino, .. }
             | ClientOp::Append { ino, .. }
             | ClientOp::CompareWrite { ino, .. }

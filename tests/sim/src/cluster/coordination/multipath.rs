@@ -115,7 +115,7 @@ impl Hosts {
         let mut hosts = Hosts::with_clients(seed, switches, Some(gateway::start), listen)?;
         let (host, world) = (hosts.world.slot(hosts.operator).host, &mut hosts.world);
         let mut add = |name, factory| world.add_slot(name, Role::Client, host, 0, factory);
-        let open = move |ctx| Ok(super::super::gateway::open(ctx, MDS.to_vec(), switches.rules, Sizes::SMALL));
+        let open = move |ctx| Ok(super::super::gateway::open(ctx, MDS.to_vec(), switches.rules, Sizes::SMALL, false));
         let creator = add("creator", Box::new(open));
         let operator = |ctx: StartContext| Ok(Box::new(Operator::new(ctx.incarnation, MDS.to_vec())) as Box<dyn Actor>);
         let path = |_| Path { generations: (0, 0), pid: 0, fencer: add("fencer", Box::new(operator)), fencing: None };

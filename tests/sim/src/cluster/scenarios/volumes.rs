@@ -37,6 +37,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "a write needs a new chunk while too many chunk servers are offline",
             waits as Script,
         ),
+        (
+            "volume-force-unit-access",
+            "writes with force unit access survive a power loss, and a lease holder needs no flush for them",
+            force_unit_access as Script,
+        ),
         ("volume-grows-online", "a gateway gets a write beyond the end just after a resize", grows as Script),
     ]
 }
@@ -166,6 +171,32 @@ fn flush_after_restart(mutant: Option<&str>) -> Result<(), String> {
     c.driver.flush(new, 0)?;
     c.power_cycle_all();
     expect_value("the write under a returned lease", c.driver.read(new, 0, 1)?, value)?;
+    finish(c)
+}
+
+fn force_unit_access(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup_with(ClusterConfig { gateways: true, fua: true, ..ClusterConfig::default() }, mutant)?;
+    let (a, b, chunk) = (c.clients[0], c.clients[1], ClusterConfig::default().sizes.chunk_blocks());
+    let flushes = c.driver.rule_count(|envelope| matches!(envelope.msg, Msg::Data(DataCtl::Flush { .. })));
+    let (blocks, mut writes) = ([0, 1, chunk], Vec::new());
+    for block in blocks {
+        writes.push(c.driver.begin_write(a, 0, block)?);
+    }
+    writes.iter().try_for_each(|(write, _)| expect_done(&mut c, "a write", *write))?;
+    ensure(flushes.get() == 0, format!("the writes needed {} flush requests", flushes.get()))?;
+    c.power_cycle_all();
+    for (block, (_, value)) in blocks.into_iter().zip(writes) {
+        expect_value("a write", c.driver.read(a, 0, block)?, value)?;
+    }
+
+    // Two writers take the lease from each other, and then use a write proxy.
+    let mut values = [0, 0];
+    for _ in 0..20 {
+        values = [c.driver.write(a, 0, 0)?, c.driver.write(b, 0, 1)?];
+    }
+    c.power_cycle_all();
+    expect_value("the first writer's block", c.driver.read(a, 0, 0)?, values[0])?;
+    expect_value("the second writer's block", c.driver.read(b, 0, 1)?, values[1])?;
     finish(c)
 }
 
