@@ -86,8 +86,10 @@ pub(crate) struct Checkpoints {
     target: u64,
     barrier: u64,
     begun_at: u64,
-    /// The number of units or leaves to process at the start of the current phase.
+    /// The number of units, pages or leaves to process at the start of the current phase.
     planned: usize,
+    /// The fewest pages that have been left to write or to read in the current phase.
+    pages_left: usize,
     ops_left: u32,
     captured: Option<Captured>,
     /// The units that were written past the journal since the last capture.
@@ -110,6 +112,7 @@ impl Checkpoints {
             barrier: 0,
             begun_at: 0,
             planned: 0,
+            pages_left: 0,
             ops_left: 0,
             captured: None,
             redirected_units: 0,
@@ -144,16 +147,19 @@ impl Checkpoints {
     }
 
     /// Returns the progress as a fraction of [`PROGRESS_COMPLETE`], or `None` if no checkpoint is in progress. The
-    /// final flushes report no progress, so the last quarter is credited when they begin.
+    /// final flushes report no progress, so their share is credited when they begin.
     pub fn progress(&self, merges: &Merges) -> Option<u64> {
-        let done =
-            |left: usize| PROGRESS_COMPLETE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
+        let between = |from: u64, to: u64, left: usize| {
+            let done = PROGRESS_COMPLETE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
+            Some((from * PROGRESS_COMPLETE + (to - from) * done) / 16)
+        };
         match self.phase {
             Phase::Idle => None,
             Phase::Settle => Some(0),
-            Phase::Merge => Some(done(merges.remaining()) * 5 / 8),
-            Phase::WritePages(_) | Phase::AwaitPages => Some(PROGRESS_COMPLETE * 5 / 8),
-            Phase::Leaves => Some((PROGRESS_COMPLETE * 5 + done(self.ops_left as usize)) / 8),
+            Phase::Merge => between(0, 8, merges.remaining()),
+            Phase::WritePages(_) => between(8, 11, self.pages_left),
+            Phase::AwaitPages => between(11, 12, self.pages_left),
+            Phase::Leaves => between(12, 13, self.ops_left as usize),
             Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(PROGRESS_COMPLETE),
         }
     }
@@ -243,13 +249,25 @@ impl Checkpoints {
     }
 
     /// Leaves [`Phase::Merge`], whose merges and flushes must have finished.
-    pub fn on_merged(&mut self) -> bool {
+    pub fn on_merged(&mut self, changed_pages: usize) -> bool {
+        (self.planned, self.pages_left) = (changed_pages, changed_pages);
         self.enter(Phase::WritePages((ChunkId::NONE, 0)))
     }
 
-    /// Records how far [`Phase::WritePages`] has come, and leaves it if it `is_done`.
-    pub fn on_pages_submitted(&mut self, cursor: Key, is_done: bool) -> bool {
-        self.phase = if is_done { Phase::AwaitPages } else { Phase::WritePages(cursor) };
-        is_done
+    /// Records that [`Phase::WritePages`] has passed `count` more pages, up to `cursor`.
+    pub fn on_pages_submitted(&mut self, cursor: Key, count: usize) {
+        self.pages_left = self.pages_left.saturating_sub(count);
+        self.phase = Phase::WritePages(cursor);
+    }
+
+    /// Leaves [`Phase::WritePages`].
+    pub fn await_pages(&mut self, unfinished: usize) -> bool {
+        (self.planned, self.pages_left) = (unfinished, unfinished);
+        self.enter(Phase::AwaitPages)
+    }
+
+    /// Records how many reads and writes of pages [`Phase::AwaitPages`] still waits for.
+    pub fn on_pages_awaited(&mut self, unfinished: usize) {
+        self.pages_left = self.pages_left.min(unfinished);
     }
 }

@@ -122,6 +122,10 @@ impl PageLoads {
         }
     }
 
+    pub fn changed_count(&self) -> usize {
+        self.changed
+    }
+
     pub fn contains(&self, page: &Page) -> bool {
         self.loads.contains_key(&page.blocks[0])
     }

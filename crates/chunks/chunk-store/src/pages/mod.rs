@@ -83,6 +83,11 @@ impl Pages {
         self.writing.is_empty() && self.loads.has_all_changed(replicas)
     }
 
+    /// Returns the number of reads and writes of pages that precede the capture.
+    pub fn unfinished_for_capture(&self) -> usize {
+        self.writing.len() + self.loads.changed_count()
+    }
+
     pub fn on_commit(&mut self) {
         self.committed = self.next_checkpoint - 1;
     }

@@ -152,19 +152,22 @@ impl Pager<'_> {
         }
     }
 
-    /// Writes the changed pages after `cursor`, a few at a time, until few are left. Returns true when it is done.
-    pub fn write_changed(&mut self, cursor: &mut Key, fx: &mut Effects) -> bool {
+    /// Writes the changed pages after `cursor`, a few at a time, until few are left. Returns how many it has passed, and true
+    /// when it is done.
+    pub fn write_changed(&mut self, cursor: &mut Key, fx: &mut Effects) -> (usize, bool) {
+        let mut count = 0;
         while self.disk.is_paged()
             && self.replicas.changed_part_count() + self.space.changed_region_count() > CAPTURE_MAX
         {
             if self.pages.writing.len() >= WRITES_MAX {
-                return false;
+                return (count, false);
             }
             let Some(key) = self.replicas.next_changed_table(*cursor) else { break };
             *cursor = key;
             self.write(key, false, fx);
+            count += 1;
         }
-        true
+        (count, true)
     }
 
     /// Writes all changed pages for a checkpoint's capture, and frees the empty ones. None may be waiting for I/O. Returns the

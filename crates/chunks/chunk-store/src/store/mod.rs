@@ -180,13 +180,15 @@ impl ChunkStore {
                     return false;
                 }
                 self.migration.move_tables(&mut self.replicas, &self.leaves, &self.space, &self.lifecycle);
-                self.checkpoints.on_merged()
+                self.checkpoints.on_merged(self.replicas.changed_part_count())
             }
             Phase::WritePages(mut cursor) => {
-                let is_done = self.pager().write_changed(&mut cursor, fx);
-                self.checkpoints.on_pages_submitted(cursor, is_done)
+                let (count, is_done) = self.pager().write_changed(&mut cursor, fx);
+                self.checkpoints.on_pages_submitted(cursor, count);
+                is_done && self.checkpoints.await_pages(self.pages.unfinished_for_capture())
             }
             Phase::AwaitPages => {
+                self.checkpoints.on_pages_awaited(self.pages.unfinished_for_capture());
                 if !self.pages.is_ready_for_capture(&self.replicas)
                     || self.limits().is_adding_needed_map(&self.lifecycle)
                 {

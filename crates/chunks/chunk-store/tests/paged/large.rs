@@ -3,7 +3,7 @@
 use crate::sparse_disk::{SparseDisk, ZEROS_SIZE, zeros};
 use bytes::Bytes;
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
-use host::disk::Directory;
+use host::disk::{Directory, DiskOp};
 use replica::state::ReplicaState;
 use types::rng::Rng;
 use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CsId, ReplicaId};
@@ -118,6 +118,34 @@ fn small_segments_share_files_and_a_miss_costs_one_more_read() {
     (1..=2 * GIB / CHUNK_SIZE)
         .for_each(|n| _ = f.run(|store, fx| store.remove(Ticket(5), ChunkId(n), true, fx).unwrap()));
     assert_eq!(Fixture::open(f.stop()).store.usage().allocated_blocks, 0);
+}
+
+#[test]
+fn scattered_writes_continue_while_a_checkpoint_writes_their_pages() {
+    let (mut disk, size) = (Fixture::new(GIB).stop(), 24 * GIB);
+    let options = OpenOptions { map_cache_bytes: 256 << 20, ..options() };
+    let mut f = Fixture { store: open(&mut disk, None, options).unwrap().0, disk };
+    let (journal, data) = (f.disk.open("journal").unwrap(), zeros().slice(..BLOCK as usize));
+    let is_fast = |op: &DiskOp| matches!(op, DiskOp::Write { file, .. } | DiskOp::Flush { file } if *file == journal);
+    // Each write has a page of its own.
+    let places = || (MIB..size).step_by(4 * MIB as usize);
+    places().for_each(|at| f.write(at, &data, checksum::crc32c(&data)));
+    let (mut fx, mut longest) = (Effects::default(), 0);
+    for at in places().chain(places()) {
+        let (chunk, offset) = (ChunkId(1 + at / CHUNK_SIZE), (at % CHUNK_SIZE) as u32);
+        let extent = Extent { offset, length: BLOCK, crcs: vec![checksum::crc32c(&data)], payload: Some(data.clone()) };
+        f.store.patch(Ticket(1), chunk, None, vec![extent], true, &mut fx).unwrap();
+        // The data disk progresses only while the writer waits.
+        let mut waited = 0;
+        while fx.done.pop().is_none() {
+            let next = fx.ops.iter().position(|(_, op)| is_fast(op));
+            waited += u32::from(next.is_none());
+            let (tag, op) = fx.ops.remove(next.unwrap_or(0));
+            f.store.complete(tag, f.disk.run(op), &mut fx);
+        }
+        longest = longest.max(waited);
+    }
+    assert!((1..100).contains(&longest), "a write waited for {longest} operations of the data disk");
 }
 
 #[test]
