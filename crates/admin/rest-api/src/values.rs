@@ -92,9 +92,30 @@ pub type Size = Int<1, { 1 << 50 }>;
 pub type Amount = Int<0, EXACT_MAX>;
 pub type Replicas = Int<1, 15>;
 
+/// A type that an [`Int`] can be converted to.
+pub trait Integer {
+    const MIN: i128;
+    const MAX: i128;
+    fn wrapping_from(value: i64) -> Self;
+}
+
+macro_rules! integers {
+    ($($type:ty),*) => {$(
+        impl Integer for $type {
+            const MIN: i128 = <$type>::MIN as i128;
+            const MAX: i128 = <$type>::MAX as i128;
+            fn wrapping_from(value: i64) -> Self {
+                value as $type
+            }
+        }
+    )*};
+}
+integers!(i8, i16, i32, u8, u16, u32, u64, usize);
+
 impl<const MIN: i64, const MAX: i64> Int<MIN, MAX> {
-    pub fn get<T: TryFrom<i64>>(self) -> T {
-        self.0.try_into().ok().expect("the range fits the type")
+    pub fn get<T: Integer>(self) -> T {
+        const { assert!(T::MIN <= MIN as i128 && MAX as i128 <= T::MAX, "the range must fit the type") };
+        T::wrapping_from(self.0)
     }
 }
 

@@ -193,8 +193,11 @@ fn a_killed_process_leaves_a_dead_mount_over(transport: &InitOptions) {
     let (m, device) = mount::mount(&point, &Options::default(), &mut |l| messages.push(l.to_string())).unwrap();
     assert_eq!(messages.len(), 1);
     // Before Linux 6.5, the dead mount is detached only with the new one.
-    let starts = ["detached a dead mount", "covered a dead mount"];
-    assert!(starts.iter().any(|start| messages[0].starts_with(start)), "{messages:?}");
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    let is_covered = version[..] < [6, 5][..] && rustix::process::geteuid().is_root();
+    let start = if is_covered { "covered a dead mount" } else { "detached a dead mount" };
+    assert!(messages[0].starts_with(start), "{messages:?}");
     drop((device, m));
     assert!(fs::metadata(&point).unwrap().is_dir());
     fs::remove_dir(point).unwrap();
