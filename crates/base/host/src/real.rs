@@ -3,6 +3,7 @@
 use crate::directory::{RealDirectory, ZeroFill};
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, Tag};
 use crate::pool::{Pool, Work};
+use crate::read_rate::ReadRate;
 use crate::uring::Uring;
 use bytes::Bytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -57,6 +58,9 @@ impl Default for Options {
 pub struct RealDisk {
     directory: RealDirectory,
     ring: Option<Uring>,
+    /// A second ring with a submission thread, which takes the reads while there are many.
+    read_ring: Option<(Uring, ReadRate)>,
+    queue: u32,
     pool: Pool,
     /// Operations that completed immediately, without any I/O.
     completed: Vec<(Tag, DiskDone)>,
@@ -98,7 +102,29 @@ impl RealDisk {
             (None, Some(why)) => format!("{threads} threads ({why})"),
             (None, None) => format!("{threads} threads"),
         };
-        Ok(RealDisk { directory, ring, pool, completed: Vec::new(), in_flight: 0, backend, zeros: options.zeros })
+        let Options { queue, zeros, .. } = options;
+        Ok(RealDisk {
+            directory,
+            ring,
+            read_ring: None,
+            queue,
+            pool,
+            completed: Vec::new(),
+            in_flight: 0,
+            backend,
+            zeros,
+        })
+    }
+    /// Lets a kernel thread submit and complete the reads while there are many, which takes most of their cost from the caller's
+    /// thread. It must precede [`Self::poll_fds`], and has no effect without io_uring.
+    pub fn enable_submission_thread(&mut self) -> io::Result<()> {
+        if self.ring.is_some() && self.read_ring.is_none() {
+            self.read_ring = Some((Uring::with_submission_thread(self.queue)?, ReadRate::default()));
+        }
+        Ok(())
+    }
+    fn rings(&mut self) -> impl Iterator<Item = &mut Uring> {
+        self.ring.iter_mut().chain(self.read_ring.iter_mut().map(|(ring, _)| ring))
     }
     /// Blocking access to the same files, under the same ids.
     pub fn directory(&self) -> RealDirectory {
@@ -148,7 +174,12 @@ impl RealDisk {
             (_, Work::Write { data, .. }) if data.iter().all(Bytes::is_empty) => {
                 self.completed.push((tag, DiskDone::Ok));
             }
-            (Some(ring), Work::Read { file, offset, len }) => ring.read(tag, file, offset, len),
+            (Some(ring), Work::Read { file, offset, len }) => {
+                let second = self.read_ring.as_mut();
+                let chosen =
+                    second.and_then(|(ring, rate)| rate.on_read(crate::clock::now(), self.in_flight).then_some(ring));
+                chosen.unwrap_or(ring).read(tag, file, offset, len);
+            }
             (Some(ring), Work::Write { file, offset, data }) => ring.write(tag, file, offset, data),
             (Some(ring), Work::Flush { file }) => ring.flush(tag, file),
             (_, work) => self.pool.submit(tag, work),
@@ -157,26 +188,24 @@ impl RealDisk {
     }
     /// Starts all submitted operations with one system call. After an error, the disk is unusable.
     pub fn commit(&mut self) -> Result<(), DiskError> {
-        self.ring.as_mut().map_or(Ok(()), Uring::commit)
+        self.rings().try_for_each(Uring::commit)
     }
     /// Whether [`Self::reap`] or [`Self::commit`] has work to do. Makes no system call.
     pub fn is_ready(&mut self) -> bool {
-        !self.completed.is_empty() || self.pool.is_ready() || self.ring.as_mut().is_some_and(Uring::is_ready)
+        !self.completed.is_empty() || self.pool.is_ready() || self.rings().any(Uring::is_ready)
     }
     /// Appends the completions since the last call to `out`.
     pub fn reap(&mut self, out: &mut Vec<(Tag, DiskDone)>) {
         let before = out.len();
         out.append(&mut self.completed);
         self.pool.reap(out);
-        if let Some(ring) = &mut self.ring {
-            ring.reap(out);
-        }
+        self.rings().for_each(|ring| ring.reap(out));
         self.in_flight -= out.len() - before;
     }
     /// Descriptors for a level-triggered event loop. At least one is readable while completions are pending.
     pub fn poll_fds(&self) -> Vec<BorrowedFd<'_>> {
-        let ring = self.ring.as_ref().map(AsFd::as_fd);
-        ring.into_iter().chain([self.pool.waker().as_fd()]).collect()
+        let rings = self.ring.iter().chain(self.read_ring.iter().map(|(ring, _)| ring));
+        rings.map(AsFd::as_fd).chain([self.pool.waker().as_fd()]).collect()
     }
     /// Starts submitted operations and waits up to `limit` for a completion. For callers without an event loop.
     pub fn wait(&mut self, out: &mut Vec<(Tag, DiskDone)>, limit: Duration) -> Result<(), DiskError> {

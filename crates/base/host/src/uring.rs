@@ -55,6 +55,20 @@ impl Uring {
             .setup_coop_taskrun()
             .build(entries)
             .or_else(|_| IoUring::builder().dontfork().build(entries))?;
+        Uring::with_ring(ring)
+    }
+
+    /// Like [`Self::new`], but a kernel thread submits the requests and completes them. It polls for more until it has been idle
+    /// for a millisecond.
+    pub(crate) fn with_submission_thread(entries: u32) -> io::Result<Uring> {
+        let ring = IoUring::builder().dontfork().setup_sqpoll(1).build(entries.clamp(8, 4096).next_power_of_two())?;
+        if !ring.params().is_feature_sqpoll_nonfixed() {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "this needs Linux 5.11"));
+        }
+        Uring::with_ring(ring)
+    }
+
+    fn with_ring(ring: IoUring) -> io::Result<Uring> {
         let mut probe = Probe::new();
         ring.submitter().register_probe(&mut probe)?;
         let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
@@ -124,6 +138,8 @@ impl Uring {
             }
             match self.ring.submit() {
                 Ok(0) => return Ok(()),
+                // The kernel's thread empties the queue by itself.
+                Ok(_) if self.ring.params().is_setup_sqpoll() => return Ok(()),
                 Ok(_) => self.push(),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 // Memory or completion queue space is temporarily exhausted. The next commit retries.
@@ -134,7 +150,8 @@ impl Uring {
     }
     /// Whether there are completions for [`Self::reap`], or requests that [`Self::commit`] still has to submit.
     pub(crate) fn is_ready(&mut self) -> bool {
-        !self.ring.completion().is_empty() || !self.ring.submission().is_empty()
+        !self.ring.completion().is_empty()
+            || !(self.ring.params().is_setup_sqpoll() || self.ring.submission().is_empty())
     }
     /// Moves all completions to `out`.
     pub(crate) fn reap(&mut self, out: &mut Vec<(Tag, DiskDone)>) {
@@ -249,5 +266,41 @@ impl Drop for Uring {
             }
             self.in_ring -= self.ring.completion().count();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::RealDirectory;
+    use crate::disk::Directory;
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    #[test]
+    fn the_submission_thread_serves_more_reads_than_fit_in_the_ring_also_after_it_has_slept() {
+        if Uring::new(8).is_err() {
+            return eprintln!("skipped: io_uring is not available");
+        }
+        let path = std::env::current_exe().unwrap().with_file_name(format!("uring-{}", std::process::id()));
+        std::fs::create_dir_all(&path).unwrap();
+        let mut directory = RealDirectory::open(&path, true, 0).unwrap();
+        let id = directory.create("a", 1 << 20).unwrap();
+        directory.write(id, 0, &(0..=255).flat_map(|byte| [byte; 4096]).collect::<Vec<u8>>()).unwrap();
+        let mut ring = Uring::with_submission_thread(8).unwrap();
+        for _ in 0..2 {
+            (0..256).for_each(|block| ring.read(Tag(block), directory.get(id).unwrap(), block * 4096, 4096));
+            let mut done = Vec::new();
+            while done.len() < 256 {
+                ring.commit().unwrap();
+                let limit = Timespec { tv_sec: 60, tv_nsec: 0 };
+                assert_eq!(poll(&mut [PollFd::new(&ring, PollFlags::IN)], Some(&limit)), Ok(1));
+                ring.reap(&mut done);
+            }
+            assert!(
+                done.iter().all(|(tag, done)| matches!(done, DiskDone::Data(data) if data[..] == [tag.0 as u8; 4096]))
+            );
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+        std::fs::remove_dir_all(&path).unwrap();
     }
 }

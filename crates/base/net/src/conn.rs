@@ -13,12 +13,15 @@ use std::sync::Arc;
 use trust::password::Challenged;
 use trust::{Handshake, Identity, PeerAuth, Role};
 use types::{Nanos, NodeId};
-use wire::Msg;
 use wire::access::Rights;
 use wire::hello::Hello;
+use wire::{DataCtl, Msg};
 
 /// The approximate number of bytes read from one connection per iteration, so that others are not starved.
 const READ_BUDGET: usize = 1 << 20;
+/// The most reads, or replies to them, that one iteration takes from a ring. A whole queue would travel as one batch, so that the
+/// client, the server and the disk would work in turns. Writes gain more from sharing a flush.
+const RING_READS_MAX: usize = 8;
 /// The size of the buffer for input whose destination is not known yet.
 pub(crate) const SCRATCH_LEN: usize = 64 << 10;
 /// Reading from a ring needs no system call. Small reads let most of a payload go straight to its own buffer.
@@ -226,8 +229,8 @@ impl Conn {
             messages.into_iter().try_for_each(|msg| take(self, Received::Msg(msg)))?;
             return result;
         }
-        let mut total = 0;
-        while total < READ_BUDGET {
+        let (mut total, mut reads) = (0, 0);
+        while total < READ_BUDGET && (reads < RING_READS_MAX || self.transport.is_tcp()) {
             let Some(Input { n, direct, is_last }) = self.read(scratch)? else { break };
             total += n;
             self.has_received = true;
@@ -243,6 +246,7 @@ impl Conn {
                 }
                 let msg = self.receiver.next(&mut rest).map_err(CloseReason::rejected)?;
                 let Some(msg) = msg else { break };
+                reads += usize::from(matches!(msg, Msg::Read(_) | Msg::Data(DataCtl::Read { .. })));
                 take(self, Received::Msg(msg))?;
             }
             if is_last {

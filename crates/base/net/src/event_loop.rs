@@ -115,14 +115,20 @@ impl<N: Node> Loop<N> {
     }
     /// Like [`Self::new`], for a server that also listens on the same ports of these addresses. It announces them to its
     /// peers, whose connections then survive the loss of one network.
-    pub fn multihomed(node: N, config: LoopConfig, extra_addresses: &[IpAddr]) -> Result<Loop<N>, LoopError> {
+    pub fn multihomed(node: N, mut config: LoopConfig, extra_addresses: &[IpAddr]) -> Result<Loop<N>, LoopError> {
         let waker = Waker::new()?;
         let stop = Stop { flag: Arc::default(), waker: waker.clone() };
         let limits = Limits { connections: config.max_connections, queue: config.max_queue };
         let quiet = RateLimitedLog::new(config.log);
         let mut links =
             Links::new(config.hello, &config.listen, extra_addresses, config.dial, limits, waker, quiet, config.trust)?;
-        if let Some(disk) = &config.disk {
+        if let Some(disk) = &mut config.disk {
+            if links.io_threads.is_enabled()
+                && matches!(node.id(), NodeId::Cs(_))
+                && let Err(e) = disk.enable_submission_thread()
+            {
+                links.log.write(&format!("disk reads get no submission thread: {e}"));
+            }
             for fd in disk.poll_fds() {
                 links.watch(fd, crate::links::DISK)?;
             }

@@ -85,6 +85,11 @@ impl IoThreads {
         thread_count(setting.as_deref(), cpus).map(IoThreads::new).map_err(io::Error::other)
     }
 
+    /// Whether the host has CPUs to spare.
+    pub fn is_enabled(&self) -> bool {
+        self.limit > 0
+    }
+
     /// Returns true if threads would help with connections that each have this many bytes to transfer.
     pub fn is_worthwhile(&self, bytes: impl Iterator<Item = usize>) -> bool {
         if self.limit == 0 {

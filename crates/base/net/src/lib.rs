@@ -16,6 +16,7 @@ mod log_limit;
 mod notices;
 mod path_watch;
 mod peers;
+mod polling;
 mod receive;
 mod redundancy;
 mod send;

@@ -7,6 +7,7 @@ mod negotiation;
 mod parallel;
 mod paths;
 mod rings;
+mod wait;
 
 pub(crate) use dial::STAGGER;
 pub(crate) use negotiation::Negotiation;
@@ -18,15 +19,16 @@ use crate::key_news::KeyNews;
 use crate::log_limit::RateLimitedLog;
 use crate::notices::Notices;
 use crate::peers::{Dialling, Peers};
+use crate::polling::{POLL_ENV, Polling};
 use crate::socket;
 use crate::stats::Stats;
 use host::node::{Effects, Input, Node};
+use host::run_queue::RunQueue;
 use host::wake::Waker;
-use rustix::event::{Timespec, epoll};
+use rustix::event::epoll;
 use rustix::io::Errno;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use trust::TrustManager;
@@ -41,7 +43,6 @@ const HELLO_TIMEOUT: Nanos = Nanos::from_secs(5);
 const ACCEPT_PAUSE: Nanos = Nanos::from_millis(100);
 /// The maximum number of connections accepted per event, so that a flood does not starve existing connections.
 const ACCEPT_BATCH: usize = 64;
-const MAX_EVENTS: usize = 256;
 
 /// Epoll tokens for descriptors other than connections. A connection's token has its slot index in the low 32 bits and
 /// a non-zero generation in the high 32 bits.
@@ -141,6 +142,8 @@ pub(crate) struct Links {
     pub(crate) io_threads: IoThreads,
     pub(crate) paths: paths::Paths,
     pub(crate) rings: rings::RingPoller,
+    polling: Polling,
+    run_queue: RunQueue,
     pub(crate) uses_shared_memory: bool,
     pub(crate) notices: Notices,
     pub(crate) key_news: KeyNews,
@@ -166,6 +169,8 @@ impl Links {
         let first = listen.first().filter(|_| !extra_addresses.is_empty());
         let own = first.map_or_else(Vec::new, |first| [&[first.ip()], extra_addresses].concat());
         crate::check_addresses(&own).map_err(|why| io::Error::other(format!("invalid addresses: {why}")))?;
+        let poll_setting = std::env::var_os(POLL_ENV).map(|value| value.to_string_lossy().into_owned());
+        let run_queue = RunQueue::default();
         let mut me = Links {
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             resolver: Resolver::new(waker.clone()),
@@ -188,6 +193,8 @@ impl Links {
             io_threads: IoThreads::from_environment()?,
             paths: paths::Paths::new(own),
             rings: rings::RingPoller::default(),
+            polling: Polling::new(poll_setting.as_deref(), run_queue.cpus()).map_err(io::Error::other)?,
+            run_queue,
             uses_shared_memory: negotiation::is_enabled()?,
             notices: Notices::default(),
             key_news: KeyNews::default(),
@@ -255,33 +262,6 @@ impl Links {
     /// The time at which [`Self::expire`] next has work to do.
     pub(crate) fn deadline(&self) -> Nanos {
         self.timers.first().map_or(Nanos::NEVER, |t| t.0).min(self.paths.next_check)
-    }
-    /// Waits for up to `limit` (indefinitely if `None`) and appends the events to `out`.
-    pub(crate) fn wait(&mut self, limit: Option<Nanos>, out: &mut Vec<Event>) -> io::Result<()> {
-        self.poll_rings(limit != Some(Nanos::ZERO), out);
-        let (limit, polled) = (if out.is_empty() { limit } else { Some(Nanos::ZERO) }, out.len());
-        // Round up to whole milliseconds, which older kernels require, so that the wait is never too short.
-        let limit = limit
-            .map(|n| n.0.div_ceil(1_000_000).min(3_600_000))
-            .map(|ms| Timespec { tv_sec: (ms / 1000) as i64, tv_nsec: (ms % 1000) as i64 * 1_000_000 });
-        let mut buffer = [MaybeUninit::<epoll::Event>::uninit(); MAX_EVENTS];
-        let events = match epoll::wait(&self.epoll, &mut buffer[..], limit.as_ref()) {
-            Ok((events, _)) => events,
-            Err(Errno::INTR) => return Ok(()),
-            Err(e) => return Err(io::Error::new(e.kind(), format!("epoll_wait failed: {e}"))),
-        };
-        let gone = epoll::EventFlags::HUP | epoll::EventFlags::ERR | epoll::EventFlags::RDHUP;
-        out.extend(events.iter().map(|e| {
-            let flags = e.flags;
-            Event {
-                token: e.data.u64(),
-                read: flags.intersects(epoll::EventFlags::IN | gone),
-                write: flags.intersects(epoll::EventFlags::OUT | gone),
-                is_hung_up: flags.intersects(gone),
-            }
-        }));
-        out[polled..].iter_mut().for_each(|event| self.on_wake_up(event));
-        Ok(())
     }
 
     fn conn(&self, token: u64) -> Option<&Conn> {
@@ -435,6 +415,9 @@ impl Links {
         let Some(mut conn) = self.take(token) else { return };
         if conn.stage == Stage::Connecting {
             return self.put(conn);
+        }
+        if !conn.transport.is_tcp() {
+            self.polling.note_local_activity();
         }
         if conn.is_replaced
             && let Err(why) = self.check_replaced(&conn)
@@ -744,6 +727,7 @@ impl Links {
             let updated = if changed { self.update_interest(&mut conn) } else { Ok(()) };
             if !conn.transport.is_tcp() {
                 self.schedule_ring_release(now);
+                self.polling.note_local_activity();
             }
             self.put(conn);
             match sent.and_then(|n| updated.map(|()| n).map_err(|e| CloseReason::Lost(e.to_string()))) {

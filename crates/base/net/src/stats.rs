@@ -25,4 +25,6 @@ pub struct Stats {
     pub parallel_rounds: u64,
     /// Disk operations started.
     pub disk_ops: u64,
+    /// The time spent polling for events instead of sleeping.
+    pub polled_nanos: u64,
 }

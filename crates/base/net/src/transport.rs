@@ -17,6 +17,12 @@ pub(crate) struct Rings {
     pub(crate) has_ended: bool,
 }
 
+impl Rings {
+    pub(crate) fn has_work(&self, wants_write: bool) -> bool {
+        (wants_write && self.channel.is_writable()) || self.has_ended || self.channel.is_readable()
+    }
+}
+
 impl Transport {
     pub(crate) fn rings(&mut self) -> Option<&mut Rings> {
         match self {

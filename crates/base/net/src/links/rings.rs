@@ -36,20 +36,22 @@ impl Links {
         self.conns.iter().flatten().filter(|conn| !conn.transport.is_tcp()).count()
     }
 
-    /// Appends an event for each polled connection that has work. If there is none and the loop `may_sleep`, all of them
-    /// will wake it.
-    pub(super) fn poll_rings(&mut self, may_sleep: bool, out: &mut Vec<Event>) {
-        self.check_rings(false, out);
-        if may_sleep && out.is_empty() {
-            self.check_rings(true, out);
+    /// Like [`Self::check_rings`], but counts no connection as idle.
+    pub(super) fn find_ready_rings(&mut self, out: &mut Vec<Event>) {
+        for &token in &self.rings.polled {
+            let Some(conn) = self.conns[index(token)].as_mut().filter(|conn| conn.token == token) else { continue };
+            if let Some(rings) = conn.transport.rings().filter(|rings| rings.has_work(conn.wants_write)) {
+                rings.idle_turns = Some(0);
+                out.push(Event { token, read: true, write: conn.wants_write, is_hung_up: false });
+            }
         }
     }
-    fn check_rings(&mut self, will_sleep: bool, out: &mut Vec<Event>) {
+    /// Appends an event for each polled connection that has work. If the loop `will_sleep`, all others will wake it.
+    pub(super) fn check_rings(&mut self, will_sleep: bool, out: &mut Vec<Event>) {
         self.rings.polled.retain(|&token| {
             let Some(conn) = self.conns[index(token)].as_mut().filter(|conn| conn.token == token) else { return false };
             let Some(rings) = conn.transport.rings() else { return false };
-            let write = conn.wants_write && rings.channel.is_writable();
-            let has_work = write || rings.has_ended || rings.channel.is_readable();
+            let has_work = rings.has_work(conn.wants_write);
             let idle_turns = if has_work { 0 } else { rings.idle_turns.unwrap_or(0) + 1 };
             if !has_work && !will_sleep && idle_turns < IDLE_TURNS_MAX {
                 rings.idle_turns = Some(idle_turns);
