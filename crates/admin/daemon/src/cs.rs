@@ -206,7 +206,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         if !hangup.take() {
             return;
         }
-        observer.own_level = HostOptions::read(Kind::Cs, a).level;
+        observer.log_level.own_level = HostOptions::read(Kind::Cs, a).level;
         match reload(dir) {
             Ok(pace) => {
                 own_pace = pace;

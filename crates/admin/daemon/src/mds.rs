@@ -154,7 +154,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
             }
         }
         if hangup.take() {
-            observer.own_level = HostOptions::read(Kind::Mds, a).level;
+            observer.log_level.own_level = HostOptions::read(Kind::Mds, a).level;
             match repo::read::<MdsRepo>(dir, "mds.json", "make-mds") {
                 Ok(new) if new.announce == announced.is_some() => {}
                 Ok(new) => announced = begin(new.announce),

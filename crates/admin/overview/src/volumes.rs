@@ -6,6 +6,7 @@ use connect::snapshots::rewrite;
 use manage::layout::FailureDomain;
 use manage::volumes::{Attachment, Owner, VolumeDetails, VolumeInfo};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use terminal::table::{Cell, Table};
 use terminal::units;
 use wire::status::{ClientReport, ClusterReport};
@@ -16,9 +17,13 @@ const WARNINGS_MAX: usize = 5;
 /// The words with which the purpose of a gateway's session starts.
 const KINDS: [&str; 4] = ["nbd", "vhost-user", "iscsi", "map"];
 
-/// Returns the clients that are gateways.
+/// Returns one client for each gateway. That of NBD has a session per thread, all with its address as their description.
 fn gateways(report: &ClusterReport) -> impl Iterator<Item = &ClientReport> {
-    report.clients.iter().filter(|client| client.about.split(' ').nth(1).is_some_and(|kind| KINDS.contains(&kind)))
+    let mut seen = BTreeSet::new();
+    report.clients.iter().filter(move |client| match client.about.split(' ').nth(1) {
+        Some("nbd") => seen.insert(&client.about),
+        kind => kind.is_some_and(|kind| KINDS.contains(&kind)),
+    })
 }
 
 pub fn name_of(volume: &VolumeSummary) -> String {

@@ -104,10 +104,15 @@ impl<S: Server, B: Storage> Gateway<S, B> {
 
     /// Shuts the server down and waits for its devices to be flushed. Returns false if that takes longer than `limit`.
     pub fn shut_down(&mut self, limit: Duration) -> io::Result<bool> {
+        self.shut_down_unless(limit, || false)
+    }
+
+    /// Like [`Self::shut_down`], but also gives up once it `is_cancelled`.
+    pub fn shut_down_unless(&mut self, limit: Duration, is_cancelled: impl Fn() -> bool) -> io::Result<bool> {
         let deadline = Instant::now() + limit;
         self.server.shut_down(&mut self.storage);
         while !(self.server.is_finished() && self.storage.is_idle()) {
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline || is_cancelled() {
                 return Ok(false);
             }
             self.turn(Duration::from_millis(20))?;

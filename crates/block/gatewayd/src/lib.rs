@@ -9,6 +9,8 @@ extern crate terminal;
 
 mod after_fence;
 mod process;
+mod threads;
 
 pub use after_fence::Return;
 pub use process::{Options, Ready, SHUTDOWN_TIMEOUT};
+pub use threads::{Threads, default_thread_count};

@@ -1,13 +1,14 @@
 //! The session and the event loop of a gateway.
 
 use crate::after_fence;
+use crate::threads::Threads;
 use anyhow::{Context, Result, ensure};
 use connect::ClusterStorage;
 use connect::cluster::ClusterSpec;
 use connect::known;
 use connect::link::Link;
 use connect::volumes::{self, attachment};
-use daemon::observe::{Observer, Ports};
+use daemon::observe::{GatewayObserver, LogLevel, Ports};
 use daemon::{logging, notify};
 use gateway::{Gateway, Server};
 use std::path::PathBuf;
@@ -59,16 +60,39 @@ pub(crate) fn stop_flag() -> Result<&'static net::SignalFlag> {
     Ok(STOP.get_or_init(|| flag))
 }
 
+/// Runs one iteration of a gateway's loop.
+pub(crate) fn turn(gateway: &mut Gateway<impl Server, ClusterStorage>, limit: Duration) -> Result<()> {
+    gateway.turn(limit).map_err(|e| {
+        let is_fenced = gateway.storage.link().event_loop().node().admission.denial().is_some();
+        if is_fenced { Fenced(e.into()).into() } else { e.into() }
+    })
+}
+
+fn open_link(at: &ClusterSpec, purpose: &str) -> Result<Link> {
+    let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
+        .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })?;
+    link.learn_failed_servers();
+    Ok(link)
+}
+
 impl Options {
     /// Opens the gateway's session. `purpose` is the command's name and what it serves.
     pub fn connect(&self, at: &ClusterSpec, purpose: &str) -> Result<Link> {
         daemon::stop_with_parent(self.exit_with_parent)?;
         host::open_files::raise_limit();
         host::allocator::spawn_trim_thread().context("failed to start a thread")?;
-        let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
-            .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })?;
-        link.learn_failed_servers();
-        Ok(link)
+        open_link(at, purpose)
+    }
+
+    /// Opens up to `count` further sessions, for [`Threads`]. A gateway also works with fewer.
+    pub fn connect_more(&self, at: &ClusterSpec, purpose: &str, count: usize) -> Vec<Link> {
+        std::thread::scope(|scope| {
+            let start = |_| std::thread::Builder::new().spawn_scoped(scope, || open_link(at, purpose));
+            let attempts: Vec<_> = (0..count).map(start).collect();
+            let results = attempts.into_iter().map(|attempt| attempt?.join().expect("opening a session has panicked"));
+            let warn = |e: &anyhow::Error| tracing::warn!("the gateway runs with one thread fewer: {e:#}");
+            results.filter_map(|result| result.inspect_err(warn).ok()).collect()
+        })
     }
 
     /// Fails if the volume is exclusive, and no writer of this gateway could open it.
@@ -91,7 +115,19 @@ impl Options {
         &self,
         at: &ClusterSpec,
         server: S,
-        mut link: Link,
+        link: Link,
+        limit: Duration,
+        tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
+    ) -> Result<()> {
+        self.serve_with(at, (server, link), Threads::default(), limit, tick)
+    }
+
+    /// Like [`Self::serve`], with further threads. An error on one of them ends all.
+    pub fn serve_with<S: Server>(
+        &self,
+        at: &ClusterSpec,
+        (server, mut link): (S, Link),
+        threads: Threads,
         limit: Duration,
         mut tick: impl FnMut(&mut Gateway<S, ClusterStorage>) -> Result<Option<Ready>>,
     ) -> Result<()> {
@@ -104,7 +140,10 @@ impl Options {
         }
         let event_loop = link.event_loop();
         event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
-        let mut observer = Observer::new(event_loop, name, logging::DEFAULT_LEVEL, self.metrics.as_ref());
+        let wakers = [event_loop.stop_handle()].into_iter().chain(threads.wakers()).collect();
+        let mut observers = GatewayObserver::for_threads(wakers, name, self.metrics.as_ref());
+        let (observer, mut log_level) = (observers.remove(0), LogLevel::new(logging::DEFAULT_LEVEL));
+        let mut threads = threads.start(event_loop.stop_handle(), self.owner.as_deref(), observers)?;
         let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
         let own = self.target.clone().map(WriterId::Target);
         let mut gateway = Gateway::new(server, ClusterStorage::new(link).with_owner(self.owner.clone(), own))?;
@@ -119,12 +158,13 @@ impl Options {
                 }
                 notify::ready(&ready.text);
             }
-            if let Err(e) = gateway.turn(TURN_LIMIT) {
-                let is_fenced = gateway.storage.link().event_loop().node().admission.denial().is_some();
-                return Err(if is_fenced { Fenced(e.into()).into() } else { e.into() });
+            turn(&mut gateway, TURN_LIMIT)?;
+            threads.check()?;
+            observer.tick(&mut gateway);
+            log_level.follow(gateway.storage.link().event_loop());
+            if !threads.has_stalled() {
+                watchdog.tick();
             }
-            observer.tick_gateway(&mut gateway);
-            watchdog.tick();
             if let Some(mds) = known::changed_addresses(gateway.storage.link().event_loop().node_mut()) {
                 // The write could wait for a disk, which may be one that this thread serves.
                 let name = name.to_owned();
@@ -132,8 +172,10 @@ impl Options {
             }
         }
         notify::stopping();
+        threads.shut_down(limit);
+        let is_flushed = gateway.shut_down(limit)?;
         ensure!(
-            gateway.shut_down(limit)?,
+            threads.join()? && is_flushed,
             "stopped without flushing the volumes, because the cluster is not responding; acknowledged writes are on the \
              chunk servers. See `pstorage status`"
         );

@@ -65,6 +65,15 @@ impl Connection {
         }
     }
 
+    pub fn leave(&self, poller: &Poller) {
+        let _ = self.transport.as_ref().map(|transport| poller.remove(transport));
+    }
+
+    /// Joins the poller of another server after [`Self::leave`].
+    pub fn join(&self, poller: &Poller) -> io::Result<()> {
+        self.transport.as_ref().map_or(Ok(()), |transport| poller.add(transport, self.id.0, self.interest))
+    }
+
     pub fn on_ready(&mut self, ready: Ready) {
         self.readable |= ready.readable || ready.broken;
         self.broken |= ready.broken;
@@ -190,7 +199,7 @@ impl Connection {
                 return Err(ErrorKind::TimedOut.into());
             }
             stalled.or(Some((Timer::Drain, cx.now + DRAIN_TIMEOUT)))
-        } else if session.is_in_handshake() && !session.is_waiting_for_backend() {
+        } else if session.is_in_handshake() && !session.is_waiting_for_backend() && session.wanted_device().is_none() {
             // The client is not to blame for a slow backend, so the timer starts again after the backend's answer.
             running(Timer::Handshake).or(Some((Timer::Handshake, cx.now + HANDSHAKE_TIMEOUT)))
         } else {

@@ -31,6 +31,8 @@ pub struct Handshake {
     refusal: Option<String>,
     /// The name of the export that is being opened has the read-only suffix.
     wants_read_only: bool,
+    /// Devices are opened only by [`Self::open_wanted`].
+    pub defers_opening: bool,
 }
 
 enum State {
@@ -44,6 +46,11 @@ enum State {
         code: u32,
         device: String,
         queries: Queries,
+    },
+    /// The device has been chosen, but not yet the backend.
+    Placing {
+        name: String,
+        purpose: Purpose,
     },
     Opening {
         name: String,
@@ -94,6 +101,7 @@ impl Handshake {
             user: None,
             refusal: None,
             wants_read_only: false,
+            defers_opening: false,
         }
     }
 
@@ -269,15 +277,28 @@ impl Handshake {
             };
             return cannot_open(channel, name, purpose, reason);
         };
-        // A new writer fences a gateway that is cut off from the cluster, which a mere listing must not do.
         self.wants_read_only = name.ends_with(READ_ONLY_SUFFIX);
+        self.state = State::Placing { name: device.to_owned(), purpose };
+        if !self.defers_opening {
+            self.open_wanted(channel, backend);
+        }
+        Ok(())
+    }
+
+    pub fn wanted_device(&self) -> Option<&str> {
+        if let State::Placing { name, .. } = &self.state { Some(name) } else { None }
+    }
+
+    pub fn open_wanted(&mut self, channel: &Channel, backend: &mut dyn Backend) {
+        let State::Placing { name, purpose } = &mut self.state else { return };
+        let (name, purpose) = (std::mem::take(name), *purpose);
+        // A new writer fences a gateway that is cut off from the cluster, which a mere listing must not do.
         let access = if purpose.is_query() || self.wants_read_only { Access::ReadOnly } else { self.config.access() };
         match self.user.filter(|_| access == Access::ReadWrite) {
-            Some(user) => backend.open_for(channel.tag(0), device, access, user),
-            None => backend.open(channel.tag(0), device, access),
+            Some(user) => backend.open_for(channel.tag(0), &name, access, user),
+            None => backend.open(channel.tag(0), &name, access),
         }
-        self.state = State::Opening { name: device.to_owned(), purpose };
-        Ok(())
+        self.state = State::Opening { name, purpose };
     }
 
     pub fn on_listed(&mut self, channel: &mut Channel, result: Result<Vec<String>, Error>) -> Result<(), Ending> {
@@ -350,7 +371,9 @@ impl Handshake {
     pub fn announce_shutdown(&self, output: &mut Output) {
         let code = match self.state {
             State::Listing => opt::LIST,
-            State::ListingBitmaps { code, .. } | State::Opening { purpose: Purpose::Info { code, .. }, .. } => code,
+            State::ListingBitmaps { code, .. }
+            | State::Placing { purpose: Purpose::Info { code, .. }, .. }
+            | State::Opening { purpose: Purpose::Info { code, .. }, .. } => code,
             _ => return,
         };
         output.option_error(code, rep::ERR_SHUTDOWN, "the server is shutting down");

@@ -2,6 +2,8 @@
 
 use crate::channel::split_tag;
 use crate::connection::{Connection, Context};
+use crate::group::{Member, Slot};
+use crate::placement::Use;
 use crate::{Config, ConnectionId, Ending, Note, Session};
 use block::{Backend, Event};
 use gateway::{ConnectionCounts, ConnectionLog, Interest, Listener, Poller, Ready, Server, Stream};
@@ -22,6 +24,7 @@ const ACCEPTS_PER_TURN: usize = 32;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 /// The poller's token for all listeners. That of a connection is its id, which starts at 1.
 const LISTENER_TOKEN: u64 = 0;
+const GROUP_TOKEN: u64 = u64::MAX;
 
 struct Client {
     connection: Connection,
@@ -30,10 +33,12 @@ struct Client {
     is_attached: bool,
     /// Whether the client is in [`NbdServer::runnable`].
     is_scheduled: bool,
-    /// The client's part of [`NbdServer::held`].
+    /// The client's part of [`Member::held`].
     held: usize,
     /// The client's entry in [`NbdServer::deadlines`].
     deadline: Option<Instant>,
+    device: Option<Use>,
+    _slot: Slot,
 }
 
 /// An NBD server for the devices of a backend.
@@ -47,8 +52,7 @@ pub struct NbdServer {
     clients: BTreeMap<ConnectionId, Client>,
     runnable: Vec<ConnectionId>,
     deadlines: BTreeSet<(Instant, ConnectionId)>,
-    /// The sum of [`Session::held`].
-    held: usize,
+    group: Member<(ConnectionId, Client)>,
     ended: Vec<(ConnectionId, Ending)>,
     accepted: u64,
     rejected: u64,
@@ -62,12 +66,30 @@ impl NbdServer {
     /// Creates a server that accepts clients on `listeners`. Check TCP addresses with [`Config::check_listen_address`]
     /// before binding them.
     pub fn new(config: Config, listeners: Vec<Listener>) -> io::Result<NbdServer> {
+        NbdServer::group(config, listeners, 0).map(|(first, _)| first)
+    }
+
+    /// Like [`Self::new`], but also returns `others` further servers, each for its own thread and backend. The first one accepts
+    /// the clients, and all of them divide the devices. The limits apply to the whole group.
+    pub fn group(config: Config, listeners: Vec<Listener>, others: usize) -> io::Result<(NbdServer, Vec<NbdServer>)> {
+        let (config, mut listeners) = (Arc::new(config), Some(listeners));
+        let create = |member| NbdServer::member(config.clone(), listeners.take().unwrap_or_default(), member);
+        let mut servers = Member::group(others + 1)?.into_iter().map(create).collect::<io::Result<Vec<_>>>()?;
+        Ok((servers.remove(0), servers))
+    }
+
+    fn member(
+        config: Arc<Config>,
+        listeners: Vec<Listener>,
+        group: Member<(ConnectionId, Client)>,
+    ) -> io::Result<Self> {
         let poller = Poller::new()?;
+        poller.add(&group, GROUP_TOKEN, Interest::READ)?;
         for listener in &listeners {
             poller.add(listener, LISTENER_TOKEN, Interest::READ)?;
         }
         Ok(NbdServer {
-            config: Arc::new(config),
+            config,
             poller,
             ready: Vec::new(),
             listeners,
@@ -75,7 +97,7 @@ impl NbdServer {
             clients: BTreeMap::new(),
             runnable: Vec::new(),
             deadlines: BTreeSet::new(),
-            held: 0,
+            group,
             ended: Vec::new(),
             accepted: 0,
             rejected: 0,
@@ -111,8 +133,42 @@ impl NbdServer {
     fn insert(&mut self, id: ConnectionId, stream: Stream, session: Session, is_attached: bool) {
         let label = stream.peer().map_or_else(|| format!("{} (local)", id.0), |peer| peer.to_string());
         let connection = Connection::new(id, stream, session);
-        self.clients.insert(id, Client { connection, label, is_attached, is_scheduled: true, held: 0, deadline: None });
+        let (deadline, device, _slot) = (None, None, self.group.take_slot());
+        let client = Client { connection, label, is_attached, is_scheduled: true, held: 0, deadline, device, _slot };
+        self.clients.insert(id, client);
         self.runnable.push(id);
+    }
+
+    /// Opens the device that a client has asked for, or passes the client to the server of that device.
+    fn place(&mut self, backend: &mut dyn Backend, id: ConnectionId) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let Some(device) = client.connection.session.wanted_device() else { return };
+        let (other, usage) = self.group.place(device);
+        client.device = Some(usage);
+        match other {
+            None => self.schedule(id).into_iter().for_each(|connection| connection.session.open_wanted(backend)),
+            Some(other) => {
+                let Some(mut client) = self.clients.remove(&id) else { return };
+                client.connection.leave(&self.poller);
+                client.deadline.take().into_iter().for_each(|at| _ = self.deadlines.remove(&(at, id)));
+                client.is_scheduled = false;
+                self.group.send(other, (id, client));
+            }
+        }
+    }
+
+    /// Takes over the clients that other servers have passed on.
+    fn receive(&mut self, backend: &mut dyn Backend) {
+        for (id, mut client) in self.group.receive() {
+            let connection = &mut client.connection;
+            match connection.join(&self.poller) {
+                Err(e) => connection.close(backend, &self.poller, Ending::Failed(format!("the socket failed: {e}"))),
+                Ok(()) if self.is_shutting_down => connection.session.end(backend, Ending::Shutdown),
+                Ok(()) => connection.session.open_wanted(backend),
+            }
+            self.clients.insert(id, client);
+            self.schedule(id);
+        }
     }
 
     /// Makes the next poll run a connection, and returns it.
@@ -128,7 +184,7 @@ impl NbdServer {
         for listener in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
                 let Some(stream) = self.listeners[listener].accept()? else { break };
-                if self.clients.len() >= self.config.max_connections && !self.evict(backend) {
+                if self.group.connections() >= self.config.max_connections && !self.evict(backend) {
                     (self.accepted, self.rejected) = (self.accepted + 1, self.rejected + 1);
                     let (limit, peer) = (self.config.max_connections, stream.peer());
                     let label = peer.map_or_else(|| "(local)".into(), |peer| peer.to_string());
@@ -138,7 +194,8 @@ impl NbdServer {
                 }
                 let id = self.register(&stream)?;
                 let user = (!self.config.read_only).then(|| stream.user());
-                self.insert(id, stream, Session::new(id, self.config.clone()).with_user(user), false);
+                let session = Session::new(id, self.config.clone()).with_user(user).with_deferred_opening();
+                self.insert(id, stream, session, false);
             }
         }
         Ok(())
@@ -165,7 +222,8 @@ impl NbdServer {
 
     fn run(&mut self, backend: &mut dyn Backend, id: ConnectionId, now: Instant) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        let allowance = SHARED_BYTES.saturating_sub(self.held - client.held).clamp(RESERVED_BYTES, CONNECTION_BYTES);
+        let allowance =
+            SHARED_BYTES.saturating_sub(self.group.held() - client.held).clamp(RESERVED_BYTES, CONNECTION_BYTES);
         let tls = self.config.tls.as_ref();
         client.connection.run(&mut Context { backend, poller: &self.poller, tls, now, allowance });
         client.is_scheduled = client.connection.is_runnable();
@@ -173,6 +231,7 @@ impl NbdServer {
             self.runnable.push(id);
         }
         self.account(id);
+        self.place(backend, id);
     }
 
     /// Updates the log, the totals and the timers after a connection has changed, and removes it once it has finished.
@@ -186,8 +245,8 @@ impl NbdServer {
                 Note::Warning(text) => self.warning_log.warn(format_args!("NBD client {label}: {text}")),
             }
         }
-        self.held -= std::mem::replace(held, connection.session.held());
-        self.held += *held;
+        let new = if connection.is_finished() { 0 } else { connection.session.held() };
+        self.group.update_held(std::mem::replace(held, new), new);
         if *deadline != connection.deadline() {
             if let Some(old) = std::mem::replace(deadline, connection.deadline()) {
                 self.deadlines.remove(&(old, id));
@@ -233,6 +292,9 @@ impl Server for NbdServer {
         self.poller.wait(Duration::ZERO, &mut self.ready)?;
         while let Some(ready) = self.ready.pop() {
             has_new_clients |= ready.token == LISTENER_TOKEN;
+            if ready.token == GROUP_TOKEN {
+                self.receive(backend);
+            }
             if let Some(connection) = self.schedule(ConnectionId(ready.token)) {
                 connection.on_ready(ready);
             }

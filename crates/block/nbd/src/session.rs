@@ -40,6 +40,28 @@ impl Session {
         self
     }
 
+    /// Makes the session wait for [`Self::open_wanted`] before it opens a device, so that it can move to another backend.
+    pub(crate) fn with_deferred_opening(mut self) -> Session {
+        if let Phase::Handshake(handshake) = &mut self.phase {
+            handshake.defers_opening = true;
+        }
+        self
+    }
+
+    /// The device that the session is about to open. It has no handle and no unanswered call meanwhile.
+    pub(crate) fn wanted_device(&self) -> Option<&str> {
+        match &self.phase {
+            Phase::Handshake(handshake) if self.ending.is_none() => handshake.wanted_device(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn open_wanted(&mut self, backend: &mut dyn Backend) {
+        if let (Phase::Handshake(handshake), None) = (&mut self.phase, &self.ending) {
+            handshake.open_wanted(&self.channel, backend);
+        }
+    }
+
     /// Starts in the transmission phase on the device `name`, with simple replies.
     pub fn attached(id: ConnectionId, config: Arc<Config>, backend: &mut dyn Backend, name: &str) -> Session {
         let channel = Channel::new(id);

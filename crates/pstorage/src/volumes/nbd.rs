@@ -6,7 +6,7 @@ use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
 use connect::volumes::attachment;
 use gateway::Listener;
-use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
+use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT, Threads};
 use libvirt::{GatewayRecord, Published};
 use nbd::{ClientCertificates, Config, NbdServer, Tls};
 use serde_json::json;
@@ -50,6 +50,9 @@ pub struct Nbd {
     /// Refuse all writes.
     #[arg(long)]
     read_only: bool,
+    /// Divide the volumes between this many threads, each with its own session. The default is one per CPU, at most 8.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=64))]
+    threads: Option<u8>,
     #[command(flatten)]
     gateway: GatewayArgs,
 }
@@ -83,18 +86,23 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     let describe = |addresses: &[SocketAddr]| {
         addresses.iter().map(SocketAddr::to_string).chain(socket.clone()).collect::<Vec<_>>().join(", ")
     };
+    let threads = a.threads.map_or_else(gatewayd::default_thread_count, usize::from);
+    let threads = if config.exports.is_empty() { threads } else { threads.min(config.exports.len()) };
     let serve = |own: &mut Return| {
         let mut listeners = addresses.iter().map(|address| own.listen_tcp(*address)).collect::<Result<Vec<_>>>()?;
         let (options, actual) = (a.gateway.options(), Vec::from_iter(listeners.iter().filter_map(Listener::address)));
-        let mut link = own.connect(&options, &format!("nbd {}", describe(&actual)))?;
+        let purpose = format!("nbd {}", describe(&actual));
+        let mut link = own.connect(&options, &purpose)?;
         a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;
+        let links = options.connect_more(at, &purpose, threads - 1);
         listeners.extend(a.socket.as_deref().map(|path| own.listen_unix(path)).transpose()?);
         let owner = options.owner.clone().unwrap_or_else(|| attachment::identity(&link).owner);
         let _record =
             a.socket.as_deref().and_then(|socket| publish(GatewayRecord { cluster: name.into(), owner }, socket));
         let text = format!("Serving the volumes of cluster `{name}` over NBD on {}", describe(&actual));
         let mut ready = Some(Ready { text, json: json!({ "listen": actual, "socket": socket }) });
-        options.serve(at, NbdServer::new(config, listeners)?, link, SHUTDOWN_TIMEOUT, |_| {
+        let (first, others) = NbdServer::group(config, listeners, links.len())?;
+        options.serve_with(at, (first, link), Threads::new(others.into_iter().zip(links)), SHUTDOWN_TIMEOUT, |_| {
             own.tick();
             Ok(ready.take())
         })

@@ -55,8 +55,10 @@ fn wait_for(c: &mut ManualCluster, gateway: &str, text: &str, times: usize) -> R
 fn an_nbd_gateway_returns_for_new_guests_only() -> Result<()> {
     let mut c = cluster("gateway-return", 1, 1, BUDGET_MS)?;
     c.ok("volume create v --size 1M")?;
-    let arguments = format!("nbd --node b --socket nbd.sock --listen {}:20809", c.address(2));
+    let arguments = format!("nbd --node b --socket nbd.sock --listen {}:20809 --threads 2", c.address(2));
     c.start_gateway("nbd", &arguments)?;
+    // Until the first return, this leaves `v` to the second thread.
+    c.sh("pstorage volume create first --size 1M; nbdinfo 'nbd+unix:///first?socket=nbd.sock'")?;
     std::fs::set_permissions(c.path("nbd.sock"), std::fs::Permissions::from_mode(0o666))?;
     let (unix, tcp) = (
         "server.type=unix,server.path=nbd.sock",

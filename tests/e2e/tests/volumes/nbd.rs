@@ -4,6 +4,8 @@ use crate::{MIB, cluster, empty_cluster, used};
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use std::time::Duration;
+use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::http::Client;
 use testkit::manual_cluster::{TIMEOUT, pattern};
 use testkit::process::wait_until;
 
@@ -53,6 +55,39 @@ fn clients_see_no_error_while_servers_die_and_the_gateway_stalls() -> Result<()>
     c.sh(&format!("nbdcopy {URI} copy.img; cmp source.img copy.img"))?;
     c.refused("nbd --listen 192.0.2.1", "--insecure")?;
     c.stop("nbd")
+}
+
+#[test]
+fn threads_divide_the_volumes_and_stop_together() -> Result<()> {
+    let mut c = cluster("volume-threads", 1, 1, "1:1")?;
+    let (names, metrics) = (["a", "b", "c"], testkit::loopback::free_port(c.address(1))?);
+    names.iter().try_for_each(|name| c.ok(&format!("volume create {name} --size 8M --access exclusive")).map(drop))?;
+    c.start_gateway("nbd", &format!("nbd --socket nbd.sock --threads 3 --metrics {metrics}"))?;
+    let mut guests = Vec::new();
+    for (seed, name) in (1..).zip(names) {
+        // An exclusive volume admits the second connection only on the thread of the first.
+        for offset in [0, MIB] {
+            let (mut guest, data) = (NbdClient::connect(&c.path("nbd.sock"), name)?, pattern(seed, MIB));
+            guest.run(Request::Write { offset: offset as u64, data: &data, fua: false })?;
+            guests.push(guest);
+        }
+    }
+    let page = Client::new(metrics).get("/metrics")?.body;
+    let values = |name: &str| -> Vec<_> {
+        let lines = page.lines().filter(|line| line.starts_with(&format!("pstorage_{name}{{")));
+        lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).collect()
+    };
+    assert_eq!(["gateway_threads", "gateway_connections", "process_leases"].map(values), [[3], [6], [3]], "{page}");
+    assert_eq!(values("process_shared_memory_connections"), [3], "each thread writes through its own connection");
+    assert_eq!(values("gateway_bytes_total").iter().sum::<usize>(), 6 * MIB, "{page}");
+    assert!(c.ok("status")?.contains("gateways: 1"));
+
+    c.stop("nbd")?;
+    for (seed, name) in (1..).zip(names) {
+        c.ok(&format!("volume export {name} {name}.img"))?;
+        ensure!(std::fs::read(c.path(&format!("{name}.img")))?[..2 * MIB] == pattern(seed, MIB).repeat(2));
+    }
+    Ok(())
 }
 
 #[test]

@@ -36,30 +36,41 @@ impl FromStr for Ports {
     }
 }
 
-/// The event loop's handle to the endpoint thread.
-pub struct Endpoint {
-    /// The bound address.
-    pub address: SocketAddr,
-    requests: Receiver<SyncSender<String>>,
+/// An event loop's handle to the endpoint thread, which asks it for samples.
+pub struct Endpoint<Sample> {
+    requests: Receiver<SyncSender<Sample>>,
 }
 
-impl Endpoint {
-    /// Starts listening for the lifetime of the process. `waker` wakes the event loop when a request arrives.
-    pub fn open(ports: &Ports, waker: Stop) -> Result<Endpoint> {
-        let (request_sender, requests) = sync_channel(1);
+impl<Sample: Send + 'static> Endpoint<Sample> {
+    /// Listens for the lifetime of the process, and returns a handle for each event loop in `wakers`. If no port is free, logs
+    /// the error and continues without metrics.
+    pub fn open(
+        ports: Option<&Ports>,
+        wakers: Vec<Stop>,
+        render: impl Fn(Vec<Sample>) -> String + Send + Sync + 'static,
+    ) -> Vec<Endpoint<Sample>> {
+        let (senders, receivers): (Vec<_>, Vec<_>) = wakers.iter().map(|_| sync_channel(1)).unzip();
         let page = move || {
-            let (sender, receiver) = sync_channel(1);
-            request_sender.try_send(sender).ok()?;
-            waker.wake();
-            receiver.recv_timeout(TIMEOUT).ok()
+            let ask = |(requests, waker): (&SyncSender<_>, &Stop)| {
+                let (sender, receiver) = sync_channel(1);
+                requests.try_send(sender).ok()?;
+                waker.wake();
+                receiver.recv_timeout(TIMEOUT).ok()
+            };
+            senders.iter().zip(&wakers).map(ask).collect::<Option<_>>().map(&render)
         };
-        Ok(Endpoint { address: serve_metrics(ports, page)?, requests })
+        match ports.map(|ports| serve_metrics(ports, page)) {
+            Some(Ok(address)) => tracing::info!("serving metrics at http://{address}/metrics"),
+            Some(Err(e)) => tracing::info!("metrics are disabled: {e:#}"),
+            None => {}
+        }
+        receivers.into_iter().map(|requests| Endpoint { requests }).collect()
     }
-    /// Renders the page if a request is waiting for it.
-    pub fn respond(&self, page: impl FnOnce() -> String) {
+    /// Takes a sample if a request is waiting for it.
+    pub fn respond(&self, sample: impl FnOnce() -> Sample) {
         if let Ok(sender) = self.requests.try_recv() {
             // The request may have timed out.
-            let _ = sender.try_send(page());
+            let _ = sender.try_send(sample());
         }
     }
 }

@@ -153,6 +153,8 @@ type TestGateway = Gateway<NbdServer, Unreliable>;
 #[derive(Clone)]
 pub struct Fixture {
     gateway: Rc<RefCell<TestGateway>>,
+    /// The further servers of its group.
+    pub others: Rc<RefCell<Vec<TestGateway>>>,
     pub directory: Rc<Directory>,
     pub address: SocketAddr,
 }
@@ -163,20 +165,39 @@ impl Fixture {
     }
 
     pub fn with(config: Config) -> Fixture {
+        Fixture::group(config, 0)
+    }
+
+    pub fn group(config: Config, others: usize) -> Fixture {
         let directory = Directory::new();
         for (name, size) in [("disk", SIZE), ("other", 1 << 20)] {
             File::create(directory.0.join(name)).unwrap().set_len(size).unwrap();
         }
-        Fixture::start(Rc::new(directory), config)
+        Fixture::start_group(Rc::new(directory), config, others)
     }
 
     pub fn start(directory: Rc<Directory>, config: Config) -> Fixture {
+        Fixture::start_group(directory, config, 0)
+    }
+
+    fn start_group(directory: Rc<Directory>, config: Config, others: usize) -> Fixture {
         let _ = tracing_subscriber::fmt().with_writer(|| ThreadLog).try_init();
+        let tcp = Listener::tcp(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = tcp.address().unwrap();
+        let listeners = vec![Listener::unix(&directory.0.join("sock")).unwrap(), tcp];
+        let (first, others) = NbdServer::group(config, listeners, others).unwrap();
+        let start = |server| Gateway::new(server, Fixture::open_files(&directory)).unwrap();
+        let (gateway, others) =
+            (Rc::new(start(first).into()), Rc::new(Vec::from_iter(others.into_iter().map(start)).into()));
+        Fixture { gateway, others, directory, address }
+    }
+
+    fn open_files(directory: &Directory) -> Unreliable {
         let mut files = LocalFiles::new().unwrap();
         for name in ["disk", "other"] {
             files.add(name, &directory.0.join(name), Access::ReadWrite).unwrap();
         }
-        let storage = Unreliable {
+        Unreliable {
             files,
             held: None,
             failure: None,
@@ -184,11 +205,7 @@ impl Fixture {
             requests: Vec::new(),
             opens: Vec::new(),
             closes: 0,
-        };
-        let tcp = Listener::tcp(([127, 0, 0, 1], 0).into()).unwrap();
-        let address = tcp.address().unwrap();
-        let server = NbdServer::new(config, vec![Listener::unix(&directory.0.join("sock")).unwrap(), tcp]).unwrap();
-        Fixture { gateway: Rc::new(RefCell::new(Gateway::new(server, storage).unwrap())), directory, address }
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -218,6 +235,7 @@ impl Fixture {
             }
             assert!(start.elapsed() < PATIENCE, "timed out; the log is:\n{}", log());
             self.gateway.borrow_mut().turn(Duration::from_millis(2)).unwrap();
+            self.others.borrow_mut().iter_mut().for_each(|other| other.turn(Duration::ZERO).unwrap());
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod client;
 mod fixture;
+mod group;
 mod handshake;
 mod lifecycle;
 mod limits;

@@ -53,6 +53,18 @@ fn start_tls(mut client: Client, certificates: &Directory, version: &'static Sup
 }
 
 #[test]
+fn an_encrypted_connection_moves_to_the_server_of_its_export() {
+    let certificates = certificates();
+    let fixture = Fixture::group(Config { tls: Some(load(&certificates).unwrap()), ..Config::default() }, 1);
+    let mut client = start_tls(Client::connect_tcp(&fixture), &certificates, &rustls::version::TLS13);
+    assert_eq!(client.outcome(OPT_INFO, &export("other")), ACK);
+    let (mut client, data) = (client.simple(), pattern(1 << 20));
+    assert_eq!(client.write(0, 0, &data), 0);
+    assert!(client.call(READ, 0, 0, 1 << 20).data == data);
+    assert_eq!(crate::group::counts(&fixture), [(0, 0), (1, 2)]);
+}
+
+#[test]
 fn libnbd_and_qemu_transfer_data() {
     let certificates = certificates();
     let config = Config { tls: Some(load(&certificates).unwrap()), ..Config::default() };

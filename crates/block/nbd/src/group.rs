@@ -1,0 +1,89 @@
+//! What the servers of one gateway share. Each runs on its own thread, and they pass connections to each other.
+
+use crate::placement::{Placement, Use};
+use host::wake::Waker;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+struct Inbox<T> {
+    arrived: Mutex<Vec<T>>,
+    waker: Waker,
+}
+
+struct Shared<T> {
+    inboxes: Vec<Inbox<T>>,
+    placement: Mutex<Placement>,
+    /// The bytes that all connections hold.
+    held: AtomicUsize,
+    /// Each connection has a further reference.
+    connections: Arc<()>,
+}
+
+/// A connection counts against the limit while this exists.
+pub struct Slot {
+    _count: Arc<()>,
+}
+
+/// One server's view of the group. Its descriptor is readable while connections of type `T` are waiting for it.
+pub struct Member<T> {
+    index: usize,
+    shared: Arc<Shared<T>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("another thread of the gateway has panicked")
+}
+
+impl<T> Member<T> {
+    pub fn group(count: usize) -> io::Result<Vec<Member<T>>> {
+        let inbox = |_| Ok(Inbox { arrived: Mutex::default(), waker: Waker::new()? });
+        let (inboxes, placement) = ((0..count).map(inbox).collect::<io::Result<_>>()?, Placement::new(count).into());
+        let shared = Arc::new(Shared { inboxes, placement, held: 0.into(), connections: Arc::default() });
+        Ok((0..count).map(|index| Member { index, shared: shared.clone() }).collect())
+    }
+
+    /// Returns the member that serves a device, unless it is this one.
+    pub fn place(&self, device: &str) -> (Option<usize>, Use) {
+        let (index, usage) = lock(&self.shared.placement).place(device);
+        ((index != self.index).then_some(index), usage)
+    }
+
+    pub fn send(&self, to: usize, connection: T) {
+        let inbox = &self.shared.inboxes[to];
+        lock(&inbox.arrived).push(connection);
+        inbox.waker.wake();
+    }
+
+    pub fn receive(&self) -> Vec<T> {
+        let inbox = &self.shared.inboxes[self.index];
+        inbox.waker.drain();
+        std::mem::take(&mut lock(&inbox.arrived))
+    }
+
+    pub fn take_slot(&self) -> Slot {
+        Slot { _count: self.shared.connections.clone() }
+    }
+
+    pub fn connections(&self) -> usize {
+        Arc::strong_count(&self.shared.connections) - 1
+    }
+
+    pub fn held(&self) -> usize {
+        self.shared.held.load(Ordering::Relaxed)
+    }
+
+    /// Records that a connection holds `new` bytes instead of `old`.
+    pub fn update_held(&self, old: usize, new: usize) {
+        if old != new {
+            self.shared.held.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+        }
+    }
+}
+
+impl<T> AsFd for Member<T> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.shared.inboxes[self.index].waker.as_fd()
+    }
+}
