@@ -36,7 +36,11 @@ fn of_process(pid: Pid) -> Option<Vec<(u32, (String, u64))>> {
         let id: u32 = task.file_name().to_str()?.parse().ok()?;
         let name = if id.cast_signed() == pid.as_raw() { "main".into() } else { read("comm")? };
         let nanos = read("schedstat")?.split(' ').next()?.parse().ok()?;
-        let kind = if name.starts_with("iou-wrk") { "io_uring workers" } else { name.trim_end() };
+        let kind = match name.trim_end() {
+            name if name.starts_with("iou-wrk") => "io_uring workers",
+            name if name.starts_with("iou-sqp") => "io_uring submission",
+            name => name,
+        };
         Some((id, (format!("{process} {kind}"), nanos)))
     };
     Some(std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten().filter_map(thread).collect())

@@ -3,7 +3,9 @@
 use super::blocks::BlockLoad;
 use super::everyday::TreeCommand;
 use super::metadata_load::{MetadataLoad, Precondition};
-use super::systems::{CEPH, CLASSIC, GLUSTER, LOCAL, MEMORY, MOOSEFS, NBDKIT, RELEASE, SEALED, TGT, WRITEBACK};
+use super::systems::{
+    CEPH, CLASSIC, GLUSTER, LOCAL, MEMORY, MOOSEFS, NBDKIT, RELEASE, SEALED, TGT, VITASTOR, WRITEBACK,
+};
 use super::targets::Target;
 use testkit::file_ops;
 
@@ -100,7 +102,7 @@ const fn metadata(name: &'static str, title: &'static str, threads: usize, load:
     Workload::new(name, title, Load::Metadata(MetadataLoad { threads, ..load })).against(&[MOOSEFS], &[])
 }
 const fn library(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {
-    blocks(name, title, load).against(&[], &[RELEASE, CEPH, LOCAL]).with_setup(Setup::Library)
+    blocks(name, title, load).against(&[], &[RELEASE, CEPH, VITASTOR, LOCAL]).with_setup(Setup::Library)
 }
 const fn remote(name: &'static str, title: &'static str, load: BlockLoad) -> Workload {
     library(name, title, load).against(&[], &[RELEASE]).remote()
@@ -140,6 +142,7 @@ const SMALL_READ: MetadataLoad =
 
 const GLUSTER_AND_MOOSEFS: Systems = &[GLUSTER, MOOSEFS];
 const TWICE_CEPH: Target = Target::Limit(2.0, &[(CEPH, 1.0)]);
+const TWICE_VITASTOR: Target = Target::Limit(2.0, &[(VITASTOR, 1.0)]);
 const WRITEBACK_THRICE_MOOSEFS: Target = Target::Writeback(3.0, MOOSEFS);
 
 /// The group that `--quick` selects.
@@ -180,13 +183,17 @@ pub const ALL: &[Workload] = &[
     blocks("read-qd32", "4K random read, QD32", READ_32)
         .against(GLUSTER_AND_MOOSEFS, &[CLASSIC, SEALED, LOCAL, NBDKIT, TGT])
         .with_targets(&[Target::Cpu, Target::Limit(0.6, &[(LOCAL, 1.0)])]),
-    library("library-read-qd1", "4K random read, library, QD1", READ)
-        .with_targets(&[Target::Limit(0.7, &[(LOCAL, 1.0)]), TWICE_CEPH]),
+    library("library-read-qd1", "4K random read, library, QD1", READ).with_targets(&[
+        Target::Limit(0.7, &[(LOCAL, 1.0)]),
+        TWICE_CEPH,
+        TWICE_VITASTOR,
+    ]),
     library("library-read-qd32", "4K random read, library, QD32", READ_32).with_targets(&[
         Target::Limit(1.7, &[(RELEASE, 1.0)]),
         Target::Limit(0.8, &[(LOCAL, 1.0)]),
         Target::CpuShare(0.5, RELEASE),
         TWICE_CEPH,
+        TWICE_VITASTOR,
     ]),
     blocks("nbd-qd32", "4K random read over NBD, QD32", READ_32)
         .with_targets(&[Target::OwnRate(0.8, "library-read-qd32")])
@@ -235,11 +242,11 @@ pub const ALL: &[Workload] = &[
     .against(&[GLUSTER], &[LOCAL]),
     blocks("buffered", "4K random write, buffered", BlockLoad { direct: false, ..WRITE }).against(&[MOOSEFS], &[]),
     library("library-write-qd1", "4K durable write, library, QD1", WRITE)
-        .against(&[], &[RELEASE, CEPH])
-        .with_targets(&[TWICE_CEPH]),
+        .against(&[], &[RELEASE, CEPH, VITASTOR])
+        .with_targets(&[TWICE_CEPH, TWICE_VITASTOR]),
     library("library-write-qd32", "4K durable write, library, QD32", WRITE_32)
-        .against(&[], &[RELEASE, CEPH])
-        .with_targets(&[Target::CpuShare(0.7, RELEASE), TWICE_CEPH]),
+        .against(&[], &[RELEASE, CEPH, VITASTOR])
+        .with_targets(&[Target::CpuShare(0.7, RELEASE), TWICE_CEPH, TWICE_VITASTOR]),
     remote("remote-write-qd1", "4K durable write, remote library, QD1", WRITE),
     remote("remote-write-qd32", "4K durable write, remote library, QD32", WRITE_32)
         .with_targets(&[Target::CpuShare(0.7, RELEASE)]),

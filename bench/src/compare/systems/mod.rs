@@ -10,6 +10,7 @@ mod memory;
 mod moosefs;
 pub mod packages;
 mod pstorage;
+mod vitastor;
 mod volume;
 
 use super::blocks::{self, BlockLoad, FILE, FileAccess, RunParams};
@@ -39,6 +40,7 @@ pub const BASELINE: &str = "baseline";
 pub const GLUSTER: &str = "gluster";
 pub const MOOSEFS: &str = "moosefs";
 pub const CEPH: &str = "ceph";
+pub const VITASTOR: &str = "vitastor";
 pub const NBDKIT: &str = "nbdkit";
 pub const TGT: &str = "tgt";
 /// pstorage's transport without storage.
@@ -46,18 +48,20 @@ pub const MEMORY: &str = "memory";
 /// The local disk that all systems use.
 pub const LOCAL: &str = "ext4";
 /// The systems that `--peers` accepts.
-pub const PEERS: [&str; 11] = [RELEASE, WRITEBACK, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, NBDKIT, TGT, MEMORY, LOCAL];
+pub const PEERS: [&str; 12] =
+    [RELEASE, WRITEBACK, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, VITASTOR, NBDKIT, TGT, MEMORY, LOCAL];
 
 /// Returns whether a system replicates data. The others are references that show the machine's limits.
 pub fn is_replicated(system: &str) -> bool {
-    [PSTORAGE, BASELINE, RELEASE, WRITEBACK, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
+    [PSTORAGE, BASELINE, RELEASE, WRITEBACK, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, VITASTOR].contains(&system)
 }
 /// Returns whether a peer can run this workload.
 pub fn supports(system: &str, workload: &Workload) -> bool {
     match (system, &workload.load, workload.setup) {
         (_, _, Setup::Gigabit | Setup::Nbd | Setup::VhostUser) => false,
         (NBDKIT | TGT | MEMORY, Load::Metadata(_) | Load::Pgbench | Load::Everyday(_), _) => false,
-        (_, _, Setup::Library) => [RELEASE, BASELINE, CEPH, LOCAL].contains(&system),
+        (_, _, Setup::Library) => [RELEASE, BASELINE, CEPH, VITASTOR, LOCAL].contains(&system),
+        (VITASTOR, ..) => false,
         (_, _, Setup::Iscsi) => system == TGT,
         (TGT, Load::Blocks(b), _) => b.pattern.contains("read") && !b.cached,
         (NBDKIT, Load::Blocks(b), _) => b.direct,
@@ -183,6 +187,7 @@ fn start_one(name: &'static str, dir: &Path, options: &Options) -> Result<Box<dy
         GLUSTER => Box::new(gluster::Gluster::start(dir)?),
         MOOSEFS => Box::new(moosefs::Moosefs::start(dir)?),
         CEPH => Box::new(ceph::Ceph::start(dir, mib)?),
+        VITASTOR => Box::new(vitastor::Vitastor::start(dir, mib)?),
         NBDKIT | TGT => Box::new(block_servers::BlockServer::start(name, dir, mib)?),
         MEMORY => Box::new(memory::Memory::start(dir)?),
         _ => Box::new(local::Local::start(dir)?),

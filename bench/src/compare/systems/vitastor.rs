@@ -1,0 +1,91 @@
+//! Vitastor with one monitor, three file-backed OSDs and three replicas. Debian has no package, so it is measured only if it is
+//! installed, with its engine for fio.
+
+use super::{BlockLoad, FileAccess, LoadResult, RunParams, System, Unavailable, VITASTOR, blocks, packages};
+use crate::compare::sandbox::{ADDRESS, Sandbox};
+use anyhow::Result;
+use std::path::Path;
+use std::time::Duration;
+use testkit::process::{Process, wait_until};
+
+const OSDS: u32 = 3;
+const GROUPS: u32 = 16;
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const MONITOR_SCRIPT: &str = "lib/vitastor/mon/mon-main.js";
+
+/// A running Vitastor cluster.
+pub struct Vitastor {
+    sandbox: Sandbox,
+    _servers: Vec<Process>,
+    is_filled: bool,
+}
+
+fn etcd() -> String {
+    format!("{ADDRESS}:2379")
+}
+
+impl Vitastor {
+    /// Starts Vitastor, and creates an image of `mib` MiB.
+    pub fn start(work_dir: &Path, mib: u64) -> Result<Vitastor> {
+        let scripts = ["/usr", "/usr/local"].map(|prefix| format!("{prefix}/{MONITOR_SCRIPT}"));
+        let Some(monitor) = scripts.iter().find(|path| Path::new(path).is_file()) else {
+            return Err(Unavailable(format!("`{}` is missing; install Vitastor and its fio engine", scripts[0])).into());
+        };
+        packages::install(&["etcd-server", "etcd-client"])?;
+        let (sandbox, etcd) = (Sandbox::new(VITASTOR, work_dir, &[])?, etcd());
+        let spawn = |line: String| sandbox.spawn("sh", &["-c", &format!("exec {line}")]);
+        let urls = format!("--listen-client-urls http://{etcd} --advertise-client-urls http://{etcd}");
+        let mut servers = vec![spawn(format!("etcd --data-dir /run/etcd --max-txn-ops 100000 {urls}"))?];
+        let settings =
+            format!("etcdctl --endpoints {etcd} put /vitastor/config/global {{\"immediate_commit\":\"none\"}}");
+        wait_until("etcd", START_TIMEOUT, || sandbox.run_line(&settings).is_ok())?;
+        servers.push(spawn(format!("node {monitor} --etcd_address {etcd} --enable_prometheus 0"))?);
+        let dir = sandbox.create_dir("data")?;
+        for osd in 1..=OSDS {
+            let file = format!("{dir}/osd{osd}");
+            // Like a raw disk, the file has no holes or unwritten extents.
+            sandbox.run_line(&format!("dd if=/dev/zero of={file} bs=1M count={} oflag=direct", mib + 512))?;
+            let layout = sandbox.run_line(&format!("vitastor-disk simple-offsets --format options {file}"))?;
+            let identity = format!("--osd_num {osd} --bind_address {ADDRESS} --etcd_address {etcd}");
+            servers.push(spawn(format!("vitastor-osd {identity} --immediate_commit none {}", layout.trim()))?);
+        }
+        let cli = |words: &str| sandbox.run_line(&format!("vitastor-cli --etcd_address {etcd} {words}"));
+        let wait_for = |text: &str| wait_until(text, START_TIMEOUT, || cli("status").is_ok_and(|s| s.contains(text)));
+        wait_for(&format!("{OSDS} / {OSDS} up"))?;
+        cli(&format!(
+            "create-pool versus --pg_size 3 --pg_count {GROUPS} --failure_domain osd --immediate_commit none"
+        ))?;
+        wait_for(&format!("{GROUPS} active\n"))?;
+        cli(&format!("create -s {mib}M versus"))?;
+        Ok(Vitastor { sandbox, _servers: servers, is_filled: false })
+    }
+
+    fn image(&self) -> FileAccess<'_> {
+        let words = ["--ioengine=libfio_vitastor.so", "--thread", &format!("--etcd={}", etcd()), "--image=versus"];
+        FileAccess::Sandboxed(&self.sandbox, words.map(String::from).to_vec())
+    }
+}
+
+impl System for Vitastor {
+    fn name(&self) -> &'static str {
+        VITASTOR
+    }
+    fn describe(&self) -> Result<String> {
+        let help = self.sandbox.run_ok(&["sh", "-c", "vitastor-osd --help | head -n 1"])?;
+        Ok(format!("{}: 1 monitor, {OSDS} OSDs, size 3, no data checksums", help.trim()))
+    }
+    fn mode(&self) -> String {
+        "one sync for each full queue of writes".into()
+    }
+    fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
+    }
+    fn fill(&mut self, e: &RunParams, scratch: &Path) -> Result<()> {
+        if std::mem::replace(&mut self.is_filled, true) { Ok(()) } else { blocks::fill(&self.image(), e, scratch) }
+    }
+    /// On disks with a volatile cache, only a sync makes writes durable.
+    fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
+        let fsync = if b.pattern.contains("write") { b.depth } else { 0 };
+        BlockLoad { fsync, ..*b }.run(&self.image(), e, scratch)
+    }
+}
