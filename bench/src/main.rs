@@ -3,6 +3,7 @@
 
 mod attachments;
 mod compare;
+mod encryption;
 mod idle_usage;
 mod locks;
 mod scrub_overhead;
@@ -34,6 +35,9 @@ enum Command {
     /// Listing 1,000 volumes with data, for an operator and for Proxmox VE.
     #[command(name = "volume-list")]
     VolumeList(Flags),
+    /// An encrypted volume compared with a plain one, with small and large requests.
+    #[command(name = "encryption")]
+    Encryption(Flags),
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
@@ -81,6 +85,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
     match command {
         Command::VolumeList(flags) => run_test(name, flags, volume_list::run),
         Command::Attachments(flags) => run_test(name, flags, attachments::run),
+        Command::Encryption(flags) => run_test(name, flags, encryption::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::NativeSnapshots(flags) => run_test(name, flags, compare::native_snapshots::run),

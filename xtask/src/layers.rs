@@ -22,7 +22,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("chunk-store", "journal"),
     ("meta", "consensus"),
     ("volume", "client"),
-    ("connect", "gateway"),
+    ("connect", "encryption gateway"),
     ("mount", "fuse"),
     ("nbd", "gateway"),
     ("vhost-user", "gateway"),

@@ -1,4 +1,4 @@
-//! The streams of `volume send`, and the messages between snapshot servers and their clients.
+//! The streams of `volume send`, their encryption headers, and the messages between snapshot servers and their clients.
 
 use super::{Target, read_u32, write_u32};
 use csnap::protocol::{Answer, Message, Piece, Reply};
@@ -6,25 +6,30 @@ use csnap_stream::{Decoder, Encoder, Header, RECORD_MAX, Record};
 
 const MAGIC_LEN: usize = 8;
 const FRAME_LEN: usize = 21;
+const ENCRYPTION_HEADER: &str = include_str!("../../../crates/block/encryption/tests/encryption/header-1.txt");
 
 pub fn all() -> Vec<Target> {
     vec![
         Target { name: "stream", seeds: streams, fix_up: Some(fix_checksums), run: stream },
+        Target { name: "encryption", seeds: || vec![ENCRYPTION_HEADER.into()], fix_up: None, run: encryption_header },
         Target { name: "csnap", seeds: messages, fix_up: None, run: message },
     ]
 }
 
 fn streams() -> Vec<Vec<u8>> {
-    let encode = |base: Option<(u128, String)>| {
+    let encode = |(base, encryption): (Option<(u128, String)>, Option<String>)| {
         let (mut bytes, header) =
-            (Vec::new(), Header { uuid: 2, name: "b".into(), size: 1 << 20, created: 3, base, start: 0 });
+            (Vec::new(), Header { uuid: 2, name: "b".into(), size: 1 << 20, created: 3, base, start: 0, encryption });
         let mut encoder = Encoder::new(&mut bytes, &header)?;
         encoder.data(7, b"raw")?;
         encoder.zeros(100..5000)?;
         encoder.data(8192, &b"compressible ".repeat(300))?;
         encoder.finish().map(|_| bytes)
     };
-    [None, Some((1, "a".into()))].into_iter().flat_map(encode).collect()
+    [(None, None), (Some((1, "a".into())), None), (None, Some(ENCRYPTION_HEADER.into()))]
+        .into_iter()
+        .flat_map(encode)
+        .collect()
 }
 
 #[expect(clippy::ptr_arg, reason = "the signature is shared with fix-ups that resize the input")]
@@ -48,6 +53,14 @@ fn stream(b: &[u8]) -> Result<(), String> {
         position = range.end;
     }
     Ok(())
+}
+
+fn encryption_header(b: &[u8]) -> Result<(), String> {
+    let Ok(header) = encryption::Header::decode(b) else { return Ok(()) };
+    match encryption::Header::decode(header.to_string().as_bytes()) {
+        Ok(again) if again == header && !header.key.as_str().contains('/') => Ok(()),
+        again => Err(format!("{header:?} becomes {again:?}")),
+    }
 }
 
 fn messages() -> Vec<Vec<u8>> {

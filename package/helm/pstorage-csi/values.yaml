@@ -10,6 +10,8 @@ key: ""
 nodeKey: ""
 # Instead of both: an existing Secret with the entries controller.key and node.key.
 existingSecret: ""
+# An existing Secret with one entry for each key that the StorageClass parameter encryptionKey names.
+encryptionSecret: ""
 
 # Provide ReadWriteMany file systems. `key` must then be a server key, and `nodeKey` a client-only key.
 directories: false
@@ -60,7 +62,7 @@ storageClass:
   name: pstorage
   default: false
   reclaimPolicy: Delete
-  # replicas, tier, failureDomain, durability, iops, bandwidth and csi.storage.k8s.io/fstype.
+  # replicas, tier, failureDomain, durability, iops, bandwidth, encryptionKey and csi.storage.k8s.io/fstype.
   parameters: {}
   mountOptions: []
 

@@ -59,7 +59,7 @@ impl Snapshots<'_> {
                 link,
                 snapshot,
                 new_volume,
-                &|link, file| settings.apply(link, file, observer),
+                &|link, file| settings.apply_to_clone(link, file, observer),
                 observer,
             )?;
             warn_if_full(link, &file, observer);

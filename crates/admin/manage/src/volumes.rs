@@ -10,7 +10,7 @@ use connect::ensure_as;
 use connect::inventory::Inventory;
 use connect::link::Link;
 use connect::snapshots::{manage, registry, rewrite};
-use connect::volumes;
+use connect::volumes::{self, encryption};
 use iscsi_cluster::store::refuse_if_lun;
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -22,6 +22,7 @@ use wire::volume::VolumeEvent;
 pub use connect::inventory::{Locality, Usage};
 pub use connect::volumes::VolumeFile;
 pub use connect::volumes::attachment::parse_owner;
+pub use connect::volumes::encryption::KeyName;
 pub use csnap_admin::recover::RecoverOptions;
 pub use disk_image::Format;
 pub use owners::Migration;
@@ -45,6 +46,9 @@ pub struct Settings {
     pub iops: Option<u64>,
     /// The most bytes per second through each gateway, or 0 for no limit.
     pub bandwidth: Option<u64>,
+    /// Encrypts new content with a random key, which this key wraps. A clone has the key of its base, which must be encrypted.
+    /// Only [`Volumes::rekey`] changes it later.
+    pub encryption_key: Option<KeyName>,
 }
 
 #[derive(Clone, Debug)]
@@ -106,6 +110,13 @@ impl Volumes<'_> {
             let file = volumes::get_for_change(link, name)?;
             settings.apply(link, &file, self.0.observer()).map(|()| file)
         })
+    }
+
+    /// Wraps the key of an encrypted volume with another key, also while it is attached. This host needs both. Returns the
+    /// name of the old one.
+    pub fn rekey(&self, name: &str, key: KeyName) -> Result<KeyName> {
+        self.0
+            .with_link(|link| volumes::get_for_change(link, name).and_then(|file| encryption::rekey(link, &file, key)))
     }
 
     /// Fails with [`ErrorKind::InUse`] if the volume is attached or is a LUN.
@@ -175,7 +186,7 @@ impl Volumes<'_> {
     /// changes, only once the copy is complete. Each file from an archive stays open until then.
     pub fn import(&self, name: &str, path: &Path, options: &ImportOptions, settings: &Settings) -> Result<Imported> {
         let observer = self.0.observer();
-        let configure = |link: &mut Link, file: &VolumeFile| settings.apply(link, file, observer);
+        let configure = |link: &mut Link, file: &VolumeFile| settings.apply_to_empty(link, file, observer);
         let imported = volume_copy::import(&self.0.at, name, path, options, &configure, observer)?;
         // A file that replaces an exclusive volume becomes exclusive.
         if settings.access == Some(AccessMode::Shared) {
@@ -205,8 +216,44 @@ fn measure(inventory: &mut Inventory, summary: VolumeSummary) -> Result<VolumeIn
 }
 
 impl Settings {
+    /// For a file that has neither a name nor content.
+    pub(crate) fn apply_to_empty(
+        &self,
+        link: &mut Link,
+        file: &VolumeFile,
+        observer: &dyn Observer,
+    ) -> anyhow::Result<()> {
+        self.encryption_key.map(|key| encryption::encrypt(link, file.ino, key)).transpose()?;
+        self.apply(link, file, observer)
+    }
+
+    /// For a clone that has no name yet.
+    pub(crate) fn apply_to_clone(
+        &self,
+        link: &mut Link,
+        file: &VolumeFile,
+        observer: &dyn Observer,
+    ) -> anyhow::Result<()> {
+        if let Some(key) = self.encryption_key {
+            ensure_as!(
+                InvalidInput,
+                encryption::rewrap(link, file.ino, key)?.is_some(),
+                "the snapshot is not encrypted, so its clone cannot be; copy it into an encrypted volume instead"
+            );
+        }
+        self.apply(link, file, observer)
+    }
+
     pub(crate) fn apply(&self, link: &mut Link, file: &VolumeFile, observer: &dyn Observer) -> anyhow::Result<()> {
-        let Settings { layout: change, access, iops, bandwidth } = *self;
+        let Settings { layout: change, access, iops, bandwidth, encryption_key } = *self;
+        if encryption_key.is_some() {
+            ensure_as!(
+                InvalidInput,
+                encryption::header(link, file.ino)?.map(|header| header.key) == encryption_key,
+                "the encryption of volume `{}` cannot be changed like this; see `pstorage volume rekey --help`",
+                file.name
+            );
+        }
         if let Some(mode) = access {
             if mode == AccessMode::Exclusive {
                 crate::targets::refuse_if_multipath(link, &file.name)?;
@@ -246,7 +293,7 @@ pub(crate) fn create(
     observer: &dyn Observer,
 ) -> anyhow::Result<VolumeFile> {
     let file = volumes::prepare(link, name, size::round_up(size))?;
-    settings.apply(link, &file, observer)?;
+    settings.apply_to_empty(link, &file, observer)?;
     volumes::publish(link, &file)?;
     warn_if_full(link, &file, observer);
     Ok(file)

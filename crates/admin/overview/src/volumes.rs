@@ -94,6 +94,7 @@ pub struct Totals {
     pub count: usize,
     pub attached: usize,
     pub exclusive: usize,
+    pub encrypted: usize,
     /// The exclusive volumes that have an owner.
     pub owned: usize,
     /// The volumes whose migration has begun, and is neither finished nor aborted.
@@ -119,6 +120,7 @@ impl Totals {
             count: volumes.len(),
             attached: volumes.iter().filter(|volume| !volume.users.is_empty()).count(),
             exclusive: volumes.iter().filter(|volume| volume.attachment.is_exclusive()).count(),
+            encrypted: volumes.iter().filter(|volume| volume.encryption_key.is_some()).count(),
             owned: volumes.iter().filter(|volume| volume.attachment.owner.is_some()).count(),
             migrating: volumes.iter().filter(|volume| volume.attachment.target.is_some()).map(name_of).collect(),
             provisioned: volumes.iter().fold(0, |sum, volume| sum.saturating_add(volume.size)),
@@ -138,9 +140,10 @@ impl Totals {
         let Totals { count, attached, .. } = self;
         let migrating =
             if self.migrating.is_empty() { String::new() } else { format!(", {} migrating", self.migrating.len()) };
+        let encrypted = if self.encrypted == 0 { String::new() } else { format!(", {} encrypted", self.encrypted) };
         (count + gateways > 0).then(|| {
             format!(
-                "{count} ({attached} attached{migrating}), {provisioned} provisioned; gateways: {gateways}{stalled}"
+                "{count} ({attached} attached{migrating}{encrypted}), {provisioned} provisioned; gateways: {gateways}{stalled}"
             )
         })
     }
@@ -182,6 +185,7 @@ fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> 
         "tier": layout.tier,
         "failure_domain": FailureDomain::of(&layout).map(FailureDomain::name),
         "durability": format!("{:?}", layout.durability).to_lowercase(),
+        "encryption_key": volume.encryption_key,
         "iops_limit": limits.iops,
         "bandwidth_limit": limits.bandwidth,
         "created": units::time(volume.created),

@@ -78,6 +78,7 @@ texts! {
     ChapUser: 1..=255, PRINTABLE, "host1", "1 to 255 characters, without control characters";
     ChapSecret: 12..=255, PRINTABLE, "correct-horse-battery", "12 to 255 characters, without control characters";
     T10DevId: 1..=59, "^[A-Za-z0-9._:+-]+$", "disk0001", "1 to 59 letters, digits and `._-:+`";
+    EncryptionKey: 1..=64, "^[A-Za-z0-9][A-Za-z0-9._-]*$", "default", "1 to 64 letters, digits and `._-`, starting with a letter or a digit";
     OperationId: 24..=24, "^[0-9a-f]+$", "6955b9000123456789abcdef", "24 hexadecimal digits";
     IdempotencyKey: 1..=255, "^[!-~]+$", "9f2c6e1a-5d1b-4c58-8a55-0f4f6f3b7a10", "1 to 255 ASCII characters, without spaces";
     Cursor: 0..=255, r"^[^\x00]*$", "vm1", "the `next` of a page";

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 11;
+pub const FEATURE_LEVEL: u8 = 12;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -112,6 +112,8 @@ impl Features {
     pub const ACCESS: Features = Features(1 << 29);
     /// The sender would move this connection to shared memory. The link layer adds it where that is possible.
     pub const SHARED_MEMORY: Features = Features(1 << 30);
+    /// Encrypted volumes: their listing and events, and a client that does not take their cipher text for their content.
+    pub const ENCRYPTION: Features = Features(1 << 31);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -140,6 +142,7 @@ impl Features {
         .union(Features::BLOCK_VERSIONS)
         .union(Features::FILE_SNAPSHOTS)
         .union(Features::ACCESS)
+        .union(Features::ENCRYPTION)
         .with_version(Release::CURRENT, FEATURE_LEVEL);
 
     /// Replaces the version and the feature level.

@@ -198,8 +198,9 @@ impl VolumeMsg {
             | Self::Usage(..)
             | Self::Attachments(..)
             | Self::Snapshotted(..)
+            | Self::Encrypted { .. }
             | Self::Incomplete { .. } => true,
-            Self::ListAttachments { .. } | Self::ListSnapshotted { .. } => false,
+            Self::ListAttachments { .. } | Self::ListSnapshotted { .. } | Self::ListEncrypted { .. } => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }
@@ -212,6 +213,7 @@ impl VolumeEvent {
             | Self::Resized { .. }
             | Self::Renamed { .. }
             | Self::Overwritten { .. }
+            | Self::Rekeyed { .. }
             | Self::Deleted { .. }
             | Self::TargetCreated { .. }
             | Self::TargetChanged { .. }

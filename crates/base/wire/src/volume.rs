@@ -25,6 +25,10 @@ pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
 /// The extended attribute of a file that has replaced a volume's earlier file. It is set before the file gets its name.
 pub const IDENTITY_XATTR: &str = "trusted.pstorage.identity";
+/// The extended attribute with the wrapped key of an encrypted volume. See `docs/internals/formats/encrypted-volumes.md`.
+pub const ENCRYPTION_XATTR: &str = "trusted.pstorage.encryption";
+/// From this feature level, every leader keeps older clients away from encrypted volumes.
+pub const ENCRYPTION_LEVEL: u16 = 12;
 /// The directory below the root with one file per storage host. Only a cluster that `pstorage init` has created has it.
 pub const HOSTS_DIRECTORY: &str = ".hosts";
 /// The directory below the root that holds one file per snapshot store, named by the store's id.
@@ -78,6 +82,10 @@ pub enum VolumeMsg {
     ListSnapshotted { after: InodeId },
     /// The reply. An empty one ends the listing.
     Snapshotted(Vec<crate::file_snapshots::FileSummary>),
+    /// Client → leader: like [`VolumeMsg::List`], for the encrypted volumes.
+    ListEncrypted { after: Vec<u8> },
+    /// The reply, with the name of each volume's wrapping key. A page may be empty although the listing continues.
+    Encrypted { volumes: Vec<(InodeId, String)>, next: Option<Vec<u8>> },
 }
 
 impl VolumeMsg {
@@ -93,6 +101,9 @@ impl VolumeMsg {
             | VolumeMsg::Attachments(_)
             | VolumeMsg::Report(VolumeEvent::WriterRefused { .. }) => Features::ATTACHMENTS,
             VolumeMsg::ListSnapshotted { .. } | VolumeMsg::Snapshotted(_) => Features::FILE_SNAPSHOTS,
+            VolumeMsg::ListEncrypted { .. }
+            | VolumeMsg::Encrypted { .. }
+            | VolumeMsg::Report(VolumeEvent::Rekeyed { .. }) => Features::ENCRYPTION,
             _ => Features::VOLUMES,
         }
     }
@@ -112,6 +123,9 @@ pub struct VolumeSummary {
     /// The receiver adds this from [`VolumeMsg::Attachments`].
     #[serde(skip)]
     pub attachment: Attachment,
+    /// The name of the wrapping key, if the volume is encrypted. The receiver adds this from [`VolumeMsg::Encrypted`].
+    #[serde(skip)]
+    pub encryption_key: Option<String>,
 }
 
 /// A volume that an interrupted command has left unusable.
@@ -148,6 +162,7 @@ pub enum VolumeEvent {
     Lun { target: String, lun: u8, event: LunEvent },
     Snapshot { volume: String, event: SnapshotEvent },
     WriterRefused { volume: String, reason: String },
+    Rekeyed { volume: String, key: String },
 }
 
 /// A change of the state that the gateways of a LUN share. Ports are relative target port ids.

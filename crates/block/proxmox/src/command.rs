@@ -69,12 +69,20 @@ struct Layout {
     /// Storage tier of the replicas.
     #[arg(long, value_name = "0..3", value_parser = parse_tier)]
     tier: Option<u8>,
+    /// Encrypt the disk under the encryption key of this name.
+    #[arg(long, value_name = "KEY")]
+    encryption_key: Option<manage::volumes::KeyName>,
 }
 
 impl Layout {
     fn settings(&self) -> Settings {
         let layout = Change { replicas: self.replicas, tier: self.tier, ..Change::default() };
-        Settings { layout, access: Some(AccessMode::Exclusive), ..Settings::default() }
+        Settings {
+            layout,
+            access: Some(AccessMode::Exclusive),
+            encryption_key: self.encryption_key,
+            ..Settings::default()
+        }
     }
 }
 

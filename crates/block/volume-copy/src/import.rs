@@ -134,6 +134,9 @@ fn fill(
     };
     ensure_as!(InvalidInput, room > 0, "the disk in the image is empty");
     ensure_as!(InvalidInput, room <= SIZE_MAX, "it is larger than the largest volume, 1 PiB");
+    // An encrypted sector cannot be cut.
+    let unit = if volumes::encryption::header(&mut link, file.ino)?.is_some() { SECTOR } else { 1 };
+    let room = room.next_multiple_of(unit);
     volumes::set_size(&mut link, file, room)?;
     let mut storage = ClusterStorage::new(link);
     storage.volumes().adopt(&file.name, file.ino, room);
@@ -142,7 +145,7 @@ fn fill(
         Disk::Image(image) => (convert(storage, &file.name, &image, observer)?, image.size),
     };
     // The first step drops the footer of a VHD that came as a stream.
-    for size in [size, size.max(size_min).next_multiple_of(SECTOR)] {
+    for size in [size.next_multiple_of(unit), size.max(size_min).next_multiple_of(SECTOR)] {
         volumes::set_size(&mut link, file, size)?;
     }
     observer.check_cancelled()?;

@@ -192,6 +192,11 @@ impl Volumes {
         self.adopted.insert(name.to_owned(), Some((ino, size)));
     }
 
+    /// Returns the file that [`Self::adopt`] has given this name.
+    pub fn adopted(&self, name: &str) -> Option<InodeId> {
+        self.adopted.get(name).copied().flatten().map(|(ino, _)| ino)
+    }
+
     /// Runs the timers, and returns the operations to submit to the client with their tickets.
     pub fn take_operations(&mut self, now: Nanos) -> impl Iterator<Item = (u64, ClientOp)> {
         self.now = self.now.max(now);

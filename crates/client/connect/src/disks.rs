@@ -9,14 +9,16 @@ use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use types::{CsId, InodeId};
+use types::{CsId, InodeId, MdsId};
 use wire::health::{DISK_FAILING_XATTR, DISKS_DIRECTORY};
 use wire::names::{MetaOp, XattrMode};
 
 const RECORD_XATTR: &str = "trusted.pstorage.disk";
+/// With its id, the name of the file that exists if a metadata server's repository is encrypted.
+const ENCRYPTED_MDS_PREFIX: &str = "encrypted-mds-";
 /// A host publishes an unchanged record again after this time.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
@@ -74,6 +76,9 @@ pub struct Record {
     pub repository: String,
     /// There are several below a RAID array or a logical volume, or with a separate journal.
     pub devices: Vec<Device>,
+    /// Whether the repository and the journal are on dm-crypt devices.
+    #[serde(default)]
+    pub encrypted: bool,
     /// Seconds since 1970.
     pub checked: u64,
 }
@@ -120,11 +125,29 @@ pub fn publish(link: &mut Link, cs: CsId, record: &Record) -> Result<()> {
     Ok(files::write(link, ino, RECORD_XATTR, record, XattrMode::Either)??)
 }
 
-/// Deletes the records of the chunk servers that the cluster no longer has.
+/// Records whether the repository of a metadata server is on a dm-crypt device.
+pub fn publish_mds(link: &mut Link, mds: MdsId, is_encrypted: bool) -> Result<()> {
+    let name = format!("{ENCRYPTED_MDS_PREFIX}{}", mds.0);
+    match (is_encrypted, files::find(link, DISKS_DIRECTORY, &name)?) {
+        (true, None) => files::create(link, DISKS_DIRECTORY, &name).map(drop),
+        (false, Some(_)) => files::delete(link, DISKS_DIRECTORY, &name),
+        _ => Ok(()),
+    }
+}
+
+fn encrypted_mds(file: &str) -> Option<MdsId> {
+    file.strip_prefix(ENCRYPTED_MDS_PREFIX)?.parse().ok().map(MdsId)
+}
+
+/// Deletes the records of the servers that the cluster no longer has.
 pub fn forget_removed(link: &mut Link) -> Result<()> {
     // In this order, a server that is added meanwhile keeps its record.
     let (all, report) = (files::list(link, DISKS_DIRECTORY)?, link.status()?);
-    let is_removed = |name: &str| report.current && report.cs.iter().all(|server| server.id.to_string() != name);
+    let is_removed = |name: &str| {
+        report.current
+            && report.cs.iter().all(|server| server.id.to_string() != name)
+            && report.mds.iter().all(|server| Some(server.id) != encrypted_mds(name))
+    };
     all.iter().filter(|(name, _)| is_removed(name)).try_for_each(|(name, _)| files::delete(link, DISKS_DIRECTORY, name))
 }
 
@@ -134,6 +157,7 @@ pub struct Cache {
     version: Option<u64>,
     /// With the inode and the change time of each file.
     records: BTreeMap<CsId, ((InodeId, i64), Record)>,
+    pub encrypted_mds: BTreeSet<MdsId>,
 }
 
 impl Cache {
@@ -142,7 +166,9 @@ impl Cache {
     }
 
     pub fn update(&mut self, link: &mut Link) -> Result<()> {
-        let files = files::list(link, DISKS_DIRECTORY)?.into_iter();
+        let files = files::list(link, DISKS_DIRECTORY)?;
+        self.encrypted_mds = files.iter().filter_map(|(name, _)| encrypted_mds(name)).collect();
+        let files = files.into_iter();
         let files = BTreeMap::from_iter(files.filter_map(|(name, attr)| Some((CsId(name.parse().ok()?), attr))));
         self.records.retain(|cs, _| files.contains_key(cs));
         for (cs, attr) in files {
@@ -171,5 +197,6 @@ impl Cache {
         }
         self.version = version;
         self.records.retain(|_, _| version.is_some());
+        self.encrypted_mds.retain(|_| version.is_some());
     }
 }

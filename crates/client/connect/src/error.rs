@@ -70,6 +70,18 @@ impl ErrorKind {
             .or(cause.downcast_ref::<MetaError>().map(Into::into))
             .or(cause.downcast_ref::<Refusal>().map(Into::into))
             .or(cause.downcast_ref::<block::Error>().map(Into::into))
+            .or(cause.downcast_ref::<encryption::Error>().map(Into::into))
+    }
+}
+
+impl From<&encryption::Error> for ErrorKind {
+    fn from(error: &encryption::Error) -> ErrorKind {
+        use encryption::Error::*;
+        match error {
+            InvalidName | Missing { .. } | Wrong { .. } => ErrorKind::InvalidInput,
+            Unsupported => ErrorKind::Unsupported,
+            Unusable { .. } | Corrupt | Random => ErrorKind::Other,
+        }
     }
 }
 

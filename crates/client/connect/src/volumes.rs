@@ -2,6 +2,8 @@
 
 pub mod attachment;
 pub(crate) mod blocking;
+mod decryption;
+pub mod encryption;
 pub mod handover;
 pub mod inventory;
 pub mod replacement;

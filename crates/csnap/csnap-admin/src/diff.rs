@@ -53,7 +53,7 @@ pub fn diff(link: &mut Link, first: &str, second: &str, visit: impl FnMut(Range<
             Some(new) => history.open(&link.at, new)?,
             None => {
                 rewrite::check_complete(link, &file)?;
-                let storage = ClusterStorage::new(Link::open(&link.at, connect::link::CONNECT_TIMEOUT)?);
+                let storage = ClusterStorage::raw(Link::open(&link.at, connect::link::CONNECT_TIMEOUT)?);
                 Volume::open_in(storage, volume, block::Access::ReadOnly)?
             }
         };

@@ -94,7 +94,7 @@ impl History {
             Some((admin, _)) => csnap::device_id(admin.store, snapshot),
             None => volume::snapshot_device_id(link.cluster, self.file.ino, snapshot.uuid),
         };
-        let opened = Volume::open_in(ClusterStorage::new(link), &name, Access::ReadOnly)?;
+        let opened = Volume::open_in(ClusterStorage::raw(link), &name, Access::ReadOnly)?;
         ensure!(opened.info().id == id, "`{name}` was replaced in the meantime");
         Ok(opened)
     }

@@ -13,7 +13,7 @@ use connect::observer::Observer;
 use connect::snapshots::engine::Engine;
 use connect::snapshots::manage;
 use connect::snapshots::rewrite::{self, Progress, Rewrite, Untouched};
-use connect::volumes::{self, VolumeFile};
+use connect::volumes::{self, VolumeFile, encryption};
 use connect::{bail_as, ensure_as};
 use csnap_store::Snapshot;
 use csnap_stream::{Decoder, Header, Record};
@@ -97,6 +97,7 @@ fn prepare(
     let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
     let start = Progress { uuid: header.uuid, name: header.name.clone(), base, offset: 0 };
     let not_started = "the stream is a resumed one, but its start has not been received; send it without --resume";
+    let key = header.encryption.as_ref().map(|text| encryption::Header::decode(text.as_bytes())).transpose()?;
     let existing = volumes::find(&mut link, to.name)?;
     let engine = Engine::required(&mut link, existing.as_slice(), to.engine)?;
     engine.map_or_else(|| Engine::preferred(&mut link), Ok)?.check_available(&mut link)?;
@@ -109,13 +110,14 @@ fn prepare(
         }
         ensure_as!(InvalidInput, header.start == 0, "{not_started}");
         let file = volumes::prepare(&mut link, to.name, header.size)?;
+        key.iter().try_for_each(|key| encryption::set_header(&mut link, file.ino, key))?;
         (to.configure)(&mut link, &file)?;
         Rewrite::Receive(start.clone()).record(&mut link, file.ino)?;
         volumes::publish(&mut link, &file)?;
         return volumes::get_for_change(&mut link, to.name).map(|file| (link, file, start));
     }
     let mut file = volumes::get_for_change(&mut link, to.name)?;
-    let mut progress = start;
+    let (mut progress, own_key) = (start, encryption::check_same_key(&mut link, file.ino, key.as_ref())?);
     if let Some(rewrite) = Rewrite::of(&mut link, file.ino)? {
         progress = match &rewrite {
             Rewrite::Receive(old) if (old.uuid, old.base) == (progress.uuid, progress.base) => old.clone(),
@@ -159,6 +161,11 @@ fn prepare(
         );
         untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
     }
+    // After a rekey, the sender may destroy the old wrapping key.
+    if let Some((key, own)) = key.zip(own_key).filter(|(key, own)| key.generation > own.generation) {
+        encryption::set_header(&mut link, file.ino, &key)?;
+        observer.note(&format!("volume `{}` now needs encryption key `{}` instead of `{}`", to.name, key.key, own.key));
+    }
     (to.configure)(&mut link, &file)?;
     // A larger volume keeps its size, as after a rollback. The rest of it has only zeros.
     if file.size < header.size {
@@ -179,7 +186,7 @@ fn equals_snapshot(
         return Ok((link, Ok(false)));
     }
     let (at, changes, mut is_equal) = (link.at.clone(), history.changes(&mut link, (base, None), 0)?, true);
-    let volume = open_for_rewrite(ClusterStorage::new(link), &history.file.name)?;
+    let volume = open_for_rewrite(ClusterStorage::raw(link), &history.file.name)?;
     let compare = || {
         let snapshot = history.open(&at, base)?;
         for Changed { bytes, .. } in changes {
@@ -214,7 +221,7 @@ fn apply(
     mut offset: u64,
     observer: &dyn Observer,
 ) -> Result<(Link, Applied)> {
-    let volume = open_for_rewrite(ClusterStorage::new(link), &file.name)?;
+    let volume = open_for_rewrite(ClusterStorage::raw(link), &file.name)?;
     let (mut writes, mut written) = (Pipeline::new(&volume, observer), 0);
     let end = loop {
         let record = match decoder.next_record() {

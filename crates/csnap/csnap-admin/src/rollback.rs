@@ -110,7 +110,7 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
         }
         let added = history.written_parts(snapshot.size..file.size);
         changes.extend(added.into_iter().map(|bytes| Changed { bytes, was_zero: true }));
-        let mut storage = ClusterStorage::new(link);
+        let mut storage = ClusterStorage::raw(link);
         storage.keep_snapshots();
         let target = open_for_rewrite(storage, volume)?;
         observer.enable_cancellation()?;

@@ -57,7 +57,7 @@ impl<'a> Selection<'a> {
 
 pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observer: &dyn Observer) -> Result<()> {
     let Selection { volume, snapshot: name, from, resume } = *selection;
-    let (history, new, base, changes) = with_link(at, |link| {
+    let (history, new, base, changes, key) = with_link(at, |link| {
         let mut history = volumes::get(link, volume).and_then(|file| History::of(link, &file))?;
         let (new, base) = (history.get(name)?, from.map(|old| history.get(old)).transpose()?);
         ensure_as!(
@@ -73,7 +73,8 @@ pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observe
         );
         let changes = base.as_ref().map(|base| history.changes(link, (base, Some(&new)), resume)).transpose();
         let changes = changes.with_context(|| format!("cannot send `{volume}@{name}`"))?;
-        Ok((history, new, base, changes.unwrap_or_default()))
+        let key = volumes::encryption::header(link, history.file.ino)?;
+        Ok((history, new, base, changes.unwrap_or_default(), key))
     })?;
     history.warn_if_damaged(&new, observer);
     let source = history.open(at, &new)?;
@@ -85,6 +86,7 @@ pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observe
         created: new.created,
         base: base.as_ref().map(|base| (base.uuid, base.name.clone())),
         start: resume,
+        encryption: key.map(|key| key.to_string()),
     };
     let (mut reads, bar) = (Pipeline::new(&source, observer), Progress::start(observer, "sending", new.size));
     let transfer = || {

@@ -16,7 +16,7 @@ use connect::snapshots::manage::{self, Member};
 use connect::snapshots::native::{create_first_replicas, error_of, list as list_native};
 use connect::snapshots::rewrite::{self, Rewrite, Untouched};
 use connect::snapshots::{registry, restore};
-use connect::volumes::{self, VolumeFile};
+use connect::volumes::{self, VolumeFile, encryption};
 use connect::{ClusterStorage, Volume};
 use connect::{bail_as, ensure_as};
 use csnap::protocol::{Admin, Reply};
@@ -233,6 +233,10 @@ pub fn clone(
     history.warn_if_damaged(&snapshot, observer);
     let History { file: origin, store, .. } = history;
     let file = volumes::prepare(link, name, snapshot.size)?;
+    // A clone reads its base's cipher text, so it has the same key.
+    if let Some(header) = encryption::header(link, origin.ino)? {
+        encryption::set_header(link, file.ino, &header)?;
+    }
     configure(link, &file)?;
     if let Some((mut admin, _)) = store {
         let device = volume::device_id(link.cluster, file.ino);
@@ -259,7 +263,7 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     ensure_as!(InvalidInput, record.is_some() || base.is_some(), "volume `{name}` is not a clone");
     volumes::attachment::allow_maintenance(&mut link, file.ino)?;
     let device = connect::replacement::identity(&mut link, file.ino)?;
-    let mut storage = ClusterStorage::new(link).for_maintenance();
+    let mut storage = ClusterStorage::raw(link).for_maintenance();
     storage.copy_on_read();
     let volume = Volume::open_in(storage, name, Access::ReadWrite)?;
     observer.enable_cancellation()?;

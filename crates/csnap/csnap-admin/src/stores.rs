@@ -197,9 +197,15 @@ fn format_volume(
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let file = volumes::get_for_change(&mut link, &options.store)?;
     manage::check_plain(&mut link, &file, "format")?;
+    ensure_as!(
+        InvalidInput,
+        volumes::encryption::header(&mut link, file.ino)?.is_none(),
+        "volume `{}` is encrypted, and a store's servers have no keys; use a plain one, which will hold its origin's cipher text",
+        file.name
+    );
     check_unused(&mut link, &options.store)?;
     volumes::lock_detached(&mut link, &file, "format")?;
-    let mut storage = ClusterStorage::new(link);
+    let mut storage = ClusterStorage::raw(link);
     storage.volumes().adopt(STORE_DEVICE, file.ino, file.size);
     let mut disk = BlockingDisk::open(&mut storage, Access::ReadWrite)?;
     check_usable(&mut disk, options)?;
@@ -324,7 +330,7 @@ pub(crate) fn check_in_cluster(at: &ClusterSpec, store: StoreId, verifies_data: 
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let file = registry::store_file(&mut link, store)?;
     ensure!(file.size > 0, "store {store} is on a shared disk; give this host's path of it");
-    let mut storage = ClusterStorage::new(link);
+    let mut storage = ClusterStorage::raw(link);
     storage.volumes().adopt(STORE_DEVICE, file.ino, volumes::SIZE_MAX);
     let report = check_device(&mut storage, verifies_data)?;
     storage.into_link().close().map(|()| report)

@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
-pub const STREAM_VERSION: u8 = 1;
+pub const STREAM_VERSION: u8 = 2;
+/// The stream of a plain volume keeps this version, which older releases can receive.
+const PLAIN_VERSION: u8 = 1;
 /// The most data in one record, in bytes.
 pub const RECORD_MAX: usize = 1 << 20;
 const MAGIC: &[u8; 7] = b"PSTSEND";
@@ -32,6 +34,9 @@ pub struct Header {
     pub base: Option<(u128, String)>,
     /// A resumed stream leaves out everything before this offset.
     pub start: u64,
+    /// The encryption header of the volume, if the data is cipher text. It follows the other fields in version 2.
+    #[serde(skip)]
+    pub encryption: Option<String>,
 }
 
 /// Records ascend and do not overlap.
@@ -79,13 +84,13 @@ pub struct Encoder<W> {
 
 impl<W: Write> Encoder<W> {
     pub fn new(mut out: W, header: &Header) -> io::Result<Encoder<W>> {
-        out.write_all(&[&MAGIC[..], &[STREAM_VERSION]].concat())?;
+        let (version, body) = match &header.encryption {
+            Some(encryption) => (STREAM_VERSION, postcard::to_allocvec(&(header, encryption))),
+            None => (PLAIN_VERSION, postcard::to_allocvec(header)),
+        };
+        out.write_all(&[&MAGIC[..], &[version]].concat())?;
         let mut encoder = Encoder { out, crc: 0, written: 8 };
-        encoder.record(
-            kind::HEADER,
-            0..0,
-            &postcard::to_allocvec(header).map_err(|e| io::Error::other(e.to_string()))?,
-        )?;
+        encoder.record(kind::HEADER, 0..0, &body.map_err(|e| io::Error::other(e.to_string()))?)?;
         Ok(encoder)
     }
 
@@ -131,14 +136,20 @@ impl<R: Read> Decoder<R> {
     pub fn new(mut input: R) -> Result<(Decoder<R>, Header), Error> {
         let mut start = [0; 8];
         input.read_exact(&mut start)?;
-        match start.strip_prefix(MAGIC) {
-            Some([STREAM_VERSION]) => {}
+        let is_encrypted = match start.strip_prefix(MAGIC) {
+            Some([PLAIN_VERSION]) => false,
+            Some([STREAM_VERSION]) => true,
             Some([version]) => return Err(Error::Version(*version)),
             _ => return Err(Error::NotAStream),
-        }
+        };
         let mut decoder = Decoder { input, crc: 0, rest: 0..0 };
         let (kind::HEADER, 0, 0, body) = decoder.record()? else { return Err(Error::Corrupt("it has no header")) };
-        let header = match postcard::take_from_bytes::<Header>(&body) {
+        let decoded = match is_encrypted {
+            true => postcard::take_from_bytes::<(Header, String)>(&body)
+                .map(|((header, encryption), rest)| (Header { encryption: Some(encryption), ..header }, rest)),
+            false => postcard::take_from_bytes(&body),
+        };
+        let header = match decoded {
             Ok((header, [])) if (1..=SIZE_MAX).contains(&header.size) && header.start <= header.size => header,
             _ => return Err(Error::Corrupt("its header is invalid")),
         };
@@ -190,8 +201,15 @@ mod tests {
     use super::*;
 
     fn sample() -> (Header, Vec<Record>, Vec<u8>) {
-        let header =
-            Header { uuid: 2, name: "b".into(), size: 9000, created: 5, base: Some((1, "a".into())), start: 10 };
+        let header = Header {
+            uuid: 2,
+            name: "b".into(),
+            size: 9000,
+            created: 5,
+            base: Some((1, "a".into())),
+            start: 10,
+            encryption: None,
+        };
         let mut stream = Vec::new();
         let mut encoder = Encoder::new(&mut stream, &header).unwrap();
         encoder.data(10, b"xyz").unwrap();
@@ -217,6 +235,22 @@ mod tests {
         }
         for stream in [stream, std::fs::read(path).unwrap()] {
             assert_eq!(decode(&stream).unwrap(), (header.clone(), records.clone()));
+        }
+    }
+
+    #[test]
+    fn an_encrypted_stream_has_its_own_version_and_golden_file() {
+        let (header, mut stream) = (Header { encryption: Some("version=1 key=a".into()), ..sample().0 }, Vec::new());
+        let mut encoder = Encoder::new(&mut stream, &header).unwrap();
+        encoder.zeros(512..1024).unwrap();
+        encoder.finish().unwrap();
+        assert_eq!((sample().2[7], stream[7]), (1, 2));
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/stream-2.bin");
+        if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+            std::fs::write(path, &stream).unwrap();
+        }
+        for stream in [stream, std::fs::read(path).unwrap()] {
+            assert_eq!(decode(&stream).unwrap(), (header.clone(), vec![Record::Zeros(512..1024)]));
         }
     }
 

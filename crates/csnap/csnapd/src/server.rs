@@ -94,7 +94,7 @@ pub fn serve(at: &ClusterSpec, options: &ServerOptions) -> Result<()> {
     let (membership, channel) = Membership::join(at, link.cluster, link.me, store)?;
     let storage = match path {
         Some(path) => ClusterStorage::with_files(link, shared_device(STORE_DEVICE, path, Access::ReadWrite)?, None)?,
-        None => ClusterStorage::new(link),
+        None => ClusterStorage::raw(link),
     };
     let stop = SignalFlag::install().context("failed to install signal handlers")?;
     lock_memory();

@@ -10,10 +10,10 @@ mod transfer;
 use crate::observer::{Terminal, cluster};
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
-use manage::volumes::{NewSize, VolumeFile, parse_new_size, parse_size};
+use manage::volumes::{KeyName, NewSize, VolumeFile, parse_new_size, parse_size};
 use overview::changes::{describe_created, describe_resized};
 use serde_json::{Value, json};
-use settings::Settings;
+use settings::{NewSettings, Settings};
 
 /// Manage volumes: thin-provisioned, replicated disks for virtual machines and hosts.
 #[derive(clap::Args)]
@@ -39,16 +39,21 @@ enum Command {
     #[command(after_help = "Examples:
   pstorage -c mycl volume create vm1 --size 10G --access exclusive
   pstorage -c mycl volume create db --size 1.5T --replicas 3:2 --tier 1 --iops 5000
+  pstorage -c mycl volume create secrets --size 10G --encrypt
 
 A volume takes space only for the blocks that are written, so it may be larger than the cluster. K, M, G, T and P are powers of
-1024. The size is rounded up to a multiple of 512 bytes. On a full cluster the volume is created with a warning.")]
+1024. The size is rounded up to a multiple of 512 bytes. On a full cluster the volume is created with a warning.
+
+Each host that attaches an encrypted volume needs its encryption key, which is the systemd credential pstorage.encryption-key.KEY,
+the file /etc/pstorage/encryption-keys/KEY, or the output of `/etc/pstorage/encryption-key-command KEY`. It must have at least 32
+bytes, as from `openssl rand -hex 32`. Keep a copy: without it, the data is lost.")]
     Create {
         name: String,
         /// The size, such as 10G.
         #[arg(short, long, value_parser = parse_size)]
         size: u64,
         #[command(flatten)]
-        settings: Settings,
+        settings: NewSettings,
     },
     /// List the volumes with their sizes, used space, owners and users.
     #[command(
@@ -94,6 +99,19 @@ the background; see `pstorage jobs`. The access mode can change only while the v
         name: String,
         #[command(flatten)]
         settings: Settings,
+    },
+    /// Protect an encrypted volume with another encryption key, without rewriting its data.
+    #[command(after_help = "Example:
+  pstorage -c mycl volume rekey vm1 --encryption-key 2027
+
+This host needs both keys. The volume may be attached. Its snapshots follow it, but each clone is rekeyed by itself. Keep the old key
+for as long as you keep older streams or backups of the metadata. To replace the key that encrypts the data, export the volume, and
+import the image with --encrypt.")]
+    Rekey {
+        name: String,
+        /// The name of the new key.
+        #[arg(long, value_name = "KEY")]
+        encryption_key: KeyName,
     },
     /// Rename a volume, unless it is attached.
     #[command(after_help = "Example:\n  pstorage -c mycl volume rename vm1 web1")]
@@ -205,6 +223,15 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         }
         Command::Set { name, settings } => {
             Outcome::of(&volumes.set(name, &settings.parse()?)?, format!("Changed volume `{name}`."))
+        }
+        Command::Rekey { name, encryption_key: new } => {
+            let old = volumes.rekey(name, *new)?;
+            let text = match old == *new {
+                true => format!("Volume `{name}` has encryption key `{new}` already. A new key needs a new name."),
+                false => format!("Volume `{name}` now needs encryption key `{new}`. Keep `{old}` for older backups."),
+            };
+            let json = json!({ "name": name, "encryption_key": new.as_str(), "old_encryption_key": old.as_str() });
+            Outcome { text, json }
         }
         Command::Rename { name, new_name } => {
             Outcome::of(&volumes.rename(name, new_name)?, format!("Renamed volume `{name}` to `{new_name}`."))

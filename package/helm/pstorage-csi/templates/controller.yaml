@@ -56,6 +56,9 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: configuration, mountPath: /etc/pstorage}
+            {{- if .Values.encryptionSecret }}
+            - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
+            {{- end }}
           {{- if include "pstorage.secret" . }}
             - {name: key, mountPath: /secret, readOnly: true}
           env:
@@ -74,4 +77,7 @@ spec:
       volumes:
         - {name: socket, emptyDir: {}}
         - {name: configuration, emptyDir: {}}
+        {{- with .Values.encryptionSecret }}
+        - {name: encryption-keys, secret: {secretName: {{ quote . }}, defaultMode: 256}}
+        {{- end }}
         {{- include "pstorage.keyVolume" (list . "controller") | nindent 8 }}

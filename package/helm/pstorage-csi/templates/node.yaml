@@ -51,6 +51,9 @@ spec:
             - {name: modules, mountPath: /lib/modules, readOnly: true}
             - {name: runtime, mountPath: /run/pstorage}
             - {name: logs, mountPath: /var/log/pstorage}
+            {{- if .Values.encryptionSecret }}
+            - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
+            {{- end }}
             {{- if include "pstorage.secret" . }}
             - {name: key, mountPath: /secret, readOnly: true}
             {{- end }}
@@ -72,4 +75,7 @@ spec:
         - {name: modules, hostPath: {path: /lib/modules}}
         - {name: runtime, hostPath: {path: /run/pstorage, type: DirectoryOrCreate}}
         - {name: logs, hostPath: {path: /var/log/pstorage, type: DirectoryOrCreate}}
+        {{- with .Values.encryptionSecret }}
+        - {name: encryption-keys, secret: {secretName: {{ quote . }}, defaultMode: 256}}
+        {{- end }}
         {{- include "pstorage.keyVolume" (list . "node") | nindent 8 }}

@@ -42,6 +42,30 @@ fn checksums(c: &ManualCluster) -> Result<BTreeMap<&'static str, String>> {
     DEVICES.into_iter().map(|name| Ok((name, checksum(name)?))).collect()
 }
 
+/// The old release would serve cipher text, and write plain text.
+fn check_encrypted_is_refused(c: &mut ManualCluster) -> Result<()> {
+    c.sh("pstorage volume import -q secret image --format raw --encrypt; pstorage volume snapshot --engine csnap secret@one")?;
+    for export in ["secret", "secret@one"] {
+        ensure!(NbdClient::connect(&c.path("old.sock"), export).is_err(), "the old gateway has opened `{export}`");
+    }
+    let new = c.program().to_owned();
+    c.use_program(&released::binary(CSNAP_ONLY)?);
+    for command in [
+        "volume export -q secret copy.img",
+        "volume import -q secret image --format raw",
+        "volume clone secret@one exposed",
+        "volume send -q secret@one",
+        "fs get /.volumes/secret secret.img",
+    ] {
+        ensure!(c.ok(command).is_err(), "the old release has run `{command}`");
+    }
+    c.use_program(&new);
+    c.sh(
+        "pstorage volume export -q secret copy.img; cmp image copy.img; pstorage volume delete secret --with-snapshots",
+    )
+    .map(drop)
+}
+
 fn upgrade_and_convert(c: &mut ManualCluster) -> Result<String> {
     let new = c.program().to_owned();
     c.use_program(&released::binary(CSNAP_ONLY)?);
@@ -75,7 +99,10 @@ fn upgrade_and_convert(c: &mut ManualCluster) -> Result<String> {
     }
     c.refused("volume convert gold", "upgrade finalize")?;
     c.refused("volume snapshot --engine native plain@early", "upgrade finalize")?;
+    c.sh("umask 077; mkdir etc/encryption-keys; openssl rand -hex 32 >etc/encryption-keys/default")?;
+    c.refused("volume create secret --size 1M --encrypt", "upgrade finalize")?;
     c.ok("upgrade finalize")?;
+    check_encrypted_is_refused(c)?;
     take(c, "finalized")?;
     ensure!(checksums(c)? == before, "the volumes have changed in the upgrade");
 

@@ -272,3 +272,18 @@ fn a_target_is_set_up_and_started() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn volumes_are_encrypted_with_the_keys_of_the_servers_host() -> Result<()> {
+    let (c, anonymous, token) = start("rest-encryption", "")?;
+    let (admin, creation) =
+        (anonymous.with_token(&token), r#"POST volumes {"name": "a", "size": 512, "encryption_key": "k"}"#);
+    assert!(call(&admin, creation, 422)["error"]["message"].to_string().contains("has no encryption key `k`"));
+    c.sh("umask 077; mkdir etc/encryption-keys; openssl rand -hex 32 >etc/encryption-keys/k")?;
+    assert_eq!(call(&admin, creation, 201)["encryption_key"], "k");
+    call(&admin, r#"POST volumes/a/snapshots {"name": "s"}"#, 201);
+    assert_eq!(call(&admin, r#"POST volumes/a/snapshots/s/clones {"name": "b"}"#, 201)["encryption_key"], "k");
+    assert_eq!(call(&admin, "PUT volumes/c/content?encryption_key=k text", 200)["encryption_key"], "k");
+    assert!(c.ok("volume export c -")?.starts_with("text\0"));
+    Ok(())
+}

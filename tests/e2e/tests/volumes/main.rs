@@ -4,6 +4,7 @@ mod attachments;
 mod commands;
 mod csi;
 mod dirty_bitmaps;
+mod encryption;
 mod file_snapshots;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]

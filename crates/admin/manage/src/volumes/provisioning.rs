@@ -50,7 +50,10 @@ impl Volumes<'_> {
     pub fn provision(&self, name: &str, content: Content, settings: &Settings, label: &str) -> Result<VolumeFile> {
         let observer = self.0.observer();
         let configure = |link: &mut Link, file: &VolumeFile| {
-            settings.apply(link, file, observer)?;
+            match content {
+                Content::Empty { .. } => settings.apply_to_empty(link, file, observer)?,
+                Content::CloneOf(_) => settings.apply_to_clone(link, file, observer)?,
+            }
             let (ino, name, value) = (file.ino, LABEL_XATTR.into(), label.into());
             link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
             Ok(())

@@ -3,10 +3,10 @@
 //! Images are raw only. Other formats would need scratch space and `qemu-img`, and can name files on the server's host.
 
 use super::snapshots::InSnapshot;
-use super::volumes::{InVolume, VolumeDetails, details, require_complete};
+use super::volumes::{InVolume, VolumeDetails, details, require_complete, with_key};
 use crate::input::{Chunked, Data, Path, Query};
 use crate::output::{Download, Json, Output, Upload};
-use crate::values::{Amount, Int, SnapshotName};
+use crate::values::{Amount, EncryptionKey, Int, SnapshotName};
 use crate::{Call, Error};
 use http_server::Response;
 use manage::ErrorKind;
@@ -53,13 +53,24 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-pub fn import(call: Call, (Path(at), Data): (Path<InVolume>, Data)) -> Result<Upload<Json<VolumeDetails>>, Error> {
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Import {
+    /// Encrypts the content under this key, which the server's host must have. An encrypted volume stays encrypted without it.
+    encryption_key: Option<EncryptionKey>,
+}
+
+pub fn import(
+    call: Call,
+    (Path(at), Query(how), Data): (Path<InVolume>, Query<Import>, Data),
+) -> Result<Upload<Json<VolumeDetails>>, Error> {
+    let settings = with_key(Settings::default(), &how.encryption_key)?;
     upload(call, move |call, body| {
         let ((reader, mut writer), name) = (io::pipe()?, &at.volume);
         let path = format!("/proc/self/fd/{}", reader.as_raw_fd());
         let run = || {
             let (_reader, options) = (reader, ImportOptions { format: Some(Format::Raw), member: None });
-            let imported = call.cluster.volumes().import(name, path.as_ref(), &options, &Settings::default());
+            let imported = call.cluster.volumes().import(name, path.as_ref(), &options, &settings);
             imported.map_err(|e| Error::of(e.kind(), format!("{e:#}").replace(&format!("`{path}`"), "the body")))
         };
         thread::scope(|scope| {

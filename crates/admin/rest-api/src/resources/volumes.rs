@@ -6,10 +6,10 @@ use super::snapshots::InSnapshot;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Created, Json};
 use crate::paging::{Page, Paging};
-use crate::values::{Int, Replicas, Size, Time, VolumeName};
+use crate::values::{EncryptionKey, Int, Replicas, Size, Time, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::volumes::{Content, NewSize, Settings, VolumeInfo};
+use manage::volumes::{Content, KeyName, NewSize, Settings, VolumeInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,8 @@ pub struct Volume {
     iops_limit: u64,
     /// 0 means no limit.
     bandwidth_limit: u64,
+    /// The name of the key that protects it, if it is encrypted.
+    encryption_key: Option<String>,
     open_by: Vec<Client>,
     attachment: Attachment,
 }
@@ -80,6 +82,7 @@ impl From<VolumeInfo> for Volume {
             chunk_size: layout.chunk_bytes(),
             iops_limit: limits.iops.map_or(0, Into::into),
             bandwidth_limit: limits.bandwidth.map_or(0, Into::into),
+            encryption_key: summary.encryption_key,
             open_by: users.map(|user| Client { client: user.description, responding: user.is_responding }).collect(),
             attachment: summary.attachment.into(),
         }
@@ -123,6 +126,8 @@ with_settings! {
         name: VolumeName,
         /// In bytes. It is rounded up to a multiple of 512.
         size: Size,
+        /// Encrypts the volume under this key, which the server's host must have.
+        encryption_key: Option<EncryptionKey>,
     }
 }
 
@@ -130,12 +135,19 @@ with_settings! {
     /// The settings that are absent get the cluster's defaults.
     pub struct NewClone {
         name: VolumeName,
+        /// By default, the clone of an encrypted volume needs the same key. That of a plain one cannot be encrypted.
+        encryption_key: Option<EncryptionKey>,
     }
 }
 
 with_settings! {
     /// The settings that are absent stay as they are.
     pub struct VolumeChange {}
+}
+
+pub fn with_key(settings: Settings, key: &Option<EncryptionKey>) -> Result<Settings, Error> {
+    let key = key.as_deref().map(str::parse::<KeyName>).transpose();
+    Ok(Settings { encryption_key: key.map_err(|e| Error::malformed(e.to_string()))?, ..settings })
 }
 
 fn provision(
@@ -160,14 +172,16 @@ fn provision(
 }
 
 pub fn create(call: Call, (Body(new), retry): (Body<NewVolume>, Retry)) -> Result<Created<VolumeDetails>, Error> {
-    provision(&call, &new.name, Content::Empty { size: new.size.get() }, &new.settings()?, retry)
+    let settings = with_key(new.settings()?, &new.encryption_key)?;
+    provision(&call, &new.name, Content::Empty { size: new.size.get() }, &settings, retry)
 }
 
 pub fn create_clone(
     call: Call,
     (Path(at), Body(new), retry): (Path<InSnapshot>, Body<NewClone>, Retry),
 ) -> Result<Created<VolumeDetails>, Error> {
-    provision(&call, &new.name, Content::CloneOf(&at.full_name()), &new.settings()?, retry)
+    let settings = with_key(new.settings()?, &new.encryption_key)?;
+    provision(&call, &new.name, Content::CloneOf(&at.full_name()), &settings, retry)
 }
 
 pub fn change(

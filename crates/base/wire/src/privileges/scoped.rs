@@ -26,7 +26,9 @@ impl Msg {
             Msg::Volume(message) => match **message {
                 VolumeMsg::Report(VolumeEvent::Created { .. } | VolumeEvent::Resized { .. })
                 | VolumeMsg::Report(VolumeEvent::Renamed { .. } | VolumeEvent::Deleted { .. })
-                | VolumeMsg::Report(VolumeEvent::Overwritten { .. }) => Some(Rights::MANAGE),
+                | VolumeMsg::Report(VolumeEvent::Overwritten { .. } | VolumeEvent::Rekeyed { .. }) => {
+                    Some(Rights::MANAGE)
+                }
                 VolumeMsg::Report(VolumeEvent::Snapshot { .. } | VolumeEvent::WriterRefused { .. })
                 | VolumeMsg::Report(VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped)
                 | VolumeMsg::Report(VolumeEvent::GatewayFailed { .. })
@@ -36,6 +38,7 @@ impl Msg {
                 | VolumeMsg::ListIncomplete { .. }
                 | VolumeMsg::ListAttachments { .. }
                 | VolumeMsg::ListSnapshotted { .. }
+                | VolumeMsg::ListEncrypted { .. }
                 | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
                 _ => None,
             },

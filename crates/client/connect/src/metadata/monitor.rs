@@ -58,6 +58,8 @@ pub struct Snapshot {
     pub risks: Option<Risks>,
     /// What the hosts have published about their disks. Filled in by [`Monitor::poll_with_space`].
     pub disks: BTreeMap<CsId, disks::Record>,
+    /// The metadata servers whose repositories are known to be encrypted. Filled in along with the disks.
+    pub encrypted_mds: std::collections::BTreeSet<types::MdsId>,
     /// Whether `pstorage init` has created the cluster. Filled in by [`Monitor::poll_with_space`].
     pub has_host_records: bool,
 }
@@ -181,6 +183,24 @@ impl Connection {
         }
         let mut attachments = self.attachments()?;
         all.iter_mut().for_each(|volume| volume.attachment = attachments.remove(&volume.ino).unwrap_or_default());
+        let mut keys = self.encryption_keys()?;
+        all.iter_mut().for_each(|volume| volume.encryption_key = keys.remove(&volume.ino));
+        Ok(all)
+    }
+
+    pub fn serves_encryption(&self) -> bool {
+        self.features.contains(Features::ENCRYPTION)
+    }
+
+    fn encryption_keys(&mut self) -> Result<BTreeMap<InodeId, String>> {
+        let (mut all, mut position) = (BTreeMap::new(), self.serves_encryption().then(Vec::new));
+        while let Some(after) = position {
+            let VolumeMsg::Encrypted { volumes, next } = self.query_volumes(VolumeMsg::ListEncrypted { after })? else {
+                bail!("the metadata leader has changed; try again");
+            };
+            all.extend(volumes);
+            position = next;
+        }
         Ok(all)
     }
 
@@ -429,7 +449,7 @@ impl Monitor {
                 self.disks.refresh(&self.at, version, TIMEOUT);
             }
         }
-        snapshot.disks = self.disks.records();
+        (snapshot.disks, snapshot.encrypted_mds) = (self.disks.records(), self.disks.encrypted_mds.clone());
         if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
             && let Ok(mut link) = Link::open_for_queries(&self.at, Duration::ZERO)
             && let Ok(Some(Ok(MetaOutcome::Statfs { total, free, .. }))) =

@@ -151,7 +151,7 @@ pub fn check_servers_can_run(at: &ClusterSpec) -> Result<()> {
 
 /// Formats a file that no other client can use, and makes the agents serve it.
 pub fn format_file(link: Link, file: &VolumeFile, superblock: &Superblock, catalog: &Catalog) -> Result<Link> {
-    let mut storage = ClusterStorage::new(link);
+    let mut storage = ClusterStorage::raw(link);
     storage.volumes().adopt(STORE_DEVICE, file.ino, file.size);
     let mut disk = BlockingDisk::open(&mut storage, Access::ReadWrite)?;
     csnap_store::format(&mut disk, superblock, catalog)?;

@@ -113,7 +113,7 @@ pub fn volume_name(leader: &mut Leader, ino: InodeId) -> Result<Option<String>> 
     Ok(volumes.into_iter().find(|volume| volume.ino == ino).and_then(|volume| String::from_utf8(volume.name).ok()))
 }
 
-pub(super) fn xattr(link: &mut Link, ino: InodeId, name: &str) -> Result<Option<Vec<u8>>> {
+pub(crate) fn xattr(link: &mut Link, ino: InodeId, name: &str) -> Result<Option<Vec<u8>>> {
     match link.meta(MetaOp::Getxattr { ino, name: name.into() })? {
         Ok(MetaOutcome::Body(value)) => Ok(Some(value)),
         Ok(_) | Err(MetaError::NoAttr | MetaError::NotFound) => Ok(None),

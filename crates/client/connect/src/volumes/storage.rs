@@ -1,6 +1,7 @@
 //! Drives [`Volumes`] with a link's client, so that a protocol server can use the cluster's volumes.
 
 use super::attachment;
+use super::decryption::{Call, Decryption, FIRST_DECRYPTION_TICKET};
 use crate::link::Link;
 use crate::snapshots::devices::Devices;
 use crate::snapshots::router::Router;
@@ -10,6 +11,7 @@ use gateway::{LocalFiles, Storage};
 use host::node::Effects;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::time::Duration;
 use types::Nanos;
 use volume::{FIRST_SNAPSHOT_NUMBER, FIRST_TICKET, Identity, Snapshots, Volumes};
@@ -25,6 +27,9 @@ pub struct ClusterStorage {
     /// Started with the first call to a snapshot server.
     router: Option<Router>,
     sessions_lost: u64,
+    decryption: Decryption,
+    /// Whether encrypted volumes are opened as their cipher text.
+    is_raw: bool,
 }
 
 impl ClusterStorage {
@@ -36,12 +41,19 @@ impl ClusterStorage {
         let mut devices = Devices::new(link.cluster, link.me);
         devices.volumes.set_identity(Some(attachment::identity(&link)));
         let client = csnap::Client::new(devices, description, first_number, csnap::Rules::ALL);
-        ClusterStorage { native: Snapshots::new(link.cluster), link, client, router: None, sessions_lost: 0 }
+        let (native, waker) = (Snapshots::new(link.cluster), link.event_loop().stop_handle());
+        let decryption = Decryption::new(link.cluster, Arc::new(move || waker.wake()));
+        ClusterStorage { native, link, client, router: None, sessions_lost: 0, decryption, is_raw: false }
+    }
+
+    /// Serves what is stored, which for an encrypted volume is cipher text. It needs no key.
+    pub fn raw(link: Link) -> ClusterStorage {
+        ClusterStorage { is_raw: true, ..ClusterStorage::new(link) }
     }
 
     /// Serves local files or shared disks instead of the cluster's volumes. With `store`, they are that store's origin.
     pub fn with_files(link: Link, files: LocalFiles, store: Option<StoreId>) -> io::Result<ClusterStorage> {
-        let mut storage = ClusterStorage::new(link);
+        let mut storage = ClusterStorage::raw(link);
         storage.watch(files.as_fd())?;
         storage.client.files().local = Some((files, store));
         Ok(storage)
@@ -92,7 +104,8 @@ impl ClusterStorage {
     fn submit_operations(&mut self) -> io::Result<Nanos> {
         let event_loop = self.link.event_loop();
         let (now, mut fx, mut has_submitted) = (event_loop.now(), Effects::default(), false);
-        for (ticket, op) in self.client.files().take_operations(now).chain(self.native.take_operations()) {
+        let others = self.native.take_operations().chain(self.decryption.take_operations());
+        for (ticket, op) in self.client.files().take_operations(now).chain(others) {
             event_loop.node_mut().submit(now, ticket, op, &mut fx);
             has_submitted = true;
         }
@@ -112,6 +125,7 @@ impl ClusterStorage {
         }
         for (ticket, result) in self.link.volume_results.drain(..) {
             match ticket > FIRST_TICKET + FIRST_SNAPSHOT_NUMBER {
+                _ if ticket > FIRST_DECRYPTION_TICKET => self.decryption.on_finished(ticket, result),
                 true => self.native.on_finished(ticket, result),
                 false => self.client.files().on_finished(ticket, result),
             }
@@ -122,8 +136,32 @@ impl ClusterStorage {
         for (volume, reason) in self.volumes().take_refusals() {
             self.link.report(VolumeEvent::WriterRefused { volume, reason });
         }
+        self.pass_down();
         self.client.files().collect_local_results();
         self.client.advance();
+    }
+
+    fn open_as(&mut self, tag: Tag, name: &str, access: Access, user: Option<User>) {
+        let adopted = self.volumes().adopted(name);
+        match self.is_raw {
+            true => self.call(Call::Open(tag, name.into(), access, user)),
+            false => self.decryption.open(tag, name, access, user, adopted),
+        }
+    }
+
+    fn pass_down(&mut self) {
+        while let Some(call) = self.decryption.next_call() {
+            self.call(call);
+        }
+    }
+
+    fn call(&mut self, call: Call) {
+        match call {
+            Call::Open(tag, name, access, None) => self.backend_for(&name).open(tag, &name, access),
+            Call::Open(tag, name, access, Some(user)) => self.backend_for(&name).open_for(tag, &name, access, user),
+            Call::Submit(tag, handle, request) => self.owner(handle).submit(tag, handle, request),
+            Call::Close(handle) => self.owner(handle).close(handle),
+        }
     }
 
     fn may_be_native(&mut self, name: &str) -> bool {
@@ -155,10 +193,10 @@ impl Backend for ClusterStorage {
         self.client.list(tag);
     }
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
-        self.backend_for(name).open(tag, name, access);
+        self.open_as(tag, name, access, None);
     }
     fn open_for(&mut self, tag: Tag, name: &str, access: Access, user: User) {
-        self.backend_for(name).open_for(tag, name, access, user);
+        self.open_as(tag, name, access, Some(user));
     }
     fn allows_more_handles(&mut self, handle: Handle) -> bool {
         self.volumes().allows_more_handles(handle)
@@ -175,24 +213,31 @@ impl Backend for ClusterStorage {
         if self.may_be_native(name) { Some(&mut self.native) } else { None }
     }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
-        self.owner(handle).submit(tag, handle, request);
+        match self.decryption.submit(tag, handle, request) {
+            Some(request) => self.owner(handle).submit(tag, handle, request),
+            None => self.pass_down(),
+        }
     }
     fn close(&mut self, handle: Handle) {
+        self.decryption.on_closed(handle);
         self.owner(handle).close(handle);
     }
     fn take_events(&mut self, events: &mut Vec<Event>) {
         let first = events.len();
         self.client.take_events(events);
+        self.native.take_events(events);
+        self.decryption.intercept(events, first);
         for event in &mut events[first..] {
             // The snapshot client needs the id of the file, so the identity is put in above it.
             if let Event::Opened { result: Ok((_, info)), .. } = event {
                 info.id = self.volumes().identity(info.id);
             }
         }
-        self.native.take_events(events);
+        self.pass_down();
+        self.decryption.take_events(events);
     }
     fn is_idle(&self) -> bool {
-        self.client.is_idle() && self.native.is_idle()
+        self.client.is_idle() && self.native.is_idle() && self.decryption.is_idle()
     }
 }
 
@@ -209,8 +254,8 @@ impl Storage for ClusterStorage {
         let now = self.submit_operations()?;
         self.collect_results();
         let until_due = Duration::from_nanos(self.client.files().deadline().since(now).0);
-        let limit =
-            if self.client.has_output() || self.native.has_output() { Duration::ZERO } else { limit.min(until_due) };
+        let has_output = self.client.has_output() || self.native.has_output() || self.decryption.has_output();
+        let limit = if has_output { Duration::ZERO } else { limit.min(until_due) };
         self.link.event_loop().turn(Some(limit)).map_err(io::Error::other)?;
         self.collect_results();
         Ok(())

@@ -95,7 +95,7 @@ impl<'a> Copier<'a> {
             volumes::set_size(&mut link, file, size)?;
         }
         let changes = from.map(|from| history.changes(&mut link, (from, to), 0)).transpose()?.unwrap_or_default();
-        let mut storage = ClusterStorage::new(link).for_maintenance();
+        let mut storage = ClusterStorage::raw(link).for_maintenance();
         // The storage would let go of a file without a name that it has not adopted.
         for file in self.copies.iter().map(|copy| &copy.file).chain([&*file]) {
             storage.volumes().adopt(&file.name, file.ino, file.size);
@@ -105,7 +105,7 @@ impl<'a> Copier<'a> {
             Some(snapshot) => history.open(&at, snapshot)?,
             None => {
                 let link = Link::open_gateway(&at, CONNECT_TIMEOUT, &format!("convert {}", file.name))?;
-                Volume::open_in(ClusterStorage::new(link).for_maintenance(), &file.name, Access::ReadOnly)?
+                Volume::open_in(ClusterStorage::raw(link).for_maintenance(), &file.name, Access::ReadOnly)?
             }
         };
         let mut ranges = Vec::from_iter(changes.into_iter().map(|changed| changed.bytes));

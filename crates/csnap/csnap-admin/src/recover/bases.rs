@@ -47,7 +47,7 @@ impl Recovery<'_> {
         let open = |access| {
             let mut link = Link::open_gateway(self.at, CONNECT_TIMEOUT, &format!("recover {name}"))?;
             volumes::attachment::allow_maintenance(&mut link, file.ino)?;
-            Volume::open_in(ClusterStorage::new(link).for_maintenance(), name, access)
+            Volume::open_in(ClusterStorage::raw(link).for_maintenance(), name, access)
         };
         let (reader, mut lost) = (open(Access::ReadOnly)?, Vec::new());
         find_unreadable(&reader, 0..base.size, file.layout.chunk_bytes(), &mut lost)?;

@@ -140,7 +140,7 @@ impl Recovery<'_> {
         let mut link = Link::open_gateway(self.at, CONNECT_TIMEOUT, &format!("recover {name}"))?;
         let ino = volumes::get(&mut link, name)?.ino;
         volumes::attachment::allow_maintenance(&mut link, ino)?;
-        let mut storage = ClusterStorage::new(link).for_maintenance();
+        let mut storage = ClusterStorage::raw(link).for_maintenance();
         storage.copy_on_read();
         let (volume, observer) = (Volume::open_in(storage, name, Access::ReadWrite)?, self.observer);
         observer.enable_cancellation()?;

@@ -46,7 +46,7 @@ impl Recovery<'_> {
     /// cannot be read.
     pub(super) fn empty_chunks(&self, base: &str, holes: &[Range<u64>], chunk_size: u64) -> Result<Vec<Range<u64>>> {
         let link = Link::open_gateway(self.at, CONNECT_TIMEOUT, &format!("recover a clone of {base}"))?;
-        let (base, observer) = (Volume::open_in(ClusterStorage::new(link), base, Access::ReadOnly)?, self.observer);
+        let (base, observer) = (Volume::open_in(ClusterStorage::raw(link), base, Access::ReadOnly)?, self.observer);
         observer.enable_cancellation()?;
         let (size, mut found) = (base.info().size, Vec::new());
         let bar = Progress::start(observer, "comparing", size);

@@ -3,7 +3,7 @@
 use super::names::Storage;
 use crate::error::Result;
 use manage::layout::Change;
-use manage::volumes::{Settings, parse_bandwidth};
+use manage::volumes::{KeyName, Settings, parse_bandwidth};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -32,10 +32,13 @@ impl Parameters {
                 "failureDomain" => attributes.push(format!("failure-domain={value}")),
                 "iops" => settings.iops = Some(value.parse().map_err(|_| invalid("expected a number"))?),
                 "bandwidth" => settings.bandwidth = Some(parse_bandwidth(value).map_err(|why| invalid(&why))?),
+                "encryptionKey" => {
+                    settings.encryption_key = Some(value.parse::<KeyName>().map_err(|e| invalid(&e.to_string()))?)
+                }
                 _ => {
                     return Err(error!(
                         InvalidArgument,
-                        "unknown parameter `{name}`: expected replicas, tier, failureDomain, durability, iops, bandwidth or {RESERVED}fstype"
+                        "unknown parameter `{name}`: expected replicas, tier, failureDomain, durability, iops, bandwidth, encryptionKey or {RESERVED}fstype"
                     ));
                 }
             }
@@ -50,6 +53,11 @@ impl Parameters {
             !has_limits || matches!(storage, Storage::Volume(_)),
             InvalidArgument,
             "a ReadWriteMany directory cannot have the parameters iops and bandwidth; use a class without them"
+        );
+        require!(
+            settings.encryption_key.is_none() || matches!(storage, Storage::Volume(_)),
+            InvalidArgument,
+            "a ReadWriteMany directory cannot be encrypted; use a class without the parameter encryptionKey"
         );
         Ok(settings)
     }
@@ -108,7 +116,19 @@ mod tests {
         assert_eq!(layout.to_string(), "replicas=3:2 tier=1 failure-domain=rack");
         assert_eq!((iops, bandwidth), (Some(9), Some(1 << 20)));
         assert!(all.settings_for(Storage::Directory("a")).is_err());
-        for wrong in ["replica=3", "replicas=0", "tier=9", "iops=-1", "bandwidth=200", "failureDomain=zone"] {
+        let encrypted = parameters("encryptionKey=tenant-1");
+        assert_eq!(encrypted.settings().unwrap().encryption_key.unwrap().as_str(), "tenant-1");
+        assert!(encrypted.settings_for(Storage::Directory("a")).is_err());
+        for wrong in [
+            "encryptionKey=../a",
+            "encryptionKey=",
+            "replica=3",
+            "replicas=0",
+            "tier=9",
+            "iops=-1",
+            "bandwidth=200",
+            "failureDomain=zone",
+        ] {
             assert_eq!(parameters(wrong).settings().unwrap_err().code, tonic::Code::InvalidArgument, "{wrong}");
         }
         assert!(parameters("a=b").settings().unwrap_err().message.contains("expected replicas, tier"));

@@ -212,6 +212,7 @@ messages! {
     volume_resized(volume, size, client): Volume, "volume {volume} was resized to {size} bytes from {client}";
     volume_renamed(volume, new_name, client): Volume, "volume {volume} was renamed to {new_name} from {client}";
     volume_overwritten(volume, client): Volume, "volume {volume} was overwritten by an import from {client}";
+    volume_rekeyed(volume, key, client): Volume, "volume {volume} was rekeyed to encryption key {key} from {client}";
     volume_deleted(volume, client): Volume, "volume {volume} was deleted from {client}";
     target_created(target, client): Target, "iSCSI target {target} was created from {client}";
     target_changed(target, command, client): Target, "iSCSI target {target} was changed with `{command}` from {client}";

@@ -72,6 +72,7 @@ impl MetaServer {
                 let reply = match (**query).clone() {
                     VolumeMsg::List { after } => volumes::list(cx, &leader.sessions, scope, after),
                     VolumeMsg::ListIncomplete { after } => volumes::list_incomplete(cx, &leader.sessions, scope, after),
+                    VolumeMsg::ListEncrypted { after } => volumes::encryption::list(&cx.state, scope, after),
                     VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, includes),
                     VolumeMsg::ListSnapshotted { after } => {
                         VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after, includes))

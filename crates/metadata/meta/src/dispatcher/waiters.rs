@@ -28,6 +28,9 @@ impl MetaServer {
         if is_in_foreign_directory(&self.cx, id.session, op, &outcome) {
             return details::send_reply(&self.cx, client, id, outcome, fx);
         }
+        if crate::volumes::encryption::is_hidden_query(&self.cx, client, op) {
+            outcome = Err(wire::names::MetaError::Unsupported);
+        }
         let mut grant = None;
         if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
             && want != LeaseKind::None

@@ -82,6 +82,7 @@ pub(crate) fn check_lease(
         // An older gateway would repeat the request for ever after `Unsupported`.
         return Err(MetaError::NotPermitted);
     }
+    volumes::encryption::check_lease(cx, client, session, ino, want)?;
     let is_hidden = !details::is_aware(cx, client) && details::is_hidden_from_unaware(&cx.state, ino, want);
     match is_hidden || volumes::bypasses_snapshots(&cx.state, ino, session, want) {
         true => Err(MetaError::Unsupported),

@@ -142,6 +142,7 @@ impl<'a> ScopedClient<'a> {
             VolumeEvent::Created { volume, .. }
             | VolumeEvent::Resized { volume, .. }
             | VolumeEvent::Overwritten { volume }
+            | VolumeEvent::Rekeyed { volume, .. }
             | VolumeEvent::Deleted { volume }
             | VolumeEvent::WriterRefused { volume, .. } => includes(volume),
             VolumeEvent::Renamed { volume, new_name } => includes(volume) && includes(new_name),

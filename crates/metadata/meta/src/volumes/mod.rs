@@ -1,6 +1,7 @@
 //! Lists volumes and logs their events, and enforces their snapshots and owners. All else is an ordinary file operation.
 
 pub(crate) mod attachments;
+pub(crate) mod encryption;
 mod scoped;
 mod stores;
 
@@ -54,6 +55,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListChunks { .. }
         | VolumeMsg::ListAttachments { .. }
         | VolumeMsg::ListSnapshotted { .. }
+        | VolumeMsg::ListEncrypted { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
         {
@@ -61,6 +63,7 @@ pub(crate) fn handle(
         }
         VolumeMsg::List { after } => list(cx, sessions, None, after),
         VolumeMsg::ListIncomplete { after } => list_incomplete(cx, sessions, None, after),
+        VolumeMsg::ListEncrypted { after } => encryption::list(&cx.state, None, after),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
         VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, |_| true),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
@@ -184,6 +187,7 @@ pub(crate) fn list(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, aft
             limits,
             users,
             attachment: Default::default(),
+            encryption_key: None,
         })
     });
     VolumeMsg::Volumes { volumes: volumes.collect(), next }
@@ -204,6 +208,7 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::Resized { volume, size } => messages::volume_resized(text(volume), size, client),
         VolumeEvent::Renamed { volume, new_name } => messages::volume_renamed(text(volume), text(new_name), client),
         VolumeEvent::Overwritten { volume } => messages::volume_overwritten(text(volume), client),
+        VolumeEvent::Rekeyed { volume, key } => messages::volume_rekeyed(text(volume), text(key), client),
         VolumeEvent::Deleted { volume } => messages::volume_deleted(text(volume), client),
         VolumeEvent::TargetCreated { target } => messages::target_created(text(target), client),
         VolumeEvent::TargetChanged { target, command } => messages::target_changed(text(target), text(command), client),

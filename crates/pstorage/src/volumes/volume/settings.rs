@@ -1,7 +1,7 @@
 //! The options that set a volume's access mode, storage attributes and rate limits.
 
 use manage::layout::Change;
-use manage::volumes::{AccessMode, parse_bandwidth};
+use manage::volumes::{AccessMode, KeyName, parse_bandwidth};
 
 #[derive(clap::Args)]
 pub struct Settings {
@@ -28,6 +28,26 @@ pub struct Settings {
     bandwidth: Option<u64>,
 }
 
+/// The options of the commands that give a volume new content.
+#[derive(clap::Args)]
+pub struct NewSettings {
+    #[command(flatten)]
+    settings: Settings,
+    /// Encrypt the volume with a random key, which this host's encryption key `default` protects.
+    #[arg(long)]
+    encrypt: bool,
+    /// Like --encrypt, with the encryption key of this name.
+    #[arg(long, value_name = "KEY")]
+    encryption_key: Option<KeyName>,
+}
+
+impl NewSettings {
+    pub fn parse(&self) -> manage::Result<manage::volumes::Settings> {
+        let encryption_key = self.encryption_key.or(self.encrypt.then(KeyName::default));
+        Ok(manage::volumes::Settings { encryption_key, ..self.settings.parse()? })
+    }
+}
+
 fn parse_access(text: &str) -> Result<AccessMode, &'static str> {
     AccessMode::from_name(&text.to_ascii_lowercase()).ok_or("expected exclusive or shared")
 }
@@ -44,6 +64,7 @@ impl Settings {
             access: *access,
             iops: *iops,
             bandwidth: *bandwidth,
+            encryption_key: None,
         })
     }
 }

@@ -19,6 +19,12 @@ pub fn list(volumes: &[VolumeInfo], as_json: bool) {
         let summaries = Vec::from_iter(volumes.iter().map(|volume| volume.summary.clone()));
         let mut table =
             Table { columns: &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "OWNER", "OPEN BY"], ..table(&summaries) };
+        if summaries.iter().any(|volume| volume.encryption_key.is_some()) {
+            table.columns = &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "ENCRYPTION KEY", "OWNER", "OPEN BY"];
+            for (row, volume) in table.rows.iter_mut().zip(&summaries) {
+                row.insert(4, Cell::text(volume.encryption_key.as_deref().unwrap_or("-")));
+            }
+        }
         for (row, volume) in table.rows.iter_mut().zip(volumes) {
             row.insert(2, Cell::number(used(volume.usage), volume.usage.bytes as f64));
         }
@@ -66,6 +72,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ("migrating to", target.as_ref().map(since)),
         ("target's writer", writer(target)),
         ("fencing", (!fencing.is_empty()).then(|| "a former writer is being fenced".into())),
+        ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
         ("clone of", clone_of),
         ("incomplete", incomplete),
     ]

@@ -1,7 +1,7 @@
 //! `volume snapshot`, `snapshots`, `schedule`, `clone`, `rollback`, `diff` and `convert`.
 
 use super::Outcome;
-use super::settings::Settings;
+use super::settings::NewSettings;
 use crate::observer::Terminal;
 use anyhow::Result;
 use manage::snapshots::{Engine, interval_text, parse_interval};
@@ -73,7 +73,7 @@ pub struct MakeClone {
     snapshot: String,
     new_name: String,
     #[command(flatten)]
-    settings: Settings,
+    settings: NewSettings,
 }
 
 /// Return a volume to the content of one of its snapshots.

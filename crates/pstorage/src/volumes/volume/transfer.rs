@@ -1,7 +1,7 @@
 //! `volume import`, `export`, `send` and `receive`.
 
 use super::Outcome;
-use super::settings::Settings;
+use super::settings::{NewSettings, Settings};
 use super::snapshot::EngineChoice;
 use crate::observer::{Terminal, cluster};
 use anyhow::{Result, ensure};
@@ -31,7 +31,7 @@ disk that an untrusted guest has written. An image may read backing or extent fi
 
 Holes and blocks of zeros take no space. The size is rounded up to a multiple of 512 bytes. A new volume appears only once it is
 complete. An existing volume must not be attached. It keeps its old content until the new one is complete, so the cluster needs
-space for both, and it grows if the image is larger.")]
+space for both, and it grows if the image is larger. An encrypted volume stays encrypted, and --encrypt gives it a new key.")]
 pub struct Import {
     name: String,
     /// The image file or block device, or - for standard input.
@@ -46,7 +46,7 @@ pub struct Import {
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
-    settings: Settings,
+    settings: NewSettings,
 }
 
 /// Copy a volume into a disk image.
@@ -58,7 +58,7 @@ pub struct Import {
 
 The disk in the image has the volume's size, and holes stay holes. An existing file is replaced only once the new one is complete.
 The format follows the file's extension, and is raw otherwise. Formats other than raw need qemu-img. Export a snapshot of a
-volume that is in use. The volume's limits apply to the export too.")]
+volume that is in use. The volume's limits apply to the export too. The image of an encrypted volume is plain text.")]
 pub struct Export {
     name: String,
     /// The image file or block device, or - for standard output.
@@ -78,7 +78,8 @@ pub struct Export {
   pstorage -c mycl volume send --from vm1@monday vm1@tuesday | ssh backup pstorage volume receive vm1
   pstorage -c mycl volume send vm1@monday > vm1-monday.stream
 
-Streams are compressed and checksummed. If one is interrupted, `volume receive` prints the option that resumes it.")]
+Streams are compressed and checksummed. If one is interrupted, `volume receive` prints the option that resumes it. An encrypted
+volume is sent as cipher text, so neither side needs its key.")]
 pub struct Send {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,

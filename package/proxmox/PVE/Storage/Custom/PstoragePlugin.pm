@@ -89,7 +89,11 @@ my sub disk ($volname, $snapshot = undef) {
 }
 
 my sub layout ($scfg) {
-    return (option(replicas => $scfg->{'pstorage-replicas'}, qr/[\d:]+/xa), option(tier => $scfg->{'pstorage-tier'}));
+    return (
+        option(replicas => $scfg->{'pstorage-replicas'}, qr/[\d:]+/xa),
+        option(tier => $scfg->{'pstorage-tier'}),
+        option('encryption-key' => $scfg->{'pstorage-encryption-key'}),
+    );
 }
 
 my sub size_option ($bytes) {
@@ -152,6 +156,11 @@ sub properties (@) {
             pattern => '[1-9][0-9]?(:[1-9][0-9]?)?',
         },
         'pstorage-tier' => { description => 'Storage tier of new disks.', type => 'integer', minimum => 0, maximum => 3 },
+        'pstorage-encryption-key' => {
+            description => 'Encrypt new disks under the encryption key of this name, which every node must have.',
+            type => 'string',
+            pattern => '[A-Za-z0-9][A-Za-z0-9._-]{0,63}',
+        },
         'pstorage-driver' => { description => 'Kernel driver of the devices.', type => 'string', enum => [qw(ublk nbd loop)] },
     };
 }
@@ -160,7 +169,8 @@ sub options (@) {
     return {
         cluster => { fixed => 1 },
         'pstorage-prefix' => { fixed => 1, optional => 1 },
-        map { $_ => { optional => 1 } } qw(pstorage-replicas pstorage-tier pstorage-driver nodes disable content shared bwlimit),
+        map { $_ => { optional => 1 } }
+            qw(pstorage-replicas pstorage-tier pstorage-encryption-key pstorage-driver nodes disable content shared bwlimit),
     };
 }
 

@@ -135,3 +135,23 @@ fn a_claim_can_be_restored_from_its_own_snapshot_for_ever() -> Result<()> {
         claim.stop_pod("a").and_then(|()| claim.delete())
     })
 }
+
+#[test]
+fn a_class_with_an_encryption_key_gives_encrypted_claims() -> Result<()> {
+    with_driver("csi-encrypted", Keys::Scoped, Crashes::Never, |d| {
+        let parameters = [("encryptionKey".into(), "tenant".into())].into();
+        let request =
+            CreateVolumeRequest { parameters, ..creation("secret", 16, capability("", SingleNodeWriter), None) };
+        d.refused(CONTROLLER, request.clone(), Code::InvalidArgument, "has no encryption key `tenant`");
+        let keys = format!("{CONTROLLER}/encryption-keys");
+        d.cluster.sh(&format!("umask 077; mkdir -p {keys}; openssl rand -hex 32 >{keys}/tenant"))?;
+        let claim = Claim::create(d, request)?;
+        ensure!(d.cluster.json(&format!("volume info {}", claim.id))?["encryption_key"] == "tenant");
+        claim.attach("a")?;
+        d.cluster.sh(&format!("cp -a {keys} a/"))?;
+        write_durably(&claim.start_pod("a")?.join("rows"), "1")?;
+        claim.stop_pod("a")?;
+        ensure!(fs::read(claim.start_pod("a")?.join("rows"))? == b"1");
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}

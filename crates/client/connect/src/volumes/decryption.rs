@@ -1,0 +1,264 @@
+//! Opens encrypted volumes for [`crate::ClusterStorage`], and passes their requests through the cipher.
+//!
+//! A volume is unlocked before it is opened, so a host without the key never claims it. The name may refer to another file by
+//! then, which is checked once the open handle keeps it from changing.
+
+use block::{Access, Error, Event, Handle, Info, Request, Tag, User};
+use client::{ClientAnswer, ClientError, ClientOp};
+use encryption::{Cipher, Header, KeyId, Layer, Output, Waker};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
+use types::{ClusterId, InodeId};
+use volume::{FIRST_SNAPSHOT_NUMBER, FIRST_TICKET, ROOT};
+use wire::LeaseKind;
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::volume::{DIRECTORY, ENCRYPTION_XATTR};
+
+/// The tickets of [`Decryption`] lie above this number, between those of the snapshots and the client's own.
+pub const FIRST_DECRYPTION_TICKET: u64 = FIRST_TICKET + FIRST_SNAPSHOT_NUMBER + (1 << 59);
+/// How often an opening starts again because its name has got another file.
+const RESTARTS_MAX: u8 = 3;
+
+/// For the backend below.
+pub enum Call {
+    Open(Tag, String, Access, Option<User>),
+    Submit(Tag, Handle, Request),
+    Close(Handle),
+}
+
+/// What an opening waits for.
+enum Step {
+    Directory,
+    File,
+    Header,
+    Key(Header),
+    Backend,
+    /// A snapshot's id does not show its volume's file, so that is looked up again.
+    Confirmation(Handle, Info),
+}
+
+struct Opening {
+    name: String,
+    access: Access,
+    user: Option<User>,
+    step: Step,
+    directory: InodeId,
+    file: Option<InodeId>,
+    /// `None` for a plain volume.
+    cipher: Option<Arc<Cipher>>,
+    restarts: u8,
+}
+
+type Unlocked = (Header, Result<Arc<Cipher>, String>);
+
+pub struct Decryption {
+    cluster: ClusterId,
+    layer: Layer,
+    openings: BTreeMap<Tag, Opening>,
+    /// The keys that are in use. A further handle does not depend on the key's source.
+    ciphers: BTreeMap<KeyId, Weak<Cipher>>,
+    unlocked: (Sender<Unlocked>, Receiver<Unlocked>),
+    waker: Waker,
+    last_ticket: u64,
+    tickets: BTreeMap<u64, Tag>,
+    operations: Vec<(u64, ClientOp)>,
+    calls: VecDeque<Call>,
+    events: Vec<Event>,
+}
+
+impl Decryption {
+    pub fn new(cluster: ClusterId, waker: Waker) -> Decryption {
+        Decryption {
+            cluster,
+            layer: Layer::new(waker.clone()),
+            openings: BTreeMap::new(),
+            ciphers: BTreeMap::new(),
+            unlocked: channel(),
+            waker,
+            last_ticket: FIRST_DECRYPTION_TICKET,
+            tickets: BTreeMap::new(),
+            operations: Vec::new(),
+            calls: VecDeque::new(),
+            events: Vec::new(),
+        }
+    }
+
+    /// `adopted` is the file that the name refers to instead of a volume.
+    pub fn open(&mut self, tag: Tag, name: &str, access: Access, user: Option<User>, adopted: Option<InodeId>) {
+        let (name, step) = (name.to_owned(), if adopted.is_some() { Step::Header } else { Step::Directory });
+        self.send(tag, Opening { name, access, user, step, directory: ROOT, file: adopted, cipher: None, restarts: 0 });
+    }
+
+    /// Starts a request, or returns it if it can go to the backend below as it is.
+    pub fn submit(&mut self, tag: Tag, handle: Handle, request: Request) -> Option<Request> {
+        self.layer.submit(tag, handle, request)
+    }
+
+    pub fn on_closed(&mut self, handle: Handle) {
+        self.layer.remove(handle);
+    }
+
+    /// Returns the operations to submit to the client with their tickets.
+    pub fn take_operations(&mut self) -> impl Iterator<Item = (u64, ClientOp)> {
+        self.operations.drain(..)
+    }
+
+    pub fn next_call(&mut self) -> Option<Call> {
+        while let Some(unlocked) = (!self.openings.is_empty()).then(|| self.unlocked.1.try_recv().ok()).flatten() {
+            self.on_unlocked(unlocked);
+        }
+        while let Some(output) = self.layer.next_output() {
+            match output {
+                Output::Submit(tag, handle, request) => return Some(Call::Submit(tag, handle, request)),
+                Output::Completed(tag, result) => self.events.push(Event::Completed { tag, result }),
+            }
+        }
+        self.calls.pop_front()
+    }
+
+    /// Takes out of `events` those from `first` on that are not for the user as they are.
+    pub fn intercept(&mut self, events: &mut Vec<Event>, first: usize) {
+        if self.openings.is_empty() && self.layer.is_idle() {
+            return;
+        }
+        for event in events.split_off(first) {
+            match event {
+                Event::Completed { tag, result } if self.layer.awaits(tag) => self.layer.on_completed(tag, result),
+                Event::Opened { tag, result } => events.extend(self.on_opened(tag, result)),
+                other => events.push(other),
+            }
+        }
+    }
+
+    pub fn take_events(&mut self, events: &mut Vec<Event>) {
+        events.append(&mut self.events);
+    }
+
+    pub fn has_output(&self) -> bool {
+        !(self.events.is_empty() && self.operations.is_empty() && self.calls.is_empty())
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.openings.is_empty() && self.layer.is_idle() && !self.has_output()
+    }
+
+    /// Handles the result of an operation from [`Self::take_operations`].
+    pub fn on_finished(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
+        let Some((tag, opening)) = self.tickets.remove(&ticket).and_then(|tag| self.openings.remove_entry(&tag)) else {
+            return;
+        };
+        let found =
+            if let Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) = &result { Some(attr.ino) } else { None };
+        match (&opening.step, result, found) {
+            (_, Err(ClientError::SessionLost | ClientError::Meta(MetaError::SessionGone)), _) => {
+                self.send(tag, opening)
+            }
+            (&Step::Confirmation(handle, info), ..) => {
+                let event = self.finish(tag, opening, (handle, info), found);
+                self.events.extend(event);
+            }
+            (Step::Directory, _, Some(directory)) => self.send(tag, Opening { step: Step::File, directory, ..opening }),
+            (Step::File, _, file @ Some(_)) => self.send(tag, Opening { step: Step::Header, file, ..opening }),
+            (Step::Header, Ok(ClientAnswer::Meta(MetaOutcome::Body(stored))), _) => match Header::decode(&stored) {
+                Ok(header) => self.unlock(tag, opening, header),
+                Err(e) => self.fail(tag, e.to_string()),
+            },
+            (Step::Header, Err(ClientError::Meta(MetaError::NoAttr)), _) => {
+                self.send(tag, Opening { step: Step::Backend, ..opening })
+            }
+            (Step::Header, Err(e), _) if e != ClientError::Meta(MetaError::NotFound) => self.fail(tag, e.to_string()),
+            // The backend reports why there is no such volume. Without a file, no handle that it returns is accepted.
+            _ => self.send(tag, Opening { step: Step::Backend, file: None, ..opening }),
+        }
+    }
+
+    /// Starts the opening's step.
+    fn send(&mut self, tag: Tag, opening: Opening) {
+        let volume = csnap::split_name(&opening.name).map_or(&*opening.name, |(volume, _)| volume);
+        let op = match (&opening.step, opening.file) {
+            (Step::Directory, _) => Some(MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() }),
+            (Step::File | Step::Confirmation(..), _) => {
+                Some(MetaOp::Lookup { parent: opening.directory, name: volume.into() })
+            }
+            (Step::Header, Some(ino)) => Some(MetaOp::Getxattr { ino, name: ENCRYPTION_XATTR.into() }),
+            _ => None,
+        };
+        if let Some(op) = op {
+            self.last_ticket += 1;
+            self.tickets.insert(self.last_ticket, tag);
+            self.operations.push((self.last_ticket, ClientOp::Meta { op, want: LeaseKind::None }));
+        } else {
+            self.calls.push_back(Call::Open(tag, opening.name.clone(), opening.access, opening.user));
+        }
+        self.openings.insert(tag, opening);
+    }
+
+    fn unlock(&mut self, tag: Tag, opening: Opening, header: Header) {
+        if let cipher @ Some(_) = self.ciphers.get(&header.id).and_then(Weak::upgrade) {
+            return self.send(tag, Opening { step: Step::Backend, cipher, ..opening });
+        }
+        if !self.openings.values().any(|other| other.awaits_key(&header)) {
+            let (header, results, wake) = (header.clone(), self.unlocked.0.clone(), self.waker.clone());
+            let load = move || {
+                let key = super::encryption::keyring().load(header.key).and_then(|secret| header.unlock(&secret));
+                _ = results.send((header, key.map(|key| Arc::new(key.cipher())).map_err(|e| e.to_string())));
+                wake();
+            };
+            if let Err(e) = std::thread::Builder::new().name("unlock".into()).spawn(load) {
+                return self.fail(tag, format!("failed to start a thread: {e}"));
+            }
+        }
+        self.openings.insert(tag, Opening { step: Step::Key(header), ..opening });
+    }
+
+    fn on_unlocked(&mut self, (header, result): Unlocked) {
+        self.ciphers.retain(|_, cipher| cipher.strong_count() > 0);
+        self.ciphers.extend(result.iter().map(|cipher| (header.id, Arc::downgrade(cipher))));
+        for (tag, opening) in Vec::from_iter(self.openings.extract_if(.., |_, opening| opening.awaits_key(&header))) {
+            match result.clone() {
+                Ok(cipher) => self.send(tag, Opening { step: Step::Backend, cipher: Some(cipher), ..opening }),
+                Err(why) => self.fail(tag, why),
+            }
+        }
+    }
+
+    fn on_opened(&mut self, tag: Tag, result: Result<(Handle, Info), Error>) -> Option<Event> {
+        match (self.openings.remove(&tag), result) {
+            (Some(opening), Ok((handle, info))) if csnap::split_name(&opening.name).is_some() => {
+                self.send(tag, Opening { step: Step::Confirmation(handle, info), ..opening });
+                None
+            }
+            (Some(opening), Ok((handle, info))) => {
+                self.finish(tag, opening, (handle, info), Some(volume::inode_of(self.cluster, info.id)))
+            }
+            (_, result) => Some(Event::Opened { tag, result }),
+        }
+    }
+
+    /// Accepts a handle if `file`, which it belongs to, is the one whose header was read.
+    fn finish(&mut self, tag: Tag, opening: Opening, opened: (Handle, Info), file: Option<InodeId>) -> Option<Event> {
+        if file.is_some() && file == opening.file {
+            opening.cipher.into_iter().for_each(|cipher| self.layer.insert(opened.0, opened.1, cipher));
+            return Some(Event::Opened { tag, result: Ok(opened) });
+        }
+        self.calls.push_back(Call::Close(opened.0));
+        match opening.restarts + 1 {
+            restarts @ ..=RESTARTS_MAX => {
+                self.send(tag, Opening { step: Step::Directory, file: None, cipher: None, restarts, ..opening })
+            }
+            _ => self.fail(tag, "the volume keeps being replaced; try again".into()),
+        }
+        None
+    }
+
+    fn fail(&mut self, tag: Tag, why: String) {
+        self.events.push(Event::Opened { tag, result: Err(Error::Io(why)) });
+    }
+}
+
+impl Opening {
+    fn awaits_key(&self, header: &Header) -> bool {
+        matches!(&self.step, Step::Key(awaited) if awaited == header)
+    }
+}

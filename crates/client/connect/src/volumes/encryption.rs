@@ -1,0 +1,82 @@
+//! Gives volumes their keys, and changes the keys that wrap those.
+
+use super::{VolumeFile, creation_error};
+use crate::cluster::config_dirs;
+use crate::error::{ErrorKind, OrError};
+use crate::link::Link;
+use crate::snapshots::registry;
+use crate::{bail_as, ensure_as};
+use anyhow::{Context, Result};
+use types::InodeId;
+use wire::names::{MetaError, MetaOp, XattrMode};
+use wire::volume::{ENCRYPTION_LEVEL, ENCRYPTION_XATTR, VolumeEvent};
+
+pub use encryption::{Error, Header, KeyName, Keyring, Secret};
+
+/// Returns the sources of this host's wrapping keys.
+pub fn keyring() -> Keyring {
+    Keyring::new(config_dirs())
+}
+
+/// Returns `None` for a plain volume.
+pub fn header(link: &mut Link, ino: InodeId) -> Result<Option<Header>> {
+    Ok(registry::xattr(link, ino, ENCRYPTION_XATTR)?.map(|stored| Header::decode(&stored)).transpose()?)
+}
+
+/// The file must be new, or else be locked for a change and have the same volume key already.
+pub fn set_header(link: &mut Link, ino: InodeId, header: &Header) -> Result<()> {
+    // An older leader would store the attribute, and then let older gateways write plain text.
+    let mut leader = crate::leader::Leader::open(&link.at)?;
+    let is_known = leader.call(|_| true, |leader| Ok(Some(leader.serves_encryption())))?;
+    let (name, value) = (ENCRYPTION_XATTR.into(), header.to_string().into_bytes());
+    match is_known.then(|| link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })).transpose()? {
+        Some(Ok(_)) => Ok(()),
+        None | Some(Err(MetaError::LevelTooLow)) => bail_as!(
+            Unsupported,
+            "encrypted volumes need feature level {ENCRYPTION_LEVEL}; upgrade all servers and run `pstorage upgrade finalize`"
+        ),
+        Some(Err(e)) => Err(creation_error(e)),
+    }
+}
+
+/// Gives a file that has neither a name nor content a new random key.
+pub fn encrypt(link: &mut Link, ino: InodeId, key: KeyName) -> Result<()> {
+    set_header(link, ino, &Header::generate(&keyring().load(key)?)?)
+}
+
+/// Wraps a volume's key with another key, unless it has that one already. Returns the name of the one that it had.
+pub fn rewrap(link: &mut Link, ino: InodeId, key: KeyName) -> Result<Option<KeyName>> {
+    let Some(old) = header(link, ino)? else { return Ok(None) };
+    if old.key != key {
+        let keyring = keyring();
+        set_header(link, ino, &old.rewrap(&keyring.load(old.key)?, &keyring.load(key)?)?)?;
+    }
+    Ok(Some(old.key))
+}
+
+/// Like [`rewrap`], for a volume from [`super::get_for_change`].
+pub fn rekey(link: &mut Link, file: &VolumeFile, key: KeyName) -> Result<KeyName> {
+    let name = &file.name;
+    let old = rewrap(link, file.ino, key).with_context(|| format!("cannot rekey volume `{name}`"))?;
+    let old = old.or_error(ErrorKind::InvalidInput, || {
+        format!("volume `{name}` is not encrypted; export it, and import the image with --encrypt")
+    })?;
+    if old != key {
+        link.report(VolumeEvent::Rekeyed { volume: name.clone(), key: key.to_string() });
+    }
+    Ok(old)
+}
+
+/// Fails unless cipher text under `source`, or plain text without one, can be written into the file as it is. Returns the
+/// file's header.
+pub fn check_same_key(link: &mut Link, ino: InodeId, source: Option<&Header>) -> Result<Option<Header>> {
+    let own = header(link, ino)?;
+    let difference = match (&own, source) {
+        (Some(_), None) => "is encrypted, but the stream is not",
+        (None, Some(_)) => "is not encrypted, but the stream is",
+        _ => "is encrypted with another volume's key than the stream",
+    };
+    let is_same = own.as_ref().map(|own| own.id) == source.map(|source| source.id);
+    ensure_as!(InvalidInput, is_same, "it {difference}; send a full stream to a new volume");
+    Ok(own)
+}
